@@ -22,8 +22,10 @@ use crate::{
 
 /// The least number of a program's tests that run at a time: many of them wait for leases and elections.
 const THREADS: usize = 4;
-/// Tests that are ignored for another need than root: `sim` and `vm` run them.
-const NOT_FOR_ROOT: [&str; 2] = ["--skip=the_given_seeds", "--skip=kernel_wireguard::"];
+/// The planner's large seeded meshes, whose longest tests are ignored.
+const LARGE_MESHES: &str = "plan::tests::seeded::";
+/// Tests that are ignored for another need than root: `sim`, `vm` and `unit --long` run them.
+const NOT_FOR_ROOT: [&str; 3] = ["the_given_seeds", "kernel_wireguard::", LARGE_MESHES];
 
 #[derive(Debug, Args)]
 pub(crate) struct CheckArgs {
@@ -44,7 +46,7 @@ pub(crate) fn quick(args: &CheckArgs) -> Result<Tally> {
     // `--package` would give the dependencies other features, and build them all again.
     let mut programs = build::test_programs()?;
     programs.retain(|it| only.is_none_or(|only| only.parent() == Some(&it.package_dir)));
-    without_root(&programs, None)
+    without_root(&programs, &[])
 }
 
 fn manifest_of<'a>(metadata: &'a Value, package: &str) -> Result<&'a Path> {
@@ -96,17 +98,30 @@ fn golden(update: &str) -> Result<()> {
 }
 
 /// The tests that need no capability.
-pub(crate) fn unit(seeds: Option<u32>) -> Result<Tally> {
-    without_root(&build::test_programs()?, seeds)
+pub(crate) fn unit() -> Result<Tally> {
+    without_root(&build::test_programs()?, &[])
 }
 
-fn without_root(programs: &[TestProgram], seeds: Option<u32>) -> Result<Tally> {
-    let seeds = seeds.map(|it| it.to_string());
-    let seeds = seeds.as_deref().map(|it| ("WEFT_SIM_SEEDS", it));
+/// The same with more seeds of the simulation, and with the large meshes.
+pub(crate) fn unit_long() -> Result<Tally> {
+    let programs = build::test_programs()?;
+    let mut tally = without_root(&programs, &[("WEFT_SIM_SEEDS", "32")])?;
+    let runner = Runner {
+        args: &["--ignored", LARGE_MESHES],
+        environment: &[],
+        width: 1,
+    };
+    let large = runner.run(&programs);
+    tally.skipped = tally.skipped.saturating_sub(large.passed + large.failed);
+    tally += large;
+    Ok(tally)
+}
+
+fn without_root(programs: &[TestProgram], environment: &[(&str, &str)]) -> Result<Tally> {
     let threads = thread::available_parallelism()?.get().max(THREADS);
     let runner = Runner {
         args: &[&format!("--test-threads={threads}")],
-        environment: seeds.as_slice(),
+        environment,
         width: 3,
     };
     Ok(runner.run(programs))
@@ -153,7 +168,7 @@ fn with_root(only: &NetnsArgs, environment: &[(&str, &str)]) -> Result<Tally> {
     let mut programs = build::test_programs()?;
     programs.retain(|it| only.program.is_empty() || only.program.contains(&it.name));
     let mut args = vec!["--ignored"];
-    args.extend(NOT_FOR_ROOT);
+    args.extend(NOT_FOR_ROOT.into_iter().flat_map(|it| ["--skip", it]));
     args.extend(only.filters.iter().map(String::as_str));
     let runner = Runner {
         args: &args,

@@ -24,9 +24,9 @@ enum Command {
     Check(check::CheckArgs),
     /// The tests that need no root.
     Unit {
-        /// Seeds of the simulation; 8 by default.
+        /// Adds the planner's large meshes, and runs 32 seeds of the simulation instead of 8.
         #[arg(long)]
-        seeds: Option<u32>,
+        long: bool,
     },
     /// The tests that need only cargo; with root also the eBPF programs and a lab. The last line is the count.
     Test(suites::TestArgs),
@@ -99,7 +99,8 @@ impl Xtask {
     pub(crate) fn count(self) -> Result<Option<Tally>> {
         let done = match self.command {
             Command::Check(args) => return check::quick(&args).map(Some),
-            Command::Unit { seeds } => return check::unit(seeds).map(Some),
+            Command::Unit { long: false } => return check::unit().map(Some),
+            Command::Unit { long: true } => return check::unit_long().map(Some),
             Command::Test(args) => return suites::run(&args).map(Some),
             Command::Netns(args) => return check::netns(&args).map(Some),
             Command::Vm(args) => return vm::run(&args).map(Some),

@@ -35,6 +35,9 @@ pub(crate) struct NetworkArgs {
     /// Runs only these stories.
     #[arg(long, value_name = "NAME", value_delimiter = ',')]
     only: Vec<Story>,
+    /// Fails if `every` misses a promised time, which needs an idle machine. Otherwise its times are only printed.
+    #[arg(long)]
+    gate: bool,
     #[command(flatten)]
     lab: DemoArgs,
 }
@@ -76,7 +79,8 @@ pub(crate) fn run(args: &NetworkArgs) -> Result<()> {
         binaries: &binaries,
     };
     let results = args.stories().iter().map(|story| match story {
-        Story::Every => every::run(lab),
+        Story::Every if args.gate => every::run(lab, every::PROMISED),
+        Story::Every => every::run(lab, every::UNTIMED),
         Story::Saturation => saturation::run(lab),
         Story::Unreachable => unreachable::run(lab),
         Story::Proxy => proxy::run(lab),

@@ -44,6 +44,7 @@ const LONG: &[&str] = &[
     "kubernetes conformance",
     "package --debug --test --page install-manual",
     "stories --rounds 3",
+    "network --gate",
     "network --long",
     "sim --seeds 1000",
     "faults --minutes 10 --debug",
@@ -59,7 +60,7 @@ impl TestArgs {
 
     fn suites(&self) -> Vec<String> {
         let mut suites = match self.all {
-            true => vec!["unit --seeds 32", "netns", LAB],
+            true => vec!["unit --long", "netns", LAB],
             false => vec!["unit", EBPF, LAB],
         };
         suites.extend(CI.iter().filter(|_| self.is_strict()));

@@ -20,19 +20,32 @@ use crate::demo::{
     report::{Report, seconds},
 };
 
-/// The promised time from the nodes' start to traffic.
-const START_LIMIT: Duration = Duration::from_secs(10);
-/// The promised time from a fault to traffic.
-const RECOVERY_LIMIT: Duration = Duration::from_secs(5);
+/// The longest times until calls flow.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Limits {
+    start: Duration,
+    recovery: Duration,
+}
+
+pub(super) const PROMISED: Limits = Limits {
+    start: Duration::from_secs(10),
+    recovery: Duration::from_secs(5),
+};
+pub(super) const UNTIMED: Limits = Limits {
+    start: DEADLINE,
+    recovery: DEADLINE,
+};
 /// The sites that reach the two nodes of `home` only by punching through both routers.
 const CONTESTED: [&str; 2] = ["shop", "four"];
 /// Clock ticks per second in `/proc`: `USER_HZ` (times(2)).
 const TICKS_PER_SECOND: f64 = 100.0;
 
-pub(super) fn run(lab: Lab<'_>) -> Result<()> {
+pub(super) fn run(lab: Lab<'_>, limits: Limits) -> Result<()> {
     let file = topology("every-network");
     let options = [["-f", &file], LEASE].concat();
-    demo::in_a_lab(lab.args, lab.binaries, &options, steps)
+    demo::in_a_lab(lab.args, lab.binaries, &options, |mesh, report| {
+        steps(mesh, report, limits)
+    })
 }
 
 /// The state that a pair of the topology must settle in.
@@ -46,7 +59,7 @@ fn wanted(pair: Pair<'_>) -> &'static str {
     }
 }
 
-fn steps(mesh: &Mesh, report: &Report) -> Result<()> {
+fn steps(mesh: &Mesh, report: &Report, limits: Limits) -> Result<()> {
     report.step("the start");
     let starts = starts(mesh)?;
     let pairs = all_pairs(&starts);
@@ -58,9 +71,9 @@ fn steps(mesh: &Mesh, report: &Report) -> Result<()> {
     let servers = Servers::start(mesh)?;
     let pause = applied.elapsed();
     report.say(&format!("servers started in {}", seconds(pause)));
-    report.check("calls flow within 10 s of both nodes' start", || {
+    report.check("calls flow after both nodes' start", || {
         let since = |[a, b]: Pair<'_>| starts[a].max(starts[b]) + pause;
-        servers.flow_within(START_LIMIT, &pairs, since)
+        servers.flow_within(limits.start, &pairs, since)
     });
     told(mesh, report, &servers);
 
@@ -75,10 +88,10 @@ fn steps(mesh: &Mesh, report: &Report) -> Result<()> {
         ("a NAT's new address", &["renumber", "shop"]),
         ("cut UDP", &["cut", "vm-a", "--udp"]),
     ] {
-        report.check(&format!("calls flow within 5 s of {fault}"), || {
+        report.check(&format!("calls flow after {fault}"), || {
             mesh.lab(args[0], &args[1..])?;
             let since = Instant::now();
-            servers.flow_within(RECOVERY_LIMIT, &of(args[1]), |_| since)
+            servers.flow_within(limits.recovery, &of(args[1]), |_| since)
         });
     }
     report.check("the site without UDP is told as relayed", || {

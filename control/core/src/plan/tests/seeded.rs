@@ -512,6 +512,7 @@ fn seeds(few: u64) -> std::ops::Range<u64> {
 }
 
 #[test]
+#[ignore = "takes minutes: cargo xtask unit --long"]
 fn whatever_cluster_is_lost_or_drained_nothing_waits_that_would_fit() {
     for seed in seeds(1) {
         for load in [50, 70] {
@@ -556,6 +557,7 @@ fn a_drain_does_not_wait_for_a_slot_whose_partner_was_refused() {
 }
 
 #[test]
+#[ignore = "takes minutes: cargo xtask unit --long"]
 fn constant_input_comes_to_rest_within_ten_minutes() {
     // With seeds of its own: both loads, and long enough that what has moved may move again.
     let (loads, minutes) = match std::env::var("WEFT_SEEDS") {
