@@ -81,7 +81,7 @@ pub(crate) fn run(args: &TestArgs) -> Result<Tally> {
         host::check(host::Needs::NETFILTER)?;
     }
     room::make()?;
-    let _warm_up = args.is_strict().then(lint::WarmUp::start).transpose()?;
+    let mut warm_up = args.is_strict().then(lint::WarmUp::start).transpose()?;
     let start = Instant::now();
     build::test_programs()?;
     let built_s = start.elapsed().as_secs();
@@ -92,7 +92,11 @@ pub(crate) fn run(args: &TestArgs) -> Result<Tally> {
         _ => Ok(()),
     };
     let (tally, lines) = count(&args.suites(), is_possible, |suite| match suite {
-        "lint" => lint::run(&lint::own_target()).map(|()| Tally::PASSED),
+        "lint" => {
+            // On a busy machine it would hold cargo's lock and never run.
+            drop(warm_up.take());
+            lint::run(&lint::own_target()).map(|()| Tally::PASSED)
+        }
         _ => Ok(parse(suite)?.count()?.unwrap_or(Tally::PASSED)),
     });
     println!("\nok      the build: {built_s} s\n{}", lines.join("\n"));
@@ -108,7 +112,7 @@ fn parse(suite: &str) -> Result<Xtask> {
 fn count(
     suites: &[String],
     is_possible: impl Fn(&str) -> Result<()>,
-    run: impl Fn(&str) -> Result<Tally>,
+    mut run: impl FnMut(&str) -> Result<Tally>,
 ) -> (Tally, Vec<String>) {
     let (mut sum, mut lines) = (Tally::default(), Vec::new());
     for suite in suites {

@@ -1,7 +1,7 @@
 //! Seeded meshes of 20 clusters: instances of lost or drained clusters are placed again, and constant input converges.
 //!
 //! Agents here run what they are told and say that it is ready, as long as a node has room. `WEFT_SEEDS=7,100` tries a hundred
-//! meshes from seed 7 on; without it a few are tried.
+//! meshes from seed 7 on; without it a few are tried. The long tests need `--ignored`.
 
 use std::{collections::BTreeMap, fmt::Write};
 
