@@ -213,6 +213,7 @@ mod tests {
     }
 
     #[tokio::test]
+    #[ignore = "the socket answers only root: cargo xtask netns"]
     async fn a_request_is_answered_and_nonsense_is_refused() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("run/cni.sock");
