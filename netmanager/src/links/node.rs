@@ -45,7 +45,7 @@ pub struct NodeEndpointSpec {
     pub name: String,
     /// The end with the program.
     pub peer: String,
-    /// Whether `name` is only an alternative name, because Calico would take the addresses.
+    /// True if `name` is only an alternative name, because Calico would take the addresses.
     pub is_on_kubernetes: bool,
     /// Largest packet, bytes.
     pub mtu: u32,

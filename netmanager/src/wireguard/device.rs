@@ -94,7 +94,7 @@ impl WireGuard {
         self.key.public()
     }
 
-    /// Whether a next generation would have another implementation, or another version of the process.
+    /// True if a next generation would have another implementation, or another version of the process.
     ///
     /// # Errors
     /// When the process cannot be asked for.

@@ -53,7 +53,7 @@ const LONG: &[&str] = &[
 ];
 
 impl TestArgs {
-    /// Whether a suite that this machine cannot run fails, instead of being skipped.
+    /// True if a suite that this machine cannot run fails, instead of being skipped.
     fn is_strict(&self) -> bool {
         self.ci || self.all
     }

@@ -83,7 +83,7 @@ pub(super) fn cached(claim: &PersistentVolumeClaim) -> (String, Option<CachedCla
     (format!("{namespace}/{name}"), read())
 }
 
-/// Whether a user made it. Weft writes [`REQUEST`] only when it creates a claim.
+/// True if a user made it. Weft writes [`REQUEST`] only when it creates a claim.
 fn is_prepared(claim: &PersistentVolumeClaim) -> bool {
     metadata::annotation(&claim.metadata, REQUEST).is_none()
 }
