@@ -13,7 +13,6 @@
 use std::{
     collections::BTreeMap,
     env, fs, io,
-    os::unix::fs::OpenOptionsExt,
     path::{Path, PathBuf, absolute},
 };
 
@@ -22,6 +21,7 @@ use clap::{Args, Subcommand};
 use control_core::goal::decode;
 use netmanager_api::dial::HostPort;
 use serde::{Deserialize, Serialize};
+use weft_atomic_file::{AtomicFile, Fsync, Mode};
 
 use crate::user::Output;
 
@@ -153,14 +153,8 @@ impl Contexts {
         fs::create_dir_all(dir).with_context(failed)?;
         // Preserve a symbolic link.
         let path = fs::canonicalize(&path).unwrap_or_else(|_| path.clone());
-        let new = path.with_extension("new");
-        let mut options = fs::File::options();
-        let file = options.write(true).create(true).truncate(true).mode(0o600);
-        let written = file
-            .open(&new)
-            .and_then(|mut file| io::Write::write_all(&mut file, text.as_bytes()));
-        written.with_context(failed)?;
-        fs::rename(&new, &path).with_context(failed)
+        let file = AtomicFile::new(path, Fsync::Content).mode(Mode::Masked(0o600));
+        file.write(text.as_bytes()).with_context(failed)
     }
 }
 

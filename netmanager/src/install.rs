@@ -11,13 +11,13 @@
 
 use std::{
     collections::BTreeSet,
-    fs::{self, File},
-    io::{self, Write},
+    fs, io,
     os::unix::fs::PermissionsExt,
     path::{Path, PathBuf},
 };
 
 use serde_json::{Value, json};
+use weft_atomic_file::{AtomicFile, Fsync, Mode};
 
 mod chainer;
 
@@ -79,16 +79,12 @@ fn put(path: &Path, content: &[u8], mode: u32) -> Result<(), InstallError> {
     let name = path.file_name().unwrap_or_default().to_string_lossy();
     // Runtimes do not read hidden files.
     let beside = path.with_file_name(format!(".{name}.weft"));
-    let write = || {
-        let mut file = File::create(&beside)?;
-        file.write_all(content)?;
-        file.set_permissions(fs::Permissions::from_mode(mode))?;
-        file.sync_all()?;
-        fs::rename(&beside, path)?;
-        // The entry must not outlast a power cut that its binary does not.
-        File::open(path.with_file_name("."))?.sync_all()
-    };
-    write().map_err(failed("write", path))
+    // The entry must not outlast a power cut that its binary does not.
+    AtomicFile::new(path, Fsync::All)
+        .staged_at(beside)
+        .mode(Mode::Exact(mode))
+        .write(content)
+        .map_err(failed("write", path))
 }
 
 impl Install {

@@ -2,12 +2,13 @@
 
 use std::{
     fs::{self, File, OpenOptions, TryLockError},
-    io::{self, Write},
+    io,
     os::{linux::fs::MetadataExt as _, unix::fs::PermissionsExt},
     path::{Path, PathBuf},
 };
 
 use serde::{Serialize, de::DeserializeOwned};
+use weft_atomic_file::{AtomicFile, Fsync};
 
 #[derive(Debug, thiserror::Error)]
 pub enum StoreError {
@@ -108,16 +109,7 @@ impl Store {
     /// # Errors
     /// When the disk refuses; the old value is still there.
     pub fn note<T: Serialize>(&self, name: &str, value: &T) -> Result<(), StoreError> {
-        let path = self.directory.join(name);
-        let bytes = to_bytes(value, &path)?;
-        let written = self.directory.join(format!(".{name}.new"));
-        fs::write(&written, &bytes)
-            .and_then(|()| fs::rename(&written, &path))
-            .map_err(|source| StoreError::File {
-                what: "write",
-                path,
-                source,
-            })
+        self.write(name, value, Fsync::Nothing)
     }
 
     /// Saves the value of `name`; when this returns it survives a power cut.
@@ -125,17 +117,17 @@ impl Store {
     /// # Errors
     /// When the disk refuses; the old value is still there.
     pub fn save<T: Serialize>(&self, name: &str, value: &T) -> Result<(), StoreError> {
+        self.write(name, value, Fsync::All)
+    }
+
+    fn write<T: Serialize>(&self, name: &str, value: &T, fsync: Fsync) -> Result<(), StoreError> {
         let path = self.directory.join(name);
-        let bytes = to_bytes(value, &path)?;
-        let written = self.directory.join(format!(".{name}.new"));
-        write_synced(&written, &bytes)
-            .and_then(|()| fs::rename(&written, &path))
-            .and_then(|()| File::open(&self.directory)?.sync_all())
-            .map_err(|source| StoreError::File {
-                what: "write",
-                path,
-                source,
-            })
+        let written = AtomicFile::new(&path, fsync).write(&to_bytes(value, &path)?);
+        written.map_err(|source| StoreError::File {
+            what: "write",
+            path,
+            source,
+        })
     }
 }
 
@@ -172,12 +164,6 @@ fn to_bytes<T: Serialize>(value: &T, path: &Path) -> Result<Vec<u8>, StoreError>
 /// For a message: which process, if it is known.
 pub(crate) fn process_of(pid: Option<u32>) -> String {
     pid.map_or_else(String::new, |pid| format!(" (process {pid})"))
-}
-
-fn write_synced(path: &Path, bytes: &[u8]) -> io::Result<()> {
-    let mut file = File::create(path)?;
-    file.write_all(bytes)?;
-    file.sync_all()
 }
 
 #[cfg(test)]

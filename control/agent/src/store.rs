@@ -7,9 +7,7 @@
 
 use std::{
     collections::BTreeMap,
-    fmt, fs,
-    io::{self, Write},
-    os::unix::fs::PermissionsExt,
+    fmt, fs, io,
     path::{Path, PathBuf},
     sync::Arc,
     time::{Duration, Instant},
@@ -19,6 +17,7 @@ use futures::future::BoxFuture;
 use netmanager_api::table::Table;
 use serde::{Serialize, de::DeserializeOwned};
 use tokio::sync::{mpsc, watch};
+use weft_atomic_file::{AtomicFile, Fsync, Mode};
 
 use crate::{
     cluster::{LeadSession, RestoredState},
@@ -174,13 +173,11 @@ impl StateStorage for Folder {
         if name == lease::FILE {
             return lease::replace(&path, bytes);
         }
-        let new = path.with_extension("new");
-        let mut file = fs::File::create(&new)?;
         // Orders may contain secrets.
-        file.set_permissions(fs::Permissions::from_mode(0o600))?;
-        file.write_all(bytes)?;
-        file.sync_data()?;
-        fs::rename(&new, path)
+        AtomicFile::new(&path, Fsync::Content)
+            .staged_at(path.with_extension("new"))
+            .mode(Mode::Exact(0o600))
+            .write(bytes)
     }
 
     fn sync(&self) -> io::Result<()> {
@@ -492,6 +489,8 @@ fn load_all<T: DeserializeOwned>(
 
 #[cfg(test)]
 mod tests {
+    use std::os::unix::fs::PermissionsExt;
+
     use super::*;
 
     fn open(

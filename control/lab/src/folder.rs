@@ -15,11 +15,11 @@ use std::{
     fs,
     hash::{BuildHasher, Hasher, RandomState},
     io::ErrorKind,
-    os::unix::fs::PermissionsExt,
     path::{Path, PathBuf},
 };
 
 use serde::{Deserialize, Serialize};
+use weft_atomic_file::{AtomicFile, Fsync, Mode};
 
 use crate::{
     error::LabError,
@@ -155,15 +155,12 @@ impl Lab {
     /// Replaces a JSON file atomically. All users can read it, whatever the umask.
     pub(crate) fn replace(&self, name: &str, content: &impl Serialize) -> Result<(), LabError> {
         let path = self.path(name);
-        let new = path.with_extension("new");
         let text = serde_json::to_vec_pretty(content).map_err(|source| LabError::Manifest {
             path: path.clone(),
             source,
         })?;
-        fs::write(&new, text)
-            .and_then(|()| fs::set_permissions(&new, fs::Permissions::from_mode(0o644)))
-            .map_err(LabError::file(&new))?;
-        fs::rename(&new, &path).map_err(LabError::file(&path))
+        let file = AtomicFile::new(&path, Fsync::Nothing).mode(Mode::Exact(0o644));
+        file.write(&text).map_err(LabError::file(&path))
     }
 
     /// Changes the manifest under a lock, and writes it if `change` succeeds.

@@ -92,7 +92,7 @@ fn an_older_plugin_is_replaced_whole_and_can_be_executed() {
     let path = host.install.bin.join(PLUGIN);
     fs::write(&path, "old").unwrap();
     // A process that runs the old binary is unaffected.
-    let old = File::open(&path).unwrap();
+    let old = fs::File::open(&path).unwrap();
     host.install.copy().unwrap();
     assert_eq!(fs::read_to_string(&path).unwrap(), "new");
     assert_eq!(

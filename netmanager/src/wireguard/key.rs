@@ -4,15 +4,15 @@
 //! is a new node to its peers until their tables say so.
 
 use std::{
-    fmt,
-    fs::{self, OpenOptions},
-    io::{self, Read, Write},
-    os::unix::fs::{MetadataExt, OpenOptionsExt},
+    fmt, fs,
+    io::{self, Read},
+    os::unix::fs::MetadataExt,
     path::{Path, PathBuf},
     str::FromStr,
 };
 
 use serde::{Deserialize, Serialize};
+use weft_atomic_file::{AtomicFile, Fsync, Mode};
 use wireguard_control::Key;
 
 /// Only the owner may read the private key.
@@ -124,25 +124,15 @@ impl PrivateKey {
 
     /// Writes a new key beside `path` and renames it, so that no reader ever sees half a key.
     fn create(path: &Path) -> Result<Self, KeyError> {
-        let io = |action| {
-            move |source| KeyError::Io {
-                action,
+        let key = Key::generate_private();
+        AtomicFile::new(path, Fsync::All)
+            .mode(Mode::Masked(MODE))
+            .write(format!("{}\n", key.to_base64()).as_bytes())
+            .map_err(|source| KeyError::Io {
+                action: "create",
                 path: path.to_owned(),
                 source,
-            }
-        };
-        let key = Key::generate_private();
-        let draft = path.with_extension("new");
-        let _ = fs::remove_file(&draft);
-        let mut file = OpenOptions::new()
-            .write(true)
-            .create_new(true)
-            .mode(MODE)
-            .open(&draft)
-            .map_err(io("create"))?;
-        writeln!(file, "{}", key.to_base64()).map_err(io("write"))?;
-        file.sync_all().map_err(io("write"))?;
-        fs::rename(&draft, path).map_err(io("rename"))?;
+            })?;
         Ok(Self(key))
     }
 

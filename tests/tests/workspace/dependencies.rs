@@ -4,9 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use cargo_metadata::{DependencyKind, Metadata, MetadataCommand};
 
+/// Any crate but the pure core may name it.
+const ATOMIC_FILE: &str = "weft-atomic-file";
 /// Each crate outside `tests/` and the crates of the workspace that it may name.
 const MAY_KNOW: &[(&str, &[&str])] = &[
     ("ebpf-common", &[]),
+    (ATOMIC_FILE, &[]),
     ("netmanager-table", &["ebpf-common"]),
     ("netmanager-api", &["netmanager-table"]),
     ("control-core", &["ebpf-common", "netmanager-table"]),
@@ -89,6 +92,7 @@ const IMPURE: &[&str] = &[
     "tonic",
     "rand",
     "getrandom",
+    ATOMIC_FILE,
 ];
 
 /// For each crate, the crates it names for building itself (not for its tests).
@@ -112,7 +116,7 @@ fn violations(graph: &Graph, members: &BTreeSet<String>) -> Vec<String> {
         };
         for known in graph.get(member).into_iter().flatten() {
             let is_foreign = members.contains(known) && whole(known) != whole(member);
-            if is_foreign && !allowed.contains(&known.as_str()) {
+            if is_foreign && known != ATOMIC_FILE && !allowed.contains(&known.as_str()) {
                 found.push(format!("{member} must not depend on {known}"));
             }
         }

@@ -2,12 +2,13 @@
 
 use std::{
     fs::{self, File, TryLockError},
-    io::{self, ErrorKind, Write},
+    io::{self, ErrorKind},
     os::unix::fs::MetadataExt,
     path::{Path, PathBuf},
 };
 
 use serde::{Serialize, de::DeserializeOwned};
+use weft_atomic_file::{AtomicFile, Fsync};
 
 use crate::{Error, error::PathContext};
 
@@ -126,12 +127,8 @@ pub(super) fn to_json(value: &impl Serialize) -> Vec<u8> {
 
 /// Replaces a file atomically and durably. The caller holds the store's lock.
 pub(super) fn replace_json(path: &Path, value: &impl Serialize) -> Result<(), Error> {
-    let staged = path.with_file_name(".new");
-    let mut file = File::create(&staged).at(path)?;
-    file.write_all(&to_json(value)).at(path)?;
-    file.sync_all().at(path)?;
-    fs::rename(&staged, path).at(path)?;
-    path.parent().map_or(Ok(()), sync_dir)
+    let file = AtomicFile::new(path, Fsync::All).staged_at(path.with_file_name(".new"));
+    file.write(&to_json(value)).at(path)
 }
 
 pub(super) fn sync_dir(dir: &Path) -> Result<(), Error> {

@@ -208,7 +208,7 @@ fn order(ca: &Path, problem: &'static str, first: &'static str) -> AuthorityErro
 /// Replaces a file atomically.
 fn replace(path: &Path, content: &str, mode: u32) -> Result<(), AuthorityError> {
     files::write_beside(path.to_owned(), content.as_bytes(), mode)
-        .and_then(files::StagedFile::put)
+        .and_then(|staged| staged.put())
         .map_err(|source| not_replaced(path, source))
 }
 

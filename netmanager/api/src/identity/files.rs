@@ -10,7 +10,7 @@
 //! crash in between leaves the key in its temporary file, and [`mend`] completes the rename.
 
 use std::{
-    fs::{self, File, OpenOptions},
+    fs::{self, OpenOptions},
     io::{self, Write},
     os::unix::fs::OpenOptionsExt,
     path::{Path, PathBuf},
@@ -18,6 +18,8 @@ use std::{
 
 use rustls::sign::CertifiedKey;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, pem, pem::PemObject};
+pub use weft_atomic_file::StagedFile;
+use weft_atomic_file::{AtomicFile, Fsync, Mode};
 
 use super::{
     CertificateInfo, IdentityError, check_key_mode, file_error, provider, reload::LoadedCredentials,
@@ -91,14 +93,14 @@ impl Files {
             match write_beside(path.clone(), content, mode) {
                 Ok(fresh) => written.push(fresh),
                 Err(error) => {
-                    written.into_iter().for_each(StagedFile::discard);
+                    written.iter().for_each(StagedFile::discard);
                     return Err(unwritten(&path, error));
                 }
             }
         }
         written.into_iter().try_for_each(|fresh| {
-            let path = fresh.path.clone();
-            fresh.put().map_err(|error| unwritten(&path, error))
+            let path = fresh.destination();
+            fresh.put().map_err(|error| unwritten(path, error))
         })
     }
 
@@ -126,10 +128,9 @@ pub(super) fn mend(dir: &Path) -> Result<(), IdentityError> {
         return Ok(());
     }
     check_key_mode(&beside)?;
-    let fresh = StagedFile {
-        written: beside,
-        path: key.clone(),
-    };
+    let fresh = AtomicFile::new(&key, Fsync::All)
+        .staged_at(beside)
+        .assume_staged();
     fresh.put().map_err(|error| unwritten(&key, error))
 }
 
@@ -161,35 +162,8 @@ pub fn write_new(path: &Path, content: &[u8], mode: u32) -> io::Result<()> {
     file.sync_all()
 }
 
-/// A temporary file that is written but not yet renamed to its destination.
-#[derive(Debug)]
-pub struct StagedFile {
-    written: PathBuf,
-    path: PathBuf,
-}
-
-impl StagedFile {
-    /// Atomically replaces the destination.
-    ///
-    /// # Errors
-    /// When the file system refuses.
-    pub fn put(self) -> io::Result<()> {
-        let Self { written, path } = self;
-        fs::rename(&written, &path)?;
-        let dir = path.parent();
-        dir.map_or(Ok(()), |dir| File::open(dir)?.sync_all())
-    }
-
-    fn discard(self) {
-        // The next attempt replaces a leftover file.
-        let _ = fs::remove_file(self.written);
-    }
-}
-
 fn beside(path: &Path) -> PathBuf {
-    let mut written = path.as_os_str().to_owned();
-    written.push(".new");
-    PathBuf::from(written)
+    path.with_added_extension("new")
 }
 
 /// Stages a replacement for `path` on the same file system.
@@ -197,14 +171,9 @@ fn beside(path: &Path) -> PathBuf {
 /// # Errors
 /// When it cannot be written.
 pub fn write_beside(path: PathBuf, content: &[u8], mode: u32) -> io::Result<StagedFile> {
-    let written = beside(&path);
-    // A file left by a crash may have another mode.
-    match fs::remove_file(&written) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-        _ => {}
-    }
-    write_new(&written, content, mode)?;
-    Ok(StagedFile { written, path })
+    let staged = beside(&path);
+    let file = AtomicFile::new(path, Fsync::All).staged_at(staged);
+    file.mode(Mode::Masked(mode)).stage(content)
 }
 
 #[cfg(test)]

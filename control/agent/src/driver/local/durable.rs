@@ -2,25 +2,24 @@
 
 use std::{
     fs::{self, File},
-    io::{self, Write},
+    io,
     path::Path,
 };
 
 use serde::{Serialize, de::DeserializeOwned};
+use weft_atomic_file::{AtomicFile, Fsync};
 
 use super::error::with_path;
 
 /// Replaces a file atomically, and returns once it is on disk.
 pub(super) fn write(path: &Path, value: &impl Serialize) -> io::Result<()> {
     let write = || {
-        let new = path.with_added_extension("new");
-        let mut file = File::create(&new)?;
-        file.write_all(&serde_json::to_vec(value)?)?;
-        file.sync_all()?;
-        fs::rename(new, path)?;
+        AtomicFile::new(path, Fsync::All)
+            .staged_at(path.with_added_extension("new"))
+            .write(&serde_json::to_vec(value)?)?;
         // The file's directory may be new too.
-        let mut dirs = path.ancestors().skip(1).take(2);
-        dirs.try_for_each(|dir| File::open(dir)?.sync_all())
+        let above = path.ancestors().nth(2);
+        above.map_or(Ok(()), |dir| File::open(dir)?.sync_all())
     };
     write().map_err(with_path("write", path))
 }

@@ -28,6 +28,7 @@ use nix::{
 };
 use rustix::fs::{FlockOperation, flock};
 use serde::{Deserialize, Serialize};
+use weft_atomic_file::{AtomicFile, Fsync};
 use weft_image::Image;
 
 use super::{
@@ -264,10 +265,8 @@ impl Pod {
     /// Stores the state atomically.
     pub(super) fn save_record(&self, record: &PodRecord) -> io::Result<()> {
         fs::create_dir_all(&self.dir)?;
-        let new = self.dir.join(".state.json");
-        let mut file = File::create(&new)?;
-        file.write_all(&serde_json::to_vec(record)?)?;
-        fs::rename(new, self.dir.join("state.json"))
+        AtomicFile::new(self.dir.join("state.json"), Fsync::Nothing)
+            .write(&serde_json::to_vec(record)?)
     }
 
     /// Makes its network namespace with a loopback that is up; does nothing when there is one.

@@ -3,13 +3,7 @@
 //! Storage is best effort. Nothing is written while the disk is short of space, and a file that cannot be read is left to
 //! the other leads' copies.
 
-use std::{
-    fs::{self, File},
-    io::{self, Write},
-    path::Path,
-    sync::Arc,
-    time::Duration,
-};
+use std::{fs, io, path::Path, sync::Arc, time::Duration};
 
 use control_core::ledger::Hours;
 use control_raft::{Storage, decode, encode};
@@ -18,6 +12,7 @@ use tokio::{
     sync::oneshot,
     time::{Instant, sleep},
 };
+use weft_atomic_file::{AtomicFile, Fsync};
 
 use super::{lock, records::Records};
 use crate::Lead;
@@ -104,20 +99,9 @@ fn hour_of(name: &str) -> Option<u64> {
 
 /// Replaces a file atomically. A failed write leaves nothing behind that takes space.
 fn write(folder: &Path, name: &str, value: &impl Serialize) -> io::Result<()> {
-    let (bytes, temporary) = (
-        encode(value).map_err(io::Error::other)?,
-        folder.join(TEMPORARY),
-    );
-    let written = File::create(&temporary).and_then(|mut file| {
-        file.write_all(&bytes)?;
-        file.sync_data()?;
-        fs::rename(&temporary, folder.join(name))
-    });
-    if written.is_err() {
-        // The first error is the one to report.
-        let _ = fs::remove_file(&temporary);
-    }
-    written
+    AtomicFile::new(folder.join(name), Fsync::Content)
+        .staged_at(folder.join(TEMPORARY))
+        .write(&encode(value).map_err(io::Error::other)?)
 }
 
 fn write_changes(folder: &Path, old: &Records, new: &Records) -> io::Result<()> {

@@ -1,7 +1,6 @@
 //! The table of a bench: one service with a port for each load.
 
 use std::{
-    fs,
     net::{IpAddr, Ipv4Addr, SocketAddr},
     path::Path,
 };
@@ -12,6 +11,7 @@ use netmanager_api::table::{
     Backend, BackendState, Callers, Mesh, Node, Peer, PolicyName, Port, Protocol, Revision,
     Service, Table, Vip,
 };
+use weft_atomic_file::{AtomicFile, Fsync};
 
 use super::Addresses;
 use crate::load::Metric;
@@ -125,7 +125,7 @@ pub(super) fn table(
 
 /// Puts the table where the NetManager looks for it.
 pub(super) fn write(dir: &Path, table: &Table) -> Result<()> {
-    let (new, path) = (dir.join("table.new"), dir.join("table.json"));
-    fs::write(&new, serde_json::to_vec(table)?).context("failed to write the table")?;
-    fs::rename(&new, &path).context("failed to write the table")
+    AtomicFile::new(dir.join("table.json"), Fsync::Nothing)
+        .write(&serde_json::to_vec(table)?)
+        .context("failed to write the table")
 }

@@ -9,6 +9,7 @@ use std::{
 
 use control_core::publish::Publication;
 use serde::{Deserialize, Serialize};
+use weft_atomic_file::{AtomicFile, Fsync};
 
 use super::{
     forwarding::Forwarding,
@@ -116,11 +117,9 @@ impl Store {
         if self.saved.as_ref() == Some(&self.state) {
             return Ok(());
         }
-        let new = self.path.with_extension("new");
         let write = || {
             fs::create_dir_all(self.path.parent().unwrap_or(&self.path))?;
-            fs::write(&new, serde_json::to_vec(&self.state)?)?;
-            fs::rename(&new, &self.path)
+            AtomicFile::new(&self.path, Fsync::Nothing).write(&serde_json::to_vec(&self.state)?)
         };
         write().map_err(|error| {
             io::Error::other(format!("failed to write {}: {error}", self.path.display()))

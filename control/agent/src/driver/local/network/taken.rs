@@ -11,6 +11,7 @@ use std::{
 };
 
 use control_core::goal::Protocol;
+use weft_atomic_file::{AtomicFile, Fsync};
 
 /// The time for which a taken port must have been free.
 const RESTART_GRACE: Duration = Duration::from_secs(10);
@@ -73,10 +74,8 @@ impl TakenPorts {
     fn save(&self) {
         let write = || -> io::Result<()> {
             let keys: Vec<_> = self.kept_until.keys().collect();
-            let new = self.path.with_extension("new");
             fs::create_dir_all(self.path.parent().unwrap_or(&self.path))?;
-            fs::write(&new, serde_json::to_vec(&keys)?)?;
-            fs::rename(&new, &self.path)
+            AtomicFile::new(&self.path, Fsync::Nothing).write(&serde_json::to_vec(&keys)?)
         };
         if let Err(error) = write() {
             tracing::warn!(path = %self.path.display(), %error, "failed to record the host ports in use");
