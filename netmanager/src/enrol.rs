@@ -7,6 +7,7 @@ use std::{fs, io, path::PathBuf, time::Duration};
 
 use hyper_util::rt::TokioIo;
 use netmanager_api::{
+    causes::chain,
     enrol::{EnrolDoorClient, EnrolRequest},
     identity::{
         CertificateInfo, Credentials, IdentityError, KeyRequest, Role, SERVER_NAME,
@@ -21,7 +22,7 @@ use tokio::{
 use tokio_rustls::TlsConnector;
 use tonic::transport;
 
-use crate::follow::{Agent, chain};
+use crate::follow::Agent;
 
 /// Request timeout. The agent must call the API server and a lead.
 const ANSWER: Duration = Duration::from_secs(30);

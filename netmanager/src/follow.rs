@@ -4,15 +4,12 @@
 //! sends tables. When the stream breaks, the node reconnects with jittered exponential back-off and keeps forwarding
 //! with its last table.
 
-use std::{
-    io,
-    path::PathBuf,
-    sync::Arc,
-    time::{Duration, SystemTime},
-};
+use std::{io, path::PathBuf, sync::Arc, time::Duration};
 
 use hyper_util::rt::TokioIo;
 use netmanager_api::{
+    backoff::{doubled, jittered, random},
+    causes::chain,
     conditions::Conditions,
     identity::{
         CertificateInfo, Credentials, IdentityError, Revoked, RevokedList, Role, SERVER_NAME,
@@ -181,10 +178,10 @@ pub async fn follow(agent: Agent, mut outbox: watch::Receiver<Outbox>, inbox: In
             }
         }
         tokio::select! {
-            () = sleep(jittered(pause, entropy())) => {}
+            () = sleep(jittered(pause, random())) => {}
             () = inbox.tables.closed() => return,
         }
-        pause = (pause * 2).min(LONGEST_PAUSE);
+        pause = doubled(pause, LONGEST_PAUSE);
     }
 }
 
@@ -333,36 +330,6 @@ async fn connect(
         })
 }
 
-/// Half to all of `pause`, so that a cluster's nodes do not reconnect at once.
-fn jittered(pause: Duration, random: u32) -> Duration {
-    let half = pause / 2;
-    half + half.mul_f64(f64::from(random) / f64::from(u32::MAX))
-}
-
-/// Enough randomness for a pause: the fine digits of the clock.
-fn entropy() -> u32 {
-    let nanos = SystemTime::UNIX_EPOCH
-        .elapsed()
-        .map_or(0, |since| since.subsec_nanos());
-    nanos.wrapping_mul(0x9e37_79b1) // 2^32 / golden ratio spreads the digits
-}
-
-/// An error and its causes in one line.
-#[must_use]
-pub fn chain(error: &dyn std::error::Error) -> String {
-    let mut text = error.to_string();
-    let mut cause = error.source();
-    while let Some(error) = cause {
-        let next = error.to_string();
-        if !text.ends_with(&next) {
-            text.push_str(": ");
-            text.push_str(&next);
-        }
-        cause = error.source();
-    }
-    text
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -420,12 +387,5 @@ mod tests {
             drain(&mut receiver),
             [FromNode::Measured(now.measured.clone())]
         );
-    }
-
-    #[test]
-    fn a_pause_is_jittered_between_half_and_all_of_it() {
-        let pause = Duration::from_secs(2);
-        assert_eq!(jittered(pause, 0), Duration::from_secs(1));
-        assert_eq!(jittered(pause, u32::MAX), pause);
     }
 }

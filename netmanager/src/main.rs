@@ -8,8 +8,9 @@ use std::{
 };
 
 use clap::Parser;
+use netmanager_api::causes::chain;
 use tracing_subscriber::EnvFilter;
-use weft_netmanager::{cli::Cli, follow::chain};
+use weft_netmanager::cli::Cli;
 
 fn main() -> ExitCode {
     let cli = Cli::parse();

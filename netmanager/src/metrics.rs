@@ -5,6 +5,7 @@
 use std::{collections::BTreeMap, io, net::SocketAddr, sync::Arc, time::Duration};
 
 use netmanager_api::{
+    causes::chain,
     metrics,
     table::{PeerPath, Revision},
 };
@@ -17,7 +18,6 @@ use tokio::{
 use crate::{
     daemon::monotonic,
     datapath::{Counts, DatapathError, LogCounters, Reasons},
-    follow::chain,
     observe::{DaemonQuery, Names},
 };
 

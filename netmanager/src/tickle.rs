@@ -27,6 +27,7 @@ use ebpf_common::layout::{
     Addr, Backend, Endpoint, FLOW_ESTABLISHED, FLOW_FORWARD, FLOW_HAIRPIN, Flow, FlowKey,
     PROTO_TCP, PROTO_UDP,
 };
+use netmanager_api::causes::chain;
 use nix::{
     ifaddrs::getifaddrs,
     sys::socket::{AddressFamily, LinkAddr, MsgFlags, SockFlag, SockType, sendto, socket},
@@ -35,7 +36,6 @@ use tokio::{sync::watch, time::sleep};
 
 use crate::{
     datapath::{DatapathError, FlowTable},
-    follow::chain,
     janitor::{FlowSource, has_live_backend, is_over},
 };
 

@@ -12,6 +12,7 @@ use control_api::{
 use k8s_openapi::api::authentication::v1::{TokenReview, TokenReviewSpec, TokenReviewStatus};
 use kube::{Api, Client, api::PostParams};
 use netmanager_api::{
+    causes::chain,
     dial::HostPort,
     enrol::{
         AUDIENCE, EnrolRequest, Enrolled,
@@ -28,7 +29,7 @@ use tokio_rustls::TlsAcceptor;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, transport::Server};
 
-use crate::lead::{LeadConnector, chain, connect};
+use crate::lead::{LeadConnector, connect};
 
 /// The TokenReview key that holds the node of the token's pod (Kubernetes 1.30 and later).
 const NODE_NAME: &str = "authentication.kubernetes.io/node-name";

@@ -11,13 +11,11 @@
 use std::{path::PathBuf, time::Duration};
 
 use control_core::report::ClusterFacts;
+use netmanager_api::causes::chain;
 use tokio::{sync::watch, time::sleep};
 
 pub(crate) use self::sources::follow_sources;
-use crate::{
-    config::{self, Config},
-    lead::chain,
-};
+use crate::config::{self, Config};
 
 mod figures;
 mod file;

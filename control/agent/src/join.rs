@@ -20,6 +20,7 @@ use control_api::join::{
     NodeJoinRequest,
 };
 use netmanager_api::{
+    causes::chain,
     dial::HostPort,
     identity::{
         Identity, IdentityError, KeyRequest, RevokedList, Role, check_secret_mode,
@@ -34,7 +35,7 @@ use tokio::time::{Instant, sleep, timeout};
 use tonic::{Code, Status};
 
 pub use self::member::{certify_node, node_status};
-use crate::lead::{TlsLeadConnector, chain, connect};
+use crate::lead::{TlsLeadConnector, connect};
 
 mod member;
 

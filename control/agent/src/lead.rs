@@ -6,7 +6,6 @@
 
 use std::{
     collections::VecDeque,
-    hash::{BuildHasher, RandomState},
     io,
     sync::Arc,
     time::{Duration, Instant},
@@ -22,6 +21,8 @@ use control_core::{
 use futures::future::BoxFuture;
 use hyper_util::rt::TokioIo;
 use netmanager_api::{
+    backoff::{doubled, jittered, part_of, random},
+    causes::chain,
     conditions::Conditions,
     dial::{self, HostPort},
     identity::{
@@ -214,7 +215,7 @@ impl LeadClient {
                 () = shutdown.cancelled() => return,
                 () = tokio::time::sleep(wait) => {}
             }
-            pause = (pause * 2).min(longest);
+            pause = doubled(pause, longest);
         }
     }
 
@@ -560,37 +561,12 @@ pub(crate) fn connector(
     })
 }
 
-/// An error with all its causes, in one line.
-pub(crate) fn chain(error: &dyn std::error::Error) -> String {
-    let causes = std::iter::successors(Some(error), |error| error.source());
-    let mut texts: Vec<String> = causes.map(ToString::to_string).collect();
-    // Wrappers that add nothing, or quote their source.
-    texts.dedup_by(|text, before| before.ends_with(text.as_str()));
-    texts.join(": ")
-}
-
 /// The longest pause between two tries under a lease.
 ///
 /// Leads that come back wait one lease before they call a cluster lost: an agent must find one in time, also where
 /// the first that it tries is still away.
 fn longest_pause(lease: Duration) -> Duration {
     (lease / 4).clamp(SHORTEST_PAUSE, LONGEST_PAUSE)
-}
-
-/// Between half of `pause` and all of it.
-pub(crate) fn jittered(pause: Duration, random: u64) -> Duration {
-    let half = pause / 2;
-    half + part_of(half, random)
-}
-
-/// A uniformly distributed fraction of `time`.
-fn part_of(time: Duration, random: u64) -> Duration {
-    time.mul_f64((random % 1024) as f64 / 1024.0)
-}
-
-/// A number that differs between agents and calls; its quality does not matter.
-pub(crate) fn random() -> u64 {
-    RandomState::new().hash_one(0)
 }
 
 #[cfg(test)]
@@ -603,15 +579,6 @@ mod tests {
             assert!(longest_pause(lease) * 3 < lease, "{lease:?}");
         }
         assert_eq!(longest_pause(Duration::from_secs(600)), LONGEST_PAUSE);
-    }
-
-    #[test]
-    fn a_pause_is_jittered_within_its_upper_half() {
-        let pause = Duration::from_millis(100);
-        for random in [0, 1, 511, 1023, u64::MAX] {
-            let jittered = jittered(pause, random);
-            assert!(jittered >= pause / 2 && jittered <= pause, "{jittered:?}");
-        }
     }
 
     #[test]

@@ -11,6 +11,7 @@ use std::{
 
 use control_api::join::{MembershipClient, RenewDoorClient, RenewRequest};
 use netmanager_api::{
+    causes::chain,
     dial::HostPort,
     identity::{CertificateInfo, Credentials, IdentityError, KeyRequest, Role},
 };
@@ -95,7 +96,7 @@ impl Renewal {
                     tracing::info!(%holder, %lead, "renewed this process's certificate");
                     return Ok(());
                 }
-                Err(error) => failures.push(format!("{lead}: {}", crate::lead::chain(&error))),
+                Err(error) => failures.push(format!("{lead}: {}", chain(&error))),
             }
         }
         Err(failures.join("; "))

@@ -16,7 +16,7 @@ use std::{
 
 use control_api::worker::{Hello, WorkerReport};
 use control_core::{goal::Requests, report::InstanceId};
-use netmanager_api::{dial::HostPort, identity::RevokedList};
+use netmanager_api::{backoff::random, dial::HostPort, identity::RevokedList};
 use tokio::{
     sync::{mpsc, watch},
     time::{MissedTickBehavior, interval, sleep},
@@ -33,7 +33,7 @@ use crate::{
     calls::CallHandler,
     driver::{Driver, update},
     engine::changed,
-    lead::{LeadConnector, random},
+    lead::LeadConnector,
     lease::Lease,
     nodes::host_facts,
     now,

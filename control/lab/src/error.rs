@@ -3,6 +3,7 @@
 use std::{fmt, io, path::PathBuf};
 
 use control_core::goal::GoalErrors;
+use netmanager_api::causes::chain;
 
 #[derive(Debug, thiserror::Error)]
 pub enum LabError {
@@ -135,19 +136,8 @@ pub enum LabError {
     #[error("{failed} of the scenario's {total} claims failed")]
     ClaimsFailed { failed: usize, total: usize },
     /// The errors of steps that continue after a failure.
-    #[error("{}", .0.iter().map(chain).collect::<Vec<_>>().join("\n"))]
+    #[error("{}", .0.iter().map(|it| chain(it)).collect::<Vec<_>>().join("\n"))]
     Several(Vec<LabError>),
-}
-
-/// An error with its causes on one line.
-pub(crate) fn chain(error: &LabError) -> String {
-    let mut text = error.to_string();
-    let mut cause = std::error::Error::source(error);
-    while let Some(source) = cause {
-        text = format!("{text}: {source}");
-        cause = source.source();
-    }
-    text
 }
 
 impl LabError {

@@ -24,11 +24,12 @@ use std::{
 };
 
 use control_core::goal::Protocol;
+use netmanager_api::causes::chain;
 use serde::{Deserialize, Serialize};
 
 use self::relay::{Relay, Target};
 use crate::{
-    error::{LabError, chain},
+    error::LabError,
     folder::{HOST_NETNS, Lab},
     mesh,
     spec::{Kind, Machine, Spec},

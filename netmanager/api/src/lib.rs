@@ -8,11 +8,14 @@
 //!   [`codec`] and the certificates' roles, [`identity`]);
 //! - `enrol` (with the same feature): how a node of a Kubernetes cluster gets its certificate;
 //! - `relay` and `dial` (with the same feature): what a node and a relay say to each other, and how it connects;
-//! - `metrics` (with the same feature): how every daemon exports its numbers.
+//! - `metrics` (with the same feature): how every daemon exports its numbers;
+//! - [`backoff`] and [`causes`]: how every daemon paces its retries and words their errors.
 //!
 //! Versions N and N-1 must read each other's messages. The files under `tests/golden` expose every change.
 #![forbid(unsafe_code)]
 
+pub mod backoff;
+pub mod causes;
 pub mod cni;
 #[cfg(feature = "stream")]
 pub mod codec;

@@ -3,6 +3,7 @@
 use std::{error::Error, fs, path::Path};
 
 use netmanager_api::{
+    causes::chain,
     cni::{AttachmentKey, Refused, Reply, Request, Reserve, Reserved},
     stream::Pods,
 };
@@ -14,7 +15,6 @@ use super::{
 use crate::{
     attachments::{AttachError, Attachment, Attachments},
     datapath::{Datapath, Hook},
-    follow::chain,
     install::Chainer,
     links::Link,
     socket::pending_releases,

@@ -4,15 +4,13 @@ use std::{collections::BTreeMap, path::PathBuf, sync::Arc, time::SystemTime};
 
 use ebpf_common::{addr::NODE_ENDPOINT, layout::Endpoint};
 use netmanager_api::{
+    causes::chain,
     observe::{BackendRoute, NodePath, Outcome, Trace, TraceRequest, is_named},
     table::{PathState, PeerPath},
 };
 
 use super::node::Node;
-use crate::{
-    follow::chain,
-    observe::{DaemonQuery, NODE, Names, Plan, TraceWithProbe, pod_name, trace},
-};
+use crate::observe::{DaemonQuery, NODE, Names, Plan, TraceWithProbe, pod_name, trace};
 
 /// A probe that names no source port takes one from here on: above the ports that stacks take by themselves
 /// (Linux' `ip_local_port_range`, 32768 to 60999).

@@ -9,6 +9,7 @@ use std::{
 
 use ipnet::IpNet;
 use netmanager_api::{
+    causes::chain,
     conditions::Coordinate,
     stream::{InstanceRef, NodeTraffic, Pods},
     table::{Revision, Table},
@@ -25,7 +26,7 @@ use crate::{
     datapath::{
         BpfDatapath, Counts, Datapath, DatapathError, FlowAccounts, FlowTable, Hook, TrafficCounts,
     },
-    follow::{Outbox, chain},
+    follow::Outbox,
     guard,
     install::Chainer,
     janitor::{Census, Janitor, Limits},

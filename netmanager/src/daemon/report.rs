@@ -4,13 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ebpf_common::{addr::Mesh6, layout::Addr};
 use netmanager_api::{
+    causes::chain,
     stream::{DrainingFlows, Hello, InstanceRef, Measured},
     table::{Backend, BackendState, Service, Table},
 };
 
 use super::node::Node;
 use crate::{
-    follow::{Outbox, chain},
+    follow::Outbox,
     probe::{Probes, Targets, rtt::Interest},
 };
 

@@ -6,11 +6,11 @@ use std::{
 };
 
 use ebpf_common::layout::{PROTO_UDP, Settled, VIP_FOLLOW, Vip, VipKey};
+use netmanager_api::causes::chain;
 
 use super::{monotonic, node::Node};
 use crate::{
     datapath::DatapathError,
-    follow::chain,
     janitor::{Census, Facts},
     tickle::DeadBackends,
 };

@@ -3,10 +3,13 @@
 use std::collections::BTreeSet;
 
 use ebpf_common::layout::Addr;
-use netmanager_api::stream::{CallerTraffic, NodeTraffic};
+use netmanager_api::{
+    causes::chain,
+    stream::{CallerTraffic, NodeTraffic},
+};
 
 use super::{monotonic, node::Node};
-use crate::{datapath::DatapathError, follow::chain, traffic::DestinationTotals};
+use crate::{datapath::DatapathError, traffic::DestinationTotals};
 
 impl Node {
     /// Takes one reading. After an error the node reports no traffic rather than old rates.

@@ -8,6 +8,7 @@ use std::{
 };
 
 use netmanager_api::{
+    causes::chain,
     conditions::{Conditions, NodeCandidates},
     identity::Revoked,
     table::{PathCause, PathState, PeerPath, Table},
@@ -17,7 +18,6 @@ use tokio::{sync::watch, task::JoinSet, time::timeout};
 
 use super::{Settings, node::Node};
 use crate::{
-    follow::chain,
     paths::{
         candidates::Advertised,
         control::{Config, DeviceConfig, PeerConfig, Status},

@@ -12,7 +12,10 @@ use std::{
     time::Duration,
 };
 
-use netmanager_api::table::{Peer, Table};
+use netmanager_api::{
+    causes::chain,
+    table::{Peer, Table},
+};
 use tokio::{
     sync::watch,
     task::JoinSet,
@@ -22,7 +25,6 @@ use tokio_util::sync::CancellationToken;
 
 use super::{DaemonError, Settings};
 use crate::{
-    follow::chain,
     paths::{control::Status, shim},
     store::Store,
     tunnel::key_path,

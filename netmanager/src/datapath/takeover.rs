@@ -29,6 +29,7 @@ use aya::{
     maps::{MapData, MapInfo, ProgramArray, Queue},
 };
 use ebpf_common::layout::{CONFIG_HOLD_NEW, Config, LAYOUT_VERSION};
+use netmanager_api::causes::chain;
 use nix::time::{ClockId, clock_gettime};
 
 use super::{
@@ -43,7 +44,6 @@ use super::{
     retired, running,
     stem::{self, PROGRAMS},
 };
-use crate::follow::chain;
 
 /// Maximum duration of a hold. A pass over full maps takes a tenth of it.
 const HOLD: Duration = Duration::from_secs(2);

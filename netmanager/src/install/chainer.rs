@@ -15,13 +15,11 @@ use std::{
     time::Duration,
 };
 
+use netmanager_api::causes::chain;
 use tokio::sync::watch;
 
 use super::Install;
-use crate::{
-    follow::chain,
-    store::{Store, StoreError},
-};
+use crate::store::{Store, StoreError};
 
 /// The last known attached namespaces. After a reboot the agent's own pod may start later than theirs.
 const NAMESPACES_FILE: &str = "namespaces.json";

@@ -10,7 +10,10 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use netmanager_api::observe::{FlowsRequest, ObserveReply};
+use netmanager_api::{
+    causes::chain,
+    observe::{FlowsRequest, ObserveReply},
+};
 use tokio::{
     io::unix::AsyncFd,
     sync::{broadcast, mpsc, oneshot},
@@ -21,7 +24,6 @@ use super::{DaemonQuery, Names, event::flow_event};
 use crate::{
     daemon::monotonic,
     datapath::{DatapathError, FlowLog, LogCounters, LogCounts},
-    follow::chain,
 };
 
 /// Maximum lag of a follower, messages.

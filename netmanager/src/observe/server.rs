@@ -2,7 +2,10 @@
 
 use std::{io, sync::Arc, time::Duration};
 
-use netmanager_api::observe::{FlowsRequest, MAX_LINE, ObserveReply, Request, TraceRequest};
+use netmanager_api::{
+    causes::chain,
+    observe::{FlowsRequest, MAX_LINE, ObserveReply, Request, TraceRequest},
+};
 use tokio::{
     io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader},
     net::{
@@ -21,7 +24,6 @@ use super::{
 };
 use crate::{
     datapath::{FlowLog, LogCounters},
-    follow::chain,
     socket::NodeSocket,
 };
 

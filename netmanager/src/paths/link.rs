@@ -11,6 +11,8 @@
 
 use std::{net::SocketAddr, time::Duration};
 
+use netmanager_api::backoff::doubled;
+
 use super::message::Train;
 
 /// A direct path has failed when two sends are unanswered, the second for this long. A probe is answered within 1 s. One
@@ -211,7 +213,7 @@ impl Link {
     }
 
     fn begin_trial(&mut self, now: Duration) {
-        self.backoff = (self.backoff * 2).clamp(MIN_BACKOFF, MAX_BACKOFF);
+        self.backoff = doubled(self.backoff, MAX_BACKOFF).max(MIN_BACKOFF);
         self.trial_ends = now + TRIAL;
         self.trial_bytes = TRIAL_BYTES;
         self.next_trial = self.trial_ends + self.backoff;
@@ -251,7 +253,7 @@ impl Link {
     pub(super) fn due_handshake(&mut self, now: Duration) -> Option<Train> {
         let handshake = self.handshake.as_mut().filter(|it| now >= it.due)?;
         handshake.due = now + handshake.retry;
-        handshake.retry = (handshake.retry * 2).min(MAX_BACKOFF);
+        handshake.retry = doubled(handshake.retry, MAX_BACKOFF);
         Some(handshake.initiation.clone())
     }
 

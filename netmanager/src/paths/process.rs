@@ -10,6 +10,7 @@ use std::{
     time::Duration,
 };
 
+use netmanager_api::backoff::doubled;
 use tokio::{
     net::UnixStream,
     sync::watch,
@@ -129,7 +130,7 @@ impl Supervisor {
                 tracing::warn!(%error, log = %log.display(), "the path manager is unavailable: no NAT hole punching or relaying");
             }
             sleep(delay).await;
-            delay = (delay * 2).min(MAX_RETRY_DELAY);
+            delay = doubled(delay, MAX_RETRY_DELAY);
         }
     }
 

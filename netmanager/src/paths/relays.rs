@@ -12,6 +12,7 @@ use std::{
 
 use bytes::Bytes;
 use netmanager_api::{
+    causes::chain,
     identity::RevokedList,
     relay::{Frame, Peers},
     table::PathCause,
@@ -22,7 +23,6 @@ use super::{
     control::Config,
     relay::{self, Dialled, Received, Sender},
 };
-use crate::follow::chain;
 
 /// Connections stay this long after the last peer has left the shim.
 const LINGER: Duration = Duration::from_secs(60);

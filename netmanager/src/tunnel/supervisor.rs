@@ -12,6 +12,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use netmanager_api::backoff::exponential;
 use nix::{sys::signal::Signal, unistd::Pid};
 
 use super::{
@@ -107,9 +108,7 @@ impl RestartBackoff {
             *self = Self::default();
             return;
         }
-        let rest = MIN_REST
-            .saturating_mul(1 << self.failures.min(10))
-            .min(MAX_REST);
+        let rest = exponential(MIN_REST, self.failures, MAX_REST);
         self.failures += 1;
         self.until = Some(now + rest);
     }

@@ -22,6 +22,8 @@
 
 use std::time::{Duration, Instant};
 
+use netmanager_api::backoff::exponential;
+
 use crate::driver::{
     State,
     health::{Check, Health, Plan},
@@ -424,9 +426,9 @@ impl Lifecycle {
     }
 
     fn back_off(&mut self) -> Duration {
-        let doubled = BACK_OFF.saturating_mul(1 << self.failures.min(16));
+        let delay = exponential(BACK_OFF, self.failures, BACK_OFF_MAX);
         self.failures = self.failures.saturating_add(1);
-        doubled.min(BACK_OFF_MAX)
+        delay
     }
 }
 

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use http::{HeaderValue, Request, StatusCode, header};
 use http_body_util::{BodyExt, Empty, Limited};
 use hyper_util::rt::TokioIo;
-use netmanager_api::dial;
+use netmanager_api::{causes::chain, dial};
 use rustls::{ClientConfig, RootCertStore, crypto::ring::default_provider};
 use rustls_pki_types::{CertificateDer, ServerName, pem::PemObject};
 use tokio::{
@@ -22,7 +22,7 @@ use tokio::{
 };
 use tokio_rustls::TlsConnector;
 
-use crate::{config::Url, lead::chain};
+use crate::config::Url;
 
 /// Longer than any dial, whose own error says more.
 const REQUEST_TIMEOUT: Duration = dial::TIMEOUT.saturating_add(Duration::from_secs(10));

@@ -6,6 +6,7 @@ use control_api::join::{
     MembershipClient, NodeRequest, NodeStatus, RenewDoorClient, StatusRequest,
 };
 use netmanager_api::{
+    causes::chain,
     dial::HostPort,
     identity::{Credentials, KeyRequest, files::Files},
 };
@@ -13,7 +14,7 @@ use tokio::time::timeout;
 use tonic::{Code, Response, Status, transport::Channel};
 
 use super::{ANSWER, JoinError, file_error};
-use crate::lead::{TlsLeadConnector, chain, connect};
+use crate::lead::{TlsLeadConnector, connect};
 
 /// Asks the leads for the status of the node whose credentials are in `dir`.
 pub async fn node_status(dir: &Path, leads: &[HostPort]) -> Result<NodeStatus, JoinError> {

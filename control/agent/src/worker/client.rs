@@ -14,6 +14,8 @@ use control_api::{
 use control_core::report::InstanceId;
 use futures::{FutureExt, future::BoxFuture};
 use netmanager_api::{
+    backoff::{doubled, jittered, random},
+    causes::chain,
     dial::HostPort,
     identity::{CertificateInfo, RevokedList, SERVER_NAME, VerifiedStream},
 };
@@ -30,7 +32,7 @@ use tonic::transport::{Channel, Endpoint};
 
 use crate::{
     calls::{CALL_WINDOW, CALLS_WINDOW, CallHandler},
-    lead::{LeadConnection, LeadConnector, Renewals, chain, connect, connector, jittered, random},
+    lead::{LeadConnection, LeadConnector, Renewals, connect, connector},
     now,
 };
 
@@ -163,7 +165,7 @@ impl AgentClient {
             delay = match disconnect {
                 Disconnect::Refused(_) => REFUSED_DELAY,
                 _ if was_admitted => MIN_RETRY_DELAY,
-                _ => (delay * 2).min(MAX_RETRY_DELAY),
+                _ => doubled(delay, MAX_RETRY_DELAY),
             };
             sleep(jittered(delay, random())).await;
         }

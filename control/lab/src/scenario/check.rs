@@ -10,13 +10,14 @@ use control_core::{
     goal::{self, GoalErrors, Grantee, yaml},
     text::listed,
 };
+use netmanager_api::causes::chain;
 use serde_json::json;
 
 use super::document::{
     Application, Claim, Document, Event, Instances, Load, Program, Requests, Target, Time,
 };
 use crate::{
-    error::{LabError, chain},
+    error::LabError,
     spec::{Kind, Spec},
     topology,
 };

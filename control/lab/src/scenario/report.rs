@@ -6,6 +6,7 @@ use std::{
 };
 
 use control_core::text::printable;
+use netmanager_api::causes::chain;
 use plotters::style::RGBAColor;
 use serde::Serialize;
 use serde_json::json;
@@ -15,10 +16,7 @@ use super::{
     plots::{self, Plot},
     recording::{Recording, Statistics, Verdict, milliseconds},
 };
-use crate::{
-    error::{LabError, chain},
-    folder::Lab,
-};
+use crate::{error::LabError, folder::Lab};
 
 const STYLE: &str = include_str!("report.css");
 
@@ -103,7 +101,7 @@ impl Summary {
             scenario: scenario.document.name.0.to_string(),
             lab: lab.to_owned(),
             holds: error.is_none() && claims.iter().all(|it| it.holds),
-            error: error.map(chain),
+            error: error.map(|error| chain(error)),
             duration_s: recording.end_s,
             events,
             claims,

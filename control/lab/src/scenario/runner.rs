@@ -11,6 +11,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use netmanager_api::causes::chain;
 use serde_json::{Map, Value, json};
 
 use super::{
@@ -25,7 +26,7 @@ use super::{
 };
 use crate::{
     down,
-    error::{LabError, chain},
+    error::LabError,
     faults::{self, Traffic},
     interrupt,
     process::inside,

@@ -17,7 +17,10 @@ use axum::{Router, body::Body};
 use bytes::Bytes;
 use control_core::base::KnowledgeBase;
 use http::Request;
-use netmanager_api::identity::{Access, Identity, Role};
+use netmanager_api::{
+    causes::chain,
+    identity::{Access, Identity, Role},
+};
 use tokio::{
     runtime::{Builder, Runtime},
     time::{Instant, advance, sleep_until},
@@ -278,17 +281,6 @@ async fn live(settings: Settings, world: World, stage: SharedStage) {
         Err(error) => Err(format!("did not start: {}", chain(&error))),
     };
     *lock(&stage) = Stage::Ended(ended.err().unwrap_or_default());
-}
-
-/// An error with its causes.
-fn chain(error: &dyn std::error::Error) -> String {
-    let mut text = error.to_string();
-    let mut source = error.source();
-    while let Some(cause) = source {
-        text = format!("{text}: {cause}");
-        source = cause.source();
-    }
-    text
 }
 
 /// A host's handler of incoming messages.

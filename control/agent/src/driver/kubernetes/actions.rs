@@ -16,6 +16,7 @@ use kube::{
     Api, Client, Error, Resource,
     api::{DeleteParams, Patch, PatchParams},
 };
+use netmanager_api::causes::chain;
 use serde::de::DeserializeOwned;
 use serde_json::json;
 use tokio::{
@@ -277,7 +278,7 @@ pub(super) fn judge(service: &ServiceName, error: &Error) -> Failure {
         Error::Api(status) if (400..500).contains(&status.code) => {
             Failure::Denied(status.message.clone())
         }
-        error => Failure::Passes(crate::lead::chain(error)),
+        error => Failure::Passes(chain(error)),
     }
 }
 

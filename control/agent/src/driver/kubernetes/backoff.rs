@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use netmanager_api::backoff::doubled;
 use tokio::time::Instant;
 
 const FIRST: Duration = Duration::from_secs(1);
@@ -23,7 +24,7 @@ impl Backoff {
     pub(super) fn next(self, now: Instant) -> Self {
         Self {
             due: now + self.pause,
-            pause: (self.pause * 2).min(LONGEST),
+            pause: doubled(self.pause, LONGEST),
         }
     }
 }

@@ -40,6 +40,7 @@ use kube::{
         watcher,
     },
 };
+use netmanager_api::causes::chain;
 use serde_json::json;
 use tokio::{
     net::TcpListener,
@@ -54,7 +55,7 @@ use self::{
     timers::{Candidate, LEASE_DURATION, Record, Step, Term},
 };
 use super::request::put;
-use crate::{lead::chain, now};
+use crate::now;
 
 /// The Lease, in the agent's own namespace.
 const LEASE: &str = "weft-agent";

@@ -10,11 +10,12 @@ use control_api::call::{CHUNK, ExecQuery, Frame};
 use futures::{Sink, SinkExt, Stream, StreamExt};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Status;
 use kube::{Client, Error, api::AttachParams, core::Request};
+use netmanager_api::causes::chain;
 use serde_json::json;
 use tokio::{sync::mpsc, time::timeout};
 
 use super::{instance_pods::InstancePod, logs::OPEN_TIMEOUT};
-use crate::{driver::CallChannels, lead::chain};
+use crate::driver::CallChannels;
 
 /// The streams (k8s.io/apimachinery, pkg/util/remotecommand).
 const STDIN: u8 = 0;

@@ -8,16 +8,14 @@ use control_core::report::InstanceId;
 use futures::{AsyncRead, AsyncReadExt};
 use k8s_openapi::api::core::v1::Pod;
 use kube::{Api, Client, Error, api::LogParams};
+use netmanager_api::causes::chain;
 use tokio::{
     sync::{mpsc, watch},
     time::{Instant, sleep, timeout, timeout_at},
 };
 
 use super::instance_pods::{InstancePod, InstancePods};
-use crate::{
-    driver::{State, Statuses},
-    lead::chain,
-};
+use crate::driver::{State, Statuses};
 
 #[cfg(test)]
 mod tests;

@@ -20,6 +20,7 @@ use kube::{
     },
     runtime::events::{Event, EventType, Recorder},
 };
+use netmanager_api::causes::chain;
 use serde_json::{Value, json};
 use tokio::time::{Instant, timeout};
 
@@ -29,7 +30,6 @@ use super::{
     ownership::{check, put_own},
     request::{ANSWER, AT_ONCE, gone_is_done, put},
 };
-use crate::lead::chain;
 
 /// The interval of a warning whose cause lasts: the API server keeps events for an hour.
 const REMINDER: Duration = Duration::from_secs(30 * 60);
