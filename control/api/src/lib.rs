@@ -19,6 +19,7 @@ pub mod announce;
 pub mod call;
 pub mod declared;
 pub mod http;
+pub mod https;
 pub mod join;
 pub mod line;
 pub mod permits;

@@ -1,19 +1,13 @@
 //! One HTTP request on a connection of its own. Redirects are not followed, so a token reaches only its own server.
 
-use std::{
-    io,
-    path::{Path, PathBuf},
-    sync::Arc,
-    time::Duration,
-};
+use std::{io, path::PathBuf, time::Duration};
 
 use bytes::Bytes;
+use control_api::https;
 use http::{HeaderValue, Request, StatusCode, header};
-use http_body_util::{BodyExt, Empty, Limited};
-use hyper_util::rt::TokioIo;
+use http_body_util::{BodyExt, Full, Limited};
 use netmanager_api::{causes::chain, dial};
-use rustls::{ClientConfig, RootCertStore, crypto::ring::default_provider};
-use rustls_pki_types::{CertificateDer, ServerName, pem::PemObject};
+use rustls_pki_types::ServerName;
 use tokio::{
     io::{AsyncRead, AsyncWrite},
     net::TcpStream,
@@ -28,6 +22,7 @@ use crate::config::Url;
 const REQUEST_TIMEOUT: Duration = dial::TIMEOUT.saturating_add(Duration::from_secs(10));
 /// Kepler lists every process of its node.
 const MAX_RESPONSE_BYTES: usize = 16 << 20;
+const NO_ROOTS: &str = "no CA certificates found: install ca-certificates, or set sources.ca_file";
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct HttpClient {
@@ -53,7 +48,7 @@ impl HttpClient {
         if let Some(token) = token {
             request = request.header("auth-token", token);
         }
-        let request = request.body(Empty::new());
+        let request = request.body(Full::default());
         let request = request.map_err(|error| format!("failed to get {url}: {error}"))?;
         let answer = timeout(REQUEST_TIMEOUT, self.send(url, request)).await;
         answer
@@ -65,7 +60,7 @@ impl HttpClient {
             .map_err(|error| format!("failed to get {url}: {}", chain(&error)))
     }
 
-    async fn send(&self, url: &Url, request: Request<Empty<Bytes>>) -> io::Result<Bytes> {
+    async fn send(&self, url: &Url, request: Request<Full<Bytes>>) -> io::Result<Bytes> {
         if !url.is_tls {
             let tcp = TcpStream::connect(url.target.to_string()).await?;
             return exchange(tcp, request).await;
@@ -78,60 +73,28 @@ impl HttpClient {
             }
         };
         let ca_file = self.ca_file.clone();
-        let connector = spawn_blocking(move || connector(ca_file.as_deref())).await??;
+        // The authorities are read anew, so that a change needs no restart.
+        let config = spawn_blocking(move || https::client_config(ca_file.as_deref(), NO_ROOTS));
+        let connector = TlsConnector::from(config.await?.map_err(io::Error::other)?);
         let handshake = |tcp| connector.connect(name.clone(), tcp);
         let tls = dial::connect_with(&url.target, handshake).await?;
         exchange(tls, request).await
     }
 }
 
-/// Reads the authorities anew, so that a change needs no restart.
-fn connector(ca_file: Option<&Path>) -> io::Result<TlsConnector> {
-    let authorities = match ca_file {
-        Some(file) => CertificateDer::pem_file_iter(file)
-            .and_then(Iterator::collect)
-            .map_err(|error| {
-                io::Error::other(format!("failed to read {}: {error}", file.display()))
-            })?,
-        None => rustls_native_certs::load_native_certs().certs,
-    };
-    let mut roots = RootCertStore::empty();
-    let (known, _) = roots.add_parsable_certificates(authorities);
-    if known == 0 {
-        return Err(io::Error::other(match ca_file {
-            Some(file) => format!("{} holds no certificate (PEM)", file.display()),
-            None => "no CA certificates found: install ca-certificates, or set sources.ca_file"
-                .to_owned(),
-        }));
-    }
-    let config = ClientConfig::builder_with_provider(Arc::new(default_provider()))
-        .with_safe_default_protocol_versions()
-        .map_err(io::Error::other)?
-        .with_root_certificates(roots)
-        .with_no_client_auth();
-    Ok(TlsConnector::from(Arc::new(config)))
-}
-
-async fn exchange<S>(stream: S, request: Request<Empty<Bytes>>) -> io::Result<Bytes>
+async fn exchange<S>(stream: S, request: Request<Full<Bytes>>) -> io::Result<Bytes>
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
-    let handshake = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await;
-    let (mut sender, connection) = handshake.map_err(io::Error::other)?;
-    // The connection ends when this drops the sender. Its errors reach the response.
-    let response = async move {
-        let response = sender
-            .send_request(request)
-            .await
-            .map_err(io::Error::other)?;
+    let body = https::exchange(stream, request, |response| async move {
         check(response.status())?;
         let body = Limited::new(response.into_body(), MAX_RESPONSE_BYTES);
         match body.collect().await {
             Ok(body) => Ok(body.to_bytes()),
             Err(error) => Err(io::Error::other(error)),
         }
-    };
-    tokio::join!(response, connection).0
+    });
+    body.await.map_err(io::Error::other)?
 }
 
 /// An error's body is not read: it may repeat the token.

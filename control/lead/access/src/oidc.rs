@@ -23,9 +23,9 @@ mod tests;
 
 use std::{error::Error, path::Path, sync::Arc, time::Duration};
 
+use control_api::https;
 use jsonwebtoken::Algorithm;
-use rustls::{ClientConfig, RootCertStore, crypto::ring::default_provider};
-use rustls_pki_types::{CertificateDer, pem::PemObject};
+use rustls::ClientConfig;
 use tokio::{
     sync::{Notify, Semaphore, watch},
     time::{Instant, sleep, timeout},
@@ -189,24 +189,8 @@ impl Provider {
 
 /// TLS to an issuer whose authority is in the file `ca`, or known to this machine.
 fn tls(ca: Option<&Path>) -> Result<Arc<ClientConfig>, String> {
-    let authorities = match ca {
-        Some(file) => CertificateDer::pem_file_iter(file)
-            .and_then(Iterator::collect)
-            .map_err(|error| format!("failed to read {}: {error}", file.display()))?,
-        None => rustls_native_certs::load_native_certs().certs,
-    };
-    let mut roots = RootCertStore::empty();
-    let (known, _) = roots.add_parsable_certificates(authorities);
-    if known == 0 {
-        return Err(match ca {
-            Some(file) => format!("{} holds no certificate (PEM)", file.display()),
-            None => "this machine has no trusted CA certificates: name a file with the OIDC issuer's CA certificate".to_owned(),
-        });
-    }
-    let config = ClientConfig::builder_with_provider(Arc::new(default_provider()))
-        .with_safe_default_protocol_versions()
-        .map_err(|error| error.to_string())?
-        .with_root_certificates(roots)
-        .with_no_client_auth();
-    Ok(Arc::new(config))
+    https::client_config(
+        ca,
+        "this machine has no trusted CA certificates: name a file with the OIDC issuer's CA certificate",
+    )
 }

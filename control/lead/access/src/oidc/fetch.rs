@@ -9,15 +9,12 @@
 use std::{io, str::FromStr, sync::Arc, time::Duration};
 
 use axum::body::{Body, Bytes, to_bytes};
+use control_api::https;
 use http::{
     Method, Request, StatusCode, Uri,
     header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, HOST, USER_AGENT},
 };
-use hyper::client::conn::http1::handshake;
-use hyper_util::{
-    client::legacy::connect::{HttpConnector, dns::GaiResolver},
-    rt::TokioIo,
-};
+use hyper_util::client::legacy::connect::{HttpConnector, dns::GaiResolver};
 use rustls::ClientConfig;
 use rustls_pki_types::ServerName;
 use serde::Deserialize;
@@ -141,13 +138,12 @@ pub(super) async fn request(
         .await
         .map_err(|error| FetchError::Connect(uri.clone(), error))?;
     let broke = |error| FetchError::Http(uri.clone(), error);
-    let (mut sender, connection) = handshake(TokioIo::new(stream)).await.map_err(broke)?;
     let path = uri.path_and_query().map_or("/", |path| path.as_str());
     let mut request = Request::get(path)
         .header(HOST, uri.authority().map_or(&*host, |it| it.as_str()))
         .header(ACCEPT, "application/json")
         .header(USER_AGENT, "weft");
-    let mut body = Body::empty();
+    let mut body = String::new();
     let mut expected = vec![StatusCode::OK];
     if let Some(form) = form {
         request = request
@@ -156,29 +152,20 @@ pub(super) async fn request(
         if let Some(credentials) = form.authorization {
             request = request.header(AUTHORIZATION, credentials);
         }
-        body = form.body.into();
+        body = form.body;
         expected.extend([StatusCode::BAD_REQUEST, StatusCode::UNAUTHORIZED]);
     }
     let request = request
-        .body(body)
+        .body(body.into())
         .expect("the parts of an address are good for a request");
-    let answered = async {
-        let answer = sender.send_request(request).await.map_err(broke)?;
+    let answered = https::exchange(stream, request, |answer| async move {
         if !expected.contains(&answer.status()) {
             return Err(FetchError::Status(uri.clone(), answer.status()));
         }
         let body = to_bytes(Body::new(answer.into_body()), ANSWER_LIMIT).await;
         body.map_err(|error| FetchError::Body(uri.clone(), error))
-    };
-    // A connection error surfaces through the request.
-    let carried = async {
-        let _ = connection.await;
-        std::future::pending().await
-    };
-    tokio::select! {
-        answer = answered => answer,
-        never = carried => never,
-    }
+    });
+    answered.await.map_err(broke)?
 }
 
 #[cfg(test)]

@@ -10,6 +10,7 @@ use ring::{
     rand::SystemRandom,
     signature::{Ed25519KeyPair, KeyPair},
 };
+use rustls::{RootCertStore, crypto::ring::default_provider};
 use serde_json::{Value, json};
 
 use self::signer::{Signer, token};
