@@ -10,9 +10,9 @@ use std::{
 use serde::Serialize;
 
 use crate::goal::{
-    Application, Constraints, Grantee, Latency, Link, Portion, Runtime, Service, UpdatePolicy,
-    Weights,
-    runtime::{Probe, ProbeCheck, Volume},
+    Application, Autoscale, Budget, Constraints, Grant, Grantee, Ingress, Latency, Link, Port,
+    Portion, Requests, Runtime, Service, UpdatePolicy, Weights,
+    runtime::{ConfigFile, Limits, Probe, ProbeCheck, SecretUse, Volume},
 };
 
 /// Stands for the value of a variable, a file or a pod template: any of them may hold a password.
@@ -141,8 +141,10 @@ fn fields(goal: &Application) -> Values {
     }
     all.option("links", goal.links_all().then_some("all"));
     all.option("domain", domain.as_ref());
-    all.option("budget.watts", budget.and_then(|it| it.watts));
-    all.option("budget.carbon", budget.and_then(|it| it.carbon_g_h));
+    if let Some(Budget { watts, carbon_g_h }) = *budget {
+        all.option("budget.watts", watts);
+        all.option("budget.carbon", carbon_g_h);
+    }
     for it in links.iter().filter(|it| it.implied.is_none()) {
         let Link {
             from,
@@ -179,14 +181,14 @@ fn fields(goal: &Application) -> Values {
         let text = text.trim_end_matches('0').trim_end_matches('.');
         all.below("weights").put(term, text);
     }
-    for grant in grants {
-        let mut fields = all.below(match &grant.to {
+    for Grant { services, to } in grants {
+        let mut fields = all.below(match to {
             Grantee::Namespace(namespace) => format!("grants.toNamespace.{namespace}"),
             Grantee::HostsOf(cluster) => format!("grants.toHostsOf.{cluster}"),
         });
-        match grant.services.is_empty() {
+        match services.is_empty() {
             true => fields.put("services", "all"),
-            false => fields.flow("services", &grant.services),
+            false => fields.flow("services", services),
         }
     }
     all.unless_default("priority", priority);
@@ -210,7 +212,7 @@ fn service(mut fields: Fields<'_>, goal: &Service) {
         command,
         ports: _,
         replicas,
-        requests,
+        requests: Requests { cpu, memory, gpus },
         env,
         writers,
         constraints:
@@ -247,9 +249,9 @@ fn service(mut fields: Fields<'_>, goal: &Service) {
     }
     ports(&mut fields, goal);
     fields.put("replicas", replicas);
-    fields.unless_default("requests.cpu", &requests.cpu);
-    fields.unless_default("requests.memory", &requests.memory);
-    fields.unless_default("requests.gpu", &requests.gpus);
+    fields.unless_default("requests.cpu", cpu);
+    fields.unless_default("requests.memory", memory);
+    fields.unless_default("requests.gpu", gpus);
     for (name, value) in env {
         fields.below("env").hide(name, value);
     }
@@ -262,12 +264,15 @@ fn service(mut fields: Fields<'_>, goal: &Service) {
     for (policy, addresses) in vips {
         fields.flow(&format!("vips.{policy}"), addresses);
     }
-    for users in ingress {
-        fields.put(&format!("ingress.{}.rate", users.cluster), users.rate);
-        fields.option(
-            &format!("ingress.{}.maxLatency", users.cluster),
-            users.max_latency.map(exact),
-        );
+    for Ingress {
+        cluster,
+        rate,
+        max_latency,
+    } in ingress
+    {
+        let mut users = fields.below(format_args!("ingress.{cluster}"));
+        users.put("rate", rate);
+        users.option("maxLatency", max_latency.map(exact));
     }
     fields.unless_default("anyPort", any_port);
     fields.flow("aliases", aliases);
@@ -286,30 +291,44 @@ fn service(mut fields: Fields<'_>, goal: &Service) {
     fields.option("maxSurge", max_surge.map(portion));
     fields.flow("spread", spread);
     if let Some(it) = autoscale {
+        let Autoscale {
+            min,
+            max,
+            cpu_percent,
+            calls_per_instance,
+            predict,
+        } = *it;
         let mut autoscale = fields.below("autoscale");
-        autoscale.put("min", it.min);
-        autoscale.put("max", it.max);
-        autoscale.option("cpu", it.cpu_percent.map(|percent| format!("{percent}%")));
-        autoscale.option("callsPerInstance", it.calls_per_instance);
-        autoscale.unless_default("predict", &it.predict);
+        autoscale.put("min", min);
+        autoscale.put("max", max);
+        autoscale.option("cpu", cpu_percent.map(|percent| format!("{percent}%")));
+        autoscale.option("callsPerInstance", calls_per_instance);
+        autoscale.unless_default("predict", &predict);
     }
     runtime_fields(fields, runtime);
 }
 
 fn ports(fields: &mut Fields<'_>, goal: &Service) {
     for it in &goal.ports {
-        let mut port = fields.below(format_args!("ports.{}", it.name));
-        port.put("port", it.port);
+        let Port {
+            ref name,
+            protocol,
+            port: number,
+            target_port,
+            follow,
+        } = *it;
+        let mut port = fields.below(format_args!("ports.{name}"));
+        port.put("port", number);
         port.option(
             "targetPort",
-            Some(it.target_port).filter(|port| *port != it.port),
+            Some(target_port).filter(|port| *port != number),
         );
-        port.flow_unless_default("protocol", &it.protocol);
-        port.unless_default("follow", &it.follow);
-        let is_unprobed = goal.runtime.unprobed_ports.contains(&it.target_port);
+        port.flow_unless_default("protocol", &protocol);
+        port.unless_default("follow", &follow);
+        let is_unprobed = goal.runtime.unprobed_ports.contains(&target_port);
         port.option("readiness", is_unprobed.then_some(false));
         let own = goal.published.iter();
-        for own in own.filter(|own| (own.protocol, own.vip_port) == (it.protocol, it.port)) {
+        for own in own.filter(|own| (own.protocol, own.vip_port) == (protocol, number)) {
             port.put("publish.port", own.port);
             port.flow("publish.clusters", &own.clusters);
         }
@@ -328,7 +347,7 @@ fn runtime_fields(mut fields: Fields<'_>, runtime: &Runtime) {
         volumes,
         files,
         secrets,
-        limits,
+        limits: Limits { cpu, memory },
         restart,
         args,
         in_image: _,
@@ -354,18 +373,23 @@ fn runtime_fields(mut fields: Fields<'_>, runtime: &Runtime) {
     for it in volumes {
         volume(fields.below(format_args!("volumes.{}", it.name)), it);
     }
-    for it in files {
-        let mut file = fields.below(format_args!("files.{}", it.path));
-        file.hide("content", &it.content);
-        file.put("mode", format_args!("{:04o}", it.mode));
+    for ConfigFile {
+        path,
+        content,
+        mode,
+    } in files
+    {
+        let mut file = fields.below(format_args!("files.{path}"));
+        file.hide("content", content);
+        file.put("mode", format_args!("{mode:04o}"));
     }
-    for it in secrets {
-        let mut secret = fields.below(format_args!("secrets.{}", it.name));
-        secret.option("env", it.env.as_ref());
-        secret.option("path", it.path.as_ref());
+    for SecretUse { name, env, path } in secrets {
+        let mut secret = fields.below(format_args!("secrets.{name}"));
+        secret.option("env", env.as_ref());
+        secret.option("path", path.as_ref());
     }
-    fields.unless_default("limits.cpu", &limits.cpu);
-    fields.unless_default("limits.memory", &limits.memory);
+    fields.unless_default("limits.cpu", cpu);
+    fields.unless_default("limits.memory", memory);
     fields.option("limits.memory", uncapped_memory.then_some("none"));
     fields.flow_unless_default("restart", restart);
     fields.flow("args", args);
@@ -380,7 +404,15 @@ fn runtime_fields(mut fields: Fields<'_>, runtime: &Runtime) {
 }
 
 fn probe(mut fields: Fields<'_>, probe: &Probe) {
-    match &probe.check {
+    let Probe {
+        check,
+        initial_delay_s,
+        period_s,
+        timeout_s,
+        failure_threshold,
+        success_threshold,
+    } = probe;
+    match check {
         ProbeCheck::Grpc { port, service } => {
             fields.put("grpc.port", port);
             fields.unless_default("grpc.service", service);
@@ -399,19 +431,29 @@ fn probe(mut fields: Fields<'_>, probe: &Probe) {
         ProbeCheck::Tcp { port } => fields.put("tcpSocket.port", port),
         ProbeCheck::Exec { command } => fields.flow("exec.command", command),
     }
-    fields.put("initialDelaySeconds", probe.initial_delay_s);
-    fields.put("periodSeconds", probe.period_s);
-    fields.put("timeoutSeconds", probe.timeout_s);
-    fields.put("failureThreshold", probe.failure_threshold);
-    fields.put("successThreshold", probe.success_threshold);
+    fields.put("initialDelaySeconds", initial_delay_s);
+    fields.put("periodSeconds", period_s);
+    fields.put("timeoutSeconds", timeout_s);
+    fields.put("failureThreshold", failure_threshold);
+    fields.put("successThreshold", success_threshold);
 }
 
 fn volume(mut fields: Fields<'_>, volume: &Volume) {
-    fields.put("mountPath", &volume.mount_path);
-    fields.option("hostPath", volume.host_path.as_ref());
-    fields.unless_default("readOnly", &volume.read_only);
-    fields.option("shared", volume.shared);
-    fields.option("emptyDir", volume.empty_dir.then_some("{}"));
-    fields.option("size", volume.size);
-    fields.option("storageClassName", volume.storage_class.as_ref());
+    let Volume {
+        name: _,
+        mount_path,
+        host_path,
+        read_only,
+        shared,
+        empty_dir,
+        size,
+        storage_class,
+    } = volume;
+    fields.put("mountPath", mount_path);
+    fields.option("hostPath", host_path.as_ref());
+    fields.unless_default("readOnly", read_only);
+    fields.option("shared", *shared);
+    fields.option("emptyDir", empty_dir.then_some("{}"));
+    fields.option("size", *size);
+    fields.option("storageClassName", storage_class.as_ref());
 }
