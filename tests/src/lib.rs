@@ -16,15 +16,12 @@ pub mod pinned;
 pub mod program;
 pub mod raw;
 pub mod relay;
-pub mod steal;
-pub mod still;
 pub mod topology;
 pub mod traffic;
-pub mod wait;
 
 pub use binary::binary;
 pub use netns::{Netns, Process};
-pub use wait::{Stopwatch, wait_for};
+pub use weft_testkit::wait::{Stopwatch, wait_for};
 
 /// Prints a test program's summary or error and returns its exit code.
 pub fn end(result: anyhow::Result<impl std::fmt::Display>) -> std::process::ExitCode {

@@ -63,7 +63,7 @@ impl Netns {
     /// When iproute2 is missing or the capability to make namespaces is.
     pub fn new(label: &str) -> Result<Self, NetnsError> {
         // Start its threads outside: they never exit and would keep the namespace and its links alive.
-        let _ = crate::still::stood_still();
+        let _ = weft_testkit::still::stood_still();
         let number = NEXT.fetch_add(1, Ordering::Relaxed);
         let name = format!("weft-t-{label}-{}-{number}", std::process::id());
         succeed(Command::new("ip").args(["netns", "add", &name]), "the host")?;

@@ -21,8 +21,9 @@ use nix::sys::{
     },
     time::TimeVal,
 };
+use weft_testkit::wait::slowed;
 
-use crate::{Netns, Stopwatch, wait::slowed};
+use crate::{Netns, Stopwatch};
 
 mod server;
 

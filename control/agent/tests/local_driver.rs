@@ -28,6 +28,7 @@ use weft_agent::{
         local::{AgentPaths, LocalDriver, LocalError},
     },
 };
+use weft_testkit::wait::{ensure, retry};
 
 #[path = "local_driver/cgroups.rs"]
 mod cgroups;
@@ -271,11 +272,9 @@ fn shell(script: &str) -> Run {
 }
 
 fn wait_for(what: &str, mut condition: impl FnMut() -> bool) {
-    let deadline = Instant::now() + Duration::from_secs(60);
-    while !condition() {
-        assert!(Instant::now() < deadline, "{what} did not happen");
-        std::thread::sleep(Duration::from_millis(5));
-    }
+    retry(Duration::from_secs(60), Duration::from_millis(5), || {
+        ensure(condition(), format!("{what} did not happen"))
+    });
 }
 
 fn status(driver: &LocalDriver, id: &InstanceId) -> Status {
@@ -294,15 +293,10 @@ fn wait_for_status(
     id: &InstanceId,
     condition: impl Fn(&Status) -> bool,
 ) -> Status {
-    let deadline = Instant::now() + Duration::from_secs(60);
-    loop {
+    retry(Duration::from_secs(60), Duration::from_millis(5), || {
         let status = status(driver, id);
-        if condition(&status) {
-            return status;
-        }
-        assert!(Instant::now() < deadline, "it stays {status:?}");
-        std::thread::sleep(Duration::from_millis(5));
-    }
+        ensure(condition(&status), format!("it stays {status:?}")).map(|()| status)
+    })
 }
 
 #[test]

@@ -1,9 +1,5 @@
 //! A relay's Prometheus metrics, listed in `docs/metrics.md`.
 
-#[cfg(test)]
-#[path = "../../../netmanager/api/src/metrics/page.rs"]
-mod page;
-
 use std::sync::atomic::Ordering;
 
 use netmanager_api::{families, metrics::Text};
@@ -60,6 +56,6 @@ mod tests {
     #[test]
     fn the_page_lists_every_family() {
         let text = crate::fixture::relay().metrics("r").end();
-        page::check("Relays", ALL, &text);
+        weft_testkit::metrics::check_page("Relays", ALL, &text);
     }
 }

@@ -6,7 +6,7 @@ use std::{
     io::Read,
     net::TcpListener,
     os::unix::fs::PermissionsExt,
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use control_api::stream::{Assignments, FromAgent, LeadDoorClient, ToAgent};
@@ -14,19 +14,13 @@ use futures::channel::mpsc;
 use netmanager_api::identity::Credentials;
 use serde_json::{Value, json};
 use tokio::runtime::Runtime;
+use weft_testkit::wait::retry;
 
 use super::{GOAL, LIMIT, Leads, cert, done, text, weft};
 
 /// Retries `attempt` until it succeeds.
-pub(super) fn eventually<T>(mut attempt: impl FnMut() -> Result<T, String>) -> T {
-    let end = Instant::now() + LIMIT;
-    loop {
-        match attempt() {
-            Ok(value) => return value,
-            Err(last) => assert!(Instant::now() < end, "{last}"),
-        }
-        std::thread::sleep(Duration::from_millis(100));
-    }
+pub(super) fn eventually<T>(attempt: impl FnMut() -> Result<T, String>) -> T {
+    retry(LIMIT, Duration::from_millis(100), attempt)
 }
 
 impl Leads {

@@ -7,11 +7,11 @@ use std::{
     net::{SocketAddr, TcpListener},
     path::{Path, PathBuf},
     process::{Child, Command, ExitStatus, Output, Stdio},
-    thread::sleep,
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use serde_json::Value;
+use weft_testkit::wait::retry;
 
 const LIMIT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -227,14 +227,8 @@ impl Drop for Lead {
 
 #[track_caller]
 fn wait_for<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
-    let end = Instant::now() + LIMIT;
-    loop {
-        if let Some(found) = look() {
-            return found;
-        }
-        assert!(Instant::now() < end, "waited {LIMIT:?} for {what}");
-        sleep(POLL_INTERVAL);
-    }
+    let attempt = || look().ok_or(format!("still waiting for {what}"));
+    retry(LIMIT, POLL_INTERVAL, attempt)
 }
 
 #[test]

@@ -4,8 +4,6 @@
 //! label that identifies the daemon. A family has at most [`MAX_SERIES`] series, so a large mesh cannot flood a
 //! scraper. Omitted series are counted.
 
-#[cfg(test)]
-pub(crate) mod read;
 mod server;
 
 use std::fmt;
@@ -183,7 +181,9 @@ impl Text {
 
 #[cfg(test)]
 mod tests {
-    use super::{read::parse, *};
+    use weft_testkit::metrics::parse;
+
+    use super::*;
 
     families! {
         REFUSED: "weft_refused_packets_total" "counter" ["reason"]

@@ -1,8 +1,6 @@
-use std::{
-    sync::Arc,
-    thread,
-    time::{Duration, Instant},
-};
+use std::{sync::Arc, time::Duration};
+
+use weft_testkit::wait::retry;
 
 use super::*;
 use crate::store::Store;
@@ -146,11 +144,8 @@ fn the_plugin_is_chained_only_from_the_folder_of_the_other_plugins() {
 }
 
 fn wait_for(condition: impl Fn() -> bool) {
-    let deadline = Instant::now() + Duration::from_secs(60);
-    while !condition() {
-        assert!(Instant::now() < deadline, "the condition never held");
-        thread::sleep(Duration::from_millis(10));
-    }
+    let attempt = || condition().then_some(()).ok_or("the condition never held");
+    retry(Duration::from_secs(60), Duration::from_millis(10), attempt);
 }
 
 #[test]

@@ -1,14 +1,9 @@
-#[path = "../../api/src/metrics/page.rs"]
-mod page;
-#[path = "../../api/src/metrics/read.rs"]
-mod read;
-
 use ebpf_common::{
     layout::{Count, RefusedKey},
     reason::Reason,
 };
+use weft_testkit::metrics::{check_page, parse};
 
-use self::read::parse;
 use super::*;
 use crate::{
     datapath::LogCounts,
@@ -161,5 +156,5 @@ fn what_is_exported_reads_back_and_says_what_was_counted() {
 #[test]
 fn the_metrics_page_names_every_family_and_no_other() {
     let text = render(&names(), &gauges(), &reading(), NOW);
-    page::check("Nodes", families::ALL, &text);
+    check_page("Nodes", families::ALL, &text);
 }

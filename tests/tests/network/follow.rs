@@ -23,10 +23,11 @@ use tokio::{
     time::timeout,
 };
 use weft_netmanager::follow::{self, FollowError, Inbox, Outbox, follow, way_to};
+use weft_testkit::authority::Authority;
 
 pub(crate) mod agent;
 
-use agent::{Agent, Authority};
+use agent::Agent;
 
 const SOON: Duration = Duration::from_secs(20);
 /// An agent considers a node dead after this much silence.
@@ -66,7 +67,7 @@ fn start(authority: &Authority, address: SocketAddr) -> Follower {
     let agent = follow::Agent {
         address: address.to_string(),
         node: "n1".into(),
-        credentials: authority.issue("node/edge/n1"),
+        credentials: authority.issue_files("node/edge/n1"),
     };
     let hello = Hello {
         node: "n1".into(),
@@ -113,7 +114,7 @@ async fn hear<T>(agent: &mut Agent, wanted: impl Fn(FromNode) -> Option<T>) -> T
 #[tokio::test]
 async fn tables_come_in_and_what_is_applied_goes_out() {
     let authority = Authority::new();
-    let folder = authority.issue("agent/edge");
+    let folder = authority.issue_files("agent/edge");
     let mut agent = Agent::open(&folder, ANYWHERE.parse().unwrap()).await;
     let mut follower = start(&authority, agent.address);
     assert!(matches!(heard(&mut agent).await, FromNode::Hello(hello) if hello.node == "n1"));
@@ -147,7 +148,11 @@ async fn tables_come_in_and_what_is_applied_goes_out() {
 #[tokio::test]
 async fn a_node_without_news_repeats_itself_so_that_it_is_not_taken_for_dead() {
     let authority = Authority::new();
-    let mut agent = Agent::open(&authority.issue("agent/edge"), ANYWHERE.parse().unwrap()).await;
+    let mut agent = Agent::open(
+        &authority.issue_files("agent/edge"),
+        ANYWHERE.parse().unwrap(),
+    )
+    .await;
     let _follower = start(&authority, agent.address);
     let (mut in_time, mut late) = (0, 0);
     while in_time < 3 {
@@ -168,7 +173,7 @@ async fn a_node_without_news_repeats_itself_so_that_it_is_not_taken_for_dead() {
 #[tokio::test]
 async fn a_node_dials_again_when_its_agent_comes_back_and_says_what_it_applied() {
     let authority = Authority::new();
-    let folder = authority.issue("agent/edge");
+    let folder = authority.issue_files("agent/edge");
     let mut agent = Agent::open(&folder, ANYWHERE.parse().unwrap()).await;
     let follower = start(&authority, agent.address);
     heard(&mut agent).await;
@@ -189,7 +194,7 @@ async fn a_node_dials_again_when_its_agent_comes_back_and_says_what_it_applied()
 async fn the_agent_of_another_cluster_and_a_lead_are_not_followed() {
     let authority = Authority::new();
     for role in ["agent/cloud", "lead/a", "node/edge/n2"] {
-        let mut agent = Agent::open(&authority.issue(role), ANYWHERE.parse().unwrap()).await;
+        let mut agent = Agent::open(&authority.issue_files(role), ANYWHERE.parse().unwrap()).await;
         let _follower = start(&authority, agent.address);
         let refused = timeout(SOON, agent.refused.recv()).await.unwrap();
         assert!(refused.is_some(), "{role}");
@@ -200,7 +205,7 @@ async fn the_agent_of_another_cluster_and_a_lead_are_not_followed() {
 #[tokio::test]
 async fn an_agent_whose_certificate_is_revoked_is_followed_no_more_and_one_with_a_new_one_is() {
     let authority = Authority::new();
-    let stolen = authority.issue("agent/edge");
+    let stolen = authority.issue_files("agent/edge");
     let print = CertificateInfo::of_file(&stolen.join("tls.crt"))
         .unwrap()
         .fingerprint;
@@ -219,7 +224,7 @@ async fn an_agent_whose_certificate_is_revoked_is_followed_no_more_and_one_with_
     assert!(refused.is_some());
     let address = agent.address;
     drop(agent);
-    let mut agent = Agent::open(&authority.issue("agent/edge"), address).await;
+    let mut agent = Agent::open(&authority.issue_files("agent/edge"), address).await;
     assert!(matches!(heard(&mut agent).await, FromNode::Hello(_)));
 }
 
@@ -230,7 +235,7 @@ async fn credentials_of_another_node_or_role_are_refused_by_name() {
         let agent = follow::Agent {
             address: ANYWHERE.into(),
             node: "n1".into(),
-            credentials: authority.issue(role),
+            credentials: authority.issue_files(role),
         };
         let error = way_to(&agent).unwrap_err();
         assert!(

@@ -10,6 +10,7 @@ const ATOMIC_FILE: &str = "weft-atomic-file";
 const MAY_KNOW: &[(&str, &[&str])] = &[
     ("ebpf-common", &[]),
     (ATOMIC_FILE, &[]),
+    (TESTKIT, &["netmanager-api"]),
     ("netmanager-table", &["ebpf-common"]),
     ("netmanager-api", &["netmanager-table"]),
     ("control-core", &["ebpf-common", "netmanager-table"]),
@@ -72,7 +73,9 @@ const MAY_KNOW: &[(&str, &[&str])] = &[
         ],
     ),
 ];
-/// Crates under `tests/`. They may depend on anything; the product may not depend on them.
+/// The one crate under `tests/` that the product may name, as a dev-dependency.
+const TESTKIT: &str = "weft-testkit";
+/// The other crates under `tests/`. They may depend on anything; the product may not depend on them.
 const TESTS: &[&str] = &[
     "weft-tests",
     "weft-fuzz",
@@ -205,8 +208,10 @@ fn nothing_outside_tests_names_a_crate_of_tests_for_any_purpose() {
             continue;
         }
         for dependency in &package.dependencies {
+            let ships_kit =
+                dependency.name == TESTKIT && dependency.kind != DependencyKind::Development;
             assert!(
-                !TESTS.contains(&dependency.name.as_str()),
+                !ships_kit && !TESTS.contains(&dependency.name.as_str()),
                 "{} names {}",
                 package.name,
                 dependency.name

@@ -1,11 +1,6 @@
-#[path = "../../../../netmanager/api/src/metrics/page.rs"]
-mod page;
-#[path = "../../../../netmanager/api/src/metrics/read.rs"]
-mod read;
-
 use control_core::report::{InstanceId, InstanceReport};
+use weft_testkit::metrics::{check_page, parse};
 
-use self::read::parse;
 use super::*;
 
 fn instance(phase: Phase) -> InstanceReport {
@@ -69,5 +64,5 @@ fn what_an_agent_knows_reads_back() {
 #[test]
 fn the_metrics_page_names_every_family_and_no_other() {
     let text = render("edge", &Gauges::default(), Duration::ZERO, Instant::now());
-    page::check("Agents", families::ALL, &text);
+    check_page("Agents", families::ALL, &text);
 }

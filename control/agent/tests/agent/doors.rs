@@ -23,19 +23,18 @@ use tokio::{
     net::{TcpSocket, TcpStream},
 };
 use tokio_rustls::TlsConnector;
+use weft_testkit::{authority::Authority, log::Log};
 
 use crate::{
     Running,
-    authority::Authority,
     fake::{FakeDriver, FakeLead, FakeNode, soon},
-    log::Log,
     node_messages::hello,
 };
 
 /// A TLS client with the certificate in `dir`, or none; it does not verify the server.
 fn tls(authority: &Authority, dir: Option<&Path>) -> Arc<ClientConfig> {
     let mut roots = RootCertStore::empty();
-    let root = CertificateDer::from_pem_slice(authority.root().as_bytes()).unwrap();
+    let root = CertificateDer::from_pem_slice(authority.certificate.as_bytes()).unwrap();
     roots.add(root).unwrap();
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let config = ClientConfig::builder_with_provider(provider)

@@ -4,12 +4,11 @@ use std::fs;
 
 use control_api::stream::FromAgent;
 use control_core::report::ClusterFacts;
+use weft_testkit::{authority::Authority, log::Log};
 
 use crate::{
     CONFIG, LEASE, Running,
-    authority::Authority,
     fake::{AgentStream, FakeDriver, FakeLead, soon},
-    log::Log,
 };
 
 async fn told(stream: &mut AgentStream) -> ClusterFacts {

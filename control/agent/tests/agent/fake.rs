@@ -55,8 +55,7 @@ use weft_agent::driver::{
     self, CallChannels, CallFuture, Driver, ExternalIps, Hosts, InstanceAccess, State, Statuses,
     VolumeList,
 };
-
-use crate::authority::Signer;
+use weft_testkit::authority::Authority;
 
 /// No step of a test takes longer.
 pub(crate) const DEADLINE: Duration = Duration::from_secs(60);
@@ -263,7 +262,7 @@ pub(crate) fn incoming(
 }
 
 /// Signs for whoever asks, as a lead of the authority's.
-pub(crate) struct Renewals(pub(crate) Signer);
+pub(crate) struct Renewals(pub(crate) Authority);
 
 #[tonic::async_trait]
 impl RenewDoor for Renewals {

@@ -19,9 +19,9 @@ use nix::{
     sys::signal::{Signal, kill},
     unistd::Pid,
 };
+use weft_testkit::{authority::Authority, wait::wait_until};
 
 use crate::{
-    authority::Authority,
     fake::{AgentStream, DEADLINE, FakeLead, FakeNode},
     id, orders, phase, ready_node, run, tables,
 };
@@ -185,11 +185,7 @@ fn in_netns(path: &Path) -> Vec<i32> {
 }
 
 async fn wait_for(what: &str, mut condition: impl FnMut() -> bool) {
-    let deadline = Instant::now() + DEADLINE;
-    while !condition() {
-        assert!(Instant::now() < deadline, "{what} did not happen");
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
+    wait_until(what, DEADLINE, async || condition()).await;
 }
 
 /// Acknowledges renewals until `condition` holds.

@@ -18,18 +18,16 @@ use tokio::{net::TcpListener, task::JoinHandle};
 use tokio_rustls::TlsAcceptor;
 use tonic::{Request, Response, Status, transport::Server};
 use weft_agent::join::{JoinError, Member, join};
+use weft_testkit::authority::Authority;
 
-use crate::{
-    authority::{Authority, Signer},
-    fake::incoming,
-};
+use crate::fake::incoming;
 
 /// Errors that the lead returns in order before it issues certificates.
 type Script = Arc<Mutex<Vec<Status>>>;
 
 /// A lead's join service.
 struct FakeJoinService {
-    signer: Signer,
+    signer: Authority,
     authorities: String,
     /// The identity that it issues certificates for.
     who: String,
@@ -85,8 +83,8 @@ impl Lead {
         let address = listener.local_addr().unwrap();
         let (script, asked) = (Script::default(), Arc::default());
         let door = FakeJoinService {
-            signer: authority.delegate("a"),
-            authorities: format!("{others}{}", authority.root()),
+            signer: authority.delegate("lead/a"),
+            authorities: format!("{others}{}", authority.certificate),
             who: who.to_owned(),
             script: script.clone(),
             asked: Arc::clone(&asked),
@@ -114,7 +112,7 @@ impl Lead {
 
     fn string(&self) -> JoinString {
         let ca = self.dir.path().join("ca.crt");
-        fs::write(&ca, self.authority.root()).unwrap();
+        fs::write(&ca, &self.authority.certificate).unwrap();
         JoinString {
             cluster: "edge".parse().unwrap(),
             secret: "5".repeat(64),
@@ -140,7 +138,7 @@ fn names(dir: &Path) -> Vec<String> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn who_joins_has_credentials_and_believes_in_the_named_authorities_only() {
-    let lead = Lead::start("agent/edge", Authority::new().root()).await;
+    let lead = Lead::start("agent/edge", &Authority::new().certificate).await;
     let member = lead.join().await.unwrap();
     assert_eq!(member.identity.to_string(), "weft://m/agent/edge");
     let out = lead.out();

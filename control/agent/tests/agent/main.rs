@@ -1,7 +1,6 @@
 //! An agent between a fake lead, fake nodes and a fake driver, over real TLS on loopback.
 #![expect(clippy::unwrap_used, reason = "a test fails where it panics")]
 
-mod authority;
 #[path = "../local_driver/cgroups.rs"]
 mod cgroups;
 mod doors;
@@ -9,8 +8,6 @@ mod facts;
 mod fake;
 mod fenced;
 mod join;
-#[path = "../../../lead/tests/group/log.rs"]
-mod log;
 mod node_messages;
 mod offline;
 mod paths;
@@ -46,11 +43,10 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 use weft_agent::{Agent, AgentError, config::Config, driver::State};
+use weft_testkit::{authority::Authority, log::Log};
 
 use crate::{
-    authority::Authority,
     fake::{DriverCall, FakeDriver, FakeLead, FakeNode, soon},
-    log::Log,
     node_messages::hello,
 };
 

@@ -8,10 +8,10 @@ use netmanager_api::{
     stream::{FromNode, Measured},
     table::Peer,
 };
+use weft_testkit::authority::Authority;
 
 use crate::{
     LEASE, Running,
-    authority::Authority,
     fake::{AgentStream, FakeDriver, FakeLead, FakeNode, welcome},
     ready_node, table,
 };

@@ -14,12 +14,11 @@ use rcgen::KeyPair;
 use rustls::ClientConfig;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
+use weft_testkit::{authority::Authority, log::Log};
 
 use crate::{
     Running,
-    authority::Authority,
     fake::{FakeDriver, FakeLead, FakeNode, Renewals, soon},
-    log::Log,
     node_messages::hello,
 };
 
@@ -63,11 +62,13 @@ const DAY: Duration = Duration::from_secs(86_400);
 /// Credentials that a lead signed twenty days ago, for a month in all.
 fn signed_long_ago(authority: &Authority) -> Credentials {
     let key = KeyPair::generate().unwrap();
-    let chain = authority.delegate("a").sign("agent/edge", &key, |params| {
-        let issued = SystemTime::now() - 21 * DAY;
-        params.not_before = (issued - BACKDATED).into();
-        params.not_after = (issued + 30 * DAY).into();
-    });
+    let chain = authority
+        .delegate("lead/a")
+        .sign("agent/edge", &key, |params| {
+            let issued = SystemTime::now() - 21 * DAY;
+            params.not_before = (issued - BACKDATED).into();
+            params.not_after = (issued + 30 * DAY).into();
+        });
     Credentials::load(&authority.keep("agent/edge", &chain, &key)).unwrap()
 }
 
@@ -76,7 +77,7 @@ async fn an_agent_renews_a_certificate_of_a_lead_s_in_time_and_shows_the_new_one
     let authority = Authority::new();
     let own = signed_long_ago(&authority);
     let before = own.shown();
-    let renewals = Renewals(authority.delegate("b"));
+    let renewals = Renewals(authority.delegate("lead/b"));
     let lead = FakeLead::start_with(&authority.issue("lead/b"), Some(renewals)).await;
     let nobody = "127.0.0.1:1".parse().unwrap();
     let leads = vec![nobody, lead.address];

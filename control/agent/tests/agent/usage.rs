@@ -8,11 +8,10 @@ use netmanager_api::{
     stream::{CallerTraffic, FromNode, Measured, NodeTraffic},
     table::Service,
 };
+use weft_testkit::authority::Authority;
 
 use crate::{
-    LEASE, Running,
-    authority::Authority,
-    bring_up,
+    LEASE, Running, bring_up,
     fake::{FakeDriver, FakeLead, welcome},
     id, revision, table,
 };

@@ -5,10 +5,10 @@ use control_core::{
     report::Report,
     volume::{VolumeId, VolumeReport},
 };
+use weft_testkit::authority::Authority;
 
 use crate::{
     LEASE, Running,
-    authority::Authority,
     fake::{AgentStream, FakeDriver, FakeLead, soon, welcome},
 };
 

@@ -18,12 +18,10 @@ use weft_agent::{
     store::{Folder, StoreError},
     worker::{TlsAgentConnector, Worker, WorkerNode},
 };
+use weft_testkit::log::Log;
 
 use super::*;
-use crate::{
-    fake::{AgentStream, CallEnds},
-    log::Log,
-};
+use crate::fake::{AgentStream, CallEnds};
 
 /// A worker of node w1 that runs until it is ended.
 struct RunningWorker {

@@ -1,9 +1,10 @@
 //! A small image of busybox, made for each test.
 
-use std::{fs::File, os::unix::fs::symlink};
+use std::os::unix::fs::symlink;
 
 use serde_json::{Value, json};
 use weft_image::{Settings, Store};
+use weft_testkit::image::{Layer, config_of, digest, files};
 
 use super::*;
 
@@ -59,52 +60,31 @@ impl TestImage {
         fs::write(path, content).unwrap();
     }
 
-    /// Packs it; returns the files of its configuration and its one layer.
-    pub(super) fn pack(&self) -> [PathBuf; 2] {
-        let [config, layer] = ["config.json", "layer.tar"].map(|name| self.dir.path().join(name));
-        let root = self.path("");
-        ok(
-            "tar",
-            &[
-                "-cf",
-                layer.to_str().unwrap(),
-                "-C",
-                root.to_str().unwrap(),
-                ".",
-            ],
-        );
-        let text = json!({
-            "architecture": self.architecture, "os": "linux", "config": self.config,
-            "rootfs": {"type": "layers", "diff_ids": [digest(&layer)]},
-        });
-        fs::write(&config, text.to_string()).unwrap();
-        [config, layer]
+    /// Returns its configuration and its one layer.
+    pub(super) fn pack(&self) -> [Vec<u8>; 2] {
+        let dir = self.dir.path().to_str().unwrap();
+        let (root, packed) = (format!("{dir}/root"), format!("{dir}/layer.tar"));
+        ok("tar", &["-cf", &packed, "-C", &root, "."]);
+        let blob = fs::read(packed).unwrap();
+        let diff_id = digest(&blob);
+        let layers = [Layer { blob, diff_id }];
+        let config = config_of(self.architecture, &self.config, &layers);
+        [config, layers[0].blob.clone()]
     }
 
     /// Loads it as `app:1`, as `weft image load` does.
     pub(super) fn load(&self, site: &Site) {
-        self.pack();
+        let [config, layer] = self.pack();
         let manifest =
             json!([{"Config": "config.json", "RepoTags": ["app:1"], "Layers": ["layer.tar"]}]);
-        fs::write(self.dir.path().join("manifest.json"), manifest.to_string()).unwrap();
-        let dir = self.dir.path().to_str().unwrap();
-        let archive = format!("{dir}/archive.tar");
-        ok(
-            "tar",
-            &[
-                "-cf",
-                &archive,
-                "-C",
-                dir,
-                "manifest.json",
-                "config.json",
-                "layer.tar",
-            ],
-        );
+        let archive = files(&[
+            ("manifest.json", manifest.to_string().into_bytes()),
+            ("config.json", config),
+            ("layer.tar", layer),
+        ]);
+        let archive = archive.into_inner().unwrap();
         let store = Store::open(&site.path("state/instances/images")).unwrap();
-        store
-            .load(File::open(archive).unwrap(), None, &settings())
-            .unwrap();
+        store.load(&archive[..], None, &settings()).unwrap();
     }
 }
 
@@ -112,13 +92,6 @@ impl TestImage {
 pub(super) fn settings() -> Settings {
     let settings = json!({"gc_high_percent": 100, "gc_low_percent": 99, "reserve_percent": 0});
     serde_json::from_value(settings).unwrap()
-}
-
-pub(super) fn digest(file: &Path) -> String {
-    format!(
-        "sha256:{}",
-        &ok("sha256sum", &[file.to_str().unwrap()])[..64]
-    )
 }
 
 /// An order for the image's own command, without ports.

@@ -11,9 +11,10 @@ use std::{
 use control_core::image::ResolvedImage;
 use nix::sched::{CloneFlags, setns};
 use serde_json::json;
+use weft_testkit::image::digest;
 
 use super::{
-    image::{TestImage, digest, exec, of_image, remove, serve},
+    image::{TestImage, exec, of_image, remove, serve},
     *,
 };
 
@@ -60,20 +61,17 @@ impl Registry {
         image.file("version", version);
         image.architecture = architecture;
         let [config, layer] = image.pack();
-        let describe = |kind: &str, file: &Path| {
+        let describe = |kind: &str, blob: &[u8]| {
             let kind = format!("application/vnd.oci.image.{kind}");
-            json!({"mediaType": kind, "digest": digest(file), "size": fs::metadata(file).unwrap().len()})
+            json!({"mediaType": kind, "digest": digest(blob), "size": blob.len()})
         };
         let text = json!({
             "schemaVersion": 2, "mediaType": MANIFEST,
             "config": describe("config.v1+json", &config), "layers": [describe("layer.v1.tar", &layer)],
         });
-        let manifest = config.with_file_name("manifest");
-        fs::write(&manifest, text.to_string()).unwrap();
+        let manifest = text.to_string().into_bytes();
         let bodies = &mut self.content.lock().unwrap().bodies;
-        bodies.extend(
-            [&config, &layer, &manifest].map(|file| (digest(file), fs::read(file).unwrap())),
-        );
+        bodies.extend([&config, &layer, &manifest].map(|blob| (digest(blob), blob.clone())));
         bodies.insert("1".to_owned(), text.to_string().into());
         ResolvedImage {
             digest: digest(&manifest),

@@ -3,10 +3,10 @@
 use std::fs;
 
 use weft_image::{ErrorKind, login_config};
+use weft_testkit::image::Layer;
 
 use crate::{
     Host, assert_fails,
-    fixture::Layer,
     mock::{Auth, Fault, LOGIN, Mock},
     pinned, request, with_secrets,
 };

@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 
 use weft_image::{ErrorKind, Prune, Removed, Settings};
+use weft_testkit::image::Layer;
 
 use crate::{
-    Host, assert_fails, finish,
-    fixture::{Layer, archive},
+    Host, archive, assert_fails, finish,
     mock::{Fault, Mock},
     read, wait_for,
 };

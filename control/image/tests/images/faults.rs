@@ -4,10 +4,10 @@ use std::{fs, io::Write, process::Stdio};
 
 use rustix::process::{Pid, Signal, kill_process};
 use weft_image::{ErrorKind, host_architecture};
+use weft_testkit::image::{Layer, OTHER_ARCHITECTURE, append_link, files};
 
 use crate::{
     Host, assert_fails, finish,
-    fixture::{Layer, OTHER_ARCHITECTURE, append_link, files},
     mock::{Fault, Mock},
     read, request, wait_for,
 };
@@ -147,7 +147,7 @@ fn a_layer_that_leads_out_is_refused() {
     let outside = tempfile::tempdir().unwrap();
     let mut linked = files(&[("harmless", "")]);
     append_link(&mut linked, "out", outside.path().to_str().unwrap());
-    let header = crate::fixture::header(tar::EntryType::Regular, "out/file", 0);
+    let header = weft_testkit::image::header(tar::EntryType::Regular, "out/file", 0);
     linked.append(&header, &[][..]).unwrap();
     for (layer, reason) in [
         (

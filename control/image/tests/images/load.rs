@@ -2,15 +2,11 @@
 
 use serde_json::json;
 use weft_image::{Error, ErrorKind, Image, Listed, host_architecture};
-
-use crate::{
-    Host, assert_fails,
-    fixture::{
-        Content, Layer, OTHER_ARCHITECTURE, append_link, archive, config, digest, files, gzip,
-    },
-    mock::Mock,
-    pinned, read, request,
+use weft_testkit::image::{
+    Content, Layer, OTHER_ARCHITECTURE, append_link, config, digest, files, gzip,
 };
+
+use crate::{Host, archive, assert_fails, mock::Mock, pinned, read, request};
 
 impl Host {
     pub(crate) fn load(&self, archive: &[u8], tag: Option<&str>) -> Result<Vec<Listed>, Error> {

@@ -4,7 +4,6 @@
 mod access;
 mod collection;
 mod faults;
-mod fixture;
 mod load;
 mod mock;
 mod privileged;
@@ -14,25 +13,31 @@ use std::{
     fs,
     path::{Path, PathBuf},
     process::Command,
-    thread,
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use control_core::secret::Value;
+use serde_json::json;
 use tempfile::TempDir;
 use weft_image::{
     Error, ErrorKind, Image, Pull, PullJob, PullSecret, PullStatus, Request, Settings, Store,
 };
+use weft_testkit::{
+    image::{Content, Layer},
+    wait::retry,
+};
+
+/// An OCI archive of one named image for this host.
+fn archive(name: &str, layers: &[Layer]) -> Vec<u8> {
+    let mut content = Content::default();
+    let mut entry = content.image(weft_image::host_architecture(), layers);
+    entry["annotations"] = json!({"io.containerd.image.name": name});
+    content.oci_archive(&[entry])
+}
 
 fn wait_for<T>(mut condition: impl FnMut() -> Option<T>) -> T {
-    let deadline = Instant::now() + Duration::from_secs(120);
-    loop {
-        if let Some(value) = condition() {
-            return value;
-        }
-        assert!(Instant::now() < deadline, "the condition never held");
-        thread::sleep(Duration::from_millis(10));
-    }
+    let attempt = || condition().ok_or("the condition never held");
+    retry(Duration::from_secs(120), Duration::from_millis(10), attempt)
 }
 
 fn finish(mut pull: Pull) -> PullStatus {

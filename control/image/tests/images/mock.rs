@@ -9,12 +9,13 @@ use std::{
 };
 
 use base64::{Engine, prelude::BASE64_STANDARD};
-use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
-use rustls::{ServerConfig, ServerConnection, StreamOwned, pki_types::PrivateKeyDer};
+use rustls::{ServerConfig, ServerConnection, StreamOwned};
 use serde_json::Value;
 use weft_image::{Request, host_architecture};
-
-use crate::fixture::{Content, Layer};
+use weft_testkit::{
+    authority::Authority,
+    image::{Content, Layer},
+};
 
 pub(crate) const LOGIN: &str = "ada:pass:word";
 const TLS_HANDSHAKE: u8 = 0x16;
@@ -90,18 +91,9 @@ impl Mock {
 
     /// Switches to HTTPS, and returns the authority's certificate.
     pub(crate) fn enable_tls(&self, name: &str) -> String {
-        let (ca_key, key) = (KeyPair::generate().unwrap(), KeyPair::generate().unwrap());
-        let mut ca = CertificateParams::default();
-        ca.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        ca.distinguished_name.push(DnType::CommonName, "own CA");
-        let pem = ca.self_signed(&ca_key).unwrap().pem();
-        let leaf = CertificateParams::new([name.to_owned()]).unwrap();
-        let leaf = leaf.signed_by(&key, &Issuer::new(ca, ca_key)).unwrap();
-        let key = PrivateKeyDer::Pkcs8(key.serialize_der().into());
-        let config = ServerConfig::builder().with_no_client_auth();
-        let config = config.with_single_cert(vec![leaf.der().clone()], key);
-        self.state().tls = Some(Arc::new(config.unwrap()));
-        pem
+        let authority = Authority::new();
+        self.state().tls = Some(authority.server(name));
+        authority.certificate
     }
 
     /// Points a tag of any repository at the descriptor that `build` returns.

@@ -9,13 +9,9 @@ use nix::{
 use tar::EntryType;
 use tempfile::TempDir;
 use weft_image::{ErrorKind, Image};
+use weft_testkit::image::{Layer, files, header};
 
-use crate::{
-    Host, assert_fails,
-    fixture::{Layer, archive, files, header},
-    mock::Mock,
-    pinned,
-};
+use crate::{Host, archive, assert_fails, mock::Mock, pinned};
 
 struct Mount(TempDir);
 

@@ -2,10 +2,10 @@
 
 use ruzstd::encoding::{CompressionLevel, compress_to_vec};
 use weft_image::{Config, ErrorKind, host_architecture};
+use weft_testkit::image::{Layer, OTHER_ARCHITECTURE};
 
 use crate::{
     Host, assert_fails, finish,
-    fixture::{Layer, OTHER_ARCHITECTURE},
     mock::{Fault, Mock},
     pinned, read, request, wait_for,
 };

@@ -34,12 +34,12 @@ use tokio::{
 };
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status, Streaming};
+use weft_testkit::wait::{Stopwatch, ensure, try_until, undisturbed};
 
 use crate::{
     apply,
     backup::status,
     mesh::{LIMIT, TestMesh},
-    stopwatch::{Stopwatch, ensure, undisturbed},
 };
 
 const RENEWS: Duration = Duration::from_millis(250);
@@ -287,11 +287,8 @@ async fn an_agent_on_a_follower_gets_its_tables_and_assignments_also_from_the_ne
         let id = agent.to_run().remove(0);
         assert_eq!(id.service, "shop/one/web");
         agent.say(report(vec![running(&id)])).await?;
-        let watch = Stopwatch::start();
-        while !is_ready(&mesh, &other).await {
-            ensure(watch.had() < LIMIT, "the binding is not ready")?;
-            sleep(Duration::from_millis(20)).await;
-        }
+        let holds = async || is_ready(&mesh, &other).await;
+        try_until("a ready binding", LIMIT, holds).await?;
 
         mesh.stop(&leader).await;
         agent.is_renewed("a renewal by the next leader").await?;
@@ -308,11 +305,8 @@ async fn an_agent_says_only_what_changed_once_it_has_said_all() {
     undisturbed(async || {
         let mesh = TestMesh::start(&["a", "b", "c"]).await;
         let leader = mesh.leader().await;
-        let watch = Stopwatch::start();
-        while status(&mesh, &leader).await.level < Feature::Base.level() {
-            ensure(watch.had() < LIMIT, "the level is not raised")?;
-            sleep(Duration::from_millis(20)).await;
-        }
+        let holds = async || status(&mesh, &leader).await.level >= Feature::Base.level();
+        try_until("the feature level", LIMIT, holds).await?;
         let [follower, _] = mesh.others(&leader);
         let follow = TestAgent::follow(&mesh, &follower, "edge", None).await;
         let (mut agent, welcome) = follow.unwrap();
@@ -323,12 +317,8 @@ async fn an_agent_says_only_what_changed_once_it_has_said_all() {
         agent.hear("a run", |it| it.to_run().len() == 1).await?;
         let id = agent.to_run().remove(0);
         let shows = async |is_shown: bool| {
-            let watch = Stopwatch::start();
-            while is_ready(&mesh, &leader).await != is_shown {
-                ensure(watch.had() < LIMIT, "the change is not seen")?;
-                sleep(Duration::from_millis(20)).await;
-            }
-            Ok::<_, String>(())
+            let holds = async || is_ready(&mesh, &leader).await == is_shown;
+            try_until("the change", LIMIT, holds).await
         };
         let runs = Changes {
             instances: vec![running(&id)],
@@ -417,11 +407,8 @@ async fn a_silent_cluster_is_lost_and_comes_back_with_a_new_session() {
         let same = again.session == first.session;
         ensure(same && state().await == "ready", "lost too early")?;
         // A leader that slept blames nobody.
-        let watch = Stopwatch::start();
-        while state().await != "lost" {
-            ensure(watch.had() < LIMIT, "it is not lost")?;
-            sleep(Duration::from_millis(20)).await;
-        }
+        let holds = async || state().await == "lost";
+        try_until("its loss", LIMIT, holds).await?;
 
         // The stream may have ended by itself.
         let _ = agent.say(report(Vec::new())).await;

@@ -7,14 +7,14 @@ use control_core::{
     feature::LEVEL,
 };
 use http::StatusCode;
+use weft_testkit::wait::{undisturbed, wait_until};
 
 use crate::{
     agents::{TestAgent, is_ready, report, report_of, running},
     apply,
     members::{add, leads},
-    mesh::{LIMIT, TestMesh, wait_for},
+    mesh::{LIMIT, TestMesh},
     names,
-    stopwatch::undisturbed,
 };
 
 pub(crate) async fn status(mesh: &TestMesh, lead: &str) -> Status {
@@ -37,7 +37,7 @@ async fn a_backup_brings_a_deleted_application_back_with_its_addresses() {
     let leader = mesh.leader().await;
     let [asked, _] = mesh.others(&leader);
     let level = async || status(&mesh, &asked).await.level >= 1;
-    wait_for("the feature level", LIMIT, level).await;
+    wait_until("the feature level", LIMIT, level).await;
     assert_eq!(apply(&mesh, &asked, "one").await.0, StatusCode::OK);
     assert_eq!(apply(&mesh, &asked, "two").await.0, StatusCode::OK);
     let before = vips(&mesh, &asked, "shop/one/web").await;
@@ -80,7 +80,7 @@ async fn what_a_restore_left_alone_is_stopped_once_its_slot_is_bound_again() {
         let mesh = TestMesh::start(&["a"]).await;
         mesh.leader().await;
         let level = async || status(&mesh, "a").await.level >= LEVEL;
-        wait_for("the feature level", LIMIT, level).await;
+        wait_until("the feature level", LIMIT, level).await;
         let (_, backup) = mesh.ask("a", "GET", "/v1/backup", "").await;
         let (mut agent, _) = TestAgent::follow(&mesh, "a", "edge", None).await.unwrap();
         agent.stay_alive();
@@ -89,7 +89,7 @@ async fn what_a_restore_left_alone_is_stopped_once_its_slot_is_bound_again() {
         agent.hear("a run", |it| !it.to_run().is_empty()).await?;
         let id = agent.to_run().remove(0);
         agent.say(report(vec![running(&id)])).await?;
-        wait_for("it to run", LIMIT, async || is_ready(&mesh, "a").await).await;
+        wait_until("it to run", LIMIT, async || is_ready(&mesh, "a").await).await;
 
         let (code, _): (_, Restored) = mesh.post("a", "/v1/restore", &backup).await;
         assert_eq!(code, StatusCode::OK);
@@ -121,14 +121,14 @@ async fn a_backup_of_a_later_feature_level_waits_until_every_lead_has_it() {
     let mesh = TestMesh::start(&["a"]).await;
     mesh.leader().await;
     let level = async || status(&mesh, "a").await.level >= LEVEL;
-    wait_for("the feature level", LIMIT, level).await;
+    wait_until("the feature level", LIMIT, level).await;
     let (_, backup) = mesh.ask("a", "GET", "/v1/backup", "").await;
     mesh.end().await;
     // A lead is away: who knows what level it has?
     let behind = TestMesh::start_some(&["a", "b", "c"], &["a", "b"]).await;
     let leader = behind.leader().await;
     let ask = ("POST", "/v1/restore");
-    wait_for("the refusal", LIMIT, async || {
+    wait_until("the refusal", LIMIT, async || {
         let (code, text) = behind.ask_now(&leader, ask, &backup, None).await;
         assert_eq!(code, StatusCode::SERVICE_UNAVAILABLE, "{text}");
         text.contains(&format!("feature level {LEVEL}"))
@@ -158,7 +158,7 @@ async fn one_survivor_of_three_becomes_a_group_and_grows_again() {
         (1, vec![survivor.clone()])
     );
     mesh.start_lead(&survivor).await;
-    wait_for("it to lead", LIMIT, async || {
+    wait_until("it to lead", LIMIT, async || {
         let status = status(&mesh, &survivor).await;
         status.leader.as_ref() == Some(&survivor) && !status.stale
     })
@@ -173,7 +173,7 @@ async fn one_survivor_of_three_becomes_a_group_and_grows_again() {
     assert_eq!(apply(&mesh, &lost, "two").await.0, StatusCode::OK);
     assert_eq!(names(&mesh, &leader).await, ["shop/one", "shop/two"]);
     mesh.stop(&survivor).await;
-    wait_for("the others to go on", LIMIT, async || {
+    wait_until("the others to go on", LIMIT, async || {
         apply(&mesh, &lost, "three").await.0 == StatusCode::OK
     })
     .await;

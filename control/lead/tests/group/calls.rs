@@ -7,13 +7,13 @@ use control_api::{
 use http::StatusCode;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
+use weft_testkit::wait::{undisturbed, wait_until};
 
 use crate::{
     agents::{TestAgent, is_ready, report, running},
     apply,
-    mesh::{LIMIT, TestMesh, wait_for},
+    mesh::{LIMIT, TestMesh},
     once::leveled,
-    stopwatch::undisturbed,
 };
 
 const LOGS: &str = "/v1/logs/shop/one/web/0";
@@ -37,7 +37,7 @@ pub(crate) async fn serving(
     agent.hear("its run", |it| its(it).is_some()).await?;
     let id = its(&agent).unwrap();
     agent.say(report(vec![running(&id)])).await?;
-    wait_for("the instance to be ready", LIMIT, async || {
+    wait_until("the instance to be ready", LIMIT, async || {
         is_ready(mesh, lead).await
     })
     .await;

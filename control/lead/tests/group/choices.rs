@@ -10,6 +10,7 @@ use control_core::{
 };
 use http::StatusCode;
 use tokio::time::sleep;
+use weft_testkit::wait::{Stopwatch, ensure, try_until, undisturbed};
 
 use crate::{
     agents::{is_ready, running},
@@ -17,7 +18,6 @@ use crate::{
     backup::status,
     clusters::{join, say, until},
     mesh::{LIMIT, TestMesh},
-    stopwatch::{Stopwatch, ensure, undisturbed},
 };
 
 const WEB: &str = "/v1/explain/shop/one/web";
@@ -48,11 +48,8 @@ async fn a_cluster_refuses_another_is_chosen_and_every_lead_says_why_and_by_what
     undisturbed(async || {
         let mut mesh = TestMesh::start(&["a", "b", "c"]).await;
         let leader = mesh.leader().await;
-        let watch = Stopwatch::start();
-        while status(&mesh, "a").await.level < LEVEL {
-            ensure(watch.had() < LIMIT, "the level is not raised")?;
-            sleep(Duration::from_millis(20)).await;
-        }
+        let holds = async || status(&mesh, "a").await.level >= LEVEL;
+        try_until("the feature level", LIMIT, holds).await?;
         let mut edge = join(&mesh, "edge").await?;
         let mut fog = join(&mesh, "fog").await?;
         until(&mesh, "ready", |list| list.iter().all(|it| it.ready == 1)).await?;
@@ -73,11 +70,8 @@ async fn a_cluster_refuses_another_is_chosen_and_every_lead_says_why_and_by_what
         fog.hear("a run", |it| it.to_run().len() == 1).await?;
         let web = fog.to_run().remove(0);
         fog.say(say("fog", vec![running(&web)])).await?;
-        let watch = Stopwatch::start();
-        while !is_ready(&mesh, &leader).await {
-            ensure(watch.had() < LIMIT, "it is not ready")?;
-            sleep(Duration::from_millis(20)).await;
-        }
+        let holds = async || is_ready(&mesh, &leader).await;
+        try_until("a ready binding", LIMIT, holds).await?;
 
         let [x, y] = mesh.others(&leader);
         let (explained, known) = grounds(&mesh, &leader).await?;

@@ -13,13 +13,13 @@ use control_core::{
 };
 use http::StatusCode;
 use tokio::time::sleep;
+use weft_testkit::wait::{Stopwatch, ensure, try_until, undisturbed};
 
 use crate::{
     agents::{TestAgent, report, report_of, running},
     apply,
     backup::status,
     mesh::{LIMIT, TestMesh},
-    stopwatch::{Stopwatch, ensure, undisturbed},
 };
 
 const LOOK: Duration = Duration::from_millis(20);
@@ -83,11 +83,8 @@ pub(crate) async fn until(
 /// The agents of edge and fog, which are ready, and an application that is to run.
 async fn two_clusters(mesh: &TestMesh) -> Result<(TestAgent, TestAgent), String> {
     mesh.leader().await;
-    let watch = Stopwatch::start();
-    while status(mesh, "a").await.level < LEVEL {
-        ensure(watch.had() < LIMIT, "the level is not raised")?;
-        sleep(LOOK).await;
-    }
+    let holds = async || status(mesh, "a").await.level >= LEVEL;
+    try_until("the feature level", LIMIT, holds).await?;
     let agents = (join(mesh, "edge").await?, join(mesh, "fog").await?);
     until(mesh, "ready", |list| list.iter().all(|it| it.ready == 1)).await?;
     assert_eq!(apply(mesh, "a", "one").await.0, StatusCode::OK);

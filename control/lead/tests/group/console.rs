@@ -12,13 +12,13 @@ use serde_json::{Value, json};
 use tokio::net::TcpStream;
 use tokio_rustls::{TlsConnector, client::TlsStream};
 use weft_lead::CertificateFiles;
+use weft_testkit::{oidc::Signer, wait::wait_until};
 
 use crate::{
     issuer::{CLIENT_SECRET, TestIssuer, parameters},
-    mesh::{LIMIT, TestMesh, request_by, wait_for},
+    mesh::{LIMIT, TestMesh, request_by},
     oidc::{self, claims},
     security,
-    signer::Signer,
 };
 
 const HOST: &str = "console.example";
@@ -181,7 +181,7 @@ async fn a_token_s_cookie_works_at_every_lead_from_the_page_alone_until_it_is_re
         200
     );
     browser.tls = certify(browser.mesh);
-    wait_for("the new certificate", LIMIT, async || {
+    wait_until("the new certificate", LIMIT, async || {
         browser.connect().await.is_ok()
     })
     .await;

@@ -4,12 +4,12 @@ use std::net::Ipv6Addr;
 
 use control_api::{declared::GoalPhase, stream::FromAgent};
 use serde_json::{from_value, json};
+use weft_testkit::wait::undisturbed;
 
 use crate::{
     GOAL,
     agents::{TestAgent, report},
     mesh::TestMesh,
-    stopwatch::undisturbed,
 };
 
 async fn edge(mesh: &TestMesh) -> Result<TestAgent, String> {

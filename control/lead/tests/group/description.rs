@@ -13,14 +13,14 @@ use control_core::{
 use http::Request;
 use serde_json::{Value, json};
 use weft_lead::dial::follow;
+use weft_testkit::wait::{undisturbed, wait_until};
 
 use crate::{
     agents::{TestAgent, report, running},
     calls::{answer, serving},
     goal,
-    mesh::{LIMIT, TestMesh, send, wait_for},
+    mesh::{LIMIT, TestMesh, send},
     once::leveled,
-    stopwatch::undisturbed,
 };
 
 const URL: &str = "urn:weft:openapi";
@@ -153,7 +153,7 @@ impl<'a> Checker<'a> {
 
     /// Repeats a request for as long as the state forbids it.
     async fn eventually(&self, ask: (&str, &str)) {
-        wait_for(ask.1, LIMIT, async || {
+        wait_until(ask.1, LIMIT, async || {
             let (status, text) = self.mesh.ask_with("user", "a", ask, "").await;
             self.check(ask, status.as_u16(), &text);
             status != 409
@@ -223,7 +223,7 @@ async fn use_application(api: &Checker<'_>, agent: &mut TestAgent) -> Result<(),
             node.rtt_us.extend([(1, 31_000), (2, 31_000)])
         }))
         .await?;
-    wait_for("both reports", LIMIT, async || {
+    wait_until("both reports", LIMIT, async || {
         let nodes = api.ok("GET /v1/nodes", "").await;
         nodes.contains("31000") && nodes.contains("fog")
     })
@@ -288,7 +288,7 @@ async fn use_application(api: &Checker<'_>, agent: &mut TestAgent) -> Result<(),
         node: String::new(),
     }];
     agent.say(FromAgent::Volumes(volumes)).await?;
-    wait_for("the volume", LIMIT, async || {
+    wait_until("the volume", LIMIT, async || {
         api.ok("GET /v1/volumes", "").await.contains("unused")
     })
     .await;
@@ -307,7 +307,7 @@ async fn remove_node(api: &Checker<'_>, agent: &TestAgent) -> Result<(), String>
             agent.to_run().iter().map(running).collect(),
         ))
         .await?;
-    wait_for("the host", LIMIT, async || {
+    wait_until("the host", LIMIT, async || {
         api.ok("GET /v1/nodes", "").await.contains("\"n2\"")
     })
     .await;

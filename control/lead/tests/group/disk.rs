@@ -5,13 +5,13 @@ use std::time::Duration;
 use control_api::http::{List, Node};
 use http::StatusCode;
 use tokio::time::sleep;
+use weft_testkit::wait::{Stopwatch, ensure, undisturbed};
 
 use crate::{
     agents::{TestAgent, report},
     goal,
     mesh::LIMIT,
     security,
-    stopwatch::{Stopwatch, ensure, undisturbed},
 };
 
 /// Two leases of a cluster.

@@ -14,14 +14,14 @@ use control_core::{
 };
 use http::StatusCode;
 use serde::de::DeserializeOwned;
+use weft_testkit::wait::{undisturbed, wait_until};
 
 use crate::{
     agents::{TestAgent, report_of, running},
     backup::status,
     clusters::join,
     goal,
-    mesh::{LIMIT, TestMesh, wait_for},
-    stopwatch::undisturbed,
+    mesh::{LIMIT, TestMesh},
 };
 
 /// A report of joined arm64 hosts.
@@ -46,7 +46,7 @@ pub(crate) fn workers(nodes: &[&str], instances: Vec<InstanceReport>) -> FromAge
 async fn start() -> TestMesh {
     let mesh = TestMesh::start(&["a"]).await;
     mesh.leader().await;
-    wait_for("the level", LIMIT, async || {
+    wait_until("the level", LIMIT, async || {
         status(&mesh, "a").await.level == LEVEL
     })
     .await;
@@ -103,7 +103,7 @@ async fn a_reported_digest_comes_back_pinned_and_users_see_it_with_the_pull() {
         agent
             .say(workers(&["n1"], vec![pulling("../../etc")]))
             .await?;
-        wait_for("the pull", LIMIT, async || {
+        wait_until("the pull", LIMIT, async || {
             get::<Rollout>(&mesh, "/v1/rollouts/shop/one")
                 .await
                 .is_pulling
@@ -160,7 +160,7 @@ async fn is_withheld(fields: &str, cause: &str) {
         let mesh = start().await;
         let mut old = join(&mesh, "fog").await?;
         assert_eq!(deploy(&mesh, &fields).await, [""; 0]);
-        wait_for("the refusal", LIMIT, async || {
+        wait_until("the refusal", LIMIT, async || {
             let bindings = items::<Binding>(&mesh, "/v1/bindings").await;
             bindings
                 .iter()
@@ -184,7 +184,7 @@ async fn an_admin_drains_and_removes_a_node() {
         agent.hear("a run", |it| it.to_run().len() == 1).await?;
         let first = running(&agent.to_run()[0]);
         agent.say(workers(&["n1"], vec![first.clone()])).await?;
-        wait_for("the host", LIMIT, async || {
+        wait_until("the host", LIMIT, async || {
             items::<Node>(&mesh, "/v1/nodes").await[0].arch.is_some()
         })
         .await;
@@ -238,7 +238,7 @@ async fn an_admin_drains_and_removes_a_node() {
         agent
             .say(workers(&["n1", "n2"], vec![stopped, second.clone()]))
             .await?;
-        wait_for("an empty node", LIMIT, async || {
+        wait_until("an empty node", LIMIT, async || {
             get::<NodeDrain>(&mesh, drain).await.remaining == 0
         })
         .await;

@@ -17,16 +17,15 @@ use hyper_util::{
     server::conn::auto::Builder,
     service::TowerToHyperService,
 };
-use rustls::{ServerConfig, crypto::ring::default_provider};
-use rustls_pki_types::PrivateKeyDer;
 use serde_json::{Value, json};
 use tokio::{
     net::TcpListener,
     task::{JoinHandle, JoinSet},
 };
 use tokio_rustls::TlsAcceptor;
+use weft_testkit::{authority::Authority, oidc::Signer};
 
-use crate::{mesh::TestMesh, signer::Signer};
+use crate::mesh::TestMesh;
 
 pub(crate) const CLIENT_SECRET: &str = "a:b";
 /// `weft:a%3Ab` in base64.
@@ -51,16 +50,10 @@ impl TestIssuer {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();
         let name = format!("https://localhost:{port}/staff");
-        let certified = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
+        let authority = Authority::new();
         let ca = mesh.path().join("issuer.crt");
-        std::fs::write(&ca, certified.cert.pem()).unwrap();
-        let key = PrivateKeyDer::Pkcs8(certified.signing_key.serialize_der().into());
-        let tls = ServerConfig::builder_with_provider(Arc::new(default_provider()))
-            .with_safe_default_protocol_versions()
-            .unwrap()
-            .with_no_client_auth()
-            .with_single_cert(vec![certified.cert.der().clone()], key)
-            .unwrap();
+        std::fs::write(&ca, &authority.certificate).unwrap();
+        let tls = authority.server("localhost");
         let keys = Arc::new(Mutex::new(vec![signer.published()]));
         let discovery = json!({
             "issuer": name, "jwks_uri": format!("{name}/keys"),
@@ -79,7 +72,7 @@ impl TestIssuer {
             )
             .route("/staff/token", post(redeem).with_state(grants.clone()))
             .route("/staff/keys", get(publish));
-        let serving = tokio::spawn(serve(listener, TlsAcceptor::from(Arc::new(tls)), routes));
+        let serving = tokio::spawn(serve(listener, TlsAcceptor::from(tls), routes));
         Self {
             name,
             ca,

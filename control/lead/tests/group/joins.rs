@@ -25,12 +25,12 @@ use weft_lead::{
     authority::{self, rotation},
     dial::dial_by,
 };
+use weft_testkit::{log::Log, wait::wait_until};
 
 use crate::{
     agents::TestAgent,
     listeners::{knock, tls_of_chain},
-    log::Log,
-    mesh::{LIMIT, TestMesh, request_by, wait_for},
+    mesh::{LIMIT, TestMesh, request_by},
 };
 
 /// Leads that know joins, of which `signing` sign.
@@ -38,7 +38,7 @@ async fn start(leads: &[&str], signing: &[&str]) -> TestMesh {
     let mesh = TestMesh::start(leads).await;
     mesh.leader().await;
     for lead in leads {
-        wait_for("the feature level", LIMIT, async || {
+        wait_until("the feature level", LIMIT, async || {
             let (_, status): (_, Status) = mesh.get(lead, "/v1/status").await;
             status.level >= LEVEL
         })
@@ -99,7 +99,7 @@ async fn join(
         request: request.to_owned(),
     };
     let mut answer = None;
-    wait_for("an answer", LIMIT, async || {
+    wait_until("an answer", LIMIT, async || {
         let joined = JoinDoorClient::new(door(mesh, lead))
             .join(ask.clone())
             .await;
@@ -178,7 +178,7 @@ async fn who_joined_is_that_cluster_s_agent_and_is_renewed_until_it_is_revoked()
         list.items[0].certificate_ends_ms
     };
     let own = files.check().unwrap().expires_ms;
-    wait_for("its end to be known", LIMIT, async || {
+    wait_until("its end to be known", LIMIT, async || {
         ends().await == Some(own)
     })
     .await;
@@ -204,7 +204,7 @@ async fn who_joined_is_that_cluster_s_agent_and_is_renewed_until_it_is_revoked()
     let body = r#"{"holder":"weft://demo/agent/dune"}"#;
     let (_, changed): (_, Changed) = mesh.post("a", "/v1/revocations", body).await;
     assert!(changed.changed);
-    wait_for("its stream to end", LIMIT, async || agent.has_ended().await).await;
+    wait_until("its stream to end", LIMIT, async || agent.has_ended().await).await;
     let refused = renew("agent-dune").await;
     assert!(refused.is_err(), "{refused:?}");
     mesh.end().await;
@@ -373,7 +373,7 @@ async fn who_would_join_finds_few_places_and_the_other_doors_have_theirs() {
     let (status, _) = mesh.ask("a", "GET", "/v1/status", "").await;
     assert_eq!(status, StatusCode::OK);
     drop(held);
-    wait_for("a place", LIMIT, async || {
+    wait_until("a place", LIMIT, async || {
         let channel = door(&mesh, "a");
         request_by(channel, "GET", "/v1/status").await.ok() == Some(404)
     })
@@ -430,7 +430,7 @@ async fn who_stole_what_a_lead_signs_with_makes_no_admin_and_no_lead() {
     );
     let (status, text) = mesh.ask("a", "POST", "/v1/revocations", &body).await;
     assert_eq!(status, StatusCode::OK, "{text}");
-    wait_for("what it signed to be revoked", LIMIT, async || {
+    wait_until("what it signed to be revoked", LIMIT, async || {
         knock(at, tls.clone(), "GET /v1/status").await.is_err()
     })
     .await;
@@ -482,7 +482,7 @@ async fn an_agent_that_joined_stays_while_the_authority_is_replaced() {
     keep(&mesh, &joined.chain, &key, "agent-old");
     rotation::retire(&ca).unwrap();
     trust("lead-a");
-    wait_for("the old one to be refused", LIMIT, async || {
+    wait_until("the old one to be refused", LIMIT, async || {
         !opens("agent-old").await
     })
     .await;
@@ -495,7 +495,7 @@ async fn wait_for_renewal(mesh: &TestMesh, who: &str) -> (String, Certificate) {
     let mut renewed = None;
     // A cluster is known with its first stream.
     let _agent = TestAgent::follow(mesh, "a", "dune", None).await.unwrap();
-    wait_for("a certificate of the new authority", LIMIT, async || {
+    wait_until("a certificate of the new authority", LIMIT, async || {
         let (key, request) = new_key();
         let mut door = RenewDoorClient::new(mesh.channel(who, "a"));
         match door.renew(RenewRequest { request }).await {
@@ -549,9 +549,9 @@ async fn a_cluster_that_left_is_shut_out_and_may_join_again() {
     let body = r#"{"holder":"weft://demo/agent/dune"}"#;
     let (_, changed): (_, Changed) = mesh.post("a", "/v1/revocations", body).await;
     assert!(changed.changed);
-    wait_for("its stream to end", LIMIT, async || agent.has_ended().await).await;
+    wait_until("its stream to end", LIMIT, async || agent.has_ended().await).await;
     assert!(TestAgent::follow(&mesh, "a", "dune", None).await.is_err());
-    wait_for("it to be lost", LIMIT, async || {
+    wait_until("it to be lost", LIMIT, async || {
         clusters().await[0].state == "lost"
     })
     .await;

@@ -4,8 +4,9 @@ use std::fmt::Write;
 
 use control_api::http::{ApplyResponse, Explained};
 use http::StatusCode;
+use weft_testkit::wait::undisturbed;
 
-use crate::{calls::serving, mesh::TestMesh, stopwatch::undisturbed};
+use crate::{calls::serving, mesh::TestMesh};
 
 /// Far below the reasons of all slots together.
 const MAX_RESPONSE_BYTES: usize = 2 << 20;

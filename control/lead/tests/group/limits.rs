@@ -4,8 +4,9 @@ use std::num::NonZeroU32;
 
 use netmanager_api::identity::{Role, client_without_certificate};
 use weft_lead::dial::dial_by;
+use weft_testkit::wait::wait_until;
 
-use crate::mesh::{LIMIT, TestMesh, wait_for};
+use crate::mesh::{LIMIT, TestMesh};
 
 const STATUS: (&str, &str) = ("GET", "/v1/status");
 
@@ -41,7 +42,7 @@ async fn who_asks_too_often_is_told_to_wait_and_nobody_else_is() {
         assert!(refused.contains(part), "{part}: {refused}");
     }
     assert_eq!(ask(&mesh, "viewer").await.0, 200);
-    wait_for("it may ask again", LIMIT, async || {
+    wait_until("it may ask again", LIMIT, async || {
         ask(&mesh, "user").await.0 == 200
     })
     .await;

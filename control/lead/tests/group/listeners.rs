@@ -22,10 +22,10 @@ use tokio::{
     time::timeout,
 };
 use tokio_rustls::TlsConnector;
+use weft_testkit::log::Log;
 
 use crate::{
     goal,
-    log::Log,
     mesh::{LIMIT, TestMesh, send},
 };
 

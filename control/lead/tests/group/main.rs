@@ -17,7 +17,6 @@ mod joins;
 mod large;
 mod limits;
 mod listeners;
-mod log;
 mod members;
 mod mesh;
 mod oidc;
@@ -33,20 +32,15 @@ mod rollouts;
 mod rotation;
 mod security;
 mod sessions;
-#[path = "../../access/src/oidc/tests/signer.rs"]
-mod signer;
-mod stopwatch;
 mod watch;
 
 use std::time::Duration;
 
 use control_api::http::{Application, ApplyResponse, ApplyResult, List, Problem, Status};
 use http::StatusCode;
+use weft_testkit::wait::{Stopwatch, ensure, undisturbed, wait_until};
 
-use crate::{
-    mesh::{LIMIT, TestMesh, wait_for},
-    stopwatch::{Stopwatch, ensure, undisturbed},
-};
+use crate::mesh::{LIMIT, TestMesh};
 
 /// Two leases of isolation; after one the lead would stand for election.
 const UNHEARD: Duration = Duration::from_millis(1_500);
@@ -142,7 +136,7 @@ async fn a_minority_refuses_changes_and_says_that_its_reads_are_stale() {
 
     mesh.start_lead(&x).await;
     let limit = Duration::from_secs(20);
-    wait_for("the change to be taken again", limit, async || {
+    wait_until("the change to be taken again", limit, async || {
         apply(&mesh, &leader, "two").await.0 == StatusCode::OK
     })
     .await;
@@ -168,7 +162,7 @@ async fn a_lead_that_heard_nobody_comes_back_without_an_election() {
             assert_eq!(status, StatusCode::OK, "change {number}");
         }
         mesh.hears(&deaf, true);
-        wait_for("it to catch up", LIMIT, async || {
+        wait_until("it to catch up", LIMIT, async || {
             let path = "/v1/applications?consistent=false";
             let (_, list): (_, List<Application>) = mesh.get(&deaf, path).await;
             list.items.len() == number

@@ -9,12 +9,12 @@ use std::{
 use control_api::http::{Changed, Drained, Lead, LeadAdded, List};
 use http::StatusCode;
 use weft_lead::LeadError;
+use weft_testkit::wait::{ensure, undisturbed, wait_until};
 
 use crate::{
     apply, goal,
-    mesh::{LIMIT, TestMesh, wait_for},
+    mesh::{LIMIT, TestMesh},
     names,
-    stopwatch::{ensure, undisturbed},
 };
 
 /// Changes before a leadership transfer, and again after it.
@@ -38,7 +38,7 @@ pub(crate) async fn add(mesh: &mut TestMesh, asked: &str, name: &str, old: Optio
     let old = old.map_or("null".to_owned(), |old| format!("{old:?}"));
     let body = format!(r#"{{"name":"{name}","address":"{address}","replaces":{old}}}"#);
     let mut id = None;
-    wait_for("it to vote", LIMIT, async || {
+    wait_until("it to vote", LIMIT, async || {
         let leads = leads(mesh, asked).await;
         let Some(new) = leads.iter().find(|lead| lead.address == address) else {
             // Before it is added, and where the leader fell over it.
@@ -64,7 +64,7 @@ async fn remove(mesh: &TestMesh, asked: &str, name: &str) -> (StatusCode, String
 async fn remove_soon(mesh: &TestMesh, asked: &str, name: &str) {
     let path = format!("/v1/leads/{name}");
     let mut may_be_gone = false;
-    wait_for("its removal", LIMIT, async || {
+    wait_until("its removal", LIMIT, async || {
         let (status, text) = mesh.ask_now(asked, ("DELETE", &path), "", None).await;
         match status {
             StatusCode::OK => return true,
@@ -124,7 +124,7 @@ async fn a_lead_that_lost_its_disk_comes_back_as_another_member() {
     mesh.lose_disk(&lost);
 
     // Two of three are left: neither may go now.
-    wait_for("the refusal", LIMIT, async || {
+    wait_until("the refusal", LIMIT, async || {
         let (status, text) = remove(&mesh, &leader, &other).await;
         assert_eq!(status, StatusCode::CONFLICT, "{text}");
         text.contains(&format!("unreachable: {lost}"))
@@ -136,7 +136,7 @@ async fn a_lead_that_lost_its_disk_comes_back_as_another_member() {
     assert!(!old.answers, "{old:?}");
     let new = add(&mut mesh, &other, &lost, Some(&lost)).await;
     assert_ne!(new, old.id);
-    wait_for("all to answer", LIMIT, async || {
+    wait_until("all to answer", LIMIT, async || {
         let after = leads(&mesh, &lost).await;
         assert_eq!(after.len(), 3, "{after:?}");
         after.iter().all(|lead| lead.answers)
@@ -293,7 +293,7 @@ async fn a_wish_about_the_leads_that_cannot_be_met_says_why() {
 
 /// Waits until `asked` says that all leads answer at these addresses.
 async fn moved(mesh: &TestMesh, asked: &str, to: &[SocketAddr]) {
-    wait_for("the new addresses", LIMIT, async || {
+    wait_until("the new addresses", LIMIT, async || {
         let (status, text) = mesh.ask(asked, "GET", "/v1/leads", "").await;
         let list = serde_json::from_str::<List<Lead>>(&text);
         let leads = list.map(|list| list.items).unwrap_or_default();

@@ -25,26 +25,17 @@ use weft_lead::{
     authority::{self, MeshOptions},
     dial::{DialError, dial, exchange},
 };
+use weft_testkit::{
+    log::Log,
+    wait::{Stopwatch, wait_until},
+};
 
-use crate::{log::Log, relay::Relay, stopwatch::Stopwatch};
+use crate::relay::Relay;
 
 pub(crate) const LIMIT: Duration = Duration::from_secs(60);
 
 /// A lead's timeout for finding a leader.
 const PATIENCE: Duration = Duration::from_secs(6);
-
-/// Waits until `condition` holds; panics after `limit`, of time that the process had.
-pub(crate) async fn wait_for(
-    what: &str,
-    limit: Duration,
-    mut condition: impl AsyncFnMut() -> bool,
-) {
-    let watch = Stopwatch::start();
-    while !condition().await {
-        assert!(watch.had() < limit, "waited {limit:?} for {what}");
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
-}
 
 struct Running {
     stop: weft_lead::Stop,
@@ -269,7 +260,7 @@ impl TestMesh {
     pub(crate) async fn start_lead(&mut self, name: &str) {
         // Its port was free meanwhile: another's connection may have it for a moment.
         let mut listener = None;
-        wait_for("its port", LIMIT, async || {
+        wait_until("its port", LIMIT, async || {
             listener = TcpListener::bind(self.addresses[name]).await.ok();
             listener.is_some()
         })
@@ -338,7 +329,7 @@ impl TestMesh {
         running.task.await.unwrap().unwrap();
         // Raft's own tasks let go of it a moment later.
         let database = self.dir.path().join(format!("data-{name}/lead.redb"));
-        wait_for("its disk to be free", LIMIT, async || {
+        wait_until("its disk to be free", LIMIT, async || {
             redb::Database::open(&database).is_ok()
         })
         .await;
@@ -366,7 +357,7 @@ impl TestMesh {
     pub(crate) async fn leader(&self) -> String {
         let mut leader = None;
         let any = self.running.keys().next().unwrap();
-        wait_for("a leader", LIMIT, async || {
+        wait_until("a leader", LIMIT, async || {
             let (_, status): (_, Status) = self.get(any, "/v1/status").await;
             leader = status
                 .leader

@@ -7,14 +7,13 @@ use http::StatusCode;
 use netmanager_api::identity::{Role, client_without_certificate};
 use serde_json::{Value, json};
 use weft_lead::dial::dial_by;
+use weft_testkit::{log::Log, oidc::Signer, wait::wait_until};
 
 use crate::{
     goal,
     issuer::TestIssuer,
-    log::Log,
-    mesh::{LIMIT, TestMesh, wait_for},
+    mesh::{LIMIT, TestMesh},
     security,
-    signer::Signer,
 };
 
 const READ: (&str, &str) = ("GET", "/v1/applications");
@@ -87,7 +86,7 @@ async fn an_identity_token_opens_the_api_as_far_as_the_rules_say() {
     // An unknown key triggers a fetch, which drops the old key.
     issuer.rotate(&second);
     let new = second.token(&claims(&issuer, "all", 600));
-    wait_for("the new key to count", LIMIT, async || {
+    wait_until("the new key to count", LIMIT, async || {
         ask(&mesh, &new, READ).await.0 == StatusCode::OK
     })
     .await;

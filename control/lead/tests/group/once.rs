@@ -4,12 +4,12 @@ use std::time::Duration;
 
 use control_api::http::{Application, ApplyResponse, ApplyResult, List, Problem, Status};
 use http::StatusCode;
+use weft_testkit::wait::{Stopwatch, wait_until};
 
 use crate::{
     goal,
-    mesh::{LIMIT, TestMesh, wait_for},
+    mesh::{LIMIT, TestMesh},
     names,
-    stopwatch::Stopwatch,
 };
 
 const APPLY: (&str, &str) = ("POST", "/v1/applications");
@@ -21,7 +21,7 @@ async fn level(mesh: &TestMesh, lead: &str) -> u32 {
 
 /// Waits until the group is at a feature level.
 pub(crate) async fn leveled(mesh: &TestMesh, lead: &str, wanted: u32) {
-    wait_for("the feature level", LIMIT, async || {
+    wait_until("the feature level", LIMIT, async || {
         level(mesh, lead).await >= wanted
     })
     .await;
@@ -101,7 +101,7 @@ async fn new_commands_wait_until_every_lead_says_that_it_knows_them() {
         let (status, _): (_, ApplyResponse) = mesh.post("a", APPLY.1, &goal("one")).await;
         assert_eq!((status, level(&mesh, "a").await), (StatusCode::OK, 0));
     }
-    wait_for("the refusal", LIMIT, async || {
+    wait_until("the refusal", LIMIT, async || {
         let (status, text) = mesh.ask_now("b", APPLY, &goal("two"), Some("k")).await;
         assert_eq!(status, StatusCode::SERVICE_UNAVAILABLE, "{text}");
         text.contains("feature level 9")

@@ -4,15 +4,15 @@ use control_api::stream::FromAgent;
 use http::StatusCode;
 use serde_json::{Value, json};
 use tokio::time::sleep;
+use weft_testkit::wait::{undisturbed, wait_until};
 
 use crate::{
     agents::running,
     calls::serving,
     clusters::{join, say, until},
     goal,
-    mesh::{LIMIT, TestMesh, wait_for},
+    mesh::{LIMIT, TestMesh},
     placement::{CALLER, USAGE_INTERVAL, apply, start},
-    stopwatch::undisturbed,
 };
 
 async fn get_as(mesh: &TestMesh, who: &str, route: &str) -> Value {
@@ -86,7 +86,7 @@ async fn totals_and_pages_follow_every_change() {
             100
         );
         edge.say(say("edge", Vec::new())).await?;
-        wait_for("the loss of the instance", LIMIT, async || {
+        wait_until("the loss of the instance", LIMIT, async || {
             totals("viewer").await[3] == 0
         })
         .await;
@@ -178,7 +178,7 @@ async fn a_follower_shows_refused_calls_traffic_between_clusters_and_cost_over_t
         let [follower, _] = mesh.others(&mesh.leader().await);
         let read = async |path| -> Value { mesh.get(&follower, path).await.1 };
         let (mut said, mut views) = (Ok(()), <[Value; 3]>::default());
-        wait_for("the measurements", LIMIT, async || {
+        wait_until("the measurements", LIMIT, async || {
             said = edge.say(FromAgent::Usage(serde_json::from_value(usage.clone()).unwrap())).await;
             sleep(USAGE_INTERVAL).await;
             views = [
@@ -212,7 +212,7 @@ async fn a_lead_without_a_quorum_diagnoses_that_and_still_knows_its_callers() {
     );
     mesh.stop("b").await;
     mesh.stop("c").await;
-    wait_for("the finding", LIMIT, async || {
+    wait_until("the finding", LIMIT, async || {
         let worst = &get(&mesh, "diagnosis").await["findings"][0];
         worst["verdict"] == "fault" && worst["message"].as_str().unwrap().starts_with("no quorum")
     })

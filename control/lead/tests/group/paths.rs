@@ -10,14 +10,14 @@ use control_core::{
     report::{InstanceReport, PathCause, PathState, PeerPath},
 };
 use http::StatusCode;
+use weft_testkit::wait::{undisturbed, wait_until};
 
 use crate::{
     agents::{TestAgent, running},
     clusters::{join, say, until},
     goal,
-    mesh::{LIMIT, TestMesh, wait_for},
+    mesh::{LIMIT, TestMesh},
     once::leveled,
-    stopwatch::undisturbed,
 };
 
 const CALLER: &str = "    - { name: client, command: [/bin/true] }
@@ -56,7 +56,7 @@ async fn report(agent: &TestAgent, path: Option<PathCause>) -> Result<(), String
 /// The rollout, once a link's reason or note has these words.
 async fn rollout(mesh: &TestMesh, words: &str) -> Rollout {
     let get = async || -> Rollout { mesh.get("a", "/v1/rollouts/shop/one").await.1 };
-    wait_for(words, LIMIT, async || {
+    wait_until(words, LIMIT, async || {
         let it = get().await;
         it.blocked_links
             .iter()

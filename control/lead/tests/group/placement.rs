@@ -16,15 +16,15 @@ use control_core::{
 use http::StatusCode;
 use serde_json::{Value, json};
 use tokio::time::sleep;
+use weft_testkit::wait::{undisturbed, wait_until};
 
 use crate::{
     agents::running,
     calls::serving,
     clusters::{join, say, until},
     goal,
-    mesh::{LIMIT, TestMesh, wait_for},
+    mesh::{LIMIT, TestMesh},
     once::leveled,
-    stopwatch::undisturbed,
 };
 
 pub(crate) const CALLER: &str = "    - { name: client, command: [/bin/true], ports: [{ name: http, port: 80 }], autoscale: { max: 2, callsPerInstance: 50 } }
@@ -245,7 +245,7 @@ async fn a_follower_shows_the_leader_s_measurements_and_says_when_they_are_missi
         let leader = mesh.leader().await;
         let [follower, other] = mesh.others(&leader);
         let mut said = Ok(());
-        wait_for("the link's traffic", LIMIT, async || {
+        wait_until("the link's traffic", LIMIT, async || {
             said = edge.say(FromAgent::Usage(usage.clone())).await;
             sleep(USAGE_INTERVAL).await;
             let (_, links): (_, List<Link>) = mesh.get(&follower, "/v1/links").await;
@@ -262,7 +262,7 @@ async fn a_follower_shows_the_leader_s_measurements_and_says_when_they_are_missi
         mesh.stop(&leader).await;
         let stale =
             async || -> List<Link> { mesh.get(&follower, "/v1/links?consistent=false").await.1 };
-        wait_for("the warning", LIMIT, async || {
+        wait_until("the warning", LIMIT, async || {
             !stale().await.warnings.is_empty()
         })
         .await;
@@ -296,7 +296,7 @@ async fn a_failover_is_among_the_moves() {
         .await?;
         drop(edge);
         let moves = async || -> List<Move> { mesh.get("a", "/v1/moves/shop/one").await.1 };
-        wait_for("the failover", LIMIT, async || {
+        wait_until("the failover", LIMIT, async || {
             !moves().await.items.is_empty()
         })
         .await;

@@ -8,14 +8,14 @@ use control_api::{
 };
 use control_core::{feature::LEVEL, publish::PortStatus};
 use http::StatusCode;
+use weft_testkit::wait::{undisturbed, wait_until};
 
 use crate::{
     agents::{TestAgent, report, running},
     calls::{answer, serving},
     goal,
-    mesh::{LIMIT, TestMesh, wait_for},
+    mesh::{LIMIT, TestMesh},
     once::leveled,
-    stopwatch::undisturbed,
 };
 
 const FORWARD: &str = "/v1/port-forward/shop/one/web/http";
@@ -62,7 +62,7 @@ async fn a_rollout_is_done_only_once_its_published_port_is_open() {
         let rollout = async || mesh.get::<Rollout>("a", "/v1/rollouts/shop/one").await.1;
         for error in ["sshd has it", ""] {
             agent.say(with_port(&agent, error)).await?;
-            wait_for(
+            wait_until(
                 "the rollout to show the port",
                 LIMIT,
                 async || match rollout().await.waiting.first() {

@@ -20,12 +20,12 @@ use tokio_rustls::{TlsConnector, client::TlsStream};
 use tokio_util::{codec::Framed, task::AbortOnDropHandle};
 use weft_lead::authority;
 use weft_relay::{Limits, Listeners, Options, Relay, RelayError};
+use weft_testkit::wait::{ensure, undisturbed, wait_until};
 
 use crate::{
     agents::{TestAgent, report},
-    mesh::{LIMIT, TestMesh, wait_for},
+    mesh::{LIMIT, TestMesh},
     security::{revoke, start},
-    stopwatch::undisturbed,
 };
 
 /// The credentials of `weft://demo/HOLDER`, issued on first use.
@@ -159,7 +159,7 @@ async fn a_lead_relays_only_between_nodes_that_list_each_other() {
     assert_eq!(one.welcome.observed, observed);
     let mut stranger = Node::join(&mesh, "n3", at, &[(1, "n1")]).await;
     stranger.send(1, b"unwanted").await;
-    wait_for("the drop", LIMIT, async || {
+    wait_until("the drop", LIMIT, async || {
         dropped(&mesh, "no_peer").await == 1.0
     })
     .await;
@@ -180,7 +180,7 @@ async fn a_lead_relays_only_between_nodes_that_list_each_other() {
     again.list(&[]).await;
     assert_eq!(two.next().await, Some(Frame::Absent { peer: 1 }));
     drop((again, two, stranger));
-    wait_for("all to be gone", LIMIT, async || {
+    wait_until("all to be gone", LIMIT, async || {
         mesh.scrape("a").await[r#"weft_relay_nodes{relay="a"}"#] == 0.0
     })
     .await;
@@ -290,7 +290,7 @@ async fn a_restarted_lead_does_not_withdraw_the_relays_that_it_has_yet_to_hear_o
         edge.hear("the relay", |it| it.conditions.relays == relays)
             .await?;
         mesh.end().await;
-        crate::stopwatch::ensure(first.is_none(), format!("the first list was {first:?}"))
+        ensure(first.is_none(), format!("the first list was {first:?}"))
     })
     .await;
 }
@@ -306,7 +306,7 @@ async fn candidates_and_relays_are_pushed_to_agents_and_outlast_the_leader() {
             .unwrap();
         assert!(welcome.relays);
         fog.stay_alive();
-        wait_for("a follower's relay to know the group", LIMIT, async || {
+        wait_until("a follower's relay to know the group", LIMIT, async || {
             let node = Node::dial(&mesh, "node/edge/n1", mesh.address(&first)).await;
             node.is_ok_and(|it| it.welcome.group_size == 3)
         })
@@ -351,7 +351,7 @@ async fn candidates_and_relays_are_pushed_to_agents_and_outlast_the_leader() {
         }
         let kept = fog.conditions.relays == relays;
         mesh.end().await;
-        crate::stopwatch::ensure(kept, "the next leader forgot the relay")
+        ensure(kept, "the next leader forgot the relay")
     })
     .await;
 }

@@ -1,8 +1,9 @@
 //! A lead's part in a drain or a rollout: it leaves without an election, and is ready only when it is back.
 
 use http::StatusCode;
+use weft_testkit::wait::wait_until;
 
-use crate::mesh::{LIMIT, TestMesh, wait_for};
+use crate::mesh::{LIMIT, TestMesh};
 
 async fn leads(mesh: &TestMesh, name: &str) -> bool {
     mesh.scrape(name).await[&format!("weft_lead_is_leader{{lead=\"{name}\"}}")] > 0.0
@@ -19,15 +20,15 @@ async fn a_lead_is_ready_once_the_leader_reaches_it_and_stays_so() {
     // This one starts later, and is ready earlier.
     mesh.stop(&other).await;
     mesh.start_lead(&other).await;
-    wait_for("readiness", LIMIT, async || mesh.is_ready(&other).await).await;
+    wait_until("readiness", LIMIT, async || mesh.is_ready(&other).await).await;
     // It can still dial the others, so it may have won the election.
     assert!(!mesh.is_ready(&unreached).await || leads(&mesh, &unreached).await);
 
     mesh.hears(&unreached, true);
-    wait_for("readiness", LIMIT, async || mesh.is_ready(&unreached).await).await;
+    wait_until("readiness", LIMIT, async || mesh.is_ready(&unreached).await).await;
     mesh.stop(&leader).await;
     mesh.stop(&other).await;
-    wait_for("the loss of the group", LIMIT, async || {
+    wait_until("the loss of the group", LIMIT, async || {
         let (status, _) = mesh
             .ask_now(&unreached, ("GET", "/v1/applications"), "", None)
             .await;
@@ -42,7 +43,7 @@ async fn a_lead_is_ready_once_the_leader_reaches_it_and_stays_so() {
 async fn a_terminated_leader_has_a_successor_when_it_exits() {
     let mut mesh = TestMesh::start(&["a", "b", "c"]).await;
     // A stalled machine can make one transfer fail.
-    wait_for("a transfer", LIMIT, async || {
+    wait_until("a transfer", LIMIT, async || {
         let leader = mesh.leader().await;
         mesh.terminate(&leader).await;
         let mut has_successor = false;

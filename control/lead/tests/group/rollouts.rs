@@ -9,14 +9,14 @@ use control_core::{
     report::{InstanceReport, Phase},
 };
 use http::StatusCode;
+use weft_testkit::wait::{undisturbed, wait_until};
 
 use crate::{
     agents::{TestAgent, is_ready, running},
     clusters::{join, say, until},
     goal,
-    mesh::{LIMIT, TestMesh, wait_for},
+    mesh::{LIMIT, TestMesh},
     once::leveled,
-    stopwatch::undisturbed,
 };
 
 async fn apply(mesh: &TestMesh, goal: &str) {
@@ -39,7 +39,7 @@ async fn serving(goal: &str) -> Result<(TestMesh, TestAgent), String> {
     edge.hear("a run", |it| it.to_run().len() == 1).await?;
     edge.say(say("edge", edge.to_run().iter().map(running).collect()))
         .await?;
-    wait_for("a ready instance", LIMIT, async || {
+    wait_until("a ready instance", LIMIT, async || {
         is_ready(&mesh, "a").await
     })
     .await;

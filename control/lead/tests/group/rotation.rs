@@ -13,11 +13,12 @@ use control_api::http::ApplyResponse;
 use http::StatusCode;
 use netmanager_api::identity::{Access, Role};
 use weft_lead::authority::{self, rotation};
+use weft_testkit::wait::wait_until;
 
 use crate::{
     goal,
     members::leads,
-    mesh::{LIMIT, TestMesh, request_by, wait_for},
+    mesh::{LIMIT, TestMesh, request_by},
 };
 
 const LEADS: [&str; 3] = ["a", "b", "c"];
@@ -39,7 +40,7 @@ async fn distribute(mesh: &TestMesh, asked_as: &Mutex<String>) {
         fs::copy(&ca, mesh.path().join(format!("lead-{lead}/ca.crt"))).unwrap();
     }
     let count = fs::read_to_string(ca).unwrap().matches("BEGIN").count();
-    wait_for("every lead to take the authorities", LIMIT, async || {
+    wait_until("every lead to take the authorities", LIMIT, async || {
         let who = asked_as.lock().unwrap().clone();
         let (_, text) = mesh.ask_as(&who, "a", "GET", "/v1/leads").await;
         let list: control_api::http::List<control_api::http::Lead> =
@@ -54,7 +55,7 @@ async fn the_authority_is_replaced_without_a_failed_change_and_the_old_one_count
     let mesh = TestMesh::start(&LEADS).await;
     mesh.leader().await;
     // One that does not answer at once says none.
-    wait_for("every lead's authority", LIMIT, async || {
+    wait_until("every lead's authority", LIMIT, async || {
         let leads = leads(&mesh, "a").await;
         leads.iter().all(|lead| lead.authorities.len() == 1)
     })
@@ -100,7 +101,7 @@ async fn the_authority_is_replaced_without_a_failed_change_and_the_old_one_count
         rotation::retire(&ca).unwrap();
         copy(&mesh, "user-new", "strict", &ca.join("ca.crt"));
         for lead in LEADS {
-            wait_for("a lead to show its new certificate", LIMIT, async || {
+            wait_until("a lead to show its new certificate", LIMIT, async || {
                 let channel = mesh.channel("strict", lead);
                 request_by(channel, "GET", "/v1/status").await.is_ok()
             })
@@ -113,7 +114,7 @@ async fn the_authority_is_replaced_without_a_failed_change_and_the_old_one_count
             let answer = request_by(channel, "GET", "/v1/status").await;
             assert!(answer.is_err(), "{lead}: {answer:?}");
         }
-        wait_for("the old connection to end", LIMIT, async || {
+        wait_until("the old connection to end", LIMIT, async || {
             on_open().await.is_none()
         })
         .await;

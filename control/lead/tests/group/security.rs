@@ -11,13 +11,13 @@ use weft_lead::{
     LeadError, authority,
     dial::{dial, dial_by},
 };
+use weft_testkit::{log::Log, wait::wait_until};
 
 use crate::{
     agents::TestAgent,
     goal,
-    log::Log,
     members::leads,
-    mesh::{LIMIT, TestMesh, request_by, wait_for},
+    mesh::{LIMIT, TestMesh, request_by},
 };
 
 /// A mesh whose leads know tokens and revocations.
@@ -25,7 +25,7 @@ pub(crate) async fn start(leads: &[&str]) -> TestMesh {
     let mesh = TestMesh::start(leads).await;
     mesh.leader().await;
     for lead in leads {
-        wait_for("the feature level", LIMIT, async || {
+        wait_until("the feature level", LIMIT, async || {
             let (_, status): (_, Status) = mesh.get(lead, "/v1/status").await;
             status.level >= 2
         })
@@ -52,7 +52,7 @@ async fn a_revoked_certificate_opens_no_lead_s_door_any_more_and_a_new_one_does(
     assert_eq!(on_open().await, Some(200));
     revoke(&mesh, "a", r#"{"holder":"weft://demo/user/viewer"}"#).await;
     for lead in ["a", "b"] {
-        wait_for("the viewer to be refused", LIMIT, async || {
+        wait_until("the viewer to be refused", LIMIT, async || {
             asks("viewer", lead).await.is_none()
         })
         .await;
@@ -73,7 +73,7 @@ async fn a_revoked_certificate_opens_no_lead_s_door_any_more_and_a_new_one_does(
     .await;
     assert_eq!(asks("deployer", "b").await, Some(200));
     let mut number = 0;
-    wait_for(
+    wait_until(
         "a new certificate of the same name to count",
         LIMIT,
         async || {
@@ -95,7 +95,7 @@ async fn a_revoked_certificate_opens_no_lead_s_door_any_more_and_a_new_one_does(
         shown.identity, shown.fingerprint
     );
     revoke(&mesh, "b", &body).await;
-    wait_for("the deployer to be refused", LIMIT, async || {
+    wait_until("the deployer to be refused", LIMIT, async || {
         asks("deployer", "a").await.is_none()
     })
     .await;
@@ -131,12 +131,12 @@ async fn a_revoked_lead_is_refused_by_the_others() {
     };
     assert!(votes().await.is_some());
     revoke(&mesh, "a", r#"{"holder":"weft://demo/lead/z"}"#).await;
-    wait_for("the lead to be refused", LIMIT, async || {
+    wait_until("the lead to be refused", LIMIT, async || {
         votes().await.is_none()
     })
     .await;
     // The first refusal may be one whose reason the listener never saw.
-    wait_for("the reason in the log", LIMIT, async || {
+    wait_until("the reason in the log", LIMIT, async || {
         votes().await.is_none() && Log::has(&["weft://demo/lead/z", "Revoked"])
     })
     .await;
@@ -156,7 +156,7 @@ async fn a_revoked_agent_s_stream_ends_and_agents_learn_of_their_nodes() {
     .await
     .unwrap();
     revoke(&mesh, "a", r#"{"holder":"weft://demo/agent/fog"}"#).await;
-    wait_for("its stream to end", LIMIT, async || fog.has_ended().await).await;
+    wait_until("its stream to end", LIMIT, async || fog.has_ended().await).await;
     assert!(TestAgent::follow(&mesh, "a", "fog", None).await.is_err());
     // What is not a cluster's own does not concern it: fog's came before this one.
     revoke(&mesh, "a", r#"{"holder":"weft://demo/node/edge/n2"}"#).await;
@@ -274,7 +274,7 @@ async fn the_removal_of_the_lead_that_is_asked_is_in_the_audit_log() {
     let leader = mesh.leader().await;
     let [asked, other] = mesh.others(&leader);
     let path = format!("/v1/leads/{asked}");
-    wait_for("its removal", LIMIT, async || {
+    wait_until("its removal", LIMIT, async || {
         let answer = mesh.ask_now(&asked, ("DELETE", &path), "", None).await;
         println!("{answer:?}");
         // It ends: its answer may get lost.

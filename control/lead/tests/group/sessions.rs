@@ -8,14 +8,14 @@ use control_core::{
     volume::{VolumeId, VolumeReport},
 };
 use http::StatusCode;
+use weft_testkit::wait::{undisturbed, wait_until};
 
 use crate::{
     agents::{TestAgent, running},
     clusters::say,
     goal,
-    mesh::{LIMIT, TestMesh, wait_for},
+    mesh::{LIMIT, TestMesh},
     once::leveled,
-    stopwatch::undisturbed,
 };
 
 async fn connect(mesh: &TestMesh, cluster: &str) -> Result<TestAgent, String> {
@@ -73,7 +73,7 @@ async fn a_job_is_refused_in_the_name_of_an_agent_that_would_run_it_for_ever() {
         mesh.leader().await;
         let mut old = connect(&mesh, "fog").await?;
         apply_with(&mesh, "restart: never").await;
-        wait_for("the reason", LIMIT, async || {
+        wait_until("the reason", LIMIT, async || {
             let (_, text) = mesh.ask("a", "GET", "/v1/bindings", "").await;
             text.contains("upgrade the agent")
         })

@@ -11,10 +11,11 @@ use serde::de::DeserializeOwned;
 use tokio::time::timeout;
 use tonic::transport::Channel;
 use weft_lead::dial::{Lines, dial_by, follow};
+use weft_testkit::wait::wait_until;
 
 use crate::{
     apply, create,
-    mesh::{LIMIT, TestMesh, wait_for},
+    mesh::{LIMIT, TestMesh},
 };
 
 /// More than a lead keeps for who reads nothing, and what is on its way to them, bytes.
@@ -36,7 +37,7 @@ async fn watch(mesh: &TestMesh, lead: &str, kind: &str, from: Option<Revision>) 
     let from = from.map(|from| format!("?from={from}"));
     let path = format!("/v1/watch/{kind}{}", from.unwrap_or_default());
     let mut lines = None;
-    wait_for("a watch", LIMIT, async || {
+    wait_until("a watch", LIMIT, async || {
         match open(mesh.channel("viewer", lead), &path, None).await {
             Some((StatusCode::OK, answer)) => lines = Some(answer),
             Some((StatusCode::SERVICE_UNAVAILABLE, _)) | None => {}
@@ -292,7 +293,7 @@ async fn a_watch_ends_with_the_token_that_began_it() {
     let tls = client_without_certificate(&ca, &[b"h2"], is_lead).unwrap();
     let token = format!("ci.{secret}");
     let mut lines = None;
-    wait_for("a watch", LIMIT, async || {
+    wait_until("a watch", LIMIT, async || {
         let channel = dial_by(tls.clone(), mesh.token_address("a"));
         let answer = open(channel, "/v1/watch/applications", Some(&token)).await;
         lines = answer.filter(|(status, _)| status.is_success());

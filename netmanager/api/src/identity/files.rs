@@ -178,11 +178,13 @@ pub fn write_beside(path: PathBuf, content: &[u8], mode: u32) -> io::Result<Stag
 
 #[cfg(test)]
 mod tests {
-    use super::{super::reload::tests::Authority, *};
+    use weft_testkit::authority::Authority;
+
+    use super::*;
     use crate::identity::Credentials;
 
     fn files(authority: &Authority) -> Files {
-        let (chain, key) = authority.issue("agent/edge");
+        let (chain, key) = authority.issue_pem("agent/edge");
         Files {
             chain: chain.into(),
             key: key.into(),

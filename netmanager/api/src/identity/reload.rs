@@ -10,7 +10,7 @@
 //! an inconsistent set is ignored and the last valid one stays in use.
 
 #[cfg(test)]
-pub(super) mod tests;
+mod tests;
 
 use std::{
     fmt,

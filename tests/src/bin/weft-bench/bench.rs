@@ -8,7 +8,7 @@ use std::{
 
 use anyhow::{Result, ensure};
 use clap::{Parser, Subcommand};
-use weft_tests::steal::CpuTime;
+use weft_testkit::steal::CpuTime;
 
 use crate::{
     agents::{Agents, console::Console},

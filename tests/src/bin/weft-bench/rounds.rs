@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use weft_tests::steal::CpuTime;
+use weft_testkit::steal::CpuTime;
 
 use crate::{
     case::Case,

@@ -21,7 +21,6 @@ use tokio::{
 use tokio_rustls::TlsAcceptor;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming, transport::Server};
-pub(crate) use weft_tests::relay::Authority;
 
 /// A running server; stopped on drop.
 pub(crate) struct Agent {

@@ -21,13 +21,14 @@ use tokio::{
     runtime::{Builder, Runtime},
     time::timeout,
 };
+use weft_testkit::authority::Authority;
 use weft_tests::{
     Netns,
     traffic::{call, echo},
 };
 
 use super::{
-    agent::{Agent, Authority},
+    agent::Agent,
     machine::{Node, SOON, VIP4, table},
 };
 
@@ -53,10 +54,10 @@ impl NodeWithAgent {
             .enable_all()
             .build()
             .unwrap();
-        let folder = authority.issue("agent/edge");
+        let folder = authority.issue_files("agent/edge");
         let anywhere = "127.0.0.1:0".parse().unwrap();
         let agent = netns.run(|| runtime.block_on(Agent::open(&folder, anywhere)));
-        let credentials = authority.issue("node/edge/n1").display().to_string();
+        let credentials = authority.issue_files("node/edge/n1").display().to_string();
         let address = agent.address.to_string();
         let args = ["--agent", &address, "--credentials", &credentials];
         let mut node = Node::prepare_in(netns, 1, &args);

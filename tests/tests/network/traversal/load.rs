@@ -15,11 +15,11 @@ use std::{
 use nix::sys::socket::{
     AddressFamily, SockFlag, SockProtocol, SockType, setsockopt, socket, sockopt::RcvBufForce,
 };
+use weft_testkit::wait::slowed;
 use weft_tests::{
     Netns,
     mesh::Pod,
     traffic::{self, MARKER},
-    wait::slowed,
     wait_for,
 };
 

@@ -19,10 +19,11 @@ use weft_netmanager::{
     tunnel::key_path,
     wireguard::{generation::Generations, key::PrivateKey},
 };
+use weft_testkit::authority::Authority;
 use weft_tests::{
     Netns,
     mesh::{Node, Pod, TUNNEL_PORT, service, watch::Watch},
-    relay::{Authority, Relay},
+    relay::Relay,
     wait_for,
 };
 use wireguard_control::{Backend, Device};
@@ -198,7 +199,7 @@ impl Mesh {
             mesh.relays.push(RelayHost {
                 relay: None,
                 host: mesh.internet.host(),
-                credentials: mesh.authority.issue(&format!("relay/r{number}")),
+                credentials: mesh.authority.issue_files(&format!("relay/r{number}")),
             });
         }
         for (network, names) in sites {
@@ -229,7 +230,9 @@ impl Mesh {
     fn add_member(&mut self, netns: Netns, name: &'static str) {
         let (site, number) = (self.sites.len() - 1, self.members.len() as u8 + 1);
         let address = self.sites[site].connect(&netns, number);
-        let credentials = self.authority.issue(&format!("node/{name}/n{number}"));
+        let credentials = self
+            .authority
+            .issue_files(&format!("node/{name}/n{number}"));
         let folder = credentials.display().to_string();
         let args = ["--credentials", &folder, "--metrics", METRICS];
         let mut args = args.map(str::to_owned).to_vec();

@@ -1,5 +1,3 @@
-mod signer;
-
 use std::{
     cell::Cell,
     future::{pending, ready},
@@ -12,8 +10,8 @@ use ring::{
 };
 use rustls::{RootCertStore, crypto::ring::default_provider};
 use serde_json::{Value, json};
+use weft_testkit::oidc::{Signer, base64url, token};
 
-use self::signer::{Signer, token};
 use super::*;
 
 const NOW_S: u64 = 1_800_000_000;
@@ -305,7 +303,7 @@ fn every_family_of_keys_opens_its_tokens() {
     signature::install();
     let document = Ed25519KeyPair::generate_pkcs8(&SystemRandom::new()).unwrap();
     let edwards = Ed25519KeyPair::from_pkcs8(document.as_ref()).unwrap();
-    let x = signer::text(edwards.public_key().as_ref());
+    let x = base64url(edwards.public_key().as_ref());
     let known = keys(&[
         json!({ "kty": "RSA", "n": RSA_KEY, "e": "AQAB" }),
         json!({ "kty": "OKP", "crv": "Ed25519", "x": x }),
@@ -318,10 +316,7 @@ fn every_family_of_keys_opens_its_tokens() {
         // With another's signature, or for another one's claims, it is none.
         let (head, signature) = token.rsplit_once('.').unwrap();
         let (header, _) = head.split_once('.').unwrap();
-        let other = format!(
-            "{header}.{}.{signature}",
-            signer::text(b"{\"sub\":\"bob\"}")
-        );
+        let other = format!("{header}.{}.{signature}", base64url(b"{\"sub\":\"bob\"}"));
         assert_eq!(known.open(&other), Err(TokenError::Signature), "{token}");
     }
 }

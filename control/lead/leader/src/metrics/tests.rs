@@ -1,14 +1,9 @@
-#[path = "../../../../../netmanager/api/src/metrics/page.rs"]
-mod page;
-#[path = "../../../../../netmanager/api/src/metrics/read.rs"]
-mod read;
-
 use control_core::{
     command::{Applied, Command, Refusal},
     ledger::{Account, Amounts},
 };
+use weft_testkit::metrics::{Families, check_page, parse};
 
-use self::read::{Families, parse};
 use super::*;
 use crate::fixture::base;
 
@@ -179,5 +174,5 @@ fn an_applications_amounts_are_in_base_units() {
 #[test]
 fn the_metrics_page_names_every_family_and_no_other() {
     let text = render("a", &known(), &Counters::default());
-    page::check("Leads", families::ALL, &text);
+    check_page("Leads", families::ALL, &text);
 }

@@ -1,57 +1,8 @@
 use std::{fs, os::unix::fs::PermissionsExt};
 
-use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair, SanType};
+use weft_testkit::authority::Authority;
 
 use super::*;
-use crate::identity::SERVER_NAME;
-
-pub(crate) struct Authority {
-    pub(crate) certificate: String,
-    issuer: Issuer<'static, KeyPair>,
-}
-
-impl Authority {
-    pub(crate) fn new() -> Self {
-        let key = KeyPair::generate().unwrap();
-        let mut params = CertificateParams::default();
-        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        let certificate = params.self_signed(&key).unwrap().pem();
-        Self {
-            certificate,
-            issuer: Issuer::new(params, key),
-        }
-    }
-
-    /// A certificate of `weft://m/{who}` that may sign.
-    fn delegate(&self, who: &str) -> Self {
-        let key = KeyPair::generate().unwrap();
-        let mut params = CertificateParams::default();
-        params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
-        let uri = format!("weft://m/{who}");
-        let name = rcgen::DnValue::from(uri.as_str());
-        params
-            .distinguished_name
-            .push(rcgen::DnType::CommonName, name);
-        let uri = SanType::URI(uri.as_str().try_into().unwrap());
-        params.subject_alt_names.push(uri);
-        let certificate = params.signed_by(&key, &self.issuer).unwrap().pem();
-        Self {
-            certificate,
-            issuer: Issuer::new(params, key),
-        }
-    }
-
-    /// The certificate and the key of `weft://m/{who}`.
-    pub(crate) fn issue(&self, who: &str) -> (String, String) {
-        let key = KeyPair::generate().unwrap();
-        let mut params = CertificateParams::new(vec![SERVER_NAME.to_owned()]).unwrap();
-        let uri = format!("weft://m/{who}");
-        let uri = SanType::URI(uri.as_str().try_into().unwrap());
-        params.subject_alt_names.push(uri);
-        let certificate = params.signed_by(&key, &self.issuer).unwrap();
-        (certificate.pem(), key.serialize_pem())
-    }
-}
 
 struct Folder(tempfile::TempDir);
 
@@ -92,7 +43,7 @@ fn is_own(held: &ReloadingCredentials, (certificate, _): &(String, String)) -> b
 #[test]
 fn what_is_new_is_taken_when_it_was_the_same_twice_and_half_of_it_is_not() {
     let ca = Authority::new();
-    let (old, new) = (ca.issue("lead/a"), ca.issue("lead/a"));
+    let (old, new) = (ca.issue_pem("lead/a"), ca.issue_pem("lead/a"));
     let folder = Folder::new(&old, &[&ca]);
     let held = ReloadingCredentials::load(folder.0.path()).unwrap();
     let mut seen = ReloadHistory::default();
@@ -119,7 +70,7 @@ fn what_is_new_is_taken_when_it_was_the_same_twice_and_half_of_it_is_not() {
 #[test]
 fn another_holder_a_foreign_certificate_and_an_open_key_are_refused() {
     let (ca, foreign) = (Authority::new(), Authority::new());
-    let own = ca.issue("lead/a");
+    let own = ca.issue_pem("lead/a");
     let folder = Folder::new(&own, &[&ca]);
     let held = ReloadingCredentials::load(folder.0.path()).unwrap();
     let look_twice = |seen: &mut ReloadHistory| {
@@ -131,8 +82,8 @@ fn another_holder_a_foreign_certificate_and_an_open_key_are_refused() {
     };
     let mut seen = ReloadHistory::default();
     for (files, part) in [
-        (ca.issue("lead/b"), "weft://m/lead/b"),
-        (foreign.issue("lead/a"), "trusted CA"),
+        (ca.issue_pem("lead/b"), "weft://m/lead/b"),
+        (foreign.issue_pem("lead/a"), "trusted CA"),
     ] {
         folder.write("tls.crt", &files.0);
         folder.write("tls.key", &files.1);
@@ -160,9 +111,12 @@ fn another_holder_a_foreign_certificate_and_an_open_key_are_refused() {
 #[test]
 fn an_authority_that_left_vouches_for_nobody_any_more() {
     let (old, new) = (Authority::new(), Authority::new());
-    let folder = Folder::new(&old.issue("lead/a"), &[&old]);
+    let folder = Folder::new(&old.issue_pem("lead/a"), &[&old]);
     let held = ReloadingCredentials::load(folder.0.path()).unwrap();
-    let (stays, leaves) = (shown(&new.issue("lead/b")), shown(&old.issue("lead/c")));
+    let (stays, leaves) = (
+        shown(&new.issue_pem("lead/b")),
+        shown(&old.issue_pem("lead/c")),
+    );
     let mut seen = ReloadHistory::default();
     let mut take = || {
         assert!(matches!(held.look(&mut seen), ReloadOutcome::Wait));
@@ -180,7 +134,7 @@ fn an_authority_that_left_vouches_for_nobody_any_more() {
         held.look(&mut early),
         ReloadOutcome::Refused(IdentityError::Own(_))
     ));
-    let own = new.issue("lead/a");
+    let own = new.issue_pem("lead/a");
     folder.write("tls.crt", &own.0);
     folder.write("tls.key", &own.1);
     take();
@@ -191,10 +145,10 @@ fn an_authority_that_left_vouches_for_nobody_any_more() {
 #[test]
 fn a_lead_that_may_sign_vouches_for_agents_and_nodes_and_for_nobody_else() {
     let ca = Authority::new();
-    let folder = Folder::new(&ca.issue("lead/b"), &[&ca]);
+    let folder = Folder::new(&ca.issue_pem("lead/b"), &[&ca]);
     let held = ReloadingCredentials::load(folder.0.path()).unwrap();
     let chain = |who: &str, signers: &[&Authority]| {
-        let own = signers.first().unwrap_or(&&ca).issue(who).0;
+        let own = signers.first().unwrap_or(&&ca).issue_pem(who).0;
         let others: String = signers.iter().map(|it| it.certificate.as_str()).collect();
         CertificateDer::pem_slice_iter(format!("{own}{others}").as_bytes())
             .collect::<Result<Vec<_>, _>>()
@@ -231,7 +185,7 @@ fn a_lead_that_may_sign_vouches_for_agents_and_nodes_and_for_nobody_else() {
 fn a_certificate_ends_with_who_signed_it() {
     let ca = Authority::new();
     let lead = ca.delegate("lead/a");
-    let chain = format!("{}{}", lead.issue("agent/edge").0, lead.certificate);
+    let chain = format!("{}{}", lead.issue_pem("agent/edge").0, lead.certificate);
     let chain: Vec<_> = CertificateDer::pem_slice_iter(chain.as_bytes())
         .map(Result::unwrap)
         .collect();

@@ -3,11 +3,8 @@
 use std::{ffi::OsString, path::Path};
 
 use anyhow::Result;
-use weft_tests::{
-    Netns,
-    relay::{Authority, Relay},
-    topology,
-};
+use weft_testkit::authority::Authority;
+use weft_tests::{Netns, relay::Relay, topology};
 
 use super::{VIP_RELAYED, vip_between};
 use crate::{
@@ -23,7 +20,7 @@ pub(crate) fn vip(binaries: &Path) -> Result<Case> {
     let (hub, authority) = (Netns::new("tunnel-relay")?, Authority::new());
     hub.ip("link add br0 up type bridge")?;
     topology::address(&hub, "br0", &format!("{}/24", underlay(RELAY_HOST)))?;
-    let relay = Relay::start(&hub, RELAY_PORT, &authority.issue("relay/bench"));
+    let relay = Relay::start(&hub, RELAY_PORT, &authority.issue_files("relay/bench"));
     let start = |number: u8| -> Result<Machine> {
         let netns = node("tunnel-relayed")?;
         topology::veth(&netns, "up0", &hub, &format!("node{number}"))?;
@@ -34,7 +31,9 @@ pub(crate) fn vip(binaries: &Path) -> Result<Case> {
         ))?;
         let flags: [OsString; 4] = [
             "--credentials".into(),
-            authority.issue(&format!("node/bench/n{number}")).into(),
+            authority
+                .issue_files(&format!("node/bench/n{number}"))
+                .into(),
             "--relay".into(),
             format!("{}:{RELAY_PORT}", underlay(RELAY_HOST)).into(),
         ];

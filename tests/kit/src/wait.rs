@@ -1,6 +1,7 @@
 //! Waiting for a condition instead of sleeping for a guess.
 
 use std::{
+    fmt::Display,
     io, thread,
     time::{Duration, Instant},
 };
@@ -8,6 +9,12 @@ use std::{
 use crate::{steal::CpuTime, still::stood_still};
 
 const REST: Duration = Duration::from_millis(5);
+/// The interval for conditions that send a request.
+const ASYNC_REST: Duration = Duration::from_millis(20);
+/// A stall of one heartbeat may unseat a leader.
+const DISTURBS: Duration = Duration::from_millis(250);
+/// Attempts allowed, since a stalled machine may disturb some.
+const ATTEMPTS: usize = 20;
 
 /// Steal and stalls extend a timeout by at most this factor.
 const PATIENCE: f64 = 5.0;
@@ -44,6 +51,70 @@ pub fn wait_for<T>(what: &str, within: Duration, mut condition: impl FnMut() -> 
         );
         thread::sleep(REST);
     }
+}
+
+/// Polls `condition` until it holds. Fails after `within`, not counting steal time and stalls.
+pub async fn try_until(
+    what: &str,
+    within: Duration,
+    mut condition: impl AsyncFnMut() -> bool,
+) -> Result<(), String> {
+    let watch = Stopwatch::start();
+    while !condition().await {
+        ensure(
+            watch.had() < within,
+            format!("waited {within:?} for {what}"),
+        )?;
+        tokio::time::sleep(ASYNC_REST).await;
+    }
+    Ok(())
+}
+
+/// As [`try_until`], but panics.
+pub async fn wait_until(what: &str, within: Duration, condition: impl AsyncFnMut() -> bool) {
+    try_until(what, within, condition).await.unwrap();
+}
+
+/// Repeats `attempt` until it succeeds; panics with its last error after `within`.
+///
+/// Stalls count here. Measuring them takes threads, which would keep the caller's namespaces alive.
+#[track_caller]
+pub fn retry<T, E: Display>(
+    within: Duration,
+    interval: Duration,
+    mut attempt: impl FnMut() -> Result<T, E>,
+) -> T {
+    let end = Instant::now() + within;
+    loop {
+        match attempt() {
+            Ok(value) => return value,
+            Err(last) => assert!(Instant::now() < end, "after {within:?}: {last}"),
+        }
+        thread::sleep(interval);
+    }
+}
+
+/// Tries what a group does only while nothing disturbs it, until it does. That it does not counts the second time that the
+/// machine did not stand still meanwhile: threads that wait for each other are not seen as standing still.
+pub async fn undisturbed(mut attempt: impl AsyncFnMut() -> Result<(), String>) {
+    let mut failed = None;
+    for _ in 0..ATTEMPTS {
+        let watch = Stopwatch::start();
+        let Err(why) = attempt().await else { return };
+        let taken = stood_still().saturating_sub(watch.stood);
+        println!("once more, {taken:?} were taken: {why}");
+        if taken < DISTURBS
+            && let Some(before) = failed.replace(why)
+        {
+            panic!("{before}; then {}", failed.unwrap_or_default());
+        }
+    }
+    panic!("each of {ATTEMPTS} attempts was disturbed");
+}
+
+/// An attempt fails where this does not hold.
+pub fn ensure(holds: bool, why: impl Into<String>) -> Result<(), String> {
+    if holds { Ok(()) } else { Err(why.into()) }
 }
 
 /// Measures elapsed time without steal time and CPU stalls.

@@ -3,20 +3,20 @@
 use std::{collections::BTreeMap, io::Write};
 
 use flate2::{Compression, write::GzEncoder};
-use rustix::process::{getegid, geteuid};
+use nix::unistd::{getegid, geteuid};
 use serde_json::{Value, json};
 use tar::{Builder, EntryType, Header};
 
-pub(crate) const OTHER_ARCHITECTURE: &str = "s390x";
+pub const OTHER_ARCHITECTURE: &str = "s390x";
 
-pub(crate) fn digest(bytes: &[u8]) -> String {
+pub fn digest(bytes: &[u8]) -> String {
     let digest = ring::digest::digest(&ring::digest::SHA256, bytes);
     let hex = digest.as_ref().iter().map(|byte| format!("{byte:02x}"));
     format!("sha256:{}", hex.collect::<String>())
 }
 
 /// A header that any user can unpack. The name is not checked.
-pub(crate) fn header(kind: EntryType, name: &str, size: usize) -> Header {
+pub fn header(kind: EntryType, name: &str, size: usize) -> Header {
     let mut header = Header::new_gnu();
     header.set_mode(0o755);
     header.set_uid(geteuid().as_raw().into());
@@ -28,12 +28,12 @@ pub(crate) fn header(kind: EntryType, name: &str, size: usize) -> Header {
     header
 }
 
-pub(crate) fn append_link(builder: &mut Builder<Vec<u8>>, name: &str, target: &str) {
+pub fn append_link(builder: &mut Builder<Vec<u8>>, name: &str, target: &str) {
     let mut link = header(EntryType::Symlink, name, 0);
     builder.append_link(&mut link, name, target).unwrap();
 }
 
-pub(crate) fn files<N: AsRef<str>, C: AsRef<[u8]>>(files: &[(N, C)]) -> Builder<Vec<u8>> {
+pub fn files<N: AsRef<str>, C: AsRef<[u8]>>(files: &[(N, C)]) -> Builder<Vec<u8>> {
     let mut builder = Builder::new(Vec::new());
     for (name, content) in files {
         let content = content.as_ref();
@@ -43,45 +43,50 @@ pub(crate) fn files<N: AsRef<str>, C: AsRef<[u8]>>(files: &[(N, C)]) -> Builder<
     builder
 }
 
-pub(crate) fn gzip(bytes: &[u8]) -> Vec<u8> {
+pub fn gzip(bytes: &[u8]) -> Vec<u8> {
     let mut encoder = GzEncoder::new(Vec::new(), Compression::fast());
     encoder.write_all(bytes).unwrap();
     encoder.finish().unwrap()
 }
 
 #[derive(Clone)]
-pub(crate) struct Layer {
-    pub(crate) blob: Vec<u8>,
-    pub(crate) diff_id: String,
+pub struct Layer {
+    pub blob: Vec<u8>,
+    pub diff_id: String,
 }
 
 impl Layer {
-    pub(crate) fn plain(builder: Builder<Vec<u8>>) -> Self {
+    pub fn plain(builder: Builder<Vec<u8>>) -> Self {
         let blob = builder.into_inner().unwrap();
         let diff_id = digest(&blob);
         Self { blob, diff_id }
     }
 
-    pub(crate) fn file(name: &str, content: impl AsRef<[u8]>) -> Self {
+    pub fn file(name: &str, content: impl AsRef<[u8]>) -> Self {
         Self::plain(files(&[(name, content)]))
     }
 
-    pub(crate) fn gzipped(mut self) -> Self {
+    pub fn gzipped(mut self) -> Self {
         self.blob = gzip(&self.blob);
         self
     }
 
-    pub(crate) fn digest(&self) -> String {
+    pub fn digest(&self) -> String {
         digest(&self.blob)
     }
 }
 
-pub(crate) fn config(architecture: &str, layers: &[Layer]) -> Vec<u8> {
-    let diff_ids: Vec<_> = layers.iter().map(|layer| &layer.diff_id).collect();
+pub fn config(architecture: &str, layers: &[Layer]) -> Vec<u8> {
     let process = json!({
         "Entrypoint": ["/entry"], "Cmd": null, "Env": ["A=1"], "User": "web",
         "WorkingDir": "/srv", "StopSignal": "SIGQUIT", "Volumes": {"/data": {}},
     });
+    config_of(architecture, &process, layers)
+}
+
+/// An image's configuration, with `process` as its `config` object.
+pub fn config_of(architecture: &str, process: &Value, layers: &[Layer]) -> Vec<u8> {
+    let diff_ids: Vec<_> = layers.iter().map(|layer| &layer.diff_id).collect();
     let rootfs = json!({"type": "layers", "diff_ids": diff_ids});
     let file =
         json!({"os": "linux", "architecture": architecture, "config": process, "rootfs": rootfs});
@@ -90,16 +95,16 @@ pub(crate) fn config(architecture: &str, layers: &[Layer]) -> Vec<u8> {
 
 /// Blobs and manifests by digest.
 #[derive(Clone, Default)]
-pub(crate) struct Content(pub(crate) BTreeMap<String, Vec<u8>>);
+pub struct Content(pub BTreeMap<String, Vec<u8>>);
 
 impl Content {
     /// Returns the descriptor.
-    pub(crate) fn add(&mut self, bytes: &[u8]) -> Value {
+    pub fn add(&mut self, bytes: &[u8]) -> Value {
         self.0.insert(digest(bytes), bytes.to_vec());
         json!({"digest": digest(bytes), "size": bytes.len()})
     }
 
-    pub(crate) fn image(&mut self, architecture: &str, layers: &[Layer]) -> Value {
+    pub fn image(&mut self, architecture: &str, layers: &[Layer]) -> Value {
         let config = self.add(&config(architecture, layers));
         let layers: Vec<_> = layers.iter().map(|layer| self.add(&layer.blob)).collect();
         let manifest = json!({"schemaVersion": 2, "config": config, "layers": layers});
@@ -107,7 +112,7 @@ impl Content {
     }
 
     /// An index with an attestation, and an image per architecture whose file `arch` names it.
-    pub(crate) fn index(&mut self, architectures: &[&str]) -> Value {
+    pub fn index(&mut self, architectures: &[&str]) -> Value {
         let mut attestation = self.add(b"{}");
         attestation["platform"] = json!({"os": "unknown", "architecture": "unknown"});
         let mut entries = vec![attestation];
@@ -120,7 +125,7 @@ impl Content {
         self.add(index.to_string().as_bytes())
     }
 
-    pub(crate) fn oci_archive(&self, entries: &[Value]) -> Vec<u8> {
+    pub fn oci_archive(&self, entries: &[Value]) -> Vec<u8> {
         let member = |(digest, blob): (&String, &Vec<u8>)| {
             (
                 format!("./blobs/{}", digest.replace(':', "/")),
@@ -132,12 +137,4 @@ impl Content {
         members.push(("index.json".to_owned(), index.to_string().into_bytes()));
         files(&members).into_inner().unwrap()
     }
-}
-
-/// An OCI archive of one named image for this host.
-pub(crate) fn archive(name: &str, layers: &[Layer]) -> Vec<u8> {
-    let mut content = Content::default();
-    let mut entry = content.image(weft_image::host_architecture(), layers);
-    entry["annotations"] = json!({"io.containerd.image.name": name});
-    content.oci_archive(&[entry])
 }

@@ -1,6 +1,4 @@
 //! Captures the log of all tests in this process, for failure output and for assertions.
-//!
-//! The tests of agents use this file, too.
 
 use std::{
     io,
@@ -8,10 +6,11 @@ use std::{
     time::Duration,
 };
 
-use tokio::time::{Instant, sleep};
 use tracing_subscriber::{
     EnvFilter, Layer, filter::LevelFilter, fmt, layer::SubscriberExt, util::SubscriberInitExt,
 };
+
+use crate::wait::wait_until;
 
 const LIMIT: Duration = Duration::from_secs(60);
 /// The default filter, unless `RUST_LOG` is set.
@@ -21,11 +20,11 @@ static LOGGED: Mutex<Vec<u8>> = Mutex::new(Vec::new());
 
 /// The warnings so far.
 #[derive(Clone, Copy)]
-pub(crate) struct Log;
+pub struct Log;
 
 impl Log {
     /// From now on what is logged is kept.
-    pub(crate) fn start() {
+    pub fn start() {
         static STARTED: Once = Once::new();
         STARTED.call_once(|| {
             let kept = fmt::layer().with_ansi(false).with_writer(|| Self);
@@ -39,16 +38,13 @@ impl Log {
     }
 
     /// Waits until one line holds all of these.
-    pub(crate) async fn says(parts: &[&str]) {
-        let end = Instant::now() + LIMIT;
-        while !Self::has(parts) {
-            assert!(Instant::now() < end, "no line has {parts:?}");
-            sleep(Duration::from_millis(20)).await;
-        }
+    pub async fn says(parts: &[&str]) {
+        let what = format!("a line with {parts:?}");
+        wait_until(&what, LIMIT, async || Self::has(parts)).await;
     }
 
     /// Whether one line holds all of these by now.
-    pub(crate) fn has(parts: &[&str]) -> bool {
+    pub fn has(parts: &[&str]) -> bool {
         let logged = LOGGED.lock().unwrap_or_else(PoisonError::into_inner);
         let text = String::from_utf8_lossy(&logged);
         let mut lines = text.lines();
