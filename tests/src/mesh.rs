@@ -28,6 +28,7 @@ use netmanager_api::{
 
 use crate::{Netns, wait_for};
 
+mod daemon;
 mod node;
 mod plugin;
 mod pod;
@@ -35,6 +36,7 @@ pub mod service;
 mod underlay;
 pub mod watch;
 
+pub use daemon::Daemon;
 pub use node::{Node, reasons};
 pub use pod::{PlainPod, Pod};
 pub use underlay::Underlay;

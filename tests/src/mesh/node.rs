@@ -3,11 +3,10 @@
 use std::{
     collections::BTreeMap,
     fs,
-    io::{self, BufRead, BufReader, Write},
     net::{Ipv4Addr, Ipv6Addr},
-    os::unix::net::UnixStream,
+    ops::Deref,
     path::{Path, PathBuf},
-    process::{Command, Stdio},
+    process::Command,
     sync::atomic::{AtomicU32, Ordering},
 };
 
@@ -18,46 +17,46 @@ use ebpf_common::{
     reason::Reason,
 };
 use ipnet::Ipv4Net;
-use netmanager_api::{
-    cni::{Reply, Request},
-    table::Table,
-};
 use nix::{
     mount::{MntFlags, umount2},
     sys::signal::{Signal, kill},
     unistd::Pid,
 };
-use tempfile::TempDir;
 use weft_netmanager::{
     tunnel::{key_path, pid_path},
     wireguard::key::PrivateKey,
 };
 
-use super::{SOON, TUNNEL_PORT, nth, service};
+use super::{Daemon, SOON, TUNNEL_PORT, nth, service};
 use weft_netmanager::{datapath::FlowTable, janitor::FlowSource};
 
-use crate::{Netns, Process, binary, wait_for};
+use crate::{Netns, binary};
 
 #[derive(Debug)]
 pub struct Node {
-    daemon: Option<Process>,
+    daemon: Daemon,
     pub netns: Netns,
     pub number: u32,
     /// The number of its primary pod CIDR.
     pub(super) pods: u32,
-    directory: TempDir,
     /// Further arguments of `weft-netmanager run`, from its next start on.
     pub args: Vec<String>,
     given: AtomicU32,
 }
 
+impl Deref for Node {
+    type Target = Daemon;
+
+    fn deref(&self) -> &Daemon {
+        &self.daemon
+    }
+}
+
 impl Drop for Node {
     fn drop(&mut self) {
-        self.daemon = None;
+        self.daemon.process = None;
         // Userspace tunnels and the path manager outlive their daemon, on purpose.
         self.kill_processes();
-        // Fails only where the daemon never mounted it.
-        let _ = umount2(&self.path("bpf"), MntFlags::MNT_DETACH);
     }
 }
 
@@ -68,23 +67,16 @@ impl Node {
         for (name, value) in [("ipv4.ip_forward", "1"), ("ipv6.conf.all.forwarding", "1")] {
             netns.sysctl(name, value).unwrap();
         }
-        let directory = tempfile::tempdir().unwrap();
-        fs::create_dir(directory.path().join("state")).unwrap();
+        let daemon = Daemon::new(SOON);
+        fs::create_dir(daemon.path("state")).unwrap();
         Self {
-            daemon: None,
+            daemon,
             netns,
             number,
             pods,
-            directory,
             args: args.to_vec(),
             given: AtomicU32::new(0),
         }
-    }
-
-    /// A file of the node's own: `state`, `bpf`, `cni.sock`, `table.json`, `log`.
-    #[must_use]
-    pub fn path(&self, name: &str) -> PathBuf {
-        self.directory.path().join(name)
     }
 
     /// The name of its tunnel device, which no other node on this machine has.
@@ -120,22 +112,13 @@ impl Node {
 
     /// Starts the daemon.
     pub fn run(&mut self) {
-        let log = fs::OpenOptions::new()
-            .create(true)
-            .append(true)
-            .open(self.path("log"))
-            .unwrap();
-        let mut command = self.command();
-        command
-            .stdin(Stdio::null())
-            .stdout(Stdio::null())
-            .stderr(log);
-        self.daemon = Some(self.netns.spawn(&mut command).unwrap());
+        let command = self.command();
+        self.daemon.spawn(&self.netns, command);
     }
 
     /// Ends the daemon as `kill -9` does.
     pub fn kill(&mut self) {
-        self.daemon = None;
+        self.daemon.process = None;
     }
 
     /// Ends the tunnel: the userspace one as `kill -9` does, and the kernel's by deleting its device.
@@ -187,60 +170,6 @@ impl Node {
         let output = self.netns.output(&mut command).unwrap();
         let said = String::from_utf8_lossy(&output.stderr);
         assert!(output.status.success(), "{said}");
-    }
-
-    /// The daemons' output so far.
-    #[must_use]
-    pub fn log(&self) -> String {
-        fs::read_to_string(self.path("log")).unwrap_or_default()
-    }
-
-    /// Waits until the daemon says that it is ready.
-    #[track_caller]
-    pub fn wait_ready(&self) {
-        wait_for("the daemon is ready", SOON, || {
-            (self.ask(&Request::Status).ok()? == Reply::Done).then_some(())
-        });
-    }
-
-    /// Puts a table where the daemon looks for it.
-    pub fn write_table(&self, table: &Table) {
-        let beside = self.path("table.json.new");
-        fs::write(&beside, serde_json::to_vec(table).unwrap()).unwrap();
-        fs::rename(beside, self.path("table.json")).unwrap();
-    }
-
-    /// Waits until the daemon has taken the table of this log index and applied it.
-    ///
-    /// # Panics
-    /// When it does not, or the kernel does not match it.
-    #[track_caller]
-    pub fn wait_applied(&self, index: u64) {
-        let revision = format!("index: {index} ");
-        wait_for("the table is taken", SOON, || {
-            let log = self.log();
-            log.lines()
-                .any(|line| {
-                    (line.contains("accepted a new table") || line.contains("took a table"))
-                        && line.contains(&revision)
-                })
-                .then_some(())
-        });
-        // The table is applied before the next request is answered.
-        let reply = self.ask(&Request::Status).unwrap();
-        assert_eq!(reply, Reply::Done, "{}", self.log());
-    }
-
-    /// Sends a request to the daemon's CNI socket.
-    pub fn ask(&self, request: &Request) -> io::Result<Reply> {
-        let mut stream = UnixStream::connect(self.path("cni.sock"))?;
-        stream.set_read_timeout(Some(SOON))?;
-        let mut line = serde_json::to_vec(request)?;
-        line.push(b'\n');
-        stream.write_all(&line)?;
-        let mut answer = String::new();
-        BufReader::new(stream).read_line(&mut answer)?;
-        Ok(serde_json::from_str(&answer)?)
     }
 
     /// Packets that were dropped or answered, by reason; also while no daemon runs.

@@ -2,30 +2,29 @@
 
 use std::{
     fs,
-    io::{self, BufRead, BufReader, Write},
     net::{Ipv4Addr, Ipv6Addr},
-    os::unix::net::UnixStream,
+    ops::Deref,
     path::{Path, PathBuf},
-    process::{Command, Stdio},
+    process::Command,
     sync::Mutex,
     time::Duration,
 };
 
-use ebpf_common::addr::{Mesh4, Mesh6, Name4, Name6, Policy};
+use ebpf_common::addr::Policy;
 use netmanager_api::{
     cni::{AttachmentKey, PodRef, Refused, Reply, Request, Reserve, Reserved},
-    table::{
-        Backend, BackendState, Mesh, Node as TableNode, PolicyName, Port, Protocol, Revision,
-        Service, Table, Vip,
-    },
+    table::{Backend, BackendState, Mesh, Node as TableNode, Revision, Service, Table, Vip},
 };
 use nix::{
-    mount::{MntFlags, umount2},
     sys::signal::{Signal, kill},
     unistd::Pid,
 };
-use tempfile::TempDir;
-use weft_tests::{Netns, Process, binary, traffic::Server, wait_for};
+use weft_tests::{
+    Netns, binary,
+    mesh::{Daemon, service},
+    traffic::Server,
+    wait_for,
+};
 
 /// A daemon that starts loads programs; a debug build on a busy machine takes a second.
 pub(crate) const SOON: Duration = Duration::from_secs(60);
@@ -50,12 +49,6 @@ pub(crate) fn table(index: u64, backends: Vec<Backend>) -> Table {
 
 /// The same of another node.
 pub(crate) fn table_of(number: u32, index: u64, backends: Vec<Backend>) -> Table {
-    let port = |protocol, port, target_port| Port {
-        protocol,
-        port,
-        target_port,
-        follow: false,
-    };
     Table {
         revision: Revision {
             incarnation: 1,
@@ -74,17 +67,12 @@ pub(crate) fn table_of(number: u32, index: u64, backends: Vec<Backend>) -> Table
         peers: Vec::new(),
         services: vec![Service {
             name: "default/shop/web".into(),
-            number: 5,
-            ports: vec![port(Protocol::Tcp, 80, 8080), port(Protocol::Udp, 53, 5353)],
             vips: vec![
                 vip(Policy::Balanced, None),
                 vip(Policy::Closest, None),
                 vip(Policy::Instance, Some(1)),
             ],
-            backends,
-            any_port: false,
-            members: Vec::new(),
-            callers: None,
+            ..service::service(5, backends)
         }],
     }
 }
@@ -96,38 +84,34 @@ pub(crate) fn block4(number: u32) -> ipnet::Ipv4Net {
 
 /// A VIP of the service, as the leads number it.
 pub(crate) fn vip(policy: Policy, instance: Option<u32>) -> Vip {
-    let mesh4 = Mesh4::new(u32::from_be_bytes([10, 16, 0, 0]), 12).unwrap();
-    let mesh6 = Mesh6::new(0xfd12_3456_789a << 80).unwrap();
-    let number = if instance.is_some() { 9 } else { 5 };
-    let name6 = Name6::Vip {
-        policy,
-        service: 5,
-        instance: instance.unwrap_or(0),
-    };
-    Vip {
-        policy: PolicyName(policy),
-        instance,
-        addr6: Ipv6Addr::from_bits(mesh6.encode(name6)),
-        addr4: mesh4
-            .encode(Name4::Vip { policy, number })
-            .map(Ipv4Addr::from_bits),
+    let mut vip = service::vip(policy, 5, instance);
+    if instance.is_some() {
+        vip.addr4 = service::vip(policy, 9, None).addr4;
     }
+    vip
 }
 
 pub(crate) struct Node {
+    daemon: Daemon,
     pub(crate) netns: Netns,
     pub(crate) number: u32,
-    directory: TempDir,
     /// Extra daemon arguments.
     pub(crate) args: Vec<String>,
     /// Another version's daemon, instead of this one's.
     pub(crate) program: Option<PathBuf>,
-    daemon: Option<Process>,
+}
+
+impl Deref for Node {
+    type Target = Daemon;
+
+    fn deref(&self) -> &Daemon {
+        &self.daemon
+    }
 }
 
 impl Drop for Node {
     fn drop(&mut self) {
-        self.daemon = None;
+        self.daemon.process = None;
         // The userspace tunnel outlives its daemon, on purpose.
         let folders = [self.path("state"), self.path("state/second")];
         for entry in folders
@@ -145,8 +129,6 @@ impl Drop for Node {
                 }
             }
         }
-        // Fails only where the daemon never mounted it.
-        let _ = umount2(&self.path("bpf"), MntFlags::MNT_DETACH);
     }
 }
 
@@ -170,15 +152,10 @@ impl Node {
         Self {
             netns,
             number,
-            directory: tempfile::tempdir().unwrap(),
             args: args.iter().map(|&arg| arg.to_owned()).collect(),
             program: None,
-            daemon: None,
+            daemon: Daemon::new(SOON),
         }
-    }
-
-    pub(crate) fn path(&self, name: &str) -> PathBuf {
-        self.directory.path().join(name)
     }
 
     /// The daemon's command line, with `state` as its state directory.
@@ -251,7 +228,7 @@ impl Node {
     }
 
     pub(crate) fn pid(&self) -> u32 {
-        self.daemon.as_ref().unwrap().0.id()
+        self.process.as_ref().unwrap().0.id()
     }
 
     /// A name that no other test's tunnel has.
@@ -261,17 +238,8 @@ impl Node {
     }
 
     pub(crate) fn run(&mut self) {
-        let log = fs::OpenOptions::new()
-            .create(true)
-            .append(true)
-            .open(self.path("log"))
-            .unwrap();
-        let mut command = self.command(&self.path("state"), &self.path("cni.sock"));
-        command
-            .stdin(Stdio::null())
-            .stdout(Stdio::null())
-            .stderr(log);
-        self.daemon = Some(self.netns.spawn(&mut command).unwrap());
+        let command = self.command(&self.path("state"), &self.path("cni.sock"));
+        self.daemon.spawn(&self.netns, command);
     }
 
     /// Starts the daemon, with a first table where there is none yet, and waits until it is ready.
@@ -285,7 +253,7 @@ impl Node {
 
     /// As `kill -9` does it.
     pub(crate) fn kill(&mut self) {
-        self.daemon = None;
+        self.daemon.process = None;
     }
 
     /// Its only tunnel device, the kernel's or the userspace one.
@@ -302,34 +270,10 @@ impl Node {
             .or_else(|| get(wireguard_control::Backend::Kernel))
     }
 
-    pub(crate) fn log(&self) -> String {
-        fs::read_to_string(self.path("log")).unwrap_or_default()
-    }
-
-    pub(crate) fn wait_ready(&self) {
-        wait_for("the daemon is ready", SOON, || {
-            (self.try_ask(&Request::Status).ok()? == Reply::Done).then_some(())
-        });
-    }
-
-    pub(crate) fn write_table(&self, table: &Table) {
-        let beside = self.path("table.json.new");
-        fs::write(&beside, serde_json::to_vec(table).unwrap()).unwrap();
-        fs::rename(beside, self.path("table.json")).unwrap();
-    }
-
     /// Writes the table and waits until the daemon took it.
     pub(crate) fn follow(&self, table: &Table) {
         self.write_table(table);
-        let revision = format!("index: {} ", table.revision.index);
-        wait_for("the table is taken", SOON, || {
-            let log = self.log();
-            log.lines()
-                .any(|line| line.contains("accepted a new table") && line.contains(&revision))
-                .then_some(())
-        });
-        // The table is applied before the next request is answered.
-        assert_eq!(self.ask(&Request::Status), Reply::Done, "{}", self.log());
+        self.wait_applied(table.revision.index);
     }
 
     /// Waits until the table of this index is on disk.
@@ -351,17 +295,6 @@ impl Node {
     pub(crate) fn ask(&self, request: &Request) -> Reply {
         self.try_ask(request)
             .unwrap_or_else(|error| panic!("{error}\n{}", self.log()))
-    }
-
-    fn try_ask(&self, request: &Request) -> io::Result<Reply> {
-        let mut stream = UnixStream::connect(self.path("cni.sock"))?;
-        stream.set_read_timeout(Some(SOON))?;
-        let mut line = serde_json::to_vec(request)?;
-        line.push(b'\n');
-        stream.write_all(&line)?;
-        let mut answer = String::new();
-        BufReader::new(stream).read_line(&mut answer)?;
-        Ok(serde_json::from_str(&answer)?)
     }
 
     pub(crate) fn refusal(&self, request: &Request) -> Refused {
