@@ -178,7 +178,7 @@ fn resolved(metadata: &Metadata) -> Graph {
     graph
 }
 
-fn workspace() -> (Metadata, BTreeSet<String>) {
+pub(crate) fn workspace() -> (Metadata, BTreeSet<String>) {
     let metadata = MetadataCommand::new()
         .manifest_path(concat!(env!("CARGO_MANIFEST_DIR"), "/../Cargo.toml"))
         .exec()
