@@ -193,7 +193,7 @@ impl Packer {
         // Not in share/doc, which minimal systems leave out.
         copy(&["examples"], &dir.join("share/weft"))?;
         let doc = dir.join("share/doc/weft");
-        copy(&["README.md", "CHANGELOG.md", "docs"], &doc)?;
+        copy(&["README.md", "CHANGELOG.md", "SECURITY.md", "docs"], &doc)?;
         write(&doc.join("copyright"), &self.copyright)
     }
 }
