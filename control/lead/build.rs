@@ -8,7 +8,8 @@ use std::{
 
 /// Paths are relative to the crates that share this script: `leader` and `clusters`.
 const STATE: &[&str] = &[
-    "../../core/src",
+    "../../core/model/src",
+    "../../core/state/src",
     "../../../ebpf/common/src",
     "../../../netmanager/table/src",
     "../../../Cargo.lock",

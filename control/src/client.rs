@@ -18,10 +18,14 @@ use http::{Method, Request, StatusCode, header::AUTHORIZATION};
 use netmanager_api::dial::HostPort;
 use serde::de::DeserializeOwned;
 use tokio::time::timeout;
+use weft_explain::show::units::moment;
 use weft_lead::dial::{dial_for, follow};
 
-pub(crate) use crate::reach::{Leads, RequestAuth};
-use crate::show::moment;
+pub(crate) use self::target::{Leads, RequestAuth};
+
+pub(crate) mod context;
+mod target;
+pub(crate) mod watch;
 
 /// Timeout per lead; longer than a lead waits for a leader and for the plan.
 pub(crate) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
@@ -293,7 +297,7 @@ mod tests {
     use http::HeaderValue;
 
     use super::*;
-    use crate::reach::tests::by_token;
+    use crate::client::target::tests::by_token;
 
     #[test]
     fn every_lead_is_shown_the_same_key_for_one_change() {

@@ -10,7 +10,7 @@ use std::{
 
 use anyhow::{Context, anyhow, ensure};
 use clap::Args;
-use control_core::goal::{Bytes, time};
+use control_model::goal::{Bytes, time};
 use netmanager_api::{dial::HostPort, identity::is_node_name};
 use tokio::{
     runtime::{Builder, Runtime},
@@ -20,7 +20,12 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 use weft_lead::{CertificateFiles, ConsoleOptions, DATABASE, Options, REQUESTS, Timers};
 
-use crate::{heap, relay, ui};
+use crate::inspect::ui;
+
+pub(crate) mod agent;
+mod heap;
+pub(crate) mod relay;
+pub(crate) mod worker;
 
 /// Retry interval for host names that do not resolve.
 const RESOLVE_RETRY_DELAY: Duration = Duration::from_secs(1);

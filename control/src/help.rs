@@ -121,7 +121,7 @@ mod tests {
                 let is_named_time = arg.get_value_names().is_some_and(|it| it[0] == "TIME");
                 assert_eq!(is_duration, is_named_time, "{path} --{flag}");
                 for default in arg.get_default_values().iter().filter(|_| is_duration) {
-                    let parsed = control_core::goal::time::duration(&default.to_string_lossy());
+                    let parsed = control_model::goal::time::duration(&default.to_string_lossy());
                     assert!(parsed.is_ok(), "{path} --{flag}");
                 }
             }

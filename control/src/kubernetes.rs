@@ -98,7 +98,7 @@ impl Kubernetes {
                 Self::Crd => {
                     print!(
                         "{}",
-                        serde_saphyr::to_string(&control_core::goal::crd::definition())?
+                        serde_saphyr::to_string(&control_model::goal::crd::definition())?
                     );
                     Ok(())
                 }
@@ -190,7 +190,7 @@ impl Join {
             None => {
                 let dir = tempdir()?;
                 let out = dir.path().join("agent");
-                let member = weft_agent::join::join(&string, &out).await?;
+                let member = weft_agent::certificates::join::join(&string, &out).await?;
                 println!("this cluster joined as {}", member.identity);
                 let files = read(&out, "")?;
                 objects.make(AGENT, files.clone()).await?;

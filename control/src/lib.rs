@@ -7,50 +7,17 @@
 // First, so that its macros replace the standard ones in all other modules.
 #[macro_use]
 mod terminal;
-
-mod agent;
-mod authority;
-mod backup;
-mod call;
+mod admin;
+mod applications;
 mod client;
-mod clusters;
-mod context;
 mod daemon;
-mod diagnose;
-mod explain;
-mod flows;
-mod get;
-mod goals;
-mod heap;
 mod help;
-mod history;
-mod image;
-mod import;
-mod join;
+mod host;
+mod inspect;
 #[cfg(feature = "kubernetes")]
 mod kubernetes;
-mod leads;
-mod nodes;
-mod observe_client;
-mod plan;
-mod publish;
-mod quota;
-mod reach;
-mod relay;
-mod report;
-mod rollout;
-mod secret;
-mod security;
-mod setup;
 mod show;
-mod subject;
-mod teardown;
-mod trace;
-mod ui;
 mod user;
-mod volume;
-mod watch;
-mod worker;
 
 use std::{
     env,
@@ -63,6 +30,15 @@ use clap_complete::{Shell, generate};
 use tracing_subscriber::EnvFilter;
 use weft_lab::LabCommand;
 use weft_lead::LeadError;
+
+use self::{
+    admin::{authority, backup, clusters, leads, nodes, publish, quota, security},
+    applications::{call, explain, goals, history, import, plan, rollout, secret, volume},
+    client::context,
+    daemon::{agent, relay, worker},
+    host::{image, join, setup, teardown},
+    inspect::{diagnose, flows, get, trace, ui},
+};
 
 /// Weft is a multi-cluster service mesh and scheduler for Kubernetes and Linux hosts.
 #[derive(Debug, Parser)]
@@ -145,7 +121,7 @@ enum Command {
     /// Explains the placement of a service or of an application.
     Explain(explain::Explain),
     /// Reports each application's cost, energy and carbon, and the savings from migrations.
-    Report(report::Report),
+    Report(inspect::report::Report),
     /// Deletes applications.
     Delete(goals::Delete),
     /// Moves one replica (slot) of a service to another cluster.

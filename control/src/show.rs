@@ -13,16 +13,14 @@ mod report;
 mod suggest;
 mod table;
 
-use weft_explain::show::{explain, footprint, refusals, scores, units};
+use weft_explain::show::{footprint, refusals, scores, units};
 
 pub(crate) use self::{
     apply::applied,
-    explain::{Detail, explained},
     leads::{lead_added, status},
     load::LoadedService,
     plan::planned,
     report::{report, report_csv, report_gaps},
     suggest::suggested_links,
     table::{Rows, list, or_dash, rows, table, wide_list},
-    units::{counted, moment},
 };

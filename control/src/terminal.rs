@@ -9,7 +9,7 @@ use std::{
 };
 
 use anyhow::Context;
-use control_core::text::{printable, printable_json, printable_lines};
+use control_model::text::{printable, printable_json, printable_lines};
 use serde::{Serialize, de::DeserializeOwned};
 use serde_json::Value;
 use tracing_subscriber::{
@@ -21,11 +21,11 @@ use tracing_subscriber::{
 };
 
 macro_rules! print {
-    ($($text:tt)*) => { ::std::print!("{}", ::control_core::text::printable_lines(&format!($($text)*))) };
+    ($($text:tt)*) => { ::std::print!("{}", ::control_model::text::printable_lines(&format!($($text)*))) };
 }
 
 macro_rules! eprint {
-    ($($text:tt)*) => { ::std::eprint!("{}", ::control_core::text::printable_lines(&format!($($text)*))) };
+    ($($text:tt)*) => { ::std::eprint!("{}", ::control_model::text::printable_lines(&format!($($text)*))) };
 }
 
 macro_rules! println {

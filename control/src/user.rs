@@ -3,13 +3,13 @@
 use ::http::Method;
 use clap::{Args, ValueEnum};
 use control_api::http::{Changed, MigrationRequest};
-use control_core::name::{Name, NameError, Slot};
+use control_model::name::{Name, NameError, Slot};
 use serde::{Serialize, de::DeserializeOwned};
 use serde_json::Value;
 
 use crate::{
+    applications::rollout::Wait,
     client::{ApiRequest, IdempotencyArgs, Leads},
-    rollout::Wait,
     show, terminal,
 };
 

@@ -17,7 +17,7 @@ use std::{
 };
 
 use anyhow::{Context, Result, ensure};
-use control_core::feature::LEVEL;
+use control_model::feature::LEVEL;
 use tokio::{runtime::Builder, time::sleep};
 use weft_history::random::Random;
 

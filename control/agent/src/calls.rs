@@ -7,16 +7,14 @@ use control_api::{
     http::Problem,
     stream::Call,
 };
-use control_core::report::InstanceId;
+use control_model::name::InstanceId;
 use netmanager_api::dial::HostPort;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status, Streaming, transport::Channel};
+use weft_agent_driver::{CallChannels, CallFuture, InstanceAccess};
 
-use crate::{
-    driver::{CallChannels, CallFuture, InstanceAccess},
-    lead::{LeadConnector, connect},
-};
+use crate::connector::{LeadConnector, connect};
 
 /// Limit of concurrent calls; equal to a lead's limit.
 pub(crate) const CALLS: usize = 64;

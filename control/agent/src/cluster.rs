@@ -14,10 +14,11 @@ use std::{
 };
 
 use control_api::stream::{Assignments, Welcome};
-use control_core::{
+use control_model::{
     assignment::Want,
     goal::Requests,
-    report::{EndpointFact, InstanceId, Phase, Report},
+    name::InstanceId,
+    report::{EndpointFact, Phase, Report},
     usage::Usage,
 };
 use netmanager_api::{
@@ -25,26 +26,34 @@ use netmanager_api::{
     table::Table,
 };
 use serde::{Deserialize, Serialize};
+use weft_agent_driver::{
+    AttachedPods, Capacity, Driver, ExternalIps, NodePods, Orders, State, Statuses, lease::Lease,
+};
 
 pub use self::hosts::OwnHost;
-use crate::{
+use self::{
     admission::Admissions,
-    driver::{AttachedPods, Capacity, Driver, ExternalIps, NodePods, State, Statuses},
-    lease::Lease,
     load::{CpuSample, Loads},
-    node_allocator::NodeStrategy,
-    nodes::{LastNodeState, Node, NodeAvailability, Nodes},
-    policy::Policy,
-    reconcile::{Action, Contact, Ledger, Orders, Verdict, View, may_start, reconcile},
-    relays::Relays,
-    report::report,
     tables::{NodeTables, known_state},
     terminating::Terminations,
     usage::{CpuMeter, usage},
-    workers::{Roster, Workers},
+};
+use crate::{
+    node_allocator::NodeStrategy,
+    nodes::{LastNodeState, Node, NodeAvailability, Nodes},
+    policy::Policy,
+    reconcile::{Action, Contact, Ledger, Verdict, View, may_start, reconcile},
+    relays::Relays,
+    remote_hosts::{Roster, Workers},
+    report::report,
 };
 
+mod admission;
 mod hosts;
+pub mod load;
+pub mod tables;
+mod terminating;
+mod usage;
 
 /// Time that an agent without stored state waits for its nodes before its first report. Its lead stream is up
 /// meanwhile. A node backs off for up to 10 s, and its first attempt may still reach the agent's previous pod.

@@ -18,18 +18,15 @@ use tokio::{
     task::JoinSet,
 };
 use tokio_util::sync::CancellationToken;
+use weft_agent_driver::Driver;
+use weft_agent_host::{AgentPaths, LocalDriver, LocalError};
+#[cfg(feature = "kubernetes")]
+use weft_agent_kubernetes::{ElectionError, KubernetesError};
 
 use crate::{
-    Agent, AgentError,
+    agent::{Agent, AgentError},
     config::{Config, ConfigError, DriverConfig},
-    driver::{
-        Driver,
-        local::{AgentPaths, LocalDriver, LocalError},
-    },
 };
-
-#[cfg(feature = "kubernetes")]
-use crate::driver::kubernetes::{ElectionError, KubernetesError};
 
 /// The agent's command line.
 #[derive(Clone, Debug, clap::Args)]
@@ -139,7 +136,7 @@ async fn prepare<D: Driver>(
     let listener = bind(args.listen).await?;
     let mut node_renewal = JoinSet::new();
     if let Some(path) = args.node_credentials.clone() {
-        let renewal = crate::node_renewal::for_directory(&path, args.leads.clone());
+        let renewal = crate::certificates::node_renewal::for_directory(&path, args.leads.clone());
         node_renewal.spawn(renewal.map_err(|source| CommandError::Credentials { path, source })?);
     }
     let metrics = match args.metrics {

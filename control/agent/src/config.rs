@@ -16,23 +16,20 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    fmt,
-    net::SocketAddr,
     path::{Path, PathBuf},
-    str::FromStr,
 };
 
-use control_core::{
-    goal::{Bytes, Cpu, ErrorList, GoalErrors, Requests, runtime::Egress, yaml},
+use control_model::{
+    facts::{ClusterFacts, uplink_problem},
+    goal::{ErrorList, GoalErrors, Requests, yaml},
     name::NameError,
-    report::ClusterFacts,
-    source::uplink_problem,
 };
 use netmanager_api::identity::is_label;
-use serde::{Deserialize, Deserializer, de};
+use serde::Deserialize;
+use weft_agent_driver::kubernetes_config::{EnrolmentConfig, KubernetesConfig};
+use weft_agent_host::config::{LocalConfig, LocalNode};
 
 pub use self::{
-    selector::LabelSelector,
     sources::{
         ElectricityMapsConfig, FileConfig, GreatBritainConfig, KeplerConfig, RaplConfig,
         SourceConfig, SourcesConfig,
@@ -41,9 +38,7 @@ pub use self::{
 };
 use crate::{node_allocator::NodeStrategy, policy::Policy};
 
-mod capacity;
 mod facts;
-mod selector;
 mod sources;
 mod url;
 
@@ -127,109 +122,6 @@ impl DriverConfig {
     }
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct KubernetesConfig {
-    /// Directory for state that must outlive the agent's process.
-    #[serde(default = "run_dir")]
-    pub run_dir: PathBuf,
-    /// The NetworkAttachmentDefinition with which Multus attaches instances. Without it, `weft-cni` is part of the
-    /// cluster's plugin chain.
-    #[serde(default)]
-    pub network: Option<String>,
-    /// Automatic node certificates. Without it, the operator issues them (`weft cert issue`).
-    #[serde(default)]
-    pub enrolment: Option<EnrolmentConfig>,
-    /// The namespaces whose annotated Services and MeshApplications are declared to the mesh.
-    #[serde(default)]
-    pub namespaces: BTreeSet<String>,
-    /// Opens more namespaces by their labels, except system namespaces. The agent then needs its rights cluster-wide.
-    #[serde(default)]
-    pub namespace_selector: Option<LabelSelector>,
-    /// Pods of open namespaces are attached unless they or their namespace opt out.
-    #[serde(default)]
-    pub attach_by_default: bool,
-    /// The namespaces whose services may have a `podTemplate`, which lends them the agent's right to create any pod.
-    #[serde(default)]
-    pub pod_template_namespaces: BTreeSet<String>,
-    /// The Secret that is mounted as the agent's credentials; a renewed certificate goes there.
-    #[serde(default)]
-    pub credentials_secret: Option<String>,
-    /// Several pods elect the active agent. Without it, only one agent may run.
-    #[serde(default)]
-    pub election: Option<ElectionConfig>,
-}
-
-/// The election among the pods of the chart's Deployment `weft-agent`.
-#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct ElectionConfig {
-    /// The address for readiness probes and the other agents: the pod's port `election`.
-    pub listen: SocketAddr,
-}
-
-/// The enrolment server for nodes that have no certificate yet.
-#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct EnrolmentConfig {
-    pub listen: SocketAddr,
-    /// The NetManagers' ServiceAccount, `NAMESPACE/NAME`.
-    pub service_account: String,
-}
-
-fn run_dir() -> PathBuf {
-    PathBuf::from("/run/weft/agent")
-}
-
-/// The local driver: processes in network namespaces of this machine.
-#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct LocalConfig {
-    /// Directory for state that must outlive the agent's process.
-    pub run_dir: PathBuf,
-    /// Folder of instances' private directories and volumes; below the agent's state directory when left out.
-    #[serde(default)]
-    pub data_dir: Option<PathBuf>,
-    /// The `weft-cni` binary.
-    pub cni_plugin: PathBuf,
-    /// The container runtime; runc or else crun of `PATH` when left out.
-    #[serde(default)]
-    pub runtime: Option<PathBuf>,
-    /// Registries and the collection of layers.
-    #[serde(default)]
-    pub images: weft_image::Settings,
-    /// Directories of the CDI files that describe GPUs; `/etc/cdi` and `/var/run/cdi` when left out.
-    #[serde(default)]
-    pub cdi_dirs: Option<Vec<PathBuf>>,
-    /// `none` closes the egress of all instances.
-    #[serde(default)]
-    pub egress: Egress,
-    pub nodes: Vec<LocalNode>,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct LocalNode {
-    /// Must match the name in its NetManager's certificate.
-    pub name: String,
-    /// The node's network namespace; defaults to the host's.
-    #[serde(default)]
-    pub netns: Option<PathBuf>,
-    /// The CNI socket of its NetManager.
-    pub cni_socket: PathBuf,
-    /// Allocatable CPU; by default the machine's, less a reserve.
-    #[serde(default, deserialize_with = "some_quantity")]
-    pub cpu: Option<Cpu>,
-    /// Allocatable memory; likewise.
-    #[serde(default, deserialize_with = "some_quantity")]
-    pub memory: Option<Bytes>,
-    #[serde(default)]
-    pub gpus: u32,
-    /// Labels for `nodeSelector`.
-    #[serde(default)]
-    pub labels: BTreeMap<String, String>,
-}
-
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigError {
     #[error("failed to read {path}")]
@@ -288,7 +180,7 @@ impl Config {
                 report(&field, Some(problem));
             }
             if let DriverConfig::Local(local) = &self.driver {
-                local.check(report);
+                check_local(local, report);
             }
         })
     }
@@ -303,7 +195,7 @@ impl WorkerConfig {
         let config = yaml::document::<WorkerFile>(text).and_then(|file| {
             let local = file.driver.local;
             collect_problems(text, |report| {
-                local.check(report);
+                check_local(&local, report);
                 let count = local.nodes.len();
                 let problem = format!("there are {count}: a worker has exactly one node");
                 report("driver.local.nodes", (count != 1).then_some(problem));
@@ -317,23 +209,16 @@ impl WorkerConfig {
     }
 }
 
-impl LocalConfig {
-    #[must_use]
-    pub fn capacity(&self) -> BTreeMap<String, Requests> {
-        capacity::divide(&self.nodes, capacity::of_machine())
+fn check_local(local: &LocalConfig, report: &mut ProblemSink<'_>) {
+    let mut names = BTreeSet::new();
+    for (index, LocalNode { name, .. }) in local.nodes.iter().enumerate() {
+        let problem = match names.insert(name) {
+            true => label_problem(name),
+            false => Some(format!("{name:?} is listed twice: name each node once")),
+        };
+        report(&format!("driver.local.nodes[{index}].name"), problem);
     }
-
-    fn check(&self, report: &mut ProblemSink<'_>) {
-        let mut names = BTreeSet::new();
-        for (index, LocalNode { name, .. }) in self.nodes.iter().enumerate() {
-            let problem = match names.insert(name) {
-                true => label_problem(name),
-                false => Some(format!("{name:?} is listed twice: name each node once")),
-            };
-            report(&format!("driver.local.nodes[{index}].name"), problem);
-        }
-        report("driver.local.images", self.images.validate().err());
-    }
+    report("driver.local.images", local.images.validate().err());
 }
 
 /// Takes a field's path, and its problem if it has one.
@@ -357,30 +242,9 @@ fn label_problem(name: &str) -> Option<String> {
     (!is_label(name)).then(|| NameError::Label(name.to_owned()).to_string())
 }
 
-/// A quantity as written, with or without quotes (`2`, `500m`, `4Gi`).
-fn quantity<'de, D, Q>(deserializer: D) -> Result<Q, D::Error>
-where
-    D: Deserializer<'de>,
-    Q: FromStr,
-    Q::Err: fmt::Display,
-{
-    String::deserialize(deserializer)?
-        .parse()
-        .map_err(de::Error::custom)
-}
-
-/// A [`quantity`] that may be left out.
-pub(crate) fn some_quantity<'de, D, Q>(deserializer: D) -> Result<Option<Q>, D::Error>
-where
-    D: Deserializer<'de>,
-    Q: FromStr,
-    Q::Err: fmt::Display,
-{
-    quantity(deserializer).map(Some)
-}
-
 #[cfg(test)]
 mod tests {
+    use control_model::goal::{Bytes, Cpu};
     use serde_json::{Map, Value, json};
 
     use super::*;

@@ -7,7 +7,7 @@ use std::{
 };
 
 use control_api::declared::Exports;
-use control_core::{report::Report, usage};
+use control_model::{report::Report, usage};
 use netmanager_api::{
     conditions::{Conditions, NodeCandidates, REPEAT},
     identity::RevokedList,
@@ -17,19 +17,20 @@ use tokio::{
     time::{self, MissedTickBehavior, interval, interval_at},
 };
 use tokio_util::sync::CancellationToken;
+use weft_agent_driver::{
+    Capacity, Driver, ExternalIps, Scheduler, VolumeList,
+    lease::{Lease, clock, now},
+    update,
+};
 
 use self::worker_streams::WorkerStreams;
 use crate::{
-    clock,
     cluster::Cluster,
-    driver::{Capacity, Driver, ExternalIps, Scheduler, VolumeList, update},
     event::{Event, TableSender},
     lead::Outbox,
-    lease::Lease,
     metrics::Gauges,
     node_server::CallRoutes,
     nodes::LastNodeState,
-    now,
     reconcile::Ledger,
     store::Store,
 };
@@ -238,7 +239,7 @@ impl<D: Driver> Engine<D> {
                 () = shutdown.cancelled() => return,
                 () = wake => {}
                 _ = looks.tick() => {
-                    self.cluster.measure(&self.driver, crate::now());
+                    self.cluster.measure(&self.driver, weft_agent_driver::lease::now());
                     self.tell(&mut leads, &mut streams);
                 }
                 _ = usages.tick() => self.publish_usage(),

@@ -10,7 +10,7 @@
 
 use std::{path::PathBuf, time::Duration};
 
-use control_core::report::ClusterFacts;
+use control_model::facts::ClusterFacts;
 use netmanager_api::causes::chain;
 use tokio::{sync::watch, time::sleep};
 

@@ -7,14 +7,13 @@ use std::{
     time::{Duration, Instant},
 };
 
-use control_core::report::{Phase, Report};
+use control_model::report::{Phase, Report};
 use netmanager_api::{
     identity::Credentials,
     metrics::{self, Text},
 };
 use tokio::{net::TcpListener, sync::watch};
-
-use crate::now;
+use weft_agent_driver::lease::now;
 
 #[derive(Clone, Debug, Default)]
 pub struct Gauges {

@@ -9,10 +9,10 @@ use std::{
     fmt::Write,
 };
 
-use control_core::{
+use control_model::{
     assignment::NodeSpread,
     goal::{Bytes, Cpu, Requests},
-    report::InstanceId,
+    name::InstanceId,
 };
 use serde::Deserialize;
 

@@ -49,13 +49,13 @@ use tonic::{
     Request, Response, Status, Streaming,
     transport::{Server, server::Connected},
 };
+use weft_agent_driver::Capacity;
 
 pub use self::call_router::{CallRouter, CallRoutes, PendingCalls};
 use crate::{
     calls::{CALL_WINDOW, CALLS, CALLS_WINDOW},
-    driver::Capacity,
+    connector::LeadConnection,
     event::Event,
-    lead::LeadConnection,
 };
 
 mod call_router;

@@ -16,10 +16,12 @@ use std::{
     time::{Duration, Instant},
 };
 
-use control_core::{
+use control_model::{
     goal::Requests,
     host::{HostFacts, ManagedBy},
-    report::{EndpointFact, InstanceId},
+    name::InstanceId,
+    report::EndpointFact,
+    volume::VolumeReport,
 };
 use netmanager_api::{
     conditions::{MAX_CANDIDATES, NodeCandidates},
@@ -30,11 +32,10 @@ use netmanager_api::{
 use serde::{Deserialize, Serialize};
 
 pub use self::worker_link::WorkerLink;
-use self::worker_link::postpone;
-use crate::{
-    reconcile::DETACHED_GRACE, report::PathFilter, smooth::Smoother, workers::WorkerRecord,
-};
+use self::{path_filter::PathFilter, smooth::Smoother, worker_link::postpone};
 
+mod path_filter;
+pub mod smooth;
 mod worker_link;
 
 /// A node that is silent this long is not ready; its NetManager sends a message every second.
@@ -396,6 +397,25 @@ pub fn instance_id(instance: &InstanceRef) -> InstanceId {
         instance: instance.instance,
         epoch: instance.epoch,
     }
+}
+
+/// Time that a serving instance stays on a node whose NetManager is away. The kernel forwards without the NetManager,
+/// which is usually back within a second.
+pub const DETACHED_GRACE: Duration = Duration::from_secs(30);
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct WorkerRecord {
+    /// The ID of its state directory. Empty if it is unheard: the agent knows the node only from the leads' tables.
+    pub id: String,
+    pub boot: String,
+    pub capacity: Requests,
+    pub host: HostFacts,
+    /// Its last list, which stands while it is away.
+    pub volumes: Vec<VolumeReport>,
+    pub last_attempt: u64,
+    /// True once its host has timed out; a restarted agent does not expect it.
+    pub is_lost: bool,
 }
 
 #[cfg(test)]

@@ -5,14 +5,13 @@
 
 use std::{borrow::Cow, collections::BTreeSet};
 
-use control_core::{
-    assignment::{ProgramSource, Run},
-    goal::{Bytes, Cpu, Requests},
-    report::InstanceId,
+use control_model::{
+    assignment::Run,
+    goal::{Bytes, Cpu, Requests, runtime::ProgramSource},
+    name::InstanceId,
 };
 use serde::Deserialize;
-
-use crate::config::some_quantity;
+use weft_agent_host::config::some_quantity;
 
 /// Admission limits; `None` means unlimited.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]

@@ -16,48 +16,46 @@ use std::{
     time::{Duration, Instant},
 };
 
-use control_core::{
+use control_model::{
     assignment::{Assignment, Run, Want},
     goal::{Requests, Writers, runtime::Restart},
     host::NodeOrder,
-    report::InstanceId,
+    name::InstanceId,
 };
 use serde::{Deserialize, Serialize};
+use weft_agent_driver::{Orders, State, Status, Statuses};
 
 use crate::{
-    driver::{State, Status, Statuses},
     node_allocator::{Booking, NodeAllocator, NodeChoice, NodeStrategy, Schedulability},
-    nodes::{EXPECTATION, NodeAvailability, Nodes},
+    nodes::{DETACHED_GRACE, EXPECTATION, NodeAvailability, Nodes},
     policy::Policy,
-    workers::Roster,
+    remote_hosts::Roster,
 };
 
 mod eligibility;
 
 /// Time that an instance with a dead process stays on an unavailable node.
 pub const NODE_GRACE: Duration = Duration::from_secs(2);
-/// Time that a serving instance stays on a node whose NetManager is away. The kernel forwards without the NetManager,
-/// which is usually back within a second.
-pub const DETACHED_GRACE: Duration = Duration::from_secs(30);
 /// Time that an unplaced instance waits for an unavailable node to return.
 pub const START_PATIENCE: Duration = Duration::from_secs(10);
 /// A copy that was cut off must be gone within two seconds of contact; this leaves time to observe that.
 pub const CUT_OFF_GRACE: Duration = Duration::from_millis(1500);
 
-/// The orders by instance.
-pub type Orders = BTreeMap<InstanceId, Assignment>;
-
 /// The agent's final decisions; persisted across restarts.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Ledger {
     /// Instances that do not run any more in this epoch, whatever the orders say.
-    #[serde(with = "pairs")]
+    #[serde(with = "crate::pairs")]
     pub verdicts: BTreeMap<InstanceId, Verdict>,
     /// The resources reserved for each instance on its node.
-    #[serde(with = "pairs")]
+    #[serde(with = "crate::pairs")]
     pub booked: BTreeMap<InstanceId, Requests>,
     /// The nodes that have refused each instance, with their reasons.
-    #[serde(default, with = "pairs", skip_serializing_if = "BTreeMap::is_empty")]
+    #[serde(
+        default,
+        with = "crate::pairs",
+        skip_serializing_if = "BTreeMap::is_empty"
+    )]
     pub refusals: BTreeMap<InstanceId, BTreeMap<String, String>>,
 }
 
@@ -499,30 +497,5 @@ fn place(
     }
 }
 
-/// Maps whose keys are structs, as lists of pairs.
-pub(crate) mod pairs {
-    use std::collections::BTreeMap;
-
-    use serde::{Deserialize, Deserializer, Serialize, Serializer};
-
-    pub(crate) fn serialize<K, V, S>(map: &BTreeMap<K, V>, serializer: S) -> Result<S::Ok, S::Error>
-    where
-        K: Serialize,
-        V: Serialize,
-        S: Serializer,
-    {
-        serializer.collect_seq(map)
-    }
-
-    pub(crate) fn deserialize<'de, K, V, D>(deserializer: D) -> Result<BTreeMap<K, V>, D::Error>
-    where
-        K: Deserialize<'de> + Ord,
-        V: Deserialize<'de>,
-        D: Deserializer<'de>,
-    {
-        Vec::<(K, V)>::deserialize(deserializer).map(BTreeMap::from_iter)
-    }
-}
-
 #[cfg(test)]
-pub(crate) mod tests;
+pub mod tests;

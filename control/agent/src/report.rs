@@ -6,20 +6,17 @@
 
 use std::net::{Ipv4Addr, SocketAddr};
 
-use control_core::{
+use control_model::{
     assignment::Want,
-    report::{EndpointFact, InstanceId, InstanceReport, NodeReport, Phase, Report},
+    name::InstanceId,
+    report::{EndpointFact, InstanceReport, NodeReport, Phase, Report},
 };
+use weft_agent_driver::{Families, State, Status};
 
-pub use self::paths::PathFilter;
 use crate::{
-    driver::{Families, State, Status},
-    nodes::{Node, NodeAvailability, instance_id},
+    nodes::{Node, NodeAvailability, instance_id, smooth::flows},
     reconcile::{Verdict, View},
-    smooth::flows,
 };
-
-mod paths;
 
 /// The complete report of this moment.
 #[must_use]

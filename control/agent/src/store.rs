@@ -6,28 +6,30 @@
 //! waits for no other file and needs no new disk space. The roster of workers is acknowledged once it is on disk.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     fmt, fs, io,
     path::{Path, PathBuf},
     sync::Arc,
     time::{Duration, Instant},
 };
 
+use control_api::worker::WorkerOrders;
 use futures::future::BoxFuture;
 use netmanager_api::table::Table;
-use serde::{Serialize, de::DeserializeOwned};
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use tokio::sync::{mpsc, watch};
+use weft_agent_driver::lease::{self, BootClock, Lease, LeaseRecord, now};
 use weft_atomic_file::{AtomicFile, Fsync, Mode};
 
 use crate::{
     cluster::{LeadSession, RestoredState},
-    lease::{self, BootClock, Lease, LeaseRecord},
     nodes::LastNodeState,
-    now,
     reconcile::Ledger,
-    worker::WorkerState,
-    workers::Roster,
+    remote_hosts::Roster,
 };
+
+#[cfg(feature = "kubernetes")]
+pub(crate) mod config_map;
 
 const ROSTER: &str = "workers.json";
 const WORKER: &str = "worker.json";
@@ -392,7 +394,7 @@ async fn write_roster(
         let work = move || _ = done.send(disk.replace(ROSTER, &bytes).and_then(|()| disk.sync()));
         shelf.run(Box::new(work)).await;
         match outcome.try_recv() {
-            Ok(Ok(())) => crate::driver::update(&stored, starts),
+            Ok(Ok(())) => weft_agent_driver::update(&stored, starts),
             // The store is dropped when nobody listens.
             Ok(Err(error)) if !stored.is_closed() => {
                 tracing::error!(%shelf, %error, "failed to save the agent's list of worker nodes: no instance starts on them until a retry succeeds");
@@ -485,6 +487,18 @@ fn load_all<T: DeserializeOwned>(
         }
     }
     Ok(all)
+}
+
+/// The worker's state on disk.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct WorkerState {
+    /// Random; drawn at the first start.
+    pub id: String,
+    pub orders: WorkerOrders,
+    pub last_attempt: u64,
+    /// The attempts that must not run any more.
+    pub ended: BTreeSet<u64>,
 }
 
 #[cfg(test)]

@@ -15,28 +15,30 @@ use std::{
 };
 
 use control_api::worker::{Hello, WorkerReport};
-use control_core::{goal::Requests, report::InstanceId};
+use control_model::{goal::Requests, name::InstanceId};
 use netmanager_api::{backoff::random, dial::HostPort, identity::RevokedList};
 use tokio::{
     sync::{mpsc, watch},
     time::{MissedTickBehavior, interval, sleep},
 };
 use tokio_util::sync::CancellationToken;
+use weft_agent_driver::{
+    Driver,
+    lease::{Lease, now},
+    update,
+};
 
 use self::client::{AgentClient, AgentEvent};
 pub use self::{
     client::TlsAgentConnector,
     command::{WorkerArgs, WorkerError, run},
-    reconciler::{RESTORE_DELAY, Reconciler, WorkerState},
+    reconciler::{RESTORE_DELAY, Reconciler},
 };
 use crate::{
     calls::CallHandler,
-    driver::{Driver, update},
+    connector::LeadConnector,
     engine::changed,
-    lead::LeadConnector,
-    lease::Lease,
     nodes::host_facts,
-    now,
     store::{StateStorage, Store, StoreError},
 };
 
@@ -164,7 +166,7 @@ impl<D: Driver> Worker<D> {
             tokio::select! {
                 () = sleep(wait) => {}
                 _ = samples.tick() => {
-                    let next = (driver.used(), crate::now());
+                    let next = (driver.used(), weft_agent_driver::lease::now());
                     update(&uplink.usage, rates(&sample, &next));
                     sample = next;
                 }

@@ -25,15 +25,5 @@ pub struct Revocations {
     pub revoked: Revoked,
 }
 
-#[allow(
-    clippy::all,
-    clippy::allow_attributes,
-    clippy::allow_attributes_without_reason,
-    unreachable_pub,
-    unused_qualifications,
-    reason = "generated"
-)]
-mod generated {
-    include!(concat!(env!("OUT_DIR"), "/weft.relay.v1.Registry.rs"));
-}
+netmanager_api::include_services!("weft.relay.v1.Registry");
 pub use generated::{registry_client::RegistryClient, registry_server};

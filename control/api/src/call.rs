@@ -13,7 +13,11 @@
 //! big-endian) and the payload.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use control_core::report::InstanceId;
+use control_model::name::InstanceId;
+pub use generated::{
+    call_door_client::CallDoorClient, call_door_server, relay_door_client::RelayDoorClient,
+    relay_door_server,
+};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use tonic::{
     Status,
@@ -260,22 +264,7 @@ impl Decoder for FrameCodec {
     }
 }
 
-#[allow(
-    clippy::all,
-    clippy::allow_attributes,
-    clippy::allow_attributes_without_reason,
-    unreachable_pub,
-    unused_qualifications,
-    reason = "generated"
-)]
-mod generated {
-    include!(concat!(env!("OUT_DIR"), "/weft.agent.v1.CallDoor.rs"));
-    include!(concat!(env!("OUT_DIR"), "/weft.lead.v1.RelayDoor.rs"));
-}
-pub use generated::{
-    call_door_client::CallDoorClient, call_door_server, relay_door_client::RelayDoorClient,
-    relay_door_server,
-};
+netmanager_api::include_services!("weft.agent.v1.CallDoor", "weft.lead.v1.RelayDoor");
 
 #[cfg(test)]
 mod tests {

@@ -9,9 +9,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use control_core::{
-    base::Vip,
-    declared::{Export, Import},
+use control_model::{
+    declared::{Export, Import, Vip},
     name::{AppName, Atom, Name, ServiceName},
 };
 use serde::{Deserialize, Serialize};

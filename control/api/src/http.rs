@@ -10,43 +10,35 @@ use std::{
     net::{Ipv4Addr, Ipv6Addr, SocketAddr},
 };
 
-use control_core::{
+use control_model::{
+    goal::Tier,
     placement::{Decision, Footprint},
-    report::Tier,
 };
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
-use crate::publish::PublishedPort;
-
-pub use self::application_status::{
-    ApplicationStatus, ApplicationStatusQuery, GoalWeights, RefusedCalls,
+pub use self::{
+    application_status::{ApplicationStatus, ApplicationStatusQuery, GoalWeights, RefusedCalls},
+    caller::{Caller, CallerRole},
+    convert::{
+        ConversionNote, ConvertRequest, Converted, ConvertedSecret, NoteSeverity, SourceFile,
+        SourceFormat,
+    },
+    diagnosis::{Diagnosis, Finding},
+    explain::{ClusterScore, ExplainQuery, Explained},
+    filter::{PageQuery, SearchQuery, WorkloadQuery},
+    load::{Autoscaler, Cause, ClusterFigure, DeclaredLink, Forecast, Link, ServiceLoad, Traffic},
+    nodes::{Node, NodeDrain, NodeRemovalQuery, RemainingInstance},
+    overview::{ClusterHealth, ClusterPath, ClusterSummary, Overview, OverviewQuery, TierSummary},
+    paths::{NodePath, PathBreak, PathSummary, RelayedPair},
+    placement::{Move, Partition, PartitionQuery, PartitionSource},
+    plan::{
+        FieldChange, InstanceAction, InstanceChange, Plan, PlanQuery, PlanRequest,
+        PlannedApplication, Totals,
+    },
+    report::{Account, Consumption, Period, Report, ReportDetailQuery, ReportQuery, ReportStep},
 };
-pub use self::caller::{Caller, CallerRole};
-pub use self::convert::{
-    ConversionNote, ConvertRequest, Converted, ConvertedSecret, NoteSeverity, SourceFile,
-    SourceFormat,
-};
-pub use self::diagnosis::{Diagnosis, Finding};
-pub use self::explain::{ClusterScore, ExplainQuery, Explained};
-pub use self::filter::{PageQuery, SearchQuery, WorkloadQuery};
-pub use self::load::{
-    Autoscaler, Cause, ClusterFigure, DeclaredLink, Forecast, Link, ServiceLoad, Traffic,
-};
-pub use self::nodes::{Node, NodeDrain, NodeRemovalQuery, RemainingInstance};
-pub use self::overview::{
-    ClusterHealth, ClusterPath, ClusterSummary, Overview, OverviewQuery, TierSummary,
-};
-pub use self::paths::{NodePath, PathBreak, PathSummary, RelayedPair};
-pub use self::placement::{Move, Partition, PartitionQuery, PartitionSource};
-pub use self::plan::{
-    FieldChange, InstanceAction, InstanceChange, Plan, PlanQuery, PlanRequest, PlannedApplication,
-    Totals,
-};
-pub use self::report::{
-    Account, Consumption, Period, Report, ReportDetailQuery, ReportQuery, ReportStep,
-};
-use crate::watch::Revision;
+use crate::{publish::PublishedPort, watch::Revision};
 
 mod application_status;
 mod caller;

@@ -14,7 +14,11 @@
 
 use std::{collections::BTreeSet, fmt, net::SocketAddr, str::FromStr};
 
-use control_core::name::Name;
+use control_model::name::Name;
+pub use generated::{
+    join_door_client::JoinDoorClient, join_door_server, membership_client::MembershipClient,
+    membership_server, renew_door_client::RenewDoorClient, renew_door_server,
+};
 use netmanager_api::{dial::HostPort, identity::fingerprint};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -276,23 +280,11 @@ impl FromStr for NodeJoinString {
     }
 }
 
-#[allow(
-    clippy::all,
-    clippy::allow_attributes,
-    clippy::allow_attributes_without_reason,
-    unreachable_pub,
-    unused_qualifications,
-    reason = "generated"
-)]
-mod generated {
-    include!(concat!(env!("OUT_DIR"), "/weft.agent.v1.RenewDoor.rs"));
-    include!(concat!(env!("OUT_DIR"), "/weft.join.v1.JoinDoor.rs"));
-    include!(concat!(env!("OUT_DIR"), "/weft.host.v1.Membership.rs"));
-}
-pub use generated::{
-    join_door_client::JoinDoorClient, join_door_server, membership_client::MembershipClient,
-    membership_server, renew_door_client::RenewDoorClient, renew_door_server,
-};
+netmanager_api::include_services!(
+    "weft.agent.v1.RenewDoor",
+    "weft.join.v1.JoinDoor",
+    "weft.host.v1.Membership"
+);
 
 #[cfg(test)]
 mod tests {

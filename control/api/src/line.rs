@@ -5,7 +5,7 @@
 
 use std::{io, time::Duration};
 
-pub use control_core::line::transfer_time;
+pub use control_model::line::transfer_time;
 use socket2::SockRef;
 use tokio::net::TcpStream;
 

@@ -21,15 +21,17 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use control_core::{
+use control_model::{
     assignment::Assignment,
+    facts::{ClusterFacts, FactDetails},
     host::NodeOrder,
+    name::InstanceId,
     publish::Publication,
-    report::{Changes, ClusterFacts, InstanceId, Report},
-    source::FactDetails,
+    report::{Changes, Report},
     usage::Usage,
     volume::{VolumeId, VolumeReport},
 };
+pub use generated::{lead_door_client::LeadDoorClient, lead_door_server};
 use netmanager_api::{conditions::Conditions, identity::Revoked, table::Table};
 use serde::{Deserialize, Serialize};
 
@@ -219,15 +221,4 @@ impl Welcome {
     }
 }
 
-#[allow(
-    clippy::all,
-    clippy::allow_attributes,
-    clippy::allow_attributes_without_reason,
-    unreachable_pub,
-    unused_qualifications,
-    reason = "generated"
-)]
-mod generated {
-    include!(concat!(env!("OUT_DIR"), "/weft.agent.v1.LeadDoor.rs"));
-}
-pub use generated::{lead_door_client::LeadDoorClient, lead_door_server};
+netmanager_api::include_services!("weft.agent.v1.LeadDoor");

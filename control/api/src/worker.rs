@@ -13,14 +13,15 @@
 //!
 //! Orders and reports are complete, so a stream needs no history.
 
-use control_core::{
+use control_model::{
     assignment::Run,
     goal::Requests,
     host::HostFacts,
+    name::InstanceId,
     publish::Publication,
-    report::InstanceId,
     volume::{VolumeId, VolumeReport},
 };
+pub use generated::{workers_client::WorkersClient, workers_server};
 use netmanager_api::identity::Revoked;
 use serde::{Deserialize, Serialize};
 
@@ -143,15 +144,4 @@ pub struct Refusal {
     pub is_displaced: bool,
 }
 
-#[allow(
-    clippy::all,
-    clippy::allow_attributes,
-    clippy::allow_attributes_without_reason,
-    unreachable_pub,
-    unused_qualifications,
-    reason = "generated"
-)]
-mod generated {
-    include!(concat!(env!("OUT_DIR"), "/weft.worker.v1.Workers.rs"));
-}
-pub use generated::{workers_client::WorkersClient, workers_server};
+netmanager_api::include_services!("weft.worker.v1.Workers");

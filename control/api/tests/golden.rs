@@ -2,20 +2,19 @@
 
 use std::{collections::BTreeMap, net::IpAddr};
 
-use control_api::call::{CallOperation, ExecQuery, LogsQuery};
-use control_api::join::{Certificate, JoinRequest, Joined, NodeRequest, RenewRequest};
-use control_api::stream::{Assignments, Call, FromAgent, Hello, ResumePoint, ToAgent, Welcome};
 use control_api::{
+    call::{CallOperation, ExecQuery, LogsQuery},
     http::{Application, Problem},
+    join::{Certificate, JoinRequest, Joined, NodeRequest, RenewRequest},
+    stream::{Assignments, Call, FromAgent, Hello, ResumePoint, ToAgent, Welcome},
     watch::WatchEvent,
 };
-use control_core::{
+use control_model::{
     assignment::{Assignment, HostLine, Run, Want},
-    goal::{Bytes, Cpu, Port, Protocol, Requests, Writers},
-    report::{
-        Changes, ClusterFacts, EndpointFact, InstanceId, InstanceReport, NodeReport, Phase, Report,
-        Tier,
-    },
+    facts::ClusterFacts,
+    goal::{Bytes, Cpu, Port, Protocol, Requests, Tier, Writers},
+    name::InstanceId,
+    report::{Changes, EndpointFact, InstanceReport, NodeReport, Phase, Report},
     volume::{VolumeId, VolumeReport},
 };
 use netmanager_api::{

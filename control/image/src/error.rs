@@ -2,7 +2,7 @@
 
 use std::{fmt::Display, io, path::Path};
 
-use control_core::text::{printable, shortened};
+use control_model::text::{printable, shortened};
 use serde::{Deserialize, Serialize};
 
 /// Messages quote registries and layers, and end up in the leads' log.

@@ -22,7 +22,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use control_core::image::ResolvedImage;
+use control_model::image::ResolvedImage;
 use nix::sched::{CloneFlags, setns};
 use serde::{Deserialize, Serialize};
 

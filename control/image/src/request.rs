@@ -8,7 +8,7 @@ use base64::{
     Engine,
     prelude::{BASE64_STANDARD, BASE64_STANDARD_NO_PAD},
 };
-use control_core::{assignment::Run, image::ResolvedImage, secret};
+use control_model::{assignment::Run, image::ResolvedImage};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
@@ -31,7 +31,7 @@ pub struct Request {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PullSecret {
     pub name: String,
-    pub value: secret::Value,
+    pub value: control_model::secret::Value,
 }
 
 #[derive(Clone, PartialEq, Eq)]
@@ -214,7 +214,7 @@ mod tests {
     fn request(image: &str, secrets: &[&str]) -> Request {
         let secret = |value: &&str| PullSecret {
             name: "login".to_owned(),
-            value: secret::Value::new(value.as_bytes()),
+            value: control_model::secret::Value::new(value.as_bytes()),
         };
         Request {
             image: image.to_owned(),

@@ -25,7 +25,7 @@ use std::{
     time::SystemTime,
 };
 
-use control_core::image::ResolvedImage;
+use control_model::image::ResolvedImage;
 use serde::{Deserialize, Serialize};
 
 pub use self::collect::{Listed, Prune, Removed};

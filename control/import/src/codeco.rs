@@ -1,6 +1,6 @@
 //! CODECO's `CodecoApp`: pods, the channels between them, and classes of the whole application.
 
-use control_core::{
+use control_model::{
     goal::{Bandwidth, Budget, Latency},
     name::{AppName, Name},
 };

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use control_core::goal::{Condition, Restart, runtime::Egress, size::MAX_LINKS};
+use control_model::goal::{Condition, Restart, runtime::Egress, size::MAX_LINKS};
 
 use self::{load::Loader, variables::Variables};
 use crate::{

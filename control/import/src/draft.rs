@@ -5,13 +5,13 @@ use std::{
     ops::Range,
 };
 
-use control_core::{
+use control_model::{
     goal::{
         self, Application, Link, Protocol, Weights,
+        publish::PublishedPort,
         size::{MAX_FILE_BYTES, MAX_SERVICES},
     },
     name::{AppName, Name, ServiceName},
-    publish::PublishedPort,
     secret::{LONGEST, Value},
 };
 

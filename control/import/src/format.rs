@@ -1,6 +1,6 @@
 //! Recognises a file by its top-level keys, also if a syntax error follows them.
 
-use control_core::goal::{self, size::MAX_DEPTH};
+use control_model::goal::{self, size::MAX_DEPTH};
 use serde_saphyr::granit_parser::{Event, Parser};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

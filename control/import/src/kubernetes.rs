@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use control_core::name::Name;
+use control_model::name::Name;
 
 pub(crate) use self::{
     objects::{Object, Objects},

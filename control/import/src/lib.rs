@@ -15,10 +15,9 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use control_core::{
+use control_model::{
+    goal::Tier,
     name::{AppName, Name},
-    report::Tier,
-    secret,
 };
 
 use self::{draft::Converted, report::Report};
@@ -102,7 +101,7 @@ pub struct Conversion {
 pub struct Secret {
     pub application: AppName,
     pub name: Name,
-    pub value: secret::Value,
+    pub value: control_model::secret::Value,
 }
 
 /// Converts files of one format together: later Compose files override earlier ones, and manifests form one application.

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use control_core::name::{AppName, Name};
+use control_model::name::{AppName, Name};
 
 use crate::Options;
 

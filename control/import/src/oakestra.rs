@@ -5,7 +5,7 @@ use std::{
     net::Ipv4Addr,
 };
 
-use control_core::{
+use control_model::{
     goal::{Bandwidth, Grant, Grantee, Ingress, Latency, PolicyName, Restart},
     name::{Name, ServiceName},
 };

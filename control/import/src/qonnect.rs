@@ -5,10 +5,7 @@
 
 use std::cell::Cell;
 
-use control_core::{
-    goal::{Protocol, Weights},
-    report::Tier,
-};
+use control_model::goal::{Protocol, Tier, Weights};
 
 use crate::{
     Options,

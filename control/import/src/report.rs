@@ -6,7 +6,7 @@ use std::{
     fmt,
 };
 
-use control_core::{
+use control_model::{
     goal::size::{MAX_ERRORS, MAX_EXPANDED_BYTES},
     text::{printable, shortened},
 };

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use control_core::{
+use control_model::{
     goal::{
         Bytes, Condition, PolicyName, Port, Protocol, Runtime, Service,
         runtime::{ConfigFile, SecretUse, StopSignal, Volume},

@@ -1,6 +1,6 @@
 //! The tests' machine and assertions, and the properties that all formats share.
 
-use control_core::goal::{self, Application};
+use control_model::goal::{self, Application};
 
 use super::*;
 

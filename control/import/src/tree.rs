@@ -7,7 +7,7 @@ use std::{
     rc::Rc,
 };
 
-use control_core::{
+use control_model::{
     goal::{
         size::{MAX_DEPTH, MAX_FILE_BYTES},
         yaml::check_limits,

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use control_core::{
+use control_model::{
     goal::{API_VERSION, Application, Grant, Grantee, KIND, Latency, Link, Weights},
     name::AppName,
 };

@@ -191,7 +191,7 @@ impl Output {
 }
 
 fn lease(text: &str) -> Result<u64, String> {
-    match control_core::goal::time::seconds(text).map_err(|error| error.to_string())? {
+    match control_model::goal::time::seconds(text).map_err(|error| error.to_string())? {
         seconds @ 1..=600 => Ok(seconds),
         _ => Err("use 1s to 10m".to_owned()),
     }
@@ -217,7 +217,7 @@ pub struct Up {
     #[arg(long)]
     binaries: Option<PathBuf>,
     /// The timeout for the lab to become ready, as in 90s; by default 15m, unless a program keeps exiting.
-    #[arg(long, alias = "within", value_name = "TIME", value_parser = control_core::goal::time::seconds)]
+    #[arg(long, alias = "within", value_name = "TIME", value_parser = control_model::goal::time::seconds)]
     timeout: Option<u64>,
     /// Let instances and machines reach what this host reaches, by TCP and UDP over IPv4.
     #[arg(long)]

@@ -2,7 +2,7 @@
 
 use std::{fmt, io, path::PathBuf};
 
-use control_core::goal::GoalErrors;
+use control_model::goal::GoalErrors;
 use netmanager_api::causes::chain;
 
 #[derive(Debug, thiserror::Error)]

@@ -23,7 +23,7 @@ use std::{
     time::Duration,
 };
 
-use control_core::goal::Protocol;
+use control_model::goal::Protocol;
 use netmanager_api::causes::chain;
 use serde::{Deserialize, Serialize};
 

@@ -2,7 +2,7 @@
 
 use std::{env, fs};
 
-use control_core::report::Tier;
+use control_model::goal::Tier;
 
 use crate::{
     access,

@@ -8,7 +8,7 @@ use std::{
 };
 
 use clap::Args;
-use control_core::goal::time;
+use control_model::goal::time;
 
 use crate::{error::LabError, http};
 

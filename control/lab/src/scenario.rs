@@ -8,7 +8,6 @@
 
 mod application;
 mod check;
-mod claims;
 mod cli;
 mod console;
 mod document;
@@ -20,11 +19,12 @@ mod report;
 mod runner;
 #[cfg(test)]
 mod tests;
+mod verdicts;
 
 use std::{fs, path::PathBuf, time::Duration};
 
 use clap::Args;
-use control_core::text::{printable, printable_json};
+use control_model::text::{printable, printable_json};
 use serde_json::json;
 
 use self::{check::Scenario, cli::Cli, console::Console};

@@ -6,10 +6,7 @@ mod network;
 
 use std::{collections::BTreeMap, net::SocketAddr, time::Duration};
 
-use control_core::{
-    goal::{Bytes, Cpu, Latency},
-    report::Tier,
-};
+use control_model::goal::{Bytes, Cpu, Latency, Tier};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 pub(crate) use self::{

@@ -6,7 +6,7 @@ mod tests;
 
 use std::{collections::BTreeMap, fs::File, io::Read, path::Path};
 
-use control_core::goal::{
+use control_model::goal::{
     ErrorList, GoalError, GoalErrors, Latency,
     size::{MAX_ERRORS, MAX_FILE_BYTES},
     yaml,

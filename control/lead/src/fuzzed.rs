@@ -5,7 +5,7 @@ use weft_lead_access::oidc;
 use weft_lead_authority::issuer;
 use weft_lead_leader::{
     ask::{Answer, Ask, AskError},
-    grounds::Entry,
+    decision_inputs::Entry,
 };
 
 /// Another lead's message, or its answer; whether it is one as this version writes it.

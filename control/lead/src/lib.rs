@@ -10,7 +10,7 @@
 //! | `leader` | requests to the leader, the control loop, membership, leases |
 //! | `authority` | the certificate authority |
 //!
-//! control-core defines the effect of a change; these crates get it into the log and its consequences out.
+//! control-state defines the effect of a change; these crates get it into the log and its consequences out.
 #![forbid(unsafe_code)]
 
 mod console;
@@ -27,30 +27,30 @@ use std::{
     time::Duration,
 };
 
-use control_core::base::Mesh;
 use control_raft::DataDir;
-use weft_lead_access::limits;
-
 pub use control_raft::{
     Boxed, Clock, Compaction, Damaged, DiskError, Flaw, Full, RecoverError, Recovery, Space,
     StartError, Storage, Survivor, Timers, Wire, Work, WorkerPool, World, examine,
 };
+use control_state::base::Mesh;
 use netmanager_api::identity::{Credentials, IdentityError, Role};
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
-use weft_lead_access::{dial::Connections, limits::Limits, oidc::Provider};
+pub use weft_lead_access::{dial, limits::REQUESTS, oidc::OidcError, shares::Share};
+use weft_lead_access::{
+    dial::Connections,
+    limits::{self, Limits},
+    oidc::Provider,
+};
+pub use weft_lead_authority as authority;
 use weft_lead_authority::{AuthorityError, MeshFile};
+pub use weft_lead_leader::{join::Join, lifecycle::Settings};
 use weft_relay::{Relay, RelayThread};
 
 use crate::{
     console::CertificateResolver,
     listener::{Listener, joins::JoinListener},
 };
-
-pub use weft_lead_access::{dial, limits::REQUESTS, oidc::OidcError, shares::Share};
-pub use weft_lead_authority as authority;
-pub use weft_lead_leader::{join::Join, lifecycle::Settings};
-
 pub use crate::{
     console::{CertificateFiles, ConsoleOptions},
     replacement::Replacement,

@@ -3,8 +3,8 @@
 use std::{collections::BTreeMap, net::SocketAddr, path::PathBuf, sync::Arc, time::Duration};
 
 use axum::{Extension, Router};
-use control_core::base::KnowledgeBase;
 use control_raft::{Cause, FailureSignal, Replica, World};
+use control_state::base::KnowledgeBase;
 use netmanager_api::{
     identity::{Credentials, Identity, RevokedList},
     metrics,

@@ -3,7 +3,7 @@
 
 use std::{ops::Deref, sync::Arc};
 
-use control_core::command::{Batch, Command};
+use control_state::command::{Batch, Command};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -2,7 +2,7 @@
 
 use std::{ops::AddAssign, time::Duration};
 
-use control_core::command::Command;
+use control_state::command::Command;
 use tokio::{sync::mpsc, time::timeout};
 
 use crate::propose::Done;
@@ -35,7 +35,7 @@ impl BatchSize {
 
     /// Extra time allowed for sending the batch to a peer, on top of a small batch's timeout.
     pub fn transfer_time(self) -> Duration {
-        control_core::line::transfer_time(self.bytes.saturating_sub(32 << 10))
+        control_model::line::transfer_time(self.bytes.saturating_sub(32 << 10))
     }
 
     pub fn is_full(self) -> bool {
@@ -108,7 +108,7 @@ pub fn share<T, E: Clone>(
 
 #[cfg(test)]
 mod tests {
-    use control_core::command::{Applied, Refusal};
+    use control_state::command::{Applied, Refusal};
 
     use super::*;
     use crate::propose::ProposeError;

@@ -7,7 +7,7 @@
 //!                        '--------> Machine --> Replica (the Knowledge Base), snapshot
 //! ```
 //!
-//! A lead acknowledges entries, votes and snapshots only after the fsync. This crate orders commands; `control-core`
+//! A lead acknowledges entries, votes and snapshots only after the fsync. This crate orders commands; `control-state`
 //! gives them their meaning. It opens no socket: the caller supplies a [`Wire`] and passes requests to the [`Server`].
 #![forbid(unsafe_code)]
 
@@ -36,10 +36,9 @@ mod world;
 
 use std::io::Cursor;
 
-use control_core::command::Outcome;
+use control_state::command::Outcome;
 
 use crate::{batch::SharedBatch, machine::Machine};
-
 pub use crate::{
     codec::{decode, encode, size},
     commit_notice::CommitNotice,

@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use control_core::base::KnowledgeBase;
+use control_state::base::KnowledgeBase;
 use tokio::sync::watch;
 
 use crate::log_time::LogTime;

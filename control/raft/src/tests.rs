@@ -3,10 +3,10 @@
 use std::{collections::BTreeMap, net::SocketAddr, sync::Arc};
 
 use bytes::Bytes;
-use control_core::{
+use control_model::goal;
+use control_state::{
     base::Mesh,
     command::{Batch, Command},
-    goal,
 };
 use http::{Request, StatusCode};
 use openraft::{

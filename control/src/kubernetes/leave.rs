@@ -16,7 +16,7 @@ use kube::{
 };
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
-use weft_agent::driver::kubernetes::withdraw;
+use weft_agent_kubernetes::withdraw;
 
 const AGENT: &str = "weft-agent";
 const NETMANAGER: &str = "weft-netmanager";

@@ -3,7 +3,7 @@
 use control_api::http::{Application, Binding, Migration, Service};
 
 use super::table::{Rows, or_dash};
-use crate::publish;
+use crate::admin::publish;
 
 /// Ready instances of those that should run, and completed jobs.
 fn readiness(ready: u32, completed: u32, wanted: u32) -> String {

@@ -1,7 +1,7 @@
 //! The tables of clusters and nodes.
 
 use control_api::http::{Cluster, ClusterFigure, Node};
-use control_core::source::Figure;
+use control_model::facts::Figure;
 
 use super::{
     paths,

@@ -3,7 +3,7 @@
 use std::fmt::Write;
 
 use control_api::http::{Lead, LeadAdded, LeadDisk, LeadState, Status};
-use control_core::goal::Bytes;
+use control_model::goal::Bytes;
 
 use super::{
     paths,

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use control_api::http::{Node, NodePath, PathSummary};
-use control_core::report::PathState;
+use control_model::report::PathState;
 
 /// The limit on the pairs of nodes listed for one cause; `-o json` has all.
 const PAIRS_LISTED: usize = 8;

@@ -1,7 +1,7 @@
 //! The tables of moves and partitions.
 
 use control_api::http::{Move, Partition, PartitionSource};
-use control_core::text::listed;
+use control_model::text::listed;
 
 use super::{
     footprint,

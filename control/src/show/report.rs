@@ -1,7 +1,7 @@
 //! Formats a report as a table and as CSV (RFC 4180, with line feeds).
 
 use control_api::http::{Consumption, Period, Report};
-use control_core::text::{listed, printable};
+use control_model::text::{listed, printable};
 
 use super::{
     table::table,

@@ -184,7 +184,7 @@ pub(super) fn scripted_cluster(
     // The leads drop the fields of a report that their level does not have yet, and this agent does not repeat it.
     eventually(|| {
         let level = &leads.answer(&["status"])["level"];
-        (*level == control_core::feature::LEVEL)
+        (*level == control_model::feature::LEVEL)
             .then_some(())
             .ok_or(level.to_string())
     });

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use control_api::stream::Assignments;
-use control_core::{assignment::Want, host::NodeOrder};
+use control_model::{assignment::Want, host::NodeOrder};
 use serde_json::{Value, json};
 
 use crate::{

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use control_core::assignment::Want;
+use control_model::assignment::Want;
 use serde_json::{Value, json};
 use tokio::runtime::Runtime;
 

@@ -3,7 +3,7 @@
 use std::{env, fs, path::PathBuf};
 
 use clap::{Arg, Command, CommandFactory};
-use control_core::goal;
+use control_model::goal;
 
 const INTRODUCTION: &str = "\
 # Command line

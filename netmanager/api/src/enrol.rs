@@ -36,15 +36,5 @@ pub struct Enrolled {
     pub chain: String,
 }
 
-#[allow(
-    clippy::all,
-    clippy::allow_attributes,
-    clippy::allow_attributes_without_reason,
-    unreachable_pub,
-    unused_qualifications,
-    reason = "generated"
-)]
-mod generated {
-    include!(concat!(env!("OUT_DIR"), "/weft.node.v1.EnrolDoor.rs"));
-}
+crate::include_services!("weft.node.v1.EnrolDoor");
 pub use generated::{enrol_door_client::EnrolDoorClient, enrol_door_server};

@@ -34,3 +34,15 @@ pub mod relay;
 pub mod stream;
 
 pub use netmanager_table as table;
+
+/// Declares the module `generated`, with these gRPC services of the calling crate's build script.
+#[macro_export]
+macro_rules! include_services {
+    ($($service:literal),+) => {
+        #[allow(clippy::all, clippy::allow_attributes, clippy::allow_attributes_without_reason, reason = "generated")]
+        #[allow(unreachable_pub, unused_qualifications, reason = "generated")]
+        mod generated {
+            $(include!(concat!(env!("OUT_DIR"), "/", $service, ".rs"));)+
+        }
+    };
+}

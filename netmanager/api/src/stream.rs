@@ -200,17 +200,7 @@ pub enum ToNode {
 }
 
 #[cfg(feature = "stream")]
-#[allow(
-    clippy::all,
-    clippy::allow_attributes,
-    clippy::allow_attributes_without_reason,
-    unreachable_pub,
-    unused_qualifications,
-    reason = "generated"
-)]
-mod generated {
-    include!(concat!(env!("OUT_DIR"), "/weft.node.v1.NodeDoor.rs"));
-}
+crate::include_services!("weft.node.v1.NodeDoor");
 #[cfg(feature = "stream")]
 pub use generated::{node_door_client::NodeDoorClient, node_door_server};
 

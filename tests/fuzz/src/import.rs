@@ -2,7 +2,7 @@
 
 use std::{io, path::Path};
 
-use control_core::goal;
+use control_model::goal;
 use weft_import::{Entry, Format, Host, Input, Options, convert, summary, write};
 
 /// Every path with a dot is the same file, and every other one a folder with it.

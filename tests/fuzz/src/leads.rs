@@ -7,13 +7,15 @@ use control_api::{
     stream::{FromAgent, ToAgent},
     watch::Revision,
 };
-use control_core::{
-    base::{KnowledgeBase, Mesh},
-    command::{Batch, Command},
+use control_model::{
     feature::LEVEL,
     goal,
     name::{AppName, ServiceName, Slot},
-    plan::{Inputs, plan},
+};
+use control_planner::plan::{Inputs, plan};
+use control_state::{
+    base::{KnowledgeBase, Mesh},
+    command::{Batch, Command},
     table::project,
 };
 use netmanager_api::identity::{Access, Identity};

@@ -2,10 +2,8 @@
 
 use base64::{Engine, prelude::BASE64_STANDARD};
 use control_api::join::{Certificate, JoinRequest, Joined, RenewRequest};
-use control_core::{
-    backup::{self, BackupError, Header},
-    feature::LEVEL,
-};
+use control_model::feature::LEVEL;
+use control_state::backup::{self, BackupError, Header};
 use weft_lead::fuzzed;
 
 pub(crate) fn lead(data: &[u8]) {

@@ -5,6 +5,7 @@
 #![expect(clippy::unwrap_used, reason = "a failed step fails the test")]
 
 pub mod authority;
+pub mod cgroups;
 pub mod image;
 pub mod log;
 pub mod metrics;

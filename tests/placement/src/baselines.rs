@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use control_core::{goal, name::ServiceName};
+use control_model::{goal, name::ServiceName};
 
 use crate::workload::{Site, Workload};
 

@@ -7,17 +7,19 @@ use std::{
 };
 
 use anyhow::{Context, Result, anyhow};
-use control_core::{
+use control_model::{
+    facts::ClusterFacts,
+    fake_cluster::{Cluster, Node, Schedule},
+    feature,
+    goal::Application,
+    name::{Name, Slot},
+    placement::Measurements,
+};
+use control_planner::plan::{Inputs, Planner};
+use control_state::{
     assignment,
     base::{self, KnowledgeBase},
     command::{Batch, Command},
-    feature,
-    goal::Application,
-    measured::Measurements,
-    model::{Cluster, Node, Schedule},
-    name::{Name, Slot},
-    plan::{Inputs, Planner},
-    report::ClusterFacts,
     table,
 };
 

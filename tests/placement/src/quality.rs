@@ -3,9 +3,8 @@
 use std::{rc::Rc, time::Instant};
 
 use anyhow::{Context, Result, anyhow};
-use control_core::{
-    measured::Measurements,
-    name::Name,
+use control_model::{name::Name, placement::Measurements};
+use control_planner::{
     plan::Partitions,
     whatif::{self, Scenario},
 };

@@ -3,11 +3,8 @@
 use std::{fs, path::Path};
 
 use anyhow::{Context, Result, ensure};
-use control_core::{
-    autoscale::Predictor,
-    name::Slot,
-    report::{ClusterFacts, Tier},
-};
+use control_model::{facts::ClusterFacts, goal::Tier, name::Slot};
+use control_planner::autoscale::Predictor;
 
 use crate::{
     figures::Figures,

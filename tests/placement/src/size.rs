@@ -3,7 +3,7 @@
 use std::time::Instant;
 
 use anyhow::{Context, Result, ensure};
-use control_core::name::Slot;
+use control_model::name::Slot;
 
 use crate::{figures::Figures, mesh::Mesh, workload::Workload};
 

@@ -3,10 +3,10 @@
 use std::fmt::Write;
 
 use anyhow::Result;
-use control_core::{
-    goal::{self, Application},
+use control_model::{
+    facts::ClusterFacts,
+    goal::{self, Application, Tier},
     name::Name,
-    report::{ClusterFacts, Tier},
 };
 use fastrand::Rng;
 

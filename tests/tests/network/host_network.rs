@@ -21,12 +21,12 @@ use std::{
     sync::{Arc, Mutex},
 };
 
-use control_core::{
+use control_model::{
     goal::{Protocol, runtime::Egress},
     publish::{PortStatus, Publication},
 };
 use netmanager_api::table::{BackendState, Callers};
-use weft_agent::driver::local::network::{Instance, Network, Settings};
+use weft_agent_host::network::{Instance, Network, Settings};
 use weft_tests::{
     Netns,
     mesh::{Mesh, Pod, SOON, service},

@@ -6,72 +6,49 @@ use cargo_metadata::{DependencyKind, Metadata, MetadataCommand};
 
 /// Any crate but the pure core may name it.
 const ATOMIC_FILE: &str = "weft-atomic-file";
-/// Each crate outside `tests/` and the crates of the workspace that it may name.
-const MAY_KNOW: &[(&str, &[&str])] = &[
-    ("ebpf-common", &[]),
+/// Each crate outside `tests/` and the crates below it. It may name those, and all that they may name.
+const LAYERS: &[(&str, &[&str])] = &[
     (ATOMIC_FILE, &[]),
     (TESTKIT, &["netmanager-api"]),
+    ("ebpf-common", &[]),
     ("netmanager-table", &["ebpf-common"]),
     ("netmanager-api", &["netmanager-table"]),
-    ("control-core", &["ebpf-common", "netmanager-table"]),
-    ("control-raft", &["control-core"]),
-    ("control-api", &["control-core", "netmanager-api"]),
     ("weft-netmanager-tunnel", &["ebpf-common"]),
     (
         "weft-netmanager",
-        &["ebpf-common", "netmanager-api", "weft-netmanager-tunnel"],
+        &["netmanager-api", "weft-netmanager-tunnel"],
     ),
-    ("weft-cni", &["ebpf-common", "netmanager-api"]),
+    ("weft-cni", &["netmanager-api"]),
+    ("control-model", &["netmanager-table"]),
+    ("control-state", &["control-model"]),
+    ("control-planner", &["control-state"]),
+    ("control-raft", &["control-state"]),
+    ("control-api", &["control-model", "netmanager-api"]),
     ("weft-console", &[]),
-    (
-        "weft-explain",
-        &["control-api", "control-core", "netmanager-api"],
-    ),
-    ("weft-image", &["control-core"]),
-    ("weft-import", &["control-core", "ebpf-common"]),
-    ("weft-relay", &["control-api", "netmanager-api"]),
+    ("weft-explain", &["control-api"]),
+    ("weft-image", &["control-model"]),
+    ("weft-import", &["control-model"]),
+    ("weft-relay", &["control-api"]),
+    ("weft-lab", &["control-api"]),
     (
         "weft-lead",
         &[
-            "control-api",
-            "control-core",
+            "control-planner",
             "control-raft",
-            "netmanager-api",
             "weft-console",
             "weft-explain",
             "weft-import",
             "weft-relay",
         ],
     ),
+    ("weft-agent-driver", &["control-api"]),
+    ("weft-agent-host", &["weft-agent-driver", "weft-image"]),
     (
-        "weft-agent",
-        &[
-            "control-api",
-            "control-core",
-            "netmanager-api",
-            "weft-image",
-        ],
+        "weft-agent-kubernetes",
+        &["weft-agent-driver", "weft-image"],
     ),
-    (
-        "weft-lab",
-        &["control-api", "control-core", "netmanager-api"],
-    ),
-    (
-        "weft",
-        &[
-            "control-api",
-            "control-core",
-            "netmanager-api",
-            "weft-agent",
-            "weft-console",
-            "weft-explain",
-            "weft-image",
-            "weft-import",
-            "weft-lab",
-            "weft-lead",
-            "weft-relay",
-        ],
-    ),
+    ("weft-agent", &["weft-agent-host", "weft-agent-kubernetes"]),
+    ("weft", &["weft-agent", "weft-lab", "weft-lead"]),
 ];
 /// The one crate under `tests/` that the product may name, as a dev-dependency.
 const TESTKIT: &str = "weft-testkit";
@@ -113,13 +90,13 @@ fn violations(graph: &Graph, members: &BTreeSet<String>) -> Vec<String> {
         if TESTS.contains(&member.as_str()) {
             continue;
         }
-        let Some((_, allowed)) = MAY_KNOW.iter().find(|(name, _)| *name == whole(member)) else {
+        if !LAYERS.iter().any(|(name, _)| *name == whole(member)) {
             found.push(format!("{member} has no line in the rule"));
             continue;
-        };
+        }
         for known in graph.get(member).into_iter().flatten() {
             let is_foreign = members.contains(known) && whole(known) != whole(member);
-            if is_foreign && known != ATOMIC_FILE && !allowed.contains(&known.as_str()) {
+            if is_foreign && known != ATOMIC_FILE && !is_above(&whole(member), known) {
                 found.push(format!("{member} must not depend on {known}"));
             }
         }
@@ -130,11 +107,17 @@ fn violations(graph: &Graph, members: &BTreeSet<String>) -> Vec<String> {
     if closure(graph, "control-raft").contains("axum") {
         found.push("control-raft must not reach axum".to_owned());
     }
-    let reached = closure(graph, "control-core");
+    let reached = closure(graph, "control-planner");
     for impure in IMPURE.iter().filter(|name| reached.contains(**name)) {
-        found.push(format!("control-core must not reach {impure}"));
+        found.push(format!("the core must not reach {impure}"));
     }
     found
+}
+
+fn is_above(upper: &str, lower: &str) -> bool {
+    let line = LAYERS.iter().filter(|(name, _)| *name == upper);
+    let mut below = line.flat_map(|(_, below)| *below);
+    below.any(|it| *it == lower || is_above(it, lower))
 }
 
 fn closure(graph: &Graph, root: &str) -> BTreeSet<String> {
@@ -258,30 +241,30 @@ fn one_crate_knows_openraft() {
 #[test]
 fn a_planted_violation_is_found() {
     let (metadata, members) = workspace();
-    let planted = [
-        (
-            "weft-lead",
-            "weft-agent",
-            "weft-lead must not depend on weft-agent",
-        ),
-        (
-            "weft-cni",
-            "control-core",
-            "weft-cni must not depend on control-core",
-        ),
-        ("weft", "xtask", "weft must not depend on xtask"),
-        ("ebpf-common", "libc", "ebpf-common must not depend on libc"),
-        ("redb", "axum", "control-raft must not reach axum"),
-        (
-            "netmanager-table",
-            "tokio",
-            "control-core must not reach tokio",
-        ),
-        ("serde_json", "tokio", "control-core must not reach tokio"),
-    ];
-    for (from, to, sentence) in planted {
+    let planted = |from: &str, to: &str| {
         let mut graph = resolved(&metadata);
         graph.entry(from.into()).or_default().insert(to.into());
-        assert_eq!(violations(&graph, &members), [sentence]);
+        violations(&graph, &members)
+    };
+    for (from, to) in [
+        ("weft-lead", "weft-agent"),
+        ("weft-cni", "control-model"),
+        ("control-raft", "control-planner"),
+        ("weft-agent", "control-state"),
+        ("weft-agent-host", "weft-agent-kubernetes"),
+        ("weft", "xtask"),
+        ("ebpf-common", "libc"),
+    ] {
+        assert_eq!(
+            planted(from, to),
+            [format!("{from} must not depend on {to}")]
+        );
+    }
+    assert_eq!(
+        planted("redb", "axum"),
+        ["control-raft must not reach axum"]
+    );
+    for from in ["netmanager-table", "serde_json"] {
+        assert_eq!(planted(from, "tokio"), ["the core must not reach tokio"]);
     }
 }

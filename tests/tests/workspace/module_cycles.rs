@@ -1,7 +1,6 @@
-//! A driver's modules import each other in no cycle.
+//! The top-level modules of the model, the planner and the agent's crates import each other in no cycle.
 //!
-//! A module counts together with its submodules. The driver's own file declares them all, so importing one of its items
-//! closes a cycle too.
+//! A module counts together with its submodules, and the crate's root counts as the module `lib`.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -14,13 +13,16 @@ type Graph = BTreeMap<String, BTreeSet<String>>;
 
 /// The source files below `dir` by their module paths, without comments and unit tests.
 fn sources(dir: &Path, module: &[String], found: &mut BTreeMap<Vec<String>, String>) {
-    for entry in fs::read_dir(dir).expect("the driver's directory exists") {
+    for entry in fs::read_dir(dir).expect("the directory exists") {
         let path = entry.expect("it can be listed").path();
         let stem = path.file_stem().unwrap_or_default().to_string_lossy();
         let module = [module, &[stem.to_string()]].concat();
+        if stem == "tests" {
+            continue;
+        }
         if path.is_dir() {
             sources(&path, &module, found);
-        } else if path.extension().is_some_and(|it| it == "rs") && stem != "tests" {
+        } else if path.extension().is_some_and(|it| it == "rs") {
             let text = fs::read_to_string(&path).expect("sources are text");
             let code = text.lines().take_while(|line| *line != "mod tests {");
             let code = code.map(|line| line.split("//").next().unwrap_or_default());
@@ -56,22 +58,23 @@ fn paths(code: &str) -> Vec<Vec<&str>> {
     found
 }
 
-fn graph(driver: &str, sources: &BTreeMap<Vec<String>, String>) -> Graph {
-    let parent = ["crate", "driver", driver];
+fn graph(sources: &BTreeMap<Vec<String>, String>) -> Graph {
     let modules: BTreeSet<_> = sources.keys().map(|module| module[0].clone()).collect();
-    let mut graph = Graph::from([(driver.to_owned(), modules.clone())]);
+    let mut graph = Graph::new();
     for (module, code) in sources {
         for path in paths(code) {
-            let mut absolute = parent.to_vec();
+            let mut absolute = vec!["crate"];
             absolute.extend(module.iter().map(String::as_str));
             let ups = path.iter().take_while(|name| **name == "super").count();
             let kept = absolute.len().saturating_sub(ups);
             absolute.truncate(if ups == 0 { 0 } else { kept });
             absolute.extend(&path[ups..]);
-            let Some([target, ..]) = absolute.strip_prefix(&parent[..]) else {
-                continue;
+            let target = match absolute[..] {
+                ["crate", target, ..] => target,
+                ["self", target, ..] | [target, _, ..] if module[0] == "lib" => target,
+                _ => continue,
             };
-            let target = modules.get(*target).map_or(driver, String::as_str);
+            let target = modules.get(target).map_or("lib", String::as_str);
             if target != module[0] {
                 let imports = graph.entry(module[0].clone()).or_default();
                 imports.insert(target.to_owned());
@@ -100,37 +103,39 @@ fn cycles(mut graph: Graph) -> Graph {
     }
 }
 
-fn driver(name: &str) -> BTreeMap<Vec<String>, String> {
-    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../control/agent/src/driver");
+fn krate(folder: &str) -> BTreeMap<Vec<String>, String> {
+    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../control");
     let mut found = BTreeMap::new();
-    sources(&dir.join(name), &[], &mut found);
+    sources(&dir.join(folder).join("src"), &[], &mut found);
     found
 }
 
 #[test]
-fn the_local_drivers_modules_import_each_other_in_no_cycle() {
-    assert_eq!(cycles(graph("local", &driver("local"))), Graph::new());
-}
-
-#[test]
-fn the_kubernetes_drivers_modules_import_each_other_in_no_cycle() {
-    let imports = graph("kubernetes", &driver("kubernetes"));
-    assert!(imports["worker"].contains("fleet"), "{imports:?}");
-    assert_eq!(cycles(imports), Graph::new());
+fn top_level_modules_import_each_other_in_no_cycle() {
+    for folder in [
+        "core/model",
+        "core/planner",
+        "agent",
+        "agent/driver",
+        "agent/host",
+        "agent/kubernetes",
+    ] {
+        assert_eq!(cycles(graph(&krate(folder))), Graph::new(), "{folder}");
+    }
 }
 
 #[test]
 fn a_planted_cycle_is_found() {
     for (module, import, through) in [
-        ("process", "use super::{error::{self}, pod::Pod};", "pod"),
-        ("pod", "use super::LocalDriver;", "local"),
-        ("volumes/tree", "super::super::mounts::write()", "mounts"),
-        ("error", "use crate::{driver::{local::job::Job}};", "job"),
+        ("linux", "use super::{error::{self}, oci::Spec};", "oci"),
+        ("shared", "use super::LocalDriver;", "lib"),
+        ("linux/netns", "super::super::storage::write()", "storage"),
+        ("error", "use crate::{instance::{job::Job}};", "instance"),
     ] {
-        let mut sources = driver("local");
+        let mut sources = krate("agent/host");
         let path: Vec<_> = module.split('/').map(str::to_owned).collect();
         sources.get_mut(&path).unwrap().insert_str(0, import);
-        let cycles = cycles(graph("local", &sources));
+        let cycles = cycles(graph(&sources));
         assert!(cycles[&path[0]].contains(through), "{import}: {cycles:?}");
     }
 }

@@ -29,7 +29,7 @@ const NOT_FOR_ROOT: [&str; 3] = ["the_given_seeds", "kernel_wireguard::", LARGE_
 
 #[derive(Debug, Args)]
 pub(crate) struct CheckArgs {
-    /// Runs only the tests of this package, such as control-core.
+    /// Runs only the tests of this package, such as control-state.
     package: Option<String>,
 }
 

@@ -18,17 +18,18 @@ use crate::{
 /// Ends a program that hangs, so that the others are still reported.
 const TIMEOUT: &str = "40m";
 /// The longest programs start first. Those that wait take turns with those that compute.
-const LONGEST: [&str; 7] = [
+const LONGEST: [&str; 8] = [
     "network",
     "group",
-    "control_core",
+    "control_planner",
     "cli",
+    "world",
     "simulation",
     "weft_lead",
     "weft_netmanager",
 ];
 /// These only compute, so they yield to tests that keep leases in real time.
-const COMPUTING: [&str; 2] = ["control_core", "simulation"];
+const COMPUTING: [&str; 3] = ["control_planner", "world", "simulation"];
 
 #[derive(Debug)]
 pub(crate) struct Runner<'a> {

@@ -186,7 +186,7 @@ fn is_held(mesh: &Mesh, keeper: &App<'_>) -> Result<&'static str> {
 
 /// The feature level of this source.
 fn newest() -> Result<u64> {
-    let file = build::root().join("control/core/src/feature.rs");
+    let file = build::root().join("control/core/model/src/feature.rs");
     let text = fs::read_to_string(file).context("failed to read the feature level")?;
     let rows = text.lines().skip_while(|line| *line != "features! {");
     let levels = rows.filter_map(|row| row.split_whitespace().next()?.parse().ok());

@@ -40,7 +40,14 @@ use crate::{
 };
 
 /// The folders of the packages whose tests run there; the rest of the workspace does not speak to the kernel.
-const PACKAGES: [&str; 4] = ["tests", "netmanager", "cni", "control/agent"];
+const PACKAGES: [&str; 6] = [
+    "tests",
+    "netmanager",
+    "cni",
+    "control/agent",
+    "control/agent/driver",
+    "control/agent/host",
+];
 
 #[derive(Debug, Args)]
 pub(crate) struct VmArgs {

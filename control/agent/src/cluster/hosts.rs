@@ -6,11 +6,11 @@ use std::{
 };
 
 use control_api::worker::{FromWorker, Grant, Hello, Order, Refusal};
-use control_core::host::{HostFacts, ManagedBy, NodeOrder};
+use control_model::host::{HostFacts, ManagedBy, NodeOrder};
+use weft_agent_driver::{Capacity, Hosts, VolumeList};
 
 use super::Cluster;
 use crate::{
-    driver::{Capacity, Hosts, VolumeList},
     nodes::{EXPECTATION, host_facts},
     reconcile::Contact,
 };

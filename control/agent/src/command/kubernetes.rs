@@ -8,15 +8,13 @@ use tokio::{
     time::{sleep, timeout},
 };
 use tokio_util::sync::CancellationToken;
+use weft_agent_driver::{kubernetes_config::KubernetesConfig, lease};
+use weft_agent_kubernetes::{
+    Acquired, Election, Informers, KubernetesDriver, KubernetesError, TermFiles,
+};
 
 use super::{Args, CommandError, bind, load_credentials, prepare, until_signal};
-use crate::{
-    config::{Config, KubernetesConfig},
-    driver::kubernetes::{
-        Acquired, Election, Informers, KubernetesDriver, KubernetesError, TermFiles,
-    },
-    lease, metrics,
-};
+use crate::{config::Config, metrics};
 
 /// The folder, in the state directory, that is emptied whenever another agent has been active.
 const TERM_STATE: &str = "active";

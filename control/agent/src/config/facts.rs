@@ -2,10 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use control_core::{
-    goal::{Bandwidth, yaml::Numeral},
-    report::{ClusterFacts, Tier},
-    source::{Figure, SourceStatus},
+use control_model::{
+    facts::{ClusterFacts, Figure, SourceStatus},
+    goal::{Bandwidth, Tier, yaml::Numeral},
 };
 use serde::{Deserialize, Deserializer, de};
 

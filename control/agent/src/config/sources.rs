@@ -2,7 +2,7 @@
 
 use std::{path::PathBuf, time::Duration};
 
-use control_core::{goal::time, source::Figure};
+use control_model::{facts::Figure, goal::time};
 use serde::{Deserialize, Deserializer, de};
 
 use super::url::Url;

@@ -6,15 +6,15 @@ use control_api::{
     stream::Call,
     worker::{Hello, WorkerOrders},
 };
-use control_core::volume::VolumeId;
+use control_model::volume::VolumeId;
 use tokio::sync::{mpsc, watch};
 
 use crate::{
     cluster::Cluster,
     event::{Downlink, WorkerSenders},
     node_server::{CallRoutes, for_nodes},
+    remote_hosts::Roster,
     store::Store,
-    workers::Roster,
 };
 
 #[derive(Debug)]

@@ -2,9 +2,8 @@
 
 use std::{collections::BTreeMap, ops::RangeInclusive, time::Duration};
 
-use control_core::{
-    report::ClusterFacts,
-    source::{Figure, MAX_TEXT_BYTES, SourceStatus},
+use control_model::{
+    facts::{ClusterFacts, Figure, MAX_TEXT_BYTES, SourceStatus},
     text::{printable, shortened},
 };
 

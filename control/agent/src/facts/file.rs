@@ -2,9 +2,9 @@
 
 use std::{collections::BTreeMap, path::Path, time::UNIX_EPOCH};
 
-use control_core::{
+use control_model::{
+    facts::Figure,
     goal::yaml::{self, Numeral},
-    source::Figure,
 };
 
 use super::reading::{Reading, parse_time};

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use control_core::{report::ClusterFacts, source::Figure};
+use control_model::facts::{ClusterFacts, Figure};
 use futures::{
     StreamExt,
     stream::{self, BoxStream},

@@ -1,4 +1,4 @@
-use control_core::report::{InstanceId, InstanceReport};
+use control_model::{name::InstanceId, report::InstanceReport};
 use weft_testkit::metrics::{check_page, parse};
 
 use super::*;

@@ -22,7 +22,7 @@ use control_api::{
     },
     stream::Call,
 };
-use control_core::report::InstanceId;
+use control_model::name::InstanceId;
 use futures::{StreamExt, stream::BoxStream};
 use tokio::{
     sync::{mpsc, oneshot, watch},
@@ -30,12 +30,10 @@ use tokio::{
 };
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
+use weft_agent_driver::{CallChannels, CallFuture, InstanceAccess};
 
 use super::{HANDSHAKE, NodeServer};
-use crate::{
-    calls::{QUEUE, perform},
-    driver::{CallChannels, CallFuture, InstanceAccess},
-};
+use crate::calls::{QUEUE, perform};
 
 /// Time for a worker to connect and answer.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);

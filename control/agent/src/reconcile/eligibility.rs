@@ -2,18 +2,18 @@
 
 use std::time::Duration;
 
-use control_core::{
+use control_model::{
     assignment::{Assignment, Run, Want},
     goal::{Writers, runtime::Restart},
     host::{HostFacts, NodeNeeds},
-    report::InstanceId,
+    name::InstanceId,
 };
 
 use super::View;
 use crate::{
     node_allocator::Eligibility,
     nodes::{EXPECTATION, NodeAvailability},
-    workers::fenced_at,
+    remote_hosts::fenced_at,
 };
 
 /// The host with a slot's data.

@@ -1,14 +1,12 @@
 use std::collections::BTreeSet;
 
-use control_core::goal::{Bytes, Cpu};
+use control_model::goal::{Bytes, Cpu};
 use netmanager_api::{stream::Hello, table::Revision};
 use proptest::prelude::*;
+use weft_agent_driver::Families;
 
 use super::*;
-use crate::{
-    driver::Families,
-    nodes::{LastNodeState, Node},
-};
+use crate::nodes::{LastNodeState, Node};
 
 mod jobs_and_volumes;
 
@@ -139,7 +137,7 @@ pub(crate) fn needs(cpu: u64) -> Requests {
     }
 }
 
-pub(crate) fn id(service: &str, epoch: u64) -> InstanceId {
+pub fn id(service: &str, epoch: u64) -> InstanceId {
     InstanceId {
         service: service.to_owned(),
         instance: 0,
@@ -147,22 +145,12 @@ pub(crate) fn id(service: &str, epoch: u64) -> InstanceId {
     }
 }
 
-pub(crate) fn run(cpu: u64, writers: Writers) -> Want {
+pub fn run(cpu: u64, writers: Writers) -> Want {
     Want::Run(Box::new(Run {
-        image: None,
         command: vec!["true".to_owned()],
-        env: BTreeMap::new(),
-        hosts: Vec::new(),
         requests: needs(cpu),
-        ports: Vec::new(),
         writers,
-        runtime: Default::default(),
-        secrets: Default::default(),
-        existing_volumes: Vec::new(),
-        has_completed: false,
-        spread: None,
-        pinned_image: None,
-        volume_node: None,
+        ..Run::default()
     }))
 }
 

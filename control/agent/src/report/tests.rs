@@ -1,6 +1,6 @@
 use std::time::Duration;
 
-use control_core::{
+use control_model::{
     goal::Writers,
     report::{PathCause, PeerPath},
 };

@@ -11,7 +11,7 @@ use control_api::{
     stream::MESSAGE_LIMIT,
     worker::{FromWorker, Hello, Refusal, ToWorker, WorkerOrders, WorkersClient},
 };
-use control_core::report::InstanceId;
+use control_model::name::InstanceId;
 use futures::{FutureExt, future::BoxFuture};
 use netmanager_api::{
     backoff::{doubled, jittered, random},
@@ -29,11 +29,12 @@ use tokio::{
 use tokio_rustls::TlsConnector;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::{Channel, Endpoint};
+use weft_agent_driver::lease::now;
 
 use crate::{
     calls::{CALL_WINDOW, CALLS_WINDOW, CallHandler},
-    lead::{LeadConnection, LeadConnector, Renewals, connect, connector},
-    now,
+    connector::{LeadConnection, LeadConnector, connect, connector},
+    lead::Renewals,
 };
 
 /// The longest interval between renewals, which are also the heartbeat.

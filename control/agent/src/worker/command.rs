@@ -7,12 +7,12 @@ use netmanager_api::{
     identity::{Credentials, Identity, IdentityError, Role},
 };
 use tokio_util::sync::CancellationToken;
+use weft_agent_host::{AgentPaths, LocalDriver, LocalError};
 
 use super::{TlsAgentConnector, Worker, WorkerNode};
 use crate::{
+    certificates::node_renewal,
     config::{ConfigError, WorkerConfig},
-    driver::local::{AgentPaths, LocalDriver, LocalError},
-    node_renewal,
     store::{Folder, StoreError},
 };
 

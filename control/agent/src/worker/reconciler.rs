@@ -11,33 +11,17 @@ use std::{
 };
 
 use control_api::worker::{InstanceStatus, Order, Refusal, Want, WorkerOrders};
-use control_core::{
+use control_model::{
     assignment::Run,
     goal::{Writers, runtime::Restart},
-    report::InstanceId,
+    name::InstanceId,
 };
-use serde::{Deserialize, Serialize};
+use weft_agent_driver::{Driver, State, Status, Statuses};
 
-use crate::{
-    cluster::show,
-    driver::{Driver, State, Status, Statuses},
-    reconcile::CUT_OFF_GRACE,
-};
+use crate::{cluster::show, reconcile::CUT_OFF_GRACE, store::WorkerState};
 
 /// Time that a worker waits for its agent before it restores instances by itself.
 pub const RESTORE_DELAY: Duration = Duration::from_secs(3);
-
-/// The worker's state on disk.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct WorkerState {
-    /// Random; drawn at the first start.
-    pub id: String,
-    pub orders: WorkerOrders,
-    pub last_attempt: u64,
-    /// The attempts that must not run any more.
-    pub ended: BTreeSet<u64>,
-}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Contact {

@@ -9,7 +9,7 @@ use std::{
 };
 
 use control_api::stream::{Assignments, ToAgent};
-use control_core::report::Report;
+use control_model::report::Report;
 use netmanager_api::{
     identity::{Revoked, SERVER_NAME},
     stream::ToNode,

@@ -3,7 +3,7 @@
 use std::fs;
 
 use control_api::stream::FromAgent;
-use control_core::report::ClusterFacts;
+use control_model::facts::ClusterFacts;
 use weft_testkit::{authority::Authority, log::Log};
 
 use crate::{

@@ -11,22 +11,25 @@ use std::{
     time::{Duration, Instant},
 };
 
-use control_api::call::{
-    CHUNK, ExecQuery, Frame, LogsQuery, PortForwardQuery,
-    call_door_server::{CallDoor, CallDoorServer},
+use control_api::{
+    call::{
+        CHUNK, ExecQuery, Frame, LogsQuery, PortForwardQuery,
+        call_door_server::{CallDoor, CallDoorServer},
+    },
+    join::{
+        Certificate, NodeRequest, RenewRequest,
+        renew_door_server::{RenewDoor, RenewDoorServer},
+    },
+    stream::{
+        FromAgent, Hello, ToAgent, Welcome,
+        lead_door_server::{LeadDoor, LeadDoorServer},
+    },
 };
-use control_api::join::{
-    Certificate, NodeRequest, RenewRequest,
-    renew_door_server::{RenewDoor, RenewDoorServer},
-};
-use control_api::stream::{
-    FromAgent, Hello, ToAgent, Welcome,
-    lead_door_server::{LeadDoor, LeadDoorServer},
-};
-use control_core::{
+use control_model::{
     assignment::Run,
+    name::InstanceId,
     publish::{PortStatus, Publication},
-    report::{InstanceId, Report},
+    report::Report,
     volume::VolumeId,
 };
 use futures::{Stream, StreamExt};
@@ -51,8 +54,8 @@ use tonic::{
     Request, Response, Status, Streaming,
     transport::{Endpoint, Server, Uri},
 };
-use weft_agent::driver::{
-    self, CallChannels, CallFuture, Driver, ExternalIps, Hosts, InstanceAccess, State, Statuses,
+use weft_agent_driver::{
+    CallChannels, CallFuture, Driver, ExternalIps, Hosts, InstanceAccess, State, Statuses,
     VolumeList,
 };
 use weft_testkit::authority::Authority;
@@ -484,14 +487,16 @@ impl FakeDriver {
 
     fn enter(&self, id: &InstanceId, node: Option<&str>, state: State) {
         self.statuses.send_modify(|statuses| {
-            let status = statuses.entry(id.clone()).or_insert(driver::Status {
-                node: String::new(),
-                state,
-                life: 0,
-                reason: String::new(),
-                families: driver::Families::BOTH,
-                image: Default::default(),
-            });
+            let status = statuses
+                .entry(id.clone())
+                .or_insert(weft_agent_driver::Status {
+                    node: String::new(),
+                    state,
+                    life: 0,
+                    reason: String::new(),
+                    families: weft_agent_driver::Families::BOTH,
+                    image: Default::default(),
+                });
             status.state = state;
             if let Some(node) = node {
                 node.clone_into(&mut status.node);
@@ -502,7 +507,9 @@ impl FakeDriver {
 
 impl Driver for FakeDriver {
     fn run(&self, id: &InstanceId, node: &str, _: &Run) {
-        let over = |status: &driver::Status| matches!(status.state, State::Gone | State::Refused);
+        let over = |status: &weft_agent_driver::Status| {
+            matches!(status.state, State::Gone | State::Refused)
+        };
         if !self.statuses.borrow().get(id).is_none_or(over) {
             return; // It runs, and finds its callees' addresses.
         }

@@ -10,7 +10,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use control_core::{
+use control_model::{
     assignment::Want,
     goal::{Bytes, Writers},
     report::{Phase, Report},

@@ -17,7 +17,7 @@ use rcgen::CertificateSigningRequestParams;
 use tokio::{net::TcpListener, task::JoinHandle};
 use tokio_rustls::TlsAcceptor;
 use tonic::{Request, Response, Status, transport::Server};
-use weft_agent::join::{JoinError, Member, join};
+use weft_agent::certificates::join::{JoinError, Member, join};
 use weft_testkit::authority::Authority;
 
 use crate::fake::incoming;

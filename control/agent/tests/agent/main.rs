@@ -1,8 +1,8 @@
 //! An agent between a fake lead, fake nodes and a fake driver, over real TLS on loopback.
 #![expect(clippy::unwrap_used, reason = "a test fails where it panics")]
 
-#[path = "../local_driver/cgroups.rs"]
-mod cgroups;
+use weft_testkit::cgroups;
+
 mod doors;
 mod facts;
 mod fake;
@@ -24,11 +24,12 @@ use std::{
 };
 
 use control_api::stream::{Assignments, FromAgent, ToAgent};
-use control_core::{
+use control_model::{
     assignment::{Assignment, Run, Want},
+    fake_cluster,
     goal::{Bytes, Cpu, Requests, Writers},
-    model,
-    report::{InstanceId, Phase, Report},
+    name::InstanceId,
+    report::{Phase, Report},
 };
 use netmanager_api::{
     conditions::{Conditions, Coordinate, NodeCoordinate},
@@ -42,7 +43,11 @@ use tokio::{
     task::JoinHandle,
 };
 use tokio_util::sync::CancellationToken;
-use weft_agent::{Agent, AgentError, config::Config, driver::State};
+use weft_agent::{
+    agent::{Agent, AgentError},
+    config::Config,
+};
+use weft_agent_driver::State;
 use weft_testkit::{authority::Authority, log::Log};
 
 use crate::{
@@ -156,24 +161,14 @@ fn id(epoch: u64) -> InstanceId {
 
 fn run(writers: Writers) -> Want {
     Want::Run(Box::new(Run {
-        image: None,
         command: vec!["true".to_owned()],
-        env: BTreeMap::new(),
-        hosts: Vec::new(),
         requests: Requests {
             cpu: Cpu::milli(600),
             memory: Bytes::new(1 << 20),
             gpus: 0,
         },
-        ports: Vec::new(),
         writers,
-        runtime: Default::default(),
-        secrets: Default::default(),
-        existing_volumes: Vec::new(),
-        has_completed: false,
-        spread: None,
-        pinned_image: None,
-        volume_node: None,
+        ..Run::default()
     }))
 }
 
@@ -258,7 +253,7 @@ async fn ready_node(authority: &Authority, door: SocketAddr, name: &str, index: 
 }
 
 fn attached(epoch: u64) -> FromNode {
-    let mut node = model::Node::default();
+    let mut node = fake_cluster::Node::default();
     node.apply(&table(0, 1));
     node.attach(&id(epoch));
     node_messages::endpoints(&node)

@@ -1,6 +1,6 @@
 //! The messages of a model node to its agent. The simulation uses them too.
 
-use control_core::{model::Node, report::InstanceId};
+use control_model::{fake_cluster::Node, name::InstanceId};
 use netmanager_api::stream::{Endpoint, FromNode, Hello, InstanceRef};
 
 pub(crate) fn hello(node: &str) -> Hello {

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use control_api::stream::{FromAgent, ToAgent, Welcome};
-use control_core::goal::Writers;
+use control_model::goal::Writers;
 use netmanager_api::{
     stream::{CallerTraffic, FromNode, Measured, NodeTraffic},
     table::Service,

@@ -1,7 +1,7 @@
 //! Volume lists and deletions on the lead stream.
 
 use control_api::stream::{Assignments, FromAgent, ToAgent, Welcome};
-use control_core::{
+use control_model::{
     report::Report,
     volume::{VolumeId, VolumeReport},
 };
@@ -59,7 +59,7 @@ async fn volumes_are_listed_on_every_stream_whose_lead_takes_them_and_deleted_on
             break;
         }
         if !std::mem::replace(&mut has_ordered, true) {
-            let stop = (crate::id(1), control_core::assignment::Want::Stop);
+            let stop = (crate::id(1), control_model::assignment::Want::Stop);
             stream.say(crate::orders(1, [stop])).await;
         }
     }

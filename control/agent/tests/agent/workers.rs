@@ -7,7 +7,7 @@ use control_api::{
     call::{CallOperation, ExecQuery, Frame, LogsQuery},
     stream::Call,
 };
-use control_core::{
+use control_model::{
     goal::Protocol,
     host::ManagedBy,
     publish::Publication,
@@ -318,7 +318,7 @@ async fn a_second_host_with_the_same_certificate_stops_what_it_has() {
     let Want::Run(copy) = run(Writers::Many) else {
         unreachable!()
     };
-    weft_agent::driver::Driver::run(&other, &id(1), "w1", &copy);
+    weft_agent_driver::Driver::run(&other, &id(1), "w1", &copy);
     let _twin = RunningWorker::start(&hosts.authority, "twin", hosts.agent.door, &other);
     other.reaches(&id(1), State::Stopping).await;
     assert_eq!(hosts.driver.told().len(), 1);

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use control_core::placement::{Explanation, Grounds};
+use control_model::placement::{Explanation, Grounds};
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 

@@ -5,7 +5,7 @@ use std::{
     net::{IpAddr, SocketAddr},
 };
 
-use control_core::host::ManagedBy;
+use control_model::host::ManagedBy;
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 

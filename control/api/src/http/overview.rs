@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use control_core::report::{PathState, Tier};
+use control_model::{goal::Tier, report::PathState};
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 

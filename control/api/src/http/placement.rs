@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use control_core::placement::Gain;
+use control_model::placement::Gain;
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 

@@ -2,7 +2,7 @@
 
 use std::ops::BitOr;
 
-use control_core::image::ImageStatus;
+use control_model::image::ImageStatus;
 use serde::{Deserialize, Serialize};
 
 /// The driver's view of one instance.

@@ -19,7 +19,7 @@ use control_api::{
     http::{Cluster, Node, Service, Status},
     rollout::Rollout,
 };
-use control_core::{feature::Feature, text::listed};
+use control_model::{feature::Feature, text::listed};
 
 use super::{
     report::{Check, Finding, Report, Verdict},

@@ -2,7 +2,7 @@
 
 use std::{error::Error, fmt, io, iter::successors};
 
-use control_core::text::shortened;
+use control_model::text::shortened;
 use serde::Serialize;
 
 /// Bytes of an error's text. The other side chooses it.

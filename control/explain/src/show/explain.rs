@@ -8,7 +8,7 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 
 use control_api::http::Explained;
-use control_core::{
+use control_model::{
     placement::{Explanation, Footprint, Verdict},
     text::listed,
 };

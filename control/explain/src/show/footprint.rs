@@ -2,7 +2,7 @@
 
 use std::cmp::Ordering;
 
-use control_core::placement::{Footprint, Gain};
+use control_model::placement::{Footprint, Gain};
 
 use super::units::{rounded, series};
 

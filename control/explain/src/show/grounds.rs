@@ -1,6 +1,6 @@
 //! Formats the inputs of a placement decision: the state of the clusters at the time.
 
-use control_core::{
+use control_model::{
     goal::{Bytes, Cpu, Latency},
     name::Name,
     placement::{Decision, Grounds, ReportAge, Site},
@@ -73,9 +73,9 @@ fn facts(site: &Site) -> String {
 mod tests {
     use std::collections::BTreeMap;
 
-    use control_core::{
+    use control_model::{
+        goal::Tier,
         placement::{Load, Lost, Parts},
-        report::Tier,
     };
 
     use super::*;

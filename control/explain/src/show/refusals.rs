@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use control_core::text::listed;
+use control_model::text::listed;
 
 /// Distinct refusals that are shown for one slot.
 const MAX_LINES: usize = 10;

@@ -1,6 +1,6 @@
 //! Formats the objective's terms, for `weft apply` and `weft explain -o wide`.
 
-use control_core::placement::{Decision, Footprint, Lost, Parts};
+use control_model::placement::{Decision, Footprint, Lost, Parts};
 
 use super::{
     table::or_dash,

@@ -1,7 +1,7 @@
 //! Tables, and their cells.
 
 use comfy_table::{Table, presets};
-use control_core::text::shortened;
+use control_model::text::shortened;
 
 /// Bytes of one line of a cell; `-o json` has all of it.
 const CELL_BYTES: usize = 500;

@@ -11,7 +11,7 @@ use std::{
     time::Duration,
 };
 
-use control_core::image::ResolvedImage;
+use control_model::image::ResolvedImage;
 
 use super::{
     Event, PullJob,

@@ -16,7 +16,7 @@ use std::{
     time::Duration,
 };
 
-use control_core::secret::Value;
+use control_model::secret::Value;
 use serde_json::json;
 use tempfile::TempDir;
 use weft_image::{

@@ -1,6 +1,6 @@
 //! A Compose service's program, resources and health check.
 
-use control_core::goal::{
+use control_model::goal::{
     Cpu,
     runtime::{Probe, ProbeCheck},
     time,

@@ -5,7 +5,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use control_core::goal::{decode, size::MAX_FILE_BYTES};
+use control_model::goal::{decode, size::MAX_FILE_BYTES};
 
 use crate::{Entry, Host, Input, report::Report, service::normal_path, tree::Origin};
 

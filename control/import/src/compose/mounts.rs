@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, io, path::Path};
 
-use control_core::{
+use control_model::{
     goal::{
         runtime::{MAX_FILES, NO_COPY_FILE},
         size::MAX_DEPTH,

@@ -2,7 +2,7 @@
 
 use std::ops::RangeInclusive;
 
-use control_core::publish::MAX_PORTS;
+use control_model::goal::publish::MAX_PORTS;
 
 use crate::{
     field::Field,

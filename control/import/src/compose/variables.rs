@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, io::ErrorKind};
 
-use control_core::goal::size::MAX_DEPTH;
+use control_model::goal::size::MAX_DEPTH;
 
 use super::{Project, disk};
 use crate::{

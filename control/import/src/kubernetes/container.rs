@@ -1,6 +1,6 @@
 //! The fields of a container that refer to no other object.
 
-use control_core::goal::{
+use control_model::goal::{
     Cpu,
     runtime::{Probe, ProbeCheck},
 };

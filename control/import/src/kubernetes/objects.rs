@@ -2,7 +2,7 @@
 
 use std::{cell::Cell, collections::BTreeMap, rc::Rc};
 
-use control_core::{goal, report::Tier};
+use control_model::goal::{self, Tier};
 
 use crate::{
     Input,

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use control_core::goal::{Condition, Restart, runtime::PodTemplate};
+use control_model::goal::{Condition, Restart, runtime::PodTemplate};
 use serde_json::json;
 
 use super::{Manifests, Workload, container};

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use control_core::{
+use control_model::{
     goal::{PolicyName, Protocol},
     name::Name,
 };

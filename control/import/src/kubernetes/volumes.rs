@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use control_core::goal::{Bytes, runtime::Volume};
+use control_model::goal::{Bytes, runtime::Volume};
 
 use super::{Manifests, Workload, container::quantity, data::Reference};
 use crate::{

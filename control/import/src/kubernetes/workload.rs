@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use control_core::{
+use control_model::{
     goal::{Autoscale, PolicyName, Portion, Restart},
     name::Name,
 };

@@ -72,7 +72,7 @@ fn round_trip(text: &str) -> String {
     let goals = goal::parse(text).unwrap();
     let written = write(&goals[0]);
     assert_eq!(goal::parse(&written), Ok(goals), "{written}");
-    assert_eq!(control_core::text::printable_lines(&written), written);
+    assert_eq!(control_model::text::printable_lines(&written), written);
     written
 }
 

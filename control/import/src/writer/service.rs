@@ -2,7 +2,7 @@
 
 use std::fmt::Debug;
 
-use control_core::{
+use control_model::{
     goal::{
         Autoscale, Bytes, Condition, Constraints, Cpu, Ingress, Port, Portion, Protocol, Restart,
         Runtime, Service, UpdatePolicy, Writers,

@@ -1,6 +1,6 @@
 //! Lays YAML out as people do: short collections on one line, text of several lines as a block, quotes only where needed.
 
-use control_core::text::{printable, printable_lines};
+use control_model::text::{printable, printable_lines};
 
 /// The longest collection on one line.
 const MAX_FLOW_BYTES: usize = 100;

@@ -10,7 +10,7 @@ use std::{
     time::Duration,
 };
 
-use control_core::goal::Protocol;
+use control_model::goal::Protocol;
 use nix::sys::socket::{
     self, AddressFamily, Backlog, ControlMessageOwned, MsgFlags, SockFlag, SockType, SockaddrIn,
     setsockopt, sockopt,

@@ -2,7 +2,7 @@
 
 use std::{path::Path, process::Command};
 
-use control_core::goal::{self, GoalError, GoalErrors, yaml};
+use control_model::goal::{self, GoalError, GoalErrors, yaml};
 use serde_json::{Map, Value};
 
 use super::document::Application;

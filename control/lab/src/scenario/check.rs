@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use control_core::{
+use control_model::{
     goal::{self, GoalErrors, Grantee, yaml},
     text::listed,
 };

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, path::PathBuf, time::Duration};
 
-use control_core::{goal::time, name::Name};
+use control_model::{goal::time, name::Name};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 

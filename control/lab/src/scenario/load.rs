@@ -10,7 +10,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use control_core::text::shortened;
+use control_model::text::shortened;
 
 use super::{
     document::{Load, Rate},

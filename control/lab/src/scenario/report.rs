@@ -5,7 +5,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use control_core::text::printable;
+use control_model::text::printable;
 use netmanager_api::causes::chain;
 use plotters::style::RGBAColor;
 use serde::Serialize;

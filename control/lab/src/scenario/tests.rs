@@ -1,6 +1,6 @@
 use std::{fs, path::Path};
 
-use control_core::goal::yaml;
+use control_model::goal::yaml;
 use serde_json::json;
 
 use super::{

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use control_core::{goal::Bandwidth, report::Tier};
+use control_model::goal::{Bandwidth, Tier};
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 

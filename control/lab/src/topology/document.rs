@@ -2,11 +2,10 @@
 
 use std::{collections::BTreeMap, fmt, str::FromStr};
 
-use control_core::{
-    goal::{Bandwidth, Bytes, Cpu, Latency, yaml::Numeral},
+use control_model::{
+    facts::uplink_problem,
+    goal::{Bandwidth, Bytes, Cpu, Latency, Tier, yaml::Numeral},
     name::Name,
-    report::Tier,
-    source::uplink_problem,
 };
 use ipnet::IpNet;
 use serde::{

@@ -1,6 +1,6 @@
 use std::{fs, time::Duration};
 
-use control_core::{goal::Cpu, report::Tier};
+use control_model::goal::{Cpu, Tier};
 
 use super::*;
 use crate::spec::Facts;

@@ -21,7 +21,7 @@ use control_api::{
     permits::{KeyedPermit, KeyedSemaphore, host},
     rates::Rates,
 };
-use control_core::name::Name;
+use control_model::name::Name;
 use netmanager_api::identity::{Identity, Role};
 
 use crate::{

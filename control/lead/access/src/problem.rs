@@ -12,12 +12,12 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use control_api::{http::Problem, watch::Revision};
-use control_core::{
-    command,
+use control_model::{
     goal::{GoalError, GoalErrors},
     name::NameError,
 };
 use control_raft::{MemberError, ProposeError};
+use control_state::command;
 use netmanager_api::identity::Identity;
 use weft_lead_leader::ask::AskError;
 
@@ -417,7 +417,7 @@ mod tests {
             },
         ]);
         let no_application = || command::Refusal::UnknownApplication("a/b".parse().unwrap());
-        let bad_name = "A".parse::<control_core::name::Name>().unwrap_err();
+        let bad_name = "A".parse::<control_model::name::Name>().unwrap_err();
         let vip = command::Refusal::Vip {
             path: "spec.services[0].vips.balanced".to_owned(),
             address: "10.24.0.7".to_owned(),

@@ -5,7 +5,7 @@
 
 use std::{collections::BTreeSet, fmt, str::FromStr};
 
-use control_core::name::{Name, NameError};
+use control_model::name::{Name, NameError};
 
 const EVERY_NAMESPACE: &str = "*";
 

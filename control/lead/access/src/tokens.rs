@@ -25,7 +25,8 @@ use axum::{
     middleware::{Next, from_fn_with_state},
     response::{IntoResponse, Response},
 };
-use control_core::{name::Name, security};
+use control_model::name::Name;
+use control_state::security;
 use netmanager_api::identity::fingerprint;
 use weft_console::{Assets, Site};
 use weft_lead_leader::{Lead, metrics::Area};

@@ -25,15 +25,18 @@ use std::{
 use control_api::stream::{
     FromAgent, Hello, ResumePoint, ToAgent, Welcome, lead_door_server::LeadDoor,
 };
-use control_core::{
-    base::{ClusterState, KnowledgeBase},
-    command::{Command, Outcome, Refusal},
+use control_model::{
+    facts::ClusterFacts,
     feature::Feature,
     name::Name,
-    report::{Changes, ClusterFacts, Report},
+    report::{Changes, Report},
     volume::VolumeReport,
 };
 use control_raft::ProposeError;
+use control_state::{
+    base::{ClusterState, KnowledgeBase},
+    command::{Command, Outcome, Refusal},
+};
 use netmanager_api::{
     conditions::Conditions,
     identity::{CertificateInfo, Identity, Role},
@@ -114,7 +117,7 @@ pub(crate) fn cluster_of(identity: Option<&Identity>) -> Result<Name, Status> {
         Some(Role::Agent { cluster }) => {
             cluster
                 .parse()
-                .map_err(|error: control_core::name::NameError| {
+                .map_err(|error: control_model::name::NameError| {
                     Status::permission_denied(error.to_string())
                 })
         }

@@ -23,7 +23,7 @@ use control_api::{
     permits::{KeyedPermit, KeyedSemaphore},
     stream::{Call, Hello, ToAgent},
 };
-use control_core::name::Name;
+use control_model::name::Name;
 use netmanager_api::identity::{Credentials, Identity, Role};
 use tokio::{
     sync::{mpsc, oneshot},
@@ -376,7 +376,7 @@ impl RelayDoor for Clusters {
 mod tests {
     use axum::{http::StatusCode, response::IntoResponse};
     use control_api::call::{LogsQuery, PortForwardQuery};
-    use control_core::report::InstanceId;
+    use control_model::name::InstanceId;
 
     use super::*;
 

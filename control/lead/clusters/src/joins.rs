@@ -18,12 +18,14 @@ use control_api::join::{
     Certificate, JoinRequest, Joined, NodeJoinRequest, NodeRequest, RenewRequest,
     join_door_server::JoinDoor, renew_door_server::RenewDoor,
 };
-use control_core::{
+use control_model::{
+    feature::Feature,
+    name::{Name, NameError},
+};
+use control_state::{
     base::KnowledgeBase,
     command::{Command, Outcome, Refusal},
-    feature::Feature,
     invitation::{Join, NodeRenewal, NodeSigning, Renewal},
-    name::{Name, NameError},
 };
 use netmanager_api::identity::{CertificateInfo, Identity, Role, fingerprint, is_node_name};
 use tokio::time::Instant;

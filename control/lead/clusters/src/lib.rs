@@ -4,7 +4,7 @@
 
 mod agents;
 pub mod calls;
-mod claims;
+mod confinement;
 #[cfg(test)]
 #[path = "../../leader/src/fixture.rs"]
 mod fixture;

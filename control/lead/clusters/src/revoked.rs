@@ -3,8 +3,9 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use control_api::announce;
-use control_core::{base::KnowledgeBase, name::Name};
+use control_model::name::Name;
 use control_raft::Replica;
+use control_state::base::KnowledgeBase;
 use netmanager_api::identity::{Identity, Revoked, RevokedList, Role, fingerprint};
 use tokio::sync::mpsc;
 use tonic::Status;
@@ -146,7 +147,7 @@ pub(crate) async fn send_to_relay(
 
 #[cfg(test)]
 mod tests {
-    use control_core::command::{Batch, Command};
+    use control_state::command::{Batch, Command};
 
     use super::*;
     use crate::fixture::{base, edge};

@@ -3,14 +3,20 @@
 use std::{cell::LazyCell, collections::BTreeMap};
 
 use control_api::rollout::{BlockedLink, CompletedSlot, NAMED, Rollout, SlotState, WaitingSlot};
-use control_core::{
-    base::{AppState, Binding, KnowledgeBase},
-    migration::State as Step,
+use control_model::{
     name::{AppName, ServiceName, Slot},
-    paths::{LinkPath, link_paths, unknown_links},
-    placement::{Verdict, View},
-    plan::{self, Delay, Unsettled},
+    placement::Verdict,
     report::Phase,
+};
+use control_planner::{
+    placement,
+    plan::{self, Delay, Unsettled},
+};
+use control_state::{
+    base::{AppState, Binding, KnowledgeBase},
+    eligibility::View,
+    migration::State as Step,
+    paths::{LinkPath, link_paths, unknown_links},
     update::{Hold, Pace},
 };
 
@@ -55,8 +61,10 @@ pub fn rollout(base: &KnowledgeBase, name: &AppName, now_ms: u64) -> Option<Roll
             SlotState::Outdated => {
                 delayed(wait, base, plan::update_delay(base, &view, slot, now_ms))
             }
-            SlotState::Pending | SlotState::Refused => look_around(wait, view.verdicts(slot)),
-            SlotState::NotReady if is_lost => look_around(wait, view.verdicts(slot)),
+            SlotState::Pending | SlotState::Refused => {
+                look_around(wait, placement::verdicts(&view, slot))
+            }
+            SlotState::NotReady if is_lost => look_around(wait, placement::verdicts(&view, slot)),
             _ => {}
         }
         if let Some(preemption) = base.preemption(slot) {
@@ -363,7 +371,7 @@ fn delayed(wait: &mut WaitingSlot, base: &KnowledgeBase, delay: Option<Delay>) {
 }
 
 /// Marks a slot as stuck, with the reasons, if no cluster can take it.
-fn look_around(wait: &mut WaitingSlot, verdicts: BTreeMap<control_core::name::Name, Verdict>) {
+fn look_around(wait: &mut WaitingSlot, verdicts: BTreeMap<control_model::name::Name, Verdict>) {
     let mut reasons = Vec::new();
     for (cluster, verdict) in verdicts {
         match verdict {

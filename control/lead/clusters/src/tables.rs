@@ -12,13 +12,15 @@ use std::{
 };
 
 use control_api::stream::{Assignments, ResumePoint, ToAgent};
-use control_core::{
+use control_model::{
+    host::ManagedBy,
+    name::{Atom, Name},
+};
+use control_state::{
     assignment,
     base::KnowledgeBase,
-    host::ManagedBy,
     index::DirtyTables,
     migration,
-    name::{Atom, Name},
     table::{self, Revision, Table},
 };
 
@@ -183,7 +185,7 @@ impl SentState {
         list.retain(|order| !self.is_old_agent || withheld::reason(base, order).is_none());
         let delete_volumes = base.volumes_to_delete(cluster);
         let nodes = base.node_orders(cluster);
-        let published = control_core::publish::project(base, cluster);
+        let published = control_state::publish::project(base, cluster);
         let hash = Some(
             self.keys
                 .hash_one((&published, &list, &nodes, &delete_volumes)),
@@ -291,13 +293,12 @@ fn awaited_revision(base: &KnowledgeBase) -> Option<Revision> {
 
 #[cfg(test)]
 mod tests {
-    use control_core::{
-        base::SlotBindings,
-        command::Command,
+    use control_model::{
         name::Slot,
-        plan::Inputs,
         report::{EndpointFact, InstanceReport, Phase, Report},
     };
+    use control_planner::plan::Inputs;
+    use control_state::{base::SlotBindings, command::Command};
 
     use super::*;
     use crate::fixture::{apply, base, edge, report};
@@ -331,11 +332,11 @@ spec:
     - { name: stock, image: stock, ports: [{ name: http, port: 80 }] }
   links: [{ from: front, to: stock }]
 ";
-        for goal in control_core::goal::parse(goal).unwrap() {
+        for goal in control_model::goal::parse(goal).unwrap() {
             apply(base, Command::Apply(Box::new(goal)));
         }
         let now_ms = base.log_time_ms;
-        for command in control_core::plan::plan(base, &Inputs::default(), now_ms) {
+        for command in control_planner::plan::plan(base, &Inputs::default(), now_ms) {
             apply(base, command);
         }
         say(base, nodes, 2);
@@ -396,7 +397,7 @@ spec:
     #[test]
     fn a_published_port_grants_nothing_to_the_hosts_of_an_old_agent() {
         let mut base = base();
-        base.level = control_core::feature::LEVEL;
+        base.level = control_model::feature::LEVEL;
         report(&mut base, &["n1"], 100);
         let goal = "\
 apiVersion: weft.dev/v1alpha1
@@ -406,7 +407,7 @@ spec:
   services:
     - { name: web, image: web, ports: [{ name: http, port: 80, publish: { port: 8080, clusters: [edge] } }] }
 ";
-        for goal in control_core::goal::parse(goal).unwrap() {
+        for goal in control_model::goal::parse(goal).unwrap() {
             apply(&mut base, Command::Apply(Box::new(goal)));
         }
         for (is_old_agent, services) in [(false, 1), (true, 0)] {

@@ -9,10 +9,11 @@ use std::{
     time::Duration,
 };
 
-use control_core::{base::ClusterState, command::Command, name::Name};
+use control_model::name::Name;
 use control_raft::{
     BatchSize, CommitNotice, Done, Ended, Member, MemberError, PostError, ProposeError, Seat,
 };
+use control_state::{base::ClusterState, command::Command};
 use futures::future::BoxFuture;
 use netmanager_api::conditions::Conditions;
 use serde::{Deserialize, Serialize};
@@ -454,8 +455,8 @@ fn is_urgent(command: &Command) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use control_core::{
-        once::{Once, digest},
+    use control_state::{
+        idempotency::{Once, digest},
         security::Signed,
     };
 

@@ -5,7 +5,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use control_core::{base::KnowledgeBase, name::Name};
+use control_model::name::Name;
+use control_state::base::KnowledgeBase;
 use netmanager_api::conditions::{Conditions, MAX_CANDIDATES, STALE};
 use tokio::time::Instant;
 

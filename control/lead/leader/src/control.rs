@@ -5,7 +5,7 @@
 //!     '------------------- the next part, on what came of this one <--------------------'
 //! ```
 //!
-//! The leases decide which clusters are lost, and control-core's [`Planner`] does the rest. Placing a large mesh takes
+//! The leases decide which clusters are lost, and control-planner's [`Planner`] does the rest. Placing a large mesh takes
 //! longer than a lease, so it runs on the worker pool, on a copy, and in parts. The leases are watched meanwhile, and a
 //! slot that must fail over interrupts the part. A plan that was refused entirely waits for the next tick, so that the
 //! loop cannot spin.
@@ -22,15 +22,10 @@ use std::{
     time::Duration,
 };
 
-use control_core::{
-    base::Mesh,
-    command::Command,
-    measured::Measurements,
-    name::Slot,
-    placement::Interrupt,
-    plan::{self, Failover, Inputs, Optimisation, Part, Planner},
-};
+use control_model::{name::Slot, placement::Measurements};
+use control_planner::plan::{self, Failover, Inputs, Optimisation, Part, Planner};
 use control_raft::{Done, Replica, pieces};
+use control_state::{base::Mesh, command::Command, eligibility::Interrupt};
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 
 use crate::{

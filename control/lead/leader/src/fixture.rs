@@ -2,11 +2,15 @@
 
 use std::net::{IpAddr, Ipv4Addr};
 
-use control_core::{
+use control_model::{
+    facts::ClusterFacts,
+    goal::Tier,
+    name::Name,
+    report::{NodeReport, Report},
+};
+use control_state::{
     base::{KnowledgeBase, Mesh},
     command::{Batch, Command},
-    name::Name,
-    report::{ClusterFacts, NodeReport, Report, Tier},
 };
 
 pub(crate) fn edge() -> Name {

@@ -7,8 +7,8 @@ use std::{
     sync::{Mutex, PoisonError},
 };
 
-use control_core::command::Command;
 use control_raft::{BatchSize, Group, Member, Network, ProposeError, QUEUE, gather, share};
+use control_state::command::Command;
 use futures::{
     FutureExt,
     future::{BoxFuture, Shared},

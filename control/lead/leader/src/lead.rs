@@ -5,17 +5,18 @@ use std::{
     sync::{Arc, Mutex, OnceLock, PoisonError, atomic::AtomicBool},
 };
 
-use control_core::{command::Command, feature::Feature, security::Signed};
+use control_model::feature::Feature;
 use control_raft::{
     CheckpointLog, Clock, Election, Group, Member, Network, Pace, Proposer, Replica, Server,
     WorkerPool,
 };
+use control_state::{command::Command, security::Signed};
 use tokio::sync::{mpsc, watch};
 use weft_lead_authority::issuer::Issuer;
 
 use crate::{
-    clocks::Clocks, conditions::MeshConditions, disk::watch::DiskState, drain,
-    forwarder::Forwarder, grounds::GroundsStore, leases::Leases, metrics::Counters,
+    clocks::Clocks, conditions::MeshConditions, decision_inputs::GroundsStore,
+    disk::watch::DiskState, drain, forwarder::Forwarder, leases::Leases, metrics::Counters,
     rendezvous::Rendezvous, usage::UsageState,
 };
 

@@ -6,11 +6,9 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use control_core::{
-    base::{ClusterState, KnowledgeBase},
-    name::Name,
-    plan::Failover,
-};
+use control_model::name::Name;
+use control_planner::plan::Failover;
+use control_state::base::{ClusterState, KnowledgeBase};
 use tokio::time::Instant;
 
 /// The deadlines of the clusters.
@@ -94,11 +92,12 @@ pub fn failover(base: &KnowledgeBase, lease_ms: u64) -> Failover {
 
 #[cfg(test)]
 pub(crate) mod tests {
-    use control_core::{
-        base::{Cluster, STOP_GRACE_MS},
-        report::{ClusterFacts, Tier},
+    use control_model::{
+        facts::ClusterFacts,
+        goal::{Tier, runtime::STOP_GRACE_MS},
     };
     use control_raft::Replica;
+    use control_state::base::Cluster;
     use tokio::time::advance;
 
     use super::*;
@@ -166,7 +165,7 @@ pub(crate) mod tests {
                 certificate_ends_ms: None,
                 first_epoch: 0,
                 owed_grace_ms: 0,
-                downtime: control_core::base::Downtime::default(),
+                downtime: control_state::base::Downtime::default(),
                 drained_nodes: BTreeMap::new(),
                 nodes: BTreeMap::new(),
             };

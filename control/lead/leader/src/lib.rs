@@ -8,12 +8,12 @@ mod conditions;
 mod consistency;
 pub mod contact;
 mod control;
+pub mod decision_inputs;
 mod disk;
 mod drain;
 #[cfg(test)]
 mod fixture;
 mod forwarder;
-pub mod grounds;
 pub mod join;
 mod lead;
 pub mod leases;

@@ -6,11 +6,11 @@ use std::{
     sync::{Arc, OnceLock, atomic::AtomicBool},
 };
 
-use control_core::base::Mesh;
 use control_raft::{
     Clock, Compaction, FailureSignal, Member, Network, Pace, Proposer, QUEUE, Replica, StartError,
     Started, Timers, World,
 };
+use control_state::base::Mesh;
 use futures::FutureExt;
 use tokio::sync::{mpsc, watch};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
@@ -19,9 +19,10 @@ use crate::{
     Lead,
     clocks::Clocks,
     conditions::MeshConditions,
-    consistency, contact, control, disk, drain,
+    consistency, contact, control,
+    decision_inputs::{self, GroundsStore},
+    disk, drain,
     forwarder::Forwarder,
-    grounds::{self, GroundsStore},
     join::Join,
     lead::PlanProgress,
     leases::Leases,
@@ -152,7 +153,10 @@ pub async fn start(
     tasks.spawn(until(shutdown.clone(), monitoring));
     let looking = disk::watch::run(lead.clone(), storage, reserve);
     tasks.spawn(until(shutdown.clone(), looking));
-    tasks.spawn(until(shutdown.clone(), grounds::run(lead.clone(), unkept)));
+    tasks.spawn(until(
+        shutdown.clone(),
+        decision_inputs::run(lead.clone(), unkept),
+    ));
     tasks.spawn(until(shutdown.clone(), rendezvous::run(lead.clone())));
     let control = control::run(lead.clone(), settings.mesh);
     tasks.spawn(until(shutdown.clone(), control));

@@ -5,10 +5,11 @@
 
 use std::{collections::BTreeSet, net::SocketAddr, sync::Arc, time::Duration};
 
-use control_core::{command::Command, feature::LEVEL};
+use control_model::feature::LEVEL;
 use control_raft::{
     About, Change, Member, MemberError, ProposeError, Roster, Seat, Step, Unchanged, agreed_level,
 };
+use control_state::command::Command;
 use futures::future::join_all;
 use tokio::time::{sleep, timeout};
 use weft_lead_authority::issuer::Issuer;

@@ -18,12 +18,12 @@ use std::{
 };
 
 use axum::http::StatusCode;
-use control_core::{
+use control_model::report::Phase;
+use control_raft::{Boxed, DiskError, DiskReserve, GroupStatus, Log, ProposeError, Space, Storage};
+use control_state::{
     base::{ClusterState, KnowledgeBase, SlotBindings},
     command::{Batch, Outcome},
-    report::Phase,
 };
-use control_raft::{Boxed, DiskError, DiskReserve, GroupStatus, Log, ProposeError, Space, Storage};
 use netmanager_api::{
     identity::Credentials,
     metrics::{Histogram, LATENCY_BUCKETS, Text},

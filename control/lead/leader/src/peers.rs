@@ -9,7 +9,7 @@ use axum::{
     http::{StatusCode, request::Parts},
     routing::post,
 };
-use control_core::{
+use control_model::{
     name::{AppName, Name},
     usage::Usage,
 };
@@ -20,7 +20,7 @@ use serde::{Serialize, de::DeserializeOwned};
 use crate::{
     Lead, addresses,
     ask::{Answer, Ask, AskError, MemberKey},
-    grounds::{self, Entry},
+    decision_inputs::{self, Entry},
     join::SEAT,
     members, rendezvous, usage,
 };
@@ -39,8 +39,8 @@ pub fn routes(lead: Arc<Lead>) -> Router {
         .route(members::ABOUT, post(about))
         .route(PULSE, post(pulse))
         .route(addresses::HERE, post(here))
-        .route(grounds::TELL, post(hear_grounds))
-        .route(grounds::FIND, post(find_grounds))
+        .route(decision_inputs::TELL, post(hear_grounds))
+        .route(decision_inputs::FIND, post(find_grounds))
         .route(rendezvous::POLL, post(poll_rendezvous))
         .route(rendezvous::ANNOUNCE, post(announce))
         .route(usage::FORWARD, post(hear_usage))

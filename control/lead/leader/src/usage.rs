@@ -20,13 +20,16 @@ use std::{
 };
 
 use axum::http::StatusCode;
-use control_core::{
-    autoscale::Status,
-    ledger::{Account, Report, SeriesQuery, Span, Step},
-    measured::{Loads, Measurements, NetworkLoad},
+use control_model::{
     name::{AppName, Name, ServiceName},
     paths::ClusterPairs,
+    placement::Measurements,
     usage::{INTERVAL, Usage},
+};
+use control_planner::{
+    autoscale::Status,
+    ledger::{Account, Report, SeriesQuery, Span, Step},
+    measured::{Loads, NetworkLoad},
 };
 use control_raft::{Member, PostError, Storage};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
@@ -332,10 +335,8 @@ async fn forward(lead: &Lead, leader: &Member) {
 
 #[cfg(test)]
 mod tests {
-    use control_core::{
-        measured::ServiceLoad,
-        usage::{EnteringUsage, Rate},
-    };
+    use control_model::usage::{EnteringUsage, Rate};
+    use control_planner::measured::ServiceLoad;
 
     use super::*;
     use crate::fixture::edge;

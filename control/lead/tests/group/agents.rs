@@ -15,13 +15,13 @@ use control_api::{
     http::{Binding, Cluster, List},
     stream::{Assignments, Call, FromAgent, Hello, LeadDoorClient, ResumePoint, ToAgent, Welcome},
 };
-use control_core::{
+use control_model::{
     assignment::Want,
+    facts::ClusterFacts,
     feature::Feature,
-    report::{
-        Changes, ClusterFacts, EndpointFact, InstanceId, InstanceReport, NodeReport, Phase, Report,
-        Tier,
-    },
+    goal::Tier,
+    name::InstanceId,
+    report::{Changes, EndpointFact, InstanceReport, NodeReport, Phase, Report},
 };
 use http::StatusCode;
 use netmanager_api::{
@@ -598,7 +598,7 @@ async fn an_agent_that_changes_leads_is_told_only_what_is_new() {
         let mesh = TestMesh::start(&["a", "b", "c"]).await;
         let leader = mesh.leader().await;
         // A rise of the feature level would be news to the agent.
-        crate::once::leveled(&mesh, &leader, control_core::feature::LEVEL).await;
+        crate::once::leveled(&mesh, &leader, control_model::feature::LEVEL).await;
         let [one, other] = mesh.others(&leader);
         let (mut agent, welcome) = TestAgent::follow(&mesh, &one, "edge", None).await.unwrap();
         assert!(!welcome.goes_on && !welcome.orders_stand);

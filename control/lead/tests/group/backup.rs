@@ -1,8 +1,7 @@
 //! Backup, restore, and recovery from the loss of a majority.
 
-use control_api::http::List;
-use control_api::http::{Problem, Restored, Service, Status, Vip};
-use control_core::{
+use control_api::http::{List, Problem, Restored, Service, Status, Vip};
+use control_model::{
     assignment::{Assignment, Want},
     feature::LEVEL,
 };

@@ -3,7 +3,7 @@
 use std::{fs, time::Duration};
 
 use control_api::http::Explained;
-use control_core::{
+use control_model::{
     feature::LEVEL,
     placement::{Grounds, Verdict},
     report::{InstanceReport, Phase},

@@ -6,7 +6,7 @@ use control_api::{
     http::{Changed, Cluster, List},
     stream::FromAgent,
 };
-use control_core::{
+use control_model::{
     assignment::Want,
     feature::LEVEL,
     report::{InstanceReport, Phase},

@@ -5,7 +5,7 @@ use std::{cell::RefCell, collections::BTreeSet};
 use boon::{Compiler, Schemas};
 use bytes::Bytes;
 use control_api::{call::Frame, stream::FromAgent};
-use control_core::{
+use control_model::{
     feature::LEVEL,
     report::NodeReport,
     volume::{VolumeId, VolumeReport},

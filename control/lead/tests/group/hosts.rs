@@ -5,7 +5,7 @@ use control_api::{
     rollout::{Rollout, ServiceRevision},
     stream::FromAgent,
 };
-use control_core::{
+use control_model::{
     assignment::Want,
     feature::LEVEL,
     host::{HostFacts, ManagedBy, NodeOrder},

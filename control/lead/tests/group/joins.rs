@@ -9,7 +9,7 @@ use control_api::{
         RenewDoorClient, RenewRequest,
     },
 };
-use control_core::feature::LEVEL;
+use control_model::feature::LEVEL;
 use http::StatusCode;
 use netmanager_api::identity::{
     Credentials, Role, client_by_fingerprints, files::Files, fingerprint, fingerprints_of_file,

@@ -5,7 +5,7 @@ use control_api::{
     rollout::{Rollout, SlotState},
     stream::FromAgent,
 };
-use control_core::{
+use control_model::{
     feature::LEVEL,
     report::{InstanceReport, PathCause, PathState, PeerPath},
 };

@@ -9,7 +9,7 @@ use control_api::{
     },
     stream::FromAgent,
 };
-use control_core::{
+use control_model::{
     feature::LEVEL,
     usage::{LinkUsage, Rate, Usage},
 };

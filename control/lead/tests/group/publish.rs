@@ -6,7 +6,7 @@ use control_api::{
     rollout::Rollout,
     stream::FromAgent,
 };
-use control_core::{feature::LEVEL, publish::PortStatus};
+use control_model::{feature::LEVEL, publish::PortStatus};
 use http::StatusCode;
 use weft_testkit::wait::{undisturbed, wait_until};
 

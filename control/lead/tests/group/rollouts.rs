@@ -4,7 +4,7 @@ use control_api::{
     http::{Application, Binding, List},
     rollout::{Rollout, ServiceRevision, SlotState},
 };
-use control_core::{
+use control_model::{
     feature::LEVEL,
     report::{InstanceReport, Phase},
 };

@@ -1,7 +1,7 @@
 //! Volumes and jobs on agents' streams.
 
 use control_api::{http::ApplyResponse, stream::FromAgent};
-use control_core::{
+use control_model::{
     assignment::Want,
     feature::Feature,
     report::{InstanceReport, Phase},

@@ -43,7 +43,7 @@ use axum::{
     http::{Method, Uri},
 };
 use control_api::http::{Changed, List, ReadQuery};
-use control_core::{
+use control_state::{
     base::KnowledgeBase,
     command::{Applied, Command, Outcome},
 };

@@ -9,10 +9,10 @@ use std::sync::{
 
 use axum::{extract::FromRequestParts, http::request::Parts};
 use control_api::http::{KEY, LENIENT};
-use control_core::{
+use control_model::feature::Feature;
+use control_state::{
     command::{Command, Outcome},
-    feature::Feature,
-    once::{Digest, KEY_LIMIT, Once, digest},
+    idempotency::{Digest, KEY_LIMIT, Once, digest},
     security::Signed,
 };
 use netmanager_api::identity::fingerprint;

@@ -19,7 +19,7 @@ use std::{
 
 use bytes::Bytes;
 use control_api::watch::{Kind, Revision};
-use control_core::base::KnowledgeBase;
+use control_state::base::KnowledgeBase;
 use tokio::sync::watch;
 
 use self::feed::Feed;

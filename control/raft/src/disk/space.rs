@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use control_core::goal::Bytes;
+use control_model::goal::Bytes;
 use serde::{Deserialize, Serialize};
 
 /// The default reserve in bytes: hours of a busy mesh's log, plus a snapshot.

@@ -20,7 +20,7 @@
 
 use std::{future::pending, time::Duration};
 
-use control_core::line::transfer_time;
+use control_model::line::transfer_time;
 use futures::future::join_all;
 use openraft::{
     OptionalSend, RaftNetwork, RaftNetworkFactory, Snapshot,

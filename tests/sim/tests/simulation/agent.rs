@@ -3,9 +3,9 @@
 
 use std::sync::Arc;
 
-use control_core::{
-    goal::{Bytes, Cpu, Requests},
-    report::{ClusterFacts, Tier},
+use control_model::{
+    facts::ClusterFacts,
+    goal::{Bytes, Cpu, Requests, Tier},
 };
 use futures::future::BoxFuture;
 use netmanager_api::{
@@ -20,9 +20,10 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 use weft_agent::{
     cluster::Cluster,
+    connector::LeadConnection,
     engine::Engine,
     event::Event,
-    lead::{LeadClient, LeadConnection, Outbox},
+    lead::{LeadClient, Outbox},
     node_server::{Connection, NodeServer},
     store::{StateStorage, Store},
 };
@@ -58,7 +59,7 @@ pub(crate) struct AgentHost {
 #[derive(Clone, Debug)]
 pub(crate) struct SimConnector(pub(crate) Lines);
 
-impl weft_agent::lead::LeadConnector for SimConnector {
+impl weft_agent::connector::LeadConnector for SimConnector {
     fn dial(&self, to: HostPort) -> BoxFuture<'static, std::io::Result<Box<dyn LeadConnection>>> {
         let to = to.socket_addr().expect("simulated hosts have no names");
         let dialling = self.0.clone().dial(host_at(to));

@@ -15,7 +15,7 @@ use std::{
 
 use axum::{Router, body::Body};
 use bytes::Bytes;
-use control_core::base::KnowledgeBase;
+use control_state::base::KnowledgeBase;
 use http::Request;
 use netmanager_api::{
     causes::chain,

@@ -8,14 +8,11 @@ mod tables;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use control_core::{
-    base::KnowledgeBase,
+use control_model::{
     goal::Writers,
-    migration::State,
-    name::{Name, Slot},
-    report::InstanceId,
-    table::concerned,
+    name::{InstanceId, Name, Slot},
 };
+use control_state::{base::KnowledgeBase, migration::State, table::concerned};
 use netmanager_api::table::{BackendState, Table};
 
 use self::{failover::FailoverChecker, tables::TableChecker};

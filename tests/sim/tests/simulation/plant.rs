@@ -17,19 +17,17 @@ use std::{
 };
 
 use control_api::stream::{Assignments, Welcome};
-use control_core::{
+use control_model::{
     assignment::{Run, Want},
     goal::Writers,
-    report::InstanceId,
+    name::InstanceId,
     volume::{VolumeId, VolumeReport},
 };
 use tokio::sync::{mpsc, watch};
-use weft_agent::{
-    driver::{
-        Driver, Families, State, Status, Statuses, VolumeList,
-        lifecycle::{Event, Lifecycle, LifecycleAction},
-    },
-    event,
+use weft_agent::event;
+use weft_agent_driver::{
+    Driver, Families, State, Status, Statuses, VolumeList,
+    lifecycle::{Event, Lifecycle, LifecycleAction},
 };
 
 use self::node::{Node, NodeContext};

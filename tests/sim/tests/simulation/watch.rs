@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, btree_map::Entry};
 
-use control_core::base::{KnowledgeBase, REST_MS};
+use control_state::base::{KnowledgeBase, REST_MS};
 
 use crate::host::LeadHost;
 

@@ -2,10 +2,7 @@
 
 use std::sync::Arc;
 
-use control_core::{
-    base::STOP_GRACE_MS,
-    goal::{Bytes, Cpu, Requests},
-};
+use control_model::goal::{Bytes, Cpu, Requests, runtime::STOP_GRACE_MS};
 use netmanager_api::identity::RevokedList;
 use tokio_util::sync::CancellationToken;
 use weft_agent::worker::{Worker, WorkerNode};

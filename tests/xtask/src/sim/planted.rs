@@ -71,7 +71,7 @@ const PLANTED: &[Planted] = &[
     // A single writer on a worker that does not answer counts as stopped before its lease and grace are over.
     Planted {
         name: "worker",
-        file: "control/agent/src/workers.rs",
+        file: "control/agent/src/remote_hosts.rs",
         from: "        now >= fenced_at(end, lease, Duration::from_millis(grace_ms))",
         to: "        (now, end, grace_ms).2 > 0",
     },

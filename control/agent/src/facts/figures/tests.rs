@@ -1,4 +1,4 @@
-use control_core::{goal::yaml, report::Tier};
+use control_model::goal::{Tier, yaml};
 
 use super::*;
 

@@ -6,7 +6,7 @@ use std::{
     sync::{Arc, Mutex},
 };
 
-use control_core::{goal::yaml, report::Tier};
+use control_model::goal::{Tier, yaml};
 use rustls::{ServerConfig, crypto::ring::default_provider};
 use rustls_pki_types::PrivatePkcs8KeyDer;
 use serde_json::json;

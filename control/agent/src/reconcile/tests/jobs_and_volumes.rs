@@ -1,6 +1,6 @@
 //! Jobs, and instances with a volume of their own.
 
-use control_core::{goal::runtime::Volume, report::Phase};
+use control_model::{goal::runtime::Volume, report::Phase};
 
 use super::*;
 use crate::report::report;

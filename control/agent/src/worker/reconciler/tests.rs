@@ -1,15 +1,13 @@
-use control_core::assignment;
-
 use super::*;
 use crate::{
-    driver::fake::InstantDriver,
+    fake_driver::InstantDriver,
     reconcile::tests::{id, run},
 };
 
 const SECOND: Duration = Duration::from_secs(1);
 
 fn order(attempt: u64, writers: Writers, restart: Restart) -> Order {
-    let assignment::Want::Run(mut run) = run(1, writers) else {
+    let control_model::assignment::Want::Run(mut run) = run(1, writers) else {
         unreachable!()
     };
     run.runtime.restart = restart;

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use control_api::http::{Lead, Status};
-use control_core::goal::Bytes;
+use control_model::goal::Bytes;
 
 use super::{Findings, names};
 use crate::diagnose::{

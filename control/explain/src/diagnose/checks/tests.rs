@@ -76,7 +76,7 @@ impl Mesh {
             status: parse(json!({
                 "lead": "a", "leader": "a", "term": 2, "members": leads, "log_index": 5_000, "applied_index": 5_000,
                 "log_time_ms": NOW, "failover": "run", "stale": false, "version": VERSION,
-                "level": control_core::feature::LEVEL,
+                "level": control_model::feature::LEVEL,
                 "mesh": { "name": "m", "prefix6": "fd00:1::/48", "prefix4": "10.16.0.0/12", "incarnation": 1, "lease_ms": 1 },
             })),
             leads: parse(leads),

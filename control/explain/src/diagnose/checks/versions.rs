@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use control_core::feature::LEVEL;
+use control_model::feature::LEVEL;
 
 use super::{Findings, Inventory, missing, names, node_name};
 use crate::diagnose::snapshot::{MeshView, Snapshot};

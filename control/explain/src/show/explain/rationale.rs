@@ -1,6 +1,6 @@
 //! The sentences on a placed slot: why there, why not the runner-up, and what would change that.
 
-use control_core::{
+use control_model::{
     name::Name,
     placement::{Explanation, Parts, Quantity, Rationale, TippingPoint, Verdict, Wait, WaitCause},
 };

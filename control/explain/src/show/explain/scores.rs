@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use control_core::placement::{Explanation, Grounds, Verdict};
+use control_model::placement::{Explanation, Grounds, Verdict};
 
 use crate::show::{
     grounds,

@@ -134,7 +134,7 @@ pub enum OidcError {
 impl Config {
     /// Reads and checks the file at `path`.
     pub(crate) fn load(path: &Path) -> Result<Self, OidcError> {
-        let text = std::fs::read(path).and_then(|bytes| Ok(control_core::goal::decode(&bytes)?));
+        let text = std::fs::read(path).and_then(|bytes| Ok(control_model::goal::decode(&bytes)?));
         let text = text.map_err(|source| OidcError::Read {
             path: path.to_owned(),
             source,

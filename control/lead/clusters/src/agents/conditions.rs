@@ -4,7 +4,8 @@
 //! candidates of the cluster's peers differ, also because the cluster has a new peer.
 
 use control_api::stream::ToAgent;
-use control_core::{base::KnowledgeBase, index::DirtyTables, name::Name, table::RemoteRefs};
+use control_model::name::Name;
+use control_state::{base::KnowledgeBase, index::DirtyTables, table::RemoteRefs};
 use netmanager_api::conditions::{Conditions, ConditionsFilter};
 use tokio::{
     sync::watch,

@@ -9,13 +9,11 @@ use control_api::{
     declared::{Exports, Goals, MAX_OBJECTS},
     stream::ToAgent,
 };
-use control_core::{
-    base::KnowledgeBase,
-    command::Command,
-    declared::Declaration,
+use control_model::{
     feature::Feature,
     name::{Name, ServiceName},
 };
+use control_state::{base::KnowledgeBase, command::Command, declared::Declaration};
 use tokio::{
     sync::watch,
     time::{Instant, sleep, sleep_until},

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use control_core::{command::Command, feature::Feature, name::Name, report::ClusterFacts};
+use control_model::{facts::ClusterFacts, feature::Feature, name::Name};
+use control_state::command::Command;
 use tokio::{sync::watch, time::sleep};
 use tonic::{Code, Status};
 use weft_lead_access::limits::Limits;

@@ -2,20 +2,19 @@
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use control_core::{
-    base::KnowledgeBase,
-    command::Command,
+use control_model::{
     feature::Feature,
-    name::Name,
-    report::{InstanceId, Report},
+    name::{InstanceId, Name},
+    report::Report,
 };
+use control_state::{base::KnowledgeBase, command::Command};
 use tokio::{sync::watch, time::Instant};
 use tonic::{Code, Status};
 use weft_lead_access::limits::Limits;
 use weft_lead_leader::Lead;
 
 use super::commit;
-use crate::claims;
+use crate::confinement;
 
 /// A report that says the same is logged again after this, so that it does not look stale.
 const REFRESH: Duration = Duration::from_secs(8);
@@ -146,15 +145,15 @@ pub(super) async fn keep(
 
 /// The report without the claims that its cluster may not make.
 fn confined(lead: &Lead, cluster: &Name, said: &Arc<Report>) -> Result<Arc<Report>, Status> {
-    if said.nodes.len() > claims::NODES {
+    if said.nodes.len() > confinement::NODES {
         return Err(Status::invalid_argument(format!(
             "{} nodes: a cluster has at most {}",
             said.nodes.len(),
-            claims::NODES
+            confinement::NODES
         )));
     }
     let mut report = (**said).clone();
-    let confine = |base: &KnowledgeBase| claims::confine(base, cluster, &mut report);
+    let confine = |base: &KnowledgeBase| confinement::confine(base, cluster, &mut report);
     let claims = lead.replica.read(confine);
     for claim in claims.iter().take(CLAIMS) {
         tracing::warn!(%cluster, claim, "ignoring an invalid entry in an agent's report of its cluster's status");

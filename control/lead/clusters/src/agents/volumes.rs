@@ -2,7 +2,8 @@
 
 use std::{sync::Arc, time::Duration};
 
-use control_core::{base::KnowledgeBase, command::Command, name::Name, volume::VolumeReport};
+use control_model::{name::Name, volume::VolumeReport};
+use control_state::{base::KnowledgeBase, command::Command};
 use tokio::{sync::watch, time::sleep};
 use tonic::{Code, Status};
 use weft_lead_access::limits::Limits;

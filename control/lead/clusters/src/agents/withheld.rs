@@ -5,13 +5,12 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use control_core::{
-    assignment::{self, Assignment, Want},
-    base::KnowledgeBase,
-    name::{Name, ServiceName},
-    report::{InstanceId, InstanceReport, Phase, Report},
-    table::Table,
+use control_model::{
+    assignment::{Assignment, Want},
+    name::{InstanceId, Name, ServiceName},
+    report::{InstanceReport, Phase, Report},
 };
+use control_state::{assignment, base::KnowledgeBase, table::Table};
 use tokio::sync::watch;
 use weft_lead_leader::Lead;
 

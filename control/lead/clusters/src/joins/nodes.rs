@@ -5,12 +5,11 @@ use std::sync::Arc;
 use control_api::join::{
     Certificate, NodeStatus, RenewRequest, StatusRequest, membership_server::Membership,
 };
-use control_core::{
+use control_model::{feature::Feature, name::Name};
+use control_state::{
     base::{ClusterState, KnowledgeBase},
     command::Command,
-    feature::Feature,
     invitation::NodeRenewal,
-    name::Name,
 };
 use netmanager_api::identity::{CertificateInfo, Role};
 use tonic::{Request, Response, Status};

@@ -9,13 +9,15 @@ use std::{
 };
 
 use control_api::rollout::NAMED;
-use control_core::{
-    base::KnowledgeBase,
+use control_model::{
     feature::Feature,
     goal::Grantee,
     name::{AppName, Name, ServiceName, Slot},
-    paths::{NodePair, NodeRef, link_paths},
     report::Phase,
+};
+use control_state::{
+    base::KnowledgeBase,
+    paths::{NodePair, NodeRef, link_paths},
 };
 
 /// Ready nodes by number.

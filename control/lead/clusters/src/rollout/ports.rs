@@ -1,7 +1,8 @@
 //! The published ports that hold up a rollout.
 
 use control_api::rollout::SlotState;
-use control_core::{base::KnowledgeBase, name::ServiceName, publish::port_states};
+use control_model::name::ServiceName;
+use control_state::{base::KnowledgeBase, publish::port_states};
 
 use super::{LinkReport, callers::slots};
 

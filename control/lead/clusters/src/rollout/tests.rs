@@ -1,15 +1,16 @@
 use std::net::Ipv6Addr;
 
-use control_core::{
-    command::{Batch, Command},
+use control_model::{
+    facts::ClusterFacts,
     feature::LEVEL,
-    goal,
+    goal::{self, Tier},
     name::Name,
+    report::{EndpointFact, InstanceReport, NodeReport, PathCause, PeerPath, Report},
+};
+use control_planner::plan::Inputs;
+use control_state::{
+    command::{Batch, Command},
     paths::LASTING_MS,
-    plan::Inputs,
-    report::{
-        ClusterFacts, EndpointFact, InstanceReport, NodeReport, PathCause, PeerPath, Report, Tier,
-    },
 };
 
 use super::*;
@@ -251,7 +252,7 @@ fn only_a_server_without_a_probe_is_on_trial_and_only_until_it_has_lasted() {
     ] {
         let mut mesh = Mesh::serving(&[application("app", &web(fields), "")]);
         assert_eq!(mesh.rollout().on_trial, [], "{fields}");
-        mesh.now_ms = control_core::update::CANARY_MS;
+        mesh.now_ms = control_state::update::CANARY_MS;
         assert_eq!(mesh.rollout().on_trial.len(), count, "{fields}");
     }
 }

@@ -3,11 +3,13 @@
 //! There is no version to go back to, so the Knowledge Base records nothing, and the client that waits gives the verdict.
 
 use control_api::rollout::{NAMED, TrialSlot};
-use control_core::{
-    base::KnowledgeBase,
+use control_model::{
     goal::Application,
     name::{ServiceName, Slot},
     report::Phase,
+};
+use control_state::{
+    base::KnowledgeBase,
     update::{CANARY_MS, CRASH_LOOP_MS},
 };
 

@@ -1,10 +1,9 @@
 //! The metrics of the paths between nodes.
 
-use control_core::{
+use control_model::{feature::Feature, report::PathState};
+use control_state::{
     base::KnowledgeBase,
-    feature::Feature,
     paths::{PairCounts, PathCensus},
-    report::PathState,
 };
 use netmanager_api::metrics::Text;
 

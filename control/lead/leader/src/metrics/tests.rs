@@ -1,7 +1,5 @@
-use control_core::{
-    command::{Applied, Command, Refusal},
-    ledger::{Account, Amounts},
-};
+use control_planner::ledger::{Account, Amounts};
+use control_state::command::{Applied, Command, Refusal};
 use weft_testkit::metrics::{Families, check_page, parse};
 
 use super::*;

@@ -2,10 +2,8 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use control_core::{
-    ledger::{Account, Amounts},
-    name::AppName,
-};
+use control_model::name::AppName;
+use control_planner::ledger::{Account, Amounts};
 use netmanager_api::metrics::{Family, Text};
 
 use super::families;

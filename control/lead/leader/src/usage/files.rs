@@ -5,7 +5,7 @@
 
 use std::{fs, io, path::Path, sync::Arc, time::Duration};
 
-use control_core::ledger::Hours;
+use control_planner::ledger::Hours;
 use control_raft::{Storage, decode, encode};
 use serde::{Serialize, de::DeserializeOwned};
 use tokio::{

@@ -2,15 +2,14 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use control_core::{
+use control_model::{name::AppName, usage::INTERVAL};
+use control_planner::{
     autoscale::{Autoscaler, Now},
-    command::Command,
     ledger::{Account, Rates},
     measured::{Demands, Inventory, NetworkLoad, Readings, Smoother},
-    name::AppName,
-    usage::INTERVAL,
 };
 use control_raft::pieces;
+use control_state::command::Command;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
 use super::{
@@ -156,7 +155,7 @@ async fn scale(lead: &Lead, commands: Vec<Command>) {
 
 #[cfg(test)]
 mod tests {
-    use control_core::measured::{AppMeasurements, Measurements};
+    use control_model::placement::{AppMeasurements, Measurements};
 
     use super::*;
     use crate::fixture::base;

@@ -5,10 +5,10 @@
 
 use std::{sync::Arc, time::Duration};
 
-use control_core::{
+use control_model::placement::Measurements;
+use control_planner::{
     autoscale::Patterns,
     ledger::{Coverage, Hours, Ledger, Origins},
-    measured::Measurements,
 };
 use control_raft::Member;
 use futures::future::join_all;
@@ -151,7 +151,7 @@ pub(super) async fn collect(lead: &Lead) {
 
 #[cfg(test)]
 pub(super) mod tests {
-    use control_core::ledger::{HOUR_MS, Rates};
+    use control_planner::ledger::{HOUR_MS, Rates};
 
     use super::*;
 

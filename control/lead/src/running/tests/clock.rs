@@ -2,7 +2,7 @@
 
 use std::sync::atomic::AtomicU64;
 
-use control_core::command::Command;
+use control_state::command::Command;
 
 use super::*;
 

@@ -2,12 +2,13 @@
 
 use std::fmt::Write;
 
-use control_core::{
-    command::Command,
-    goal,
+use control_model::{
+    facts::ClusterFacts,
+    goal::{self, Tier},
     name::Name,
-    report::{ClusterFacts, NodeReport, Report, Tier},
+    report::{NodeReport, Report},
 };
+use control_state::command::Command;
 use tokio::{sync::Semaphore, time::timeout};
 use weft_lead_leader::Lead;
 

@@ -1,13 +1,13 @@
 //! Usage on its way from a follower to the leader, and back.
 
-use control_core::{
-    command::Command,
+use control_model::{
+    facts::ClusterFacts,
     feature::Feature,
-    goal,
+    goal::{self, Tier},
     name::{Name, ServiceName},
-    report::{ClusterFacts, Tier},
     usage::{EnteringUsage, Rate, Usage},
 };
+use control_state::command::Command;
 use weft_lead_leader::ask::Ask;
 
 use super::*;

@@ -10,12 +10,12 @@ use control_api::http::{
     ApplicationStatus, ApplicationStatusQuery, GoalWeights, PageQuery, Problem, ReadQuery,
     RefusedCalls, SearchQuery,
 };
-use control_core::{
-    base::{AppState, KnowledgeBase},
+use control_model::{
     goal::Weights,
-    measured::Measurements,
     name::{AppName, Name, ServiceName},
+    placement::Measurements,
 };
+use control_state::base::{AppState, KnowledgeBase};
 use weft_lead_access::problem::Refusal;
 use weft_lead_leader::Live;
 

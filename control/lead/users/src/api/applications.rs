@@ -14,17 +14,19 @@ use control_api::http::{
     AppliedApplication, ApplyQuery, ApplyResponse, ApplyResult, Changed, PlacedSlot, Problem,
     ReadQuery, StoredGoal,
 };
-use control_core::{
-    base::KnowledgeBase,
-    command::{Applied, Batch, Command, Outcome},
+use control_model::{
     feature::Feature,
     goal::{self, Application as Goal},
-    measured::Measurements,
     name::AppName,
-    placement::{Interrupt, Outlook},
-    plan,
+    placement::Measurements,
 };
+use control_planner::{explain::Outlook, plan};
 use control_raft::Done;
+use control_state::{
+    base::KnowledgeBase,
+    command::{Applied, Batch, Command, Outcome},
+    eligibility::Interrupt,
+};
 use tokio::time::{Instant, timeout};
 use weft_lead_access::{caller::Authorisation, problem::Refusal};
 use weft_lead_leader::Lead;

@@ -7,13 +7,13 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use control_api::http::{Problem, Restored};
-use control_core::{
+use control_model::feature::Feature;
+use control_raft::ProposeError;
+use control_state::{
     backup,
     base::KnowledgeBase,
     command::{Command, Outcome},
-    feature::Feature,
 };
-use control_raft::ProposeError;
 use weft_lead_access::{limits::BACKUP, problem::Refusal};
 use weft_lead_leader::ask::AskError;
 
@@ -29,7 +29,7 @@ pub(super) async fn backup(State(lead): Shared) -> Result<Response, Refusal> {
     // It takes long in a large mesh.
     let text = lead.workers.work(move || backup::write(&base)).await;
     let text = text.ok_or(AskError::Propose(ProposeError::Stopped))?;
-    let text = text.ok_or_else(|| Refusal::from(control_core::command::Refusal::NoMesh))?;
+    let text = text.ok_or_else(|| Refusal::from(control_state::command::Refusal::NoMesh))?;
     let kind = [(header::CONTENT_TYPE, "application/x-weft-backup")];
     Ok((StatusCode::OK, kind, text).into_response())
 }

@@ -14,11 +14,11 @@ use control_api::{
     http::{Binding, List, Problem, ReadQuery},
     permits::KeyedPermit,
 };
-use control_core::{
-    base::KnowledgeBase,
+use control_model::{
     name::{ServiceName, Slot},
     report::Phase,
 };
+use control_state::base::KnowledgeBase;
 use futures::{StreamExt, stream};
 use tokio::{
     sync::mpsc,

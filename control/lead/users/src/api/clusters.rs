@@ -7,16 +7,15 @@ use axum::{
         rejection::{JsonRejection, QueryRejection},
     },
 };
-use control_api::http::{
-    Changed, Cluster, ForgetQuery, InvitationRequest, List, Problem, ReadQuery,
+use control_api::{
+    http::{Changed, Cluster, ForgetQuery, InvitationRequest, List, Problem, ReadQuery},
+    volume::DrainQuery,
 };
-use control_api::volume::DrainQuery;
-use control_core::{
+use control_model::{feature::Feature, name::Name};
+use control_planner::plan::is_given_up;
+use control_state::{
     base::KnowledgeBase,
     command::{self, Command},
-    feature::Feature,
-    name::Name,
-    plan::is_given_up,
     security::check_hash,
 };
 use weft_lead_access::problem::Refusal;

@@ -13,7 +13,7 @@ use control_api::http::{
     ConversionNote, ConvertRequest, Converted, ConvertedSecret, NoteSeverity, SourceFile,
     SourceFormat,
 };
-use control_core::goal;
+use control_model::goal;
 use weft_import::{Format, Input, Note, Options, Refused, Severity};
 use weft_lead_access::problem::Refusal;
 

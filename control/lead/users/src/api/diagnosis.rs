@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use axum::{Json, extract::State};
 use control_api::http::{Diagnosis, Finding, Node};
-use control_core::base::KnowledgeBase;
+use control_state::base::KnowledgeBase;
 use tokio::{sync::Mutex, time::Instant};
 use weft_explain::diagnose::{
     checks,

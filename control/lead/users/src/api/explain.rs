@@ -7,11 +7,12 @@ use axum::{
     extract::{Path, State},
 };
 use control_api::http::{ClusterScore, ExplainQuery, Explained, Problem, ReadQuery};
-use control_core::{
-    base::KnowledgeBase,
+use control_model::{
     name::{AppName, ServiceName},
-    placement::{Explanation, Outlook, Verdict},
+    placement::{Explanation, Verdict},
 };
+use control_planner::explain::Outlook;
+use control_state::base::KnowledgeBase;
 use weft_explain::show::explain::{Detail, body};
 use weft_lead_access::problem::Refusal;
 

@@ -8,12 +8,10 @@ use control_api::{
     http::{Changed, List, Problem, ReadQuery},
     rollout::{RollbackRequest, ServiceRevision},
 };
-use control_core::{
+use control_model::{feature::Feature, goal::Runtime, name::ServiceName};
+use control_state::{
     base::{KnowledgeBase, Template},
     command::Command,
-    feature::Feature,
-    goal::Runtime,
-    name::ServiceName,
     update::Verdict,
 };
 use weft_lead_access::problem::Refusal;

@@ -7,10 +7,8 @@ use control_api::http::{
     Application, Binding, List, Node, PageQuery, ReadQuery, SearchQuery, Service, Status,
     WorkloadQuery,
 };
-use control_core::{
-    base::KnowledgeBase,
-    name::{Name, ServiceName},
-};
+use control_model::name::{Name, ServiceName};
+use control_state::base::KnowledgeBase;
 
 use super::{
     Answer, Params, Read, Shared, Users, count, list,

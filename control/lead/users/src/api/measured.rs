@@ -6,15 +6,15 @@ use axum::{Json, extract::State};
 use control_api::http::{
     Autoscaler, DeclaredLink, Forecast, Link, List, ReadQuery, ServiceLoad, Traffic,
 };
-use control_core::{
-    autoscale::Status,
-    base::AppState,
+use control_model::{
     feature::Feature,
     goal::{self, Autoscale, Bandwidth, Latency, PolicyName},
-    measured::Measurements,
     name::ServiceName,
+    placement::Measurements,
     usage::{INTERVAL, Rate},
 };
+use control_planner::autoscale::Status;
+use control_state::base::AppState;
 use tokio::time::timeout;
 use weft_lead_leader::{Lead, Live, ask::AskError};
 

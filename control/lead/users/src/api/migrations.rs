@@ -5,13 +5,12 @@ use axum::{
     extract::{Path, State, rejection::JsonRejection},
 };
 use control_api::http::{Changed, List, Migration, MigrationRequest, Move, Problem, ReadQuery};
-use control_core::{
-    base::MoveRecord,
-    command::Command,
+use control_model::{
     feature::Feature,
     name::{Name, Slot},
-    plan,
 };
+use control_planner::plan;
+use control_state::{base::MoveRecord, command::Command};
 use weft_lead_access::{caller::Authorisation, problem::Refusal};
 
 use super::{

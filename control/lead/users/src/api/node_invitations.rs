@@ -10,11 +10,10 @@ use control_api::{
     http::{Changed, InvitationRequest, Problem},
     join::AgentListener,
 };
-use control_core::{
+use control_model::{feature::Feature, name::Name};
+use control_state::{
     base::Cluster,
     command::{self, Command},
-    feature::Feature,
-    name::Name,
 };
 use weft_lead_access::problem::Refusal;
 use weft_lead_leader::Lead;

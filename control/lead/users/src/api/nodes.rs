@@ -8,14 +8,12 @@ use control_api::{
     rollout::NAMED,
     volume::DrainQuery,
 };
-use control_core::{
-    base::{Binding, BindingState, KnowledgeBase},
+use control_model::{feature::Feature, host::NodePath, name::Slot, table::BindingState};
+use control_planner::plan::drain_obstacle;
+use control_state::{
+    base::{Binding, KnowledgeBase},
     command::{self, Command, NodeData},
-    feature::Feature,
-    host::NodePath,
-    name::Slot,
-    placement::View,
-    plan::drain_obstacle,
+    eligibility::View,
     update::Pace,
     volume::VolumeState,
 };

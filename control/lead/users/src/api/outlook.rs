@@ -5,10 +5,11 @@
 use std::{rc::Rc, time::Duration};
 
 use control_api::http::{NOT_EVALUATED, PlacedSlot};
-use control_core::{
+use control_model::{
     goal::Application as Goal,
-    placement::{Explanation, Outlook, Verdict, Verdicts},
+    placement::{Explanation, Verdict},
 };
+use control_planner::explain::{Outlook, Verdicts};
 use serde::Serialize;
 use tokio::time::Instant;
 

@@ -7,11 +7,8 @@ use control_api::http::{
     ClusterHealth, ClusterPath, ClusterSummary, Overview, OverviewQuery, PageQuery, ReadQuery,
     SearchQuery, TierSummary,
 };
-use control_core::{
-    base::{Cluster, KnowledgeBase},
-    name::Name,
-    report::{PathState, Tier},
-};
+use control_model::{goal::Tier, name::Name, report::PathState};
+use control_state::base::{Cluster, KnowledgeBase};
 
 use super::{
     Answer, Freshness, Params, Read, Users, count,

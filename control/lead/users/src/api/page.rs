@@ -7,7 +7,7 @@ use axum::{
     http::request::Parts,
 };
 use control_api::http::{PageQuery, SearchQuery};
-use control_core::name::Name;
+use control_model::name::Name;
 use weft_lead_access::problem::Refusal;
 
 use super::params;

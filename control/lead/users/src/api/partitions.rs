@@ -7,10 +7,8 @@ use axum::{
     extract::{Query, State, rejection::QueryRejection},
 };
 use control_api::http::{List, Partition, PartitionQuery, PartitionSource, ReadQuery};
-use control_core::{
-    name::{AppName, Name},
-    partition::{self, Source, Survey},
-};
+use control_model::name::{AppName, Name};
+use control_planner::partition::{self, Source, Survey};
 use tokio::time::Instant;
 use weft_lead_access::problem::Refusal;
 

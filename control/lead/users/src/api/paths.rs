@@ -4,12 +4,10 @@ use control_api::{
     http::{NodePath, PathBreak, PathSummary, RelayedPair},
     rollout::NAMED,
 };
-use control_core::{
+use control_model::{feature::Feature, name::ServiceName, report::PathState};
+use control_state::{
     base::{KnowledgeBase, Node},
-    feature::Feature,
-    name::ServiceName,
     paths::{PathCensus, link_paths},
-    report::PathState,
 };
 
 /// The reason and the way out for a peer that is down.

@@ -14,14 +14,15 @@ use control_api::http::{
     ApplyResult, FieldChange, InstanceAction, InstanceChange, Plan, PlanQuery, PlanRequest,
     PlannedApplication, Problem, ReadQuery, Totals,
 };
-use control_core::{
-    base::KnowledgeBase,
+use control_model::{
     goal::{self, Application as Goal},
     name::{AppName, Name},
-    placement::Interrupt,
+};
+use control_planner::{
     plan::{Failover, Inputs},
     whatif::{self, Action, AppOutcome, Context, Outcome, Scenario, Setting, Weight},
 };
+use control_state::{base::KnowledgeBase, eligibility::Interrupt};
 use tokio::time::Instant;
 use weft_lead_access::problem::Refusal;
 use weft_lead_leader::{Lead, leases::failover};

@@ -5,11 +5,13 @@ use control_api::{
     http::{Changed, List, ReadQuery},
     publish::{PublishedPort, Publisher},
 };
-use control_core::{
-    base::KnowledgeBase,
-    command::Command,
+use control_model::{
     feature::Feature,
     name::{Name, ServiceName},
+};
+use control_state::{
+    base::KnowledgeBase,
+    command::Command,
     publish::{PortState, port_states},
 };
 use weft_lead_access::problem::Refusal;

@@ -5,7 +5,8 @@ use axum::{
     extract::{Path, State, rejection::JsonRejection},
 };
 use control_api::http::{Amounts, Changed, List, Quota, ReadQuery};
-use control_core::{base::KnowledgeBase, command::Command, feature::Feature, name::Name, quota};
+use control_model::{feature::Feature, name::Name};
+use control_state::{base::KnowledgeBase, command::Command, quota};
 use weft_lead_access::problem::Refusal;
 
 use super::{Answer, Read, Shared, change, check_level, list};

@@ -6,11 +6,8 @@ use std::{
 };
 
 use control_api::watch::Kind;
-use control_core::{
-    base::KnowledgeBase,
-    index::ObjectKey,
-    name::{AppName, ServiceName},
-};
+use control_model::name::{AppName, ServiceName};
+use control_state::{base::KnowledgeBase, index::ObjectKey};
 
 use super::show;
 use crate::watches::feed::concerned;

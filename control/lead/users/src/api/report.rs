@@ -7,7 +7,7 @@ use control_api::http::{
     Account, Consumption, PageQuery, Period, Report, ReportDetailQuery, ReportQuery, ReportStep,
     SearchQuery,
 };
-use control_core::ledger::{self, Amounts, HOUR_MS, MAX_STEPS, SeriesQuery, Span};
+use control_planner::ledger::{self, Amounts, HOUR_MS, MAX_STEPS, SeriesQuery, Span};
 use weft_lead_access::problem::Refusal;
 
 use super::{Answer, Params, Shared, count, page::Page, params, scope::Scope};

@@ -8,13 +8,12 @@ use control_api::{
     http::{Changed, Problem, ReadQuery},
     rollout::{Rollout, ScaleRequest},
 };
-use control_core::{
-    base::KnowledgeBase,
-    command::Command,
+use control_model::{
     feature::Feature,
     name::{AppName, ServiceName},
-    plan::Lookahead,
 };
+use control_planner::plan::Lookahead;
+use control_state::{base::KnowledgeBase, command::Command};
 use weft_lead_access::problem::Refusal;
 use weft_lead_clusters::rollout::{add_unsettled, rollout, warnings};
 use weft_lead_leader::Lead;

@@ -2,7 +2,7 @@
 
 use axum::{Json, extract::FromRequestParts, http::request::Parts};
 use control_api::http::{self, CallerRole};
-use control_core::name::{AppName, Name};
+use control_model::name::{AppName, Name};
 use netmanager_api::identity::Access;
 use weft_lead_access::{
     caller::{Authorisation, Caller},

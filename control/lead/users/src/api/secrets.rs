@@ -5,9 +5,8 @@ use axum::{
     extract::{Path, State},
 };
 use control_api::http::{Changed, List, ReadQuery, Secret};
-use control_core::{
-    base::KnowledgeBase, command::Command, feature::Feature, name::Name, secret::Value,
-};
+use control_model::{feature::Feature, name::Name, secret::Value};
+use control_state::{base::KnowledgeBase, command::Command};
 use weft_lead_access::problem::Refusal;
 
 use super::{Answer, Read, Shared, change, check_level, list};
@@ -30,7 +29,7 @@ fn names((namespace, name): &(String, String)) -> Result<(Name, Name), Refusal> 
 pub(super) async fn list_all(State(lead): Shared, query: Read) -> Answer<List<Secret>> {
     let show = |base: &KnowledgeBase| {
         let secrets = base.secrets.iter();
-        let show = |(namespace, name, secret): (&Name, &Name, &control_core::secret::Secret)| {
+        let show = |(namespace, name, secret): (&Name, &Name, &control_state::secret::Secret)| {
             let services = base.services.iter().filter(|(service, state)| {
                 let mut named = state.template.runtime.secret_names();
                 service.namespace == *namespace && named.any(|it| it == name)

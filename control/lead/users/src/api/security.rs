@@ -11,9 +11,8 @@ use control_api::http::{
     AuditEntry, AuditQuery, Changed, List, ReadQuery, Revocation, RevocationRequest, Token,
     TokenRequest,
 };
-use control_core::{
-    base::KnowledgeBase, command::Command, feature::Feature, name::Name, security::check_hash,
-};
+use control_model::{feature::Feature, name::Name};
+use control_state::{base::KnowledgeBase, command::Command, security::check_hash};
 use netmanager_api::identity::{Access, Identity, Role};
 use weft_lead_access::problem::Refusal;
 

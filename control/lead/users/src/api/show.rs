@@ -9,20 +9,22 @@ use control_api::{
     },
     watch::{Item, Kind},
 };
-use control_core::{
-    assignment::ProgramSource,
-    base::{self, AppState, BindingState, ClusterState, KnowledgeBase, Template},
-    command::Reason,
+use control_model::{
+    facts::{ClusterFacts, Figure},
     feature::Feature,
-    goal::Protocol,
+    goal::{Protocol, runtime::ProgramSource},
+    name::{AppName, Atom, Name, ServiceName, Slot},
+    report::Phase,
+    table::BindingState,
+};
+use control_planner::plan::Failover;
+use control_raft::GroupStatus;
+use control_state::{
+    base::{self, AppState, ClusterState, KnowledgeBase, Template},
+    command::Reason,
     index::ObjectKey,
     migration::{self, State},
-    name::{AppName, Atom, Name, ServiceName, Slot},
-    plan::Failover,
-    report::{ClusterFacts, Phase},
-    source::Figure,
 };
-use control_raft::GroupStatus;
 use serde::Serialize;
 use weft_lead_leader::{Lead, leases::failover};
 

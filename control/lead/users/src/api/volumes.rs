@@ -5,11 +5,13 @@ use control_api::{
     http::{Changed, List, Problem, ReadQuery},
     volume::{Volume, VolumeQuery},
 };
-use control_core::{
-    base::KnowledgeBase,
-    command::Command,
+use control_model::{
     feature::Feature,
     name::{Name, Slot},
+};
+use control_state::{
+    base::KnowledgeBase,
+    command::Command,
     volume::{VolumeRecord, VolumeState},
 };
 use weft_lead_access::problem::Refusal;

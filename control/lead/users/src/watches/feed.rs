@@ -9,7 +9,8 @@ use std::{
 
 use bytes::Bytes;
 use control_api::watch::{Item, Kind, Revision, WatchEvent};
-use control_core::{base::KnowledgeBase, index::ObjectKey, name::ServiceName};
+use control_model::name::ServiceName;
+use control_state::{base::KnowledgeBase, index::ObjectKey};
 use serde::Serialize;
 
 use super::revision;

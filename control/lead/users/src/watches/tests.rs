@@ -1,15 +1,19 @@
 use std::{collections::BTreeMap, net::IpAddr};
 
 use control_api::watch::WatchEvent;
-use control_core::{
-    base::{BindingState, Mesh},
-    command::{Batch, Command},
-    goal,
+use control_model::{
+    facts::ClusterFacts,
+    goal::{self, Tier},
     name::{Name, Slot},
-    plan::{self, Inputs},
-    report::{ClusterFacts, EndpointFact, InstanceReport, NodeReport, Phase, Report, Tier},
+    report::{EndpointFact, InstanceReport, NodeReport, Phase, Report},
+    table::BindingState,
 };
+use control_planner::plan::{self, Inputs};
 use control_raft::Replica;
+use control_state::{
+    base::Mesh,
+    command::{Batch, Command},
+};
 use proptest::prelude::*;
 use serde_json::Value;
 
@@ -194,7 +198,7 @@ fn report(base: &KnowledgeBase, at: usize, ready: u8) -> Command {
         bindings.map(move |(epoch, binding)| (slot, *epoch, &**binding))
     });
     let instance = |(i, (slot, epoch, binding)): (u32, (&Slot, u64, &_))| {
-        let control_core::base::Binding { state, .. } = binding;
+        let control_state::base::Binding { state, .. } = binding;
         let is_ready = ready.rotate_right(i) & 1 == 1;
         InstanceReport {
             id: slot.at(epoch),

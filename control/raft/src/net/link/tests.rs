@@ -9,7 +9,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use control_core::command::{Batch, Command};
+use control_state::command::{Batch, Command};
 use http::{Request, StatusCode};
 use openraft::{EntryPayload, error::RaftError};
 use tokio::time::timeout;

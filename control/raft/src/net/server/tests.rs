@@ -1,6 +1,6 @@
 //! Tests of one follower with literal peer messages, whose format leads of other versions rely on.
 
-use control_core::base::KnowledgeBase;
+use control_state::base::KnowledgeBase;
 use serde_json::{Value, json};
 use tokio::time::advance;
 

@@ -4,7 +4,7 @@
 
 use std::{collections::BTreeMap, net::Ipv6Addr};
 
-use control_core::report::InstanceId;
+use control_model::name::InstanceId;
 use netmanager_api::table::{BackendState, Table};
 
 use crate::agent::AgentHost;

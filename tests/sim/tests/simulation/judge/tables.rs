@@ -5,7 +5,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use control_core::{base::KnowledgeBase, report::InstanceId};
+use control_model::name::InstanceId;
+use control_state::base::KnowledgeBase;
 use netmanager_api::table::{Backend, BackendState, Service, Table};
 
 use crate::{agent::AgentHost, plant::Attached};

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, net::Ipv6Addr, sync::Arc};
 
-use control_core::{model, report::InstanceId};
+use control_model::{fake_cluster, name::InstanceId};
 use netmanager_api::{
     stream::{DrainingFlows, FromNode, Hello, Measured},
     table::Table,
@@ -63,7 +63,7 @@ pub(super) struct Node {
     pub(super) table: Option<Arc<Table>>,
     /// The next table and the time to apply it.
     next: Option<(u64, Arc<Table>)>,
-    model: model::Node,
+    model: fake_cluster::Node,
     told_endpoints: Option<BTreeMap<InstanceId, u32>>,
     measured_at: u64,
     /// Until when draining backends have flows.

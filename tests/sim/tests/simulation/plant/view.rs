@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, net::Ipv6Addr, sync::Arc};
 
-use control_core::{goal::Writers, report::InstanceId};
+use control_model::{goal::Writers, name::InstanceId};
 use netmanager_api::table::Table;
 
 use super::{Plant, Process};

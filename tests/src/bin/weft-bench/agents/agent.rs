@@ -19,8 +19,9 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 use weft_agent::{
+    connector::TlsLeadConnector,
     event::Event,
-    lead::{LeadClient, Outbox, TlsLeadConnector},
+    lead::{LeadClient, Outbox},
 };
 use weft_tests::leads::Leads;
 

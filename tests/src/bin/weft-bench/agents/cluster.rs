@@ -7,9 +7,11 @@ use std::{
 
 use anyhow::{Context, Result};
 use control_api::stream::Assignments;
-use control_core::{
-    model::{self, Node, Schedule},
-    report::{ClusterFacts, Report, Tier},
+use control_model::{
+    facts::ClusterFacts,
+    fake_cluster::{self, Node, Schedule},
+    goal::Tier,
+    report::Report,
 };
 use netmanager_api::table::Table;
 
@@ -31,7 +33,7 @@ pub(super) struct Cluster {
     profile: Profile,
     /// The round trips of a varied cluster, by peer number.
     peer_rtt_us: BTreeMap<u32, u32>,
-    model: model::Cluster,
+    model: fake_cluster::Cluster,
     /// Instances started so far.
     started: usize,
     /// The revision of the newest assignments.
@@ -48,7 +50,7 @@ impl Cluster {
         }
         let names = (0..nodes).map(|node| format!("n{node:03}"));
         Self {
-            model: model::Cluster::new(&cluster_name(number), names, &node),
+            model: fake_cluster::Cluster::new(&cluster_name(number), names, &node),
             started: 0,
             profile,
             peer_rtt_us: BTreeMap::new(),
@@ -139,9 +141,10 @@ impl Cluster {
 
 #[cfg(test)]
 mod tests {
-    use control_core::{
+    use control_model::{
         assignment::{Assignment, Want},
-        report::{InstanceId, Phase},
+        name::InstanceId,
+        report::Phase,
     };
 
     use super::*;

@@ -6,15 +6,15 @@ use control_api::{
     declared::{Addresses, Exports, Imports},
     stream::MESSAGE_LIMIT,
 };
-use control_core::{
-    base::Vip,
-    declared::{Declaration, Export},
+use control_model::{
+    declared::{Export, Vip},
     feature::Feature,
     name::{Atom, ServiceName},
 };
+use control_state::declared::Declaration;
 
 use super::{MAX_CLIENTS, Round, named_pods::NameBudget};
-use crate::claims;
+use crate::confinement;
 
 /// Notes the declarations that are due; returns the answer for each export that has one yet.
 pub(super) fn compare(round: &mut Round<'_>, exports: &Exports) -> Addresses {
@@ -155,11 +155,11 @@ fn declare(
         .pods
         .extend(before.filter(|it| unlisted.contains(&it.node)).cloned());
     export.pods.retain_mut(|pod| {
-        if !claims::is_own(base, cluster, pod) {
+        if !confinement::is_own(base, cluster, pod) {
             // Its node may have lost its IPv4 blocks.
             pod.endpoint.addr4 = None;
         }
-        claims::is_own(base, cluster, pod)
+        confinement::is_own(base, cluster, pod)
     });
     let named = budget.limit(&base.declared, (service, cluster), &mut export);
     if known == Some(&export) {

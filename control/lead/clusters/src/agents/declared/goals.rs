@@ -9,12 +9,11 @@ use control_api::{
     declared::{GoalPhase, GoalState, GoalStates, Goals},
     rollout::WaitingSlot,
 };
-use control_core::{
-    base::KnowledgeBase,
-    declared::Declaration,
+use control_model::{
     goal::{self, Application, GoalError},
     name::AppName,
 };
+use control_state::{base::KnowledgeBase, declared::Declaration};
 
 use super::Round;
 use crate::rollout::rollout;
@@ -189,7 +188,7 @@ fn observe(base: &KnowledgeBase, name: &AppName, now_ms: u64, state: &mut GoalSt
 
 #[cfg(test)]
 mod tests {
-    use control_core::feature::Feature;
+    use control_model::feature::Feature;
 
     use super::*;
     use crate::fixture;

@@ -2,10 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use control_core::{
-    declared::{Declared, Export, MAX_NAMED_PODS},
+use control_model::{
+    declared::{Export, MAX_NAMED_PODS},
     name::{Name, ServiceName},
 };
+use control_state::declared::Declared;
 
 /// The pods that one cluster may still name in a round.
 pub(super) struct NameBudget {
@@ -99,7 +100,8 @@ fn is_headless(
 
 #[cfg(test)]
 mod tests {
-    use control_core::declared::{ExportedPod, PodNumbers, ServiceExport};
+    use control_model::declared::{ExportedPod, ServiceExport};
+    use control_state::declared::PodNumbers;
     use serde_json::{from_value, json};
 
     use super::*;

@@ -12,12 +12,12 @@ use control_api::{
     call::{CallOperation, Frames, Opening, PortForwardQuery},
     http::{ApplyQuery, Problem},
 };
-use control_core::{
-    base::KnowledgeBase,
+use control_model::{
     feature::Feature,
     goal::{Port, Protocol},
     name::ServiceName,
 };
+use control_state::base::KnowledgeBase;
 use weft_lead_access::{
     caller::{Authorisation, TokenCheck},
     limits::Limits,

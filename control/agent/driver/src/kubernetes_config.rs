@@ -1,0 +1,63 @@
+//! The Kubernetes driver's part of the agent's file. A build without that driver reads it too.
+
+use std::{collections::BTreeSet, net::SocketAddr, path::PathBuf};
+
+use serde::Deserialize;
+
+pub use self::selector::LabelSelector;
+
+mod selector;
+
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct KubernetesConfig {
+    /// Directory for state that must outlive the agent's process.
+    #[serde(default = "run_dir")]
+    pub run_dir: PathBuf,
+    /// The NetworkAttachmentDefinition with which Multus attaches instances. Without it, `weft-cni` is part of the
+    /// cluster's plugin chain.
+    #[serde(default)]
+    pub network: Option<String>,
+    /// Automatic node certificates. Without it, the operator issues them (`weft cert issue`).
+    #[serde(default)]
+    pub enrolment: Option<EnrolmentConfig>,
+    /// The namespaces whose annotated Services and MeshApplications are declared to the mesh.
+    #[serde(default)]
+    pub namespaces: BTreeSet<String>,
+    /// Opens more namespaces by their labels, except system namespaces. The agent then needs its rights cluster-wide.
+    #[serde(default)]
+    pub namespace_selector: Option<LabelSelector>,
+    /// Pods of open namespaces are attached unless they or their namespace opt out.
+    #[serde(default)]
+    pub attach_by_default: bool,
+    /// The namespaces whose services may have a `podTemplate`, which lends them the agent's right to create any pod.
+    #[serde(default)]
+    pub pod_template_namespaces: BTreeSet<String>,
+    /// The Secret that is mounted as the agent's credentials; a renewed certificate goes there.
+    #[serde(default)]
+    pub credentials_secret: Option<String>,
+    /// Several pods elect the active agent. Without it, only one agent may run.
+    #[serde(default)]
+    pub election: Option<ElectionConfig>,
+}
+
+/// The election among the pods of the chart's Deployment `weft-agent`.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct ElectionConfig {
+    /// The address for readiness probes and the other agents: the pod's port `election`.
+    pub listen: SocketAddr,
+}
+
+/// The enrolment server for nodes that have no certificate yet.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct EnrolmentConfig {
+    pub listen: SocketAddr,
+    /// The NetManagers' ServiceAccount, `NAMESPACE/NAME`.
+    pub service_account: String,
+}
+
+fn run_dir() -> PathBuf {
+    PathBuf::from("/run/weft/agent")
+}

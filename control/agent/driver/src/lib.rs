@@ -1,0 +1,186 @@
+//! The interface to the runtime that runs instances: orders go in, statuses come out.
+//!
+//! Orders return immediately and are idempotent; their outcome appears in [`Driver::statuses`]. The driver restarts an
+//! exited process on the same node. The agent chooses nodes and decides when to give an instance up. Instances outlive
+//! the agent: a new driver on the same run directory adopts them.
+//!
+//! ```text
+//!  run --> Starting --> Serving <--> Silent
+//!             |  ^         |           |
+//!             |  '----- Restarting <---'       stop --> Stopping --> Gone --> (forget)
+//!             '--> Refused       a job's last exit --> Completed
+//! ```
+#![forbid(unsafe_code)]
+
+pub mod declared;
+pub mod health;
+pub mod kubernetes_config;
+pub mod lease;
+pub mod lifecycle;
+pub mod port_forward;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+    net::{IpAddr, Ipv6Addr},
+    sync::Arc,
+    time::Duration,
+};
+
+use control_api::call::{ExecQuery, Frame, LogsQuery, PortForwardQuery};
+pub use control_api::worker::{Families, State, Status};
+use control_model::{
+    assignment::{Assignment, Run},
+    goal::Requests,
+    host::HostFacts,
+    name::InstanceId,
+    publish::Publication,
+    report::EndpointFact,
+    volume::{VolumeId, VolumeReport},
+};
+use futures::future::BoxFuture;
+use netmanager_api::stream::Pods;
+use tokio::sync::{mpsc, watch};
+
+use crate::declared::Declarations;
+
+/// Every instance that the driver knows, until it is told to forget it.
+pub type Statuses = BTreeMap<InstanceId, Status>;
+
+/// Every slot volume of the cluster; `None` while they cannot be listed.
+pub type VolumeList = Option<Arc<[VolumeReport]>>;
+
+/// Allocatable resources by node.
+pub type Capacity = BTreeMap<String, Requests>;
+
+/// Addresses that lead to a node from outside although no interface has them, by node name.
+pub type ExternalIps = BTreeMap<String, Vec<IpAddr>>;
+
+/// The machines behind the nodes, by node name.
+pub type Hosts = BTreeMap<String, HostFacts>;
+
+/// The attached pods of each node that has listed them.
+pub type AttachedPods = BTreeMap<String, NodePods>;
+
+/// The attached pods of one node.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct NodePods {
+    /// False while its NetManager is away: the list may be old.
+    pub is_current: bool,
+    /// The endpoints by their pods' UIDs.
+    pub endpoints: BTreeMap<String, EndpointFact>,
+    /// TCP ports on which a pod listens at its other addresses only, by its IPv6 address in the mesh.
+    pub misbound_ports: BTreeMap<Ipv6Addr, BTreeSet<u16>>,
+}
+
+/// Sends a value, waking receivers only if it changed.
+pub fn update<T: PartialEq>(sender: &watch::Sender<T>, value: T) {
+    sender.send_if_modified(|have| {
+        let is_new = *have != value;
+        *have = value;
+        is_new
+    });
+}
+
+/// A scheduler that chooses the nodes in the agent's place.
+#[derive(Clone, Debug)]
+pub struct Scheduler {
+    /// The current nodes.
+    pub nodes: watch::Receiver<Capacity>,
+    /// The pod-to-instance mapping per node.
+    pub pods: watch::Receiver<BTreeMap<String, Pods>>,
+    /// Takes the attached pods; `None` until the nodes had time to list them.
+    pub attached: watch::Sender<Option<AttachedPods>>,
+    /// The cluster's own objects.
+    pub declared: Declarations,
+}
+
+/// Runs instances on the nodes of one cluster.
+pub trait Driver: Send + Sync + 'static {
+    /// Runs the instance on `node`. One that is [`State::Gone`] or `Refused` starts afresh, on any node. One that
+    /// already runs continues: its hosts file gets the addresses of `run`, and its next process the environment of
+    /// `run`. A job that has completed is not started again.
+    fn run(&self, id: &InstanceId, node: &str, run: &Run);
+
+    /// Sends the stop signal, then SIGKILL after `grace`, then detaches the instance. Ends in [`State::Gone`], even for
+    /// an unknown instance. A shorter grace replaces a longer one.
+    fn stop(&self, id: &InstanceId, grace: Duration);
+
+    /// Drops what is remembered of an instance that is `Gone` or `Refused`.
+    fn forget(&self, id: &InstanceId);
+
+    /// Processor time that each serving instance has used so far; none where the host does not count it.
+    fn used(&self) -> BTreeMap<InstanceId, Duration>;
+
+    /// The statuses, now and whenever one changes.
+    fn statuses(&self) -> watch::Receiver<Statuses>;
+
+    /// Log and exec access; `None` if the driver does not support it.
+    fn inside(&self) -> Option<Arc<dyn InstanceAccess>> {
+        None
+    }
+
+    /// The slots' own volumes, now and whenever they change; `None` if the driver has none.
+    fn volumes(&self) -> Option<watch::Receiver<VolumeList>> {
+        None
+    }
+
+    /// Deletes these volumes, each once no instance has it mounted. Replaces the previous order.
+    fn delete_volumes(&self, _volumes: &[VolumeId]) {}
+
+    /// The nodes' external addresses, now and whenever they change; `None` if the driver knows of none. With the
+    /// tunnel's port they become a node's first candidates.
+    fn external_ips(&self) -> Option<watch::Receiver<ExternalIps>> {
+        None
+    }
+
+    /// The nodes' machines, now and whenever they change; `None` if the driver knows nothing of them.
+    fn hosts(&self) -> Option<watch::Receiver<Hosts>> {
+        None
+    }
+
+    /// Opens these ports on every node and closes all others. The outcome appears in [`Driver::hosts`].
+    fn publish(&self, _ports: &[Publication]) {}
+
+    /// The UIDs of the instances' pods that are being deleted; never older than [`Driver::statuses`].
+    fn terminating_pods(&self) -> BTreeSet<String> {
+        BTreeSet::new()
+    }
+
+    /// The external scheduler. With `None`, the agent chooses among its configured nodes.
+    fn scheduler(&self) -> Option<Scheduler> {
+        None
+    }
+}
+
+/// Both directions of a call to an instance.
+#[derive(Debug)]
+pub struct CallChannels {
+    /// Frames from the caller; closed when they have gone.
+    pub from: mpsc::Receiver<Frame>,
+    /// Frames to the caller: first [`Frame::Taken`].
+    pub to: mpsc::Sender<Frame>,
+}
+
+/// The outcome of a call: an exit code or an error message.
+pub type CallFuture = BoxFuture<'static, Result<i32, String>>;
+
+/// Log and exec access to instances. Dropping a call's future cancels it.
+pub trait InstanceAccess: fmt::Debug + Send + Sync {
+    /// Streams an instance's logs.
+    fn logs(&self, id: &InstanceId, query: LogsQuery, ends: CallChannels) -> CallFuture;
+
+    /// Runs a command inside an instance.
+    fn exec(&self, id: &InstanceId, query: ExecQuery, ends: CallChannels) -> CallFuture;
+
+    /// Carries one TCP connection to a port of an instance.
+    fn port_forward(
+        &self,
+        id: &InstanceId,
+        query: PortForwardQuery,
+        ends: CallChannels,
+    ) -> CallFuture;
+}
+
+/// The orders by instance.
+pub type Orders = BTreeMap<InstanceId, Assignment>;

@@ -1,0 +1,50 @@
+//! The checks that refuse an instance before anything is made for it.
+
+use control_model::{assignment::Run, goal::runtime::ProgramSource, name::InstanceId};
+
+use super::shared::Shared;
+use crate::instance::{pod::ContainerRecord, program};
+
+/// Checks that an instance can run here at all. Returns a record if it runs as a container.
+pub(crate) fn admit(
+    shared: &Shared,
+    id: &InstanceId,
+    node: &str,
+    run: &Run,
+) -> Result<Option<ContainerRecord>, String> {
+    if shared.plugin(node).is_none() {
+        let known: Vec<_> = shared.nodes.keys().map(String::as_str).collect();
+        return Err(format!(
+            "there is no node {node:?}, only {}",
+            known.join(", ")
+        ));
+    }
+    if run.runtime.pod_template.is_some() {
+        return Err(
+            "podTemplate: only a Kubernetes cluster runs a service that has one: leave it out, or keep the service there by its constraints"
+                .to_owned(),
+        );
+    }
+    if !program::is_container(&shared.volumes, id, run) {
+        return match run.command.is_empty() {
+            true => Err("it has no command".to_owned()),
+            false => Ok(None),
+        };
+    }
+    let runtime = shared.containers.runtime().map_err(|reason| {
+        let image = run.image.as_deref().unwrap_or_default();
+        match (run.program_source(), run.command.first()) {
+            (ProgramSource::HostOrImage, Some(program)) => {
+                format!(
+                    "this node has no program {program:?}, and cannot run image {image:?}: {reason}"
+                )
+            }
+            _ => format!("cannot run image {image:?}: {reason}"),
+        }
+    })?;
+    Ok(Some(ContainerRecord {
+        runtime,
+        image: None,
+        gpus: Vec::new(),
+    }))
+}

@@ -1,0 +1,152 @@
+//! The launcher's work for a container: it mounts the image, writes the bundle and executes the runtime.
+//!
+//! ```text
+//!  fence --> weft launch --exec--> runc run --detach --> the container's first process
+//!    '------------ becomes its parent when the runtime exits ------------^
+//! ```
+//!
+//! Every container runs under a fence (`fence.rs`), which signals it, sees its exit and takes it along when it is
+//! killed. The launcher's mount namespace ends with the runtime, so nothing has to be unmounted. The runtime resolves
+//! mount points inside the container's root; the launcher opens no path of the image.
+
+mod cdi;
+pub(crate) mod exec;
+pub(crate) mod host;
+pub(crate) mod image_volumes;
+pub(crate) mod lab;
+pub(crate) mod rootfs;
+mod seccomp;
+mod spec;
+
+use std::{
+    collections::BTreeMap,
+    fs, io,
+    os::unix::process::CommandExt,
+    path::{Path, PathBuf},
+};
+
+use serde::{Deserialize, Serialize};
+use weft_image::Image;
+
+use self::cdi::ContainerEdits;
+use super::{
+    error::{SpawnError, failed_to, with_path},
+    oci::Bundle,
+};
+use crate::{
+    instance::{
+        pod::{Pod, identity},
+        sandbox::{Sandbox, reset_oom_score, unshare_mounts},
+    },
+    linux::removal::remove_all,
+    storage::{
+        mounts::{self, Bind},
+        private_dirs::tmpfs,
+    },
+};
+
+/// The directory of the identity file inside a container.
+pub(crate) const IDENTITY_DIR: &str = "/run/weft";
+
+/// The part of a launcher's order that only a container has.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Container {
+    pub(crate) bundle: Bundle,
+    pub(crate) image: Image,
+    /// The directory of its writable layer, which [`rootfs::reset_layer`] has prepared.
+    pub(crate) layer: PathBuf,
+    pub(crate) image_volumes: Vec<Bind>,
+    pub(crate) is_read_only: bool,
+    /// The edits for its GPUs.
+    pub(crate) devices: ContainerEdits,
+}
+
+/// The container's first process.
+#[derive(Debug)]
+pub(crate) struct Program<'a> {
+    pub(crate) command: &'a [String],
+    pub(crate) env: &'a BTreeMap<String, String>,
+    pub(crate) working_dir: Option<&'a str>,
+}
+
+impl Container {
+    /// Executes the runtime; returns only on failure.
+    pub(crate) fn start(&self, program: &Program<'_>, sandbox: &Sandbox) -> SpawnError {
+        match self.prepare(program, sandbox) {
+            Ok(()) => failed_to("run the container runtime")(self.bundle.run().exec()),
+            Err(error) => failed_to("prepare its container")(error),
+        }
+    }
+
+    fn prepare(&self, program: &Program<'_>, sandbox: &Sandbox) -> io::Result<()> {
+        reset_oom_score()?;
+        unshare_mounts(&sandbox.pods)?;
+        // The network namespace is private, so any user may bind any port and ping.
+        let _ = fs::write("/proc/sys/net/ipv4/ip_unprivileged_port_start", "0");
+        let _ = fs::write("/proc/sys/net/ipv4/ping_group_range", "0 2147483647");
+        let dir = &self.bundle.dir;
+        remove_all(dir)?;
+        let root = dir.join("rootfs");
+        fs::create_dir_all(&root).map_err(with_path("make", &root))?;
+        rootfs::mount_writable(&self.image, &self.layer, &root)?;
+        let config = spec::config(self, program, sandbox, &self.files(sandbox)?);
+        fs::write(self.bundle.config(), serde_json::to_vec(&config)?)?;
+        // Join last, so that the setup is charged to the agent.
+        for group in &sandbox.groups {
+            group.join()?;
+        }
+        protect_cgroups()
+    }
+
+    /// The instance's files. Those of the goal file are written to memory first.
+    fn files(&self, sandbox: &Sandbox) -> io::Result<Vec<Bind>> {
+        let pod = Pod::named(&sandbox.pods, sandbox.pod.clone());
+        let generated = [
+            (pod.hosts(), "/etc/hosts".into()),
+            (pod.host_name(), "/etc/hostname".into()),
+            (pod.resolv_conf(), "/etc/resolv.conf".into()),
+            (
+                identity(&pod.identity_dir()),
+                identity(Path::new(IDENTITY_DIR)),
+            ),
+        ];
+        let generated = generated.into_iter().filter(|(from, _)| from.exists());
+        // Read-only, because they are in the host's run directory, which a container must not fill.
+        let read_only = true;
+        let mut binds: Vec<_> = generated
+            .map(|(from, to)| Bind {
+                from,
+                to,
+                read_only,
+            })
+            .collect();
+        let staging = self.bundle.dir.join("files");
+        fs::create_dir(&staging)?;
+        tmpfs(&staging, 0o700)?;
+        for (number, file) in sandbox.files.iter().enumerate() {
+            let from = staging.join(number.to_string());
+            file.write(&from, sandbox.account.as_ref())?;
+            binds.push(Bind {
+                from,
+                to: PathBuf::from(&file.path),
+                read_only: self.is_read_only,
+            });
+        }
+        Ok(binds)
+    }
+}
+
+/// Makes all cgroup hierarchies read-only for the calling process. runc would otherwise move the container into groups
+/// of its own, and leave them behind.
+fn protect_cgroups() -> io::Result<()> {
+    let mounts = fs::read_to_string("/proc/self/mounts")?;
+    for line in mounts.lines() {
+        if let [_, path, "cgroup" | "cgroup2", ..] = line.split(' ').collect::<Vec<_>>()[..]
+            && Path::new(path).starts_with(spec::CGROUPS)
+            && Path::new(path).join("cgroup.procs").exists()
+        {
+            mounts::read_only(Path::new(path))?;
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,149 @@
+//! Builds a container's `config.json` (OCI runtime specification 1.0), without I/O.
+
+use std::{
+    collections::BTreeMap,
+    path::{Path, PathBuf},
+};
+
+use serde_json::{Value, json};
+
+use super::{Container, Program, seccomp};
+use crate::{
+    instance::sandbox::Sandbox,
+    linux::cgroup::Group,
+    storage::{account::Account, mounts::Bind},
+};
+
+/// Docker's default capabilities without two. `MKNOD` would open the host's disks, since no device cgroup applies, and
+/// `NET_RAW` would let an instance forge packets. `ping` works without it.
+const CAPABILITIES: [&str; 12] = [
+    "CAP_AUDIT_WRITE",
+    "CAP_CHOWN",
+    "CAP_DAC_OVERRIDE",
+    "CAP_FOWNER",
+    "CAP_FSETID",
+    "CAP_KILL",
+    "CAP_NET_BIND_SERVICE",
+    "CAP_SETFCAP",
+    "CAP_SETGID",
+    "CAP_SETPCAP",
+    "CAP_SETUID",
+    "CAP_SYS_CHROOT",
+];
+
+/// The kernel's files that show the host's memory, keys, timing or hardware.
+const MASKED: &str = "/proc/acpi /proc/asound /proc/interrupts /proc/kcore /proc/keys /proc/latency_stats \
+    /proc/sched_debug /proc/scsi /proc/timer_list /proc/timer_stats /sys/devices/virtual/powercap /sys/firmware";
+/// The kernel's files by which root changes the host without any capability.
+const READ_ONLY: &str = "/proc/bus /proc/fs /proc/irq /proc/sys /proc/sysrq-trigger";
+
+/// Destination, type and options of the file systems that every container has.
+const FILE_SYSTEMS: [(&str, &str, &str); 6] = [
+    ("/proc", "proc", "nosuid,noexec,nodev"),
+    ("/dev", "tmpfs", "nosuid,mode=755,size=64m"),
+    (
+        "/dev/pts",
+        "devpts",
+        "nosuid,noexec,newinstance,ptmxmode=0666,mode=0620,gid=5",
+    ),
+    ("/dev/shm", "tmpfs", "nosuid,noexec,nodev,mode=1777"),
+    ("/dev/mqueue", "mqueue", "nosuid,noexec,nodev"),
+    ("/sys", "sysfs", "nosuid,noexec,nodev,ro"),
+];
+
+pub(super) const CGROUPS: &str = "/sys/fs/cgroup";
+
+pub(super) fn config(
+    container: &Container,
+    program: &Program<'_>,
+    sandbox: &Sandbox,
+    files: &[Bind],
+) -> Value {
+    let devices = &container.devices;
+    let mut mounts = Vec::from(FILE_SYSTEMS.map(file_system));
+    // Under cgroup v2 the one group takes the place of the whole hierarchy.
+    let is_v2 = |group: &Group| group.paths().0 == Path::new(CGROUPS);
+    let mut namespaces = vec!["mount", "pid", "ipc", "uts"];
+    if sandbox.groups.iter().any(is_v2) {
+        namespaces.push("cgroup");
+    } else {
+        mounts.push(file_system((
+            CGROUPS,
+            "tmpfs",
+            "nosuid,noexec,nodev,mode=755,ro",
+        )));
+    }
+    let groups = sandbox.groups.iter().map(Group::paths);
+    mounts.extend(groups.map(|(root, dir)| bind(dir, root, "ro")));
+    let mut added: Vec<(PathBuf, Value)> = Vec::new();
+    for mount in &devices.mounts {
+        let kind = mount.kind.as_deref().unwrap_or("bind");
+        let mut options = mount.options.clone();
+        if kind == "bind" && !options.iter().any(|it| it.ends_with("bind")) {
+            options.push("rbind".to_owned());
+        }
+        let value = json!({
+            "destination": mount.container_path, "source": mount.host_path, "type": kind, "options": options,
+        });
+        added.push((mount.container_path.clone(), value));
+    }
+    let mount = |it: &Bind| bind(&it.from, &it.to, if it.read_only { "ro" } else { "rw" });
+    added.extend(sandbox.volumes.iter().map(|it| (it.to.clone(), mount(it))));
+    // Parents come before their children. Of two mounts at one path the later one is seen.
+    added.sort_by(|a, b| a.0.cmp(&b.0));
+    // Symbolic links such as /var/run give a path two names, so the order of names alone would let a mount hide another.
+    mounts.extend(container.image_volumes.iter().map(mount));
+    mounts.extend(added.into_iter().map(|(_, mount)| mount));
+    mounts.extend(files.iter().map(mount));
+    let mut hooks = BTreeMap::<_, Vec<_>>::new();
+    for hook in &devices.hooks {
+        hooks.entry(&hook.hook_name).or_default().push(hook);
+    }
+    let namespaces: Vec<_> = namespaces.iter().map(|it| json!({"type": it})).collect();
+    json!({
+        "ociVersion": "1.0.2",
+        "root": {"path": container.bundle.dir.join("rootfs"), "readonly": container.is_read_only},
+        "hostname": sandbox.host,
+        "process": process(container, program, sandbox.account.as_ref()),
+        "mounts": mounts,
+        "hooks": hooks,
+        "linux": {
+            "namespaces": namespaces,
+            "devices": devices.device_nodes,
+            "seccomp": seccomp::profile(),
+            "maskedPaths": Vec::from_iter(MASKED.split_whitespace()),
+            "readonlyPaths": Vec::from_iter(READ_ONLY.split_whitespace()),
+        },
+    })
+}
+
+fn process(container: &Container, program: &Program<'_>, account: Option<&Account>) -> Value {
+    let mut env = program.env.clone();
+    let of_devices = container.devices.env.iter();
+    let of_devices = of_devices.filter_map(|it| it.split_once('='));
+    env.extend(of_devices.map(|(name, value)| (name.to_owned(), value.to_owned())));
+    let env: Vec<_> = env
+        .iter()
+        .map(|(name, value)| format!("{name}={value}"))
+        .collect();
+    let (uid, gid) = account.map_or((0, 0), |it| (it.owner().uid, it.owner().gid));
+    let groups = account.map(Account::groups).unwrap_or_default();
+    let groups = [groups, &container.devices.additional_gids].concat();
+    json!({
+        "args": program.command,
+        "env": env,
+        "cwd": program.working_dir.unwrap_or("/"),
+        "user": {"uid": uid, "gid": gid, "additionalGids": groups},
+        // A user other than root loses them at exec, and regains them only by a setuid program or file capabilities.
+        "capabilities": {"bounding": CAPABILITIES, "effective": CAPABILITIES, "permitted": CAPABILITIES},
+    })
+}
+
+fn file_system((destination, kind, options): (&str, &str, &str)) -> Value {
+    let options: Vec<_> = options.split(',').collect();
+    json!({"destination": destination, "type": kind, "source": kind, "options": options})
+}
+
+fn bind(from: &Path, to: &Path, access: &str) -> Value {
+    json!({"destination": to, "type": "bind", "source": from, "options": ["rbind", "rprivate", access]})
+}

@@ -1,0 +1,486 @@
+//! An instance's folder, which holds everything a driver needs to adopt it.
+//!
+//! ```text
+//!  RUN_DIR/pods/NAMESPACE.APPLICATION.SERVICE.INSTANCE.EPOCH/
+//!      state.json   what it is, and its process       hosts, hostname   bound over those of /etc
+//!      netns        its network namespace             output            the pipe that it prints into
+//!      private      link to its private directories   log, log.1        what came out of that
+//!      bundle/      a container's configuration and its runtime's state (oci.rs)
+//!      about/       bound read-only over RUN_DIR/pods: the instance sees who it is, and nothing of the others
+//!  RUN_DIR/pods/.ended/NAMESPACE.APPLICATION.SERVICE.INSTANCE, .older    what the last instance of a slot wrote
+//! ```
+
+use std::{
+    env,
+    fs::{self, File},
+    io::{self, Read, Write},
+    net::IpAddr,
+    os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt, symlink},
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use control_model::{assignment::Run, image::ImageStatus, name::InstanceId};
+use nix::{
+    fcntl::OFlag,
+    mount::{MntFlags, umount2},
+    sched::{CloneFlags, setns, unshare},
+};
+use rustix::fs::{FlockOperation, flock};
+use serde::{Deserialize, Serialize};
+use weft_agent_driver::Families;
+use weft_atomic_file::{AtomicFile, Fsync};
+use weft_image::Image;
+
+use crate::{
+    linux::{
+        netns::{bind, enter, is_netns, loopback_up, on_thread},
+        process::{Process, is_alive, is_fence},
+        removal::remove_all,
+    },
+    network,
+    oci::{Bundle, Runtime},
+    storage::private_dirs,
+};
+
+/// The folder for logs of ended instances.
+const ENDED: &str = ".ended";
+/// Lies in `about/`, so that it can be mounted again from inside the sandbox.
+const RESOLV_CONF: &str = ".resolv.conf";
+/// Limit of slots whose last logs are kept.
+const MAX_ARCHIVED_SLOTS: usize = 256;
+/// Size limit of those logs, because the run directory may be small.
+const MAX_ARCHIVED_BYTES: u64 = 32 << 20;
+/// The folder below the data directory that holds private directories, by pod name.
+const PRIVATE: &str = "pods";
+/// No pipe holds more, bytes.
+const MAX_PIPE_BYTES: u64 = 1 << 20;
+
+/// An instance's state that outlives the agent.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct PodRecord {
+    pub(crate) id: InstanceId,
+    pub(crate) node: String,
+    pub(crate) run: Run,
+    /// Counts the starts.
+    #[serde(rename = "life")]
+    pub(crate) starts: u64,
+    /// True if it served at the last check.
+    #[serde(rename = "serves")]
+    pub(crate) is_serving: bool,
+    /// Its process, while there is one.
+    pub(crate) process: Option<Process>,
+    /// Its addresses, once attached.
+    pub(crate) addresses: Vec<IpAddr>,
+    /// The families on which it accepts connections.
+    #[serde(default)]
+    pub(crate) families: Families,
+    /// The SIGKILL deadline as time since boot; `None` unless it is terminating.
+    #[serde(default, rename = "ends")]
+    pub(crate) kill_deadline: Option<Duration>,
+    /// `None` for a program of the host.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) container: Option<ContainerRecord>,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct ContainerRecord {
+    /// The runtime of its last start, which alone can read the bundle's state.
+    pub(crate) runtime: Runtime,
+    /// Its image, once it is on this machine.
+    pub(crate) image: Option<Image>,
+    /// The IDs of its GPUs (`cdi.rs`).
+    pub(crate) gpus: Vec<String>,
+}
+
+impl PodRecord {
+    pub(crate) fn image(&self) -> Option<&Image> {
+        self.container.as_ref()?.image.as_ref()
+    }
+
+    pub(crate) fn image_status(&self) -> ImageStatus {
+        ImageStatus {
+            resolved: self.image().map(|image| image.resolved.clone()),
+            is_pulling: false,
+        }
+    }
+}
+
+/// The folder of one instance.
+#[derive(Clone, Debug)]
+pub(crate) struct Pod {
+    dir: PathBuf,
+    name: String,
+}
+
+impl Pod {
+    /// The folder of `id`.
+    ///
+    /// # Errors
+    /// If the ID does not name a service.
+    pub(crate) fn of(pods: &Path, id: &InstanceId) -> Result<Self, String> {
+        let parts: Vec<_> = id.service.split('/').collect();
+        let label = |part: &&str| netmanager_api::identity::is_label(part);
+        if parts.len() != 3 || !parts.iter().all(label) {
+            return Err(format!(
+                "{:?} is not namespace/application/service",
+                id.service
+            ));
+        }
+        let name = format!("{}.{}.{}", parts.join("."), id.instance, id.epoch);
+        Ok(Self::named(pods, name))
+    }
+
+    pub(crate) fn named(pods: &Path, name: String) -> Self {
+        Self {
+            dir: pods.join(&name),
+            name,
+        }
+    }
+
+    /// Every folder there is.
+    pub(crate) fn list(pods: &Path) -> io::Result<Vec<Self>> {
+        let mut list = Vec::new();
+        for entry in fs::read_dir(pods)? {
+            let name = entry?.file_name().to_string_lossy().into_owned();
+            if name == ENDED {
+                continue;
+            }
+            list.push(Self::named(pods, name));
+        }
+        list.sort_by(|a, b| a.name.cmp(&b.name));
+        Ok(list)
+    }
+
+    /// Its name; serves as the container's id.
+    pub(crate) fn name(&self) -> &str {
+        &self.name
+    }
+
+    pub(crate) fn netns(&self) -> PathBuf {
+        self.dir.join("netns")
+    }
+
+    pub(crate) fn hosts(&self) -> PathBuf {
+        self.dir.join("hosts")
+    }
+
+    pub(crate) fn resolv_conf(&self) -> PathBuf {
+        self.identity_dir().join(RESOLV_CONF)
+    }
+
+    pub(crate) fn network_files(&self) -> network::Instance {
+        network::Instance {
+            netns: self.netns(),
+            resolv_conf: self.resolv_conf(),
+            resolv_conf_inside: self.dir.with_file_name(RESOLV_CONF),
+        }
+    }
+
+    pub(crate) fn host_name(&self) -> PathBuf {
+        self.dir.join("hostname")
+    }
+
+    pub(crate) fn bundle(&self, container: &ContainerRecord) -> Bundle {
+        Bundle {
+            runtime: container.runtime.clone(),
+            dir: self.dir.join("bundle"),
+        }
+    }
+
+    pub(crate) fn log(&self) -> PathBuf {
+        self.dir.join("log")
+    }
+
+    /// The current and the rotated log file.
+    pub(crate) fn logs(&self) -> [PathBuf; 2] {
+        [self.log(), self.dir.join("log.1")]
+    }
+
+    /// The log files of the slot's previous instance.
+    pub(crate) fn previous_logs(&self) -> [PathBuf; 2] {
+        let ended = self.dir.with_file_name(ENDED);
+        let slot = self.name.rsplit_once('.').map_or("", |(slot, _)| slot);
+        ["", ".older"].map(|end| ended.join(format!("{slot}{end}")))
+    }
+
+    /// Drains the pipe into the log, because the recorder may lag.
+    pub(crate) fn drain_output(&self) -> io::Result<()> {
+        let mut options = File::options();
+        options.read(true).custom_flags(OFlag::O_NONBLOCK.bits());
+        // An instance of an earlier version has none.
+        let Ok(pipe) = options.open(self.output()) else {
+            return Ok(());
+        };
+        // The recorder may have read something that it has not written yet.
+        let folder = File::open(&self.dir)?;
+        let _ = flock(&folder, FlockOperation::LockExclusive);
+        let mut last = Vec::new();
+        // An error means that the pipe is empty; the bytes read so far are in `last`.
+        let _ = pipe.take(MAX_PIPE_BYTES).read_to_end(&mut last);
+        if last.is_empty() {
+            return Ok(());
+        }
+        let mut log = File::options().create(true).append(true).open(self.log())?;
+        log.write_all(&last)
+    }
+
+    /// Archives the logs for [`Pod::previous_logs`], keeping only the most recent slots.
+    fn archive_logs(&self) -> io::Result<()> {
+        if !self.log().exists() {
+            return Ok(());
+        }
+        let ended = self.dir.with_file_name(ENDED);
+        fs::create_dir_all(&ended)?;
+        for (from, to) in self.logs().iter().zip(self.previous_logs()) {
+            match fs::rename(from, &to) {
+                Err(error) if error.kind() == io::ErrorKind::NotFound => _ = fs::remove_file(to),
+                renamed => renamed?,
+            }
+        }
+        let mut archived = Vec::new();
+        for entry in fs::read_dir(&ended)? {
+            let entry = entry?;
+            let metadata = entry.metadata()?;
+            archived.push((metadata.modified()?, entry.path(), metadata.len()));
+        }
+        archived.sort();
+        let mut bytes = 0;
+        for (number, (_, path, length)) in archived.iter().rev().enumerate() {
+            bytes += length;
+            if number >= MAX_ARCHIVED_SLOTS || bytes > MAX_ARCHIVED_BYTES {
+                fs::remove_file(path)?;
+            }
+        }
+        Ok(())
+    }
+
+    pub(crate) fn output(&self) -> PathBuf {
+        self.dir.join("output")
+    }
+
+    /// Loads the stored state; `None` if it is missing or unreadable.
+    pub(crate) fn load_record(&self) -> Option<PodRecord> {
+        serde_json::from_slice(&fs::read(self.dir.join("state.json")).ok()?).ok()
+    }
+
+    /// Stores the state atomically.
+    pub(crate) fn save_record(&self, record: &PodRecord) -> io::Result<()> {
+        fs::create_dir_all(&self.dir)?;
+        AtomicFile::new(self.dir.join("state.json"), Fsync::Nothing)
+            .write(&serde_json::to_vec(record)?)
+    }
+
+    /// Makes its network namespace with a loopback that is up; does nothing when there is one.
+    pub(crate) fn make_netns(&self) -> io::Result<()> {
+        let path = self.netns();
+        if is_netns(&path) {
+            return Ok(());
+        }
+        fs::create_dir_all(&self.dir)?;
+        File::create(&path)?;
+        on_thread(|| {
+            unshare(CloneFlags::CLONE_NEWNET)?;
+            loopback_up()?;
+            bind(Path::new("/proc/thread-self/ns/net"), &path)
+        })
+    }
+
+    /// Mounts a running process's network namespace again if the file is no longer one, as seen from another mount
+    /// namespace.
+    pub(crate) fn remount_netns(&self, process: Process) -> io::Result<()> {
+        let path = self.netns();
+        if is_netns(&path) {
+            return Ok(());
+        }
+        File::create(&path)?;
+        bind(Path::new(&format!("/proc/{}/ns/net", process.pid)), &path)
+    }
+
+    /// Moves the calling thread into its network namespace.
+    pub(crate) fn enter(&self) -> io::Result<()> {
+        enter(&self.netns())
+    }
+
+    /// Checks that its network namespace can be entered.
+    pub(crate) fn check_netns(&self) -> io::Result<()> {
+        on_thread(|| self.enter())
+    }
+
+    /// Moves the calling thread into all namespaces of its process, and to its working directory: what it starts then is a
+    /// part of the instance. For a container these are its fence's namespaces, in which the runtime works.
+    pub(crate) fn join(&self, process: Process, record: &PodRecord) -> io::Result<()> {
+        let pid = match record.container {
+            Some(_) => process.pid,
+            None => self.member(process)?,
+        };
+        let of = |kind: &str| File::open(format!("/proc/{pid}/ns/{kind}"));
+        // Enter the mount namespace last, because it changes /proc.
+        let namespaces = [
+            (of("net")?, CloneFlags::CLONE_NEWNET),
+            (of("uts")?, CloneFlags::CLONE_NEWUTS),
+            (of("ipc")?, CloneFlags::CLONE_NEWIPC),
+            (of("cgroup")?, CloneFlags::CLONE_NEWCGROUP),
+            (of("pid")?, CloneFlags::CLONE_NEWPID),
+            (of("mnt")?, CloneFlags::CLONE_NEWNS),
+        ];
+        if !is_alive(process) {
+            return Err(io::Error::other("it has just ended"));
+        }
+        // Threads that share their working directory have one mount namespace.
+        unshare(CloneFlags::CLONE_FS)?;
+        for (namespace, kind) in namespaces {
+            setns(namespace, kind)?;
+        }
+        let dir = record.run.runtime.working_dir.as_deref();
+        // An earlier version started its instances in the root directory.
+        env::set_current_dir(dir.unwrap_or(private_dirs::WORKING_DIR))
+            .or_else(|_| env::set_current_dir("/"))
+    }
+
+    /// A process that sees the machine as the instance does: `process`, unless that is a fence with mounts of its own.
+    fn member(&self, process: Process) -> io::Result<i32> {
+        let mounts = |pid: i32| fs::read_link(format!("/proc/{pid}/ns/mnt"));
+        if is_fence(process) {
+            let own = mounts(process.pid)?;
+            let others = self.processes()?.into_iter();
+            let mut others = others.filter(|pid| mounts(*pid).is_ok_and(|theirs| theirs != own));
+            return Ok(others.next().unwrap_or(process.pid));
+        }
+        Ok(process.pid)
+    }
+
+    /// Every process whose network namespace is this one.
+    pub(crate) fn processes(&self) -> io::Result<Vec<i32>> {
+        if !is_netns(&self.netns()) {
+            return Ok(Vec::new());
+        }
+        let key = |metadata: fs::Metadata| (metadata.dev(), metadata.ino());
+        let ours = key(fs::metadata(self.netns())?);
+        let mut found = Vec::new();
+        for entry in fs::read_dir("/proc")?.flatten() {
+            let Some(pid) = entry
+                .file_name()
+                .to_str()
+                .and_then(|name| name.parse().ok())
+            else {
+                continue;
+            };
+            let netns = fs::metadata(entry.path().join("ns/net"));
+            if netns.is_ok_and(|metadata| key(metadata) == ours) {
+                found.push(pid);
+            }
+        }
+        Ok(found)
+    }
+
+    /// Writes the host name and the hosts file. The latter is written in place, because it is mounted over a running
+    /// instance's /etc/hosts. Concurrent readers see whole lines, because the old tail is overwritten before
+    /// truncation.
+    pub(crate) fn write_hosts(&self, record: &PodRecord) -> io::Result<()> {
+        fs::write(self.host_name(), host_name(&record.id) + "\n")?;
+        let mut text = hosts(record);
+        let length = text.len();
+        let path = self.hosts();
+        let mut file = File::options()
+            .create(true)
+            .write(true)
+            .truncate(false)
+            .open(path)?;
+        let before = usize::try_from(file.metadata()?.len()).unwrap_or(length);
+        text.extend(std::iter::repeat_n('\n', before.saturating_sub(length)));
+        file.write_all(text.as_bytes())?;
+        file.set_len(length as u64)
+    }
+
+    /// Its private directories below `data`; makes them when they are not there.
+    pub(crate) fn private(&self, data: &Path) -> io::Result<PathBuf> {
+        let link = self.dir.join("private");
+        if let Ok(made) = fs::read_link(&link) {
+            return Ok(made);
+        }
+        let dir = data.join(PRIVATE).join(&self.name);
+        // The link comes first: what it names is removed with the pod.
+        symlink(&dir, &link)?;
+        private_dirs::make(&dir)?;
+        Ok(dir)
+    }
+
+    /// Writes the identity file: service, instance and epoch.
+    pub(crate) fn write_identity(&self, record: &PodRecord) -> io::Result<()> {
+        let identity_dir = self.identity_dir();
+        let file = identity(&identity_dir);
+        fs::create_dir_all(&identity_dir)?;
+        fs::write(&file, serde_json::to_vec(&record.id)?)?;
+        // For whatever user it runs as.
+        fs::set_permissions(&identity_dir, fs::Permissions::from_mode(0o755))?;
+        fs::set_permissions(&file, fs::Permissions::from_mode(0o444))
+    }
+
+    pub(crate) fn identity_dir(&self) -> PathBuf {
+        self.dir.join("about")
+    }
+
+    /// Removes the folder with all that is in it; succeeds when it is gone.
+    pub(crate) fn remove(&self) -> io::Result<()> {
+        let netns = self.netns();
+        if is_netns(&netns) {
+            umount2(&netns, MntFlags::MNT_DETACH)?;
+        }
+        if let Err(error) = self.drain_output().and(self.archive_logs()) {
+            tracing::debug!(pod = self.name, %error, "failed to archive an instance's logs");
+        }
+        if let Ok(private) = fs::read_link(self.dir.join("private")) {
+            remove_all(&private)?;
+        }
+        remove_all(&self.dir)
+    }
+}
+
+/// Removes private directories without a pod; a reboot may have cleared the run directory.
+pub(crate) fn sweep(pods: &Path, data: &Path) -> io::Result<()> {
+    let Ok(entries) = fs::read_dir(data.join(PRIVATE)) else {
+        return Ok(());
+    };
+    for entry in entries.flatten() {
+        if !pods.join(entry.file_name()).exists() {
+            remove_all(&entry.path())?;
+        }
+    }
+    Ok(())
+}
+
+/// The path of the identity file as an instance sees it.
+pub(crate) fn identity(pods: &Path) -> PathBuf {
+    pods.join("identity")
+}
+
+/// The name of an instance's host: its service and number, as far as the kernel takes them.
+pub(crate) fn host_name(id: &InstanceId) -> String {
+    /// `HOST_NAME_MAX` of limits.h, and what one label of a domain name may have.
+    const MAX_BYTES: usize = 63;
+    let number = format!("-{}", id.instance);
+    let service = id.service.rsplit('/').next().unwrap_or_default();
+    let end = service.len().min(MAX_BYTES - number.len());
+    format!("{}{number}", service.get(..end).unwrap_or_default())
+}
+
+fn hosts(record: &PodRecord) -> String {
+    let mut text = String::from("127.0.0.1 localhost\n::1 localhost ip6-localhost\n");
+    let own = host_name(&record.id);
+    // A linked service may have this very name, and a resolver would return the addresses of both lines.
+    if !record
+        .run
+        .hosts
+        .iter()
+        .any(|line| line.names.contains(&own))
+    {
+        for address in &record.addresses {
+            text += &format!("{address} {own}\n");
+        }
+    }
+    for line in &record.run.hosts {
+        text += &format!("{} {}\n", line.address, line.names.join(" "));
+    }
+    text
+}

@@ -1,0 +1,7 @@
+//! Starts programs in an instance, through helper processes.
+
+pub(crate) mod enter;
+mod environment;
+pub(crate) mod fence;
+pub(crate) mod launch;
+pub(crate) mod spawn;

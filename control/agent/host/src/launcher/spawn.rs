@@ -1,0 +1,251 @@
+//! Starts an instance's process. A single-writer instance, a job or a container runs under a fence (`fence.rs`), which
+//! the rest of the driver treats as the instance's process.
+
+use std::{
+    os::unix::process::CommandExt,
+    path::{Path, PathBuf},
+    process::Child,
+};
+
+use control_model::goal::Writers;
+use nix::sched::{CloneFlags, unshare};
+
+use super::{
+    environment::{container_environment, environment, secret_variables},
+    fence::FenceOrder,
+    launch::{Launch, helper_command, send_order},
+};
+use crate::{
+    container::{
+        Container, image_volumes,
+        rootfs::{ImageView, reset_layer},
+    },
+    error::{SpawnError, failed_to},
+    instance::{
+        job::Job,
+        pod::{ContainerRecord, Pod, PodRecord, host_name},
+        program::{command_line, stop_signal},
+        sandbox::Sandbox,
+    },
+    linux::{
+        netns::on_thread,
+        process::{Process, stat},
+    },
+    shared::Shared,
+    storage::{
+        account::Account,
+        mounts::{MountedFile, volumes},
+        secrets,
+        volumes::{Covered, Seed},
+    },
+};
+
+/// Starts the instance's command in its network namespace and its sandbox.
+pub(crate) fn start(
+    shared: &Shared,
+    pod: &Pod,
+    record: &PodRecord,
+) -> Result<(Child, Process), SpawnError> {
+    // It waits until its secrets are set.
+    secret_variables(record).map_err(SpawnError::Transient)?;
+    let output = shared.recorder.pipe(pod);
+    let output = output.map_err(failed_to("open the pipe to its log"))?;
+    let errors = output.try_clone();
+    let errors = errors.map_err(failed_to("open the pipe to its log"))?;
+    let written = pod
+        .write_hosts(record)
+        .and_then(|()| pod.write_identity(record));
+    written.map_err(failed_to("write its hosts and identity files"))?;
+    let runtime = &record.run.runtime;
+    let private = pod.private(&shared.data);
+    let private = private.map_err(failed_to("make its private directories"))?;
+    let launch = match &record.container {
+        Some(container) => container_launch(shared, pod, record, container, private)?,
+        None => host_launch(shared, pod, record, private)?,
+    };
+    let lease = (record.run.writers == Writers::One).then(|| shared.lease.clone());
+    let job = (!runtime.restart.is_always()).then(|| shared.job(pod));
+    let is_fenced = lease.is_some() || job.is_some() || record.container.is_some();
+    let verb = if is_fenced { "fence" } else { "launch" };
+    let helper = helper_command(&shared.weft, verb, pod.name());
+    let (mut command, socket) = helper.map_err(failed_to("make its process"))?;
+    command.stdout(output).stderr(errors).process_group(0);
+    let spawned = on_thread(|| {
+        pod.enter()?;
+        if is_fenced {
+            // The next process that this thread makes is the first of a namespace.
+            unshare(CloneFlags::CLONE_NEWPID)?;
+        }
+        command.spawn()
+    });
+    drop(command); // And with it the process's end of the socket.
+    let mut child = spawned.map_err(failed_to("make its process"))?;
+    let pid = i32::try_from(child.id()).expect("the kernel's pids are below 2^22");
+    // A process that has ended already is a zombie until it is waited for, so its stat is there.
+    let start = stat(pid).map_or(0, |stat| stat.start);
+    let process = Process { pid, start };
+    let send = || {
+        if !is_fenced {
+            return send_order(socket, &launch);
+        }
+        shared.cgroups.keep(child.id());
+        // Persist before sending the order, so that the next agent finds every single-writer instance after a crash. A
+        // fence without an order exits by itself.
+        let started = PodRecord {
+            starts: record.starts + 1,
+            is_serving: false,
+            process: Some(process),
+            ..record.clone()
+        };
+        pod.save_record(&started)
+            .map_err(failed_to("save its record"))?;
+        if let Some(job) = &job {
+            job.begin(record).map_err(failed_to("record its start"))?;
+        }
+        let order = FenceOrder {
+            launch,
+            node: record.node.clone(),
+            lease,
+            exit: job.as_ref().map(Job::exit_path),
+            stop_signal: stop_signal(&record.run, record.image().map(|image| &image.config)),
+            grace: FenceOrder::grace(&record.run),
+        };
+        send_order(socket, &order)
+    };
+    if let Err(reason) = send() {
+        // It may have ended by itself.
+        let _ = child.kill().and_then(|()| child.wait());
+        if let Some(Err(error)) = job.as_ref().map(Job::remove) {
+            tracing::warn!(pod = pod.name(), %error, "failed to remove the state files of a job that did not start");
+        }
+        return Err(match reason {
+            // The runtime shares the instance's memory limit.
+            SpawnError::Transient(reason) => {
+                SpawnError::Transient(shared.describe_exit(pod, &record.run, reason))
+            }
+            permanent => permanent,
+        });
+    }
+    Ok((child, process))
+}
+
+/// The order for a program of the host.
+fn host_launch(
+    shared: &Shared,
+    pod: &Pod,
+    record: &PodRecord,
+    private: PathBuf,
+) -> Result<Launch, SpawnError> {
+    let run = &record.run;
+    let account = run.runtime.user.as_deref().map(Account::find).transpose();
+    let account = account.map_err(SpawnError::Permanent)?;
+    let user = account.as_ref().map(Account::owner);
+    let covered = |path: &Path| Ok(Covered::Host(path.to_owned()));
+    let volumes = volumes(&shared.volumes, (&record.id, run), user, &private, covered)?;
+    Ok(Launch {
+        command: command_line(run, None),
+        env: environment(&shared.pods, record),
+        working_dir: run.runtime.working_dir.clone(),
+        sandbox: Sandbox {
+            volumes,
+            account,
+            ..sandbox(shared, pod, record, private)
+        },
+        container: None,
+    })
+}
+
+/// The order for a container whose image is on this machine. Empties its writable layer.
+fn container_launch(
+    shared: &Shared,
+    pod: &Pod,
+    record: &PodRecord,
+    container: &ContainerRecord,
+    private: PathBuf,
+) -> Result<Launch, SpawnError> {
+    let (run, runtime) = (&record.run, &record.run.runtime);
+    let image = container
+        .image
+        .clone()
+        .expect("the supervisor has pulled it");
+    let command = command_line(run, Some(&image.config));
+    if command.is_empty() {
+        let reason = "the image has no entrypoint or command: give the service an entrypoint";
+        return Err(SpawnError::Permanent(reason.to_owned()));
+    }
+    let layer = private.join("layer");
+    let view = reset_layer(&layer).and_then(|()| ImageView::open(&image, &layer));
+    let view = view.map_err(failed_to("mount its image"))?;
+    let account = image_account(&view, runtime.user.as_deref().unwrap_or(&image.config.user))?;
+    let seed = |path: &Path| {
+        let (dir, user) = (view.dir(path)?, account.owner());
+        Ok(Seed::new(dir, user))
+    };
+    let user = runtime.user.as_ref().map(|_| account.owner());
+    let covered = |path: &Path| seed(path).map(Covered::Image);
+    let volumes = volumes(&shared.volumes, (&record.id, run), user, &private, covered)?;
+    let image_volumes = image_volumes::prepare((&image, &view), run, account.owner(), &private);
+    let image_volumes = image_volumes.map_err(failed_to("make a volume of its image"))?;
+    let (_, devices) = shared
+        .containers
+        .assign_gpus(pod.name(), run.requests.gpus)?;
+    let dir = runtime
+        .working_dir
+        .as_deref()
+        .unwrap_or(&image.config.working_dir);
+    Ok(Launch {
+        command,
+        env: container_environment(record, &image.config, &account),
+        working_dir: Some(format!("/{}", dir.trim_start_matches('/'))),
+        sandbox: Sandbox {
+            volumes,
+            account: Some(account),
+            ..sandbox(shared, pod, record, private)
+        },
+        container: Some(Container {
+            bundle: pod.bundle(container),
+            image,
+            layer,
+            image_volumes,
+            is_read_only: runtime.read_only_root,
+            devices,
+        }),
+    })
+}
+
+fn image_account(view: &ImageView, user: &str) -> Result<Account, SpawnError> {
+    let read = |path: &str| {
+        view.read(Path::new(path))
+            .map_err(|error| format!("user: {error}"))
+    };
+    let find = || Account::in_image(user, &read("/etc/passwd")?, &read("/etc/group")?);
+    find().map_err(SpawnError::Permanent)
+}
+
+/// The instance's sandbox with its cgroups and files, but without volumes and user.
+fn sandbox(shared: &Shared, pod: &Pod, record: &PodRecord, private: PathBuf) -> Sandbox {
+    let runtime = &record.run.runtime;
+    let files = runtime.files.iter().map(|file| MountedFile {
+        path: file.path.clone(),
+        content: file.content.clone().into_bytes(),
+        mode: file.mode,
+    });
+    // Without a configured user the command may switch users itself. Only the instance sees these files.
+    let mode = if runtime.user.is_some() { 0o400 } else { 0o444 };
+    let mut requests = record.run.requests;
+    if runtime.uncapped_memory {
+        // A cgroup uses the request only as its default limit.
+        requests.memory = Default::default();
+    }
+    Sandbox {
+        pods: shared.pods.clone(),
+        pod: pod.name().to_owned(),
+        host: host_name(&record.id),
+        data: shared.data.clone(),
+        private,
+        groups: shared.cgroups.make(pod.name(), requests, runtime.limits),
+        volumes: Vec::new(),
+        files: files.chain(secrets::files(&record.run, mode)).collect(),
+        account: None,
+    }
+}

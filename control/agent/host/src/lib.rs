@@ -1,0 +1,350 @@
+//! The local driver: an instance is a process or a container on this machine, in a network namespace of its own that
+//! `weft-cni` attaches by the CNI protocol.
+//!
+//! ```text
+//!  run, stop, forget --> LocalDriver --> supervisor, a thread each --> launcher --> process or container
+//!                             '---- statuses <-- shared <--'
+//!
+//!  helper processes:  launch  enters the sandbox and executes the instance's program, or starts its container
+//!                     enter   executes a probe's or a user's command inside it
+//!                     fence   stops a single writer at lease expiry; records a job's exit; is a container's parent
+//!                     output  copies the output of all instances into their logs
+//! ```
+//!
+//! A node is a network namespace of this machine, or the machine's own. Instances outlive the agent: all that
+//! is needed to take one over is in its folder. One driver works on a run directory at a time.
+#![forbid(unsafe_code)]
+
+mod access;
+mod admission;
+pub mod config;
+mod container;
+mod error;
+mod instance;
+mod launcher;
+mod linux;
+pub mod network;
+mod oci;
+mod setup;
+mod shared;
+mod storage;
+mod supervisor;
+
+use std::{
+    collections::BTreeMap,
+    fs::File,
+    sync::{
+        Arc, Mutex, MutexGuard, PoisonError,
+        atomic::{AtomicBool, Ordering},
+        mpsc::{Sender, channel},
+    },
+    thread::JoinHandle,
+    time::{Duration, Instant},
+};
+
+use control_model::{assignment::Run, name::InstanceId, publish::Publication, volume::VolumeId};
+use nix::fcntl::Flock;
+use tokio::sync::watch;
+use weft_agent_driver::{
+    Driver, Families, Hosts, InstanceAccess, State, Status, Statuses, VolumeList,
+    health::Plan,
+    lifecycle::{self, Lifecycle},
+};
+
+use self::{
+    access::LocalAccess,
+    admission::admit,
+    instance::pod::{Pod, PodRecord},
+    linux::orphans::SignalledSet,
+    network::Network,
+    setup::{Opened, adopt},
+    shared::Shared,
+    supervisor::Supervisor,
+};
+pub use self::{
+    instance::output::{OutputError, record},
+    launcher::{
+        enter::enter,
+        fence::{FenceError, fence},
+        launch::{LaunchError, launch},
+    },
+    setup::{AgentPaths, LocalError},
+};
+use crate::config::LocalConfig;
+
+/// Supervisors have shallow call stacks.
+const SUPERVISOR_STACK_BYTES: usize = 256 << 10;
+
+/// Runs instances as processes and containers.
+#[derive(Debug)]
+pub struct LocalDriver {
+    shared: Arc<Shared>,
+    supervisors: Mutex<BTreeMap<InstanceId, SupervisorHandle>>,
+    /// The run directory's and the data directory's; held as long as the driver lives.
+    _locks: [Flock<File>; 2],
+}
+
+/// The driver's end of a supervisor.
+#[derive(Debug)]
+struct SupervisorHandle {
+    stops: Sender<Duration>,
+    stopping: Arc<AtomicBool>,
+    pending_run: Arc<Mutex<Option<Run>>>,
+    thread: JoinHandle<()>,
+}
+
+impl LocalDriver {
+    /// Takes over the run directory with everything that runs in it.
+    ///
+    /// # Errors
+    /// If a directory cannot be used or another agent works on it, or the plugin is not there.
+    pub fn open(config: &LocalConfig, paths: AgentPaths) -> Result<Self, LocalError> {
+        let Opened {
+            shared,
+            locks,
+            pods,
+        } = setup::open(config, paths)?;
+        let driver = Self {
+            shared,
+            supervisors: Mutex::default(),
+            _locks: locks,
+        };
+        for pod in pods {
+            if let Some((record, lifecycle)) = adopt::adopt(&driver.shared, &pod) {
+                driver.spawn(pod, record, lifecycle);
+            }
+        }
+        Ok(driver)
+    }
+
+    fn spawn(&self, pod: Pod, record: PodRecord, lifecycle: Lifecycle) {
+        let id = record.id.clone();
+        let status = Status {
+            node: record.node.clone(),
+            state: lifecycle.state(),
+            life: record.starts,
+            reason: lifecycle.reason().to_owned(),
+            families: record.families,
+            image: record.image_status(),
+        };
+        let (stops, stop_orders) = channel();
+        let stopping = Arc::new(AtomicBool::new(false));
+        let pending_run = Arc::<Mutex<_>>::default();
+        let grace = record.run.runtime.grace_s;
+        let grace = grace.map_or(lifecycle::GRACE, |s| Duration::from_secs(s.into()));
+        let signalled = record.kill_deadline.and(record.process);
+        let signalled = SignalledSet::of(signalled.map(|process| process.pid));
+        let supervisor = Supervisor {
+            lifecycle: lifecycle.with_probes(Plan::of(&record.run.runtime), grace),
+            shared: self.shared.clone(),
+            pod,
+            record,
+            stops: stop_orders,
+            stopping: stopping.clone(),
+            pending_run: pending_run.clone(),
+            child: None,
+            is_in_netns: false,
+            probes: Vec::new(),
+            pulls: Default::default(),
+            signalled,
+        };
+        self.shared.publish(&id, status);
+        let spawned = std::thread::Builder::new()
+            .name("supervisor".to_owned())
+            .stack_size(SUPERVISOR_STACK_BYTES)
+            .spawn(move || supervisor.run());
+        match spawned {
+            Ok(thread) => {
+                let handle = SupervisorHandle {
+                    stops,
+                    stopping,
+                    pending_run,
+                    thread,
+                };
+                self.supervisors().insert(id, handle);
+            }
+            Err(error) => {
+                self.refuse(
+                    &id,
+                    "",
+                    format!("failed to start the instance's supervisor: {error}"),
+                );
+            }
+        }
+    }
+
+    fn refuse(&self, id: &InstanceId, node: &str, reason: String) {
+        let status = Status {
+            node: node.to_owned(),
+            state: State::Refused,
+            life: self.shared.starts(id),
+            reason,
+            families: Families::BOTH,
+            image: Default::default(),
+        };
+        self.shared.publish(id, status);
+    }
+
+    fn supervisors(&self) -> MutexGuard<'_, BTreeMap<InstanceId, SupervisorHandle>> {
+        self.supervisors
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Driver for LocalDriver {
+    fn run(&self, id: &InstanceId, node: &str, run: &Run) {
+        let is_live = |status: Status| !matches!(status.state, State::Gone | State::Refused);
+        if self.shared.status(id).is_some_and(is_live) {
+            if let Some(handle) = self.supervisors().get(id) {
+                let pending_run = handle.pending_run.lock();
+                *pending_run.unwrap_or_else(PoisonError::into_inner) = Some(run.clone());
+            }
+            return;
+        }
+        let pod = match Pod::of(&self.shared.pods, id) {
+            Ok(pod) => pod,
+            Err(reason) => return self.refuse(id, node, reason),
+        };
+        match self.shared.job(&pod).completed() {
+            Ok(None) => {}
+            Ok(Some((_, status))) => {
+                self.supervisors().remove(id);
+                return self.shared.publish(id, status);
+            }
+            Err(error) => return self.refuse(id, node, error.to_string()),
+        }
+        // Only now: a job that has run is completed, even if it could not start today.
+        let container = match admit(&self.shared, id, node, run) {
+            Ok(container) => container,
+            Err(reason) => return self.refuse(id, node, reason),
+        };
+        let record = PodRecord {
+            id: id.clone(),
+            node: node.to_owned(),
+            run: run.clone(),
+            starts: self.shared.starts(id),
+            is_serving: false,
+            process: None,
+            addresses: Vec::new(),
+            families: Families::BOTH,
+            kill_deadline: None,
+            container,
+        };
+        self.spawn(pod, record, Lifecycle::new(Instant::now()));
+    }
+
+    fn stop(&self, id: &InstanceId, grace: Duration) {
+        let Some(mut status) = self.shared.status(id) else {
+            let gone = Status {
+                node: String::new(),
+                state: State::Gone,
+                life: 0,
+                reason: String::new(),
+                families: Families::BOTH,
+                image: Default::default(),
+            };
+            return self.shared.publish(id, gone);
+        };
+        match status.state {
+            State::Gone => return,
+            State::Refused => status.state = State::Gone,
+            State::Completed(_) if !self.supervisors().contains_key(id) => {
+                status.state = State::Gone
+            }
+            _ => {
+                status.state = State::Stopping;
+                if let Some(handle) = self.supervisors().get(id) {
+                    handle.stopping.store(true, Ordering::Relaxed);
+                    // A supervisor that has exited has published its final status.
+                    if handle.stops.send(grace).is_err() {
+                        return;
+                    }
+                }
+            }
+        }
+        self.shared.publish_unless_gone(id, status);
+    }
+
+    fn forget(&self, id: &InstanceId) {
+        let is_over = self
+            .shared
+            .status(id)
+            .is_some_and(|status| matches!(status.state, State::Gone | State::Refused));
+        if is_over {
+            self.supervisors().remove(id);
+            if let Ok(pod) = Pod::of(&self.shared.pods, id)
+                && let Err(error) = self.shared.job(&pod).remove()
+            {
+                tracing::warn!(pod = pod.name(), %error, "failed to remove a job's state files");
+            }
+            self.shared
+                .statuses
+                .send_if_modified(|statuses| statuses.remove(id).is_some());
+        }
+    }
+
+    fn used(&self) -> BTreeMap<InstanceId, Duration> {
+        let statuses = self.shared.statuses.borrow().clone();
+        let serving = statuses
+            .into_iter()
+            .filter(|(_, status)| status.state == State::Serving);
+        serving
+            .filter_map(|(id, _)| {
+                let pod = Pod::of(&self.shared.pods, &id).ok()?;
+                let used = self.shared.cgroups.used(pod.name())?;
+                Some((id, used))
+            })
+            .collect()
+    }
+
+    fn statuses(&self) -> watch::Receiver<Statuses> {
+        self.shared.statuses.subscribe()
+    }
+
+    fn inside(&self) -> Option<Arc<dyn InstanceAccess>> {
+        Some(Arc::new(LocalAccess(self.shared.clone())))
+    }
+
+    fn hosts(&self) -> Option<watch::Receiver<Hosts>> {
+        Some(self.shared.hosts.subscribe())
+    }
+
+    fn publish(&self, ports: &[Publication]) {
+        let ports: Vec<_> = ports.iter().map(Publication::with_one_vip).collect();
+        for network in self.shared.networks.values() {
+            network.publish(&ports);
+        }
+    }
+
+    fn volumes(&self) -> Option<watch::Receiver<VolumeList>> {
+        Some(self.shared.volumes.subscribe())
+    }
+
+    fn delete_volumes(&self, volumes: &[VolumeId]) {
+        self.shared.volumes.set_unwanted(volumes);
+    }
+}
+
+impl Drop for LocalDriver {
+    /// Ends the supervisors and leaves the instances running.
+    fn drop(&mut self) {
+        self.shared.recorder.close();
+        self.shared.volumes.set_unwanted(&[]);
+        let handles = std::mem::take(&mut *self.supervisors());
+        let threads: Vec<_> = handles
+            .into_values()
+            .map(|handle| {
+                // Do not wait for a running plugin; the next driver finds its leftovers.
+                handle.stopping.store(true, Ordering::Relaxed);
+                handle.thread
+            })
+            .collect();
+        for thread in threads {
+            if thread.join().is_err() {
+                tracing::error!("an instance's supervisor thread panicked");
+            }
+        }
+        self.shared.networks.values().for_each(Network::close);
+    }
+}

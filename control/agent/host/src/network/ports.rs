@@ -1,0 +1,234 @@
+//! Reserves published ports, and names the process that holds a taken one.
+
+use std::{
+    collections::BTreeMap,
+    fs, io,
+    net::{Ipv6Addr, SocketAddr, SocketAddrV6},
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::Instant,
+};
+
+use control_model::{goal::Protocol, publish::Publication};
+use tokio::sync::Semaphore;
+
+use super::{
+    relay::{self, Relay},
+    ruleset::Redirect,
+    taken::{Key, TakenPorts, essential_user},
+};
+
+/// The state column of a listener in `/proc/net/tcp`.
+const LISTEN: &str = "0A";
+
+#[derive(Debug)]
+pub(super) struct Ports {
+    /// Each ordered port's socket, or the reason why it has none.
+    relays: BTreeMap<Key, Result<Relay, String>>,
+    taken: TakenPorts,
+    /// Cached, because finding a port's holder reads every process's descriptors.
+    holders: BTreeMap<Key, String>,
+    /// Shared by all relays, so that clients cannot use up the agent's descriptors and memory.
+    slots: Arc<Semaphore>,
+}
+
+impl Ports {
+    pub(super) fn new(taken_file: &Path) -> Self {
+        Self {
+            relays: BTreeMap::new(),
+            taken: TakenPorts::load(taken_file, Instant::now()),
+            holders: BTreeMap::new(),
+            slots: relay::slots(),
+        }
+    }
+
+    /// Binds the ports that are free, and releases those that are no longer ordered.
+    pub(super) fn reserve(&mut self, publications: &[Publication]) {
+        let mut before = std::mem::take(&mut self.relays);
+        for publication in publications {
+            let key = (publication.protocol, publication.port);
+            if self.relays.contains_key(&key) {
+                continue;
+            }
+            let relay = match before.remove(&key) {
+                Some(Ok(relay)) => Ok(relay),
+                _ => self.open(publication),
+            };
+            if let Ok(relay) = &relay {
+                relay.set_targets(targets(publication));
+            }
+            self.relays.insert(key, relay);
+        }
+        for key in before.into_keys() {
+            self.taken.remove(key);
+        }
+    }
+
+    fn open(&mut self, publication: &Publication) -> Result<Relay, String> {
+        let (key, now) = ((publication.protocol, publication.port), Instant::now());
+        let port = match key {
+            (Protocol::Tcp, port) => format!("TCP port {port}"),
+            (Protocol::Udp, port) => format!("UDP port {port}"),
+        };
+        if let Some(user) = essential_user(key) {
+            return Err(format!(
+                "{port} is reserved for {user} on hosts: publish another port"
+            ));
+        }
+        // A trial bind could itself stand in the way of the returning server.
+        if !(self.taken.contains(key) && has_server(key)) {
+            self.holders.remove(&key);
+            if self.taken.is_kept(key, now) {
+                return Err(format!(
+                    "{port} is reserved for the program that last used it: it opens within a \
+                     minute unless that program binds it again"
+                ));
+            }
+            match bind(publication, self.slots.clone()) {
+                Err(error) if error.kind() == io::ErrorKind::AddrInUse => {}
+                bound => {
+                    self.taken.remove(key);
+                    return bound.map_err(|error| format!("failed to open {port}: {error}"));
+                }
+            }
+        }
+        self.taken.insert(key, now);
+        let find = || holder(key).unwrap_or_else(|| "another program".to_owned());
+        let holder = self.holders.entry(key).or_insert_with(find);
+        Err(format!(
+            "{port} is taken by {holder}: stop it, or publish another port"
+        ))
+    }
+
+    /// Makes the next [`Ports::reserve`] look up the holders again.
+    pub(super) fn forget_holders(&mut self) {
+        self.holders.clear();
+    }
+
+    pub(super) fn error(&self, publication: &Publication) -> Option<&String> {
+        let relay = self.relays.get(&(publication.protocol, publication.port))?;
+        relay.as_ref().err()
+    }
+
+    /// The redirects of the ports that are reserved.
+    pub(super) fn redirects(&self, publications: &[Publication]) -> Vec<Redirect> {
+        let reserved = publications.iter().filter(|it| self.error(it).is_none());
+        let redirects = reserved.flat_map(|publication| {
+            targets(publication).into_iter().map(|target| Redirect {
+                protocol: publication.protocol,
+                address: None,
+                port: publication.port,
+                target,
+            })
+        });
+        redirects.collect()
+    }
+}
+
+/// IPv4 comes first, because more servers listen on it.
+fn targets(publication: &Publication) -> Vec<SocketAddr> {
+    let vips = publication.vips.iter();
+    let mut targets: Vec<_> = vips
+        .map(|vip| SocketAddr::new(*vip, publication.vip_port))
+        .collect();
+    targets.sort();
+    targets
+}
+
+fn bind(publication: &Publication, slots: Arc<Semaphore>) -> io::Result<Relay> {
+    if publication.port == 0 || publication.vips.is_empty() {
+        return Err(io::Error::other(
+            "the request to publish a port lacks the port or the VIP",
+        ));
+    }
+    let any = SocketAddrV6::new(Ipv6Addr::UNSPECIFIED, publication.port, 0, 0);
+    Relay::bind(publication.protocol, any, |_| false, slots)
+}
+
+/// The namespace's sockets of both families (proc_net(5)).
+fn socket_tables(protocol: Protocol) -> String {
+    let names = match protocol {
+        Protocol::Tcp => ["tcp", "tcp6"],
+        Protocol::Udp => ["udp", "udp6"],
+    };
+    let tables = names.map(|name| fs::read_to_string(format!("/proc/thread-self/net/{name}")));
+    tables.into_iter().flatten().collect()
+}
+
+/// True if the port has a TCP listener or a UDP socket.
+fn has_server((protocol, port): Key) -> bool {
+    let suffix = format!(":{port:04X}");
+    socket_tables(protocol).lines().any(|line| {
+        let columns: Vec<_> = line.split_whitespace().take(4).collect();
+        matches!(columns[..], [_, local, _, state]
+            if local.ends_with(&suffix) && (protocol == Protocol::Udp || state == LISTEN))
+    })
+}
+
+/// The name and PID of a process with a socket on that port.
+fn holder((protocol, port): Key) -> Option<String> {
+    let tables = socket_tables(protocol);
+    let link = PathBuf::from(format!("socket:[{}]", socket_inode(&tables, port)?));
+    let pids = fs::read_dir("/proc").ok()?.flatten();
+    let pids = pids.filter_map(|entry| entry.file_name().to_str()?.parse::<u32>().ok());
+    let holders = pids.filter(|pid| {
+        let mut fds = fs::read_dir(format!("/proc/{pid}/fd"))
+            .into_iter()
+            .flatten()
+            .flatten();
+        fds.any(|fd| fs::read_link(fd.path()).is_ok_and(|target| target == link))
+    });
+    // systemd keeps the sockets of the services that it activates.
+    let pid = holders.min_by_key(|pid| (*pid == 1, *pid))?;
+    let name = fs::read(format!("/proc/{pid}/comm")).ok()?;
+    let name = String::from_utf8_lossy(&name);
+    Some(format!("{} (pid {pid})", name.trim_end().escape_debug()))
+}
+
+/// The socket with that local port; a listener if there is one.
+fn socket_inode(tables: &str, port: u16) -> Option<&str> {
+    let suffix = format!(":{port:04X}");
+    let sockets = tables.lines().filter_map(|line| {
+        let columns: Vec<_> = line.split_whitespace().collect();
+        let (local, state, inode) = (*columns.get(1)?, *columns.get(3)?, *columns.get(9)?);
+        (local.ends_with(&suffix) && inode != "0").then_some((state != LISTEN, inode))
+    });
+    sockets.min().map(|(_, inode)| inode)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::TcpListener;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn neither_ssh_nor_a_restarting_server_loses_its_port() {
+        let dir = tempfile::tempdir().unwrap();
+        let server = TcpListener::bind("127.0.0.1:0").unwrap();
+        let orders = [22, server.local_addr().unwrap().port()].map(|port| Publication {
+            service: "default/shop/web".to_owned(),
+            protocol: Protocol::Tcp,
+            port,
+            vips: vec!["127.0.0.1".parse().unwrap()],
+            vip_port: 80,
+        });
+        let file = dir.path().join("taken.json");
+        let mut ports = Ports::new(&file);
+        ports.reserve(&orders);
+        assert!(
+            ports
+                .error(&orders[0])
+                .unwrap()
+                .contains("reserved for SSH")
+        );
+        assert!(ports.error(&orders[1]).unwrap().contains("is taken by"));
+
+        // After a reboot, the agent comes first, and has an instance before it has orders.
+        drop(server);
+        let mut ports = Ports::new(&file);
+        ports.reserve(&[]);
+        ports.reserve(&orders);
+        assert_eq!(ports.redirects(&orders), []);
+    }
+}

@@ -1,0 +1,313 @@
+//! A socket on the node that passes its traffic on, for the cases that NAT cannot serve: another address family, `::1`,
+//! and a server on the loopback. It also keeps other programs from binding its port.
+
+use std::{
+    collections::BTreeMap,
+    io::{self, IoSlice, IoSliceMut},
+    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV6},
+    os::fd::AsRawFd,
+    sync::{Arc, Weak},
+    time::{Duration, Instant},
+};
+
+use control_model::goal::Protocol;
+use nix::{
+    libc::in6_pktinfo,
+    sys::socket::{
+        AddressFamily, Backlog, ControlMessage, ControlMessageOwned, MsgFlags, SockFlag, SockType,
+        SockaddrIn6, bind, getsockname, listen, recvmsg, sendmsg, setsockopt, socket, sockopt,
+    },
+};
+use rustix::process::{Resource, getrlimit};
+use tokio::{
+    io::Interest,
+    net::{TcpListener, TcpStream, UdpSocket},
+    sync::{OwnedSemaphorePermit, Semaphore, watch},
+    task::JoinSet,
+    time::{sleep, timeout},
+};
+
+use super::kernel::Task;
+
+/// Limits per relay. Further connections wait, and a further UDP client replaces the least recent one.
+const MAX_CONNECTIONS: usize = 1_024;
+const MAX_UDP_CLIENTS: usize = 256;
+/// The limit for relays that share their slots. A connection has 16 KiB of buffers.
+const MAX_SLOTS: u64 = 2_048;
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+const UDP_IDLE_TIMEOUT: Duration = Duration::from_secs(120);
+/// The pause after an error such as a lack of file descriptors.
+const RETRY_DELAY: Duration = Duration::from_millis(100);
+const MAX_DATAGRAM_BYTES: usize = 65_535;
+
+/// Turns a datagram that its target refused into an answer for the client; false if there is none.
+pub(super) type Refusal = fn(&mut [u8]) -> bool;
+type Targets = watch::Receiver<Vec<SocketAddr>>;
+
+/// One slot per connection or UDP client. At two descriptors each, they take at most a quarter of the process's.
+pub(super) fn slots() -> Arc<Semaphore> {
+    let descriptors = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
+    Arc::new(Semaphore::new((descriptors / 8).min(MAX_SLOTS) as usize))
+}
+
+#[derive(Debug)]
+pub(super) struct Relay {
+    pub(super) port: u16,
+    targets: watch::Sender<Vec<SocketAddr>>,
+    _task: Task,
+}
+
+impl Relay {
+    /// Binds an address that need not exist yet. `::` stands for all addresses of both families.
+    pub(super) fn bind(
+        protocol: Protocol,
+        address: SocketAddrV6,
+        refusal: Refusal,
+        slots: Arc<Semaphore>,
+    ) -> io::Result<Self> {
+        let kind = match protocol {
+            Protocol::Tcp => SockType::Stream,
+            Protocol::Udp => SockType::Datagram,
+        };
+        let flags = SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK;
+        let socket = socket(AddressFamily::Inet6, kind, flags, None)?;
+        setsockopt(&socket, sockopt::Ipv6V6Only, &false)?;
+        setsockopt(&socket, sockopt::IpFreebind, &true)?;
+        // For TCP this only ignores connections in TIME-WAIT. For UDP it would share the port.
+        setsockopt(&socket, sockopt::ReuseAddr, &(protocol == Protocol::Tcp))?;
+        bind(socket.as_raw_fd(), &SockaddrIn6::from(address))?;
+        let port = getsockname::<SockaddrIn6>(socket.as_raw_fd())?.port();
+        let (targets, current) = watch::channel(Vec::new());
+        let task = match protocol {
+            Protocol::Tcp => {
+                setsockopt(&socket, sockopt::KeepAlive, &true)?;
+                listen(&socket, Backlog::MAXCONN)?;
+                Task::spawn(serve_tcp(
+                    TcpListener::from_std(socket.into())?,
+                    current,
+                    slots,
+                ))
+            }
+            Protocol::Udp => {
+                setsockopt(&socket, sockopt::Ipv6RecvPacketInfo, &true)?;
+                let socket = Arc::new(UdpSocket::from_std(socket.into())?);
+                Task::spawn(serve_udp(socket, current, refusal, slots))
+            }
+        };
+        Ok(Self {
+            port,
+            targets,
+            _task: task,
+        })
+    }
+
+    /// TCP tries the targets in order, and UDP uses the first.
+    pub(super) fn set_targets(&self, targets: Vec<SocketAddr>) {
+        self.targets.send_replace(targets);
+    }
+}
+
+async fn serve_tcp(listener: TcpListener, targets: Targets, slots: Arc<Semaphore>) {
+    let mut connections = JoinSet::new();
+    loop {
+        tokio::select! {
+            Some(_) = connections.join_next() => {}
+            accepted = listener.accept(), if connections.len() < MAX_CONNECTIONS => match accepted {
+                Ok((client, _)) => match slots.clone().try_acquire_owned() {
+                    Ok(slot) => _ = connections.spawn(connect(client, targets.borrow().clone(), slot)),
+                    Err(_) => reset(&client),
+                },
+                Err(_) => sleep(RETRY_DELAY).await,
+            },
+        }
+    }
+}
+
+async fn connect(mut client: TcpStream, targets: Vec<SocketAddr>, _slot: OwnedSemaphorePermit) {
+    for target in targets {
+        if let Ok(Ok(mut server)) = timeout(CONNECT_TIMEOUT, TcpStream::connect(target)).await {
+            let _ = client.set_nodelay(true).and(server.set_nodelay(true));
+            if tokio::io::copy_bidirectional(&mut client, &mut server)
+                .await
+                .is_ok()
+            {
+                return;
+            }
+            break;
+        }
+    }
+    reset(&client);
+}
+
+/// Makes the close a reset, so that the client does not take a failure for the end of the data.
+fn reset(client: &TcpStream) {
+    let linger = nix::libc::linger {
+        l_onoff: 1,
+        l_linger: 0,
+    };
+    let _ = setsockopt(client, sockopt::Linger, &linger);
+}
+
+/// A UDP client and the local address that it sent to, which must be the source of its answers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Client {
+    remote: SocketAddrV6,
+    local: [u8; 16],
+}
+
+impl Client {
+    fn receive(socket: &UdpSocket, buffer: &mut [u8]) -> io::Result<(Self, usize)> {
+        let (mut data, mut control) = ([IoSliceMut::new(buffer)], nix::cmsg_space!(in6_pktinfo));
+        let (fd, flags) = (socket.as_raw_fd(), MsgFlags::empty());
+        let message = recvmsg::<SockaddrIn6>(fd, &mut data, Some(&mut control), flags)?;
+        let local = message.cmsgs()?.find_map(|control| match control {
+            ControlMessageOwned::Ipv6PacketInfo(info) => Some(info.ipi6_addr.s6_addr),
+            _ => None,
+        });
+        let (remote, local) = message
+            .address
+            .zip(local)
+            .ok_or(io::ErrorKind::InvalidData)?;
+        let remote = remote.into();
+        Ok((Self { remote, local }, message.bytes))
+    }
+
+    fn send(self, socket: &UdpSocket, datagram: &[u8]) {
+        let info = in6_pktinfo {
+            ipi6_addr: nix::libc::in6_addr {
+                s6_addr: self.local,
+            },
+            ipi6_ifindex: 0,
+        };
+        let (data, control) = (
+            [IoSlice::new(datagram)],
+            [ControlMessage::Ipv6PacketInfo(&info)],
+        );
+        let to = SockaddrIn6::from(self.remote);
+        // A datagram may be lost.
+        let _ = sendmsg(
+            socket.as_raw_fd(),
+            &data,
+            &control,
+            MsgFlags::empty(),
+            Some(&to),
+        );
+    }
+}
+
+/// One client's socket towards the target.
+struct Upstream {
+    target: SocketAddr,
+    /// The task owns it, so that it closes when the client is idle.
+    socket: Weak<UdpSocket>,
+    used: Instant,
+    answers: Task,
+}
+
+impl Upstream {
+    async fn open(
+        target: SocketAddr,
+        client: Client,
+        front: Arc<UdpSocket>,
+        slots: Arc<Semaphore>,
+    ) -> io::Result<Self> {
+        let slot = slots.try_acquire_owned().map_err(io::Error::other)?;
+        let any = match target {
+            SocketAddr::V4(_) => IpAddr::from(Ipv4Addr::UNSPECIFIED),
+            SocketAddr::V6(_) => IpAddr::from(Ipv6Addr::UNSPECIFIED),
+        };
+        let back = Arc::new(UdpSocket::bind(SocketAddr::new(any, 0)).await?);
+        back.connect(target).await?;
+        let socket = Arc::downgrade(&back);
+        let answers = Task::spawn(async move {
+            let _slot = slot;
+            while let Ok(Ok(())) = timeout(UDP_IDLE_TIMEOUT, back.readable()).await {
+                // Idle clients hold no buffer.
+                let mut buffer = vec![0; MAX_DATAGRAM_BYTES];
+                if let Ok(length) = back.try_recv(&mut buffer) {
+                    client.send(&front, &buffer[..length]);
+                }
+                tokio::task::yield_now().await;
+            }
+        });
+        Ok(Self {
+            target,
+            socket,
+            used: Instant::now(),
+            answers,
+        })
+    }
+}
+
+async fn serve_udp(
+    socket: Arc<UdpSocket>,
+    targets: Targets,
+    refusal: Refusal,
+    slots: Arc<Semaphore>,
+) {
+    let mut upstreams = BTreeMap::<Client, Upstream>::new();
+    let mut buffer = vec![0; MAX_DATAGRAM_BYTES];
+    loop {
+        let receive = || Client::receive(&socket, &mut buffer);
+        let Ok((client, length)) = socket.async_io(Interest::READABLE, receive).await else {
+            sleep(RETRY_DELAY).await;
+            continue;
+        };
+        let Some(target) = targets.borrow().first().copied() else {
+            continue;
+        };
+        upstreams.retain(|_, it| it.target == target && !it.answers.is_finished());
+        let upstream = match upstreams.remove(&client) {
+            Some(upstream) => Ok(upstream),
+            None => {
+                if (upstreams.len() >= MAX_UDP_CLIENTS || slots.available_permits() == 0)
+                    && let Some((&oldest, _)) = upstreams.iter().min_by_key(|(_, it)| it.used)
+                {
+                    upstreams.remove(&oldest);
+                    // Its task frees the slot when it next runs.
+                    tokio::task::yield_now().await;
+                }
+                Upstream::open(target, client, socket.clone(), slots.clone()).await
+            }
+        };
+        let Ok(mut upstream) = upstream else {
+            continue;
+        };
+        let Some(back) = upstream.socket.upgrade() else {
+            continue;
+        };
+        let datagram = &mut buffer[..length];
+        let _ = back.send(datagram).await;
+        // The loopback refuses before `send` returns.
+        if back.take_error().is_ok_and(|error| error.is_some()) && refusal(datagram) {
+            client.send(&socket, datagram);
+        }
+        upstream.used = Instant::now();
+        upstreams.insert(client, upstream);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::AsyncReadExt;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn relays_that_share_their_slots_refuse_a_connection_beyond_them() {
+        let server = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let slots = Arc::new(Semaphore::new(1));
+        let relays = [(); 2].map(|()| {
+            let address = SocketAddrV6::new(Ipv4Addr::LOCALHOST.to_ipv6_mapped(), 0, 0, 0);
+            let relay = Relay::bind(Protocol::Tcp, address, |_| false, slots.clone()).unwrap();
+            relay.set_targets(vec![server.local_addr().unwrap()]);
+            relay
+        });
+        let call = |relay: &Relay| TcpStream::connect((Ipv4Addr::LOCALHOST, relay.port));
+        let _first = call(&relays[0]).await.unwrap();
+        let _served = server.accept().await.unwrap();
+        let second = async { call(&relays[1]).await?.read_u8().await };
+        let ended = timeout(Duration::from_secs(60), second).await.unwrap();
+        assert_eq!(ended.unwrap_err().kind(), io::ErrorKind::ConnectionReset);
+    }
+}

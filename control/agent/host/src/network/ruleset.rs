@@ -1,0 +1,222 @@
+//! The nftables table `inet weft`, which is replaced in one transaction.
+
+use std::{
+    io,
+    net::{IpAddr, SocketAddr},
+};
+
+use control_model::goal::Protocol;
+
+use super::{
+    filter::REPLY_MARK,
+    forwarding::{Forwarding, forced_ipv6_links},
+    host::{Host, LINK_PREFIX, Mesh, is_plain_name},
+    program,
+    veth::GATEWAY,
+};
+
+pub(super) const TABLE: &str = "weft";
+
+/// Destination NAT of a local port, within the family of its target.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Redirect {
+    pub(super) protocol: Protocol,
+    /// `None` stands for all of the node's addresses.
+    pub(super) address: Option<IpAddr>,
+    pub(super) port: u16,
+    pub(super) target: SocketAddr,
+}
+
+impl Redirect {
+    /// True if it applies to a new flow to this local address.
+    pub(super) fn matches(&self, protocol: Protocol, to: SocketAddr) -> bool {
+        let is_routable = match to.ip() {
+            IpAddr::V4(_) => true,
+            IpAddr::V6(address) => !address.is_loopback() && !address.is_unicast_link_local(),
+        };
+        (protocol, to.port(), to.is_ipv4()) == (self.protocol, self.port, self.target.is_ipv4())
+            && self.address.map_or(is_routable, |own| own == to.ip())
+    }
+
+    fn rule(&self) -> String {
+        let Self { port, target, .. } = self;
+        let family = family(target.ip());
+        let to = match (self.address, target) {
+            (Some(address), _) => format!("{family} daddr {address}"),
+            (None, SocketAddr::V4(_)) => "meta nfproto ipv4".to_owned(),
+            // The kernel routes no packet from these scopes into the mesh. The port's relay takes them.
+            (None, SocketAddr::V6(_)) => "ip6 daddr != { ::1, fe80::/10 }".to_owned(),
+        };
+        let port = match self.protocol {
+            // Conntrack also takes a connection in mid-stream for new, such as one that the relay accepted.
+            Protocol::Tcp => format!("tcp dport {port} tcp flags & (syn | ack) == syn"),
+            Protocol::Udp => format!("udp dport {port}"),
+        };
+        format!("{to} {port} dnat {family} to {target}")
+    }
+}
+
+fn family(address: IpAddr) -> &'static str {
+    if address.is_ipv4() { "ip" } else { "ip6" }
+}
+
+/// The table's chains.
+pub(super) fn render(
+    host: &Host,
+    mesh: &Mesh,
+    forwarding: &Forwarding,
+    redirects: &[Redirect],
+) -> String {
+    let own = format!("\"{LINK_PREFIX}*\"");
+    let mut forward = vec![
+        // NAT skips invalid packets, which would leave with the instance's address.
+        format!("iifname {own} ct state invalid drop"),
+        format!("iifname {own} tcp flags syn tcp option maxseg size set rt mtu"),
+        format!("oifname {own} tcp flags syn tcp option maxseg size set rt mtu"),
+        format!("oifname {own} ct direction reply accept"),
+        format!("iifname {own} oifname {own} reject with icmpx type admin-prohibited"),
+        format!("oifname {own} drop"),
+    ];
+    let mut masquerade = Vec::new();
+    if let Some(link) = &mesh.link {
+        forward.extend([
+            format!("oifname \"{link}\" ct status dnat accept"),
+            format!("iifname \"{link}\" ct status dnat accept"),
+            format!("iifname {own} oifname \"{link}\" drop"),
+        ]);
+        masquerade.push(format!("oifname \"{link}\" ct status dnat masquerade"));
+    }
+    forward.push(format!("iifname {own} accept"));
+    forward.extend(router_guard(host, forwarding));
+    masquerade.push(format!("iifname {own} masquerade"));
+
+    let mut leave = vec![format!(
+        "oifname {own} ct direction reply meta mark set {REPLY_MARK:#x}"
+    )];
+    // If the mesh's routes are gone, a published port must not lead to the default route.
+    leave.extend(mesh.link.iter().flat_map(|link| {
+        mesh.prefixes.iter().map(move |prefix| {
+            let to = format!("{} daddr {prefix}", family(prefix.addr()));
+            format!("{to} oifname != \"{link}\" ct status dnat ct direction original drop")
+        })
+    }));
+
+    let to_ports = || vec!["fib daddr type local jump ports".to_owned()];
+    let input = vec![format!(
+        "ip daddr {GATEWAY} iifname != {own} iifname != \"lo\" drop"
+    )];
+    // NAT comes after that of others (-100), whose ports may have no socket, like Kubernetes' node ports.
+    let chains = [
+        ("ports", "", redirects.iter().map(Redirect::rule).collect()),
+        (
+            "prerouting",
+            "type nat hook prerouting priority -50;",
+            to_ports(),
+        ),
+        ("output", "type nat hook output priority -50;", to_ports()),
+        ("input", "type filter hook input priority 0;", input),
+        ("forward", "type filter hook forward priority 0;", forward),
+        (
+            "postrouting",
+            "type nat hook postrouting priority 100;",
+            masquerade,
+        ),
+        (
+            "leave",
+            "type filter hook postrouting priority 1000;",
+            leave,
+        ),
+    ];
+    let chain = |(name, hook, rules): (&str, &str, Vec<String>)| {
+        format!("chain {name} {{\n{hook}\n{}\n}}\n", rules.join("\n"))
+    };
+    chains.map(chain).concat()
+}
+
+/// Drops the packets that the host would not forward without Weft.
+fn router_guard(host: &Host, forwarding: &Forwarding) -> Vec<String> {
+    let mut rules = Vec::new();
+    let links = forwarding.ipv4_links.iter();
+    rules.extend(links.map(|link| format!("meta nfproto ipv4 iifname \"{link}\" drop")));
+    if forwarding.has_ipv6 {
+        let forced = forced_ipv6_links(host).into_iter();
+        let others: String = forced
+            .map(|link| format!("iifname != \"{link}\" "))
+            .collect();
+        rules.push(format!("meta nfproto ipv6 {others}drop"));
+    }
+    if rules.is_empty() {
+        return rules;
+    }
+    // With br_netfilter, bridged frames pass this hook too. Only routed ones are addressed to the bridge itself.
+    let bridges = host.links.iter().filter(|(name, _)| is_plain_name(name));
+    let bridged = bridges.filter_map(|(name, link)| {
+        let mac = link.bridge_mac.as_ref()?.iter();
+        let mac: Vec<_> = mac.map(|byte| format!("{byte:02x}")).collect();
+        Some(format!(
+            "iifname \"{name}\" ether daddr != {} accept",
+            mac.join(":")
+        ))
+    });
+    // Docker may start while no agent runs that would lift the guard. Replies and others' NAT open no way by themselves.
+    let foreign = ["ct direction reply accept", "ct status dnat accept"].map(str::to_owned);
+    bridged.chain(foreign).chain(rules).collect()
+}
+
+/// The table as it was last written.
+#[derive(Debug, Default)]
+pub(super) struct Table {
+    /// Our chains, and nft's listing of them.
+    written: Option<(String, String)>,
+}
+
+impl Table {
+    /// Forgets the last write if somebody has changed the table since.
+    pub(super) async fn verify(&mut self) {
+        if let Some((_, listing)) = &self.written
+            && list().await.ok().as_ref() != Some(listing)
+        {
+            tracing::warn!("the nftables table inet {TABLE} was changed or removed: restoring it");
+            self.written = None;
+        }
+    }
+
+    /// Writes the table unless it has these chains; true if it wrote.
+    pub(super) async fn ensure(&mut self, chains: String) -> io::Result<bool> {
+        if self
+            .written
+            .as_ref()
+            .is_some_and(|(written, _)| *written == chains)
+        {
+            return Ok(false);
+        }
+        if program::find("nft").is_none() {
+            return Err(io::Error::other(
+                "the program nft is missing: install the package nftables",
+            ));
+        }
+        self.written = None;
+        delete_and(&format!("table inet {TABLE} {{\n{chains}}}\n")).await?;
+        self.written = Some((chains, list().await?));
+        Ok(true)
+    }
+
+    pub(super) async fn remove(&mut self) -> io::Result<()> {
+        self.written = None;
+        // Without nft, or a kernel that has nftables, there is no table.
+        match list().await {
+            Ok(_) => delete_and("").await,
+            Err(_) => Ok(()),
+        }
+    }
+}
+
+async fn list() -> io::Result<String> {
+    program::run("nft", &["list", "table", "inet", TABLE], "").await
+}
+
+async fn delete_and(script: &str) -> io::Result<()> {
+    // Adding it first makes the deletion succeed if there is none.
+    let script = format!("add table inet {TABLE}\ndelete table inet {TABLE}\n{script}");
+    program::run("nft", &["-f", "-"], &script).await.map(drop)
+}

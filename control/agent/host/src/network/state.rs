@@ -1,0 +1,136 @@
+//! The desired state of a node's network, in a file from which the next agent takes over.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fs, io,
+    net::Ipv4Addr,
+    path::{Path, PathBuf},
+};
+
+use control_model::publish::Publication;
+use serde::{Deserialize, Serialize};
+use weft_atomic_file::{AtomicFile, Fsync};
+
+use super::{
+    forwarding::Forwarding,
+    host::{Host, Mesh},
+};
+
+/// The files of an instance.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Instance {
+    pub netns: PathBuf,
+    pub resolv_conf: PathBuf,
+    /// The same file in the sandbox of a host program. The host must not have this path.
+    pub resolv_conf_inside: PathBuf,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct State {
+    /// The instances with egress, by pod name.
+    pub(super) instances: BTreeMap<String, Instance>,
+    pub(super) addresses: BTreeMap<String, Ipv4Addr>,
+    pub(super) ports: Vec<Publication>,
+    /// The boot and the namespace to which `forwarding` applies.
+    pub(super) netns_id: String,
+    pub(super) forwarding: Forwarding,
+    /// The last mesh that the node had. The filters must not open while its routes are being restored.
+    pub(super) mesh: Mesh,
+}
+
+impl State {
+    /// True if nothing is ordered.
+    pub(super) fn is_empty(&self) -> bool {
+        self.instances.is_empty() && self.ports.is_empty()
+    }
+
+    /// Notes the node's mesh and gives new instances their addresses.
+    pub(super) fn update(&mut self, host: &Host) {
+        let mesh = host.mesh();
+        if mesh.link.is_some() {
+            self.mesh.link = mesh.link;
+        }
+        // The families are restored one after the other.
+        let is_replaced = |old: &ipnet::IpNet| {
+            let mut present = mesh.prefixes.iter();
+            present.any(|new| new.addr().is_ipv4() == old.addr().is_ipv4())
+        };
+        self.mesh.prefixes.retain(|old| !is_replaced(old));
+        self.mesh.prefixes.extend(&mesh.prefixes);
+
+        // An address is not reused while its old link is there.
+        let links = host
+            .links
+            .keys()
+            .filter_map(|name| super::veth::address_of(name));
+        let mut taken: BTreeSet<_> = self.addresses.values().copied().chain(links).collect();
+        self.addresses
+            .retain(|pod, _| self.instances.contains_key(pod));
+        for pod in self.instances.keys() {
+            if !self.addresses.contains_key(pod)
+                && let Some(address) = host.free_address(&taken)
+            {
+                taken.insert(address);
+                self.addresses.insert(pod.clone(), address);
+            }
+        }
+    }
+}
+
+/// The state and its file.
+#[derive(Debug)]
+pub(super) struct Store {
+    pub(super) state: State,
+    path: PathBuf,
+    /// The content of the file; `None` if there is no file, and so nothing in the kernel.
+    saved: Option<State>,
+}
+
+impl Store {
+    /// Leaves out the instances that are gone.
+    pub(super) fn load(path: &Path) -> Self {
+        let saved = fs::read(path).ok().map(|bytes| {
+            serde_json::from_slice::<State>(&bytes).unwrap_or_else(|error| {
+                tracing::error!(path = %path.display(), %error, "the node's network state file is corrupt: running instances lose their egress");
+                State::default()
+            })
+        });
+        let mut state = saved.clone().unwrap_or_default();
+        state
+            .instances
+            .retain(|_, instance| instance.netns.exists());
+        Self {
+            state,
+            path: path.to_owned(),
+            saved,
+        }
+    }
+
+    /// True if nothing is ordered and nothing is left to undo.
+    pub(super) fn is_idle(&self) -> bool {
+        self.state.is_empty() && self.saved.is_none()
+    }
+
+    /// Replaces the file atomically. It need not survive a power failure, since the kernel's state does not either.
+    pub(super) fn save(&mut self) -> io::Result<()> {
+        if self.saved.as_ref() == Some(&self.state) {
+            return Ok(());
+        }
+        let write = || {
+            fs::create_dir_all(self.path.parent().unwrap_or(&self.path))?;
+            AtomicFile::new(&self.path, Fsync::Nothing).write(&serde_json::to_vec(&self.state)?)
+        };
+        write().map_err(|error| {
+            io::Error::other(format!("failed to write {}: {error}", self.path.display()))
+        })?;
+        self.saved = Some(self.state.clone());
+        Ok(())
+    }
+
+    pub(super) fn remove(&mut self) {
+        // A file that stays only makes the next agent clean up again.
+        let _ = fs::remove_file(&self.path);
+        (self.state, self.saved) = (State::default(), None);
+    }
+}

@@ -1,0 +1,104 @@
+//! The state that the driver shares with its supervisors.
+
+use std::{collections::BTreeMap, path::PathBuf, sync::Arc};
+
+use control_model::{assignment::Run, name::InstanceId};
+use tokio::sync::watch;
+use weft_agent_driver::{Hosts, State, Status, Statuses};
+
+use super::network::Network;
+use crate::{
+    container::host::ContainerHost,
+    instance::{cni::Plugin, job::Job, output::Recorder, pod::Pod},
+    linux::{cgroup::Cgroups, process::kill_all},
+    storage::volumes::VolumeStore,
+};
+
+#[derive(Debug)]
+pub(crate) struct Shared {
+    pub(crate) pods: PathBuf,
+    /// The lease file, with the deadline for single-writer instances.
+    pub(crate) lease: PathBuf,
+    /// Private directories and volumes of instances.
+    pub(crate) data: PathBuf,
+    pub(crate) volumes: Arc<VolumeStore>,
+    pub(crate) weft: PathBuf,
+    pub(crate) nodes: BTreeMap<String, Plugin>,
+    pub(crate) networks: BTreeMap<String, Network>,
+    pub(crate) cgroups: Arc<Cgroups>,
+    pub(crate) recorder: Arc<Recorder>,
+    pub(crate) containers: Arc<ContainerHost>,
+    pub(crate) statuses: watch::Sender<Statuses>,
+    pub(crate) hosts: watch::Sender<Hosts>,
+}
+
+impl Shared {
+    pub(crate) fn plugin(&self, node: &str) -> Option<&Plugin> {
+        self.nodes.get(node)
+    }
+
+    pub(crate) fn job(&self, pod: &Pod) -> Job {
+        Job::of(&self.data, pod)
+    }
+
+    pub(crate) fn status(&self, id: &InstanceId) -> Option<Status> {
+        self.statuses.borrow().get(id).cloned()
+    }
+
+    pub(crate) fn starts(&self, id: &InstanceId) -> u64 {
+        self.status(id).map_or(0, |status| status.life)
+    }
+
+    pub(crate) fn publish(&self, id: &InstanceId, status: Status) {
+        self.statuses.send_if_modified(|statuses| {
+            statuses.insert(id.clone(), status.clone()).as_ref() != Some(&status)
+        });
+    }
+
+    /// Publishes what was ordered, unless the supervisor was faster.
+    pub(crate) fn publish_unless_gone(&self, id: &InstanceId, status: Status) {
+        self.statuses.send_if_modified(|statuses| {
+            let have = statuses.get(id);
+            if have.is_some_and(|have| have.state == State::Gone) || have == Some(&status) {
+                return false;
+            }
+            statuses.insert(id.clone(), status);
+            true
+        });
+    }
+
+    /// Describes an instance's exit, mentioning any OOM kill.
+    pub(crate) fn describe_exit(&self, pod: &Pod, run: &Run, how: String) -> String {
+        if self.cgroups.ended_for_memory(pod.name()) == 0 {
+            return how;
+        }
+        if run.runtime.uncapped_memory {
+            return format!("out of memory: its node has none left; {how}");
+        }
+        let limit = run.runtime.limits.memory;
+        let (memory, field) = if limit.get() > 0 {
+            (limit, "limits.memory")
+        } else {
+            (run.requests.memory, "requests.memory")
+        };
+        format!("out of memory: it may have {memory} ({field}); {how}")
+    }
+
+    /// Removes a pod that has no readable state.
+    pub(crate) fn remove_unreadable(&self, pod: &Pod) {
+        kill_all(&pod.processes().unwrap_or_default());
+        for network in self.networks.values() {
+            network.detach(pod.name());
+        }
+        for plugin in self.nodes.values() {
+            if let Err(error) = plugin.del(pod) {
+                tracing::warn!(pod = pod.name(), %error, "CNI DEL failed for an instance left by a previous run of the agent");
+            }
+        }
+        self.containers.release(pod.name());
+        let removed = self.cgroups.remove(pod.name()).and_then(|()| pod.remove());
+        if let Err(error) = removed {
+            tracing::warn!(pod = pod.name(), %error, "failed to remove an instance left by a previous run of the agent");
+        }
+    }
+}

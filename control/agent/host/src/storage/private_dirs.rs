@@ -1,0 +1,360 @@
+//! Directories that each instance has to itself, where its programs expect the machine's: temporary files, sockets, locks and
+//! shared memory. Everything else is the host's.
+//!
+//! | path | holds | lasts |
+//! |---|---|---|
+//! | `/tmp`, `/var/tmp` | files, on disk | as long as the instance |
+//! | `/run/instance` | files, on disk; the working directory | as long as the instance |
+//! | `/run` | what packages expect there, empty, and what the host's own services offer | as long as the process |
+//! | `/dev/shm` | shared memory | as long as the process |
+//!
+//! Paths in the host's `/tmp` or `/var/tmp` stay shared if the command or environment names them: directories anywhere
+//! in the text, files only as a whole argument.
+
+use std::{
+    collections::BTreeMap,
+    fs::{self, File, Metadata},
+    io,
+    os::{
+        fd::AsRawFd,
+        unix::fs::{FileTypeExt, MetadataExt, OpenOptionsExt, PermissionsExt, chown, symlink},
+    },
+    path::{Path, PathBuf},
+};
+
+use nix::{
+    fcntl::OFlag,
+    mount::{MsFlags, mount},
+    unistd::{Group, User},
+};
+
+use crate::error::with_path;
+
+/// The directories on disk: where the instance sees each, and its name below the instance's private directory.
+const ON_DISK: [(&str, &str); 2] = [("/tmp", "tmp"), ("/var/tmp", "var-tmp")];
+pub(crate) const RUN: &str = "/run";
+/// Writable by any user.
+const WORLD_WRITABLE: u32 = 0o1777;
+/// The default working directory.
+pub(crate) const WORKING_DIR: &str = "/run/instance";
+const WORK: &str = "work";
+
+/// Creates the directories that last as long as the instance, in `private`.
+pub(crate) fn make(private: &Path) -> io::Result<()> {
+    for name in ON_DISK.map(|(_, name)| name).into_iter().chain([WORK]) {
+        let dir = private.join(name);
+        fs::create_dir_all(&dir)?;
+        fs::set_permissions(&dir, fs::Permissions::from_mode(WORLD_WRITABLE))?;
+    }
+    Ok(())
+}
+
+/// Mounts the directories for the calling process, which has mounts of its own; `words` are its command and environment.
+pub(crate) fn mount_all<'a>(
+    private: &Path,
+    words: impl Iterator<Item = &'a str>,
+) -> io::Result<()> {
+    // Open these before other mounts hide them.
+    let work = MountSource::new(&private.join(WORK))?;
+    let mut own = Vec::new();
+    for (path, name) in ON_DISK {
+        if Path::new(path).is_dir() {
+            own.push((path, MountSource::new(&private.join(name))?));
+        }
+    }
+    let mut named = BTreeMap::new();
+    for word in words {
+        for path in named_paths(word)
+            .into_iter()
+            .filter(|path| is_shared(word, path))
+        {
+            named.insert(path.clone(), MountSource::new(&path)?);
+        }
+    }
+    let host_run_entries = host_run_entries()?;
+    for (path, source) in own {
+        source.bind(Path::new(path))?;
+    }
+    for (path, source) in named {
+        source.create_and_bind(&path)?;
+    }
+    tmpfs(Path::new(RUN), 0o755)?;
+    for (name, entry) in host_run_entries {
+        entry.create(&Path::new(RUN).join(name))?;
+    }
+    for dir in tmpfiles_dirs() {
+        dir.make()?;
+    }
+    fs::create_dir_all(WORKING_DIR)?;
+    work.bind(Path::new(WORKING_DIR))?;
+    let memory = Path::new("/dev/shm");
+    if memory.is_dir() {
+        tmpfs(memory, WORLD_WRITABLE)?;
+    }
+    Ok(())
+}
+
+/// True if the host's `path`, named in `word`, stays visible to the instance.
+fn is_shared(word: &str, path: &Path) -> bool {
+    let is_leftover = path
+        .extension()
+        .is_some_and(|end| end == "pid" || end == "lock");
+    fs::symlink_metadata(path).is_ok_and(|metadata| {
+        metadata.is_dir() || metadata.is_file() && Path::new(word) == path && !is_leftover
+    })
+}
+
+/// The paths directly below `/tmp` and `/var/tmp` that a text names, existing or not.
+fn named_paths(text: &str) -> Vec<PathBuf> {
+    let ends = |c: char| c.is_whitespace() || "/\"'`:;=,|&<>(){}[]$*?\\".contains(c);
+    let mut found = Vec::new();
+    for (root, _) in ON_DISK {
+        for (at, _) in text.match_indices(root) {
+            // Another directory may end like this one.
+            let begins = text[..at]
+                .chars()
+                .next_back()
+                .is_none_or(|c| ends(c) && c != '/');
+            let rest = text[at + root.len()..].strip_prefix('/');
+            let name = rest.and_then(|rest| rest.split(ends).next());
+            let name = name.filter(|name| !matches!(*name, "" | "." | ".."));
+            found.extend(
+                name.filter(|_| begins)
+                    .map(|name| Path::new(root).join(name)),
+            );
+        }
+    }
+    found
+}
+
+/// An `O_PATH` handle that can be bind-mounted even after another mount hides its path.
+#[derive(Debug)]
+pub(crate) struct MountSource(File);
+
+impl MountSource {
+    /// Opens `path` in the caller's mount namespace.
+    pub(crate) fn new(path: &Path) -> io::Result<Self> {
+        let flags = OFlag::O_PATH | OFlag::O_CLOEXEC;
+        let file = File::options()
+            .read(true)
+            .custom_flags(flags.bits())
+            .open(path);
+        file.map(Self).map_err(with_path("find", path))
+    }
+
+    /// Bind-mounts it recursively at `path`.
+    pub(crate) fn bind(&self, path: &Path) -> io::Result<()> {
+        let own = format!("/proc/self/fd/{}", self.0.as_raw_fd());
+        let flags = MsFlags::MS_BIND | MsFlags::MS_REC;
+        let bound = mount(Some(&*own), path, None::<&str>, flags, None::<&str>);
+        bound.map_err(|error| with_path("mount", path)(error.into()))
+    }
+
+    /// As [`MountSource::bind`], at a path that may not be there yet.
+    pub(crate) fn create_and_bind(&self, path: &Path) -> io::Result<()> {
+        let make = || {
+            if self.0.metadata()?.is_dir() {
+                return fs::create_dir_all(path);
+            }
+            if let Some(parent) = path.parent() {
+                fs::create_dir_all(parent)?;
+            }
+            File::create(path).map(drop)
+        };
+        if !path.exists() {
+            make().map_err(with_path("make", path))?;
+        }
+        self.bind(path)
+    }
+}
+
+pub(crate) fn tmpfs(path: &Path, mode: u32) -> io::Result<()> {
+    let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV;
+    let options = format!("mode={mode:o}");
+    let mounted = mount(Some("tmpfs"), path, Some("tmpfs"), flags, Some(&*options));
+    mounted.map_err(|error| with_path("mount", path)(error.into()))
+}
+
+/// Something right below the host's `/run`.
+#[derive(Debug)]
+enum Entry {
+    /// Shared with the host: its system services.
+    Host(MountSource),
+    Link(PathBuf),
+    /// A program's directory for sockets and locks; recreated empty.
+    Own(Metadata),
+}
+
+impl Entry {
+    fn create(self, path: &Path) -> io::Result<()> {
+        match self {
+            Self::Host(source) => source.create_and_bind(path),
+            Self::Link(target) => symlink(target, path),
+            Self::Own(like) => {
+                fs::create_dir(path)?;
+                chown(path, Some(like.uid()), Some(like.gid()))?;
+                fs::set_permissions(path, like.permissions())
+            }
+        }
+    }
+}
+
+fn host_run_entries() -> io::Result<BTreeMap<PathBuf, Entry>> {
+    let mut entries = BTreeMap::new();
+    for entry in fs::read_dir(RUN)?.flatten() {
+        let (path, name) = (entry.path(), PathBuf::from(entry.file_name()));
+        // Skip entries that have vanished.
+        let Ok(metadata) = entry.metadata() else {
+            continue;
+        };
+        let kind = metadata.file_type();
+        let entry = if kind.is_symlink() {
+            fs::read_link(&path).ok().map(Entry::Link)
+        } else if kind.is_socket() || (kind.is_dir() && is_system_dir(&path, &metadata)) {
+            MountSource::new(&path).ok().map(Entry::Host)
+        } else if kind.is_dir() {
+            Some(Entry::Own(metadata))
+        } else {
+            None
+        };
+        entries.extend(entry.map(|entry| (name, entry)));
+    }
+    Ok(entries)
+}
+
+/// True if a directory in `/run` belongs to a system service (systemd, D-Bus, name resolution, a container engine)
+/// rather than to a program that may run in several instances.
+fn is_system_dir(path: &Path, metadata: &Metadata) -> bool {
+    let is_used = fs::read_dir(path).is_ok_and(|mut entries| entries.next().is_some());
+    metadata.uid() == 0 && metadata.mode() & 0o022 == 0 && is_used
+}
+
+/// A directory that a package expects below `/run` (tmpfiles.d(5), types `d` and `D`).
+#[derive(Debug, PartialEq, Eq)]
+struct TmpfilesDir {
+    path: PathBuf,
+    mode: u32,
+    user: String,
+    group: String,
+}
+
+fn tmpfiles_dirs() -> Vec<TmpfilesDir> {
+    let files = ["/usr/lib/tmpfiles.d", "/etc/tmpfiles.d"].into_iter();
+    let files = files.flat_map(fs::read_dir).flatten().flatten();
+    let mut dirs: Vec<_> = files
+        .filter_map(|file| fs::read_to_string(file.path()).ok())
+        .flat_map(|text| {
+            text.lines()
+                .filter_map(TmpfilesDir::parse)
+                .collect::<Vec<_>>()
+        })
+        .collect();
+    dirs.sort_by(|a, b| a.path.cmp(&b.path));
+    dirs
+}
+
+impl TmpfilesDir {
+    fn parse(line: &str) -> Option<Self> {
+        let mut words = line.split_whitespace();
+        let kind = words.next()?;
+        if !matches!(
+            kind.trim_end_matches(['!', '-', '=', '~', '^', '+']),
+            "d" | "D"
+        ) {
+            return None;
+        }
+        let path = words.next()?;
+        let below = path
+            .strip_prefix("/run/")
+            .or_else(|| path.strip_prefix("/var/run/"))?;
+        let mode = words.next().unwrap_or("-").trim_start_matches(['~', ':']);
+        let mut owner = || match words.next() {
+            None | Some("-") => "root".to_owned(),
+            Some(name) => name.trim_start_matches(':').to_owned(),
+        };
+        // One with a specifier (`%`) depends on the boot or the machine.
+        (!below.contains('%')).then(|| Self {
+            path: Path::new(RUN).join(below),
+            mode: u32::from_str_radix(mode, 8).unwrap_or(0o755),
+            user: owner(),
+            group: owner(),
+        })
+    }
+
+    /// Creates it, unless it exists or its owner is unknown.
+    fn make(&self) -> io::Result<()> {
+        let user = match self.user.parse() {
+            Ok(uid) => Some(uid),
+            Err(_) => User::from_name(&self.user)?.map(|user| user.uid.as_raw()),
+        };
+        let group = match self.group.parse() {
+            Ok(gid) => Some(gid),
+            Err(_) => Group::from_name(&self.group)?.map(|group| group.gid.as_raw()),
+        };
+        if user.is_none() || group.is_none() || self.path.exists() {
+            return Ok(());
+        }
+        fs::create_dir_all(&self.path)?;
+        chown(&self.path, user, group)?;
+        fs::set_permissions(&self.path, fs::Permissions::from_mode(self.mode))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_directory_that_is_named_anywhere_is_found_and_a_longer_name_is_another() {
+        for (text, dirs) in [
+            ("/tmp", vec![]),
+            ("/tmp/", vec![]),
+            ("/tmp/..", vec![]),
+            ("/srv/tmp/a", vec![]),
+            ("/tmpfoo/a", vec![]),
+            ("/tmp/a", vec!["/tmp/a"]),
+            ("--dir=/tmp/a/b/c", vec!["/tmp/a"]),
+            (
+                "/usr/bin:/tmp/a/bin:/var/tmp/b",
+                vec!["/tmp/a", "/var/tmp/b"],
+            ),
+            (
+                "exec '/tmp/a/run' >/tmp/b; cd /tmp/c",
+                vec!["/tmp/a", "/tmp/b", "/tmp/c"],
+            ),
+        ] {
+            let dirs: Vec<_> = dirs.into_iter().map(PathBuf::from).collect();
+            assert_eq!(named_paths(text), dirs, "{text}");
+        }
+    }
+
+    #[test]
+    fn what_packages_expect_below_run_is_read_from_their_lines() {
+        let dir_at = |path: &str, mode, user: &str, group: &str| {
+            Some(TmpfilesDir {
+                path: path.into(),
+                mode,
+                user: user.into(),
+                group: group.into(),
+            })
+        };
+        for (line, dir) in [
+            (
+                "d /run/postgresql 2775 postgres postgres - -",
+                dir_at("/run/postgresql", 0o2775, "postgres", "postgres"),
+            ),
+            (
+                "D! /var/run/app - app -",
+                dir_at("/run/app", 0o755, "app", "root"),
+            ),
+            ("d /run/a", dir_at("/run/a", 0o755, "root", "root")),
+            ("d /run/user/%U 0700", None),
+            ("d /var/lib/app 0755 root root", None),
+            ("f /run/app/file 0644 root root", None),
+            ("# d /run/a", None),
+            ("", None),
+        ] {
+            assert_eq!(TmpfilesDir::parse(line), dir, "{line}");
+        }
+    }
+}

@@ -1,0 +1,413 @@
+//! The slots' own volumes: the driver creates, lists, measures and deletes them.
+//!
+//! ```text
+//!  DATA_DIR/volumes/NAMESPACE.APPLICATION.SERVICE.INSTANCE/
+//!      NAME/          the volume
+//!      .NAME.owner    the user that it was given to (owner.rs)
+//!      .NAME.image    exists if the volume was made for a container (owner.rs)
+//!      .NAME.disk     exists if the volume was a mount point (disk.rs)
+//! ```
+//!
+//! An instance claims its directories before it mounts them, until nothing of it is left. A claimed directory is never
+//! deleted, and a directory that is to be deleted cannot be claimed.
+
+mod disk;
+mod owner;
+mod seed;
+mod tree;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fs, io,
+    path::{Path, PathBuf},
+    sync::{
+        Arc, Mutex, MutexGuard, PoisonError, Weak,
+        mpsc::{Receiver, SyncSender, sync_channel},
+    },
+    time::{Duration, Instant},
+};
+
+use control_model::{
+    assignment::Run,
+    goal::runtime::Volume,
+    name::{InstanceId, Name, Slot},
+    volume::{VolumeId, VolumeReport},
+};
+use tokio::sync::watch;
+use weft_agent_driver::{VolumeList, update};
+
+pub(crate) use self::{
+    owner::{Covered, Owner},
+    seed::Seed,
+};
+use crate::error::{SpawnError, with_path};
+
+/// Interval for listing the volumes, which reads one entry of each.
+const LIST_INTERVAL: Duration = Duration::from_secs(2);
+/// Interval for measuring them, which reads every entry, and for retrying a failed deletion.
+const MEASURE_INTERVAL: Duration = Duration::from_secs(60);
+/// Delay of the second measurement of a new volume, by which its program has usually set it up.
+const SETUP_TIME: Duration = Duration::from_secs(5);
+/// The size of a volume that holds something and is not measured yet: one block.
+const LEAST_BYTES: u64 = 4 << 10;
+/// A size is reported anew when it has changed by this, and by a sixteenth. Each report is a log entry.
+const NOISE_BYTES: u64 = 64 << 10;
+
+#[derive(Debug)]
+pub(crate) struct VolumeStore {
+    root: PathBuf,
+    usage: Mutex<Usage>,
+    /// The last measured sizes. Held while listing, so that an older list never replaces a newer one.
+    sizes: Mutex<BTreeMap<VolumeId, u64>>,
+    list: watch::Sender<VolumeList>,
+    wake: SyncSender<()>,
+}
+
+#[derive(Debug, Default)]
+struct Usage {
+    /// The directories that each instance mounts, host paths included, with symbolic links resolved.
+    claims: BTreeMap<InstanceId, Vec<PathBuf>>,
+    /// The volumes that the leads want deleted.
+    unwanted: BTreeSet<VolumeId>,
+    /// The volume whose deletion is under way.
+    deleting: Option<VolumeId>,
+}
+
+impl VolumeStore {
+    /// Opens the volumes below the data directory. A thread lists, measures and deletes them until the store is dropped.
+    pub(crate) fn open(data: &Path) -> io::Result<Arc<Self>> {
+        let (store, woken) = Self::new(data);
+        let store = Arc::new(store);
+        let weak = Arc::downgrade(&store);
+        std::thread::Builder::new()
+            .name("volumes".to_owned())
+            .spawn(move || maintain(&weak, &woken))?;
+        Ok(store)
+    }
+
+    fn new(data: &Path) -> (Self, Receiver<()>) {
+        let (wake, woken) = sync_channel(1);
+        let store = Self {
+            root: data.join("volumes"),
+            usage: Mutex::default(),
+            sizes: Mutex::default(),
+            list: watch::Sender::new(None),
+            wake,
+        };
+        (store, woken)
+    }
+
+    pub(crate) fn subscribe(&self) -> watch::Receiver<VolumeList> {
+        self.list.subscribe()
+    }
+
+    /// Replaces the set of volumes to delete.
+    pub(crate) fn set_unwanted(&self, volumes: &[VolumeId]) {
+        lock(&self.usage).unwanted = volumes.iter().cloned().collect();
+        if !volumes.is_empty() {
+            self.wake();
+        }
+    }
+
+    /// Claims the directories of an instance that is about to start.
+    ///
+    /// # Errors
+    /// If one of them is to be deleted, or has held data and is missing.
+    pub(crate) fn claim(&self, id: &InstanceId, run: &Run) -> Result<(), SpawnError> {
+        let mut usage = lock(&self.usage);
+        let volumes = run.runtime.volumes.iter();
+        for name in volumes
+            .filter(|it| it.host_path.is_none() && !it.empty_dir)
+            .map(|it| &it.name)
+        {
+            let volume = volume_id(id, name);
+            let is_unwanted = usage.unwanted.contains(&volume) && !usage.claims.contains_key(id);
+            if is_unwanted || usage.deleting.as_ref() == Some(&volume) {
+                return Err(SpawnError::Transient(format!(
+                    "volumes[{name}]: its previous data is being deleted"
+                )));
+            }
+            let dir = self.dir(&volume);
+            if run.existing_volumes.contains(name) && !dir.is_dir() {
+                return Err(SpawnError::Permanent(format!(
+                    "volumes[{name}]: {} is missing: mount or restore it, or start without its data: weft migrate {}#{} --to \
+                     CLUSTER --abandon-data",
+                    dir.display(),
+                    id.service,
+                    id.instance,
+                )));
+            }
+        }
+        usage.claims.insert(id.clone(), self.mounted(id, run));
+        Ok(())
+    }
+
+    /// Claims the directories of an instance that already runs.
+    pub(crate) fn adopt(&self, id: &InstanceId, run: &Run) {
+        let mounted = self.mounted(id, run);
+        lock(&self.usage).claims.insert(id.clone(), mounted);
+    }
+
+    /// Ends an instance's claim, and lists what it has left.
+    pub(crate) fn release(&self, id: &InstanceId) {
+        let claimed = lock(&self.usage).claims.remove(id);
+        if claimed.is_some_and(|dirs| !dirs.is_empty()) {
+            self.publish();
+            self.wake();
+        }
+    }
+
+    /// Refuses a local volume whose disk is not mounted.
+    pub(crate) fn check_disks(&self, id: &InstanceId, run: &Run) -> Result<(), SpawnError> {
+        run.runtime.local_volumes().try_for_each(|volume| {
+            let own = self.dir(&volume_id(id, &volume.name));
+            let dir = volume.host_path.as_ref().map_or(own.as_path(), Path::new);
+            disk::check(dir, &own).map_err(|error| {
+                let reason = format!("volumes[{}]: {error}", volume.name);
+                match error {
+                    disk::DiskError::NotMounted { .. } => SpawnError::Permanent(reason),
+                    disk::DiskError::Io(_) => SpawnError::Transient(reason),
+                }
+            })
+        })
+    }
+
+    /// Creates a claimed volume unless it exists, and gives it to `user`.
+    pub(crate) fn prepare(
+        &self,
+        (id, name): (&InstanceId, &Name),
+        covered: &Covered,
+        user: Option<Owner>,
+    ) -> io::Result<PathBuf> {
+        let dir = self.dir(&volume_id(id, name));
+        if dir.is_dir() {
+            owner::reassign(&dir, covered, user)?;
+        } else {
+            owner::create(&dir, covered, user)?;
+            self.publish();
+        }
+        Ok(dir)
+    }
+
+    fn dir(&self, volume: &VolumeId) -> PathBuf {
+        self.root.join(slot_dir(volume)).join(volume.name.as_str())
+    }
+
+    /// The host's directory of a volume that outlasts its instance.
+    pub(crate) fn source(&self, id: &InstanceId, volume: &Volume) -> PathBuf {
+        match &volume.host_path {
+            Some(path) => PathBuf::from(path),
+            None => self.dir(&volume_id(id, &volume.name)),
+        }
+    }
+
+    /// True if the volume was made for a container, so that its programs are an image's.
+    pub(crate) fn is_of_image(&self, id: &InstanceId, volume: &Volume) -> bool {
+        let dir = self.source(id, volume);
+        volume.host_path.is_none() && dir.is_dir() && owner::image_marker(&dir).exists()
+    }
+
+    fn mounted(&self, id: &InstanceId, run: &Run) -> Vec<PathBuf> {
+        let lasting = run.runtime.volumes.iter().filter(|it| !it.empty_dir);
+        lasting.map(|it| resolve(&self.source(id, it))).collect()
+    }
+
+    fn wake(&self) {
+        // A full queue means that the thread wakes anyway.
+        let _ = self.wake.try_send(());
+    }
+
+    /// Every volume, and whether it holds anything. One that cannot be read counts as holding something.
+    fn find(&self) -> io::Result<BTreeMap<VolumeId, bool>> {
+        let mut found = BTreeMap::new();
+        let slots = match fs::read_dir(&self.root) {
+            Err(error) if is_missing(&error) && self.root.symlink_metadata().is_err() => {
+                // No volume was ever made, unless the data directory itself is gone.
+                return fs::metadata(self.root.with_file_name("")).map(|_| found);
+            }
+            slots => slots.map_err(with_path("list", &self.root))?,
+        };
+        for entry in slots {
+            let entry = entry?;
+            let slot = entry.file_name().to_str().and_then(parse_slot);
+            let (Some(slot), false) = (slot, entry.file_type()?.is_file()) else {
+                continue;
+            };
+            for entry in fs::read_dir(entry.path()).map_err(with_path("list", &entry.path()))? {
+                let entry = entry?;
+                let name = entry.file_name().to_str().and_then(|it| it.parse().ok());
+                if let (Some(name), false) = (name, entry.file_type()?.is_file()) {
+                    let is_empty =
+                        fs::read_dir(entry.path()).is_ok_and(|mut it| it.next().is_none());
+                    found.insert(VolumeId::of(&slot, &name), !is_empty);
+                }
+            }
+        }
+        Ok(found)
+    }
+
+    /// Publishes the current list with the last measured sizes. Returns the volumes that lack one.
+    fn publish(&self) -> Vec<VolumeId> {
+        let mut sizes = lock(&self.sizes);
+        let found = match self.find() {
+            Ok(found) => found,
+            Err(error) => {
+                if self.list.send_replace(None).is_some() {
+                    tracing::warn!(%error, "failed to list the volumes in this host's data directory");
+                }
+                return Vec::new();
+            }
+        };
+        sizes.retain(|id, _| found.get(id) == Some(&true));
+        let mut unmeasured = Vec::new();
+        let mut list = Vec::new();
+        for (id, has_content) in found {
+            let bytes = match sizes.get(&id) {
+                Some(bytes) => *bytes,
+                None if has_content => {
+                    unmeasured.push(id.clone());
+                    LEAST_BYTES
+                }
+                None => 0,
+            };
+            list.push(VolumeReport {
+                id,
+                bytes,
+                node: String::new(),
+            });
+        }
+        update(&self.list, Some(list.into()));
+        unmeasured
+    }
+
+    fn measure(&self, volumes: Vec<VolumeId>) {
+        for volume in volumes {
+            let dir = self.dir(&volume);
+            let bytes = tree::size(&dir).inspect_err(|error| {
+                tracing::debug!(dir = %dir.display(), %error, "failed to measure a volume");
+            });
+            let mut sizes = lock(&self.sizes);
+            let size = sizes.entry(volume).or_insert(0);
+            *size = steady(*size, bytes.unwrap_or(*size).max(LEAST_BYTES));
+        }
+        self.publish();
+    }
+
+    /// Deletes the unwanted volumes that nobody has claimed, except those in `failed`, to which it adds.
+    fn delete_unwanted(&self, failed: &mut BTreeSet<VolumeId>) {
+        let unwanted = lock(&self.usage).unwanted.clone();
+        for volume in unwanted {
+            // The service's name becomes a path.
+            if volume.slot().is_none() || failed.contains(&volume) || !self.begin_deletion(&volume)
+            {
+                continue;
+            }
+            let dir = self.dir(&volume);
+            match tree::remove(&self.root, &slot_dir(&volume), volume.name.as_str()) {
+                Ok(()) => {
+                    tracing::info!(dir = %dir.display(), "deleted a volume");
+                    owner::forget(&dir);
+                    disk::forget(&dir);
+                }
+                Err(error) => {
+                    tracing::warn!(dir = %dir.display(), %error, "failed to delete a volume");
+                    failed.insert(volume);
+                }
+            }
+            let mut usage = lock(&self.usage);
+            usage.deleting = None;
+            let slot = dir.with_file_name("");
+            if !usage.is_claimed(&resolve(&slot)) {
+                // It stays while it has other volumes.
+                let _ = fs::remove_dir(slot);
+            }
+        }
+    }
+
+    fn begin_deletion(&self, volume: &VolumeId) -> bool {
+        let dir = self.dir(volume);
+        let mut usage = lock(&self.usage);
+        let may = usage.unwanted.contains(volume)
+            && dir.symlink_metadata().is_ok()
+            && !usage.is_claimed(&resolve(&dir));
+        usage.deleting = may.then(|| volume.clone());
+        may
+    }
+}
+
+impl Usage {
+    /// True if an instance mounts `dir` or a directory below it.
+    fn is_claimed(&self, dir: &Path) -> bool {
+        let mut claimed = self.claims.values().flatten();
+        claimed.any(|it| it.starts_with(dir))
+    }
+}
+
+/// Lists, measures and deletes volumes until the store is dropped.
+fn maintain(store: &Weak<VolumeStore>, woken: &Receiver<()>) {
+    let mut failed = BTreeSet::new();
+    let mut measure_at = Instant::now() + MEASURE_INTERVAL;
+    while let Some(store) = store.upgrade() {
+        store.delete_unwanted(&mut failed);
+        let unmeasured = store.publish();
+        if !unmeasured.is_empty() {
+            store.measure(unmeasured);
+            measure_at = measure_at.min(Instant::now() + SETUP_TIME);
+        } else if Instant::now() >= measure_at {
+            let all = lock(&store.sizes).keys().cloned().collect();
+            store.measure(all);
+            failed.clear();
+            measure_at = Instant::now() + MEASURE_INTERVAL;
+        }
+        drop(store);
+        // A timeout is the regular turn; a closed channel ends the loop above.
+        let _ = woken.recv_timeout(LIST_INTERVAL);
+    }
+}
+
+/// The size to report, given the one reported before (0 if none).
+fn steady(reported: u64, measured: u64) -> u64 {
+    let is_noise = reported > 0 && reported.abs_diff(measured) < NOISE_BYTES.max(reported / 16);
+    if is_noise { reported } else { measured }
+}
+
+fn volume_id(id: &InstanceId, name: &Name) -> VolumeId {
+    VolumeId {
+        service: id.service.clone(),
+        instance: id.instance,
+        name: name.clone(),
+    }
+}
+
+fn slot_dir(volume: &VolumeId) -> String {
+    format!("{}.{}", volume.service.replace('/', "."), volume.instance)
+}
+
+/// The inverse of [`slot_dir`]; `None` for any other name.
+fn parse_slot(dir: &str) -> Option<Slot> {
+    let (service, number) = dir.rsplit_once('.')?;
+    let slot: Slot = format!("{}#{number}", service.replace('.', "/"))
+        .parse()
+        .ok()?;
+    (slot.instance.to_string() == number).then_some(slot)
+}
+
+/// Resolves the symbolic links in the part of `path` that exists.
+fn resolve(path: &Path) -> PathBuf {
+    match (path.canonicalize(), path.parent(), path.file_name()) {
+        (Ok(resolved), ..) => resolved,
+        (Err(_), Some(parent), Some(name)) => resolve(parent).join(name),
+        (Err(_), ..) => path.to_owned(),
+    }
+}
+
+fn is_missing(error: &io::Error) -> bool {
+    error.kind() == io::ErrorKind::NotFound
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+#[cfg(test)]
+mod tests;

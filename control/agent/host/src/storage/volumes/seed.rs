@@ -1,0 +1,139 @@
+//! Fills a new volume with the image's directory that it covers, as Docker does.
+//!
+//! The copy follows no symbolic link. It keeps owners, modes and times, and leaves out devices, pipes and sockets.
+
+use std::{
+    ffi::CStr,
+    fs::{self, File, FileTimes, Metadata},
+    io,
+    os::unix::fs::{MetadataExt, PermissionsExt, fchown},
+    path::Path,
+};
+
+use rustix::fs::{
+    AtFlags, Dir, FileType, Gid, Mode, OFlags, Uid, chownat, mkdirat, openat, readlinkat, statat,
+    symlinkat, syncfs,
+};
+
+use super::Owner;
+use crate::{error::with_path, linux::removal::remove_all};
+
+/// The image's part in a volume.
+#[derive(Debug)]
+pub(crate) struct Seed {
+    /// The image's directory at the mount path, if it has one.
+    pub(crate) dir: Option<File>,
+    /// The user that the image runs as. It owns a volume that covers no directory.
+    pub(crate) user: Owner,
+    /// True if the volume starts like an `emptyDir`: empty, and writable by any user.
+    pub(crate) is_hidden: bool,
+}
+
+impl Seed {
+    pub(crate) fn new(dir: Option<File>, user: Owner) -> Self {
+        Self {
+            dir,
+            user,
+            is_hidden: false,
+        }
+    }
+
+    /// Creates the directory `path`, which appears only when it is complete and on disk.
+    pub(super) fn create(&self, path: &Path) -> io::Result<()> {
+        let name = path.file_name().unwrap_or_default().to_string_lossy();
+        let new = path.with_file_name(format!(".{name}.new"));
+        remove_all(&new)?;
+        let created = self.copy_to(&new).and_then(|()| {
+            let dir = File::open(&new)?;
+            if fs::read_dir(&new)?.next().is_some() {
+                syncfs(&dir)?;
+            }
+            fs::rename(&new, path)?;
+            // Were the rename lost with the power, the next start would remove the volume under its old name.
+            File::open(path.with_file_name(""))?.sync_all()
+        });
+        created.inspect_err(|_| _ = remove_all(&new))
+    }
+
+    /// Creates the directory `path` with the image's content.
+    pub(crate) fn copy_to(&self, path: &Path) -> io::Result<()> {
+        let copy = || {
+            fs::create_dir_all(path)?;
+            let target = File::open(path)?;
+            if self.is_hidden {
+                target.set_permissions(fs::Permissions::from_mode(0o777))?;
+            }
+            match self.dir.as_ref().filter(|_| !self.is_hidden) {
+                Some(source) => copy_tree(source.try_clone()?, target),
+                None => fchown(target, Some(self.user.uid), Some(self.user.gid)),
+            }
+        };
+        copy().map_err(with_path("copy the image's files to", path))
+    }
+}
+
+fn copy_tree(source: File, target: File) -> io::Result<()> {
+    let mut stack = vec![(Dir::read_from(&source)?, source, target)];
+    while let Some((entries, source, target)) = stack.last_mut() {
+        let Some(entry) = entries.read().transpose()? else {
+            copy_metadata(&source.metadata()?, target)?;
+            stack.pop();
+            continue;
+        };
+        let name = entry.file_name();
+        if ![c".", c".."].contains(&name)
+            && let Some((source, target)) = copy_entry(source, target, name)?
+        {
+            stack.push((Dir::read_from(&source)?, source, target));
+        }
+    }
+    Ok(())
+}
+
+/// Copies one entry. For a directory it returns both sides, whose content is still to copy.
+fn copy_entry(source: &File, target: &File, name: &CStr) -> io::Result<Option<(File, File)>> {
+    let open = |dir: &File, flags: OFlags| {
+        let flags = flags | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+        openat(dir, name, flags, Mode::RUSR).map(File::from)
+    };
+    let stat = match statat(source, name, AtFlags::SYMLINK_NOFOLLOW) {
+        // Overlayfs lists the whiteouts of a directory that only one layer has.
+        Err(rustix::io::Errno::NOENT) => return Ok(None),
+        stat => stat?,
+    };
+    match FileType::from_raw_mode(stat.st_mode) {
+        FileType::Directory => {
+            mkdirat(target, name, Mode::RWXU)?;
+            return Ok(Some((
+                open(source, OFlags::DIRECTORY)?,
+                open(target, OFlags::DIRECTORY)?,
+            )));
+        }
+        FileType::RegularFile => {
+            let mut from = open(source, OFlags::RDONLY)?;
+            let mut to = open(target, OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL)?;
+            io::copy(&mut from, &mut to)?;
+            copy_metadata(&from.metadata()?, &to)?;
+        }
+        FileType::Symlink => {
+            symlinkat(readlinkat(source, name, Vec::new())?, target, name)?;
+            let (uid, gid) = (Uid::from_raw(stat.st_uid), Gid::from_raw(stat.st_gid));
+            chownat(
+                target,
+                name,
+                Some(uid),
+                Some(gid),
+                AtFlags::SYMLINK_NOFOLLOW,
+            )?;
+        }
+        _ => {}
+    }
+    Ok(None)
+}
+
+fn copy_metadata(from: &Metadata, to: &File) -> io::Result<()> {
+    // The owner comes first, because a change of it clears the setuid bit.
+    fchown(to, Some(from.uid()), Some(from.gid()))?;
+    to.set_permissions(from.permissions())?;
+    to.set_times(FileTimes::new().set_modified(from.modified()?))
+}

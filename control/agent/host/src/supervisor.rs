@@ -1,0 +1,310 @@
+//! The supervisor: a thread that supervises one instance by running the actions of its [`Lifecycle`].
+//!
+//! From its first probe on, the thread stays in the pod's network namespace, where it sees the listening sockets. It
+//! exits when the instance is gone or the driver is dropped. In the latter case the instance keeps running for the next
+//! driver to adopt.
+
+mod image;
+mod probe;
+mod probes;
+mod termination;
+
+use std::{
+    io,
+    net::IpAddr,
+    process::Child,
+    sync::{
+        Arc, Mutex, PoisonError,
+        atomic::{AtomicBool, Ordering},
+        mpsc::{Receiver, RecvTimeoutError},
+    },
+    time::{Duration, Instant},
+};
+
+use control_model::assignment::Run;
+use weft_agent_driver::{
+    State, Status,
+    health::Check,
+    lifecycle::{Event, Lifecycle, LifecycleAction},
+};
+
+use self::{image::PullState, probe::RunningProbe};
+use super::{error::SpawnError, shared::Shared};
+use crate::{
+    container::image_volumes,
+    instance::pod::{Pod, PodRecord},
+    launcher::spawn,
+    linux::{
+        orphans::{SignalledSet, kill_exec_sessions},
+        process::{self, describe_status, exit_code, is_alive},
+    },
+};
+
+/// Polling interval for the process.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+#[derive(Debug)]
+pub(crate) struct Supervisor {
+    pub(crate) shared: Arc<Shared>,
+    pub(crate) pod: Pod,
+    pub(crate) record: PodRecord,
+    pub(crate) lifecycle: Lifecycle,
+    /// Stops, each with its grace.
+    pub(crate) stops: Receiver<Duration>,
+    /// Set as soon as a stop was ordered, before it is read.
+    pub(crate) stopping: Arc<AtomicBool>,
+    /// An updated `Run` that is not applied yet.
+    pub(crate) pending_run: Arc<Mutex<Option<Run>>>,
+    /// Its process, when this agent started it.
+    pub(crate) child: Option<Child>,
+    /// True once the thread is in the pod's network namespace.
+    pub(crate) is_in_netns: bool,
+    /// The probes of its goal file that are under way.
+    pub(crate) probes: Vec<(Check, RunningProbe)>,
+    /// The processes that have received the stop signal.
+    pub(crate) signalled: SignalledSet,
+    pub(crate) pulls: PullState,
+}
+
+impl Supervisor {
+    /// Supervises the instance until it is gone or the driver is dropped.
+    pub(crate) fn run(mut self) {
+        loop {
+            self.poll_processes();
+            self.apply_pending_run();
+            self.reconcile_image();
+            self.collect_probes();
+            self.publish();
+            let now = Instant::now();
+            let event = match self.lifecycle.next_action(now) {
+                LifecycleAction::End => return,
+                LifecycleAction::Attach => Some(self.attach()),
+                LifecycleAction::Start => Some(self.start()),
+                LifecycleAction::Probe(check) => self.probe(check),
+                LifecycleAction::Terminate => {
+                    self.terminate();
+                    None
+                }
+                LifecycleAction::Kill => {
+                    self.kill();
+                    None
+                }
+                LifecycleAction::Detach { by_force } => Some(self.detach(by_force)),
+                LifecycleAction::Wait(until) => {
+                    let until = if self.lifecycle.has_process() {
+                        until.min(now + POLL_INTERVAL)
+                    } else {
+                        until
+                    };
+                    match self.stops.recv_timeout(until - now) {
+                        Ok(grace) => Some(Event::Stop { grace }),
+                        Err(RecvTimeoutError::Timeout) => None,
+                        Err(RecvTimeoutError::Disconnected) => return,
+                    }
+                }
+            };
+            if let Some(event) = event {
+                self.lifecycle.on(event, Instant::now());
+            }
+            while let Ok(grace) = self.stops.try_recv() {
+                self.lifecycle.on(Event::Stop { grace }, Instant::now());
+            }
+            self.save_kill_deadline();
+        }
+    }
+
+    /// Checks whether its processes still exist.
+    fn poll_processes(&mut self) {
+        if !self.lifecycle.has_process() {
+            return;
+        }
+        if let Some(process) = self.record.process {
+            let (reason, code) = match &mut self.child {
+                Some(child) => match child.try_wait() {
+                    Ok(None) => return,
+                    Ok(Some(status)) => (describe_status(status), Some(exit_code(status))),
+                    Err(error) => (format!("its process is lost: {error}"), None),
+                },
+                None if is_alive(process) => return,
+                None => ("its process ended".to_owned(), None),
+            };
+            let exit = self.job_exit(code);
+            let reason = exit.as_ref().map_or(reason, |exit| exit.reason.clone());
+            let reason = self
+                .shared
+                .describe_exit(&self.pod, &self.record.run, reason);
+            tracing::info!(
+                pod = self.pod.name(),
+                reason,
+                "the process of an instance ended"
+            );
+            self.child = None;
+            self.record.process = None;
+            self.record.is_serving = false;
+            self.save_record();
+            self.probes.clear();
+            match exit.filter(|exit| exit.completes(self.record.run.runtime.restart)) {
+                Some(exit) => self.complete(exit.code, reason),
+                None => self.lifecycle.on(Event::Ended(reason), Instant::now()),
+            }
+        }
+        // A failed listing is repeated before anything is started or removed.
+        let remaining = self.pod.processes().unwrap_or_default();
+        if remaining.is_empty() {
+            self.signalled = SignalledSet::default();
+            self.record.kill_deadline = None;
+            self.lifecycle.on(Event::Cleared, Instant::now());
+        } else {
+            kill_exec_sessions(&remaining);
+            self.signalled
+                .signal_orphans(&remaining, process::stop_signal(&self.record.run));
+        }
+    }
+
+    /// Applies new callee addresses: to the hosts file now, and to the environment at the next start.
+    fn apply_pending_run(&mut self) {
+        let pending_run = self
+            .pending_run
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .take();
+        // A completed job has no folder left to write to.
+        let Some(run) =
+            pending_run.filter(|_| !matches!(self.lifecycle.state(), State::Completed(_)))
+        else {
+            return;
+        };
+        self.apply_image_order(&run);
+        self.record.run.existing_volumes = run.existing_volumes;
+        if (&run.env, &run.hosts) == (&self.record.run.env, &self.record.run.hosts) {
+            return;
+        }
+        (self.record.run.env, self.record.run.hosts) = (run.env, run.hosts);
+        self.save_record();
+        // Without a process, the next start writes the file.
+        if self.lifecycle.has_process()
+            && let Err(error) = self.pod.write_hosts(&self.record)
+        {
+            tracing::error!(pod = self.pod.name(), %error, "failed to update an instance's hosts file");
+        }
+    }
+
+    fn publish(&mut self) {
+        let state = match self.lifecycle.state() {
+            State::Gone => State::Gone,
+            State::Refused => State::Refused,
+            // A stop is queued.
+            _ if self.stopping.load(Ordering::Relaxed) => State::Stopping,
+            state => state,
+        };
+        let is_serving = state == State::Serving;
+        if is_serving != self.record.is_serving && self.lifecycle.has_process() {
+            self.record.is_serving = is_serving;
+            self.save_record();
+        }
+        let mut status = Status {
+            node: self.record.node.clone(),
+            state,
+            life: self.record.starts,
+            reason: self.lifecycle.reason().to_owned(),
+            families: self.record.families,
+            image: self.image_status(),
+        };
+        if is_serving
+            && status.reason.is_empty()
+            && let Some(network) = self.shared.networks.get(&self.record.node)
+        {
+            status.reason = network.warning(self.pod.name()).unwrap_or_default();
+        }
+        if is_serving
+            && let Some(image) = self.record.image()
+            && let Some(warning) = image_volumes::warning(&image.config.volumes, &self.record.run)
+        {
+            status.reason = match status.reason.as_str() {
+                "" => warning,
+                other => format!("{warning}; {other}"),
+            };
+        }
+        self.shared.publish(&self.record.id, status);
+    }
+
+    fn save_record(&self) {
+        if let Err(error) = self.pod.save_record(&self.record) {
+            tracing::error!(pod = self.pod.name(), %error, "failed to save an instance's state file");
+        }
+    }
+
+    fn attach(&mut self) -> Event {
+        match self.try_attach() {
+            Ok(addresses) => {
+                self.record.addresses = addresses;
+                self.save_record();
+                if let Some(network) = self.shared.networks.get(&self.record.node) {
+                    let egress = self.record.run.runtime.egress;
+                    network.attach(self.pod.name(), self.pod.network_files(), egress);
+                }
+                Event::Attached
+            }
+            Err(reason) => {
+                tracing::warn!(
+                    pod = self.pod.name(),
+                    reason,
+                    "failed to attach an instance to the network"
+                );
+                Event::AttachFailed(reason)
+            }
+        }
+    }
+
+    fn try_attach(&self) -> Result<Vec<IpAddr>, String> {
+        let plugin = self.shared.plugin(&self.record.node);
+        let plugin = plugin.ok_or_else(|| format!("there is no node {:?}", self.record.node))?;
+        let io = |what: &'static str| move |error: io::Error| format!("failed to {what}: {error}");
+        // Persist first, so that the next driver finds everything created below.
+        self.pod
+            .save_record(&self.record)
+            .map_err(io("save its record"))?;
+        self.pod
+            .make_netns()
+            .map_err(io("make its network namespace"))?;
+        plugin
+            .add(&self.pod, &self.record.id, &self.stopping)
+            .map_err(|error| {
+                // CNI spec 1.1, section 4: a DEL follows a failed ADD.
+                match plugin.del(&self.pod) {
+                    Ok(()) => error.to_string(),
+                    Err(second) => format!("{error}; CNI DEL also failed: {second}"),
+                }
+            })
+    }
+
+    fn start(&mut self) -> Event {
+        if let Some(event) = self.prepare_container() {
+            return event;
+        }
+        // Leftovers of an earlier process would hold its ports.
+        if let Err(reason) = self.kill_remaining() {
+            return Event::StartFailed(reason);
+        }
+        match spawn::start(&self.shared, &self.pod, &self.record) {
+            Ok((child, process)) => {
+                self.child = Some(child);
+                self.record.process = Some(process);
+                self.record.starts += 1;
+                self.record.is_serving = false;
+                self.save_record();
+                Event::Started
+            }
+            Err(error) => error.into(),
+        }
+    }
+}
+
+impl From<SpawnError> for Event {
+    fn from(error: SpawnError) -> Self {
+        match error {
+            SpawnError::Permanent(reason) => Self::StartRefused(reason),
+            SpawnError::Transient(reason) => Self::StartFailed(reason),
+        }
+    }
+}

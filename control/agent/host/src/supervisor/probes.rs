@@ -1,0 +1,110 @@
+//! A supervisor's health checks: listening ports and the goal file's probes.
+
+use std::time::{Duration, Instant};
+
+use control_model::goal::Protocol;
+use weft_agent_driver::{Families, health::Check, lifecycle::Event};
+
+use super::Supervisor;
+use crate::{
+    instance::output,
+    launcher::enter,
+    linux::listening::{self, PortCheckError},
+    supervisor::probe::{self, CommandStarter, RunningProbe},
+};
+
+/// Connect timeout; the connection never leaves the machine.
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(250);
+
+impl Supervisor {
+    /// Collects the results of finished probes.
+    pub(super) fn collect_probes(&mut self) {
+        let all = std::mem::take(&mut self.probes);
+        let (finished, running) = all.into_iter().partition(|(_, probe)| probe.is_finished());
+        self.probes = running;
+        for (check, probe) in finished {
+            let name = match check {
+                Check::Readiness => "readiness",
+                Check::Liveness => "liveness",
+            };
+            let result = probe.result();
+            // After the probe, not before it: the server may have opened its sockets while the probe ran.
+            if check == Check::Readiness
+                && result.is_ok()
+                && let Ok(families) = self.listening_families()
+            {
+                self.record.families = families;
+            }
+            let result = result.map_err(|reason| format!("its {name} probe fails: {reason}"));
+            self.lifecycle
+                .on(Event::Probed(check, result), Instant::now());
+        }
+    }
+
+    /// Runs a check, or starts it in the background.
+    pub(super) fn probe(&mut self, check: Check) -> Option<Event> {
+        // Outside the pod's namespace, its addresses are unreachable or belong to someone else.
+        if !self.is_in_netns {
+            if let Err(error) = self.pod.enter() {
+                let reason = format!("its network namespace is out of reach: {error}");
+                return Some(Event::Probed(check, Err(reason)));
+            }
+            self.is_in_netns = true;
+        }
+        let runtime = &self.record.run.runtime;
+        let probe = match check {
+            Check::Readiness => runtime.readiness.clone(),
+            Check::Liveness => runtime.liveness.clone(),
+        };
+        if check == Check::Readiness {
+            if let Err(error) = output::rotate(&self.pod) {
+                tracing::debug!(pod = self.pod.name(), %error, "failed to rotate a log");
+            }
+            if probe.is_none() {
+                let families = self.listening_families();
+                let result = families.map(|families| self.record.families = families);
+                return Some(Event::Probed(check, result));
+            }
+        }
+        let started = RunningProbe::begin(&probe?, &self.record.addresses, self.command_starter());
+        match started {
+            Ok(probe) => {
+                self.lifecycle.probe_started(check);
+                self.probes.push((check, probe));
+                None
+            }
+            Err(error) => {
+                let reason = format!("failed to start its probe: {error}");
+                Some(Event::Probed(check, Err(reason)))
+            }
+        }
+    }
+
+    /// The families on which all its TCP ports accept connections, or the reason one port accepts none.
+    fn listening_families(&self) -> Result<Families, String> {
+        let (ports, addresses) = (&self.record.run.ports, &self.record.addresses);
+        let unprobed = &self.record.run.runtime.unprobed_ports;
+        match listening::listening_families(ports, unprobed, addresses) {
+            Ok(families) => Ok(families),
+            Err(PortCheckError::Unknown(error)) => {
+                tracing::debug!(pod = self.pod.name(), %error, "sock_diag failed: checking ports by TCP connect instead");
+                let tcp = ports.iter().filter(|port| port.protocol == Protocol::Tcp);
+                let tcp = tcp.filter(|port| !unprobed.contains(&port.target_port));
+                for port in tcp.map(|port| port.target_port) {
+                    let deadline = Instant::now() + CONNECT_TIMEOUT;
+                    probe::connect(addresses, port, deadline).map_err(|error| {
+                        format!("the instance takes no connection on TCP port {port}: {error}")
+                    })?;
+                }
+                Ok(Families::BOTH)
+            }
+            Err(closed) => Err(closed.to_string()),
+        }
+    }
+
+    /// Starts a command as a part of the instance.
+    fn command_starter(&self) -> CommandStarter {
+        let (shared, record) = (self.shared.clone(), self.record.clone());
+        Box::new(move |command, streams| enter::spawn(&shared, &record, command, streams))
+    }
+}

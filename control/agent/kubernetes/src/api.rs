@@ -1,0 +1,9 @@
+//! Requests to the API server.
+
+pub(crate) mod backoff;
+pub(crate) mod denials;
+#[cfg(test)]
+pub(crate) mod fake_api;
+pub(crate) mod ownership;
+pub(crate) mod request;
+pub(crate) mod writes;

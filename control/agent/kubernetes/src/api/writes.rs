@@ -1,0 +1,357 @@
+//! Writes to the API server as data, and the queue that carries them out.
+//!
+//! The controller names every write that is still wanted, in each round. One that stays wanted, because it failed or the
+//! watch has not shown it yet, waits for its back-off.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use control_model::goal::{KIND, crd};
+use futures::{StreamExt, stream};
+use k8s_openapi::{
+    api::core::v1::{Endpoints, ObjectReference, Pod},
+    apimachinery::pkg::apis::meta::v1::ObjectMeta,
+    jiff::Timestamp,
+};
+use kube::{
+    Api, Client, Error,
+    api::{
+        ApiResource, DeleteParams, DynamicObject, EvictParams, GroupVersionKind, Patch,
+        PatchParams, Preconditions,
+    },
+    runtime::events::{Event, EventType, Recorder},
+};
+use netmanager_api::causes::chain;
+use serde_json::{Value, json};
+use tokio::time::{Instant, timeout};
+
+use super::{
+    backoff::Backoff,
+    ownership::{check, put_own},
+    request::{ANSWER, AT_ONCE, gone_is_done, put},
+};
+use crate::manifest::MANAGER;
+
+/// The interval of a warning whose cause lasts: the API server keeps events for an hour.
+const REMINDER: Duration = Duration::from_secs(30 * 60);
+/// The client retries the 429 of an exhausted disruption budget by itself, which would hold up the queue.
+const EVICTION_TIMEOUT: Duration = Duration::from_secs(2);
+/// The API server's limit for the note of an event, bytes.
+const NOTE: usize = 1_024;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Kind {
+    Deployment,
+    EndpointSlice,
+    Endpoints,
+    HorizontalPodAutoscaler,
+    MeshApplication,
+    Namespace,
+    Node,
+    Pod,
+    Secret,
+    Service,
+    ServiceExport,
+    ServiceImport,
+}
+
+impl Kind {
+    pub(crate) fn resource(self) -> ApiResource {
+        let (group, version, kind) = match self {
+            Self::Deployment => ("apps", "v1", "Deployment"),
+            Self::EndpointSlice => ("discovery.k8s.io", "v1", "EndpointSlice"),
+            Self::Endpoints => ("", "v1", "Endpoints"),
+            Self::HorizontalPodAutoscaler => ("autoscaling", "v2", "HorizontalPodAutoscaler"),
+            Self::MeshApplication => (crd::GROUP, crd::VERSION, KIND),
+            Self::Namespace => ("", "v1", "Namespace"),
+            Self::Node => ("", "v1", "Node"),
+            Self::Pod => ("", "v1", "Pod"),
+            Self::Secret => ("", "v1", "Secret"),
+            Self::Service => ("", "v1", "Service"),
+            Self::ServiceExport => ("multicluster.x-k8s.io", "v1beta1", "ServiceExport"),
+            Self::ServiceImport => ("multicluster.x-k8s.io", "v1beta1", "ServiceImport"),
+        };
+        ApiResource::from_gvk(&GroupVersionKind::gvk(group, version, kind))
+    }
+}
+
+/// A reference to an object.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Object {
+    pub(crate) kind: Kind,
+    pub(crate) namespace: String,
+    pub(crate) name: String,
+    /// Empty for one that is yet to be made.
+    pub(crate) uid: String,
+}
+
+impl Object {
+    pub(crate) fn of(kind: Kind, metadata: &ObjectMeta) -> Self {
+        Self {
+            kind,
+            namespace: metadata.namespace.clone().unwrap_or_default(),
+            name: metadata.name.clone().unwrap_or_default(),
+            uid: metadata.uid.clone().unwrap_or_default(),
+        }
+    }
+
+    /// `NAMESPACE/NAME`.
+    pub(crate) fn key(&self) -> String {
+        format!("{}/{}", self.namespace, self.name)
+    }
+
+    pub(crate) fn write(&self, op: Op) -> Write {
+        Write {
+            object: self.clone(),
+            op,
+            delay: Duration::ZERO,
+        }
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Op {
+    /// Server-side apply of the whole object, unless somebody else's has the name.
+    Apply(Value),
+    /// Server-side apply of some fields of a user's object.
+    Amend(Value),
+    /// A merge patch of its metadata.
+    Metadata(Value),
+    /// A condition without a time of transition gets the time of the write.
+    Status(crd::Status),
+    /// The same for any kind: a merge patch of its status.
+    StatusFields(Value),
+    Delete,
+    /// A pod's deletion within its disruption budget.
+    Evict,
+    /// An event with reason and note.
+    Warn(&'static str, String),
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Write {
+    pub(crate) object: Object,
+    pub(crate) op: Op,
+    /// Time that the write must stay wanted before it runs, because its cause may be transient.
+    pub(crate) delay: Duration,
+}
+
+impl Write {
+    pub(crate) fn after(self, delay: Duration) -> Self {
+        Self { delay, ..self }
+    }
+}
+
+/// Carries out single writes.
+pub(crate) struct Writer {
+    client: Client,
+}
+
+impl Writer {
+    pub(crate) fn new(client: Client) -> Self {
+        Self { client }
+    }
+
+    pub(crate) async fn write(&self, Write { object, op, .. }: &Write) -> Result<(), Error> {
+        let api: Api<DynamicObject> = Api::namespaced_with(
+            self.client.clone(),
+            &object.namespace,
+            &object.kind.resource(),
+        );
+        let name = &object.name;
+        let params = PatchParams {
+            field_manager: Some(MANAGER.to_owned()),
+            ..PatchParams::default()
+        };
+        gone_is_done(match op {
+            Op::Apply(wanted) => {
+                // Kubernetes deletes the Endpoints of a Service's name with it.
+                if object.kind == Kind::Service {
+                    let endpoints =
+                        Api::<Endpoints>::namespaced(self.client.clone(), &object.namespace);
+                    check(&endpoints, "Endpoints", name).await?;
+                }
+                put_own(&api, name, wanted).await
+            }
+            Op::Amend(wanted) => put(&api, name, wanted).await.map(drop),
+            Op::Metadata(metadata) => {
+                let patch = Patch::Merge(json!({ "metadata": metadata }));
+                api.patch(name, &params, &patch).await.map(drop)
+            }
+            Op::Status(status) => {
+                let mut status = status.clone();
+                for it in status
+                    .conditions
+                    .iter_mut()
+                    .filter(|it| it.last_transition_time.is_empty())
+                {
+                    it.last_transition_time = format!("{:.0}", Timestamp::now());
+                }
+                let patch = Patch::Merge(json!({ "status": status }));
+                api.patch_status(name, &params, &patch).await.map(drop)
+            }
+            Op::StatusFields(status) => {
+                let mut status = status.clone();
+                let conditions = status.get_mut("conditions").and_then(Value::as_array_mut);
+                for it in conditions.into_iter().flatten() {
+                    if it.is_object() && it["lastTransitionTime"].is_null() {
+                        it["lastTransitionTime"] = json!(format!("{:.0}", Timestamp::now()));
+                    }
+                }
+                let patch = Patch::Merge(json!({ "status": status }));
+                api.patch_status(name, &params, &patch).await.map(drop)
+            }
+            Op::Delete => {
+                let same = Preconditions {
+                    uid: Some(object.uid.clone()),
+                    resource_version: None,
+                };
+                api.delete(name, &DeleteParams::default().preconditions(same))
+                    .await
+                    .map(drop)
+            }
+            Op::Evict => self.evict(object).await,
+            Op::Warn(reason, note) => self.warn(object, reason, note).await,
+        })
+    }
+
+    /// An eviction that times out stays wanted, and is tried again after its back-off.
+    async fn evict(&self, pod: &Object) -> Result<(), Error> {
+        let same = Preconditions {
+            uid: Some(pod.uid.clone()),
+            resource_version: None,
+        };
+        let params = EvictParams {
+            delete_options: Some(DeleteParams::default().preconditions(same)),
+            ..EvictParams::default()
+        };
+        let api: Api<Pod> = Api::namespaced(self.client.clone(), &pod.namespace);
+        let name = pod.key();
+        match timeout(EVICTION_TIMEOUT, api.evict(&pod.name, &params)).await {
+            Ok(result) => result.map(|_| {
+                tracing::info!(name, "evicted a pod without net1, Weft's network interface")
+            }),
+            Err(_) => {
+                tracing::warn!(
+                    name,
+                    "a pod eviction timed out: check the PodDisruptionBudget"
+                );
+                Ok(())
+            }
+        }
+    }
+
+    pub(crate) async fn warn(
+        &self,
+        object: &Object,
+        reason: &str,
+        note: &str,
+    ) -> Result<(), Error> {
+        let resource = object.kind.resource();
+        let regarding = ObjectReference {
+            api_version: Some(resource.api_version),
+            kind: Some(resource.kind),
+            namespace: Some(object.namespace.clone()).filter(|it| !it.is_empty()),
+            name: Some(object.name.clone()),
+            uid: Some(object.uid.clone()),
+            ..ObjectReference::default()
+        };
+        let event = Event {
+            type_: EventType::Warning,
+            reason: reason.to_owned(),
+            note: Some(note[..note.floor_char_boundary(NOTE)].to_owned()),
+            action: "Reconcile".to_owned(),
+            secondary: None,
+        };
+        // A recorder that is kept would count a new note as a repetition of the last.
+        Recorder::new(self.client.clone(), "weft-agent".into())
+            .publish(&event, &regarding)
+            .await
+    }
+}
+
+/// The writes that are wanted, by object.
+#[derive(Debug, Default)]
+pub(crate) struct WriteQueue(BTreeMap<Object, Vec<(Write, Backoff)>>);
+
+impl WriteQueue {
+    /// Takes the complete list of wanted writes.
+    pub(crate) fn set(&mut self, writes: Vec<Write>, now: Instant) {
+        let before = std::mem::take(&mut self.0);
+        for write in writes {
+            let known = before
+                .get(&write.object)
+                .into_iter()
+                .flatten()
+                .find(|(it, _)| *it == write);
+            let backoff = known.map_or(Backoff::new(now + write.delay), |(_, it)| *it);
+            self.0
+                .entry(write.object.clone())
+                .or_default()
+                .push((write, backoff));
+        }
+    }
+
+    pub(crate) fn next_due(&self) -> Option<Instant> {
+        self.0.values().flatten().map(|(_, it)| it.due).min()
+    }
+
+    /// Carries out one batch of the due writes: the next round does not wait for a long queue.
+    pub(crate) async fn flush(&mut self, writer: &Writer) -> Vec<(Object, Result<(), String>)> {
+        let now = Instant::now();
+        let mut due: Vec<_> = self
+            .0
+            .values_mut()
+            .flatten()
+            .filter(|(_, it)| it.due <= now)
+            .collect();
+        due.sort_by_key(|(_, it)| it.due);
+        let writing = stream::FuturesUnordered::new();
+        for (write, backoff) in due.into_iter().take(AT_ONCE) {
+            writing.push(attempt(writer, write, backoff));
+        }
+        writing.collect().await
+    }
+}
+
+async fn attempt(
+    writer: &Writer,
+    write: &Write,
+    backoff: &mut Backoff,
+) -> (Object, Result<(), String>) {
+    let result = match timeout(ANSWER, writer.write(write)).await {
+        Ok(Err(Error::Api(status))) => Err(status.message),
+        Ok(result) => result.map_err(|error| chain(&error)),
+        Err(error) => Err(error.to_string()),
+    };
+    *backoff = backoff.next(Instant::now());
+    match &result {
+        Ok(()) if matches!(write.op, Op::Warn(..)) => backoff.due += REMINDER,
+        Ok(()) => {}
+        Err(error) => {
+            let (kind, name) = (write.object.kind, write.object.key());
+            tracing::warn!(?kind, name, error, "failed to write a Kubernetes object");
+        }
+    }
+    (write.object.clone(), result)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_write_waits_only_while_it_stays_wanted() {
+        let (start, delay) = (Instant::now(), Duration::from_secs(10));
+        let write = Object::of(Kind::Pod, &ObjectMeta::default())
+            .write(Op::Delete)
+            .after(delay);
+        let mut queue = WriteQueue::default();
+        queue.set(vec![write.clone()], start);
+        queue.set(vec![write.clone()], start + delay / 2);
+        assert_eq!(queue.next_due(), Some(start + delay));
+        queue.set(Vec::new(), start + delay / 2);
+        assert_eq!(queue.next_due(), None);
+        queue.set(vec![write], start + delay);
+        assert_eq!(queue.next_due(), Some(start + delay * 2));
+    }
+}

@@ -1,0 +1,277 @@
+//! Compares the interfaces that pods request with those that their nodes list: a pure function.
+//!
+//! A pod gets its interface only at its start, so one that beat the plugin to its node must be replaced. Of other people's pods
+//! only those are evicted that their node took on before it could attach them. A successor is younger than that, so evictions
+//! cannot loop, even across restarts of the agent.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
+
+use control_model::{
+    name::{Atom, Name},
+    report::EndpointFact,
+};
+use k8s_openapi::api::core::v1::Pod;
+use weft_agent_driver::AttachedPods;
+
+use self::lifecycle::Lifecycle;
+use super::{
+    annotations::{self, NamespaceFacts},
+    namespaces::OpenNamespaces,
+};
+use crate::{
+    api::writes::{Kind, Object, Op, Write},
+    manifest::NAME,
+    metadata,
+};
+
+mod lifecycle;
+#[cfg(test)]
+mod tests;
+
+/// The time in which a node's list catches up with the API server, with a wide margin.
+pub(crate) const SETTLE: Duration = Duration::from_secs(15);
+
+/// The time in which a namespace's annotation reaches the nodes, with a wide margin; less than [`SETTLE`].
+const PROPAGATION_S: i64 = 10;
+/// The name label of the NetManagers' pods, which are ready while their node can attach pods.
+const NETMANAGER: &str = "weft-netmanager";
+
+/// The settings that matter for replacing pods.
+#[derive(Debug)]
+pub(crate) struct ReplacementScope {
+    /// The namespace of the NetManagers.
+    pub(crate) system_namespace: String,
+    /// The agent evicts in open namespaces, except with Multus, which ignores Weft's annotation.
+    pub(crate) may_evict: bool,
+}
+
+/// Any pod, as far as its interface is concerned.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct PodFacts {
+    pub(crate) object: Object,
+    pub(crate) node: String,
+    /// Weft made it.
+    is_own: bool,
+    /// It runs in a network namespace of its own, and is not being deleted.
+    has_sandbox: bool,
+    /// True if it requests an interface; `None` defers to its namespace.
+    asks: Option<bool>,
+    /// The time of its own annotation, in seconds since the epoch.
+    annotated_at: Option<i64>,
+    mistake: Option<String>,
+    is_netmanager: bool,
+    lifecycle: Lifecycle,
+}
+
+impl PodFacts {
+    pub(crate) fn of(pod: &Pod) -> Self {
+        let (spec, status) = (pod.spec.as_ref(), pod.status.as_ref());
+        let (asks, mistake) = annotations::attach(&pod.metadata);
+        let name = pod.metadata.labels.as_ref().and_then(|it| it.get(NAME));
+        Self {
+            object: Object::of(Kind::Pod, &pod.metadata),
+            node: spec.and_then(|it| it.node_name.clone()).unwrap_or_default(),
+            is_own: metadata::service(&pod.metadata).is_some(),
+            has_sandbox: status.and_then(|it| it.phase.as_deref()) == Some("Running")
+                && spec.and_then(|it| it.host_network) != Some(true)
+                && pod.metadata.deletion_timestamp.is_none(),
+            asks,
+            annotated_at: annotations::attach_time(&pod.metadata),
+            mistake,
+            is_netmanager: name.is_some_and(|it| it == NETMANAGER),
+            lifecycle: Lifecycle::of(pod),
+        }
+    }
+
+    /// The pod's endpoint, trusted only from the node that the API server assigns the pod to.
+    pub(crate) fn endpoint<'a>(&self, attached: &'a AttachedPods) -> Option<&'a EndpointFact> {
+        attached.get(&self.node)?.endpoints.get(&self.object.uid)
+    }
+}
+
+/// The cluster's pods by UID, and its namespaces by name.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct PodInventory {
+    pub(crate) pods: BTreeMap<String, Arc<PodFacts>>,
+    pub(crate) namespaces: BTreeMap<String, NamespaceFacts>,
+    pub(crate) open: OpenNamespaces,
+    /// The Nodes with a mistake in their annotations.
+    pub(crate) node_mistakes: Vec<(Object, String)>,
+}
+
+impl PodInventory {
+    /// The nodes with attached pods that are no instances, by namespace.
+    pub(crate) fn clients(&self, attached: &AttachedPods) -> BTreeMap<Name, BTreeSet<Atom>> {
+        let mut clients: BTreeMap<_, BTreeSet<_>> = BTreeMap::new();
+        for pod in self
+            .pods
+            .values()
+            .filter(|it| !it.is_own && !it.node.is_empty())
+        {
+            // Include pods that are not attached yet, so that their node has the table before their first call.
+            if (self.asks(pod) || pod.endpoint(attached).is_some())
+                && let Ok(namespace) = pod.object.namespace.parse()
+            {
+                clients
+                    .entry(namespace)
+                    .or_default()
+                    .insert(pod.node.as_str().into());
+            }
+        }
+        clients
+    }
+
+    /// The nodes with pods whose endpoints are not known.
+    pub(crate) fn unlisted(&self, attached: &AttachedPods) -> BTreeSet<Atom> {
+        let running = self
+            .pods
+            .values()
+            .filter(|it| it.has_sandbox && !attached.contains_key(&it.node));
+        running.map(|it| it.node.as_str().into()).collect()
+    }
+
+    fn asks(&self, pod: &PodFacts) -> bool {
+        let inherited = || {
+            self.namespaces
+                .get(&pod.object.namespace)
+                .is_some_and(|it| it.attaches == Some(true))
+        };
+        pod.is_own || pod.asks.unwrap_or_else(inherited)
+    }
+
+    /// The time since which each node's NetManager is ready; `None` where it is not.
+    fn netmanagers(&self, scope: &ReplacementScope) -> BTreeMap<&str, Option<i64>> {
+        let mut nodes: BTreeMap<&str, Option<i64>> = BTreeMap::new();
+        for pod in self.pods.values() {
+            if pod.is_netmanager && pod.object.namespace == scope.system_namespace {
+                let since = nodes.entry(pod.node.as_str()).or_default();
+                *since = pod.lifecycle.ready_since.max(*since);
+            }
+        }
+        nodes
+    }
+
+    /// True if a pod asked at its start, and its node could not attach it yet.
+    fn was_too_early(&self, pod: &PodFacts, node_ready_since: i64) -> bool {
+        let (asked_at, known_at) = match pod.asks {
+            Some(_) => (pod.annotated_at, None),
+            None => {
+                let namespace = self.namespaces.get(&pod.object.namespace);
+                let at = namespace.and_then(|it| it.annotated_at);
+                (at, at.map(|at| at + PROPAGATION_S))
+            }
+        };
+        let able_at = node_ready_since.max(known_at.unwrap_or(0));
+        let Lifecycle {
+            admitted_at,
+            started_at,
+            ..
+        } = pod.lifecycle;
+        // The default is for new pods only, and restarted containers do not make a pod new.
+        let namespace = self.namespaces.get(&pod.object.namespace);
+        let is_by_default = pod.asks.is_none() && namespace.is_some_and(|it| it.is_by_default);
+        let began_at = if is_by_default {
+            admitted_at
+        } else {
+            started_at
+        };
+        began_at.is_some_and(|at| at >= asked_at.unwrap_or(0))
+            && admitted_at.is_some_and(|at| at <= able_at)
+    }
+
+    /// Picks at most one of `due`, which is by UID, for each controller. A ready pod waits until the controller's other pods
+    /// are ready, the last successor among them.
+    fn next_evictions<'a>(&self, due: &BTreeMap<&str, &'a PodFacts>) -> Vec<&'a PodFacts> {
+        let is_ready = |pod: &PodFacts| pod.lifecycle.ready_since.is_some();
+        let mut next: BTreeMap<Option<&str>, &PodFacts> = BTreeMap::new();
+        for &pod in due.values() {
+            let controller = pod.lifecycle.controller.as_deref();
+            let first = next.entry(controller).or_insert(pod);
+            if is_ready(first) && !is_ready(pod) {
+                *first = pod;
+            }
+        }
+        let unready = self.pods.values();
+        let unready = unready.filter(|it| !is_ready(it) && !it.lifecycle.is_finished);
+        let degraded: BTreeSet<_> = unready
+            .map(|it| it.lifecycle.controller.as_deref())
+            .collect();
+        next.into_iter()
+            .filter(|(controller, pod)| !is_ready(pod) || !degraded.contains(controller))
+            .map(|(_, pod)| pod)
+            .collect()
+    }
+
+    /// Warns of pods that lack what they ask for, and replaces them where that helps.
+    pub(crate) fn review(
+        &self,
+        attached: &AttachedPods,
+        scope: &ReplacementScope,
+        writes: &mut Vec<Write>,
+    ) {
+        let namespaces = self.namespaces.values().map(|it| (&it.object, &it.mistake));
+        for (object, mistake) in
+            namespaces.chain(self.pods.values().map(|it| (&it.object, &it.mistake)))
+        {
+            writes.extend(
+                mistake
+                    .clone()
+                    .map(|it| object.write(Op::Warn("InvalidAnnotation", it))),
+            );
+        }
+        for (node, mistake) in &self.node_mistakes {
+            writes.push(node.write(Op::Warn("InvalidAnnotation", mistake.clone())));
+        }
+        let mut endpoints = attached.values().flat_map(|it| it.endpoints.values());
+        let has_ipv4 = endpoints.any(|it| it.addr4.is_some());
+        let is_listed = |pod: &PodFacts| attached.get(&pod.node).is_some_and(|it| it.is_current);
+        let (netmanagers, mut due) = (self.netmanagers(scope), BTreeMap::new());
+        let not_attached = |way_out: &str| {
+            let note = format!(
+                "it has no interface in the mesh: a pod gets one only at its start, on a node that has Weft by then; {way_out}"
+            );
+            Op::Warn("NotAttached", note)
+        };
+        for pod in self
+            .pods
+            .values()
+            .filter(|it| it.has_sandbox && is_listed(it))
+        {
+            let netmanager = netmanagers.get(pod.node.as_str()).copied();
+            let is_evictable = || {
+                let ready_since = netmanager.flatten();
+                pod.lifecycle.controller.is_some()
+                    && scope.may_evict
+                    && self.open.contains(&pod.object.namespace)
+                    && ready_since.is_some_and(|since| self.was_too_early(pod, since))
+            };
+            let op = match pod.endpoint(attached) {
+                None if !self.asks(pod) => continue,
+                None if netmanager == Some(None) => not_attached(
+                    "the weft-netmanager pod of its node is not ready, and that pod's events say why",
+                ),
+                None if pod.is_own => Op::Delete,
+                None if is_evictable() => {
+                    due.insert(pod.object.uid.as_str(), &**pod);
+                    not_attached(
+                        "Weft evicts it once its controller's other pods are ready and its disruption budget allows",
+                    )
+                }
+                None => not_attached("replace it"),
+                Some(endpoint) if has_ipv4 && endpoint.addr4.is_none() => Op::Warn(
+                    "NoMeshIPv4",
+                    "its node had no IPv4 address of the mesh for it: it calls and is called by IPv6 alone".to_owned(),
+                ),
+                _ => continue,
+            };
+            writes.push(pod.object.write(op).after(SETTLE));
+        }
+        for pod in self.next_evictions(&due) {
+            writes.push(pod.object.write(Op::Evict).after(SETTLE));
+        }
+    }
+}

@@ -1,0 +1,409 @@
+//! A watch-driven cache of the relevant fields of pods, Deployments and nodes.
+
+use std::{collections::BTreeMap, fmt::Debug, net::IpAddr, str::FromStr, sync::Arc};
+
+use control_model::{
+    goal::{Bytes, Cpu, Requests},
+    name::ServiceName,
+};
+use futures::{StreamExt, stream::BoxStream};
+use ipnet::IpNet;
+use k8s_openapi::{
+    api::{
+        apps::v1::Deployment,
+        core::v1::{ContainerState, Event as PodEvent, Namespace, Node, Pod},
+    },
+    apimachinery::pkg::{api::resource::Quantity, apis::meta::v1::ObjectMeta},
+};
+use kube::{
+    Api, Resource,
+    runtime::{
+        WatchStreamExt,
+        watcher::{self, Event, watcher},
+    },
+};
+use serde::de::DeserializeOwned;
+use weft_agent_driver::{Capacity, ExternalIps, State};
+
+use super::{attach::PodFacts, containers, external_ips::PublicAddresses, hosts::Machine};
+use crate::{
+    fleet::{self, INSTANCE, InstanceKey},
+    manifest::VERSION,
+    metadata::{annotation, service},
+};
+
+/// Lower costs go first when a ReplicaSet ends pods; 0 where it is not set.
+pub(crate) const DELETION_COST: &str = "controller.kubernetes.io/pod-deletion-cost";
+const GPU: &str = "nvidia.com/gpu";
+/// A webhook's message has no limit of its own, and each waiting instance reports it.
+const MAX_REFUSAL_BYTES: usize = 1_024;
+/// Taints for which admission plugins give pods a toleration: those with a GPU, and those with any request.
+const TOLERATED: [&str; 2] = [GPU, "node.kubernetes.io/memory-pressure"];
+
+/// Objects in one page of a list. A parsed pod takes some 30 KiB, and a page is in memory whole.
+const PAGE: u32 = 100;
+
+/// The changes of the objects with these labels, for ever.
+pub(crate) fn follow<K, C: 'static>(
+    api: Api<K>,
+    labels: &str,
+    wrap: fn(Event<K>) -> C,
+) -> BoxStream<'static, Result<C, watcher::Error>>
+where
+    K: Resource + Clone + DeserializeOwned + Debug + Send + 'static,
+{
+    follow_by(api, watcher::Config::default().labels(labels), wrap)
+}
+
+/// The same for any selection.
+pub(crate) fn follow_by<K, C: 'static>(
+    api: Api<K>,
+    selection: watcher::Config,
+    wrap: fn(Event<K>) -> C,
+) -> BoxStream<'static, Result<C, watcher::Error>>
+where
+    K: Resource + Clone + DeserializeOwned + Debug + Send + 'static,
+{
+    let events = watcher(api, selection.page_size(PAGE)).default_backoff();
+    events.map(move |event| event.map(wrap)).boxed()
+}
+
+/// The cached objects of one kind, by key.
+#[derive(Debug)]
+pub(crate) struct Mirror<V> {
+    pub(crate) known: BTreeMap<String, V>,
+    /// Items of a list that is still in progress.
+    listed: BTreeMap<String, V>,
+    /// Whether a whole list has come.
+    pub(crate) is_complete: bool,
+}
+
+impl<V> Default for Mirror<V> {
+    fn default() -> Self {
+        Self {
+            known: BTreeMap::new(),
+            listed: BTreeMap::new(),
+            is_complete: false,
+        }
+    }
+}
+
+impl<V> Mirror<V> {
+    /// Applies a watch event; `read` extracts an object's key and cached value.
+    pub(crate) fn take<K>(&mut self, event: Event<K>, read: impl Fn(&K) -> (String, V)) {
+        match event {
+            Event::Init => self.listed.clear(),
+            Event::InitApply(object) => self.listed.extend([read(&object)]),
+            Event::InitDone => {
+                self.known = std::mem::take(&mut self.listed);
+                self.is_complete = true;
+            }
+            Event::Apply(object) => self.known.extend([read(&object)]),
+            Event::Delete(object) => _ = self.known.remove(&read(&object).0),
+        }
+    }
+}
+
+/// Any pod of the cluster.
+#[derive(Clone, Debug)]
+pub(crate) struct CachedPod {
+    pub(crate) facts: Arc<PodFacts>,
+    pub(crate) node: String,
+    /// Its resource requests; zero once it has terminated.
+    pub(crate) requests: Requests,
+    /// Set if it belongs to a Weft service.
+    pub(crate) own: Option<(ServiceName, fleet::Pod)>,
+    /// Its container's restart count.
+    pub(crate) restarts: u64,
+    /// Its addresses in the cluster's network; only for Weft's own.
+    pub(crate) addresses: Vec<IpAddr>,
+    /// The kubelet is still creating its container, which includes the pull.
+    pub(crate) is_being_created: bool,
+}
+
+/// A Deployment of Weft's.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct CachedDeployment {
+    pub(crate) version: String,
+    pub(crate) replicas: usize,
+    pub(crate) service: Option<ServiceName>,
+    pub(crate) generation: i64,
+    /// The message of its `ReplicaFailure` condition: a quota, a LimitRange, Pod Security or a webhook refuses its pods.
+    pub(crate) refusal: Option<String>,
+}
+
+/// A node and its allocatable resources.
+#[derive(Clone, Debug)]
+pub(crate) struct CachedNode {
+    pub(crate) pod_cidrs: Vec<IpNet>,
+    pub(crate) public: PublicAddresses,
+    pub(crate) machine: Machine,
+    allocatable: Requests,
+    is_cordoned: bool,
+    /// The node has a taint that Weft's pods do not tolerate.
+    is_tainted: bool,
+}
+
+/// A pod by its UID.
+pub(crate) fn pod(pod: &Pod) -> (String, CachedPod) {
+    let spec = pod.spec.as_ref();
+    let status = pod.status.as_ref();
+    let phase = status
+        .and_then(|it| it.phase.as_deref())
+        .unwrap_or("Pending");
+    let is_over = matches!(phase, "Succeeded" | "Failed");
+    let node = spec.and_then(|it| it.node_name.clone()).unwrap_or_default();
+    let uid = pod.metadata.uid.clone().unwrap_or_default();
+    let asked = spec
+        .iter()
+        .flat_map(|it| &it.containers)
+        .filter_map(|it| it.resources.as_ref()?.requests.as_ref());
+    let requests = asked.map(amounts).fold(Requests::default(), sum);
+    let restarts = containers::own(pod).map_or(0, |it| it.restart_count);
+    let own = service(&pod.metadata).map(|service| {
+        let (state, reason) = standing(pod);
+        let reason = containers::attributed(pod, reason);
+        let owned = fleet::Pod {
+            name: pod.metadata.name.clone().unwrap_or_default(),
+            node: node.clone(),
+            version: annotation(&pod.metadata, VERSION)
+                .unwrap_or_default()
+                .to_owned(),
+            instance: annotation(&pod.metadata, INSTANCE).and_then(life),
+            replica_set: owner(&pod.metadata),
+            state,
+            reason,
+            leaves: pod.metadata.deletion_timestamp.is_some(),
+            goes_first: annotation(&pod.metadata, DELETION_COST)
+                .is_some_and(|it| it.starts_with('-')),
+            uid: uid.clone(),
+        };
+        (service, owned)
+    });
+    let is_isolated = own.is_some() && spec.and_then(|it| it.host_network) != Some(true);
+    let addresses = status.filter(|_| is_isolated).into_iter();
+    let addresses = addresses.flat_map(|it| it.pod_ips.iter().flatten());
+    let seen = CachedPod {
+        addresses: addresses.filter_map(|it| it.ip.parse().ok()).collect(),
+        is_being_created: containers::is_being_created(pod),
+        facts: Arc::new(PodFacts::of(pod)),
+        node,
+        requests: if is_over {
+            Requests::default()
+        } else {
+            requests
+        },
+        own: own.filter(|_| !is_over || pod.metadata.deletion_timestamp.is_some()),
+        restarts: u64::try_from(restarts).unwrap_or(0),
+    };
+    (uid, seen)
+}
+
+/// A `Pulling` event by its UID, as the UID of its pod.
+pub(crate) fn pull(event: &PodEvent) -> (String, String) {
+    let uid = |uid: &Option<String>| uid.clone().unwrap_or_default();
+    (uid(&event.metadata.uid), uid(&event.involved_object.uid))
+}
+
+/// A Deployment by `NAMESPACE/NAME`.
+pub(crate) fn deployment(deployment: &Deployment) -> (String, CachedDeployment) {
+    let metadata = &deployment.metadata;
+    let name = |name: &Option<String>| name.clone().unwrap_or_default();
+    let replicas = deployment
+        .spec
+        .as_ref()
+        .and_then(|it| it.replicas)
+        .unwrap_or(1);
+    let seen = CachedDeployment {
+        version: annotation(metadata, VERSION).unwrap_or_default().to_owned(),
+        replicas: usize::try_from(replicas).unwrap_or(0),
+        service: service(metadata),
+        generation: metadata.generation.unwrap_or(0),
+        refusal: refusal(deployment),
+    };
+    (
+        format!("{}/{}", name(&metadata.namespace), name(&metadata.name)),
+        seen,
+    )
+}
+
+fn refusal(deployment: &Deployment) -> Option<String> {
+    let status = deployment.status.as_ref()?;
+    let is_current = status.observed_generation == deployment.metadata.generation;
+    let mut conditions = status.conditions.iter().flatten();
+    let failure = conditions.find(|it| it.type_ == "ReplicaFailure" && it.status == "True")?;
+    let message = failure.message.as_ref().filter(|_| is_current)?;
+    Some(message[..message.floor_char_boundary(MAX_REFUSAL_BYTES)].to_owned())
+}
+
+/// A namespace by its name, as true if it enforces the Pod Security Standard `restricted`.
+pub(crate) fn is_restricted(namespace: &Namespace) -> (String, bool) {
+    let labels = namespace.metadata.labels.as_ref();
+    let level = labels.and_then(|it| it.get("pod-security.kubernetes.io/enforce"));
+    let name = namespace.metadata.name.clone().unwrap_or_default();
+    (name, level.is_some_and(|it| it == "restricted"))
+}
+
+/// A node by its name.
+pub(crate) fn node(node: &Node) -> (String, CachedNode) {
+    let allocatable = node.status.as_ref().and_then(|it| it.allocatable.as_ref());
+    let cordoned = node
+        .spec
+        .as_ref()
+        .and_then(|it| it.unschedulable)
+        .unwrap_or(false);
+    let mut taints = node.spec.iter().flat_map(|it| it.taints.iter().flatten());
+    let repels =
+        taints.any(|it| it.effect != "PreferNoSchedule" && !TOLERATED.contains(&it.key.as_str()));
+    let cidrs = node
+        .spec
+        .iter()
+        .flat_map(|it| it.pod_cidrs.iter().flatten());
+    let seen = CachedNode {
+        pod_cidrs: cidrs.filter_map(|it| it.parse().ok()).collect(),
+        public: PublicAddresses::of(node),
+        machine: Machine::of(node),
+        allocatable: allocatable.map(amounts).unwrap_or_default(),
+        is_cordoned: cordoned,
+        is_tainted: repels,
+    };
+    (node.metadata.name.clone().unwrap_or_default(), seen)
+}
+
+/// Each node's capacity for instances: allocatable minus other pods' requests. A cordoned or tainted node offers only
+/// its current use.
+pub(crate) fn capacity(nodes: &Mirror<CachedNode>, pods: &Mirror<CachedPod>) -> Capacity {
+    // Pods of such a cluster get their tolerations elsewhere, or the scheduler names the taint.
+    let are_all_tainted = nodes.known.values().all(|it| it.is_tainted);
+    let is_open = |node: &CachedNode| !node.is_cordoned && (are_all_tainted || !node.is_tainted);
+    let mut capacity: Capacity = nodes
+        .known
+        .iter()
+        .map(|(name, node)| {
+            let open = if is_open(node) {
+                node.allocatable
+            } else {
+                Requests::default()
+            };
+            (name.clone(), open)
+        })
+        .collect();
+    for pod in pods.known.values() {
+        let Some(left) = capacity.get_mut(&pod.node) else {
+            continue;
+        };
+        match (&pod.own, is_open(&nodes.known[&pod.node])) {
+            (None, true) => *left = less(*left, pod.requests),
+            (Some(_), false) => *left = sum(*left, pod.requests),
+            _ => {}
+        }
+    }
+    capacity
+}
+
+/// The public addresses of each node that has any.
+pub(crate) fn external_ips(nodes: &Mirror<CachedNode>) -> ExternalIps {
+    let all = nodes.known.iter();
+    all.filter(|(_, node)| !node.public.addresses.is_empty())
+        .map(|(name, node)| (name.clone(), node.public.addresses.clone()))
+        .collect()
+}
+
+fn owner(metadata: &ObjectMeta) -> Option<String> {
+    let owners = metadata.owner_references.iter().flatten();
+    let mut sets = owners.filter(|it| it.kind == "ReplicaSet");
+    sets.next().map(|it| it.name.clone())
+}
+
+/// `NUMBER@EPOCH`.
+pub(crate) fn life(text: &str) -> Option<InstanceKey> {
+    let (number, epoch) = text.split_once('@')?;
+    Some((number.parse().ok()?, epoch.parse().ok()?))
+}
+
+/// A pod's state, and the reason if it does not serve.
+fn standing(pod: &Pod) -> (State, String) {
+    let status = pod.status.clone().unwrap_or_default();
+    let conditions = status.conditions.unwrap_or_default();
+    let condition = |kind: &str| conditions.iter().find(|it| it.type_ == kind);
+    if condition("Ready").is_some_and(|it| it.status == "True") {
+        return (State::Serving, String::new());
+    }
+    let Some(container) = containers::blocking(pod) else {
+        let unscheduled = condition("PodScheduled").filter(|it| it.status == "False");
+        let why = unscheduled.and_then(|it| it.message.clone());
+        return (State::Starting, why.unwrap_or_default());
+    };
+    let state = container.state.clone().unwrap_or_default();
+    if let Some(waiting) = &state.waiting {
+        let reason = waiting.reason.clone().unwrap_or_default();
+        let message = waiting.message.clone().unwrap_or_default();
+        let why = format!("{reason}: {message}");
+        return match reason.as_str() {
+            "ImagePullBackOff" | "InvalidImageName" | "ErrImageNeverPull" => (State::Refused, why),
+            "CrashLoopBackOff" => {
+                let last = container.last_state.clone().unwrap_or_default();
+                (State::Restarting, ended(&last).unwrap_or(why))
+            }
+            "" | "ContainerCreating" | "PodInitializing" => (State::Starting, message),
+            _ => (State::Starting, why),
+        };
+    }
+    match ended(&state) {
+        Some(why) => (State::Restarting, why),
+        None => (State::Starting, "it is not ready yet".to_owned()),
+    }
+}
+
+/// Describes a container's termination, if any.
+fn ended(state: &ContainerState) -> Option<String> {
+    let terminated = state.terminated.as_ref()?;
+    Some(match terminated.reason.as_deref() {
+        Some("OOMKilled") => "out of memory (limits.memory)".to_owned(),
+        _ => format!("it ended with exit code {}", terminated.exit_code),
+    })
+}
+
+fn amounts(quantities: &BTreeMap<String, Quantity>) -> Requests {
+    let text = |key: &str| quantities.get(key).map_or("0", |it| it.0.as_str());
+    Requests {
+        cpu: text("cpu").parse().unwrap_or_default(),
+        memory: bytes(text("memory")),
+        gpus: text(GPU).parse().unwrap_or(0),
+    }
+}
+
+/// Parses a memory quantity, including rare notations.
+pub(crate) fn bytes(text: &str) -> Bytes {
+    let plain = || u64::from_str(text).ok().map(Bytes::new);
+    let milli = || {
+        text.strip_suffix('m')?
+            .parse::<u64>()
+            .ok()
+            .map(|it| Bytes::new(it.div_ceil(1_000)))
+    };
+    text.parse()
+        .ok()
+        .or_else(plain)
+        .or_else(milli)
+        .unwrap_or_default()
+}
+
+fn sum(a: Requests, b: Requests) -> Requests {
+    Requests {
+        cpu: Cpu::milli(a.cpu.as_milli().saturating_add(b.cpu.as_milli())),
+        memory: Bytes::new(a.memory.get().saturating_add(b.memory.get())),
+        gpus: a.gpus.saturating_add(b.gpus),
+    }
+}
+
+fn less(a: Requests, b: Requests) -> Requests {
+    Requests {
+        cpu: Cpu::milli(a.cpu.as_milli().saturating_sub(b.cpu.as_milli())),
+        memory: Bytes::new(a.memory.get().saturating_sub(b.memory.get())),
+        gpus: a.gpus.saturating_sub(b.gpus),
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,175 @@
+use serde_json::json;
+
+use super::*;
+use crate::manifest::{MANAGED_BY, NAME, PART_OF};
+
+fn seen(value: serde_json::Value) -> CachedPod {
+    let object: Pod = serde_json::from_value(value).unwrap();
+    pod(&object).1
+}
+
+fn own(status: serde_json::Value) -> (State, String) {
+    let seen = seen(json!({
+        "metadata": {
+            "name": "p", "namespace": "shop", "uid": "u",
+            "labels": { NAME: "front", PART_OF: "web", MANAGED_BY: "weft" },
+            "annotations": { INSTANCE: "1@7", VERSION: "v" },
+            "ownerReferences": [{ "apiVersion": "apps/v1", "kind": "ReplicaSet", "name": "r", "uid": "x" }],
+        },
+        "spec": { "nodeName": "n1", "containers": [{ "name": "front" }] },
+        "status": status,
+    }));
+    let (service, pod) = seen.own.unwrap();
+    assert_eq!(service.to_string(), "shop/web/front");
+    assert_eq!(
+        (pod.instance, pod.replica_set.as_deref()),
+        (Some((1, 7)), Some("r"))
+    );
+    (pod.state, pod.reason)
+}
+
+#[test]
+fn a_pod_stands_as_its_container_does() {
+    let container = |state: serde_json::Value| {
+        json!({ "containerStatuses": [{
+            "name": "front", "image": "i", "imageID": "", "ready": false, "restartCount": 2, "state": state,
+            "lastState": { "terminated": { "exitCode": 137, "reason": "OOMKilled" } },
+        }]})
+    };
+    let waiting =
+        |reason: &str| container(json!({ "waiting": { "reason": reason, "message": "m" } }));
+    let unscheduled = json!({ "conditions": [{ "type": "PodScheduled", "status": "False", "message": "no room" }] });
+    for (status, state, reason) in [
+        (
+            json!({ "conditions": [{ "type": "Ready", "status": "True" }] }),
+            State::Serving,
+            "",
+        ),
+        (unscheduled, State::Starting, "no room"),
+        (waiting("ContainerCreating"), State::Starting, "m"),
+        (
+            waiting("ImagePullBackOff"),
+            State::Refused,
+            "ImagePullBackOff: m",
+        ),
+        (
+            waiting("CrashLoopBackOff"),
+            State::Restarting,
+            "out of memory (limits.memory)",
+        ),
+        (
+            container(json!({ "running": {} })),
+            State::Starting,
+            "it is not ready yet",
+        ),
+        (
+            container(json!({ "terminated": { "exitCode": 3 } })),
+            State::Restarting,
+            "it ended with exit code 3",
+        ),
+    ] {
+        assert_eq!(own(status.clone()), (state, reason.to_owned()), "{status}");
+    }
+}
+
+#[test]
+fn a_node_has_what_the_pods_of_others_leave_and_a_cordoned_one_what_it_runs() {
+    let (mut nodes, mut pods) = (Mirror::default(), Mirror::default());
+    for (name, cordoned) in [("n1", false), ("n2", true)] {
+        let object: Node = serde_json::from_value(json!({
+            "metadata": { "name": name }, "spec": { "unschedulable": cordoned },
+            "status": { "allocatable": { "cpu": "2", "memory": "4Gi", "pods": "110" } },
+        }))
+        .unwrap();
+        nodes.take(Event::Apply(object), node);
+    }
+    for (at, name, labels) in [
+        ("n1", "a", json!({})),
+        (
+            "n1",
+            "b",
+            json!({ NAME: "front", PART_OF: "web", MANAGED_BY: "weft" }),
+        ),
+        ("n2", "c", json!({})),
+        (
+            "n2",
+            "d",
+            json!({ NAME: "front", PART_OF: "web", MANAGED_BY: "weft" }),
+        ),
+    ] {
+        let resources = json!({ "requests": { "cpu": "500m", "memory": "1Gi" } });
+        let object: Pod = serde_json::from_value(json!({
+            "metadata": { "name": name, "namespace": "shop", "uid": name, "labels": labels },
+            "spec": { "nodeName": at, "containers": [{ "name": "c", "resources": resources }] },
+        }))
+        .unwrap();
+        pods.take(Event::Apply(object), pod);
+    }
+    let capacity = capacity(&nodes, &pods);
+    let cpu = ["n1", "n2"].map(|name| capacity[name].cpu.as_milli());
+    assert_eq!(cpu, [1500, 500]);
+    assert_eq!(capacity["n1"].memory.get(), 3 << 30);
+}
+
+#[test]
+fn a_taint_that_repels_pods_leaves_no_room_beside_an_untainted_node() {
+    for (key, effect, milli) in [
+        ("node-role.kubernetes.io/control-plane", "NoSchedule", 0),
+        ("dedicated", "NoExecute", 0),
+        ("dedicated", "PreferNoSchedule", 2_000),
+        (GPU, "NoSchedule", 2_000),
+    ] {
+        let object: Node = serde_json::from_value(json!({
+            "metadata": { "name": "n1" }, "spec": { "taints": [{ "key": key, "effect": effect }] },
+            "status": { "allocatable": { "cpu": "2" } },
+        }))
+        .unwrap();
+        let mut nodes = Mirror::default();
+        nodes.take(Event::Apply(object), node);
+        let alone = capacity(&nodes, &Mirror::default())["n1"];
+        assert_eq!(alone.cpu.as_milli(), 2_000, "{key}:{effect}");
+        nodes.take(Event::Apply(Node::default()), node);
+        let room = capacity(&nodes, &Mirror::default())["n1"];
+        assert_eq!(room.cpu.as_milli(), milli, "{key}:{effect}");
+    }
+}
+
+#[test]
+fn a_refusal_of_pods_is_bounded_and_about_the_current_generation() {
+    let read = |observed: i64, message: &str| {
+        let object: Deployment = serde_json::from_value(json!({
+            "metadata": { "generation": 2 },
+            "status": { "observedGeneration": observed, "conditions": [
+                { "type": "Progressing", "status": "True", "message": "created" },
+                { "type": "ReplicaFailure", "status": "True", "message": message },
+            ]},
+        }))
+        .unwrap();
+        deployment(&object).1.refusal
+    };
+    let quota = "failed quota: team: must specify limits.cpu for: web";
+    assert_eq!(read(2, quota).as_deref(), Some(quota));
+    assert_eq!(read(1, quota), None);
+    assert_eq!(read(2, &"€".repeat(1_000)), Some("€".repeat(341)));
+}
+
+#[test]
+fn a_new_list_takes_the_place_of_all_that_was_known() {
+    let object = |name: &str| Node {
+        metadata: ObjectMeta {
+            name: Some(name.to_owned()),
+            ..ObjectMeta::default()
+        },
+        ..Node::default()
+    };
+    let mut nodes = Mirror::default();
+    nodes.take(Event::Apply(object("old")), node);
+    for event in [Event::Init, Event::InitApply(object("new"))] {
+        nodes.take(event, node);
+        assert_eq!(nodes.known.keys().collect::<Vec<_>>(), ["old"]);
+    }
+    assert!(!nodes.is_complete);
+    nodes.take(Event::InitDone, node);
+    assert_eq!(nodes.known.keys().collect::<Vec<_>>(), ["new"]);
+    assert!(nodes.is_complete);
+}

@@ -1,0 +1,239 @@
+//! The loop that declares the cluster's own objects to the leads and writes their answers back.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use control_api::declared::{Addresses, Exports, Goals};
+use futures::{
+    StreamExt,
+    stream::{self, BoxStream},
+};
+use k8s_openapi::api::{
+    core::v1::{Endpoints, Service},
+    discovery::v1::EndpointSlice,
+};
+use kube::{
+    Api, Client,
+    api::{DynamicObject, ListParams},
+    runtime::watcher::{self, Event},
+};
+use tokio::{
+    sync::watch,
+    time::{Instant, sleep_until},
+};
+use weft_agent_driver::{
+    AttachedPods,
+    declared::{Answers, Declarations},
+    kubernetes_config::KubernetesConfig,
+    update,
+};
+
+use self::{
+    admission::Admission,
+    exports::{NameEndpoints, Services},
+    goals::CachedGoal,
+    multicluster::Multicluster,
+};
+use crate::{
+    api::{
+        denials::Denials,
+        writes::{Kind, Write, WriteQueue, Writer},
+    },
+    cluster::{
+        attach::{PodInventory, ReplacementScope},
+        observed::{Mirror, follow},
+    },
+    workloads::egress,
+};
+
+mod admission;
+mod exports;
+mod goals;
+mod multicluster;
+
+/// Minimum interval between rounds; changes within it are batched.
+const PACE: Duration = Duration::from_millis(100);
+
+pub(crate) enum Change {
+    Service(Box<Event<Service>>),
+    Slice(Box<Event<EndpointSlice>>),
+    Goal(Box<Event<DynamicObject>>),
+    Endpoints(Box<Event<Endpoints>>),
+    Multicluster(multicluster::Change),
+}
+
+/// All changes that the controller follows, for ever.
+pub(crate) fn changes(client: &Client) -> BoxStream<'static, Result<Change, watcher::Error>> {
+    let goals = Api::all_with(client.clone(), &Kind::MeshApplication.resource());
+    let endpoints = NameEndpoints::changes(client.clone());
+    let multicluster = Multicluster::changes(client);
+    stream::select_all([
+        follow(Api::all(client.clone()), "", |it| {
+            Change::Service(Box::new(it))
+        }),
+        follow(Api::all(client.clone()), "", |it| {
+            Change::Slice(Box::new(it))
+        }),
+        follow(goals, "", |it| Change::Goal(Box::new(it))),
+        endpoints
+            .map(|it| Ok(Change::Endpoints(Box::new(it))))
+            .boxed(),
+        multicluster.map(|it| Ok(Change::Multicluster(it))).boxed(),
+    ])
+    .boxed()
+}
+
+pub(crate) struct Controller {
+    client: Client,
+    residents: watch::Receiver<PodInventory>,
+    replacement: ReplacementScope,
+    pub(crate) attached: watch::Sender<Option<AttachedPods>>,
+    answers: watch::Sender<Answers>,
+    exports: watch::Sender<Option<Exports>>,
+    goals: watch::Sender<Option<Goals>>,
+    services: Services,
+    multicluster: Multicluster,
+    applications: Mirror<CachedGoal>,
+}
+
+impl Controller {
+    pub(crate) fn new(
+        client: Client,
+        residents: watch::Receiver<PodInventory>,
+        config: &KubernetesConfig,
+    ) -> Self {
+        Self {
+            replacement: ReplacementScope {
+                system_namespace: client.default_namespace().to_owned(),
+                may_evict: config.network.is_none(),
+            },
+            client,
+            residents,
+            attached: watch::Sender::default(),
+            answers: watch::Sender::default(),
+            exports: watch::Sender::default(),
+            goals: watch::Sender::default(),
+            services: Services::default(),
+            multicluster: Multicluster::default(),
+            applications: Mirror::default(),
+        }
+    }
+
+    pub(crate) fn declarations(&self) -> Declarations {
+        Declarations {
+            exports: self.exports.subscribe(),
+            goals: self.goals.subscribe(),
+            answers: self.answers.clone(),
+        }
+    }
+
+    /// Runs until it is dropped.
+    pub(crate) async fn run(
+        mut self,
+        mut changes: BoxStream<'static, Result<Change, watcher::Error>>,
+    ) {
+        let (writer, mut queue) = (Writer::new(self.client.clone()), WriteQueue::default());
+        let (mut attached, mut answers) = (self.attached.subscribe(), self.answers.subscribe());
+        let mut denials = Denials::default();
+        let (mut due, mut earliest) = (Some(Instant::now()), Instant::now());
+        loop {
+            tokio::select! {
+                Some(change) = changes.next() => match change {
+                    Ok(change) => self.take(change),
+                    Err(error) => tracing::warn!(%error, "an API server watch failed: keeping the cached objects"),
+                },
+                Ok(()) = self.residents.changed() => {}
+                _ = attached.changed() => {}
+                _ = answers.changed() => {}
+                () = sleep_until(due.unwrap_or(earliest).max(earliest)), if due.is_some() => {
+                    queue.set(denials.with_warnings(self.round()), Instant::now());
+                    denials.note(&queue.flush(&writer).await);
+                    (due, earliest) = (queue.next_due(), Instant::now() + PACE);
+                    continue;
+                }
+            }
+            due = Some(earliest);
+        }
+    }
+
+    pub(crate) fn take(&mut self, change: Change) {
+        match change {
+            Change::Service(event) => self.services.services.take(*event, exports::service),
+            Change::Slice(event) => self.services.slices.take(*event, exports::slice),
+            Change::Goal(event) => self.applications.take(*event, goals::goal),
+            Change::Endpoints(event) => self.services.endpoints.take(*event),
+            Change::Multicluster(change) => self.multicluster.take(change),
+        }
+    }
+
+    /// Declares only complete lists, because a partial list would withdraw the rest.
+    fn round(&mut self) -> Vec<Write> {
+        let (residents, answers) = (self.residents.borrow(), self.answers.borrow());
+        let admission = || Admission::new(&residents.open);
+        let mut writes = Vec::new();
+        if self.applications.is_complete {
+            let goals =
+                goals::declare(&self.applications, &answers.goals, admission(), &mut writes);
+            update(&self.goals, Some(goals));
+        }
+        if let Some(attached) = &*self.attached.borrow()
+            && self.services.is_complete()
+            && self.multicluster.is_settled()
+        {
+            self.services.requests = self.multicluster.requests(&self.services, &residents);
+            residents.review(attached, &self.replacement, &mut writes);
+            let services = self
+                .services
+                .declare(&residents, attached, admission(), &mut writes);
+            self.services
+                .publish(&services, &answers.addresses, &mut writes);
+            let declared = (&self.services, &services);
+            self.multicluster
+                .publish(declared, &residents, &answers, &mut writes);
+            update(
+                &self.exports,
+                Some(Exports {
+                    services,
+                    clients: residents.clients(attached),
+                    unlisted: residents.unlisted(attached),
+                    wants_imports: self.multicluster.is_served(),
+                }),
+            );
+        }
+        writes
+    }
+}
+
+/// Removes the annotations, DNS names, imports, published ports, policy and finalizers that the agent wrote in a namespace. The agent must have ended.
+///
+/// # Errors
+/// The first API error; the remaining writes are still attempted.
+pub async fn withdraw(client: &Client, namespace: &str) -> Result<(), kube::Error> {
+    let (all, mut seen, mut writes) = (ListParams::default(), Services::default(), Vec::new());
+    let services = Api::namespaced(client.clone(), namespace)
+        .list(&all)
+        .await?;
+    seen.services
+        .known
+        .extend(services.iter().map(exports::service));
+    let slices = Api::namespaced(client.clone(), namespace)
+        .list(&all)
+        .await?;
+    seen.slices.known.extend(slices.iter().map(exports::slice));
+    seen.publish(&BTreeMap::new(), &Addresses::new(), &mut writes);
+    let resource = Kind::MeshApplication.resource();
+    let applications = Api::namespaced_with(client.clone(), namespace, &resource)
+        .list(&all)
+        .await?;
+    writes.extend(
+        applications
+            .iter()
+            .filter_map(|it| goals::goal(it).1.release()),
+    );
+    writes.extend(super::ports::removals(client, namespace).await?);
+    writes.extend(multicluster::removals(client, namespace).await?);
+    let (writer, mut result) = (Writer::new(client.clone()), Ok(()));
+    for write in &writes {
+        result = result.and(writer.write(write).await);
+    }
+    result.and(egress::remove_policy(client, namespace).await)
+}

@@ -1,0 +1,212 @@
+use std::sync::Arc;
+
+use control_model::report::EndpointFact;
+use serde_json::from_value;
+use weft_agent_driver::NodePods;
+
+use super::*;
+use crate::cluster::attach::PodFacts;
+
+/// Service shop/web with a named target port, and a slice that names four pods.
+fn services() -> Services {
+    let mut all = Services::default();
+    add(
+        &mut all,
+        json!({ "name": "web", "annotations": { "weft.dev/policies": "closest" } }),
+    );
+    let endpoints = ["ready", "ending", "foreign", "claimed"].map(|uid| {
+        json!({ "addresses": [], "targetRef": { "uid": uid }, "conditions": { "ready": uid != "ending" } })
+    });
+    let said = json!({
+        "metadata": { "name": "web-x", "namespace": "shop", "labels": { SERVICE_NAME: "web" } },
+        "addressType": "IPv4", "ports": [{ "name": "", "port": 8080 }], "endpoints": endpoints,
+    });
+    all.slices.known.extend([slice(&from_value(said).unwrap())]);
+    all
+}
+
+fn add(all: &mut Services, mut metadata: Value) {
+    metadata["namespace"] = json!("shop");
+    let said = json!({ "metadata": metadata, "spec": { "ports": [{ "port": 80, "targetPort": "http" }] } });
+    all.services
+        .known
+        .extend([service(&from_value(said).unwrap())]);
+}
+
+/// The exports where node n1 lists all four pods.
+fn exports(all: &Services) -> BTreeMap<ServiceName, Export> {
+    let (mut residents, mut listed) = (PodInventory::default(), NodePods::default());
+    for (uid, namespace, node) in [
+        ("ready", "shop", "n1"),
+        ("ending", "shop", "n1"),
+        ("foreign", "bank", "n1"),
+        ("claimed", "shop", "n2"),
+    ] {
+        let pod = json!({ "metadata": { "uid": uid, "namespace": namespace }, "spec": { "nodeName": node, "containers": [] } });
+        residents.pods.insert(
+            uid.to_owned(),
+            Arc::new(PodFacts::of(&from_value(pod).unwrap())),
+        );
+        listed.endpoints.insert(
+            uid.to_owned(),
+            EndpointFact {
+                addr6: "fd00::2".parse().unwrap(),
+                addr4: None,
+            },
+        );
+    }
+    let (attached, open) = (
+        [("n1".to_owned(), listed)].into(),
+        ["shop".to_owned()].into(),
+    );
+    all.declare(
+        &residents,
+        &attached,
+        Admission::new(&open),
+        &mut Vec::new(),
+    )
+}
+
+#[test]
+fn backends_are_the_pods_of_the_own_namespace_that_their_own_node_lists() {
+    let (_, export) = exports(&services()).pop_first().unwrap();
+    let pods = export
+        .pods
+        .iter()
+        .map(|it| (it.is_ready, it.ports.as_ref().unwrap()[0].target_port));
+    assert_eq!(pods.collect::<Vec<_>>(), [(false, 8080), (true, 8080)]);
+}
+
+#[test]
+fn a_name_that_is_somebody_elses_is_left_alone() {
+    let mut all = services();
+    add(&mut all, json!({ "name": "web-closest" }));
+    let addresses =
+        json!({ "shop/kubernetes/web": { "Ok": [{ "policy": "closest", "addr6": "fd00::1" }] } });
+    let mut writes = Vec::new();
+    all.publish(&exports(&all), &from_value(addresses).unwrap(), &mut writes);
+    let ops: Vec<_> = writes.into_iter().map(|it| it.op).collect();
+    assert!(
+        matches!(ops[..], [Op::Metadata(_), Op::Warn("NoName", _)]),
+        "{ops:?}"
+    );
+}
+
+#[test]
+fn a_name_outlives_the_leads_and_goes_with_its_export() {
+    let mut all = services();
+    add(
+        &mut all,
+        json!({ "name": "web-closest", "labels": { NAME_OF: "web" } }),
+    );
+    let mut writes = Vec::new();
+    all.publish(&exports(&all), &Addresses::new(), &mut writes);
+    assert_eq!(writes, []);
+    all.publish(&BTreeMap::new(), &Addresses::new(), &mut writes);
+    assert_eq!(
+        writes,
+        [all.services.known["shop/web-closest"]
+            .object
+            .write(Op::Delete)]
+    );
+}
+
+/// The policies and the warnings of a Service with this annotation, these fields and one slice.
+fn declared(policies: &str, mut spec: Value, endpoints: Value) -> (String, Vec<&'static str>) {
+    spec["ports"] = json!([{ "port": 80 }]);
+    let mut all = Services::default();
+    let said = json!({ "spec": spec, "metadata": {
+        "name": "web", "namespace": "shop", "annotations": { "weft.dev/policies": policies },
+    }});
+    all.services
+        .known
+        .extend([service(&from_value(said).unwrap())]);
+    let said = json!({
+        "metadata": { "name": "web-x", "namespace": "shop", "labels": { SERVICE_NAME: "web" } },
+        "addressType": "IPv4", "endpoints": endpoints,
+    });
+    all.slices.known.extend([slice(&from_value(said).unwrap())]);
+    let (_, export) = exports(&all).pop_first().unwrap();
+    let mut names: Vec<_> = export.policies.iter().map(ToString::to_string).collect();
+    names.sort();
+    let (open, mut writes) = (["shop".to_owned()].into(), Vec::new());
+    all.declare(
+        &PodInventory::default(),
+        &AttachedPods::new(),
+        Admission::new(&open),
+        &mut writes,
+    );
+    let reasons = writes.iter().filter_map(|it| match it.op {
+        Op::Warn(reason, _) => Some(reason),
+        _ => None,
+    });
+    (names.join(","), reasons.collect())
+}
+
+#[test]
+fn kubernetes_own_fields_count_only_where_the_annotation_names_no_policy() {
+    let both = json!({ "sessionAffinity": "ClientIP", "trafficDistribution": "PreferClose" });
+    let zone = json!({ "trafficDistribution": "PreferSameZone" });
+    for (annotated, spec, wanted) in [
+        ("", json!({ "sessionAffinity": "None" }), ""),
+        ("", json!({ "sessionAffinity": "ClientIP" }), "sticky"),
+        ("", zone, "closest"),
+        ("", both.clone(), "closest,sticky"),
+        ("greenest", both.clone(), "greenest"),
+        // Without policies, the export keeps the VIPs that it has.
+        ("closet", both, ""),
+    ] {
+        assert_eq!(declared(annotated, spec, json!([])).0, wanted);
+    }
+}
+
+#[test]
+fn a_service_whose_backends_are_no_pods_says_so() {
+    let address = json!({ "addresses": ["192.0.2.1"] });
+    let pod = json!({ "addresses": ["192.0.2.2"], "targetRef": { "uid": "ready" } });
+    let alias = json!({ "type": "ExternalName", "externalName": "db.example" });
+    for (spec, endpoints, wanted) in [
+        (json!({ "selector": { "app": "web" } }), json!([]), &[][..]),
+        (alias, json!([]), &["ExternalName"][..]),
+        (json!({}), json!([]), &["NoSelector"][..]),
+        (json!({}), json!([address]), &["NoSelector"][..]),
+        (json!({}), json!([pod]), &["NotAttached"][..]),
+    ] {
+        assert_eq!(declared("balanced", spec, endpoints).1, wanted);
+    }
+}
+
+#[test]
+fn a_name_gets_endpoints_that_are_not_mirrored() {
+    use kube::runtime::watcher::Event;
+
+    let mut all = services();
+    add(
+        &mut all,
+        json!({ "name": "web-closest", "labels": { NAME_OF: "web" } }),
+    );
+    let written = |all: &Services| {
+        let addresses = json!({ "shop/kubernetes/web": { "Ok": [{ "policy": "closest", "addr6": "fd00::1" }] } });
+        let mut writes = Vec::new();
+        all.publish(&exports(all), &from_value(addresses).unwrap(), &mut writes);
+        let write = writes
+            .into_iter()
+            .find(|it| it.object.kind == Kind::Endpoints);
+        write.map(|it| it.op)
+    };
+    assert_eq!(written(&all), None, "the API may not be served");
+    all.endpoints.take(Event::InitDone);
+    let Some(Op::Apply(mut object)) = written(&all) else {
+        panic!("no Endpoints are written");
+    };
+    assert_eq!(object["metadata"]["labels"][endpoints::SKIP_MIRROR], "true");
+    assert_eq!(
+        object["subsets"],
+        json!([{ "addresses": [{ "ip": "fd00::1" }] }])
+    );
+    assert_eq!(Kind::Endpoints.resource().plural, "endpoints");
+    object["metadata"]["namespace"] = json!("shop");
+    all.endpoints
+        .take(Event::Apply(from_value(object).unwrap()));
+    assert_eq!(written(&all), None);
+}

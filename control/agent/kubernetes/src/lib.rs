@@ -1,0 +1,302 @@
+//! The Kubernetes driver: a service is a Deployment in the namespace of its name, an instance one of its pods.
+//!
+//! ```text
+//!  run, stop, forget --> orders --.
+//!  API server --watches--> observed.rs --+--> fleet.rs (what next, without I/O) --> actions.rs --> API server
+//!                                        '--> statuses, nodes, which pod is which instance
+//! ```
+//!
+//! Kubernetes chooses nodes and restarts processes; the leads choose the cluster. Pods keep running without the agent,
+//! and a new agent finds them by their labels. `manifest.rs` builds the objects, and `ports.rs` those of published ports.
+//!
+//! An instance with volumes is a StatefulSet of its own instead (`slots.rs`), beside its slot's claims (`volume_claims.rs`).
+//!
+//! `controller.rs` goes the other way: it declares annotated Services (`exports.rs`) and MeshApplications (`goals.rs`) to
+//! the leads, and writes their answers back.
+#![forbid(unsafe_code)]
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fs, io,
+    path::PathBuf,
+    sync::Arc,
+    time::Duration,
+};
+
+use control_model::{
+    assignment::Run,
+    name::{InstanceId, ServiceName},
+    publish::Publication,
+    volume::VolumeId,
+};
+pub use controller::withdraw;
+pub use election::ElectionError;
+pub use election::{Acquired, Election, TermFiles};
+pub use informers::Informers;
+use ipnet::IpNet;
+use tokio::{sync::watch, task::AbortHandle};
+use weft_agent_driver::{
+    Driver, ExternalIps, Hosts, InstanceAccess, Scheduler, State, Statuses, VolumeList,
+    kubernetes_config::KubernetesConfig,
+};
+
+pub use self::credentials::keep_credentials;
+use self::{
+    access::{PodAccess, logs::PodLogs},
+    cluster::{
+        prefixes,
+        usage::{self, CpuCounters},
+    },
+    fleet::Order,
+    ports::PortPublisher,
+    workloads::{
+        autoscalers,
+        shared::{Shared, is_over, status},
+        variants::Variants,
+    },
+};
+
+mod access;
+mod api;
+mod cluster;
+mod controller;
+mod credentials;
+mod election;
+mod fleet;
+mod informers;
+pub mod manifest;
+mod metadata;
+mod ports;
+mod workloads;
+
+/// Timeout for the initial lists.
+const FIRST_LISTS: Duration = Duration::from_secs(30);
+
+#[derive(Debug, thiserror::Error)]
+pub enum KubernetesError {
+    /// No API server is configured.
+    #[error("found no Kubernetes API server: run in a pod, or set KUBECONFIG")]
+    Client(#[source] kube::Error),
+    /// The run directory cannot be used.
+    #[error("failed to use the run directory {path}")]
+    RunDir {
+        /// `driver.kubernetes.run_dir`.
+        path: PathBuf,
+        #[source]
+        source: io::Error,
+    },
+    /// The API server does not answer, or refuses.
+    #[error("the API server did not list pods, Deployments, StatefulSets, PVCs, namespaces and nodes within {} s", FIRST_LISTS.as_secs())]
+    Lists,
+    /// The cluster's own address ranges are not known.
+    #[error("failed to list the cluster's ServiceCIDRs")]
+    Prefixes(#[source] kube::Error),
+}
+
+/// Runs instances as pods.
+#[derive(Debug)]
+pub struct KubernetesDriver {
+    shared: Arc<Shared>,
+    scheduler: Scheduler,
+    external_ips: watch::Receiver<ExternalIps>,
+    prefixes: Vec<IpNet>,
+    access: Arc<PodAccess>,
+    hosts: watch::Receiver<Hosts>,
+    published: watch::Sender<Option<Vec<Publication>>>,
+    cpu: watch::Receiver<CpuCounters>,
+    terminating: watch::Receiver<BTreeSet<String>>,
+    tasks: [AbortHandle; 5],
+}
+
+impl KubernetesDriver {
+    /// Takes over what runs in the cluster; fails if the API server does not answer.
+    pub async fn open(
+        config: &KubernetesConfig,
+        mut informers: Informers,
+    ) -> Result<Self, KubernetesError> {
+        fs::create_dir_all(&config.run_dir).map_err(|source| KubernetesError::RunDir {
+            path: config.run_dir.clone(),
+            source,
+        })?;
+        tokio::time::timeout(FIRST_LISTS, informers.sync())
+            .await
+            .map_err(|_| KubernetesError::Lists)?;
+        let Informers {
+            client,
+            shared,
+            mut worker,
+            worker_changes,
+            controller,
+            controller_changes,
+        } = informers;
+        worker.work().await;
+        let prefixes = prefixes::discover(&client, &worker.seen.nodes).await;
+        let prefixes = prefixes.map_err(KubernetesError::Prefixes)?;
+        let published = watch::Sender::default();
+        let machines = worker.machines.borrow().clone();
+        let facts = machines.into_iter().map(|(name, it)| (name, it.facts));
+        let publisher = PortPublisher {
+            client: client.clone(),
+            open: shared.open.subscribe(),
+            wanted: published.subscribe(),
+            machines: worker.machines.subscribe(),
+            hosts: watch::Sender::new(facts.collect()),
+        };
+        let hosts = publisher.hosts.subscribe();
+        let access = Arc::new(PodAccess(PodLogs {
+            client: client.clone(),
+            pods: worker.instance_pods.subscribe(),
+            statuses: shared.statuses.subscribe(),
+        }));
+        let autoscalers = autoscalers::refuse(client.clone());
+        let (counters, cpu) = watch::channel(CpuCounters::default());
+        let usage = usage::poll(client, worker.instance_pods.subscribe(), counters);
+        let scheduler = Scheduler {
+            nodes: worker.nodes.subscribe(),
+            pods: worker.pods.subscribe(),
+            attached: controller.attached.clone(),
+            declared: controller.declarations(),
+        };
+        let external_ips = worker.external_ips.subscribe();
+        let terminating = worker.terminating.subscribe();
+        let tasks = [
+            tokio::spawn(worker.run(worker_changes)),
+            tokio::spawn(controller.run(controller_changes)),
+            tokio::spawn(publisher.run()),
+            tokio::spawn(usage),
+            tokio::spawn(autoscalers),
+        ];
+        Ok(Self {
+            shared,
+            scheduler,
+            external_ips,
+            prefixes,
+            access,
+            hosts,
+            published,
+            cpu,
+            terminating,
+            tasks: tasks.map(|it| it.abort_handle()),
+        })
+    }
+
+    /// The address ranges of the cluster's Services and pods, as they were at the start.
+    #[must_use]
+    pub fn prefixes(&self) -> &[IpNet] {
+        &self.prefixes
+    }
+}
+
+impl Drop for KubernetesDriver {
+    fn drop(&mut self) {
+        self.tasks.iter().for_each(AbortHandle::abort);
+    }
+}
+
+impl Driver for KubernetesDriver {
+    fn run(&self, id: &InstanceId, _node: &str, run: &Run) {
+        let state = self.shared.statuses.borrow().get(id).map(|it| it.state);
+        let running = state.filter(|it| !is_over(*it));
+        let kept = running.map(|_| manifest::host_aliases::without_refused(run));
+        let run = kept.as_ref().unwrap_or(run);
+        let service = id.service.parse::<ServiceName>();
+        let manifest = service
+            .map_err(|error| error.to_string())
+            .and_then(|service| {
+                self.shared.admit(id, service.namespace.as_str())?;
+                if run.runtime.pod_template.is_some() {
+                    let namespace = service.namespace.as_str();
+                    self.shared.admit_pod_template(id, namespace)?;
+                }
+                let variants = Variants::of(&service, run, &self.shared.attach)?;
+                let wanted = self.shared.profile(service.namespace.as_str());
+                Ok(variants.choose(&self.shared.orders(), id, wanted))
+            });
+        match manifest {
+            Ok(manifest) => {
+                self.shared
+                    .orders()
+                    .insert(id.clone(), Order::Run(manifest));
+                self.shared.publish_if(id, State::Starting, is_over);
+                self.shared.ordered.notify_one();
+            }
+            Err(reason) => {
+                let refused = status(State::Refused, reason);
+                self.shared.publish(id, refused);
+            }
+        }
+    }
+
+    fn stop(&self, id: &InstanceId, _grace: Duration) {
+        let known = self.shared.orders().get_mut(id).map(|order| {
+            // The pod's own grace period applies.
+            *order = Order::Stop;
+        });
+        match known {
+            None => self.shared.publish(id, status(State::Gone, String::new())),
+            Some(()) => {
+                self.shared
+                    .publish_if(id, State::Gone, |it| it == State::Refused);
+                self.shared
+                    .publish_if(id, State::Stopping, |it| !is_over(it));
+                self.shared.ordered.notify_one();
+            }
+        }
+    }
+
+    fn forget(&self, id: &InstanceId) {
+        let statuses = &self.shared.statuses;
+        if statuses
+            .borrow()
+            .get(id)
+            .is_some_and(|it| is_over(it.state))
+        {
+            self.shared.orders().remove(id);
+            statuses.send_if_modified(|statuses| statuses.remove(id).is_some());
+        }
+    }
+
+    fn used(&self) -> BTreeMap<InstanceId, Duration> {
+        self.cpu.borrow().read(weft_agent_driver::lease::now())
+    }
+
+    fn statuses(&self) -> watch::Receiver<Statuses> {
+        self.shared.statuses.subscribe()
+    }
+
+    fn volumes(&self) -> Option<watch::Receiver<VolumeList>> {
+        Some(self.shared.volumes.subscribe())
+    }
+
+    fn delete_volumes(&self, volumes: &[VolumeId]) {
+        let unwanted = volumes.iter().cloned().collect();
+        self.shared.unwanted_volumes.send_replace(unwanted);
+        if !volumes.is_empty() {
+            self.shared.ordered.notify_one();
+        }
+    }
+
+    fn external_ips(&self) -> Option<watch::Receiver<ExternalIps>> {
+        Some(self.external_ips.clone())
+    }
+
+    fn inside(&self) -> Option<Arc<dyn InstanceAccess>> {
+        Some(self.access.clone())
+    }
+
+    fn hosts(&self) -> Option<watch::Receiver<Hosts>> {
+        Some(self.hosts.clone())
+    }
+
+    fn publish(&self, ports: &[Publication]) {
+        weft_agent_driver::update(&self.published, Some(ports.to_vec()));
+    }
+
+    fn terminating_pods(&self) -> BTreeSet<String> {
+        self.terminating.borrow().clone()
+    }
+
+    fn scheduler(&self) -> Option<Scheduler> {
+        Some(self.scheduler.clone())
+    }
+}

@@ -1,0 +1,646 @@
+//! Renders a service as conventional Kubernetes objects: a Deployment, and a Secret for its files and secrets.
+//!
+//! All instances of a service share one pod template, so that nothing in it names a single one. An instance with claims
+//! has a StatefulSet and a template of its own instead.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+    sync::Arc,
+};
+
+use base64::{Engine, prelude::BASE64_STANDARD};
+use control_model::{
+    assignment::{NodeSpread, Run},
+    goal::{
+        Bytes, Cpu, Protocol, Writers,
+        runtime::{ConfigFile, Egress, Probe, ProbeCheck, StopSignal},
+    },
+    name::ServiceName,
+};
+use netmanager_api::identity::fingerprint;
+use serde_json::{Map, Value, json};
+
+pub(super) use self::{
+    image::login_name,
+    security::{ImageUser, Profile},
+    slot::{Claim, REQUEST, SLOT, VOLUME, claim_name, set_name, slot_secret_name},
+};
+use self::{
+    security::Security,
+    slot::{Slot, slot_labels},
+};
+
+pub(crate) mod host_aliases;
+mod image;
+mod pod_template;
+mod security;
+mod slot;
+
+/// On a pod or a namespace: its pods get an interface in the mesh.
+pub(crate) const ATTACH: &str = "weft.dev/attach";
+/// Multus' annotation for the same.
+pub(crate) const NETWORKS: &str = "k8s.v1.cni.cncf.io/networks";
+/// Names the version of the pod template, on the Deployment and on its pods.
+pub(crate) const VERSION: &str = "weft.dev/version";
+/// The annotation that assigns a pod to an instance: `NUMBER@EPOCH`.
+pub(crate) const INSTANCE: &str = "weft.dev/instance";
+/// Labels the pods that must not share a node.
+const SPREAD_GROUP: &str = "weft.dev/spread-group";
+/// Labels the pods that a NetworkPolicy keeps from the cluster's own network.
+pub(crate) const EGRESS: &str = "weft.dev/egress";
+/// The `app.kubernetes.io/managed-by` value of Weft's objects.
+pub const MANAGER: &str = "weft";
+/// The labels that select a service's pods.
+pub(crate) const NAME: &str = "app.kubernetes.io/name";
+pub(crate) const PART_OF: &str = "app.kubernetes.io/part-of";
+pub(crate) const MANAGED_BY: &str = "app.kubernetes.io/managed-by";
+
+/// Time that a terminating pod keeps serving, as during a node drain, so that traffic moves away first. It covers
+/// the hand-over of an agent that the same drain evicts.
+const WITHDRAWAL_S: u64 = 5;
+/// The same in the template of Weft 0.1.
+const LEGACY_WITHDRAWAL_S: u64 = 3;
+
+/// The mechanism that gives a pod its mesh interface.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Attach {
+    /// `weft-cni` is part of the cluster's plugin chain.
+    Chained,
+    /// Multus attaches this network.
+    Multus(String),
+}
+
+/// A service's objects, all but the number of replicas.
+#[derive(Clone, PartialEq)]
+pub(crate) struct Manifest {
+    /// Changes with the pod template, and with nothing else.
+    pub(crate) version: String,
+    template: Value,
+    /// Contents of the Secret, base64; none is made for an empty one.
+    secret: BTreeMap<String, String>,
+    /// The `.dockerconfigjson` of its pull secrets, base64.
+    login: Option<String>,
+    slot: Option<Slot>,
+    /// The manifests for root and for a named user, if this one supposes that the image has another.
+    alternatives: Option<Arc<[Manifest; 2]>>,
+}
+
+impl fmt::Debug for Manifest {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Manifest")
+            .field("version", &self.version)
+            .finish_non_exhaustive()
+    }
+}
+
+/// The name of a service's objects. Two applications of one namespace may have services of one name.
+pub(crate) fn object_name(service: &ServiceName) -> String {
+    /// Pod names add 17 characters and are limited to 63.
+    const LONGEST: usize = 46;
+    let name = format!("{}-{}", service.application, service.service);
+    if name.len() <= LONGEST {
+        return name;
+    }
+    let hash = fingerprint(name.as_bytes());
+    let kept = name[..LONGEST - 9].trim_end_matches('-');
+    format!("{kept}-{}", &hash[..8])
+}
+
+impl Manifest {
+    /// As [`Manifest::of`], with the image named by its digest; `None` without a digest that a registry knows.
+    pub(crate) fn pinned(
+        service: &ServiceName,
+        run: &Run,
+        attach: &Attach,
+        profile: Profile,
+    ) -> Result<Option<Self>, String> {
+        let pinned = image::pinned(run);
+        pinned
+            .map(|run| Self::of(service, &run, attach, profile))
+            .transpose()
+    }
+
+    /// Builds the objects for `run`, or explains why it cannot run as a pod.
+    pub(crate) fn of(
+        service: &ServiceName,
+        run: &Run,
+        attach: &Attach,
+        profile: Profile,
+    ) -> Result<Self, String> {
+        let image = run.image.as_ref().ok_or(
+            "image: none is set, and a Kubernetes cluster runs images only: name one, or keep \
+             the service out by its constraints",
+        )?;
+        if run.writers == Writers::One {
+            return Err(
+                "writers: one is not guaranteed by a Kubernetes cluster, where nothing ends a \
+                 pod whose node is cut off: keep the service out by its constraints"
+                    .to_owned(),
+            );
+        }
+        let runtime = &run.runtime;
+        if !runtime.restart.is_always() {
+            return Err(format!(
+                "restart: {} is not offered by a Kubernetes cluster, whose Deployments start every process again: keep the \
+                 service out by its constraints",
+                json!(runtime.restart).as_str().unwrap_or_default()
+            ));
+        }
+        if let Some(signal) = runtime.stop_signal.filter(|it| *it != StopSignal::Term) {
+            return Err(format!(
+                "stopSignal: {} is not supported on Kubernetes, which uses the image's STOPSIGNAL",
+                signal.name()
+            ));
+        }
+        let slot = Slot::of(service, run)?;
+        let name = secret_name(service, slot.as_ref());
+        let security = Security::of(runtime, profile)?;
+        let (mut volumes, mut mounts, mut names) = (Vec::new(), Vec::new(), BTreeMap::new());
+        for (number, volume) in runtime.volumes.iter().enumerate() {
+            let mut claims = slot.iter().flat_map(|it| &it.claims);
+            let (name, kind, source) = match claims.find(|it| it.volume == volume.name) {
+                Some(claim) => (
+                    format!("claim-{number}"),
+                    "persistentVolumeClaim",
+                    json!({ "claimName": claim.name }),
+                ),
+                None => (format!("empty-{number}"), "emptyDir", json!({})),
+            };
+            volumes.push(json!({ "name": name, kind: source }));
+            mounts.push(json!({ "name": name, "mountPath": volume.mount_path, "readOnly": volume.read_only }));
+            names.insert(volume.name.as_str(), name);
+        }
+        let mut secret = Contents::default();
+        for file in &runtime.files {
+            mounts.push(secret.file(file));
+        }
+        let mut env: Vec<Value> = run
+            .env
+            .iter()
+            // These variables differ per instance.
+            .filter(|(key, _)| {
+                slot.is_some() || !matches!(key.as_str(), "WEFT_INSTANCE" | "WEFT_EPOCH")
+            })
+            .map(|(key, value)| json!({ "name": key, "value": literal(value) }))
+            .collect();
+        for used in &runtime.secrets {
+            let Some(value) = run.secrets.get(&used.name) else {
+                return Err(format!(
+                    "secrets: {} has no value: weft secret set",
+                    used.name
+                ));
+            };
+            let key = secret.value(used.name.as_str(), value.reveal());
+            if let Some(variable) = &used.env {
+                env.push(json!({
+                    "name": variable, "valueFrom": { "secretKeyRef": { "name": name, "key": key } }
+                }));
+            }
+            if let Some(path) = &used.path {
+                mounts.push(secret.mount(&key, path, 0o400));
+            }
+        }
+        let group = security.share(&mut secret.items);
+        // A pod with claims has a group whoever its user is.
+        let supposes_user = security.supposes_user() && group.is_some() && slot.is_none();
+        let mut context = security.container(runtime);
+        if supposes_user {
+            context["runAsNonRoot"] = json!(true);
+        }
+        if !secret.items.is_empty() {
+            volumes.push(json!({
+                "name": "files", "secret": { "secretName": name, "items": secret.items }
+            }));
+        }
+        let mut container = json!({ "name": service.service, "image": image, "env": env });
+        let mut put = |key: &str, value: Value| {
+            if !is_empty(&value) {
+                container[key] = value;
+            }
+        };
+        let command: Vec<_> = run.command.iter().map(|word| literal(word)).collect();
+        put("command", json!(command));
+        put("args", runtime.args.iter().map(|it| literal(it)).collect());
+        put("ports", ports(run));
+        put("resources", resources(run));
+        put("workingDir", json!(runtime.working_dir));
+        put("volumeMounts", json!(mounts));
+        put("securityContext", context);
+        put("readinessProbe", readiness(run));
+        put("livenessProbe", liveness(run));
+        put("startupProbe", startup(run));
+        let mut grace_s = runtime.stop_grace_ms() / 1_000;
+        if !run.ports.is_empty() {
+            let sleep_s = match profile {
+                Profile::Legacy => LEGACY_WITHDRAWAL_S,
+                _ => WITHDRAWAL_S,
+            };
+            put(
+                "lifecycle",
+                json!({ "preStop": { "sleep": { "seconds": sleep_s } } }),
+            );
+            grace_s += sleep_s;
+        }
+        let mut spec = json!({
+            "containers": [container],
+            "enableServiceLinks": false,
+            "hostAliases": host_aliases::of(&run.hosts)?,
+            "terminationGracePeriodSeconds": grace_s,
+        });
+        if !volumes.is_empty() {
+            spec["volumes"] = json!(volumes);
+        }
+        if let Some(group) = security.file_group().filter(|_| slot.is_some()) {
+            // By default, each start walks through all files.
+            spec["securityContext"] =
+                json!({ "fsGroup": group, "fsGroupChangePolicy": "OnRootMismatch" });
+        } else if let Some(group) = group {
+            spec["securityContext"] = json!({ "fsGroup": group });
+        }
+        let login = image::login(run)?;
+        if login.is_some() {
+            spec["imagePullSecrets"] = json!([{ "name": login_name(&name) }]);
+        }
+        let (key, value) = match attach {
+            Attach::Chained => (ATTACH, "true"),
+            Attach::Multus(network) => (NETWORKS, network.as_str()),
+        };
+        let mut template = json!({
+            "metadata": { "labels": labels(service), "annotations": { key: value } }, "spec": spec
+        });
+        if runtime.egress == Egress::None {
+            template["metadata"]["labels"][EGRESS] = json!("none");
+        }
+        if let Some(spread) = run.spread {
+            keep_apart(&mut template, run, spread);
+        }
+        if let Some(affinity) = image::node_affinity(run) {
+            template["spec"]["affinity"]["nodeAffinity"] = affinity;
+        }
+        if let Some(patch) = &runtime.pod_template {
+            pod_template::apply(&mut template, patch, &names)?;
+        }
+        let alternatives = match supposes_user {
+            true => Some(Arc::new([
+                Self::of(service, run, attach, Profile::Standard)?,
+                Self::of(service, run, attach, Profile::NamedUser)?,
+            ])),
+            false => None,
+        };
+        let version = fingerprint(template.to_string().as_bytes())[..10].to_owned();
+        template["metadata"]["annotations"][VERSION] = json!(version);
+        Ok(Self {
+            version,
+            template,
+            secret: secret.data,
+            login,
+            slot,
+            alternatives,
+        })
+    }
+
+    /// The manifest for an image that the kubelet refused to run by this one.
+    pub(crate) fn for_user(&self, user: ImageUser) -> Option<Self> {
+        let [root, named] = self.alternatives.as_deref()?;
+        Some(match user {
+            ImageUser::Root => root.clone(),
+            ImageUser::Named => named.clone(),
+        })
+    }
+
+    /// Set if it is for a StatefulSet, not for a Deployment.
+    pub(crate) fn slot(&self) -> Option<&Slot> {
+        self.slot.as_ref()
+    }
+
+    /// The StatefulSet of its `slot`, with no pod or one.
+    pub(crate) fn stateful_set(&self, service: &ServiceName, slot: &Slot, replicas: u8) -> Value {
+        let labels = slot_labels(service, slot.instance);
+        let instance = format!("{}@{}", slot.instance, slot.epoch);
+        let mut template = self.template.clone();
+        template["metadata"]["labels"][SLOT] = labels[SLOT].clone();
+        template["metadata"]["annotations"][INSTANCE] = json!(instance);
+        json!({
+            "apiVersion": "apps/v1",
+            "kind": "StatefulSet",
+            "metadata": {
+                "name": set_name(service, slot.instance),
+                "namespace": service.namespace,
+                "labels": labels,
+                "annotations": { VERSION: self.version, INSTANCE: instance },
+            },
+            "spec": {
+                "replicas": replicas,
+                "selector": { "matchLabels": labels },
+                "serviceName": "",
+                // The default never replaces a pod that is not ready.
+                "podManagementPolicy": "Parallel",
+                "template": template,
+            },
+        })
+    }
+
+    /// The Deployment with so many replicas.
+    pub(crate) fn deployment(&self, service: &ServiceName, replicas: usize) -> Value {
+        let mut selector = labels(service);
+        selector.remove(MANAGED_BY);
+        json!({
+            "apiVersion": "apps/v1",
+            "kind": "Deployment",
+            "metadata": {
+                "name": object_name(service),
+                "namespace": service.namespace,
+                "labels": labels(service),
+                "annotations": { VERSION: self.version },
+            },
+            "spec": {
+                "paused": false,
+                "replicas": replicas,
+                "selector": { "matchLabels": selector },
+                // New pods first: an old one takes traffic until one is ready.
+                "strategy": { "rollingUpdate": { "maxSurge": "100%", "maxUnavailable": 0 } },
+                "template": self.template,
+            },
+        })
+    }
+
+    pub(crate) fn secret_name(&self, service: &ServiceName) -> String {
+        secret_name(service, self.slot.as_ref())
+    }
+
+    /// The Secret, owned by the Deployment or StatefulSet with UID `owner`; `None` if it would be empty.
+    pub(crate) fn secret(&self, service: &ServiceName, owner: &str) -> Option<Value> {
+        let name = self.secret_name(service);
+        let secret = || self.owned_secret(service, (&name, owner), json!(self.secret));
+        (!self.secret.is_empty()).then(secret)
+    }
+
+    /// True for `egress: none`.
+    pub(crate) fn is_isolated(&self) -> bool {
+        self.template["metadata"]["labels"].get(EGRESS).is_some()
+    }
+
+    pub(crate) fn has_login(&self) -> bool {
+        self.login.is_some()
+    }
+
+    /// The name and manifest of the Secret with its logins, owned like [`Manifest::secret`].
+    pub(crate) fn login(&self, service: &ServiceName, owner: &str) -> (String, Value) {
+        let name = login_name(&self.secret_name(service));
+        let data = json!({ ".dockerconfigjson": self.login });
+        let mut secret = self.owned_secret(service, (&name, owner), data);
+        secret["type"] = json!("kubernetes.io/dockerconfigjson");
+        (name, secret)
+    }
+
+    /// All its Secrets, the login first.
+    pub(crate) fn secrets(&self, service: &ServiceName, owner: &str) -> Vec<Value> {
+        let login = self.has_login().then(|| self.login(service, owner).1);
+        login
+            .into_iter()
+            .chain(self.secret(service, owner))
+            .collect()
+    }
+
+    fn owned_secret(&self, service: &ServiceName, (name, uid): (&str, &str), data: Value) -> Value {
+        let (kind, owner) = match &self.slot {
+            Some(slot) => ("StatefulSet", set_name(service, slot.instance)),
+            None => ("Deployment", object_name(service)),
+        };
+        json!({
+            "apiVersion": "v1",
+            "kind": "Secret",
+            "metadata": {
+                "name": name,
+                "namespace": service.namespace,
+                "labels": labels(service),
+                "ownerReferences": [{ "apiVersion": "apps/v1", "kind": kind, "name": owner, "uid": uid }],
+            },
+            "data": data,
+        })
+    }
+}
+
+fn secret_name(service: &ServiceName, slot: Option<&Slot>) -> String {
+    slot.map_or_else(
+        || object_name(service),
+        |it| slot_secret_name(service, (it.instance, it.epoch)),
+    )
+}
+
+/// The Secret's data, and the mapping of its keys to files.
+#[derive(Default)]
+struct Contents {
+    data: BTreeMap<String, String>,
+    items: Vec<Value>,
+}
+
+impl Contents {
+    fn file(&mut self, file: &ConfigFile) -> Value {
+        // New content changes the template, and the new pods wait for their key.
+        let key = format!("file-{}", &fingerprint(file.content.as_bytes())[..10]);
+        let text = BASE64_STANDARD.encode(&file.content);
+        self.data.insert(key.clone(), text);
+        self.mount(&key, &file.path, file.mode)
+    }
+
+    fn value(&mut self, name: &str, value: &[u8]) -> String {
+        let key = format!("secret-{name}");
+        self.data.insert(key.clone(), BASE64_STANDARD.encode(value));
+        key
+    }
+
+    /// Mounts one key at `path` without hiding the rest of the directory.
+    fn mount(&mut self, key: &str, path: &str, mode: u32) -> Value {
+        let own = format!("{key}-{}", self.items.len());
+        self.items
+            .push(json!({ "key": key, "path": own, "mode": mode }));
+        json!({ "name": "files", "mountPath": path, "subPath": own, "readOnly": true })
+    }
+}
+
+/// Gives each pod of the template a node of its own. Pods that replace them must be able to start beside them, so the
+/// group also depends on the settings that replace instances and that no pod shows.
+fn keep_apart(template: &mut Value, run: &Run, spread: NodeSpread) {
+    let settings = match run.runtime.has_exclusive_volume() {
+        // Each slot has a template of its own, and stops before it is replaced.
+        true => String::new(),
+        false => json!([template, run.ports, run.runtime, spread]).to_string(),
+    };
+    template["metadata"]["labels"][SPREAD_GROUP] = json!(fingerprint(settings.as_bytes())[..10]);
+    let rule = json!({
+        "labelSelector": { "matchLabels": template["metadata"]["labels"] },
+        "topologyKey": "kubernetes.io/hostname",
+    });
+    template["spec"]["affinity"] =
+        json!({ "podAntiAffinity": { "requiredDuringSchedulingIgnoredDuringExecution": [rule] } });
+}
+
+pub(crate) fn labels(service: &ServiceName) -> Map<String, Value> {
+    let label = |key: &str, value: &str| (key.to_owned(), json!(value));
+    Map::from_iter([
+        label(NAME, service.service.as_str()),
+        label(PART_OF, service.application.as_str()),
+        label(MANAGED_BY, MANAGER),
+    ])
+}
+
+/// Escapes text against Kubernetes' expansion of `$(NAME)` and `$$`.
+fn literal(text: &str) -> String {
+    if text.contains("$(") || text.contains("$$") {
+        text.replace('$', "$$")
+    } else {
+        text.to_owned()
+    }
+}
+
+fn is_empty(value: &Value) -> bool {
+    match value {
+        Value::Null => true,
+        Value::Array(list) => list.is_empty(),
+        Value::Object(map) => map.is_empty(),
+        _ => false,
+    }
+}
+
+fn ports(run: &Run) -> Value {
+    /// The longest name of a container's port.
+    const LONGEST: usize = 15;
+    // Server-side apply refuses two entries with one number and protocol.
+    let mut listed = BTreeSet::new();
+    let ports = run.ports.iter();
+    let ports = ports.filter(|port| listed.insert((port.target_port, port.protocol)));
+    let ports = ports.map(|port| {
+        let protocol = match port.protocol {
+            Protocol::Tcp => "TCP",
+            Protocol::Udp => "UDP",
+        };
+        let mut shown = json!({ "containerPort": port.target_port, "protocol": protocol });
+        if port.name.as_str().len() <= LONGEST
+            && !port.name.as_str().contains("--")
+            && port.name.as_str().bytes().any(|it| it.is_ascii_lowercase())
+        {
+            shown["name"] = json!(port.name);
+        }
+        shown
+    });
+    ports.collect()
+}
+
+/// A quantity has no suffix for bytes.
+fn quantity(bytes: Bytes) -> String {
+    bytes.to_string().trim_end_matches('B').to_owned()
+}
+
+fn resources(run: &Run) -> Value {
+    let (requests, limits) = (&run.requests, &run.runtime.limits);
+    let amounts = |cpu: Cpu, memory: Bytes| {
+        let mut amounts = Map::new();
+        if cpu > Cpu::default() {
+            amounts.insert("cpu".to_owned(), json!(cpu.to_string()));
+        }
+        if memory > Bytes::default() {
+            amounts.insert("memory".to_owned(), json!(quantity(memory)));
+        }
+        amounts
+    };
+    let asked = amounts(requests.cpu, requests.memory);
+    // The memory limit defaults to the request.
+    let memory = Some(limits.memory).filter(|it| *it > Bytes::default());
+    let mut most = amounts(limits.cpu, memory.unwrap_or(requests.memory));
+    if run.runtime.uncapped_memory {
+        most.remove("memory");
+    }
+    if requests.gpus > 0 {
+        most.insert(
+            "nvidia.com/gpu".to_owned(),
+            json!(requests.gpus.to_string()),
+        );
+    }
+    let mut resources = Map::new();
+    for (key, amounts) in [("requests", asked), ("limits", most)] {
+        if !amounts.is_empty() {
+            resources.insert(key.to_owned(), amounts.into());
+        }
+    }
+    resources.into()
+}
+
+/// Without a probe of its own an instance is ready when it listens.
+fn readiness(run: &Run) -> Value {
+    if run.runtime.readiness.is_some() {
+        return probe(run.runtime.readiness.as_ref());
+    }
+    let mut tcp = run.ports.iter().filter(|it| it.protocol == Protocol::Tcp);
+    let tcp = tcp.find(|it| !run.runtime.unprobed_ports.contains(&it.target_port));
+    tcp.map_or(
+        Value::Null,
+        |port| json!({ "tcpSocket": { "port": port.target_port }, "periodSeconds": 1 }),
+    )
+}
+
+/// Kubernetes allows a liveness probe no `successThreshold` but 1.
+fn liveness(run: &Run) -> Value {
+    let mut shown = probe(run.runtime.liveness.as_ref());
+    if let Some(threshold) = shown.get_mut("successThreshold") {
+        *threshold = json!(1);
+    }
+    shown
+}
+
+/// The startup probe, which suspends liveness checks until the instance first answers.
+fn startup(run: &Run) -> Value {
+    const PERIOD_S: u32 = 2;
+    let runtime = &run.runtime;
+    let (Some(liveness), Some(seconds)) = (&runtime.liveness, runtime.startup_s) else {
+        return Value::Null;
+    };
+    let mut startup = check(&liveness.check);
+    startup["periodSeconds"] = json!(PERIOD_S);
+    startup["timeoutSeconds"] = json!(liveness.timeout_s);
+    startup["failureThreshold"] = json!(seconds.div_ceil(PERIOD_S).max(1));
+    startup
+}
+
+fn probe(probe: Option<&Probe>) -> Value {
+    let Some(probe) = probe else {
+        return Value::Null;
+    };
+    let mut shown = check(&probe.check);
+    for (key, value) in [
+        ("initialDelaySeconds", probe.initial_delay_s),
+        ("periodSeconds", probe.period_s),
+        ("timeoutSeconds", probe.timeout_s),
+        ("failureThreshold", probe.failure_threshold),
+        ("successThreshold", probe.success_threshold),
+    ] {
+        shown[key] = json!(value);
+    }
+    shown
+}
+
+fn check(check: &ProbeCheck) -> Value {
+    match check {
+        ProbeCheck::Http {
+            path,
+            port,
+            headers,
+        } => {
+            let mut get = json!({ "path": path, "port": port });
+            if !headers.is_empty() {
+                let header = |(name, value): &(_, _)| json!({ "name": name, "value": value });
+                get["httpHeaders"] = headers.iter().map(header).collect();
+            }
+            json!({ "httpGet": get })
+        }
+        ProbeCheck::Grpc { port, service } => {
+            json!({ "grpc": { "port": port, "service": service } })
+        }
+        ProbeCheck::Tcp { port } => json!({ "tcpSocket": { "port": port } }),
+        ProbeCheck::Exec { command } => json!({ "exec": { "command": command } }),
+    }
+}
+
+#[cfg(test)]
+pub(crate) mod tests;

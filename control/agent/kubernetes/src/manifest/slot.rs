@@ -1,0 +1,147 @@
+//! The objects of a slot with volumes: a claim for each, and a StatefulSet of one pod.
+//!
+//! A StatefulSet's pod has a fixed name, so Kubernetes starts no second one until the first is known to have ended.
+//! The claims have no owner, and outlive it.
+
+use control_model::{
+    assignment::Run,
+    goal::{Bytes, runtime::Volume},
+    name::{Name, ServiceName},
+};
+use serde_json::{Map, Value, json};
+
+use super::{labels, object_name, quantity};
+
+/// Labels a slot's objects with its number.
+pub(crate) const SLOT: &str = "weft.dev/slot";
+/// Labels a claim with the name of its volume.
+pub(crate) const VOLUME: &str = "weft.dev/volume";
+/// Annotates a claim with the size and class that the goal file asked for.
+pub(crate) const REQUEST: &str = "weft.dev/request";
+const DEFAULT_SIZE: &str = "1Gi";
+
+/// An instance that has claims.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Slot {
+    pub(crate) instance: u32,
+    pub(crate) epoch: u64,
+    pub(crate) claims: Vec<Claim>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Claim {
+    pub(crate) name: String,
+    pub(crate) volume: Name,
+    pub(crate) size: Option<Bytes>,
+    pub(crate) class: Option<String>,
+    /// The leads know that it was used, so it is never made anew.
+    pub(crate) has_data: bool,
+}
+
+/// The name of a slot's StatefulSet. Its pod's name ends in a further `-0`.
+pub(crate) fn set_name(service: &ServiceName, instance: u32) -> String {
+    format!("{}-{instance}", object_name(service))
+}
+
+/// The name of an instance's Secret. The garbage collector may still be deleting that of the previous epoch.
+pub(crate) fn slot_secret_name(service: &ServiceName, (instance, epoch): (u32, u64)) -> String {
+    format!("{}.{instance}.{epoch}", object_name(service))
+}
+
+/// No part has a dot, so no two volumes share a name.
+pub(crate) fn claim_name(service: &ServiceName, instance: u32, volume: &Name) -> String {
+    let (application, service) = (&service.application, &service.service);
+    format!("{application}.{service}.{instance}.{volume}")
+}
+
+pub(super) fn slot_labels(service: &ServiceName, instance: u32) -> Map<String, Value> {
+    let mut labels = labels(service);
+    labels.insert(SLOT.to_owned(), json!(instance.to_string()));
+    labels
+}
+
+impl Slot {
+    /// `None` for an instance without lasting volumes.
+    pub(super) fn of(service: &ServiceName, run: &Run) -> Result<Option<Self>, String> {
+        let runtime = &run.runtime;
+        if let Some(volume) = runtime.volumes.iter().find(|it| it.host_path.is_some()) {
+            // The service's owner must not gain the agent's privileges: a host path would expose the whole host.
+            return Err(format!(
+                "volumes.{}: a Kubernetes cluster gives services no directories of its nodes: leave hostPath out for a \
+                 claim, or keep the service out by its constraints",
+                volume.name
+            ));
+        }
+        let Some(first) = runtime.local_volumes().next() else {
+            return Ok(None);
+        };
+        // A slot stays with its claim even if that never gets a volume, and leads of 0.1 would move it here without its
+        // data. So a goal file that was written for hosts stays on them.
+        let is_described = |it: &Volume| it.size.is_some() || it.storage_class.is_some();
+        if !runtime.local_volumes().any(is_described) {
+            return Err(format!(
+                "volumes.{}.size: none is set, and a Kubernetes cluster makes claims only on \
+                 request: add one, as in size: 1Gi, or keep the service out by its constraints",
+                first.name
+            ));
+        }
+        // The leads would start its successor beside it.
+        if !runtime.has_exclusive_volume() {
+            return Err(format!(
+                "volumes.{}: a slot's own claims cannot all be readOnly: leave readOnly out, or mount another claim by podTemplate",
+                first.name
+            ));
+        }
+        let number = |key: &str| run.env.get(key).map_or("", String::as_str);
+        let (Ok(instance), Ok(epoch)) = (
+            number("WEFT_INSTANCE").parse::<u32>(),
+            number("WEFT_EPOCH").parse::<u64>(),
+        ) else {
+            return Err("volumes: the assignment does not name its instance".to_owned());
+        };
+        let claim = |volume: &Volume| Claim {
+            name: claim_name(service, instance, &volume.name),
+            volume: volume.name.clone(),
+            size: volume.size,
+            class: volume.storage_class.clone(),
+            has_data: run.existing_volumes.contains(&volume.name),
+        };
+        Ok(Some(Self {
+            instance,
+            epoch,
+            claims: runtime.local_volumes().map(claim).collect(),
+        }))
+    }
+}
+
+impl Claim {
+    /// The value of [`REQUEST`].
+    pub(crate) fn request(&self) -> String {
+        let class = self.class.as_deref().unwrap_or("the default class");
+        format!("{} of {class}", self.storage())
+    }
+
+    pub(crate) fn storage(&self) -> String {
+        self.size.map_or(DEFAULT_SIZE.to_owned(), quantity)
+    }
+
+    pub(crate) fn object(&self, service: &ServiceName, instance: u32) -> Value {
+        let mut labels = slot_labels(service, instance);
+        labels.insert(VOLUME.to_owned(), json!(self.volume));
+        let mut claim = json!({
+            "apiVersion": "v1",
+            "kind": "PersistentVolumeClaim",
+            "metadata": {
+                "name": self.name,
+                "namespace": service.namespace,
+                "labels": labels,
+                "annotations": { REQUEST: self.request() },
+            },
+            "spec": { "accessModes": ["ReadWriteOnce"], "resources": { "requests": { "storage": self.storage() } } },
+        });
+        if let Some(class) = &self.class {
+            claim["spec"]["storageClassName"] = json!(class);
+        }
+        claim
+    }
+}

@@ -1,0 +1,13 @@
+//! Turns orders into Deployments and StatefulSets.
+
+mod actions;
+pub(crate) mod autoscalers;
+pub(crate) mod egress;
+mod image_user;
+pub(crate) mod reconciler;
+mod secrets;
+pub(crate) mod shared;
+mod slot_actions;
+mod slots;
+pub(crate) mod variants;
+mod volume_claims;

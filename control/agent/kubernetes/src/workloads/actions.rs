@@ -1,0 +1,337 @@
+//! Steps of a plan, carried out at the API server.
+
+use std::{
+    collections::BTreeMap,
+    fmt,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+
+use control_model::name::ServiceName;
+use k8s_openapi::api::{
+    apps::v1::{Deployment, ReplicaSet},
+    core::v1::Pod,
+};
+use kube::{
+    Api, Client, Error, Resource,
+    api::{DeleteParams, Patch, PatchParams},
+};
+use netmanager_api::causes::chain;
+use serde::de::DeserializeOwned;
+use serde_json::json;
+use tokio::{
+    sync::watch,
+    time::{Instant, timeout},
+};
+
+use super::{
+    egress,
+    secrets::{Ownership, Secrets},
+};
+use crate::{
+    api::{
+        ownership::{conflict, delete_own},
+        request::{ANSWER, gone_is_done, is_rbac_denial, put, rbac_remedy},
+        writes::{Kind, Object, Writer},
+    },
+    cluster::{namespaces::OpenNamespaces, observed::DELETION_COST},
+    fleet::{INSTANCE, Plan, Step},
+    manifest::{Manifest, VERSION, object_name},
+    metadata,
+};
+
+/// Time before a name owned by someone else is checked again.
+const FOREIGN: Duration = Duration::from_secs(30);
+
+/// The reason a service's plan failed.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum Failure {
+    /// The API server refuses: another cluster may take the service.
+    #[error("{0}")]
+    Denied(String),
+    /// It may succeed later.
+    #[error("the API server request failed: {0}")]
+    Passes(String),
+}
+
+/// The API client, and a record of the Deployments applied with it.
+pub(crate) struct Actions {
+    client: Client,
+    writer: Writer,
+    open: watch::Receiver<OpenNamespaces>,
+    /// The UID and generation that each Deployment had after it was applied.
+    applied: Mutex<BTreeMap<String, (String, i64)>>,
+    /// Names owned by someone else, each with the entry's expiry.
+    foreign: Mutex<BTreeMap<String, Instant>>,
+}
+
+impl fmt::Debug for Actions {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Actions").finish_non_exhaustive()
+    }
+}
+
+impl Actions {
+    pub(crate) fn new(client: Client, open: watch::Receiver<OpenNamespaces>) -> Self {
+        Self {
+            open,
+            writer: Writer::new(client.clone()),
+            client,
+            applied: Mutex::default(),
+            foreign: Mutex::default(),
+        }
+    }
+
+    /// The generation that a Deployment had after it was applied last.
+    pub(crate) fn applied(&self, key: &str) -> Option<i64> {
+        lock(&self.applied)
+            .get(key)
+            .map(|(_, generation)| *generation)
+    }
+
+    /// Whether somebody else's Deployment has this name.
+    pub(crate) fn is_foreign(&self, key: &str) -> bool {
+        let until = lock(&self.foreign).get(key).copied();
+        until.is_some_and(|until| Instant::now() < until)
+    }
+
+    /// Runs a service's plan and returns it with any failure.
+    pub(crate) async fn follow(
+        self: Arc<Self>,
+        service: ServiceName,
+        plan: Plan,
+    ) -> (ServiceName, Plan, Option<Failure>) {
+        let failure = self.carry_out(&service, &plan.steps).await.err();
+        (service, plan, failure)
+    }
+
+    /// Carries out steps in their order; the first that fails ends it.
+    async fn carry_out(&self, service: &ServiceName, steps: &[Step]) -> Result<(), Failure> {
+        for step in steps {
+            tracing::debug!(%service, ?step, "applying a change to Kubernetes");
+            match timeout(ANSWER, self.act(service, step)).await {
+                Ok(Ok(())) => {}
+                Ok(Err(error)) => return Err(judge(service, &error)),
+                Err(_) => return Err(Failure::Passes(format!("no answer within {ANSWER:?}"))),
+            }
+        }
+        Ok(())
+    }
+
+    async fn act(&self, service: &ServiceName, step: &Step) -> Result<(), Error> {
+        let namespace = service.namespace.as_str();
+        let pods = || Api::<Pod>::namespaced(self.client.clone(), namespace);
+        match step {
+            Step::Assign {
+                pod,
+                instance: (number, epoch),
+            } => annotate(&pods(), pod, INSTANCE, &format!("{number}@{epoch}")).await,
+            Step::Mark { pod } => annotate(&pods(), pod, DELETION_COST, "-1").await,
+            Step::Pause { next } => self.pause(service, next).await,
+            Step::Apply { manifest, replicas } => self.apply(service, manifest, *replicas).await,
+            Step::Release { replica_set } => {
+                let sets = Api::<ReplicaSet>::namespaced(self.client.clone(), namespace);
+                delete(&sets, replica_set, &DeleteParams::orphan()).await
+            }
+            Step::End { pod } => delete(&pods(), pod, &DeleteParams::default()).await,
+            Step::Delete => {
+                let name = object_name(service);
+                lock(&self.applied).remove(&format!("{namespace}/{name}"));
+                let deployments = Api::<Deployment>::namespaced(self.client.clone(), namespace);
+                Secrets::new(&self.client, namespace).release(&name).await?;
+                delete_own(&deployments, &name, |it| {
+                    metadata::service(it).as_ref() == Some(service)
+                })
+                .await
+            }
+        }
+    }
+
+    async fn pause(&self, service: &ServiceName, next: &str) -> Result<(), Error> {
+        let (namespace, name) = (service.namespace.as_str(), object_name(service));
+        let deployments = Api::<Deployment>::namespaced(self.client.clone(), namespace);
+        // The plan may stem from a cache that lags behind the last apply.
+        let found = deployments.get_metadata_opt(&name).await?;
+        let is_due = found.is_some_and(|it| {
+            metadata::service(&it.metadata).as_ref() == Some(service)
+                && metadata::annotation(&it.metadata, VERSION) != Some(next)
+        });
+        if !is_due {
+            return Ok(());
+        }
+        // Without the record, the next plan applies whatever it wants, and reports no repair.
+        lock(&self.applied).remove(&format!("{namespace}/{name}"));
+        let patch = Patch::Merge(json!({ "spec": { "paused": true } }));
+        let params = PatchParams::default();
+        gone_is_done(deployments.patch(&name, &params, &patch).await.map(drop))
+    }
+
+    async fn apply(
+        &self,
+        service: &ServiceName,
+        manifest: &Manifest,
+        replicas: usize,
+    ) -> Result<(), Error> {
+        let (namespace, name) = (service.namespace.as_str(), object_name(service));
+        let key = format!("{namespace}/{name}");
+        let deployments = Api::<Deployment>::namespaced(self.client.clone(), namespace);
+        // Check every time: someone may have replaced our Deployment with theirs.
+        let found = deployments
+            .get_metadata_opt(&name)
+            .await?
+            .map(|it| it.metadata);
+        if let Some(found) = found
+            .as_ref()
+            .filter(|it| metadata::service(it).as_ref() != Some(service))
+        {
+            lock(&self.foreign).insert(key, Instant::now() + FOREIGN);
+            return Err(conflict("Deployment", found));
+        }
+        let secrets = Secrets::new(&self.client, namespace);
+        if found.is_some() && self.applied(&key).is_none() {
+            secrets.give_back(&name).await?;
+        }
+        // No pod may come to mount a user's Secret.
+        let mut is_shared = false;
+        for secret in manifest.secrets(service, "") {
+            is_shared |= secrets.check(&secret).await? == Ownership::Shared;
+        }
+        let lacks_policy = self.open.borrow().is_cluster_wide();
+        if lacks_policy && manifest.is_isolated() {
+            egress::apply_policy(&self.client, namespace).await?;
+        }
+        // It counts as applied only with its Secret.
+        let before = lock(&self.applied).remove(&key);
+        // The login precedes the pods, whose first pull would fail without it. It needs the Deployment as its owner.
+        if manifest.has_login() {
+            let owner = match &found {
+                Some(found) => found.uid.clone(),
+                None => {
+                    let empty = manifest.deployment(service, 0);
+                    put(&deployments, &name, &empty).await?.metadata.uid
+                }
+            };
+            let (_, login) = manifest.login(service, &owner.unwrap_or_default());
+            secrets.put(&login).await?;
+        }
+        let wanted = manifest.deployment(service, replicas);
+        let metadata = put(&deployments, &name, &wanted).await?.metadata;
+        let object = Object::of(Kind::Deployment, &metadata);
+        if let Some(secret) = manifest.secret(service, &object.uid) {
+            secrets.put(&secret).await?;
+        }
+        let now = (object.uid.clone(), metadata.generation.unwrap_or_default());
+        let found = found.and_then(|it| it.uid.zip(it.generation));
+        let is_repair = before.is_some() && found != before && found.as_ref() != Some(&now);
+        // Without the record, each round applies again, and makes Weft's own Secret once the user's has gone.
+        if !is_shared {
+            lock(&self.applied).insert(key, now);
+        }
+        if is_repair {
+            let note = format!(
+                "it was changed or deleted by hand, and is put back: change the goal of {service} instead"
+            );
+            self.writer.warn(&object, "Repaired", &note).await?;
+        }
+        Ok(())
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+async fn annotate(pods: &Api<Pod>, pod: &str, key: &str, value: &str) -> Result<(), Error> {
+    let patch = json!({ "metadata": { "annotations": { key: value } } });
+    let patched = pods
+        .patch_metadata(pod, &PatchParams::default(), &Patch::Merge(patch))
+        .await;
+    gone_is_done(patched.map(|_| ()))
+}
+
+async fn delete<K>(api: &Api<K>, name: &str, params: &DeleteParams) -> Result<(), Error>
+where
+    K: Clone + DeserializeOwned + fmt::Debug + Resource,
+{
+    gone_is_done(api.delete(name, params).await.map(|_| ()))
+}
+
+/// Classifies an error as transient or permanent.
+pub(crate) fn judge(service: &ServiceName, error: &Error) -> Failure {
+    let namespace = &service.namespace;
+    match error {
+        Error::Api(status) if status.code == 404 => Failure::Denied(format!(
+            "there is no namespace {namespace} in this cluster: kubectl create namespace {namespace}"
+        )),
+        Error::Api(status) if status.code == 403 && is_rbac_denial(&status.message) => {
+            let remedy = rbac_remedy(namespace.as_str());
+            Failure::Denied(format!("{}: {remedy}", status.message))
+        }
+        // Server-side apply answers with 500 to an unknown field or a wrong type.
+        Error::Api(status) if status.message.contains("failed to create typed patch") => {
+            let detail = status.message.split_once("): ");
+            let detail = detail.map_or(status.message.as_str(), |(_, detail)| detail);
+            let detail = detail.replace(".spec.template.", "podTemplate.");
+            Failure::Denied(format!("{detail}: correct it in the goal file"))
+        }
+        // Somebody else was faster, or the API server is busy.
+        Error::Api(status) if matches!(status.code, 408 | 409 | 429) => {
+            Failure::Passes(status.message.clone())
+        }
+        Error::Api(status) if (400..500).contains(&status.code) => {
+            Failure::Denied(status.message.clone())
+        }
+        error => Failure::Passes(chain(error)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_missing_permission_points_to_the_chart() {
+        let service = "shop/web/front".parse().unwrap();
+        let said = |message: &str| {
+            let status = kube::core::Status::failure(message, "Forbidden").with_code(403);
+            judge(&service, &Error::Api(Box::new(status))).to_string()
+        };
+        let denied = r#"User "a" cannot get resource "deployments" in API group "apps""#;
+        assert!(said(denied).ends_with("value namespaces"));
+        let quota = "exceeded quota: team, requested: count/deployments.apps=1";
+        assert_eq!(said(quota), quota);
+    }
+
+    #[test]
+    fn an_unknown_field_of_a_pod_template_is_refused_by_its_name() {
+        let message = "failed to create typed patch object (shop/web-front; apps/v1, Kind=Deployment): \
+            .spec.template.spec.toleration: field not declared in schema";
+        let status = kube::core::Status::failure(message, "").with_code(500);
+        let service = "shop/web/front".parse().unwrap();
+        let failure = judge(&service, &Error::Api(Box::new(status)));
+        assert!(
+            matches!(&failure, Failure::Denied(it) if it.starts_with("podTemplate.spec.toleration:")),
+            "{failure}"
+        );
+    }
+
+    #[test]
+    fn what_the_api_server_refuses_goes_elsewhere_and_what_it_cannot_do_now_waits() {
+        let service = "shop/web/front".parse().unwrap();
+        let said = |code| {
+            let status = kube::core::Status::failure("no", "x").with_code(code);
+            judge(&service, &Error::Api(Box::new(status)))
+        };
+        for code in [400, 403, 404, 422] {
+            assert!(matches!(said(code), Failure::Denied(_)), "{code}");
+        }
+        for code in [408, 409, 429, 500, 503] {
+            assert!(matches!(said(code), Failure::Passes(_)), "{code}");
+        }
+        assert!(
+            said(404)
+                .to_string()
+                .contains("kubectl create namespace shop")
+        );
+    }
+}

@@ -1,0 +1,451 @@
+//! The loop that reconciles Deployments and pods with the orders and publishes their statuses.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+use control_model::{
+    image::ImageStatus,
+    name::{InstanceId, ServiceName},
+};
+use futures::{Stream, StreamExt, stream};
+use k8s_openapi::{
+    api::{
+        apps::v1::Deployment,
+        core::v1::{Event as PodEvent, Namespace, Node, Pod},
+    },
+    jiff::Timestamp,
+};
+use kube::{
+    Api, Client,
+    runtime::watcher::{self, Event},
+};
+use netmanager_api::stream::{InstanceRef, Pods};
+use tokio::{
+    sync::watch,
+    time::{Instant, sleep_until},
+};
+use weft_agent_driver::{Capacity, ExternalIps, Families, State, Status, update};
+
+use self::claimed::{Claimed, ClaimedCache, ClaimedChange};
+use super::{
+    actions::{Actions, Failure},
+    image_user,
+    shared::{Shared, is_over},
+    slot_actions::SlotActions,
+};
+use crate::{
+    api::{backoff::Backoff, request::AT_ONCE},
+    cluster::{
+        annotations::{self, NamespaceFacts},
+        attach::PodInventory,
+        hosts::Machines,
+        instance_pods::{InstancePods, instance_pods},
+        namespace_rules::NamespaceRules,
+        observed::{self, CachedDeployment, CachedNode, CachedPod, Mirror, follow, follow_by},
+    },
+    fleet::{self, InstanceKey, Order, Plan, PodInstanceStatus, Step, plan},
+    manifest::{MANAGED_BY, MANAGER, object_name},
+};
+
+mod claimed;
+
+/// A watch event for one object.
+pub(crate) enum Change {
+    Namespace(Event<Namespace>),
+    Pod(Event<Pod>),
+    Deployment(Event<Deployment>),
+    Node(Event<Node>),
+    Pull(Event<PodEvent>),
+    Claimed(ClaimedChange),
+}
+
+/// All changes of the cluster, for ever; a watch that breaks begins anew with a list.
+pub(crate) fn changes(
+    client: &Client,
+) -> impl Stream<Item = Result<Change, watcher::Error>> + Send + use<> {
+    let own = format!("{MANAGED_BY}={MANAGER}");
+    // A pod's status does not show a pull; only the kubelet's event does.
+    let pulls = watcher::Config::default().fields("reason=Pulling,involvedObject.kind=Pod");
+    stream::select_all([
+        follow_by(Api::all(client.clone()), pulls, Change::Pull),
+        follow(Api::all(client.clone()), "", Change::Pod),
+        follow(Api::all(client.clone()), &own, Change::Deployment),
+        follow(Api::all(client.clone()), "", Change::Node),
+        follow(Api::all(client.clone()), "", Change::Namespace),
+        claimed::changes(client)
+            .map(|it| it.map(Change::Claimed))
+            .boxed(),
+    ])
+}
+
+/// The cluster's objects, as far as they are known.
+#[derive(Debug, Default)]
+pub(crate) struct ObjectCache {
+    namespaces: Mirror<NamespaceFacts>,
+    restricted: Mirror<bool>,
+    pods: Mirror<CachedPod>,
+    deployments: Mirror<CachedDeployment>,
+    pub(crate) nodes: Mirror<CachedNode>,
+    /// The UIDs of pods for which a pull began. Nothing waits for this list.
+    pulls: Mirror<String>,
+    claimed: ClaimedCache,
+}
+
+impl ObjectCache {
+    pub(crate) fn is_complete(&self) -> bool {
+        self.pods.is_complete
+            && self.deployments.is_complete
+            && self.claimed.is_complete()
+            && self.nodes.is_complete
+            && self.namespaces.is_complete
+    }
+}
+
+/// Reconciles the cluster with the orders.
+#[derive(Debug)]
+pub(crate) struct Worker {
+    shared: Arc<Shared>,
+    actions: Arc<Actions>,
+    claimed: Claimed,
+    namespace_rules: NamespaceRules,
+    pub(crate) nodes: watch::Sender<Capacity>,
+    pub(crate) external_ips: watch::Sender<ExternalIps>,
+    pub(crate) pods: watch::Sender<BTreeMap<String, Pods>>,
+    pub(crate) residents: watch::Sender<PodInventory>,
+    pub(crate) machines: watch::Sender<Machines>,
+    pub(crate) instance_pods: watch::Sender<InstancePods>,
+    /// The UIDs of Weft's pods that are being deleted.
+    pub(crate) terminating: watch::Sender<BTreeSet<String>>,
+    pub(crate) seen: ObjectCache,
+    /// Pods that were ready once, by UID.
+    served: BTreeSet<String>,
+    /// Per instance: its last pod and restart count, and the number of such pairs seen so far.
+    lives: BTreeMap<InstanceId, ((String, u64), u64)>,
+    /// The steps that failed last. The same ones wait for their back-off, whatever else changes.
+    failed: BTreeMap<ServiceName, (Vec<Step>, Failure, Backoff)>,
+}
+
+impl Worker {
+    pub(crate) fn new(
+        shared: Arc<Shared>,
+        client: Client,
+        namespace_rules: NamespaceRules,
+    ) -> Self {
+        Self {
+            claimed: Claimed::new(SlotActions {
+                client: client.clone(),
+                open: shared.open.subscribe(),
+            }),
+            actions: Arc::new(Actions::new(client, shared.open.subscribe())),
+            shared,
+            namespace_rules,
+            nodes: watch::Sender::default(),
+            external_ips: watch::Sender::default(),
+            pods: watch::Sender::default(),
+            residents: watch::Sender::default(),
+            machines: watch::Sender::default(),
+            instance_pods: watch::Sender::default(),
+            terminating: watch::Sender::default(),
+            seen: ObjectCache::default(),
+            served: BTreeSet::new(),
+            lives: BTreeMap::new(),
+            failed: BTreeMap::new(),
+        }
+    }
+
+    pub(crate) async fn run(
+        mut self,
+        mut changes: stream::BoxStream<'static, Result<Change, watcher::Error>>,
+    ) {
+        let shared = self.shared.clone();
+        loop {
+            let retry = self.failed.values().map(|(_, _, it)| it.due);
+            let retry = retry.chain(self.claimed.retries()).min();
+            tokio::select! {
+                change = changes.next() => {
+                    let Some(change) = change else { return };
+                    self.note(change);
+                    // Batch the changes that are already queued.
+                    while let Some(Some(change)) = futures::FutureExt::now_or_never(changes.next()) {
+                        self.note(change);
+                    }
+                }
+                () = shared.ordered.notified() => {}
+                () = sleep_until(retry.unwrap_or_else(Instant::now)), if retry.is_some() => {}
+            }
+            self.work().await;
+        }
+    }
+
+    fn note(&mut self, change: Result<Change, watcher::Error>) {
+        if let Err(error) = self.take(change) {
+            tracing::warn!(%error, "an API server watch failed: keeping the cached objects");
+        }
+    }
+
+    pub(crate) fn take(
+        &mut self,
+        change: Result<Change, watcher::Error>,
+    ) -> Result<(), watcher::Error> {
+        match change? {
+            Change::Namespace(event) => {
+                self.seen
+                    .restricted
+                    .take(event.clone(), observed::is_restricted);
+                self.seen.namespaces.take(event, annotations::namespace);
+            }
+            Change::Pod(event) => self.seen.pods.take(event, observed::pod),
+            Change::Deployment(event) => self.seen.deployments.take(event, observed::deployment),
+            Change::Node(event) => self.seen.nodes.take(event, observed::node),
+            Change::Pull(event) => self.seen.pulls.take(event, observed::pull),
+            Change::Claimed(change) => self.seen.claimed.take(change),
+        }
+        Ok(())
+    }
+
+    /// Runs one round: plans, acts and publishes statuses.
+    pub(crate) async fn work(&mut self) {
+        self.adopt();
+        self.tell();
+        let mut pods = self.own_pods();
+        image_user::settle(&mut self.shared.orders(), &pods);
+        let orders = self.work_on_claimed(&mut pods).await;
+        let mut services: BTreeMap<ServiceName, BTreeMap<InstanceKey, Order>> = BTreeMap::new();
+        for (id, order) in &orders {
+            if let Ok(service) = id.service.parse() {
+                let lives: &mut BTreeMap<_, _> = services.entry(service).or_default();
+                lives.insert((id.instance, id.epoch), order.clone());
+            }
+        }
+        let mut failed = std::mem::take(&mut self.failed);
+        let mut acting = Vec::new();
+        for (service, lives) in services {
+            let plan = self.plan(&service, &lives, &pods.remove(&service).unwrap_or_default());
+            match failed.get(&service) {
+                Some(last @ (steps, failure, backoff))
+                    if *steps == plan.steps && Instant::now() < backoff.due =>
+                {
+                    self.publish(&service, &orders, plan, Some(failure));
+                    self.failed.insert(service, last.clone());
+                }
+                _ => acting.push(self.actions.clone().follow(service, plan)),
+            }
+        }
+        let mut done = stream::iter(acting).buffer_unordered(AT_ONCE);
+        while let Some((service, plan, failure)) = done.next().await {
+            if let Some(failure) = &failure {
+                tracing::warn!(%service, %failure, "failed to reconcile a service's Kubernetes objects");
+                let now = Instant::now();
+                let backoff = failed.remove(&service).map_or(Backoff::new(now), |it| it.2);
+                let last = (plan.steps.clone(), failure.clone(), backoff.next(now));
+                self.failed.insert(service.clone(), last);
+            }
+            self.publish(&service, &orders, plan, failure.as_ref());
+        }
+    }
+
+    /// Adopts a previous agent's pods.
+    fn adopt(&mut self) {
+        let mut orders = self.shared.orders();
+        for pod in self.seen.pods.known.values() {
+            let Some((service, own)) = &pod.own else {
+                continue;
+            };
+            if own.state == State::Serving {
+                self.served.insert(own.uid.clone());
+            }
+            let Some((instance, epoch)) = own.instance.filter(|_| !own.leaves) else {
+                continue;
+            };
+            let id = service.slot(instance).at(epoch);
+            orders
+                .entry(id)
+                .or_insert_with(|| Order::Keep(own.version.clone()));
+        }
+        drop(orders);
+        let known = &self.seen.pods.known;
+        self.served.retain(|uid| known.contains_key(uid));
+    }
+
+    fn own_pods(&self) -> BTreeMap<ServiceName, Vec<fleet::Pod>> {
+        let mut own: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        for (service, mut pod) in self
+            .seen
+            .pods
+            .known
+            .values()
+            .filter_map(|it| it.own.clone())
+        {
+            if pod.state == State::Starting && self.served.contains(&pod.uid) {
+                pod.state = State::Silent;
+            }
+            own.entry(service).or_default().push(pod);
+        }
+        own
+    }
+
+    fn plan(
+        &self,
+        service: &ServiceName,
+        orders: &BTreeMap<InstanceKey, Order>,
+        own: &[fleet::Pod],
+    ) -> Plan {
+        let key = format!("{}/{}", service.namespace, object_name(service));
+        let deployment = self.seen.deployments.known.get(&key);
+        let deployment = deployment.map(|seen| fleet::Deployment {
+            version: seen.version.clone(),
+            replicas: seen.replicas,
+            // Service b-c of application a has the same name as service c of a-b.
+            is_ours: seen.service.as_ref() == Some(service),
+            is_untouched: self.actions.applied(&key) == Some(seen.generation),
+            refusal: seen.refusal.clone(),
+        });
+        let foreign = self.actions.is_foreign(&key).then(|| fleet::Deployment {
+            version: String::new(),
+            replicas: 0,
+            is_ours: false,
+            is_untouched: false,
+            refusal: None,
+        });
+        let mut plan = plan(service, orders, own, deployment.or(foreign).as_ref());
+        plan.steps.extend(image_user::removals(orders, own));
+        plan
+    }
+
+    /// Publishes the statuses of a service's instances, unless their orders changed meanwhile.
+    fn publish(
+        &mut self,
+        service: &ServiceName,
+        planned: &BTreeMap<InstanceId, Order>,
+        plan: Plan,
+        failure: Option<&Failure>,
+    ) {
+        for ((instance, epoch), standing) in plan.standings {
+            let id = service.slot(instance).at(epoch);
+            let standing = match failure {
+                Some(Failure::Denied(reason))
+                    if standing.pod.is_none() && standing.state == State::Starting =>
+                {
+                    PodInstanceStatus {
+                        state: State::Refused,
+                        reason: reason.clone(),
+                        ..standing
+                    }
+                }
+                Some(failure) if standing.pod.is_none() => PodInstanceStatus {
+                    reason: failure.to_string(),
+                    ..standing
+                },
+                _ => standing,
+            };
+            let mut orders = self.shared.orders();
+            if orders.get(&id) != planned.get(&id) {
+                continue;
+            }
+            if standing.state == State::Refused {
+                // Remove its objects, but keep the reported status.
+                orders.insert(id.clone(), Order::Stop);
+                self.shared.ordered.notify_one();
+            }
+            drop(orders);
+            let next = self.status(&id, standing);
+            let have = self.shared.statuses.borrow().get(&id).cloned();
+            let is_refused = have.is_some_and(|it| it.state == State::Refused);
+            if !is_refused {
+                self.shared.publish(&id, next);
+            }
+        }
+    }
+
+    fn status(&mut self, id: &InstanceId, standing: PodInstanceStatus) -> Status {
+        let is_pulling = standing.pod.as_ref().is_some_and(|uid| {
+            let pod = self.seen.pods.known.get(uid);
+            pod.is_some_and(|it| it.is_being_created)
+                && self.seen.pulls.known.values().any(|it| it == uid)
+        });
+        let life = standing.pod.map_or(0, |uid| {
+            let restarts = self.seen.pods.known.get(&uid).map_or(0, |it| it.restarts);
+            let now = (uid, restarts);
+            let (seen, life) = self.lives.entry(id.clone()).or_insert((now.clone(), 1));
+            if *seen != now {
+                *seen = now;
+                *life += 1;
+            }
+            *life
+        });
+        if is_over(standing.state) {
+            self.lives.remove(id);
+        }
+        Status {
+            node: standing.node,
+            state: standing.state,
+            life,
+            reason: match is_pulling {
+                true => "the kubelet pulls its image".to_owned(),
+                false => standing.reason,
+            },
+            families: Families::BOTH,
+            image: ImageStatus {
+                resolved: None,
+                is_pulling,
+            },
+        }
+    }
+
+    /// Publishes the nodes and the pod-to-instance mapping.
+    fn tell(&mut self) {
+        let capacity = observed::capacity(&self.seen.nodes, &self.seen.pods);
+        let (known, now) = (&self.seen.namespaces.known, Timestamp::now());
+        let namespaces = self.namespace_rules.apply(known, now.as_second());
+        update(&self.shared.open, namespaces.open.clone());
+        let none = Pods {
+            instances: BTreeMap::new(),
+            namespaces: namespaces.cni_entries,
+        };
+        let mut instances: BTreeMap<_, _> = capacity
+            .keys()
+            .map(|node| (node.clone(), none.clone()))
+            .collect();
+        for (uid, pod) in &self.seen.pods.known {
+            let own = pod.own.as_ref().filter(|_| !pod.node.is_empty());
+            if let Some((service, own)) = own
+                && let Some((instance, epoch)) = own.instance
+            {
+                let instance = InstanceRef {
+                    service: service.to_string(),
+                    instance,
+                    epoch,
+                };
+                let on_node = instances.entry(pod.node.clone()).or_default();
+                on_node.instances.insert(uid.clone(), instance);
+            }
+        }
+        update(&self.pods, instances);
+        let own = self.seen.pods.known.values().flat_map(|it| &it.own);
+        let leaving = own.filter(|(_, pod)| pod.leaves);
+        let leaving = leaving.map(|(_, pod)| pod.uid.clone());
+        update(&self.terminating, leaving.collect());
+        let restricted = self.seen.restricted.known.iter().filter(|(_, it)| **it);
+        let restricted = restricted.map(|(name, _)| name.clone());
+        update(&self.shared.restricted, restricted.collect());
+        let nodes = self.seen.nodes.known.iter();
+        let machines = nodes.map(|(name, it)| (name.clone(), it.machine.clone()));
+        update(&self.machines, machines.collect());
+        update(&self.instance_pods, instance_pods(&self.seen.pods));
+        update(&self.nodes, capacity);
+        update(&self.external_ips, observed::external_ips(&self.seen.nodes));
+        let pods = self.seen.pods.known.iter();
+        let nodes = self.seen.nodes.known.values();
+        let residents = PodInventory {
+            pods: pods
+                .map(|(uid, it)| (uid.clone(), it.facts.clone()))
+                .collect(),
+            namespaces: namespaces.facts,
+            open: namespaces.open,
+            node_mistakes: nodes.filter_map(|it| it.public.mistake.clone()).collect(),
+        };
+        update(&self.residents, residents);
+    }
+}

@@ -1,0 +1,350 @@
+//! The worker's part for instances with claims: their StatefulSets, and the list and deletion of claims.
+
+use std::collections::BTreeMap;
+
+use control_model::name::{InstanceId, ServiceName};
+use futures::{
+    StreamExt,
+    stream::{self, BoxStream},
+};
+use k8s_openapi::api::{
+    apps::v1::StatefulSet,
+    core::v1::{Event as ObjectEvent, PersistentVolumeClaim},
+};
+use kube::{
+    Api, Client,
+    runtime::watcher::{self, Event},
+};
+use tokio::time::Instant;
+use weft_agent_driver::{State, update};
+
+use super::{
+    super::{
+        actions::Failure,
+        slot_actions::SlotActions,
+        slots::{self, CachedSet, SlotObjects, SlotStep, Written},
+    },
+    Worker,
+};
+use crate::{
+    api::{backoff::Backoff, request::AT_ONCE},
+    cluster::observed::{Mirror, follow, follow_by},
+    fleet::{InstanceKey, Order, Plan, Pod, PodInstanceStatus},
+    manifest::{MANAGED_BY, MANAGER, set_name},
+    workloads::volume_claims::{self, CachedClaim, ClaimEvent},
+};
+
+/// A watch event for one object.
+pub(crate) enum ClaimedChange {
+    Set(Box<Event<StatefulSet>>),
+    Claim(Box<Event<PersistentVolumeClaim>>),
+    ClaimEvent(Box<Event<ObjectEvent>>),
+    Refusal(Box<Event<ObjectEvent>>),
+}
+
+pub(super) fn changes(
+    client: &Client,
+) -> BoxStream<'static, Result<ClaimedChange, watcher::Error>> {
+    let own = format!("{MANAGED_BY}={MANAGER}");
+    // A claim's status does not say why it is pending.
+    let events = watcher::Config::default().fields("involvedObject.kind=PersistentVolumeClaim");
+    // Nor does a StatefulSet's say why it has no pod.
+    let refusals =
+        watcher::Config::default().fields("reason=FailedCreate,involvedObject.kind=StatefulSet");
+    let all = [
+        follow_by(Api::all(client.clone()), refusals, |it| {
+            ClaimedChange::Refusal(Box::new(it))
+        }),
+        follow(Api::all(client.clone()), &own, |it| {
+            ClaimedChange::Set(Box::new(it))
+        }),
+        follow(Api::all(client.clone()), &own, |it| {
+            ClaimedChange::Claim(Box::new(it))
+        }),
+        follow_by(Api::all(client.clone()), events, |it| {
+            ClaimedChange::ClaimEvent(Box::new(it))
+        }),
+    ];
+    stream::select_all(all).boxed()
+}
+
+#[derive(Debug, Default)]
+pub(super) struct ClaimedCache {
+    sets: Mirror<Option<CachedSet>>,
+    claims: Mirror<Option<CachedClaim>>,
+    events: Mirror<ClaimEvent>,
+    /// The API server's refusals of StatefulSets' pods.
+    refusals: Mirror<ClaimEvent>,
+}
+
+impl ClaimedCache {
+    pub(super) fn take(&mut self, change: ClaimedChange) {
+        match change {
+            ClaimedChange::Set(event) => self.sets.take(*event, slots::cached),
+            ClaimedChange::Claim(event) => self.claims.take(*event, volume_claims::cached),
+            ClaimedChange::ClaimEvent(event) => self.events.take(*event, volume_claims::event),
+            ClaimedChange::Refusal(event) => self.refusals.take(*event, volume_claims::event),
+        }
+    }
+
+    pub(super) fn is_complete(&self) -> bool {
+        self.sets.is_complete && self.claims.is_complete
+    }
+
+    /// The API server's last reason for refusing an instance's pod: a quota, Pod Security or a webhook.
+    fn refusal(&self, service: &ServiceName, instance: InstanceKey) -> Option<&str> {
+        let key = format!("{}/{}", service.namespace, set_name(service, instance.0));
+        let set = self.sets.known.get(&key)?.as_ref();
+        let set = set.filter(|it| it.service == *service && it.instance == instance)?;
+        volume_claims::latest_message(&self.refusals, &set.state.uid)
+    }
+
+    /// Quotes the refusal of an instance's pod, and puts a pending claim before the reason of one that has no node yet.
+    fn explain(&self, service: &ServiceName, order: &Order, standing: &mut PodInstanceStatus) {
+        let Order::Run(manifest) = order else { return };
+        let Some(slot) = manifest.slot() else { return };
+        let refusal = self.refusal(service, (slot.instance, slot.epoch));
+        if let Some(refusal) = refusal.filter(|_| standing.pod.is_none()) {
+            refusal.clone_into(&mut standing.reason);
+        }
+        let pending = slot.claims.iter().find_map(|claim| {
+            let key = format!("{}/{}", service.namespace, claim.name);
+            self.claims.known.get(&key)?.as_ref()?.pending(&self.events)
+        });
+        if let Some(pending) = pending.filter(|_| standing.node.is_empty()) {
+            standing.reason = match standing.reason.as_str() {
+                "" => pending,
+                reason => format!("{pending}; {reason}"),
+            };
+        }
+    }
+}
+
+#[derive(Debug)]
+pub(super) struct Claimed {
+    actions: SlotActions,
+    /// The instances that have, or had, an order with claims or a StatefulSet.
+    records: BTreeMap<InstanceId, Record>,
+    /// The next try to delete claims, after one that failed.
+    deletion: Option<Backoff>,
+}
+
+#[derive(Debug, Default)]
+struct Record {
+    written: Written,
+    /// The step that failed last. The same one waits for its back-off.
+    failed: Option<(SlotStep, Failure, Backoff)>,
+}
+
+/// One instance in one round.
+struct Task {
+    service: ServiceName,
+    id: InstanceId,
+    step: Option<SlotStep>,
+    standing: PodInstanceStatus,
+}
+
+impl Claimed {
+    pub(super) fn new(actions: SlotActions) -> Self {
+        Self {
+            actions,
+            records: BTreeMap::new(),
+            deletion: None,
+        }
+    }
+
+    /// The times at which failed steps are due again.
+    pub(super) fn retries(&self) -> impl Iterator<Item = Instant> {
+        let failed = self.records.values().filter_map(|it| it.failed.as_ref());
+        let backoffs = failed.map(|it| it.2).chain(self.deletion);
+        backoffs.map(|it| it.due)
+    }
+}
+
+impl Worker {
+    /// Runs a round for the instances with claims. Returns the other orders, and leaves only their pods in `pods`.
+    pub(super) async fn work_on_claimed(
+        &mut self,
+        pods: &mut BTreeMap<ServiceName, Vec<Pod>>,
+    ) -> BTreeMap<InstanceId, Order> {
+        let mut orders = self.adopt_sets();
+        let ids: Vec<_> = self.claimed.records.keys().cloned().collect();
+        let mut acting = Vec::new();
+        for id in &ids {
+            let Some(task) = self.plan_slot(id, &orders[id], pods) else {
+                continue;
+            };
+            let failed = &self.claimed.records[id].failed;
+            let waits = failed.as_ref().is_some_and(|(step, _, backoff)| {
+                task.step.as_ref() == Some(step) && Instant::now() < backoff.due
+            });
+            let actions = self.claimed.actions.clone();
+            acting.push(async move {
+                let key = (task.id.instance, task.id.epoch);
+                let outcome = match task.step.as_ref().filter(|_| !waits) {
+                    Some(step) => Some(actions.act(&task.service, key, step).await),
+                    None => None,
+                };
+                (task, outcome)
+            });
+        }
+        let mut done = stream::iter(acting).buffer_unordered(AT_ONCE);
+        while let Some((task, outcome)) = done.next().await {
+            self.conclude(task, outcome, &orders);
+        }
+        self.keep_claims().await;
+        let records = &self.claimed.records;
+        for (service, pods) in pods {
+            pods.retain(|pod| {
+                let id = pod.instance.map(|it| service.slot(it.0).at(it.1));
+                id.is_none_or(|id| !records.contains_key(&id))
+            });
+        }
+        orders.retain(|id, _| !records.contains_key(id));
+        orders
+    }
+
+    /// Adopts a previous agent's StatefulSets, and returns all orders. Each record has one.
+    fn adopt_sets(&mut self) -> BTreeMap<InstanceId, Order> {
+        let (mut orders, records) = (self.shared.orders(), &mut self.claimed.records);
+        records.retain(|id, _| orders.contains_key(id));
+        for set in self.seen.claimed.sets.known.values().flatten() {
+            let id = set.service.slot(set.instance.0).at(set.instance.1);
+            let keep = || Order::Keep(set.state.version.clone());
+            orders.entry(id.clone()).or_insert_with(keep);
+            records.entry(id).or_default();
+        }
+        for (id, order) in orders.iter() {
+            if matches!(order, Order::Run(manifest) if manifest.slot().is_some()) {
+                records.entry(id.clone()).or_default();
+            }
+        }
+        orders.clone()
+    }
+
+    fn plan_slot(
+        &self,
+        id: &InstanceId,
+        order: &Order,
+        pods: &BTreeMap<ServiceName, Vec<Pod>>,
+    ) -> Option<Task> {
+        let service: ServiceName = id.service.parse().ok()?;
+        let name = set_name(&service, id.instance);
+        let sets = &self.seen.claimed.sets.known;
+        let set = sets.get(&format!("{}/{name}", service.namespace));
+        let pod_name = format!("{name}-0");
+        let mut pods = pods.get(&service).into_iter().flatten();
+        let objects = SlotObjects {
+            set: set
+                .and_then(Option::as_ref)
+                .filter(|it| it.service == service),
+            pod: pods.find(|it| it.name == pod_name),
+        };
+        let written = &self.claimed.records.get(id)?.written;
+        let (step, mut standing) = slots::plan(((id.instance, id.epoch), order), objects, written);
+        self.seen.claimed.explain(&service, order, &mut standing);
+        Some(Task {
+            service,
+            id: id.clone(),
+            step,
+            standing,
+        })
+    }
+
+    /// Records the outcome of a task's step, if it was tried, and publishes the status.
+    fn conclude(
+        &mut self,
+        mut task: Task,
+        outcome: Option<Result<Written, Failure>>,
+        orders: &BTreeMap<InstanceId, Order>,
+    ) {
+        let (service, key) = (task.service, (task.id.instance, task.id.epoch));
+        let record = self.claimed.records.entry(task.id).or_default();
+        match (task.step, outcome) {
+            (None, _) => record.failed = None,
+            (Some(_), None) => {}
+            (Some(_), Some(Ok(written))) => (record.written, record.failed) = (written, None),
+            (Some(step), Some(Err(failure))) => {
+                tracing::warn!(%service, instance = key.0, %failure, "failed to reconcile the Kubernetes objects of a replica with volumes");
+                let now = Instant::now();
+                let backoff = record.failed.take().map_or(Backoff::new(now), |it| it.2);
+                record.written = Written::Unknown;
+                record.failed = Some((step, failure, backoff.next(now)));
+            }
+        }
+        let failure = record.failed.as_ref().map(|it| it.1.clone());
+        // A refusal to delete objects that no watch shows leaves nothing to wait for.
+        if task.standing.state == State::Gone && matches!(failure, Some(Failure::Passes(_))) {
+            task.standing.state = State::Stopping;
+        }
+        let plan = Plan {
+            standings: [(key, task.standing)].into(),
+            ..Plan::default()
+        };
+        self.publish(&service, orders, plan, failure.as_ref());
+    }
+
+    /// Lists the claims for the leads, and deletes those that a user has given up.
+    async fn keep_claims(&mut self) {
+        let claims = || self.seen.claimed.claims.known.values().flatten();
+        let reports = claims().map(CachedClaim::report).collect();
+        update(&self.shared.volumes, Some(reports));
+        let now = Instant::now();
+        if self.claimed.deletion.is_some_and(|it| now < it.due) {
+            return;
+        }
+        let unwanted = self.shared.unwanted_volumes.borrow().clone();
+        let due = claims().filter(|it| !it.is_terminating && unwanted.contains(&it.id));
+        let due: Vec<_> = due.collect();
+        let before = self.claimed.deletion.take();
+        for claim in due {
+            if let Err(failure) = self.claimed.actions.delete_claim(claim).await {
+                tracing::warn!(service = %claim.service, %failure, "failed to delete a PersistentVolumeClaim");
+                let now = Instant::now();
+                self.claimed.deletion = Some(before.unwrap_or(Backoff::new(now)).next(now));
+                // The API server may be away: each further claim would wait for its own timeout.
+                if matches!(failure, Failure::Passes(_)) {
+                    return;
+                }
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{from_value, json};
+
+    use super::*;
+    use crate::manifest::{Attach, Manifest, Profile, tests::with_claim};
+
+    #[test]
+    fn an_instance_without_a_pod_quotes_the_refusal_of_its_own_set() {
+        let service: ServiceName = "shop/web/front".parse().unwrap();
+        let manifest =
+            Manifest::of(&service, &with_claim(), &Attach::Chained, Profile::Standard).unwrap();
+        let mut set = manifest.stateful_set(&service, manifest.slot().unwrap(), 1);
+        set["metadata"]["uid"] = json!("own");
+        let mut cache = ClaimedCache::default();
+        let set = Event::Apply(from_value(set).unwrap());
+        cache.take(ClaimedChange::Set(Box::new(set)));
+        let order = Order::Run(manifest);
+        for (about, pod, wanted) in [
+            ("other", None, ""),
+            ("own", None, "exceeded quota"),
+            ("own", Some("pod".to_owned()), ""),
+        ] {
+            let event = json!({ "metadata": { "uid": about }, "involvedObject": { "uid": about }, "message": "exceeded quota" });
+            let event = Event::Apply(from_value(event).unwrap());
+            cache.take(ClaimedChange::Refusal(Box::new(event)));
+            let mut standing = PodInstanceStatus {
+                state: State::Starting,
+                node: String::new(),
+                reason: String::new(),
+                pod,
+            };
+            cache.explain(&service, &order, &mut standing);
+            assert_eq!(standing.reason, wanted, "{about}");
+        }
+    }
+}

@@ -1,0 +1,112 @@
+//! The orders and statuses that the driver shares with its worker.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::{Mutex, MutexGuard, PoisonError},
+};
+
+use control_model::{name::InstanceId, volume::VolumeId};
+use tokio::sync::{Notify, watch};
+use weft_agent_driver::{Families, State, Status, Statuses, VolumeList};
+
+use crate::{
+    cluster::namespaces::OpenNamespaces,
+    fleet::Order,
+    manifest::{Attach, Profile},
+};
+
+#[derive(Debug)]
+pub(crate) struct Shared {
+    pub(crate) attach: Attach,
+    pub(crate) orders: Mutex<BTreeMap<InstanceId, Order>>,
+    pub(crate) ordered: Notify,
+    pub(crate) open: watch::Sender<OpenNamespaces>,
+    /// The namespaces that enforce the Pod Security Standard `restricted`.
+    pub(crate) restricted: watch::Sender<BTreeSet<String>>,
+    pub(crate) statuses: watch::Sender<Statuses>,
+    pub(crate) volumes: watch::Sender<VolumeList>,
+    /// The volumes that the leads want deleted.
+    pub(crate) unwanted_volumes: watch::Sender<BTreeSet<VolumeId>>,
+    /// The namespaces whose services may have a `podTemplate`.
+    pub(crate) pod_template_namespaces: BTreeSet<String>,
+}
+
+/// True once nothing of an instance is left.
+pub(crate) fn is_over(state: State) -> bool {
+    matches!(state, State::Gone | State::Refused)
+}
+
+pub(crate) fn status(state: State, reason: String) -> Status {
+    Status {
+        node: String::new(),
+        state,
+        life: 0,
+        reason,
+        families: Families::BOTH,
+        image: Default::default(),
+    }
+}
+
+impl Shared {
+    /// Refuses a new instance in a closed namespace, where RBAC does not. Those that run there go on.
+    pub(crate) fn admit(&self, id: &InstanceId, namespace: &str) -> Result<(), String> {
+        let is_running = self.orders().get(id).is_some_and(|it| *it != Order::Stop);
+        let open = self.open.borrow();
+        if is_running || !open.is_cluster_wide() {
+            return Ok(());
+        }
+        open.check(namespace)
+    }
+
+    /// Refuses a new instance with a `podTemplate` where no admin has allowed it. Those that run go on.
+    pub(crate) fn admit_pod_template(
+        &self,
+        id: &InstanceId,
+        namespace: &str,
+    ) -> Result<(), String> {
+        let is_running = self.orders().get(id).is_some_and(|it| *it != Order::Stop);
+        if is_running || self.pod_template_namespaces.contains(namespace) {
+            return Ok(());
+        }
+        Err(format!(
+            "podTemplate: it is not allowed in namespace {namespace}: an admin adds that to the chart's value podTemplateNamespaces"
+        ))
+    }
+
+    /// The profile of new pods in a namespace.
+    pub(crate) fn profile(&self, namespace: &str) -> Profile {
+        match self.restricted.borrow().contains(namespace) {
+            true => Profile::Restricted,
+            false => Profile::Standard,
+        }
+    }
+
+    pub(crate) fn orders(&self) -> MutexGuard<'_, BTreeMap<InstanceId, Order>> {
+        self.orders.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn publish(&self, id: &InstanceId, status: Status) {
+        self.statuses.send_if_modified(|statuses| {
+            statuses.insert(id.clone(), status.clone()).as_ref() != Some(&status)
+        });
+    }
+
+    /// Sets an instance's state if the current one satisfies `before`. An unknown instance counts as ended.
+    pub(crate) fn publish_if(&self, id: &InstanceId, state: State, before: impl Fn(State) -> bool) {
+        self.statuses.send_if_modified(|statuses| {
+            let have = statuses.get(id);
+            if !before(have.map_or(State::Gone, |it| it.state)) {
+                return false;
+            }
+            let next = match have {
+                Some(have) if !is_over(have.state) => Status {
+                    state,
+                    ..have.clone()
+                },
+                _ => status(state, String::new()),
+            };
+            statuses.insert(id.clone(), next);
+            true
+        });
+    }
+}

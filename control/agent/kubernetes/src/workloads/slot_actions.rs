@@ -1,0 +1,154 @@
+//! The steps of an instance with claims, carried out at the API server.
+
+use std::fmt;
+
+use control_model::name::ServiceName;
+use k8s_openapi::{
+    api::{apps::v1::StatefulSet, core::v1::Pod},
+    apimachinery::pkg::apis::meta::v1::ObjectMeta,
+};
+use kube::{Api, Client, Error};
+use tokio::{sync::watch, time::timeout};
+
+use super::{
+    actions::{Failure, judge},
+    egress,
+    secrets::Secrets,
+    slots::{SetState, SlotStep, Written},
+    volume_claims::{self, CachedClaim},
+};
+use crate::{
+    api::{
+        ownership::delete_own,
+        request::{ANSWER, put},
+    },
+    cluster::{namespaces::OpenNamespaces, observed::life},
+    fleet::InstanceKey,
+    manifest::{INSTANCE, Manifest, set_name, slot_secret_name},
+    metadata,
+};
+
+#[derive(Clone)]
+pub(crate) struct SlotActions {
+    pub(crate) client: Client,
+    pub(crate) open: watch::Receiver<OpenNamespaces>,
+}
+
+impl fmt::Debug for SlotActions {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("SlotActions").finish_non_exhaustive()
+    }
+}
+
+impl SlotActions {
+    pub(crate) async fn act(
+        &self,
+        service: &ServiceName,
+        key: InstanceKey,
+        step: &SlotStep,
+    ) -> Result<Written, Failure> {
+        let acted = async {
+            match step {
+                SlotStep::Apply(manifest) => self.apply(service, key, manifest).await,
+                SlotStep::Delete => match self.delete(service, key).await {
+                    Ok(()) => Ok(Written::Nothing),
+                    Err(error) => Err(judge(service, &error)),
+                },
+            }
+        };
+        timeout(ANSWER, acted).await.unwrap_or(Err(no_answer()))
+    }
+
+    pub(crate) async fn delete_claim(&self, claim: &CachedClaim) -> Result<(), Failure> {
+        let deleted = timeout(ANSWER, claim.delete(self.client.clone())).await;
+        let deleted = deleted.map_err(|_| no_answer())?;
+        deleted.map_err(|error| judge(&claim.service, &error))
+    }
+
+    async fn apply(
+        &self,
+        service: &ServiceName,
+        key: InstanceKey,
+        manifest: &Manifest,
+    ) -> Result<Written, Failure> {
+        let slot = manifest.slot().expect("only orders with claims come here");
+        let (namespace, name) = (service.namespace.as_str(), set_name(service, key.0));
+        let sets = Api::<StatefulSet>::namespaced(self.client.clone(), namespace);
+        let secrets = Secrets::new(&self.client, namespace);
+        let failed = |error: Error| judge(service, &error);
+        // The plan may stem from a cache that lags.
+        let found = sets.get_metadata_opt(&name).await.map_err(failed)?;
+        let found = found.map(|it| it.metadata);
+        match found.as_ref().map(|it| instance(service, it)) {
+            Some(None) => {
+                return Err(Failure::Denied(format!(
+                    "StatefulSet {namespace}/{name} exists and is not managed by Weft: keep the \
+                     service out of this cluster, or give it another name and with that new volumes"
+                )));
+            }
+            Some(Some((_, epoch))) if epoch != key.1 => {
+                let reason = format!("epoch {epoch} still has StatefulSet {name}");
+                return Err(Failure::Passes(reason));
+            }
+            _ => {}
+        }
+        let lacks_policy = self.open.borrow().is_cluster_wide();
+        if lacks_policy && manifest.is_isolated() {
+            let applied = egress::apply_policy(&self.client, namespace).await;
+            applied.map_err(failed)?;
+        }
+        // The set comes first, without a pod: a template that is refused leaves no claim, and the Secrets need an owner.
+        let owner = match found {
+            Some(found) => {
+                let name = manifest.secret_name(service);
+                secrets.give_back(&name).await.map_err(failed)?;
+                found.uid
+            }
+            None => {
+                let empty = manifest.stateful_set(service, slot, 0);
+                put(&sets, &name, &empty)
+                    .await
+                    .map_err(failed)?
+                    .metadata
+                    .uid
+            }
+        };
+        let owner = owner.unwrap_or_default();
+        for claim in &slot.claims {
+            volume_claims::provide(self.client.clone(), (service, key.0), claim).await?;
+        }
+        for secret in manifest.secrets(service, &owner) {
+            secrets.put(&secret).await.map_err(failed)?;
+        }
+        let wanted = manifest.stateful_set(service, slot, 1);
+        let applied = put(&sets, &name, &wanted).await.map_err(failed)?.metadata;
+        Ok(Written::Applied(SetState {
+            // If the set was deleted meanwhile, this differs from the new one's, and the Secrets are applied again.
+            uid: owner,
+            generation: applied.generation.unwrap_or_default(),
+            version: manifest.version.clone(),
+        }))
+    }
+
+    async fn delete(&self, service: &ServiceName, key: InstanceKey) -> Result<(), Error> {
+        let (namespace, name) = (service.namespace.as_str(), set_name(service, key.0));
+        let sets = Api::<StatefulSet>::namespaced(self.client.clone(), namespace);
+        let secrets = Secrets::new(&self.client, namespace);
+        secrets.release(&slot_secret_name(service, key)).await?;
+        let is_own = |it: &ObjectMeta| instance(service, it) == Some(key);
+        delete_own(&sets, &name, is_own).await?;
+        // The garbage collector would do it later, and never for a pod that a user has orphaned.
+        let pods = Api::<Pod>::namespaced(self.client.clone(), namespace);
+        delete_own(&pods, &format!("{name}-0"), is_own).await
+    }
+}
+
+fn no_answer() -> Failure {
+    Failure::Passes(format!("no answer within {ANSWER:?}"))
+}
+
+/// The instance of `service` that an object belongs to.
+fn instance(service: &ServiceName, object: &ObjectMeta) -> Option<InstanceKey> {
+    let key = life(metadata::annotation(object, INSTANCE)?);
+    key.filter(|_| metadata::service(object).as_ref() == Some(service))
+}

@@ -1,0 +1,241 @@
+//! The PersistentVolumeClaims of slots: their list for the leads, and the calls that make and delete them.
+//!
+//! A claim that has a volume is deleted only on a user's order, and one that the leads know as used is never made anew.
+//! A claim that a user has prepared for a slot is only labelled: Weft neither expands nor deletes it.
+
+use control_model::{
+    goal::Bytes,
+    name::ServiceName,
+    volume::{VolumeId, VolumeReport},
+};
+use k8s_openapi::{
+    api::core::v1::{Event, PersistentVolumeClaim},
+    apimachinery::pkg::apis::meta::v1::Time,
+};
+use kube::{
+    Api, Client, Error,
+    api::{DeleteParams, Patch, PatchParams, PostParams, Preconditions},
+};
+use serde_json::json;
+
+use super::actions::{Failure, judge};
+use crate::{
+    api::request::gone_is_done,
+    cluster::observed::{Mirror, bytes},
+    manifest::{Claim, MANAGED_BY, NAME, PART_OF, REQUEST, SLOT, VOLUME, claim_name},
+    metadata,
+};
+
+/// A provisioner's message has no limit of its own.
+const MAX_MESSAGE_BYTES: usize = 512;
+
+/// A claim with Weft's labels.
+#[derive(Clone, Debug)]
+pub(crate) struct CachedClaim {
+    pub(crate) service: ServiceName,
+    pub(crate) id: VolumeId,
+    name: String,
+    uid: String,
+    /// The capacity of its volume; `None` while it has none.
+    capacity: Option<Bytes>,
+    pub(crate) is_terminating: bool,
+    is_prepared: bool,
+}
+
+/// An event about a claim or a StatefulSet. Of one object's, the greatest is the latest warning.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct ClaimEvent {
+    object_uid: String,
+    is_warning: bool,
+    time: Option<Time>,
+    message: String,
+}
+
+/// The change that an existing claim needs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Change {
+    /// Only Weft's labels, which a claim that a user has prepared lacks.
+    Label,
+    Grow,
+    /// It has no volume, and its request cannot be changed.
+    Replace,
+}
+
+/// A claim by `NAMESPACE/NAME`; `None` unless its name agrees with its labels.
+pub(crate) fn cached(claim: &PersistentVolumeClaim) -> (String, Option<CachedClaim>) {
+    let metadata = &claim.metadata;
+    let name = metadata.name.clone().unwrap_or_default();
+    let namespace = metadata.namespace.as_deref().unwrap_or_default();
+    let read = || {
+        let (service, labels) = (metadata::service(metadata)?, metadata.labels.as_ref()?);
+        let instance: u32 = labels.get(SLOT)?.parse().ok()?;
+        let volume = labels.get(VOLUME)?.parse().ok()?;
+        (claim_name(&service, instance, &volume) == name).then(|| CachedClaim {
+            id: VolumeId::of(&service.slot(instance), &volume),
+            service,
+            name: name.clone(),
+            uid: metadata.uid.clone().unwrap_or_default(),
+            capacity: capacity(claim),
+            is_prepared: is_prepared(claim),
+            is_terminating: metadata.deletion_timestamp.is_some(),
+        })
+    };
+    (format!("{namespace}/{name}"), read())
+}
+
+/// True if a user made it. Weft writes [`REQUEST`] only when it creates a claim.
+fn is_prepared(claim: &PersistentVolumeClaim) -> bool {
+    metadata::annotation(&claim.metadata, REQUEST).is_none()
+}
+
+fn capacity(claim: &PersistentVolumeClaim) -> Option<Bytes> {
+    let volume = claim.spec.as_ref()?.volume_name.as_deref();
+    let status = claim.status.as_ref();
+    let storage = status.and_then(|it| it.capacity.as_ref()?.get("storage"));
+    let storage = storage.map(|it| bytes(&it.0)).unwrap_or_default();
+    volume.is_some_and(|it| !it.is_empty()).then_some(storage)
+}
+
+/// An event by its UID.
+pub(crate) fn event(event: &Event) -> (String, ClaimEvent) {
+    let message = event.message.as_deref().unwrap_or_default();
+    let cached = ClaimEvent {
+        object_uid: event.involved_object.uid.clone().unwrap_or_default(),
+        is_warning: event.type_.as_deref() == Some("Warning"),
+        time: event.last_timestamp.clone(),
+        message: message[..message.floor_char_boundary(MAX_MESSAGE_BYTES)].to_owned(),
+    };
+    (event.metadata.uid.clone().unwrap_or_default(), cached)
+}
+
+/// The message of an object's latest warning, or else of its latest event.
+pub(crate) fn latest_message<'a>(events: &'a Mirror<ClaimEvent>, uid: &str) -> Option<&'a str> {
+    let own = events.known.values().filter(|it| it.object_uid == uid);
+    own.max().map(|it| it.message.as_str())
+}
+
+impl CachedClaim {
+    /// Weft cannot look into a volume, so any counts as holding data.
+    pub(crate) fn report(&self) -> VolumeReport {
+        VolumeReport {
+            id: self.id.clone(),
+            bytes: self.capacity.map_or(0, |it| it.get().max(1)),
+            node: String::new(),
+        }
+    }
+
+    /// The reason why it has no volume; `None` if it has one.
+    pub(crate) fn pending(&self, events: &Mirror<ClaimEvent>) -> Option<String> {
+        if self.capacity.is_some() {
+            return None;
+        }
+        let why = latest_message(events, &self.uid).map(|it| format!(": {it}"));
+        Some(format!(
+            "claim {} is pending{}",
+            self.name,
+            why.unwrap_or_default()
+        ))
+    }
+
+    pub(crate) async fn delete(&self, client: Client) -> Result<(), Error> {
+        let claims =
+            Api::<PersistentVolumeClaim>::namespaced(client, self.service.namespace.as_str());
+        if self.is_prepared {
+            let labels =
+                json!({ MANAGED_BY: null, NAME: null, PART_OF: null, SLOT: null, VOLUME: null });
+            let patch = Patch::Merge(json!({ "metadata": { "uid": self.uid, "labels": labels } }));
+            let params = PatchParams::default();
+            return gone_is_done(claims.patch(&self.name, &params, &patch).await.map(drop));
+        }
+        let same = Preconditions {
+            uid: Some(self.uid.clone()),
+            resource_version: None,
+        };
+        delete(&claims, &self.name, same).await
+    }
+}
+
+async fn delete(
+    claims: &Api<PersistentVolumeClaim>,
+    name: &str,
+    preconditions: Preconditions,
+) -> Result<(), Error> {
+    let params = DeleteParams::default().preconditions(preconditions);
+    gone_is_done(claims.delete(name, &params).await.map(drop))
+}
+
+/// Makes a slot's claim exist as `wanted`.
+pub(crate) async fn provide(
+    client: Client,
+    (service, instance): (&ServiceName, u32),
+    wanted: &Claim,
+) -> Result<(), Failure> {
+    let claims = Api::<PersistentVolumeClaim>::namespaced(client, service.namespace.as_str());
+    let (name, volume) = (&wanted.name, &wanted.volume);
+    let failed = |error: Error| judge(service, &error);
+    let object = wanted.object(service, instance);
+    let Some(found) = claims.get_opt(name).await.map_err(failed)? else {
+        if wanted.has_data {
+            return Err(Failure::Denied(format!(
+                "volumes.{volume}: claim {name} is missing: restore it, or start without its data: weft migrate \
+                 {service}/{instance} --to CLUSTER --abandon-data"
+            )));
+        }
+        let claim = serde_json::from_value(object).expect("the manifest is a claim");
+        let created = claims.create(&PostParams::default(), &claim).await;
+        return created.map(drop).map_err(failed);
+    };
+    let mut patch = json!({ "metadata": { "labels": object["metadata"]["labels"] } });
+    match change(wanted, &found)? {
+        Change::Label => {}
+        Change::Grow => patch["spec"] = json!({ "resources": object["spec"]["resources"] }),
+        Change::Replace => {
+            // It may have been bound meanwhile.
+            let unchanged = Preconditions {
+                uid: found.metadata.uid,
+                resource_version: found.metadata.resource_version,
+            };
+            delete(&claims, name, unchanged).await.map_err(failed)?;
+            return Err(Failure::Passes(format!("claim {name} is being replaced")));
+        }
+    }
+    let (params, patch) = (PatchParams::default(), Patch::Merge(patch));
+    let patched = claims.patch(name, &params, &patch).await;
+    patched.map(drop).map_err(failed)
+}
+
+fn change(wanted: &Claim, found: &PersistentVolumeClaim) -> Result<Change, Failure> {
+    let (name, volume) = (&wanted.name, &wanted.volume);
+    if found.metadata.deletion_timestamp.is_some() {
+        return Err(Failure::Passes(format!("claim {name} is being deleted")));
+    }
+    let Some(capacity) = capacity(found) else {
+        let asked = metadata::annotation(&found.metadata, REQUEST);
+        let is_outdated = asked.is_some_and(|it| it != wanted.request());
+        return Ok(match is_outdated && !wanted.has_data {
+            true => Change::Replace,
+            false => Change::Label,
+        });
+    };
+    let spec = found.spec.clone().unwrap_or_default();
+    let class = spec.storage_class_name.unwrap_or_default();
+    if let Some(other) = wanted.class.as_ref().filter(|it| **it != class) {
+        return Err(Failure::Denied(format!(
+            "volumes.{volume}.storageClassName: claim {name} is of class {class:?}, and its data does not move to {other:?}: \
+             leave the field out, or give the volume another name to start empty"
+        )));
+    }
+    let requests = spec.resources.and_then(|it| it.requests);
+    let requested = requests.and_then(|it| it.get("storage").map(|it| bytes(&it.0)));
+    match wanted.size > requested.max(Some(capacity)) {
+        true if is_prepared(found) => Err(Failure::Denied(format!(
+            "volumes.{volume}.size: claim {name} is smaller than {}, and Weft did not make it: expand it, or lower the size",
+            wanted.storage()
+        ))),
+        true => Ok(Change::Grow),
+        false => Ok(Change::Label),
+    }
+}
+
+#[cfg(test)]
+mod tests;

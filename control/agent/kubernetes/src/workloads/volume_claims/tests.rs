@@ -1,0 +1,105 @@
+use kube::runtime::watcher;
+use serde_json::Value;
+
+use super::*;
+use crate::api::fake_api;
+
+fn service() -> ServiceName {
+    "shop/db/main".parse().unwrap()
+}
+
+fn wanted(gibibytes: u64, class: &str) -> Claim {
+    Claim {
+        name: "db.main.2.data".to_owned(),
+        volume: "data".parse().unwrap(),
+        size: Some(Bytes::new(gibibytes << 30)),
+        class: Some(class.to_owned()),
+        has_data: false,
+    }
+}
+
+fn pending() -> Value {
+    let mut claim = wanted(2, "fast").object(&service(), 2);
+    claim["metadata"]["uid"] = json!("u");
+    claim
+}
+
+fn bound() -> Value {
+    let mut claim = pending();
+    claim["spec"]["volumeName"] = json!("pv");
+    claim["status"] = json!({ "capacity": { "storage": "3Gi" } });
+    claim
+}
+
+fn parsed(claim: Value) -> PersistentVolumeClaim {
+    serde_json::from_value(claim).unwrap()
+}
+
+#[test]
+fn only_a_claim_without_a_volume_is_replaced() {
+    for (found, wanted, expected) in [
+        (pending(), wanted(2, "fast"), Some(Change::Label)),
+        (pending(), wanted(2, "slow"), Some(Change::Replace)),
+        (bound(), wanted(1, "fast"), Some(Change::Label)),
+        (bound(), wanted(3, "fast"), Some(Change::Label)),
+        (bound(), wanted(4, "fast"), Some(Change::Grow)),
+        (bound(), wanted(2, "slow"), None),
+    ] {
+        assert_eq!(change(&wanted, &parsed(found)).ok(), expected, "{wanted:?}");
+    }
+}
+
+#[tokio::test]
+async fn a_used_claim_that_is_missing_is_not_made_anew() {
+    let client = fake_api::client(|path| {
+        assert!(path.contains("/db.main.2.data"), "{path}");
+        (404, "not found".to_owned())
+    });
+    let used = Claim {
+        has_data: true,
+        ..wanted(2, "fast")
+    };
+    let failure = provide(client, (&service(), 2), &used).await.unwrap_err();
+    assert!(failure.to_string().contains("--abandon-data"), "{failure}");
+}
+
+#[test]
+fn a_claim_is_reported_by_its_slot_and_a_pending_one_says_why() {
+    let read = |claim: Value| cached(&parsed(claim)).1;
+    let mut events = Mirror::default();
+    for (uid, about, kind) in [
+        ("a", "u", "Warning"),
+        ("b", "u", "Normal"),
+        ("c", "v", "Warning"),
+    ] {
+        let object = json!({ "metadata": { "uid": uid }, "involvedObject": { "uid": about }, "type": kind, "message": uid });
+        let object: Event = serde_json::from_value(object).unwrap();
+        events.take(watcher::Event::Apply(object), event);
+    }
+    let [waiting, used] = [pending(), bound()].map(|it| read(it).unwrap());
+    let why = waiting.pending(&events);
+    assert_eq!(why.as_deref(), Some("claim db.main.2.data is pending: a"));
+    assert_eq!(used.pending(&events), None);
+    assert_eq!((waiting.report().bytes, used.report().bytes), (0, 3 << 30));
+    assert_eq!(used.id.slot(), Some(service().slot(2)));
+    let mut copy = bound();
+    copy["metadata"]["name"] = json!("backup");
+    assert!(read(copy).is_none());
+}
+
+#[tokio::test]
+async fn a_claim_that_a_user_prepared_is_neither_expanded_nor_deleted() {
+    let mut prepared = parsed(bound());
+    prepared.metadata.annotations = None;
+    assert!(matches!(
+        change(&wanted(4, "fast"), &prepared),
+        Err(Failure::Denied(_))
+    ));
+    for (claim, method) in [(prepared, "PATCH"), (parsed(bound()), "DELETE")] {
+        let client = fake_api::by_request(move |request| {
+            assert_eq!(request.method(), method);
+            (200, bound().to_string())
+        });
+        cached(&claim).1.unwrap().delete(client).await.unwrap();
+    }
+}

@@ -1,0 +1,291 @@
+//! Starts the agent's tasks, and ends them together.
+
+use std::{path::PathBuf, sync::Arc};
+
+use netmanager_api::{
+    conditions::Conditions,
+    dial::HostPort,
+    identity::{Credentials, Identity, IdentityError, Role},
+};
+use tokio::{
+    net::TcpListener,
+    sync::{mpsc, watch},
+    task::JoinSet,
+};
+use tokio_util::sync::CancellationToken;
+use weft_agent_driver::{Driver, lease::now};
+
+use crate::{
+    calls::CallHandler,
+    certificates::{enrol::Enrolment, renewal::Renewal},
+    cluster::{Cluster, OwnHost},
+    config::{Config, DriverConfig},
+    connector::{LeadConnector, TlsLeadConnector},
+    engine::Engine,
+    facts::{self, FactsFile},
+    lead::{LeadClient, Outbox},
+    metrics::{Exporter, Gauges},
+    node_server::{CallRouter, NodeServer},
+    relays,
+    store::{Folder, StateStorage, Store, StoreError, config_map::ConfigMapStorage},
+};
+
+/// Capacity of the engine's event queue.
+const EVENTS: usize = 256;
+
+#[derive(Debug, thiserror::Error)]
+pub enum AgentError {
+    #[error("invalid TLS credentials for the agent")]
+    Credentials(#[source] IdentityError),
+    /// The certificate is not for this cluster's agent.
+    #[error(
+        "the certificate says {found}, but the configuration is for the agent of cluster {cluster:?}: correct `cluster` in the \
+         configuration, or issue a certificate with weft cert issue --role agent --name {cluster}"
+    )]
+    Role { found: Identity, cluster: String },
+    #[error("failed to use the state directory")]
+    Store(#[from] StoreError),
+    /// Reading the stored session from the API server failed.
+    #[cfg(feature = "kubernetes")]
+    #[error("failed to read ConfigMap weft-agent-session")]
+    Session(#[source] kube::Error),
+    /// The enrolment server failed to start.
+    #[cfg(feature = "kubernetes")]
+    #[error("failed to start the node enrolment server")]
+    Enrolment(#[source] Box<dyn std::error::Error + Send + Sync>),
+    #[error("the agent's server for nodes failed")]
+    Door(#[source] tonic::transport::Error),
+}
+
+#[derive(Debug)]
+pub struct Agent<D> {
+    pub config: Config,
+    /// The file to reload the cluster's facts from; `None` disables reloading.
+    pub config_file: Option<PathBuf>,
+    pub credentials: Credentials,
+    pub leads: Vec<HostPort>,
+    /// The listener for NetManagers.
+    pub listener: TcpListener,
+    /// The listener for Prometheus scrapes.
+    pub metrics: Option<TcpListener>,
+    /// The state directory.
+    pub state: Option<PathBuf>,
+    pub driver: D,
+}
+
+impl<D: Driver> Agent<D> {
+    /// Works until `shutdown`.
+    ///
+    /// # Errors
+    /// If the credentials are not this cluster's, the state cannot be read, or the node server fails.
+    pub async fn serve(self, shutdown: CancellationToken) -> Result<(), AgentError> {
+        self.take_over(None, shutdown).await
+    }
+
+    /// Serves after another agent, which may have fallen silent together with its node.
+    pub(crate) async fn take_over(
+        self,
+        silent_node: Option<String>,
+        shutdown: CancellationToken,
+    ) -> Result<(), AgentError> {
+        let identity = self.credentials.identity.clone();
+        let cluster = self.config.cluster.clone();
+        if !matches!(&identity.role, Role::Agent { cluster: named } if *named == cluster) {
+            return Err(AgentError::Role {
+                found: identity,
+                cluster,
+            });
+        }
+        let server = self.credentials.server(&[b"h2"]);
+        let server = server.map_err(AgentError::Credentials)?;
+        let client = self
+            .credentials
+            .client(&[b"h2"], |role| matches!(role, Role::Lead { .. }))
+            .map_err(AgentError::Credentials)?;
+        let now = now();
+        let owner = identity.to_string();
+        let folder = Folder {
+            state: self.state,
+            run: self.config.driver.run_dir().to_owned(),
+        };
+        let shelf: Arc<dyn StateStorage> = match &self.config.driver {
+            #[cfg(feature = "kubernetes")]
+            DriverConfig::Kubernetes(_) => {
+                let shelf = ConfigMapStorage::open(folder.clone()).await;
+                Arc::new(shelf.map_err(AgentError::Session)?)
+            }
+            _ => Arc::new(folder.clone()),
+        };
+        let (store, writer, kept) = Store::open(Some(shelf), &owner, now)?;
+        folder.hold_run_dir()?;
+        let scheduler = self.driver.scheduler();
+        let declared = scheduler.as_ref().map(|it| it.declared.clone());
+        let members = watch::Sender::new(self.config.capacity());
+        let (nodes, pods) = match scheduler {
+            Some(scheduler) => (scheduler.nodes, Some(scheduler.pods)),
+            None => (members.subscribe(), None),
+        };
+        let capacity = nodes.borrow().clone();
+        let (event, events) = mpsc::channel(EVENTS);
+        let (outbox, outgoing) = watch::channel(Outbox::default());
+        let (conditions, telling) = watch::channel(Conditions::default());
+        let revoked = self.credentials.revoked();
+        if let Some(orders) = &kept.charge.orders {
+            revoked.set(orders.revoked.clone());
+        }
+        let mut door = NodeServer::new(identity, nodes, event.clone(), revoked.clone());
+        door.pods = pods;
+        let routes = watch::Sender::default();
+        let router = CallRouter {
+            own: self.driver.inside(),
+            routes: routes.subscribe(),
+            pending: door.calls.clone(),
+        };
+        let access = match declared {
+            Some(_) => self.driver.inside(),
+            None => Some(Arc::new(router) as _),
+        };
+        let credentials = Arc::new(self.credentials);
+        let lines: Arc<dyn LeadConnector> = Arc::new(TlsLeadConnector {
+            tls: client,
+            revoked: revoked.clone(),
+        });
+        let (gauges, known) = watch::channel(Gauges::default());
+        let exporter = Exporter {
+            cluster: cluster.clone(),
+            gauges: known,
+            credentials: credentials.clone(),
+        };
+        let renewal = Renewal {
+            #[cfg(feature = "kubernetes")]
+            secret: self.config.driver.credentials_secret(),
+            credentials: credentials.clone(),
+            leads: self.leads.clone(),
+            lines: lines.clone(),
+        };
+        #[cfg(feature = "kubernetes")]
+        let enrolment = match self.config.driver.enrolment() {
+            None => None,
+            Some(config) => {
+                let listener = TcpListener::bind(config.listen).await;
+                let listener = listener.map_err(|error| AgentError::Enrolment(error.into()))?;
+                let client = kube::Client::try_default().await;
+                let enrolment = Enrolment {
+                    client: client.map_err(|error| AgentError::Enrolment(error.into()))?,
+                    account: config.service_account.clone(),
+                    leads: self.leads.clone(),
+                    lines: lines.clone(),
+                };
+                let tls = credentials.server_for_all(&[b"h2"]);
+                Some((enrolment, listener, tls.map_err(AgentError::Credentials)?))
+            }
+        };
+        let (facts, declared_facts) = watch::channel(self.config.facts);
+        let (known_facts, polling) = facts::follow_sources(declared_facts, self.config.sources);
+        let resolving = relays::follow_leads(self.leads.clone(), event.clone());
+        let leads = LeadClient {
+            leads: self.leads,
+            lines,
+            cluster: cluster.clone(),
+            facts: known_facts,
+            outbox: outgoing,
+            conditions: telling,
+            events: event,
+            calls: access.map(CallHandler::new),
+            declared,
+        };
+        let mut state = Cluster::new(capacity, kept, now);
+        state.silent_node = silent_node;
+        state.policy = self.config.accepts;
+        state.strategy = self.config.placement;
+        let own = self.config.driver.nodes().iter();
+        let listens = self.listener.local_addr().ok();
+        let listens = listens.filter(|it| !it.ip().to_canonical().is_loopback());
+        state.own_host = OwnHost {
+            labels: own.map(|it| (it.name.clone(), it.labels.clone())).collect(),
+            agent_port: listens.map(|it| it.port()),
+        };
+        // Workers' NetManagers may connect before the engine's first turn.
+        members.send_replace(state.capacity());
+        let engine = Engine {
+            cluster: state,
+            driver: self.driver,
+            store,
+            events,
+            outbox,
+            conditions,
+            revoked,
+            gauges,
+            members,
+            routes,
+        };
+        let end = shutdown.child_token();
+        let mut tasks = JoinSet::new();
+        let ends = end.clone();
+        tasks.spawn(finish(async move {
+            ends.run_until_cancelled(renewal.run()).await;
+        }));
+        let ends = end.clone();
+        tasks.spawn(finish(async move {
+            ends.run_until_cancelled(resolving).await;
+        }));
+        let ends = end.clone();
+        tasks.spawn(finish(async move {
+            ends.run_until_cancelled(polling).await;
+        }));
+        #[cfg(feature = "kubernetes")]
+        if let Some((enrolment, listener, tls)) = enrolment {
+            let ends = end.clone();
+            tasks.spawn(finish(async move {
+                ends.run_until_cancelled(enrolment.serve(listener, tls))
+                    .await;
+            }));
+        }
+        if let Some(path) = self.config_file {
+            let (file, ends) = (
+                FactsFile {
+                    path,
+                    cluster,
+                    facts,
+                },
+                end.clone(),
+            );
+            tasks.spawn(finish(async move {
+                ends.run_until_cancelled(file.follow()).await;
+            }));
+        }
+        let (following, ends) = (credentials.follow(), end.clone());
+        tasks.spawn(finish(async move {
+            ends.run_until_cancelled(following).await;
+        }));
+        if let Some(listener) = self.metrics {
+            let ends = end.clone();
+            tasks.spawn(finish(async move {
+                ends.run_until_cancelled(exporter.serve(listener)).await;
+            }));
+        }
+        tasks.spawn(finish(leads.run(end.clone())));
+        tasks.spawn(finish(engine.run(end.clone())));
+        let serving = door.serve(self.listener, server, end.clone());
+        tasks.spawn(async { serving.await.map_err(AgentError::Door) });
+        // The writer runs until the engine drops the store, so no queued write is lost.
+        let writing = tokio::spawn(writer.run());
+        let mut outcome = Ok(());
+        while let Some(ended) = tasks.join_next().await {
+            end.cancel(); // One part without the others is no agent.
+            match ended {
+                Ok(result) => outcome = outcome.and(result),
+                Err(error) => tracing::error!(%error, "a task of the agent panicked"),
+            }
+        }
+        if let Err(error) = writing.await {
+            tracing::error!(%error, "the task that saves the agent's state panicked");
+        }
+        outcome
+    }
+}
+
+async fn finish(task: impl Future<Output = ()>) -> Result<(), AgentError> {
+    task.await;
+    Ok(())
+}

@@ -1,0 +1,176 @@
+//! The certificate of an agent or a node, renewed while it runs.
+//!
+//! A certificate signed by a lead lasts for weeks. A lead renews it with a new key when a third of its lifetime
+//! remains, or as soon as the signing authority changes. The operator renews certificates that the authority signed
+//! directly (`weft cert renew`). No lead can replace the agent's trusted authorities.
+
+use std::{
+    sync::Arc,
+    time::{Duration, SystemTime},
+};
+
+use control_api::join::{MembershipClient, RenewDoorClient, RenewRequest};
+use netmanager_api::{
+    causes::chain,
+    dial::HostPort,
+    identity::{CertificateInfo, Credentials, IdentityError, KeyRequest, Role},
+};
+use tokio::time::{sleep, timeout};
+use tonic::Status;
+
+use crate::connector::{LeadConnector, connect};
+
+/// Interval between certificate checks.
+const POLL_INTERVAL: Duration = Duration::from_secs(60);
+/// Pause after a renewal, even if the lead still signed under the previous authority.
+const RENEWED: Duration = Duration::from_secs(600);
+/// Request timeout; includes the lead's log write.
+const ANSWER: Duration = Duration::from_secs(20);
+/// Interval between warnings that the certificate is not being renewed.
+const WARN_INTERVAL: Duration = Duration::from_secs(3_600);
+
+pub(crate) struct Renewal {
+    pub(crate) credentials: Arc<Credentials>,
+    pub(crate) leads: Vec<HostPort>,
+    pub(crate) lines: Arc<dyn LeadConnector>,
+    /// The Secret of which the credentials are a read-only mount.
+    #[cfg(feature = "kubernetes")]
+    pub(crate) secret: Option<String>,
+}
+
+#[derive(Debug, thiserror::Error)]
+enum RenewalError {
+    #[error("failed to generate a private key for the new certificate")]
+    Key(#[from] rcgen::Error),
+    #[error("failed to connect to the lead")]
+    Connect(#[from] tonic::transport::Error),
+    #[error("the lead refused to renew the certificate: {}", .0.message())]
+    Refused(Box<Status>),
+    #[error("the lead did not answer within {} s", ANSWER.as_secs())]
+    Late,
+    #[error("failed to request, verify or save the renewed certificate")]
+    Files(#[from] IdentityError),
+    #[cfg(feature = "kubernetes")]
+    #[error("failed to write the new certificate into its Secret")]
+    Secret(#[from] kube::Error),
+}
+
+/// Whether renewal is due. `is_of_who_signs` is true if the certificate chains to the current signing authority.
+fn is_due(shown: &CertificateInfo, is_of_who_signs: bool, now_ms: u64) -> bool {
+    let lasts = shown.expires_ms.saturating_sub(shown.issued_ms);
+    let is_late = now_ms >= shown.expires_ms.saturating_sub(lasts / 3);
+    shown.is_signed_by_a_lead() && (is_late || !is_of_who_signs)
+}
+
+impl Renewal {
+    /// Runs until it is dropped.
+    pub(crate) async fn run(self) {
+        let holder = &self.credentials.identity;
+        let mut silent_for = Duration::ZERO;
+        loop {
+            let is_of_who_signs = self.credentials.is_of_who_signs();
+            if is_due(&self.credentials.shown(), is_of_who_signs, now_ms()) {
+                match self.renew().await {
+                    Ok(()) => {
+                        silent_for = Duration::ZERO;
+                        sleep(RENEWED).await;
+                    }
+                    Err(failures) if silent_for.is_zero() => {
+                        silent_for = WARN_INTERVAL;
+                        tracing::warn!(%holder, failures, "failed to renew this process's certificate at any lead");
+                    }
+                    Err(_) => silent_for = silent_for.saturating_sub(POLL_INTERVAL),
+                }
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Tries each lead in turn; the error explains why all failed.
+    async fn renew(&self) -> Result<(), String> {
+        let mut failures = Vec::new();
+        for lead in &self.leads {
+            match self.ask(lead).await {
+                Ok(()) => {
+                    let holder = &self.credentials.identity;
+                    tracing::info!(%holder, %lead, "renewed this process's certificate");
+                    return Ok(());
+                }
+                Err(error) => failures.push(format!("{lead}: {}", chain(&error))),
+            }
+        }
+        Err(failures.join("; "))
+    }
+
+    async fn ask(&self, lead: &HostPort) -> Result<(), RenewalError> {
+        let wish = KeyRequest::new(&self.credentials.identity.to_string())?;
+        let channel = connect(lead, self.lines.clone()).await?;
+        let request = RenewRequest {
+            request: wish.request,
+        };
+        let asked = async {
+            match self.credentials.identity.role {
+                Role::Node { .. } => MembershipClient::new(channel).renew(request).await,
+                _ => RenewDoorClient::new(channel).renew(request).await,
+            }
+        };
+        let answer = timeout(ANSWER, asked).await;
+        let answer = answer.map_err(|_| RenewalError::Late)?;
+        let answer = answer.map_err(|status| RenewalError::Refused(Box::new(status)))?;
+        let chain = answer.into_inner().chain;
+        #[cfg(feature = "kubernetes")]
+        if let Some(secret) = &self.secret {
+            self.credentials
+                .check_next(chain.clone().into(), wish.key.clone().into())?;
+            return Ok(weft_agent_kubernetes::keep_credentials(secret, &chain, &wish.key).await?);
+        }
+        Ok(self.credentials.replace(chain.into(), wish.key.into())?)
+    }
+}
+
+fn now_ms() -> u64 {
+    let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
+    u64::try_from(now.unwrap_or_default().as_millis()).unwrap_or(u64::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use rcgen::{CertificateParams, DnType, KeyPair, SanType};
+    use rustls_pki_types::CertificateDer;
+
+    use super::*;
+
+    const DAY_MS: u64 = 86_400_000;
+
+    /// A chain of `count` certificates; each case sets the validity of the first.
+    fn shown(count: usize) -> CertificateInfo {
+        let certificate = || {
+            let mut params = CertificateParams::default();
+            params.distinguished_name.push(DnType::CommonName, "x");
+            let uri = "weft://m/agent/edge".try_into().unwrap();
+            params.subject_alt_names = vec![SanType::URI(uri)];
+            let key = KeyPair::generate().unwrap();
+            params.self_signed(&key).unwrap().der().clone()
+        };
+        let chain: Vec<CertificateDer<'_>> = (0..count).map(|_| certificate()).collect();
+        let mut shown = CertificateInfo::of_chain(&chain).unwrap();
+        (shown.issued_ms, shown.expires_ms) = (100 * DAY_MS, 130 * DAY_MS);
+        shown
+    }
+
+    #[test]
+    fn what_a_lead_signed_is_renewed_in_its_last_third_or_for_another_authority() {
+        let (by_lead, by_authority) = (shown(2), shown(1));
+        for (day, is_of_who_signs, want) in [
+            (100, true, false),
+            (119, true, false),
+            (120, true, true),
+            (140, true, true),
+            (100, false, true),
+        ] {
+            let now_ms = day * DAY_MS;
+            assert_eq!(is_due(&by_lead, is_of_who_signs, now_ms), want, "{day}");
+            assert!(!is_due(&by_authority, is_of_who_signs, now_ms), "{day}");
+        }
+    }
+}

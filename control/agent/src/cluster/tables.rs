@@ -1,0 +1,132 @@
+//! The nodes' tables: those of the leads, and their amendment with the cluster's own state ([`amend`]).
+//!
+//! Only the leads' tables are stored. The amendment is recomputed when one of its inputs changes.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use control_api::{declared::Exports, stream::Assignments};
+use control_model::{
+    report::{InstanceReport, Report},
+    table::amend::{LocalPods, LocalState, amend},
+};
+use netmanager_api::{conditions::ConditionsFilter, table::Table};
+use weft_agent_driver::Statuses;
+
+use crate::nodes::{Node, Nodes};
+
+#[derive(Debug, Default)]
+pub struct NodeTables {
+    from_leads: BTreeMap<String, Arc<Table>>,
+    pods: LocalPods,
+    /// The state that `amended` shows; `None` after another input has changed.
+    state: Option<LocalState>,
+    /// Each node's table, with the part of the mesh that it refers to.
+    amended: BTreeMap<String, (Arc<Table>, ConditionsFilter)>,
+}
+
+impl NodeTables {
+    /// Accepts the leads' tables; returns those that advanced.
+    pub fn accept(&mut self, tables: BTreeMap<String, Table>) -> Vec<(String, Arc<Table>)> {
+        let mut changed = Vec::new();
+        for (node, table) in tables {
+            let have = self.from_leads.get(&node);
+            if have.is_none_or(|have| have.revision <= table.revision && **have != table) {
+                let table = Arc::new(table);
+                self.from_leads.insert(node.clone(), table.clone());
+                changed.push((node, table));
+                self.invalidate();
+            }
+        }
+        changed
+    }
+
+    /// Accepts the attached pods of a Kubernetes cluster.
+    pub fn set_pods(&mut self, exports: Exports) {
+        self.pods = LocalPods {
+            exports: exports.services,
+            clients: exports.clients,
+            unlisted: exports.unlisted,
+        };
+        self.invalidate();
+    }
+
+    pub(crate) fn invalidate(&mut self) {
+        self.state = None;
+    }
+
+    pub(crate) fn unamended(&self) -> &BTreeMap<String, Arc<Table>> {
+        &self.from_leads
+    }
+
+    /// The table to send to a node. It is the same allocation for as long as it is equal.
+    #[must_use]
+    pub fn get(&self, node: &str) -> Option<&Arc<Table>> {
+        self.amended.get(node).map(|(table, _)| table)
+    }
+
+    pub(crate) fn filter(&self, node: &str) -> Option<&ConditionsFilter> {
+        self.amended.get(node).map(|(_, filter)| filter)
+    }
+
+    /// Brings the nodes' tables up to date.
+    pub(crate) fn update(&mut self, orders: Option<&Assignments>, state: LocalState) {
+        if self.state.as_ref() == Some(&state) {
+            return;
+        }
+        let assignments = orders.map_or(&[][..], |orders| &orders.list);
+        let mut before = std::mem::take(&mut self.amended);
+        for (node, table) in amend(&self.from_leads, assignments, &state, &self.pods) {
+            let same = before.remove(&node).filter(|(known, _)| *known == table);
+            let entry = same.unwrap_or_else(|| (table.clone(), ConditionsFilter::of(&table)));
+            self.amended.insert(node, entry);
+        }
+        self.state = Some(state);
+    }
+}
+
+/// The report without the instances that may serve unknown to an agent that has just started: their node has not listed
+/// its endpoints, or lists one that the driver has not found yet.
+pub(crate) fn known_state(report: &Report, statuses: &Statuses, nodes: &Nodes) -> LocalState {
+    let is_known = |it: &InstanceReport| {
+        let lacks_it = |node: &Node| node.has_listed && node.endpoint(&it.id).is_none();
+        match statuses.get(&it.id).and_then(|it| nodes.get(&it.node)) {
+            Some(node) => node.has_listed,
+            None => !it.terminating.is_empty() || nodes.values().all(lacks_it),
+        }
+    };
+    let mut state = LocalState::of(report);
+    state.instances.retain(is_known);
+    state
+}
+
+#[cfg(test)]
+mod tests {
+    use control_model::assignment::Want;
+    use netmanager_api::stream::FromNode;
+    use weft_agent_driver::State;
+
+    use super::*;
+    use crate::{
+        reconcile::tests::{Scene, id},
+        report::report,
+    };
+
+    #[test]
+    fn a_new_agent_withdraws_no_backend_before_its_nodes_have_listed_their_endpoints() {
+        let mut scene = Scene::new();
+        scene.has(&id("found", 1), "n1", State::Serving);
+        scene.order(&id("missed", 2), Want::Stop);
+        let known = |scene: &Scene| {
+            let state = known_state(&report(&scene.view()), &scene.statuses, &scene.nodes);
+            state.instances.len()
+        };
+        assert_eq!(known(&scene), 0);
+        for (node, count) in [("n1", 1), ("n2", 2)] {
+            let none = FromNode::Endpoints {
+                endpoints: Vec::new(),
+            };
+            scene.nodes.get_mut(node).unwrap().said(1, none, scene.now);
+            assert_eq!(known(&scene), count);
+        }
+    }
+}

@@ -1,0 +1,172 @@
+//! The cluster's [`Usage`]: its nodes' traffic by service, and its instances' CPU use.
+//!
+//! A node reports by endpoint and service number. Its own endpoints and table give these their names, so it cannot
+//! speak for a service that it may not call. Published ports, the host's processes and unattached pods all call from
+//! the node endpoint; with the attached pods that are no instances, they are the traffic that enters. Nothing is
+//! smoothed here, because the autoscaler must see a rise early. Pure: calls carry `now`.
+
+use std::{
+    collections::{BTreeMap, VecDeque},
+    time::{Duration, Instant},
+};
+
+use control_model::{
+    name::InstanceId,
+    usage::{
+        EnteringUsage, InstanceUsage, LinkUsage, PeerUsage, Rate, RefusalCause, RefusedUsage, Usage,
+    },
+};
+use netmanager_api::{
+    stream::{Endpoint, NodeTraffic},
+    table::{NODE_ENDPOINT, PolicyName, Table},
+};
+
+use crate::nodes::Node;
+
+#[cfg(test)]
+mod tests;
+
+/// Samples in a CPU rate: four seconds, at one every two.
+const CPU_SAMPLES: usize = 3;
+/// A shorter window is mostly the scheduler's noise.
+const MIN_CPU_WINDOW: Duration = Duration::from_millis(500);
+
+/// The latest samples of each instance's CPU time, oldest first.
+#[derive(Debug, Default)]
+pub(crate) struct CpuMeter(BTreeMap<InstanceId, VecDeque<(Instant, Duration)>>);
+
+impl CpuMeter {
+    /// Records a sample for every running instance and forgets all others.
+    pub(crate) fn record(&mut self, used: &BTreeMap<InstanceId, Duration>, now: Instant) {
+        self.0.retain(|id, _| used.contains_key(id));
+        for (id, time) in used {
+            let samples = self.0.entry(id.clone()).or_default();
+            if samples.back().is_some_and(|(_, before)| time < before) {
+                samples.clear(); // Its process started again.
+            } else if samples.len() == CPU_SAMPLES {
+                samples.pop_front();
+            }
+            samples.push_back((now, *time));
+        }
+    }
+
+    fn instances(&self) -> Vec<InstanceUsage> {
+        let rates = self.0.iter().filter_map(|(id, samples)| {
+            let ((since, before), (until, time)) = (samples.front()?, samples.back()?);
+            let window = until.saturating_duration_since(*since);
+            let cores = || time.saturating_sub(*before).div_duration_f64(window);
+            (window >= MIN_CPU_WINDOW).then(|| InstanceUsage {
+                id: id.clone(),
+                cpu_milli: (cores() * 1_000.0).round() as u64,
+            })
+        });
+        rates.collect()
+    }
+}
+
+/// Rates by service name, summed over nodes and endpoints.
+#[derive(Default)]
+struct TrafficSums<'a> {
+    links: BTreeMap<(&'a str, &'a str, PolicyName), Rate>,
+    entering: BTreeMap<&'a str, Rate>,
+    refused: BTreeMap<(&'a str, RefusalCause), u64>,
+    /// Bytes per second, by the backends' cluster.
+    peers: BTreeMap<&'a str, u64>,
+}
+
+impl<'a> TrafficSums<'a> {
+    fn add(&mut self, traffic: &NodeTraffic, endpoints: &'a [Endpoint], table: &'a Table) {
+        let services = table.services.iter();
+        let services: BTreeMap<u32, &str> = services.map(|it| (it.number, &*it.name)).collect();
+        let service_of = |it: &'a Endpoint| it.instance.as_ref().map(|of| of.service.as_str());
+        let callers = endpoints.iter().map(|it| (it.number, service_of(it)));
+        let callers: BTreeMap<u32, Option<&str>> = callers.chain([(NODE_ENDPOINT, None)]).collect();
+        for row in &traffic.callers {
+            // The endpoint or the service may have left within the node's window.
+            let (Some(&from), Some(&to)) = (callers.get(&row.endpoint), services.get(&row.service))
+            else {
+                continue;
+            };
+            let sum = match from {
+                Some(from) => self.links.entry((from, to, row.policy)).or_default(),
+                None => self.entering.entry(to).or_default(),
+            };
+            *sum += Rate {
+                milli_calls_s: row.milli_calls_s,
+                bytes_s: row.bytes_s,
+            };
+        }
+        for row in &traffic.refused {
+            let callee = services.get(&row.service).copied();
+            if let Some(key) = callee.zip(RefusalCause::of(&row.reason)) {
+                let sum = self.refused.entry(key).or_default();
+                *sum = sum.saturating_add(row.milli_packets_s);
+            }
+        }
+        let by_node: BTreeMap<_, _> = traffic
+            .peers
+            .iter()
+            .map(|it| (it.node, it.bytes_s))
+            .collect();
+        for peer in &table.peers {
+            if let Some(bytes_s) = by_node.get(&peer.number)
+                && let Some((cluster, _)) = peer.name.split_once('/')
+            {
+                let sum = self.peers.entry(cluster).or_default();
+                *sum = sum.saturating_add(*bytes_s);
+            }
+        }
+    }
+}
+
+pub(crate) fn usage<'a>(
+    nodes: impl Iterator<Item = (&'a Node, Option<&'a Table>)>,
+    cpu: &CpuMeter,
+    now: Instant,
+) -> Usage {
+    let mut sums = TrafficSums::default();
+    let mut counts_traffic = true;
+    for (node, table) in nodes {
+        match (node.traffic(now), table) {
+            (Some(traffic), Some(table)) => {
+                counts_traffic &= !traffic.is_partial;
+                sums.add(traffic, &node.known.endpoints, table);
+            }
+            _ => counts_traffic &= !node.may_have_callers(now),
+        }
+    }
+    let links = sums.links.into_iter();
+    let links = links.filter_map(|((from, to, policy), rate)| {
+        Some(LinkUsage {
+            from: from.parse().ok()?,
+            to: to.parse().ok()?,
+            policy,
+            rate,
+        })
+    });
+    let entering = sums.entering.into_iter().filter_map(|(service, rate)| {
+        let service = service.parse().ok()?;
+        Some(EnteringUsage { service, rate })
+    });
+    let refused = sums.refused.into_iter();
+    let refused = refused.filter_map(|((service, cause), milli_packets_s)| {
+        Some(RefusedUsage {
+            service: service.parse().ok()?,
+            cause,
+            milli_packets_s,
+        })
+    });
+    let peers = sums.peers.into_iter().filter_map(|(cluster, bytes_s)| {
+        let cluster = cluster.parse().ok()?;
+        Some(PeerUsage { cluster, bytes_s })
+    });
+    let usage = Usage {
+        links: links.collect(),
+        entering: entering.collect(),
+        instances: cpu.instances(),
+        refused: refused.collect(),
+        peers: peers.collect(),
+        counts_traffic,
+    };
+    usage.bounded()
+}

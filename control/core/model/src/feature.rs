@@ -1,0 +1,101 @@
+//! Feature levels: the behaviour that all leads of a group agree on.
+//!
+//! Whatever changes the result of applying a log entry is a [`Feature`], guarded by [`KnowledgeBase::supports`]. The
+//! leader raises the level through the log once every lead has it, so an entry always replays by the rules under which
+//! it was written. A new mesh stays at level 0 until all its leads have answered; levels 1 to 8 do not exist.
+//!
+//! A released level never changes. A new feature takes the level after the last release's.
+
+/// The highest feature level that this version supports.
+pub const LEVEL: u32 = Feature::ALL[Feature::ALL.len() - 1].level();
+
+macro_rules! features {
+    ($($level:literal $name:ident $summary:literal,)*) => {
+        /// A behaviour that older leads cannot replay.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+        pub enum Feature {
+            $(#[doc = $summary] $name,)*
+        }
+
+        impl Feature {
+            /// Every feature, by rising level.
+            pub const ALL: &[Self] = &[$(Self::$name,)*];
+
+            /// The level that adds it.
+            #[must_use]
+            pub const fn level(self) -> u32 {
+                match self {
+                    $(Self::$name => $level,)*
+                }
+            }
+
+            /// Its row in the upgrade guide.
+            #[must_use]
+            pub const fn summary(self) -> &'static str {
+                match self {
+                    $(Self::$name => $summary,)*
+                }
+            }
+        }
+    };
+}
+
+features! {
+    9 Base "everything of release `ec0d3f4`",
+    10 RuntimeFields "probes, volumes and the other runtime fields of goal files; `pinned`; links from a service to itself",
+    10 Restarts "`weft restart` and `weft scale`",
+    10 Secrets "`weft secret`",
+    10 JointMoves "slots move in groups; latency limits ignore lost clusters; a slot that gets or had one writer stops first",
+    10 KeptConnections "unready and stopping instances keep their connections",
+    10 KeptLinks "an instance keeps the links of its template while it runs",
+    10 KeptAddresses "a service that is deleted and applied again keeps its VIPs",
+    10 LiveFacts "a cluster's report stays valid when its facts change",
+    11 Declarations "annotated Services and MeshApplications on Kubernetes",
+    12 Volumes "a slot stays with its volumes; `shared`, `--abandon-data` and `weft volume`",
+    12 Rollouts "`minReadySeconds`, `maxSurge` and `maxUnavailable`; failed updates are undone; `weft history` and `weft rollback`",
+    12 Jobs "`restart: onFailure` and `restart: never`",
+    12 Spread "replicas spread by default; `spread`",
+    12 LinkPolicies "a latency limit holds for the address that the caller gets; a link's `policy`",
+    12 PeerAddresses "replicas reach each other's `instance` VIPs before they are ready",
+    12 RegionCase "`residency` matches a region in any case",
+    12 ScaleLimit "`weft scale` keeps an application within the limit on replicas",
+    12 Paths "nodes' paths, MTUs and versions; placement keeps links off unreachable pairs and prices relayed ones",
+    12 Containers "`args`, `entrypoint`, `readOnlyRoot`, `imagePullSecrets` and `egress`; one digest per version; pulls do not count against the start",
+    12 Hosts "nodes' architectures, labels and runtimes; `constraints.arch`, `constraints.cluster` and `nodeSelector`; `weft node`",
+    12 Multicluster "ServiceExports and ServiceImports on Kubernetes",
+    12 PublishedPorts "`ports[].publish` and the namespaces that may use it",
+    12 TerminatingPods "pods that Kubernetes deletes keep their connections",
+    12 PodTemplates "`podTemplate`; a volume's `size` and `storageClassName`",
+    12 Autoscaling "`autoscale`",
+    12 Priorities "`priority`; instances move or stop to make room for others",
+    12 Partitions "`partition`",
+    12 Measurements "placement by measured traffic and CPU use; the gain of a move",
+    12 Sources "clusters state their uplink and the sources of their figures",
+    12 Uplinks "links book clusters' uplinks; a new `bandwidth` above 800Gbps is refused",
+    12 Availability "clusters' outages are remembered and count under `performance`",
+    12 MoveHistory "`weft history` lists moves",
+    12 OpenCalls "`links: all` and `anyPort`",
+    12 Aliases "`aliases`, `backends` and `domain`",
+    12 Dependencies "`dependsOn`",
+    12 Supervision "probes by gRPC and with headers; `ports[].readiness`; `limits.memory: none`",
+    12 Budgets "`budget` and `ingress[].maxLatency`",
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn features_are_listed_by_rising_level() {
+        assert!(Feature::ALL.is_sorted_by_key(|feature| feature.level()));
+    }
+
+    #[test]
+    fn the_upgrade_guide_lists_every_feature_with_its_level() {
+        let page = include_str!("../../../../docs/operations/upgrade.md");
+        let rows = page.lines().skip_while(|line| *line != "| Level | Adds |");
+        let rows: Vec<&str> = rows.skip(2).take_while(|line| !line.is_empty()).collect();
+        let row = |it: &Feature| format!("| {} | {} |", it.level(), it.summary());
+        assert_eq!(rows, Feature::ALL.iter().map(row).collect::<Vec<_>>());
+    }
+}

@@ -1,0 +1,549 @@
+//! The goal file: an application's desired state, as validated types.
+//!
+//! ```text
+//!  YAML --serde-saphyr--> document (as written, with lines) --check--> Application (checked, with units)
+//! ```
+//!
+//! [`parse`] reports the errors of all documents at once, each with its path, line and a hint. Checks that need the
+//! mesh's state (is a requested VIP free, does a grant's cluster exist) are left to the Knowledge Base.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::IpAddr,
+};
+
+pub use netmanager_table::PolicyName;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+pub(crate) use self::check::image::is_digest;
+pub use self::{
+    autoscale::Autoscale,
+    errors::{ErrorList, GoalError, GoalErrors, InvalidField},
+    graph::{Condition, Implied},
+    runtime::{Restart, Runtime},
+    size::MAX_REPLICAS,
+    unit::{Bandwidth, Bytes, Cpu, Latency},
+    update::{Portion, UpdatePolicy},
+    yaml::{commas::split_arguments, decode},
+};
+use self::{check::Check, document::Document, publish::PublishedPort, runtime::ProgramSource};
+use crate::{
+    feature::Feature,
+    name::{AppName, Name, ServiceName},
+};
+
+mod autoscale;
+mod check;
+pub mod crd;
+mod document;
+mod errors;
+mod graph;
+pub mod publish;
+pub mod runtime;
+pub mod size;
+#[cfg(test)]
+mod tests;
+pub mod time;
+pub mod unit;
+mod update;
+pub mod yaml;
+
+/// The only version there is.
+pub const API_VERSION: &str = "weft.dev/v1alpha1";
+/// The only kind there is.
+pub const KIND: &str = "MeshApplication";
+
+/// A checked application: a graph of services and the goals of its owner.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Application {
+    pub name: AppName,
+    pub services: BTreeMap<Name, Service>,
+    /// The written ones, then the implied ones.
+    pub links: Vec<Link>,
+    pub weights: Weights,
+    pub grants: Vec<Grant>,
+    /// The application with the higher one runs when not all fit.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub priority: i32,
+    /// Labels of the clusters among which it is planned first; never empty. Other clusters stay allowed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub partition: Option<BTreeMap<String, String>>,
+    /// Its services' names also resolve below this domain, and below each beginning of it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub domain: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub budget: Option<Budget>,
+}
+
+/// Limits for all instances of an application together; at least one is set.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Budget {
+    pub watts: Option<u32>,
+    /// Grams of CO2e per hour.
+    pub carbon_g_h: Option<u32>,
+}
+
+fn is_zero(number: &i32) -> bool {
+    *number == 0
+}
+
+impl Application {
+    /// Checks the cross-field rules, also for commands that did not come through [`parse`].
+    pub fn check(&self) -> Result<(), InvalidField> {
+        let invalid = |path: String, problem: &str| {
+            Err(InvalidField {
+                path,
+                problem: problem.to_owned(),
+            })
+        };
+        for (name, service) in &self.services {
+            let path = format!("spec.services.{name}.replicas");
+            if service.replicas > MAX_REPLICAS {
+                return invalid(path, "is out of range: use 0 to 1000");
+            }
+            if service.writers == Writers::One && service.replicas > 1 {
+                return invalid(path, "is more than 1 with writers: one: set replicas: 1");
+            }
+            if service.replicas > 0 && !service.backends.is_empty() {
+                return invalid(path, "must be 0 for a service with backends: scale those");
+            }
+            if let Some((field, problem)) = service.autoscale_problem() {
+                return invalid(format!("spec.services.{name}.{field}"), &problem);
+            }
+        }
+        for (i, link) in self.links.iter().enumerate() {
+            let path = format!("spec.links[{i}]");
+            let own = link.to.app() == self.name;
+            if !self.services.contains_key(&link.from) {
+                return invalid(path, "is from a service that there is not");
+            }
+            if own && !self.services.contains_key(&link.to.service) {
+                return invalid(path, "is to a service that there is not");
+            }
+        }
+        Ok(())
+    }
+
+    /// One message for each setting that is accepted but has no effect, or may lose data.
+    #[must_use]
+    pub fn warnings(&self) -> Vec<String> {
+        let spliced = self.services.iter().filter(|(_, service)| service.splice);
+        let spliced =
+            spliced.map(|(name, _)| format!("spec.services.{name}.splice does nothing: remove it"));
+        let unsaid = self.services.iter().flat_map(|(name, service)| {
+            let volumes = service.runtime.volumes.iter();
+            let unsaid = volumes.filter(|it| it.host_path.is_some() && it.shared.is_none() && !it.read_only);
+            unsaid.map(move |volume| {
+                format!(
+                    "spec.services.{name}.volumes.{}: its hostPath is assumed to be storage that all hosts share, so the service may start elsewhere without its data: add shared: false to keep it with the data, or shared: true",
+                    volume.name
+                )
+            })
+        });
+        let starts = self.services.iter().filter(|(_, service)| {
+            let autoscale = service.autoscale;
+            autoscale.is_some_and(|it| service.replicas > it.min)
+        });
+        let starts = starts.map(|(name, _)| {
+            format!(
+                "spec.services.{name}.replicas sets only the initial number, then autoscale decides: use autoscale.min to keep that many"
+            )
+        });
+        let bandwidths = self.excessive_bandwidths();
+        let bandwidths = bandwidths.map(|(_, path, problem)| format!("{path}: {problem}"));
+        let warnings = spliced.chain(unsaid).chain(starts).chain(bandwidths);
+        let uncounted = self.services.iter().filter(|(_, it)| {
+            self.budget.is_some() && it.replicas > 0 && it.requests.cpu.as_milli() == 0
+        });
+        let uncounted = uncounted.map(|(name, _)| {
+            format!("spec.services.{name} does not count against the budget: give it requests.cpu")
+        });
+        warnings
+            .chain(uncounted)
+            .chain(self.restart_warnings())
+            .collect()
+    }
+
+    /// One message for each service that may run a program of the host although it names an image.
+    pub fn program_warnings(&self) -> impl Iterator<Item = String> {
+        let unclear = self.services.iter().filter(|(_, it)| {
+            ProgramSource::of(it.image.as_deref(), &it.command, &it.runtime)
+                == ProgramSource::HostOrImage
+        });
+        unclear.map(|(name, _)| {
+            format!(
+                "spec.services.{name}.command: a host that has this program runs its own instead of the image: write entrypoint in place of command to always run the image"
+            )
+        })
+    }
+
+    /// The feature level that every lead must have to understand it.
+    #[must_use]
+    pub fn level(&self) -> u32 {
+        let links = self.links.iter().flat_map(|link| {
+            let is_to_itself = self.name.service(&link.from) == link.to;
+            [
+                is_to_itself.then_some(Feature::RuntimeFields),
+                link.policy.map(|_| Feature::LinkPolicies),
+                link.implied.map(|_| Feature::OpenCalls),
+            ]
+        });
+        let services = self.services.values().flat_map(Service::features);
+        let own = [
+            (self.priority != 0).then_some(Feature::Priorities),
+            self.partition.is_some().then_some(Feature::Partitions),
+            self.domain.is_some().then_some(Feature::Aliases),
+            self.budget.map(|_| Feature::Budgets),
+        ];
+        let features = services.chain(links.chain(own).flatten());
+        features.map(Feature::level).max().unwrap_or(0)
+    }
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Service {
+    /// Container image, for drivers that have containers.
+    pub image: Option<String>,
+    /// Program and arguments; empty means the image's own.
+    pub command: Vec<String>,
+    /// The ports its VIPs answer.
+    pub ports: Vec<Port>,
+    /// With `autoscale`: the starting count in a goal file, and the present count in the Knowledge Base.
+    pub replicas: u32,
+    pub requests: Requests,
+    pub env: BTreeMap<String, String>,
+    /// The number of copies of one slot that may write at a time.
+    pub writers: Writers,
+    pub constraints: Constraints,
+    /// The policies for which it has VIPs.
+    pub policies: BTreeSet<PolicyName>,
+    /// Particular addresses asked for, by policy.
+    pub vips: BTreeMap<PolicyName, Vec<IpAddr>>,
+    pub ingress: Vec<Ingress>,
+    /// Only causes a warning. It is part of the encoding of the log and of snapshots.
+    #[serde(default)]
+    pub splice: bool,
+    /// Whether it stays where it is unless its cluster is lost or drained, or a user moves it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub pinned: bool,
+    #[serde(default, skip_serializing_if = "Runtime::is_default")]
+    pub runtime: Runtime,
+    #[serde(default, skip_serializing_if = "UpdatePolicy::is_default")]
+    pub update: UpdatePolicy,
+    /// Without it, replicas are spread as far as the goals allow.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub spread: Option<Spread>,
+    /// By protocol and port. They are no part of the template.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub published: Vec<PublishedPort>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub autoscale: Option<Autoscale>,
+    /// True if undeclared ports of its VIPs lead to the same port of an instance.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub any_port: bool,
+    /// Further host names, for callers in its application.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub aliases: Vec<String>,
+    /// The services whose instances its VIPs lead to. With any, it has no instances of its own.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub backends: BTreeSet<Name>,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub depends_on: BTreeMap<Name, Condition>,
+}
+
+impl Service {
+    /// The features that its fields need.
+    fn features(&self) -> impl Iterator<Item = Feature> {
+        let mut volumes = self.runtime.volumes.iter();
+        let used = [
+            (self.pinned, Feature::RuntimeFields),
+            (!self.runtime.is_default(), Feature::RuntimeFields),
+            (
+                volumes.any(|it| it.shared.is_some() || it.empty_dir),
+                Feature::Volumes,
+            ),
+            (self.runtime.has_kubernetes_field(), Feature::PodTemplates),
+            (!self.update.is_default(), Feature::Rollouts),
+            (!self.runtime.restart.is_always(), Feature::Jobs),
+            (self.spread.is_some(), Feature::Spread),
+            (
+                self.runtime.container_field().is_some(),
+                Feature::Containers,
+            ),
+            (self.runtime.node_field().is_some(), Feature::Hosts),
+            (!self.constraints.clusters.is_empty(), Feature::Hosts),
+            (!self.published.is_empty(), Feature::PublishedPorts),
+            (self.autoscale.is_some(), Feature::Autoscaling),
+            (self.any_port, Feature::OpenCalls),
+            (
+                !self.aliases.is_empty() || !self.backends.is_empty(),
+                Feature::Aliases,
+            ),
+            (!self.depends_on.is_empty(), Feature::Dependencies),
+            (
+                self.runtime.supervision_field().is_some(),
+                Feature::Supervision,
+            ),
+            (
+                self.ingress.iter().any(|it| it.max_latency.is_some()),
+                Feature::Budgets,
+            ),
+        ];
+        let used = used.into_iter().filter(|(is_used, _)| *is_used);
+        used.map(|(_, feature)| feature)
+    }
+}
+
+/// The failure domain that no two replicas may share.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum Spread {
+    /// Each replica runs in a cluster of its own.
+    Cluster,
+    /// Each replica runs on a node of its own.
+    Node,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Port {
+    /// Its name, unique within the service.
+    pub name: Name,
+    pub protocol: Protocol,
+    /// The VIP's port.
+    pub port: u16,
+    /// The instances' port.
+    pub target_port: u16,
+    /// Whether its UDP flows move to another instance at once when theirs drains or dies (QUIC, telemetry).
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub follow: bool,
+}
+
+/// Transport protocol of a port.
+#[derive(
+    Clone,
+    Copy,
+    Debug,
+    Default,
+    PartialEq,
+    Eq,
+    PartialOrd,
+    Ord,
+    Hash,
+    Serialize,
+    Deserialize,
+    JsonSchema,
+)]
+#[serde(rename_all = "UPPERCASE")]
+pub enum Protocol {
+    /// TCP.
+    #[default]
+    Tcp,
+    /// UDP.
+    Udp,
+}
+
+impl From<Protocol> for netmanager_table::Protocol {
+    fn from(protocol: Protocol) -> Self {
+        match protocol {
+            Protocol::Tcp => Self::Tcp,
+            Protocol::Udp => Self::Udp,
+        }
+    }
+}
+
+/// Resources that one instance needs.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Requests {
+    pub cpu: Cpu,
+    pub memory: Bytes,
+    pub gpus: u32,
+}
+
+/// The number of copies of one slot that may write at a time.
+#[derive(
+    Clone,
+    Copy,
+    Debug,
+    Default,
+    PartialEq,
+    Eq,
+    PartialOrd,
+    Ord,
+    Hash,
+    Serialize,
+    Deserialize,
+    JsonSchema,
+)]
+#[serde(rename_all = "snake_case")]
+pub enum Writers {
+    /// Copies may overlap for a moment: make-before-break.
+    #[default]
+    Many,
+    /// Never two: the old one is stopped, or fenced, before the new one starts.
+    One,
+}
+
+/// Placement constraints; each non-empty list must be met.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Constraints {
+    /// Labels that the cluster must have, with these values.
+    pub labels: BTreeMap<String, String>,
+    /// Tiers, any of them.
+    pub tiers: BTreeSet<Tier>,
+    /// Regions, any of them.
+    pub residency: BTreeSet<String>,
+    /// Clusters, any of them.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub clusters: BTreeSet<Name>,
+}
+
+/// Calls of users from outside the application.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Ingress {
+    /// The cluster in which they enter.
+    pub cluster: Name,
+    /// Calls per second.
+    pub rate: u32,
+    /// The longest round trip from there to any replica.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub max_latency: Option<Latency>,
+}
+
+/// One service calls another.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Link {
+    /// The caller, of this application.
+    pub from: Name,
+    /// The callee, possibly of another application.
+    pub to: ServiceName,
+    /// Round-trip time that must not be exceeded.
+    pub max_latency: Option<Latency>,
+    /// Traffic in both directions together.
+    pub bandwidth: Option<Bandwidth>,
+    /// Calls per second.
+    pub rate: u32,
+    /// The policy of the VIP that the callee's plain name leads to.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub policy: Option<PolicyName>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub implied: Option<Implied>,
+}
+
+/// Weights of the objective's terms, in thousandths; not all are zero.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Weights {
+    /// Carbon of the power drawn.
+    pub energy: u32,
+    /// Money for processing power, memory and egress.
+    pub cost: u32,
+    /// Network latency of calls.
+    pub latency: u32,
+    /// Spare capacity in the cluster.
+    pub performance: u32,
+}
+
+impl Default for Weights {
+    fn default() -> Self {
+        Self {
+            energy: 1000,
+            cost: 1000,
+            latency: 1000,
+            performance: 1000,
+        }
+    }
+}
+
+/// Permission to call without a link.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Grant {
+    /// The services that may be called; empty means all of the application.
+    pub services: BTreeSet<Name>,
+    pub to: Grantee,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Grantee {
+    /// All instances of a namespace.
+    Namespace(Name),
+    /// Processes on the hosts of a cluster, and unattached pods there.
+    HostsOf(Name),
+}
+
+/// The applications of a goal file, one per document. It takes linear time, and refuses a file past a limit of [`size`].
+pub fn parse(text: &str) -> Result<Vec<Application>, GoalErrors> {
+    let documents: Vec<Document> = yaml::documents(text)?;
+    size::check(&documents)?;
+    let mut check = Check::default();
+    let (mut applications, mut names) = (Vec::new(), BTreeSet::new());
+    for document in &documents {
+        let Some(application) = check.document(document) else {
+            continue;
+        };
+        let name = &application.name;
+        if !names.insert(name.clone()) {
+            let message = format!("{name} is in this file twice: remove one of the documents");
+            let line = document.metadata.name.referenced.line();
+            check.errors.push("metadata.name", line, &message);
+        }
+        applications.push(application);
+    }
+    if applications.iter().map(|it| it.links.len()).sum::<usize>() > size::MAX_LINKS {
+        let message = size::too_many(
+            "links, with one for each of a callee's backends,",
+            size::MAX_LINKS,
+        );
+        check.errors.push("spec.links", 0, &message);
+    }
+    if documents.is_empty() {
+        check.errors.push("", 0, NO_DOCUMENT);
+    }
+    check.errors.finish().map(|()| applications)
+}
+
+const NO_DOCUMENT: &str = "the file holds no document: write one of kind MeshApplication";
+
+/// The names of a goal file's applications. Their specs are not checked: an earlier version may have accepted them.
+pub fn names(text: &str) -> Result<Vec<AppName>, GoalErrors> {
+    let headings: Vec<document::Heading> = yaml::documents(text)?;
+    let mut check = Check::default();
+    if headings.is_empty() {
+        check.errors.push("", 0, NO_DOCUMENT);
+    }
+    let names = headings
+        .iter()
+        .filter_map(|it| check.name(&it.api_version, &it.kind, &it.metadata));
+    let names = names.collect();
+    check.errors.finish().map(|()| names)
+}
+
+/// The JSON Schema of a goal file's document.
+#[must_use]
+pub fn schema() -> serde_json::Value {
+    schemars::schema_for!(Document).to_value()
+}
+
+/// A cluster's position in the cloud-edge continuum.
+#[derive(
+    Clone,
+    Copy,
+    Debug,
+    PartialEq,
+    Eq,
+    PartialOrd,
+    Ord,
+    Hash,
+    Serialize,
+    Deserialize,
+    schemars::JsonSchema,
+)]
+#[serde(rename_all = "snake_case")]
+pub enum Tier {
+    /// A large data centre, far from users.
+    Cloud,
+    /// A regional site between cloud and edge.
+    Fog,
+    /// A small site close to users.
+    Edge,
+}

@@ -1,0 +1,394 @@
+//! Runtime settings of an instance: probes, termination, files, user and limits.
+//!
+//! The names and meanings are Kubernetes' where it has them. Everything here is part of a service's template: a
+//! change makes new instances. Paths are absolute, ports are the instance's own.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use super::{Bytes, Cpu};
+use crate::name::Name;
+
+/// Bytes of `files` that one service may have, as much as a ConfigMap.
+pub const MAX_FILES: usize = 1 << 20;
+/// A new volume with this entry of `files` at its top hides the image's directory instead of copying it.
+pub const NO_COPY_FILE: &str = ".weft-nocopy";
+/// The default termination grace, as in Kubernetes.
+const STOP_MS: u64 = 30_000;
+
+/// The runtime settings of a service's instances.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Runtime {
+    /// Decides whether an instance takes traffic; without it, listening on every declared TCP port does.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub readiness: Option<Probe>,
+    /// Decides whether its process is restarted.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub liveness: Option<Probe>,
+    /// Seconds until an instance that is not ready yet counts as failed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub startup_s: Option<u32>,
+    /// Seconds from the stop signal to SIGKILL.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub grace_s: Option<u32>,
+    /// Defaults to SIGTERM.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub stop_signal: Option<StopSignal>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub working_dir: Option<String>,
+    /// User by name or number, perhaps with `:group`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub user: Option<String>,
+    /// Directories that outlive the instance.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub volumes: Vec<Volume>,
+    /// Files that Weft writes before the instance starts.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub files: Vec<ConfigFile>,
+    /// Secrets of the namespace that the instance is given.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub secrets: Vec<SecretUse>,
+    /// Ceilings beside the requests.
+    #[serde(skip_serializing_if = "Limits::is_default")]
+    pub limits: Limits,
+    #[serde(skip_serializing_if = "Restart::is_always")]
+    pub restart: Restart,
+    /// Arguments after the command, or after the image's entrypoint if there is no command.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub args: Vec<String>,
+    /// True if the command is a program of the image, even on a host that has one of that name.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub in_image: bool,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub read_only_root: bool,
+    /// Secrets of the namespace with logins to registries.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub image_pull_secrets: Vec<Name>,
+    #[serde(skip_serializing_if = "Egress::is_host")]
+    pub egress: Egress,
+    /// The node's architecture must be one of these, by their OCI names; empty means any.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub arch: BTreeSet<String>,
+    /// Labels that the node must have, with these values.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub node_selector: BTreeMap<String, String>,
+    /// Only Kubernetes clusters run a service that has one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub pod_template: Option<PodTemplate>,
+    /// The target ports that an instance without a readiness probe need not listen on.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub unprobed_ports: BTreeSet<u16>,
+    /// True if an instance may use more memory than it requests, without any limit.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub uncapped_memory: bool,
+}
+
+/// A part of a Kubernetes pod template, which the agent merges into its own. JSON text with sorted keys.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct PodTemplate(pub String);
+
+/// An instance's access to networks outside the mesh.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub enum Egress {
+    /// It reaches what its host reaches.
+    #[default]
+    Host,
+    /// It reaches only its links.
+    None,
+}
+
+impl Egress {
+    #[must_use]
+    pub fn is_host(&self) -> bool {
+        *self == Self::Host
+    }
+}
+
+/// The exits after which a process is started again.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub enum Restart {
+    /// After every exit: a server.
+    #[default]
+    Always,
+    /// Until it exits with 0.
+    OnFailure,
+    /// It runs once.
+    Never,
+}
+
+impl Restart {
+    #[must_use]
+    pub fn is_always(&self) -> bool {
+        *self == Self::Always
+    }
+}
+
+impl Runtime {
+    /// Whether the goal file sets none of these.
+    #[must_use]
+    pub fn is_default(&self) -> bool {
+        *self == Self::default()
+    }
+
+    /// The first field about containers that is set, by its name in goal files.
+    #[must_use]
+    pub fn container_field(&self) -> Option<&'static str> {
+        let fields = [
+            ("podTemplate", self.pod_template.is_some()),
+            ("args", !self.args.is_empty()),
+            ("readOnlyRoot", self.read_only_root),
+            ("imagePullSecrets", !self.image_pull_secrets.is_empty()),
+            ("entrypoint", self.in_image),
+            ("egress", !self.egress.is_host()),
+        ];
+        let mut fields = fields.into_iter();
+        fields.find_map(|(field, is_set)| is_set.then_some(field))
+    }
+
+    /// The first field that is set and restricts the nodes, likewise.
+    #[must_use]
+    pub fn node_field(&self) -> Option<&'static str> {
+        let arch = (!self.arch.is_empty()).then_some("constraints.arch");
+        arch.or((!self.node_selector.is_empty()).then_some("nodeSelector"))
+    }
+
+    /// The first field that is set of [`Feature::Supervision`](crate::feature::Feature::Supervision), likewise.
+    #[must_use]
+    pub fn supervision_field(&self) -> Option<&'static str> {
+        let mut probes = self.readiness.iter().chain(&self.liveness);
+        let probe = probes.find_map(|probe| match &probe.check {
+            ProbeCheck::Grpc { .. } => Some("grpc"),
+            ProbeCheck::Http { headers, .. } if !headers.is_empty() => Some("httpHeaders"),
+            _ => None,
+        });
+        probe
+            .or((!self.unprobed_ports.is_empty()).then_some("ports[].readiness"))
+            .or(self.uncapped_memory.then_some("limits.memory: none"))
+    }
+
+    /// True if a field is set that only Kubernetes reads.
+    pub(super) fn has_kubernetes_field(&self) -> bool {
+        let describes_claim = |it: &Volume| it.size.is_some() || it.storage_class.is_some();
+        self.pod_template.is_some() || self.volumes.iter().any(describes_claim)
+    }
+
+    /// The secrets that an instance needs, for itself or for its image. One may come twice.
+    pub fn secret_names(&self) -> impl Iterator<Item = &Name> {
+        let own = self.secrets.iter().map(|it| &it.name);
+        own.chain(&self.image_pull_secrets)
+    }
+
+    /// The volumes whose data is in one cluster only.
+    pub fn local_volumes(&self) -> impl Iterator<Item = &Volume> {
+        self.volumes.iter().filter(|volume| volume.is_local())
+    }
+
+    /// Whether two copies of a slot would write to the same local directory.
+    #[must_use]
+    pub fn has_exclusive_volume(&self) -> bool {
+        self.local_volumes().any(|volume| !volume.read_only)
+    }
+
+    /// From the stop signal to SIGKILL, milliseconds, where nothing waits for the instance's end.
+    #[must_use]
+    pub fn stop_grace_ms(&self) -> u64 {
+        self.grace_s.map_or(STOP_MS, |s| u64::from(s) * 1_000)
+    }
+
+    /// The same where the lease has ended, milliseconds: another copy waits for it.
+    #[must_use]
+    pub fn fence_grace_ms(&self) -> u64 {
+        self.grace_s.map_or(STOP_GRACE_MS, |s| u64::from(s) * 1_000)
+    }
+}
+
+/// A repeated check of an instance.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Probe {
+    pub check: ProbeCheck,
+    /// Seconds from the start of the process to the first check.
+    pub initial_delay_s: u32,
+    /// Seconds from one check to the next.
+    pub period_s: u32,
+    /// Seconds after which a check has failed.
+    pub timeout_s: u32,
+    /// Failures in a row that count.
+    pub failure_threshold: u32,
+    /// Successes in a row that count after a failure.
+    pub success_threshold: u32,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum ProbeCheck {
+    /// A GET is answered with a status from 200 to 399.
+    Http {
+        /// Path and query.
+        path: String,
+        /// The instance's port.
+        port: u16,
+        /// Names and values, valid in an HTTP request. A name may come twice.
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        headers: Vec<(String, String)>,
+    },
+    /// A TCP connection that is accepted.
+    Tcp {
+        /// The instance's port.
+        port: u16,
+    },
+    /// A command inside the instance exits with 0.
+    Exec {
+        /// Program and arguments.
+        command: Vec<String>,
+    },
+    /// `grpc.health.v1.Health/Check` answers `SERVING`, without TLS.
+    Grpc {
+        /// The instance's port.
+        port: u16,
+        /// Empty means the server as a whole.
+        service: String,
+    },
+}
+
+/// The signal that asks a process to end.
+#[derive(
+    Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema,
+)]
+pub enum StopSignal {
+    /// Hang up.
+    #[serde(rename = "SIGHUP")]
+    Hup,
+    /// As by Ctrl-C; PostgreSQL's fast shutdown.
+    #[serde(rename = "SIGINT")]
+    Int,
+    /// nginx's and PHP-FPM's graceful end.
+    #[serde(rename = "SIGQUIT")]
+    Quit,
+    /// Kills the process immediately.
+    #[serde(rename = "SIGKILL")]
+    Kill,
+    /// A signal whose meaning the program defines.
+    #[serde(rename = "SIGUSR1")]
+    Usr1,
+    /// A signal whose meaning the program defines.
+    #[serde(rename = "SIGUSR2")]
+    Usr2,
+    /// Graceful shutdown of most programs.
+    #[serde(rename = "SIGTERM")]
+    Term,
+    /// Apache's graceful end.
+    #[serde(rename = "SIGWINCH")]
+    Winch,
+}
+
+impl StopSignal {
+    /// Every signal by its name.
+    pub const ALL: [(&str, Self); 8] = [
+        ("SIGTERM", Self::Term),
+        ("SIGINT", Self::Int),
+        ("SIGQUIT", Self::Quit),
+        ("SIGHUP", Self::Hup),
+        ("SIGUSR1", Self::Usr1),
+        ("SIGUSR2", Self::Usr2),
+        ("SIGWINCH", Self::Winch),
+        ("SIGKILL", Self::Kill),
+    ];
+
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        let found = Self::ALL.iter().find(|(_, signal)| *signal == self);
+        found.map_or("SIGTERM", |(name, _)| name)
+    }
+}
+
+/// A directory that is mounted into the instance.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Volume {
+    /// Its name, unique in the service.
+    pub name: Name,
+    pub mount_path: String,
+    /// The host's directory; without it the slot has one of its own on its machine.
+    pub host_path: Option<String>,
+    #[serde(default)]
+    pub read_only: bool,
+    /// Whether every host sees the same `host_path`; taken to be so where the goal file does not say.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub shared: Option<bool>,
+    /// Whether each instance gets an empty one that ends with it. Agents before 0.2.0 give it the slot's own.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub empty_dir: bool,
+    /// The space that its claim requests on Kubernetes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub size: Option<Bytes>,
+    /// The storage class of that claim; without it, the cluster's default.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub storage_class: Option<String>,
+}
+
+impl Volume {
+    /// Whether its data is in one cluster only.
+    #[must_use]
+    pub fn is_local(&self) -> bool {
+        !self.empty_dir && (self.host_path.is_none() || self.shared == Some(false))
+    }
+}
+
+/// A file that Weft writes before the instance starts.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct ConfigFile {
+    pub path: String,
+    pub content: String,
+    pub mode: u32,
+}
+
+/// A secret of the namespace that the instance is given, as a variable, a file or both.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct SecretUse {
+    pub name: Name,
+    pub env: Option<String>,
+    pub path: Option<String>,
+}
+
+/// Ceilings of one instance; 0 means that none is given.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Limits {
+    pub cpu: Cpu,
+    /// Memory; without it the requested memory is the ceiling.
+    pub memory: Bytes,
+}
+
+impl Limits {
+    fn is_default(&self) -> bool {
+        *self == Self::default()
+    }
+}
+
+/// The source of an instance's program.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ProgramSource {
+    Host,
+    Image,
+    /// The service has both `command` and `image`: the host's program if it has one and may run it, else the image's.
+    HostOrImage,
+}
+
+impl ProgramSource {
+    #[must_use]
+    pub fn of(image: Option<&str>, command: &[String], runtime: &Runtime) -> Self {
+        match image {
+            None => Self::Host,
+            Some(_) if command.is_empty() || runtime.in_image => Self::Image,
+            Some(_) => Self::HostOrImage,
+        }
+    }
+}
+
+/// Default time for a one-writer instance to stop after its lease has expired.
+pub const STOP_GRACE_MS: u64 = 5_000;

@@ -1,0 +1,53 @@
+//! The digest behind an image's tag.
+//!
+//! Leads reach no registry. The first node that resolves the tag of a version reports the result, and every later
+//! instance of that version is ordered to run the same digest.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+use crate::{goal::is_digest, name::is_architecture};
+
+/// Go, whose names the OCI uses, knows 15.
+const MAX_ARCHITECTURES: usize = 32;
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct ResolvedImage {
+    /// `sha256:HEX` of the index, or of the manifest if the image has one platform.
+    pub digest: String,
+    /// The architectures of its Linux platforms, by their OCI names.
+    pub architectures: BTreeSet<String>,
+    /// True if it came from `weft image load`, so that no registry need know the digest.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_loaded: bool,
+}
+
+impl ResolvedImage {
+    /// True if the digest and the architectures have their forms, which also bounds them.
+    #[must_use]
+    pub fn is_well_formed(&self) -> bool {
+        is_digest(&self.digest)
+            && self.architectures.len() <= MAX_ARCHITECTURES
+            && self.architectures.iter().all(|it| is_architecture(it))
+    }
+}
+
+/// The image of one instance.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ImageStatus {
+    /// Known once the manifest is, even if no platform fits the node.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub resolved: Option<ResolvedImage>,
+    /// True while a pull advances or waits out a rate limit. That time does not count against the start.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_pulling: bool,
+}
+
+impl ImageStatus {
+    #[must_use]
+    pub fn is_default(&self) -> bool {
+        *self == Self::default()
+    }
+}

@@ -1,0 +1,15 @@
+//! The inputs and results of placement, as leads store them and users see them.
+
+pub use self::{
+    decision::{Decision, Footprint, Gain, Lost, Parts},
+    explanation::{Explanation, Quantity, Rationale, Stay, TippingPoint, Verdict, Wait, WaitCause},
+    hosts::{GroupRoom, HostGroup, Reservation, Usable, groups},
+    inputs::{Grounds, Load, NodeCount, ReportAge, SMALL_MESH, STALE_MS, Scope, Site},
+    measurements::{AppMeasurements, MeasuredLink, Measurements, measurement},
+};
+
+mod decision;
+mod explanation;
+mod hosts;
+mod inputs;
+mod measurements;

@@ -1,0 +1,169 @@
+//! Agent reports: the facts that enter the Knowledge Base by Command.
+//!
+//! Integers only (placement must decide alike on every replica), each with its unit in the name. A report is
+//! complete, or says what changed since the last; it is quantised by the agent so that noise does not become log entries.
+
+use std::{
+    collections::BTreeMap,
+    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
+};
+
+use netmanager_table::{Backend, BackendState};
+pub use netmanager_table::{PathCause, PathState, PeerPath};
+use serde::{Deserialize, Serialize};
+
+pub use self::changes::Changes;
+use crate::{host::HostFacts, image::ImageStatus, name::InstanceId};
+
+pub mod changes;
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NodeReport {
+    /// Whether its NetManager is connected and its tunnel is up.
+    pub ready: bool,
+    /// Allocatable processing power, thousandths of a vCPU.
+    pub cpu_milli: u64,
+    /// Allocatable memory, bytes.
+    pub memory_bytes: u64,
+    /// Allocatable GPUs.
+    pub gpus: u32,
+    /// The tunnel's WireGuard public key, base64; empty until it is known.
+    pub public_key: String,
+    /// The tunnel's address for other nodes.
+    pub tunnel: Option<SocketAddr>,
+    /// Its addresses in the underlay.
+    pub underlay: Vec<IpAddr>,
+    /// The IPv4 addresses of all its attached interfaces, instances or not: they keep their /27 blocks.
+    #[serde(default)]
+    pub used4: Vec<Ipv4Addr>,
+    /// The revision (incarnation, index) that its kernel matches.
+    pub applied: (u64, u64),
+    /// Smoothed round-trip time to other nodes by number, microseconds, quantised to about 10 %.
+    pub rtt_us: BTreeMap<u32, u32>,
+    /// Probing backends that this node reached, by slot and epoch.
+    pub reached: Vec<InstanceId>,
+    /// Established flows from this node to draining backends.
+    pub draining_flows: Vec<(InstanceId, u64)>,
+    /// The relayed and unreachable peers by number. Any other peer in [`NodeReport::rtt_us`] is direct.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub paths: BTreeMap<u32, PeerPath>,
+    /// The MTU of the tunnel device; 0 if it is not known.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub tunnel_mtu: u32,
+    /// Path MTUs below [`NodeReport::tunnel_mtu`], by node number.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub path_mtu: BTreeMap<u32, u32>,
+    /// The version of its NetManager. An agent of 0.1.0 leaves it empty, and reports no unreachable peer either.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub version: String,
+    #[serde(default, skip_serializing_if = "HostFacts::is_default")]
+    pub host: HostFacts,
+}
+
+fn is_zero(number: &u32) -> bool {
+    *number == 0
+}
+
+impl NodeReport {
+    /// Removes the fields of [`Feature::Paths`](crate::feature::Feature::Paths), which older leads do not read.
+    pub fn clear_paths(&mut self) {
+        self.paths.clear();
+        self.tunnel_mtu = 0;
+        self.path_mtu.clear();
+        self.version.clear();
+    }
+
+    /// The state of the path to a peer; `None` while it is not known.
+    #[must_use]
+    pub fn path_state(&self, peer: u32) -> Option<PathState> {
+        let direct = || self.rtt_us.contains_key(&peer).then_some(PathState::Direct);
+        self.paths.get(&peer).map(PeerPath::state).or_else(direct)
+    }
+
+    /// The numbers of the peers whose path is known, each once.
+    pub fn peers(&self) -> impl Iterator<Item = u32> {
+        let direct = self.rtt_us.keys().filter(|it| !self.paths.contains_key(it));
+        direct.chain(self.paths.keys()).copied()
+    }
+}
+
+/// The state of a running or stopped instance.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct InstanceReport {
+    pub id: InstanceId,
+    /// The node it runs on; empty until one is chosen.
+    pub node: String,
+    pub phase: Phase,
+    /// Its endpoint, once attached.
+    pub endpoint: Option<EndpointFact>,
+    /// A human-readable reason while it is not running.
+    pub reason: String,
+    /// With [`Phase::Completed`]: its exit code, or 128 plus the signal that ended it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub exit_code: Option<i32>,
+    #[serde(default, skip_serializing_if = "ImageStatus::is_default")]
+    pub image: ImageStatus,
+    /// Its earlier pods that still finish their requests.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub terminating: Vec<TerminatingPod>,
+}
+
+/// A pod that Kubernetes deletes while its instance goes on in another. It keeps its flows and gets no new ones.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TerminatingPod {
+    pub node: String,
+    pub endpoint: EndpointFact,
+}
+
+impl TerminatingPod {
+    /// The most that count for one instance.
+    pub const MAX_PER_INSTANCE: usize = 8;
+    /// The epoch of such a pod in a table. No binding has it, so its flows never count as those of a migration's source.
+    pub(crate) const EPOCH: u64 = 0;
+
+    /// The pod as a backend of slot `instance`, on the node with number `node`.
+    pub fn backend(&self, instance: u32, node: u32) -> Backend {
+        Backend {
+            instance,
+            epoch: Self::EPOCH,
+            node,
+            addr6: self.endpoint.addr6,
+            addr4: self.endpoint.addr4,
+            state: BackendState::Draining,
+            unready: false,
+            ports: None,
+        }
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Phase {
+    /// Accepted, not yet running.
+    Starting,
+    /// Running and it answers on its ports.
+    Ready,
+    /// Running, but it does not answer, or it is being restarted.
+    NotReady,
+    /// The cluster cannot run it (no room, bad command): bind it elsewhere.
+    Refused,
+    /// It has exited; final for this epoch.
+    Stopped,
+    /// A job has run to its end and is not started again. Its logs stay until it is stopped.
+    Completed,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct EndpointFact {
+    pub addr6: Ipv6Addr,
+    pub addr4: Option<Ipv4Addr>,
+}
+
+/// All that an agent reports; complete.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Report {
+    /// The nodes by name.
+    pub nodes: BTreeMap<String, NodeReport>,
+    /// The instances that the agent knows, running or stopped and not yet acknowledged.
+    pub instances: Vec<InstanceReport>,
+}

@@ -1,0 +1,51 @@
+//! A secret's value, which no log or debug output shows.
+
+use std::{fmt, sync::Arc};
+
+use base64::{Engine, prelude::BASE64_STANDARD};
+use serde::{Deserialize, Serialize};
+
+/// The longest value, bytes: a chain of certificates and its key take some ten thousand.
+pub const LONGEST: usize = 64 << 10;
+
+/// The value of a secret. Only its serializer prints it.
+#[derive(Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(try_from = "String", into = "String")]
+pub struct Value(Arc<[u8]>);
+
+impl Value {
+    #[must_use]
+    pub fn new(bytes: &[u8]) -> Self {
+        Self(bytes.into())
+    }
+
+    /// The bytes, for passing to an instance.
+    #[must_use]
+    pub fn reveal(&self) -> &[u8] {
+        &self.0
+    }
+}
+
+impl fmt::Debug for Value {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("(secret)")
+    }
+}
+
+impl From<Value> for String {
+    fn from(value: Value) -> Self {
+        BASE64_STANDARD.encode(value.0)
+    }
+}
+
+impl TryFrom<String> for Value {
+    type Error = &'static str;
+
+    fn try_from(text: String) -> Result<Self, Self::Error> {
+        // Keep the text out of errors: it may be the secret.
+        let bytes = BASE64_STANDARD.decode(text);
+        bytes
+            .map(|bytes| Self(bytes.into()))
+            .map_err(|_| "the value of a secret is not base64")
+    }
+}

@@ -1,0 +1,70 @@
+//! The rules for a node's table that leads and agents share: leads project it, and agents amend it.
+
+use netmanager_table::{BackendState, Port, Protocol};
+use serde::{Deserialize, Serialize};
+
+use crate::report::Phase;
+
+pub mod amend;
+pub mod groups;
+pub mod ports;
+
+/// Whether a binding takes traffic.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum BindingState {
+    /// It takes new flows when it is ready.
+    Active,
+    /// The target of a migration: nodes only try to reach it.
+    Probing,
+    /// It keeps its flows and gets no new ones.
+    Draining {
+        /// Log time at which it is stopped even if flows remain.
+        deadline_ms: u64,
+    },
+    /// It must stop; gone when its agent says so.
+    Stopping,
+}
+
+/// The facts that decide how a table lists an instance.
+pub struct Health {
+    pub state: BindingState,
+    pub phase: Phase,
+    pub node_is_ready: bool,
+    pub keeps_connections: bool,
+    /// See [`Service::is_called_by_replicas`].
+    pub is_called_by_replicas: bool,
+}
+
+impl Health {
+    /// `None` ends the instance's flows.
+    pub fn backend_state(&self) -> Option<BackendState> {
+        let is_draining = match (self.phase, self.state) {
+            (Phase::Ready, BindingState::Active) => return Some(BackendState::Ready),
+            (Phase::Ready, BindingState::Probing) => return Some(BackendState::Probing),
+            (Phase::Ready, BindingState::Draining { .. }) => return Some(BackendState::Draining),
+            // The members of a quorum get ready only by talking to each other.
+            (Phase::Starting | Phase::NotReady, BindingState::Active)
+                if self.is_called_by_replicas =>
+            {
+                true
+            }
+            (Phase::NotReady, BindingState::Active | BindingState::Draining { .. })
+            | (Phase::Ready | Phase::NotReady, BindingState::Stopping) => self.keeps_connections,
+            _ => false,
+        };
+        // A lost node closes no connections.
+        (is_draining && self.node_is_ready).then_some(BackendState::Draining)
+    }
+
+    pub fn is_unready(&self) -> bool {
+        self.state == BindingState::Active && self.phase != Phase::Ready
+    }
+}
+
+/// An unready instance may only be busy, and a stopping one needs its connections to finish its work. Once the process
+/// has died, its kernel closes them. A UDP flow has no such end, so unless it follows, it would stay with a dead process.
+pub fn keeps_connections(ports: &[Port]) -> bool {
+    let mut ports = ports.iter();
+    ports.all(|port| port.protocol == Protocol::Tcp || port.follow)
+}

@@ -1,0 +1,425 @@
+//! Amends the leads' tables with a cluster's own state, so that the cluster serves itself without them.
+//!
+//! ```text
+//!  the leads' last tables + assignments + instances, pods and nodes --amend--> the tables for the nodes
+//! ```
+//!
+//! The agent amends always, so there is no switch when the leads go or return. Once they have heard the same state,
+//! their tables come back unchanged.
+//!
+//! The cluster decides where its instances are and whether they are ready. The leads decide which copy of a slot takes
+//! traffic, and who may call whom. An amended table keeps its revision, and never contradicts a decision in it: a node's
+//! acknowledgement means the same as without the amendment.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::SocketAddr,
+    sync::Arc,
+};
+
+use netmanager_table::{Backend, BackendState, Callers, Peer, Service, Table};
+
+use super::{
+    Health, groups, keeps_connections,
+    ports::{self, unnamed_ports},
+};
+use crate::{
+    assignment::{Assignment, Want},
+    declared::Export,
+    name::{Atom, InstanceId, Name, ServiceName},
+    report::{InstanceReport, Report, TerminatingPod},
+    table::BindingState,
+};
+
+/// Tables by node.
+pub type Tables = BTreeMap<String, Arc<Table>>;
+
+/// The part of an agent's report that tables depend on.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct LocalState {
+    pub nodes: BTreeMap<String, LocalNode>,
+    /// The backend of an instance that is missing here stays as it is.
+    pub instances: Vec<InstanceReport>,
+}
+
+impl LocalState {
+    #[must_use]
+    pub fn of(report: &Report) -> Self {
+        let nodes = report.nodes.iter().map(|(name, node)| {
+            let node = LocalNode {
+                is_ready: node.ready,
+                public_key: node.public_key.clone(),
+                tunnel: node.tunnel,
+            };
+            (name.clone(), node)
+        });
+        Self {
+            nodes: nodes.collect(),
+            instances: report.instances.clone(),
+        }
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LocalNode {
+    is_ready: bool,
+    /// Its tunnel's key; empty while it is not known.
+    pub public_key: String,
+    tunnel: Option<SocketAddr>,
+}
+
+/// The attached pods of a Kubernetes cluster.
+#[derive(Clone, Debug, Default)]
+pub struct LocalPods {
+    pub exports: BTreeMap<ServiceName, Export>,
+    /// The nodes with pods that are no instances, by namespace.
+    pub clients: BTreeMap<Name, BTreeSet<Atom>>,
+    /// The nodes whose pods are not known.
+    pub unlisted: BTreeSet<Atom>,
+}
+
+/// The tables of a cluster's nodes. A table that needs no amendment is shared with `from_leads`.
+#[must_use]
+pub fn amend(
+    from_leads: &Tables,
+    assignments: &[Assignment],
+    state: &LocalState,
+    pods: &LocalPods,
+) -> Tables {
+    let local = LocalCluster::new(from_leads, assignments, state, pods);
+    let mut tables = from_leads.clone();
+    tables.retain(|node, _| state.nodes.contains_key(node));
+    local.carry_links(&mut tables);
+    for table in tables.values_mut() {
+        for at in 0..table.services.len() {
+            if let Some(backends) = local.backends(table, &table.services[at]) {
+                Arc::make_mut(table).services[at].backends = backends;
+            }
+        }
+    }
+    local.connect(&mut tables);
+    tables
+}
+
+/// A caller on a node, as [`Callers`] names it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Caller<'a> {
+    Service(&'a str),
+    Namespace(&'a str),
+}
+
+/// The inputs of [`amend`], indexed.
+struct LocalCluster<'a> {
+    state: &'a LocalState,
+    pods: &'a LocalPods,
+    /// The tables that the leads keep current, by node, oldest first.
+    sources: Vec<(&'a str, &'a Table)>,
+    /// The numbers of the cluster's nodes.
+    numbers: BTreeMap<&'a str, u32>,
+    assignments: BTreeMap<&'a InstanceId, &'a Assignment>,
+    instances: BTreeMap<&'a str, Vec<&'a InstanceReport>>,
+    exports: BTreeMap<String, &'a Export>,
+}
+
+impl<'a> LocalCluster<'a> {
+    fn new(
+        tables: &'a Tables,
+        assignments: &'a [Assignment],
+        state: &'a LocalState,
+        pods: &'a LocalPods,
+    ) -> Self {
+        // The table of a node that has left the cluster is current for as long as the leads list it as a peer.
+        let is_current = |node: &str, table: &Table| {
+            let members = state.nodes.keys().filter_map(|it| tables.get(it));
+            let mut peers = members.flat_map(|it| &it.peers);
+            state.nodes.contains_key(node) || peers.any(|it| it.number == table.node.number)
+        };
+        let sources = tables.iter().map(|(node, table)| (&**node, &**table));
+        let mut sources: Vec<_> = sources.filter(|it| is_current(it.0, it.1)).collect();
+        sources.sort_by_key(|(_, table)| table.revision);
+        let numbers = sources.iter().map(|(node, it)| (*node, it.node.number));
+        let mut instances: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        for instance in &state.instances {
+            let service = instances.entry(&*instance.id.service).or_default();
+            service.push(instance);
+        }
+        let mut local = Self {
+            state,
+            pods,
+            numbers: numbers.collect(),
+            sources,
+            assignments: assignments.iter().map(|it| (&it.id, it)).collect(),
+            instances,
+            exports: BTreeMap::new(),
+        };
+        // The leads may have refused an export, and its name may be another cluster's. A listed pod proves that they
+        // took it.
+        let own: BTreeSet<u32> = local.numbers.values().copied().collect();
+        let is_own = |it: &&Service| it.backends.iter().any(|it| own.contains(&it.node));
+        let taken: BTreeSet<&String> = local.services().filter(is_own).map(|it| &it.name).collect();
+        let exports = pods.exports.iter().map(|(name, it)| (name.to_string(), it));
+        local.exports = exports.filter(|(name, _)| taken.contains(name)).collect();
+        local
+    }
+
+    fn services(&self) -> impl Iterator<Item = &'a Service> {
+        self.sources.iter().flat_map(|(_, table)| &table.services)
+    }
+
+    /// The callers on each node.
+    fn callers(&self) -> BTreeSet<(&'a str, Caller<'a>)> {
+        let mut callers = BTreeSet::new();
+        let instances = self.state.instances.iter();
+        for instance in instances.filter(|it| self.assignments.contains_key(&it.id)) {
+            let (node, service) = (&*instance.node, &*instance.id.service);
+            let namespace = service.split('/').next().unwrap_or_default();
+            let earlier = instance.terminating.iter().map(|pod| &*pod.node);
+            for node in earlier.chain([node]) {
+                callers.insert((node, Caller::Service(service)));
+                callers.insert((node, Caller::Namespace(namespace)));
+            }
+        }
+        let clients = self.pods.clients.iter();
+        for (namespace, nodes) in clients {
+            let namespace = Caller::Namespace(namespace.as_str());
+            callers.extend(nodes.iter().map(|node| (&**node, namespace)));
+        }
+        callers
+    }
+
+    /// Lets each caller call on its node what the leads let it call on another node of the cluster.
+    fn carry_links(&self, tables: &mut Tables) {
+        let mut callees: BTreeMap<Caller<'_>, BTreeMap<&str, &Service>> = BTreeMap::new();
+        for service in self.services() {
+            for caller in service.callers.iter().flat_map(Caller::all) {
+                let callees = callees.entry(caller).or_default();
+                callees.insert(&service.name, service);
+            }
+        }
+        for (node, caller) in self.callers() {
+            let (Some(table), Some(callees)) = (tables.get_mut(node), callees.get(&caller)) else {
+                continue;
+            };
+            for callee in callees.values() {
+                caller.admit(table, callee);
+            }
+        }
+    }
+
+    /// The backends of a service in a table, if they must change.
+    fn backends(&self, table: &Table, service: &Service) -> Option<Vec<Backend>> {
+        if service.members.is_empty() {
+            return self.own_backends(table, service);
+        }
+        // A group that was carried here from another node's table has its members there.
+        let others = || self.sources.iter().rev().flat_map(|(_, it)| &it.services);
+        let members = groups::members(service, || table.services.iter().chain(others()));
+        let amended = |it: &Service| {
+            self.own_backends(table, it)
+                .unwrap_or_else(|| it.backends.clone())
+        };
+        Some(groups::merge(service, members.map(amended))).filter(|it| *it != service.backends)
+    }
+
+    fn own_backends(&self, table: &Table, service: &Service) -> Option<Vec<Backend>> {
+        let instances = self.instances.get(&*service.name);
+        let export = self.exports.get(&service.name);
+        if instances.is_none() && export.is_none() {
+            return None;
+        }
+        let key = |it: &Backend| (it.instance, it.epoch);
+        let (was_terminating, current): (Vec<&Backend>, Vec<&Backend>) = service
+            .backends
+            .iter()
+            .partition(|it| it.epoch == TerminatingPod::EPOCH);
+        let listed: BTreeMap<_, _> = current.into_iter().map(|it| (key(it), it)).collect();
+        let mut replaced = BTreeSet::new();
+        let mut own = Vec::new();
+        for instance in instances.into_iter().flatten() {
+            replaced.insert((instance.id.instance, instance.id.epoch));
+            own.extend(self.backend(service, &listed, instance));
+        }
+        if let Some(export) = export {
+            let mut nodes = self.numbers.clone();
+            nodes.retain(|node, _| !self.pods.unlisted.contains(*node));
+            let is_known = |it: &&Backend| nodes.values().any(|node| *node == it.node);
+            replaced.extend(service.backends.iter().filter(is_known).map(key));
+            // The leads number the pods of a headless service.
+            let numbered = service.backends.iter().filter(is_known);
+            let numbered: BTreeMap<_, _> = numbered.map(|it| (it.addr6, it.instance)).collect();
+            own.extend(export.pods.iter().filter_map(|pod| {
+                let backend = pod.backend(*nodes.get(&*pod.node)?);
+                let instance = numbered.get(&backend.addr6).copied();
+                let served = unnamed_ports(pod.ports.as_ref().unwrap_or(&export.ports));
+                Some(Backend {
+                    ports: ports::if_other(served, &service.ports),
+                    instance: instance.unwrap_or(backend.instance),
+                    ..backend
+                })
+            }));
+        }
+        for backend in &mut own {
+            backend.addr4 = table.mesh.prefix4.and(backend.addr4);
+        }
+        let others = listed.iter().filter(|(key, _)| !replaced.contains(*key));
+        let mut backends: Vec<_> = others.map(|(_, it)| (*it).clone()).chain(own).collect();
+        backends.sort_by_key(key);
+        let terminating = self.terminating(table, service, &was_terminating);
+        let is_same =
+            listed.into_values().eq(&backends) && was_terminating.into_iter().eq(&terminating);
+        backends.extend(terminating);
+        (!is_same).then_some(backends)
+    }
+
+    /// The terminating pods of a service: of `listed` those that are not known to be gone, then the cluster's others.
+    fn terminating(&self, table: &Table, service: &Service, listed: &[&Backend]) -> Vec<Backend> {
+        let instances = self.instances.get(&*service.name);
+        let mut slots = BTreeSet::new();
+        let mut own = BTreeMap::new();
+        for instance in instances.into_iter().flatten() {
+            slots.insert(instance.id.instance);
+            if !self.assignments.contains_key(&instance.id) {
+                continue;
+            }
+            for pod in &instance.terminating {
+                if let Some(node) = self.numbers.get(&*pod.node) {
+                    let mut backend = pod.backend(instance.id.instance, *node);
+                    backend.addr4 = table.mesh.prefix4.and(backend.addr4);
+                    own.insert(backend.addr6, backend);
+                }
+            }
+        }
+        let mut backends = Vec::new();
+        for &backend in listed {
+            let is_known = slots.contains(&backend.instance)
+                && self.numbers.values().any(|node| *node == backend.node);
+            if own.remove(&backend.addr6).is_some() || !is_known {
+                backends.push(backend.clone());
+            }
+        }
+        backends.extend(own.into_values());
+        backends
+    }
+
+    /// An instance as a backend. `listed` holds the leads' backends by slot and epoch.
+    fn backend(
+        &self,
+        service: &Service,
+        listed: &BTreeMap<(u32, u64), &Backend>,
+        instance: &InstanceReport,
+    ) -> Option<Backend> {
+        let (slot, epoch) = (instance.id.instance, instance.id.epoch);
+        let known = listed.get(&(slot, epoch));
+        let assignment = self.assignments.get(&instance.id);
+        let is_live = |it: &Backend| it.state == BackendState::Ready || it.unready;
+        // Tables arrive before the assignments of the same state, so a table's word comes first.
+        let (state, ports) = match (known, assignment.map(|it| (&it.want, it.is_live))) {
+            (Some(known), order) => {
+                let state = match known.state {
+                    _ if matches!(order, Some((Want::Stop, _))) => BindingState::Stopping,
+                    _ if is_live(known) => BindingState::Active,
+                    BackendState::Probing => BindingState::Probing,
+                    _ => BindingState::Draining { deadline_ms: 0 },
+                };
+                (state, known.ports.clone())
+            }
+            (None, Some((Want::Run(run), true))) => {
+                let mut copies = listed.range((slot, 0)..=(slot, u64::MAX));
+                if copies.any(|(_, it)| is_live(it)) {
+                    return None;
+                }
+                let ports = ports::if_other(unnamed_ports(&run.ports), &service.ports);
+                (BindingState::Active, ports)
+            }
+            (None, _) => return None,
+        };
+        let health = Health {
+            state,
+            phase: instance.phase,
+            node_is_ready: self.state.nodes.get(&instance.node)?.is_ready,
+            keeps_connections: keeps_connections(ports.as_ref().unwrap_or(&service.ports)),
+            is_called_by_replicas: service.is_called_by_replicas(),
+        };
+        let endpoint = instance.endpoint.as_ref()?;
+        Some(Backend {
+            instance: slot,
+            epoch,
+            node: *self.numbers.get(&*instance.node)?,
+            addr6: endpoint.addr6,
+            addr4: endpoint.addr4,
+            state: health.backend_state()?,
+            unready: health.is_unready(),
+            ports,
+        })
+    }
+
+    /// Makes peers of the nodes that exchange traffic, and gives the cluster's own their present keys and addresses.
+    fn connect(&self, tables: &mut Tables) {
+        let peers = self.sources.iter().flat_map(|(_, table)| &table.peers);
+        let known: BTreeMap<u32, &Peer> = peers.map(|it| (it.number, it)).collect();
+        let mut needed: BTreeMap<u32, BTreeSet<u32>> = BTreeMap::new();
+        for table in tables.values() {
+            let here = table.node.number;
+            for backend in table.services.iter().flat_map(|it| &it.backends) {
+                needed.entry(here).or_default().insert(backend.node);
+                needed.entry(backend.node).or_default().insert(here);
+            }
+        }
+        let tunnels = self.numbers.iter().filter_map(|(name, number)| {
+            let node = self.state.nodes.get(*name)?;
+            (node.is_ready && !node.public_key.is_empty()).then_some((*number, node))
+        });
+        let tunnels: BTreeMap<u32, &LocalNode> = tunnels.collect();
+        for table in tables.values_mut() {
+            let mut missing = needed.remove(&table.node.number).unwrap_or_default();
+            missing.remove(&table.node.number);
+            for peer in &table.peers {
+                missing.remove(&peer.number);
+            }
+            for peer in missing.iter().filter_map(|number| known.get(number)) {
+                Arc::make_mut(table).peers.push((*peer).clone());
+            }
+            for at in 0..table.peers.len() {
+                let peer = &table.peers[at];
+                if let Some(node) = tunnels.get(&peer.number)
+                    && (&node.public_key, node.tunnel) != (&peer.public_key, peer.endpoint)
+                {
+                    let peer = &mut Arc::make_mut(table).peers[at];
+                    (peer.public_key, peer.endpoint) = (node.public_key.clone(), node.tunnel);
+                }
+            }
+        }
+    }
+}
+
+impl<'a> Caller<'a> {
+    fn all(callers: &'a Callers) -> impl Iterator<Item = Self> {
+        let services = callers.services.iter().map(|it| Self::Service(it));
+        services.chain(callers.namespaces.iter().map(|it| Self::Namespace(it)))
+    }
+
+    /// Lets this caller call `callee` by `table`.
+    fn admit(self, table: &mut Arc<Table>, callee: &Service) {
+        let known = table.services.iter().position(|it| it.name == callee.name);
+        let admits = |at: usize| {
+            let callers = table.services[at].callers.as_ref();
+            callers.is_none_or(|it| Caller::all(it).any(|it| it == self))
+        };
+        if known.is_some_and(admits) {
+            return;
+        }
+        let services = &mut Arc::make_mut(table).services;
+        let at = known.unwrap_or_else(|| {
+            services.push(Service {
+                callers: None,
+                ..callee.clone()
+            });
+            services.len() - 1
+        });
+        let callers = services[at].callers.get_or_insert_default();
+        match self {
+            Self::Service(name) => callers.services.push(name.to_owned()),
+            Self::Namespace(name) => callers.namespaces.push(name.to_owned()),
+        }
+    }
+}

@@ -1,0 +1,257 @@
+//! One cluster's traffic and CPU use over the last few seconds, as its agent reports it.
+//!
+//! Usage is never logged. Each report is complete: a link or an instance that it does not name had no traffic or no
+//! reading. Only the caller's node counts a call, so the reports of all clusters add up without counting one twice.
+
+use std::{fmt, ops::AddAssign, time::Duration};
+
+use ebpf_common::reason::Reason;
+use netmanager_table::PolicyName;
+use serde::{Deserialize, Serialize};
+
+use crate::name::{InstanceId, Name, ServiceName};
+
+/// The interval between an agent's reports.
+pub const INTERVAL: Duration = Duration::from_secs(5);
+
+/// The limit of [`Usage::links`]. With the limits below, a report stays within the stream's 16 MiB.
+pub const MAX_LINKS: usize = 16_384;
+/// The limit of [`Usage::entering`].
+pub const MAX_ENTERING: usize = 4_096;
+/// The limit of [`Usage::instances`].
+pub const MAX_INSTANCES: usize = 16_384;
+/// The limit of [`Usage::refused`].
+pub const MAX_REFUSED: usize = 256;
+/// The limit of [`Usage::peers`].
+pub const MAX_PEERS: usize = 1_024;
+
+/// The limit of [`Rate::milli_calls_s`]: 100 million calls a second.
+pub const MAX_MILLI_CALLS_S: u64 = 100_000_000_000;
+/// The limit of [`Rate::bytes_s`]: 8 Tbit/s.
+pub const MAX_BYTES_S: u64 = 1_000_000_000_000;
+/// The limit of [`InstanceUsage::cpu_milli`]: 10,000 vCPUs.
+pub const MAX_CPU_MILLI: u64 = 10_000_000;
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Rate {
+    /// Thousandths of a call per second. A call is a caller's first data on a flow, or its first after a reply.
+    pub milli_calls_s: u64,
+    /// Bytes per second, in both directions together.
+    pub bytes_s: u64,
+}
+
+impl Rate {
+    fn clamp_to_limits(&mut self) {
+        self.milli_calls_s = self.milli_calls_s.min(MAX_MILLI_CALLS_S);
+        self.bytes_s = self.bytes_s.min(MAX_BYTES_S);
+    }
+}
+
+/// Saturates.
+impl AddAssign for Rate {
+    fn add_assign(&mut self, other: Self) {
+        self.milli_calls_s = self.milli_calls_s.saturating_add(other.milli_calls_s);
+        self.bytes_s = self.bytes_s.saturating_add(other.bytes_s);
+    }
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Usage {
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub links: Vec<LinkUsage>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub entering: Vec<EnteringUsage>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub instances: Vec<InstanceUsage>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub refused: Vec<RefusedUsage>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub peers: Vec<PeerUsage>,
+    /// False if traffic may be missing, for example because a node's NetManager is too old to count it. The rates are
+    /// then lower bounds, and an absent link is unknown rather than idle.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub counts_traffic: bool,
+}
+
+/// The calls of one service's instances in this cluster to one VIP policy of a service, wherever its backends run.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LinkUsage {
+    pub from: ServiceName,
+    pub to: ServiceName,
+    pub policy: PolicyName,
+    pub rate: Rate,
+}
+
+/// The calls to a service from this cluster's published ports, granted hosts and pods that are no instances.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct EnteringUsage {
+    pub service: ServiceName,
+    pub rate: Rate,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct InstanceUsage {
+    pub id: InstanceId,
+    /// The CPU that it uses, whatever it requests, in thousandths of a vCPU.
+    pub cpu_milli: u64,
+}
+
+/// The packets to a service that this cluster's nodes refused. A node counts only those to the services of its table.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RefusedUsage {
+    pub service: ServiceName,
+    pub cause: RefusalCause,
+    /// Thousandths of a packet per second.
+    pub milli_packets_s: u64,
+}
+
+/// The traffic between this cluster's callers and the backends in one cluster.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PeerUsage {
+    pub cluster: Name,
+    /// Bytes per second, in both directions together.
+    pub bytes_s: u64,
+}
+
+/// The drop reasons that fail a call.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum RefusalCause {
+    NotLinked,
+    UndeclaredPort,
+    NoBackend,
+    BackendGone,
+    FlowLimit,
+    /// A cause that a later version added.
+    #[serde(other)]
+    Other,
+}
+
+impl RefusalCause {
+    /// The cause for a drop reason's name; `None` for drops such as those of path MTU discovery.
+    #[must_use]
+    pub fn of(reason: &str) -> Option<Self> {
+        Some(match Reason::ALL.iter().find(|it| it.name() == reason)? {
+            Reason::NotLinked => Self::NotLinked,
+            Reason::UndeclaredPort => Self::UndeclaredPort,
+            Reason::NoBackend => Self::NoBackend,
+            Reason::BackendGone | Reason::NoEndpoint => Self::BackendGone,
+            Reason::FlowTableFull | Reason::FlowQuota | Reason::NoSourcePort => Self::FlowLimit,
+            _ => return None,
+        })
+    }
+}
+
+impl fmt::Display for RefusalCause {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::NotLinked => "the caller has no link or grant",
+            Self::UndeclaredPort => "the service does not declare the port",
+            Self::NoBackend => "no instance is ready and reachable",
+            Self::BackendGone => "the connection's instance is gone",
+            Self::FlowLimit => "the caller's node has too many connections",
+            Self::Other => "see weft flows on the caller's node",
+        })
+    }
+}
+
+impl Usage {
+    /// The number of entries in all lists.
+    #[must_use]
+    pub fn rows(&self) -> usize {
+        self.links.len()
+            + self.entering.len()
+            + self.instances.len()
+            + self.refused.len()
+            + self.peers.len()
+    }
+
+    /// Applies this module's limits. A list that is too long keeps its busiest entries.
+    #[must_use]
+    pub fn bounded(mut self) -> Self {
+        self.counts_traffic &= self.links.len() <= MAX_LINKS && self.entering.len() <= MAX_ENTERING;
+        keep_largest(&mut self.links, MAX_LINKS, |it| it.rate);
+        keep_largest(&mut self.entering, MAX_ENTERING, |it| it.rate);
+        keep_largest(&mut self.instances, MAX_INSTANCES, |it| it.cpu_milli);
+        keep_largest(&mut self.refused, MAX_REFUSED, |it| it.milli_packets_s);
+        keep_largest(&mut self.peers, MAX_PEERS, |it| it.bytes_s);
+        for refused in &mut self.refused {
+            refused.milli_packets_s = refused.milli_packets_s.min(MAX_MILLI_CALLS_S);
+        }
+        for peer in &mut self.peers {
+            peer.bytes_s = peer.bytes_s.min(MAX_BYTES_S);
+        }
+        for link in &mut self.links {
+            link.rate.clamp_to_limits();
+        }
+        for entering in &mut self.entering {
+            entering.rate.clamp_to_limits();
+        }
+        for instance in &mut self.instances {
+            instance.cpu_milli = instance.cpu_milli.min(MAX_CPU_MILLI);
+        }
+        self
+    }
+}
+
+fn keep_largest<T, K: Ord>(list: &mut Vec<T>, limit: usize, size: impl Fn(&T) -> K) {
+    if list.len() > limit {
+        list.sort_by_key(|it| std::cmp::Reverse(size(it)));
+        list.truncate(limit);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn entering(rates: impl IntoIterator<Item = u64>) -> Usage {
+        let entering = rates.into_iter().map(|rate| EnteringUsage {
+            service: "shop/bookinfo/details".parse().unwrap(),
+            rate: Rate {
+                milli_calls_s: rate,
+                bytes_s: rate,
+            },
+        });
+        Usage {
+            entering: entering.collect(),
+            counts_traffic: true,
+            ..Usage::default()
+        }
+    }
+
+    #[test]
+    fn a_list_that_is_too_long_loses_its_quietest_entry_and_says_so() {
+        let full = entering(1..=MAX_ENTERING as u64);
+        assert_eq!(full.clone().bounded(), full);
+        let cut = entering(0..=MAX_ENTERING as u64).bounded();
+        assert_eq!(cut.entering.len(), MAX_ENTERING);
+        assert!(cut.entering.iter().all(|it| it.rate.milli_calls_s > 0));
+        assert!(!cut.counts_traffic);
+    }
+
+    #[test]
+    fn refusals_and_peers_are_bounded_and_an_unknown_cause_is_accepted() {
+        let refused =
+            serde_json::json!({ "service": "a/b/c", "cause": "new", "milli_packets_s": u64::MAX });
+        let peer = serde_json::json!({ "cluster": "fog", "bytes_s": u64::MAX });
+        let usage =
+            serde_json::json!({ "refused": vec![refused; 2_000], "peers": vec![peer; 2_000] });
+        let usage = serde_json::from_value::<Usage>(usage).unwrap().bounded();
+        assert_eq!(usage.rows(), MAX_REFUSED + MAX_PEERS);
+        assert_eq!(usage.refused[0].cause, RefusalCause::Other);
+        assert_eq!(usage.refused[0].milli_packets_s, MAX_MILLI_CALLS_S);
+        assert_eq!(usage.peers[0].bytes_s, MAX_BYTES_S);
+    }
+
+    #[test]
+    fn an_absurd_rate_is_cut_to_the_limit() {
+        let rate = entering([u64::MAX]).bounded().entering[0].rate;
+        assert_eq!(
+            (rate.milli_calls_s, rate.bytes_s),
+            (MAX_MILLI_CALLS_S, MAX_BYTES_S)
+        );
+    }
+}

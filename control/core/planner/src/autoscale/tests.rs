@@ -1,0 +1,191 @@
+use control_model::report::Phase;
+
+use super::*;
+use crate::{
+    measured::fixture::{Reports, inventory, of_shop, plain_shop, shop},
+    world::World,
+};
+
+const STEP_MS: u64 = 5_000;
+const DAY_MS: u64 = 86_400_000;
+
+/// An autoscaler whose commands go through the log of a world.
+struct Bench {
+    world: World,
+    autoscaler: Autoscaler,
+    demands: Demands,
+}
+
+impl Bench {
+    fn new(mut world: World) -> Self {
+        world.step_ms = STEP_MS;
+        Self {
+            world,
+            autoscaler: Autoscaler::default(),
+            demands: Demands::default(),
+        }
+    }
+
+    fn run(&mut self, steps: usize, reports: impl Fn(&Inventory) -> Reports) -> Decisions {
+        let mut last = Decisions::default();
+        for _ in 0..steps {
+            let inventory = inventory(&self.world);
+            self.demands = self
+                .demands
+                .next(&inventory, &reports(&inventory).read(&inventory));
+            last = self
+                .autoscaler
+                .step(&inventory, &self.demands, at(self.world.now_ms));
+            for command in &last.commands {
+                self.world.one(command.clone()).unwrap();
+            }
+            self.world.step();
+        }
+        last
+    }
+
+    fn replicas(&self) -> u32 {
+        self.world.kb.goal(&of_shop("front")).unwrap().replicas
+    }
+}
+
+fn at(ms: u64) -> Now {
+    Now {
+        elapsed_ms: ms,
+        unix_ms: ms,
+    }
+}
+
+fn status(decisions: &Decisions) -> Status {
+    decisions.statuses[&of_shop("front")]
+}
+
+#[test]
+fn four_times_the_calls_add_a_replica_at_once_and_five_quiet_minutes_remove_it() {
+    let mut bench = Bench::new(plain_shop());
+    assert_eq!(
+        status(&bench.run(3, |_| Reports::calling(95))).reason,
+        Reason::OnTarget
+    );
+    bench.run(1, |_| Reports::calling(360));
+    assert_eq!(bench.replicas(), 3);
+    bench.run(10, |_| Reports::calling(360));
+    assert_eq!(bench.replicas(), 4);
+    assert_eq!(
+        status(&bench.run(59, |_| Reports::calling(80))).reason,
+        Reason::Stabilising
+    );
+    assert_eq!(bench.replicas(), 4);
+    bench.run(10, |_| Reports::calling(80));
+    assert_eq!(bench.replicas(), 1);
+}
+
+#[test]
+fn the_cpu_of_replicas_that_start_does_not_order_more() {
+    let mut bench = Bench::new(shop("{ max: 8, cpu: 50% }"));
+    let busy = |inventory: &Inventory| Reports::idle().cpu(inventory, "cloud", "front", 500);
+    assert_eq!(status(&bench.run(1, busy)).load_percent, Some(200));
+    bench.run(2, busy);
+    assert_eq!(bench.replicas(), 2);
+}
+
+#[test]
+fn silence_never_scales_down() {
+    for target in ["cpu: 50%", "callsPerInstance: 100"] {
+        let mut world = shop(&format!("{{ max: 8, {target} }}"));
+        let service = of_shop("front");
+        world
+            .one(Command::Scale {
+                service,
+                replicas: 3,
+            })
+            .unwrap();
+        let mut bench = Bench::new(world);
+        let last = status(&bench.run(70, |_| Reports(Vec::new())));
+        assert_eq!(
+            (last.desired, last.reason),
+            (3, Reason::MissingData),
+            "{target}"
+        );
+    }
+}
+
+#[test]
+fn scaling_down_does_not_leave_only_unready_instances() {
+    for (unready, want) in [
+        (0, (1, Reason::BelowTarget)),
+        (1, (2, Reason::BelowTarget)),
+        (2, (3, Reason::MissingData)),
+    ] {
+        let mut world = plain_shop();
+        let scale = Command::Scale {
+            service: of_shop("front"),
+            replicas: 3,
+        };
+        world.one(scale).unwrap();
+        world.run(20);
+        for number in 0..unready {
+            let slot = of_shop("front").slot(number);
+            for (_, binding) in world.kb.slots.get_mut(&slot).unwrap().iter_mut() {
+                Arc::make_mut(binding).phase = Phase::NotReady;
+            }
+        }
+        let inventory = inventory(&world);
+        let quiet = Reports::calling(10).demands(&inventory);
+        let mut autoscaler = Autoscaler::default();
+        for step in 0..60 {
+            autoscaler.step(&inventory, &quiet, at(step * STEP_MS));
+        }
+        let last = status(&autoscaler.step(&inventory, &quiet, at(60 * STEP_MS)));
+        assert_eq!((last.desired, last.reason), want, "{unready} unready");
+    }
+}
+
+#[test]
+fn a_service_that_its_owner_stopped_stays_stopped() {
+    let mut world = plain_shop();
+    let service = of_shop("front");
+    world
+        .one(Command::Scale {
+            service,
+            replicas: 0,
+        })
+        .unwrap();
+    let mut bench = Bench::new(world);
+    assert!(bench.run(2, |_| Reports::calling(500)).statuses.is_empty());
+    assert_eq!(bench.replicas(), 0);
+}
+
+#[test]
+fn a_service_that_is_overloaded_at_its_maximum_is_saturated() {
+    let mut bench = Bench::new(shop("{ max: 2, callsPerInstance: 100 }"));
+    let reports = Reports::calling(500);
+    let mut loads = reports.loads(&inventory(&bench.world));
+    for want in [None, Some(Saturation::MaxReplicas)] {
+        bench.run(1, |_| reports.clone()).mark_saturated(&mut loads);
+        assert_eq!(loads.services[&of_shop("front")].saturation, want);
+    }
+}
+
+#[test]
+fn a_new_leader_scales_ahead_of_the_pattern_that_the_last_one_learnt() {
+    let without_predict = inventory(&plain_shop());
+    let inventory = inventory(&shop("{ max: 8, callsPerInstance: 100, predict: true }"));
+    let [quiet, busy] = [50, 400].map(|calls| Reports::calling(calls).demands(&inventory));
+    let is_busy = |ms: u64| ms / 3_600_000 % 2 == 1;
+    let rush_ms = DAY_MS + 9 * 3_600_000;
+    let mut first = Autoscaler::default();
+    for ms in (0..rush_ms - 600_000).step_by(10_000) {
+        first.step(&inventory, if is_busy(ms) { &busy } else { &quiet }, at(ms));
+    }
+    let stored = serde_json::to_string(first.patterns()).unwrap();
+    let mut second = Autoscaler::resume(serde_json::from_str(&stored).unwrap());
+    let early = status(&second.step(&inventory, &quiet, at(rush_ms - LEAD_MS - STEP_MS)));
+    assert_eq!(early.desired, 1);
+    let ahead = status(&second.step(&inventory, &quiet, at(rush_ms - LEAD_MS)));
+    assert_eq!((ahead.desired, ahead.reason), (4, Reason::Forecast));
+    assert!(ahead.prediction.unwrap().score.wins);
+
+    second.step(&without_predict, &quiet, at(rush_ms));
+    assert_eq!(*second.patterns(), Patterns::default());
+}

@@ -1,0 +1,165 @@
+//! Explains each slot's cluster, and warns of the goals that it misses there.
+
+use std::{cell::LazyCell, collections::BTreeMap};
+
+use control_model::{
+    name::{AppName, Name, ServiceName, Slot},
+    placement::{Explanation, Reservation, Verdict},
+};
+use control_state::{
+    base::{KnowledgeBase, Service},
+    eligibility::{PlacementState, Unfit, View, place_of, stay},
+};
+
+pub use self::outlook::{Outlook, Verdicts};
+use crate::placement::{footprint, problem, rationale};
+
+mod outlook;
+
+/// Explains every slot of a service at `now_ms`; empty when there is no such service.
+#[must_use]
+pub fn explain(kb: &KnowledgeBase, service: &ServiceName, now_ms: u64) -> Vec<Explanation> {
+    let view = View::new(kb, now_ms);
+    explained(&view, &service.app(), [service.clone()], |_, evaluate| {
+        Some(evaluate())
+    })
+}
+
+/// One warning for each service of `app` with a placed slot that misses its links or its spread, as after an upgrade or a
+/// change of goals. Such a slot keeps running, and moves if it can. Another for each update that changes a volume's storage.
+#[must_use]
+pub fn breaches(kb: &KnowledgeBase, app: &AppName, now_ms: u64) -> Vec<String> {
+    let is = PlacementState::around(kb, now_ms, [app].into_iter());
+    breaches_in(&View::on_top_of(is, kb, now_ms), app)
+}
+
+fn breaches_in(view: &View<'_>, app: &AppName) -> Vec<String> {
+    let Some(state) = view.kb.applications.get(app) else {
+        return Vec::new();
+    };
+    let breach = |service: ServiceName| {
+        // Slots of one service in one cluster fare alike.
+        let slots = view.slots_of(&service).filter(|(_, it)| view.is_there(it));
+        let slots: BTreeMap<&Name, u32> = slots.map(|(instance, it)| (it, instance)).collect();
+        slots.into_iter().find_map(|(cluster, instance)| {
+            let slot = service.slot(instance);
+            let mut reasons: Vec<Unfit> = view.missing_policies(&slot).collect();
+            reasons.extend(view.spread(&slot, cluster, Reservation::Already));
+            reasons.extend(view.breaks(&slot, cluster));
+            view.latency(&slot, cluster, &mut reasons);
+            reasons.extend(view.bandwidth(&slot, cluster));
+            reasons.extend(view.over_budget(&slot, cluster));
+            reasons.extend(
+                view.goal(&slot)
+                    .and_then(|it| view.far_from_users(it, cluster)),
+            );
+            let reason = reasons.first()?;
+            Some(format!("{slot} in {cluster} misses a goal: {reason}"))
+        })
+    };
+    let services = state.spec.services.keys().map(|name| app.service(name));
+    services
+        .take_while(|_| !view.is_interrupted())
+        .flat_map(|name| [view.kb.storage_change(&name), breach(name)])
+        .flatten()
+        .collect()
+}
+
+/// A slot's completion, its wait for its data or for room, or its preemption.
+fn status(kb: &KnowledgeBase, slot: &Slot) -> Option<String> {
+    match kb.completion(slot) {
+        Some(it) => Some(format!("it has completed in {}: it {it}", it.cluster)),
+        None => {
+            let claim = crate::plan::claim(kb, slot);
+            let claim = claim
+                .map(|it| format!("it starts in {it} once other instances have freed capacity"));
+            let preemption = || kb.preemption(slot).map(ToString::to_string);
+            kb.data_wait(slot).or(claim).or_else(preemption)
+        }
+    }
+}
+
+/// Explains the slots of some services of `app`. `verdicts` decides for each slot whether to evaluate the clusters.
+fn explained(
+    view: &View<'_>,
+    app: &AppName,
+    services: impl IntoIterator<Item = ServiceName>,
+    mut verdicts: impl FnMut(&Explanation, &dyn Fn() -> Verdicts) -> Option<Verdicts>,
+) -> Vec<Explanation> {
+    let (kb, now_ms) = (view.kb, view.now_ms);
+    let problem = LazyCell::new(|| problem::Problem::of(view, app));
+    let layout = LazyCell::new(|| problem.layout());
+    let mut all = Vec::new();
+    for service in services {
+        let (Some(goal), Some(state)) = (kb.goal(&service), kb.services.get(&service)) else {
+            continue;
+        };
+        all.extend((0..goal.replicas).map(|instance| {
+            let slot = service.slot(instance);
+            let bound = place_of(kb, &slot);
+            let mut it = Explanation {
+                status: status(kb, &slot),
+                stay: stay(kb, &slot).filter(|_| bound.is_some()),
+                decision: state.decisions.get(&instance).cloned(),
+                now: BTreeMap::new(),
+                is_skipped: false,
+                footprints: BTreeMap::new(),
+                rationale: None,
+                bound: bound.cloned(),
+                slot,
+            };
+            let is_outdated = kb
+                .live(&it.slot)
+                .is_some_and(|(_, live)| live.template != state.template);
+            let now = verdicts(&it, &|| {
+                with_end(layout.verdicts(view, &it.slot), state, now_ms)
+            });
+            it.is_skipped = now.is_none();
+            if is_outdated
+                && !it.is_skipped
+                && it.status.is_none()
+                && kb.migrating(&it.slot).is_none()
+            {
+                let delay = crate::plan::update_delay(kb, view, &it.slot, now_ms);
+                it.status = delay.map(|delay| format!("its update waits: {delay}"));
+            }
+            if !it.is_skipped && it.status.is_none() {
+                let obstacle = crate::plan::drain_obstacle(kb, view, &it.slot);
+                it.status = obstacle.map(|why| format!("its node is drained, and {why}"));
+            }
+            it.now = now.unwrap_or_default();
+            it
+        }));
+    }
+    if !kb.clusters.is_empty() {
+        footprint::fill(&layout, &mut all);
+        let waits = LazyCell::new(|| crate::plan::Waits::of(kb, app, now_ms));
+        rationale::fill(&layout, app, &mut all, |slot, prospect| {
+            waits.obstacle(slot, prospect)
+        });
+    }
+    for it in &mut all {
+        if let Some(completion) = kb.completion(&it.slot) {
+            (it.bound, it.stay, it.rationale) = (Some(completion.cluster.clone()), None, None);
+        }
+    }
+    all
+}
+
+/// Adds the retry time to a cluster's refusal.
+fn with_end(
+    mut verdicts: BTreeMap<Name, Verdict>,
+    service: &Service,
+    now_ms: u64,
+) -> BTreeMap<Name, Verdict> {
+    for (cluster, refused) in &service.refused_by {
+        let left_ms = refused.until_ms.map(|until| until.saturating_sub(now_ms));
+        if let Some(left_ms @ 1..) = left_ms
+            && let Some(Verdict::Refused(reasons)) = verdicts.get_mut(cluster)
+        {
+            let seconds = left_ms.div_ceil(1_000);
+            reasons.push(format!("it is retried in that cluster in {seconds} s"));
+        }
+    }
+    verdicts
+}

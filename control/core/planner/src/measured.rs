@@ -1,0 +1,35 @@
+//! Measured traffic and CPU use, as input for placement.
+//!
+//! ```text
+//!  Usage of each cluster --validate--> Readings --+-- Smoother --> Measurements    for the planner; rarely change
+//!                            ^                    '-- Demands ---> Loads           for the autoscaler, and for users
+//!  KnowledgeBase --> Inventory
+//! ```
+//!
+//! None of this is in the log, and applying a command never reads it. The leader takes one step per
+//! [`usage::INTERVAL`](control_model::usage::INTERVAL).
+
+pub(crate) use self::{
+    demand::Demand,
+    inventory::{Health, Instance, Prices},
+};
+pub use self::{
+    demand::Demands,
+    inventory::Inventory,
+    load::{CallHistory, LinkLoad, Loads, Saturation, ServiceLoad},
+    network::NetworkLoad,
+    readings::Readings,
+    smoother::Smoother,
+};
+
+mod demand;
+#[cfg(test)]
+pub(crate) mod fixture;
+mod gauge;
+mod inventory;
+mod load;
+mod network;
+mod readings;
+mod smoother;
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,183 @@
+//! Hysteresis: a figure that follows lasting changes and ignores noise and spikes.
+//!
+//! Samples are averaged in blocks of 30 s. The figure changes when three blocks in a row are all more than twice or all
+//! less than half of it, and then takes their median. Noise of 30 % spans a factor of 1.86 and rounding adds 5 %, so it
+//! stays in that band. A spike of 30 s touches two blocks at most.
+
+use control_model::usage::{INTERVAL, Rate};
+
+const SAMPLES_PER_MINUTE: u64 = 60 / INTERVAL.as_secs();
+const BLOCK_SAMPLES: u64 = SAMPLES_PER_MINUTE / 2;
+const BLOCKS: usize = 3;
+/// Samples after which a link that has never carried anything counts as idle.
+const IDLE_SAMPLES: u64 = 60 * SAMPLES_PER_MINUTE;
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Kind {
+    /// The samples behind the first figure.
+    first_samples: u64,
+    /// Widens the band, so that figures near zero are calm too.
+    slack: u64,
+}
+
+const MILLI_CALLS: Kind = Kind {
+    first_samples: SAMPLES_PER_MINUTE,
+    slack: 500,
+};
+const BYTES: Kind = Kind {
+    first_samples: SAMPLES_PER_MINUTE,
+    slack: 2_000,
+};
+/// A new service often idles before its users arrive, so its request holds for ten minutes.
+pub(super) const CPU_MILLI: Kind = Kind {
+    first_samples: 10 * SAMPLES_PER_MINUTE,
+    slack: 10,
+};
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct Gauge {
+    pub(super) figure: Option<u64>,
+    sum: u64,
+    samples: u64,
+    /// The means of the latest blocks, all on one side of the band.
+    outliers: Vec<u64>,
+}
+
+impl Gauge {
+    pub(super) fn at(figure: u64) -> Self {
+        Self {
+            figure: Some(figure),
+            ..Self::default()
+        }
+    }
+
+    pub(super) fn push(&mut self, sample: u64, kind: Kind) {
+        self.sum = self.sum.saturating_add(sample);
+        self.samples += 1;
+        if self.samples < self.figure.map_or(kind.first_samples, |_| BLOCK_SAMPLES) {
+            return;
+        }
+        let mean = self.sum / self.samples;
+        (self.sum, self.samples) = (0, 0);
+        let Some(figure) = self.figure else {
+            self.figure = Some(rounded(mean));
+            return;
+        };
+        if mean.max(figure)
+            <= mean
+                .min(figure)
+                .saturating_mul(2)
+                .saturating_add(kind.slack)
+        {
+            return self.outliers.clear();
+        }
+        self.outliers.retain(|it| (*it > figure) == (mean > figure));
+        self.outliers.push(mean);
+        if self.outliers.len() == BLOCKS {
+            self.outliers.sort_unstable();
+            self.figure = Some(rounded(self.outliers[BLOCKS / 2]));
+            self.outliers.clear();
+        }
+    }
+}
+
+/// Rounds to two significant digits.
+fn rounded(value: u64) -> u64 {
+    let unit = 10_u64.pow(value.max(1).ilog10().saturating_sub(1));
+    value.saturating_add(unit / 2) / unit * unit
+}
+
+/// The gauges of one flow of calls. They start with its first traffic.
+#[derive(Clone, Debug, Default)]
+pub(super) struct RateGauge {
+    calls: Gauge,
+    bytes: Gauge,
+    idle_samples: u64,
+}
+
+impl RateGauge {
+    pub(super) fn at(rate: Rate) -> Self {
+        Self {
+            calls: Gauge::at(rate.milli_calls_s),
+            bytes: Gauge::at(rate.bytes_s),
+            idle_samples: 0,
+        }
+    }
+
+    pub(super) fn figure(&self) -> Option<Rate> {
+        Some(Rate {
+            milli_calls_s: self.calls.figure?,
+            bytes_s: self.bytes.figure?,
+        })
+    }
+
+    pub(super) fn push(&mut self, rate: Rate) {
+        let has_started = self.calls.figure.is_some() || self.calls.samples > 0;
+        if has_started || rate != Rate::default() {
+            self.calls.push(rate.milli_calls_s, MILLI_CALLS);
+            self.bytes.push(rate.bytes_s, BYTES);
+            return;
+        }
+        self.idle_samples += 1;
+        if self.idle_samples == IDLE_SAMPLES {
+            *self = Self::at(rate);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::{collection::vec, prelude::*};
+
+    use super::*;
+
+    fn fed(mut gauge: Gauge, samples: impl IntoIterator<Item = u64>) -> Gauge {
+        for sample in samples {
+            gauge.push(sample, MILLI_CALLS);
+        }
+        gauge
+    }
+
+    #[test]
+    fn figures_have_two_significant_digits() {
+        let cases = [(0, 0), (99, 99), (104, 100), (105, 110), (199_499, 200_000)];
+        for (value, want) in cases {
+            assert_eq!(rounded(value), want, "{value}");
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn noise_of_30_percent_changes_nothing_however_slow_it_is(
+            level in 1..10_000_000_u64,
+            runs in vec((prop_oneof![Just(70), Just(130), 70..=130_u64], 1..40_usize), 1..30),
+        ) {
+            let (mut gauge, mut first) = (Gauge::default(), None);
+            for (percent, length) in runs {
+                for _ in 0..length {
+                    gauge.push(level * percent / 100, MILLI_CALLS);
+                    first = first.or(gauge.figure);
+                    prop_assert_eq!(gauge.figure, first);
+                }
+            }
+        }
+
+        #[test]
+        fn a_lasting_change_shows_within_two_minutes(
+            phase in 0..12_usize,
+            after in prop_oneof![0..30_000_u64, 300_000..100_000_000_u64],
+        ) {
+            let gauge = fed(Gauge::at(100_000), vec![100_000; phase]);
+            prop_assert_eq!(fed(gauge, [after; 24]).figure, Some(rounded(after)));
+        }
+
+        #[test]
+        fn a_spike_of_30_seconds_changes_nothing(phase in 0..12_usize, spike: u64) {
+            let mut gauge = fed(Gauge::at(100_000), vec![100_000; phase]);
+            for sample in [spike; 6].into_iter().chain([100_000; 24]) {
+                gauge.push(sample, MILLI_CALLS);
+                prop_assert_eq!(gauge.figure, Some(100_000));
+            }
+        }
+    }
+}

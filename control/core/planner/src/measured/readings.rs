@@ -1,0 +1,146 @@
+//! The clusters' latest reports, validated and added up.
+//!
+//! A cluster speaks only of its own instances, and of calls that a link, a grant or a published port allows there.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use control_model::{
+    goal::PolicyName,
+    name::{Name, ServiceName},
+    usage::{Rate, Usage},
+};
+
+use super::inventory::{Health, Inventory};
+
+#[derive(Debug, Default)]
+pub struct Readings {
+    /// Every declared link that may carry calls, by caller and callee.
+    pub(super) links: BTreeMap<ServiceName, BTreeMap<ServiceName, LinkReading>>,
+    /// By service and cluster; an entrance without traffic has a rate of zero.
+    pub(super) entering: BTreeMap<ServiceName, BTreeMap<Name, Rate>>,
+    /// The use of ready instances by epoch, which is unique in the mesh.
+    pub(super) cpu_milli: BTreeMap<u64, u64>,
+    /// The clusters whose report holds all of their traffic.
+    counting: BTreeSet<Name>,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct LinkReading {
+    pub(super) by_policy: BTreeMap<PolicyName, Rate>,
+    /// The clusters with an instance of the caller.
+    pub(super) clusters: BTreeSet<Name>,
+    /// True if any of the traffic went to the callee's own VIPs, and not to those of a group.
+    pub(super) is_called: bool,
+}
+
+impl LinkReading {
+    pub(super) fn total(&self) -> Rate {
+        let mut total = Rate::default();
+        for rate in self.by_policy.values() {
+            total += *rate;
+        }
+        total
+    }
+}
+
+impl Readings {
+    /// Adds up the current report of each cluster that has one. The reports must be [bounded](Usage::bounded).
+    #[must_use]
+    pub fn of<'a>(
+        inventory: &Inventory,
+        reports: impl IntoIterator<Item = (&'a Name, &'a Usage)>,
+    ) -> Self {
+        let mut readings = Self::default();
+        for (from, link) in inventory.links() {
+            let (to, namespace) = (&link.to, &from.namespace);
+            if to.namespace == *namespace || inventory.is_granted(to, namespace) {
+                let reading = LinkReading {
+                    by_policy: BTreeMap::new(),
+                    is_called: false,
+                    clusters: inventory.clusters_of(&from).cloned().collect(),
+                };
+                let links = readings.links.entry(from).or_default();
+                links.insert(to.clone(), reading);
+            }
+        }
+        let mut ready = BTreeMap::new();
+        for (service, _) in inventory.services() {
+            let instances = inventory.instances(&service).iter();
+            let instances = instances.filter(|it| it.health == Health::Ready);
+            ready.extend(instances.map(|it| (it.epoch, &it.cluster)));
+            let entrances = inventory.entrances(&service);
+            if !entrances.is_empty() {
+                for reached in inventory.members(&service).chain([service.clone()]) {
+                    let idle = entrances.iter().map(|it| (it.clone(), Rate::default()));
+                    readings.entering.entry(reached).or_default().extend(idle);
+                }
+            }
+        }
+        for (cluster, usage) in reports {
+            if !inventory.reachable.contains(cluster) {
+                continue;
+            }
+            readings.add_traffic(inventory, cluster, usage);
+            let instances = usage.instances.iter();
+            let own = instances.filter(|it| ready.get(&it.id.epoch) == Some(&cluster));
+            let own = own.map(|it| (it.id.epoch, it.cpu_milli));
+            readings.cpu_milli.extend(own);
+        }
+        readings
+    }
+
+    fn add_traffic(&mut self, inventory: &Inventory, cluster: &Name, usage: &Usage) {
+        if usage.counts_traffic {
+            self.counting.insert(cluster.clone());
+        }
+        for row in &usage.links {
+            let links = self.links.get_mut(&row.from);
+            match links.and_then(|links| links.get_mut(&row.to)) {
+                Some(link) if link.clusters.contains(cluster) => {
+                    *link.by_policy.entry(row.policy).or_default() += row.rate;
+                    link.is_called = true;
+                    for (member, rate) in inventory.shares(&row.to, row.rate) {
+                        let links = self.links.get_mut(&row.from);
+                        if let Some(link) = links.and_then(|it| it.get_mut(&member)) {
+                            *link.by_policy.entry(row.policy).or_default() += rate;
+                        }
+                    }
+                }
+                // An instance of a granted namespace needs no link.
+                None if inventory.is_granted(&row.to, &row.from.namespace) => {
+                    self.enter(inventory, &row.to, cluster, row.rate);
+                }
+                _ => {}
+            }
+        }
+        for row in &usage.entering {
+            self.enter(inventory, &row.service, cluster, row.rate);
+        }
+    }
+
+    fn enter(&mut self, inventory: &Inventory, service: &ServiceName, cluster: &Name, rate: Rate) {
+        let entrances = self.entering.get_mut(service);
+        if let Some(total) = entrances.and_then(|it| it.get_mut(cluster)) {
+            *total += rate;
+            for (member, rate) in inventory.shares(service, rate) {
+                let entrances = self.entering.entry(member).or_default();
+                *entrances.entry(cluster.clone()).or_default() += rate;
+            }
+        }
+    }
+
+    pub(super) fn counts(&self, cluster: &Name) -> bool {
+        self.counting.contains(cluster)
+    }
+
+    /// A link's reading, if its caller has instances and all of their clusters count.
+    pub(super) fn complete_link(
+        &self,
+        from: &ServiceName,
+        to: &ServiceName,
+    ) -> Option<&LinkReading> {
+        let link = self.links.get(from)?.get(to)?;
+        let is_counted = link.clusters.iter().all(|cluster| self.counts(cluster));
+        (is_counted && !link.clusters.is_empty()).then_some(link)
+    }
+}

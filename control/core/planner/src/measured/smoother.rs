@@ -1,0 +1,197 @@
+//! Turns a series of readings into [`Measurements`].
+//!
+//! A figure stays as it is while its readings are incomplete, and goes when its link or service does.
+
+use std::{collections::BTreeMap, mem, sync::Arc};
+
+use control_model::{
+    goal::PolicyName,
+    name::{AppName, Name, ServiceName},
+    placement::{AppMeasurements, MeasuredLink, Measurements},
+    usage::Rate,
+};
+
+use super::{
+    gauge::{CPU_MILLI, Gauge, RateGauge},
+    inventory::Inventory,
+    readings::{LinkReading, Readings},
+};
+
+/// The samples over which the policies' shares are averaged: a minute.
+const POLICY_SAMPLES: u64 = 12;
+
+#[derive(Debug, Default)]
+pub struct Smoother {
+    links: BTreeMap<(ServiceName, ServiceName), LinkGauge>,
+    entering: BTreeMap<(ServiceName, Name), RateGauge>,
+    cpu: BTreeMap<ServiceName, Gauge>,
+    measurements: Arc<Measurements>,
+}
+
+#[derive(Debug, Default)]
+struct LinkGauge {
+    rate: RateGauge,
+    policy: Option<PolicyName>,
+    /// Decaying sums of calls.
+    shares: BTreeMap<PolicyName, u64>,
+}
+
+impl LinkGauge {
+    fn push(&mut self, reading: &LinkReading) {
+        self.rate.push(reading.total());
+        for share in self.shares.values_mut() {
+            *share -= share.div_ceil(POLICY_SAMPLES);
+        }
+        for (policy, rate) in &reading.by_policy {
+            let share = self.shares.entry(*policy).or_default();
+            // A stream without calls still shows its policy.
+            *share = share.saturating_add(rate.milli_calls_s.max(1));
+        }
+        let share_of = |policy: PolicyName| self.shares.get(&policy).copied();
+        let held = self.policy.and_then(share_of).unwrap_or(0);
+        let busiest = self.shares.iter().max_by_key(|(_, share)| **share);
+        if let Some((policy, _)) = busiest.filter(|(_, share)| **share > held.saturating_mul(2)) {
+            self.policy = Some(*policy);
+        }
+    }
+}
+
+impl Smoother {
+    /// Goes on from an earlier leader's figures, which change only as its own would have.
+    #[must_use]
+    pub fn resume(measurements: Arc<Measurements>) -> Self {
+        let mut smoother = Self::default();
+        for (app, measured) in &measurements.applications {
+            for (from, links) in &measured.links {
+                for (to, link) in links {
+                    let gauge = LinkGauge {
+                        rate: RateGauge::at(link.rate),
+                        policy: Some(link.policy),
+                        shares: [(
+                            link.policy,
+                            link.rate.milli_calls_s.saturating_mul(POLICY_SAMPLES),
+                        )]
+                        .into(),
+                    };
+                    smoother
+                        .links
+                        .insert((app.service(from), to.clone()), gauge);
+                }
+            }
+            for (service, clusters) in &measured.entering {
+                for (cluster, rate) in clusters {
+                    let key = (app.service(service), cluster.clone());
+                    smoother.entering.insert(key, RateGauge::at(*rate));
+                }
+            }
+            for (service, milli) in &measured.cpu_milli {
+                smoother.cpu.insert(app.service(service), Gauge::at(*milli));
+            }
+        }
+        smoother.measurements = measurements;
+        smoother
+    }
+
+    /// Takes one interval's readings. The result is the same `Arc` as long as no figure changes.
+    pub fn step(&mut self, inventory: &Inventory, readings: &Readings) -> Arc<Measurements> {
+        let mut figures = BTreeMap::new();
+        self.step_links(inventory, readings, &mut figures);
+        self.step_entering(inventory, readings, &mut figures);
+        self.step_cpu(inventory, readings, &mut figures);
+        let known = &self.measurements.applications;
+        let applications = figures.into_iter().map(|(app, new)| {
+            let same = known.get(&app).filter(|old| ***old == new).cloned();
+            (app, same.unwrap_or_else(|| Arc::new(new)))
+        });
+        let applications: BTreeMap<_, _> = applications.collect();
+        if applications != *known {
+            self.measurements = Arc::new(Measurements { applications });
+        }
+        self.measurements.clone()
+    }
+
+    fn step_links(
+        &mut self,
+        inventory: &Inventory,
+        readings: &Readings,
+        figures: &mut BTreeMap<AppName, AppMeasurements>,
+    ) {
+        let mut known = mem::take(&mut self.links);
+        for (from, link) in inventory.links() {
+            let key = (from.clone(), link.to.clone());
+            if self.links.contains_key(&key) {
+                continue;
+            }
+            let mut gauge = known.remove(&key).unwrap_or_default();
+            let reading = readings.complete_link(&from, &link.to);
+            if let Some(reading) = reading.filter(|_| !inventory.is_down(&link.to)) {
+                gauge.push(reading);
+            }
+            let offered = || inventory.goal(&link.to)?.policies.first().copied();
+            if let Some(rate) = gauge.rate.figure()
+                && let Some(policy) = gauge.policy.or(link.policy).or_else(offered)
+            {
+                let links = &mut figures.entry(from.app()).or_default().links;
+                let links = links.entry(link.from.clone()).or_default();
+                links.insert(link.to.clone(), MeasuredLink { rate, policy });
+            }
+            self.links.insert(key, gauge);
+        }
+    }
+
+    fn step_entering(
+        &mut self,
+        inventory: &Inventory,
+        readings: &Readings,
+        figures: &mut BTreeMap<AppName, AppMeasurements>,
+    ) {
+        let mut known = mem::take(&mut self.entering);
+        for (service, entrances) in &readings.entering {
+            let is_up = !inventory.is_down(service);
+            let declared = inventory
+                .goal(service)
+                .map_or(&[][..], |goal| &goal.ingress);
+            for (cluster, rate) in entrances {
+                let key = (service.clone(), cluster.clone());
+                let mut gauge = known.remove(&key).unwrap_or_default();
+                if is_up && readings.counts(cluster) {
+                    gauge.push(*rate);
+                }
+                // A rate of zero matters only where it replaces a declared one.
+                let is_declared = declared.iter().any(|it| it.cluster == *cluster);
+                if let Some(rate) = gauge
+                    .figure()
+                    .filter(|it| is_declared || *it != Rate::default())
+                {
+                    let entering = &mut figures.entry(service.app()).or_default().entering;
+                    let entering = entering.entry(service.service.clone()).or_default();
+                    entering.insert(cluster.clone(), rate);
+                }
+                self.entering.insert(key, gauge);
+            }
+        }
+    }
+
+    fn step_cpu(
+        &mut self,
+        inventory: &Inventory,
+        readings: &Readings,
+        figures: &mut BTreeMap<AppName, AppMeasurements>,
+    ) {
+        let mut known = mem::take(&mut self.cpu);
+        for (service, _) in inventory.services() {
+            let mut gauge = known.remove(&service).unwrap_or_default();
+            let instances = inventory.instances(&service).iter();
+            let used = instances.filter_map(|it| readings.cpu_milli.get(&it.epoch));
+            let (sum, count) = used.fold((0_u64, 0), |(sum, count), it| (sum + it, count + 1));
+            if let Some(mean) = sum.checked_div(count) {
+                gauge.push(mean, CPU_MILLI);
+            }
+            if let Some(milli) = gauge.figure {
+                let cpu_milli = &mut figures.entry(service.app()).or_default().cpu_milli;
+                cpu_milli.insert(service.service.clone(), milli);
+            }
+            self.cpu.insert(service, gauge);
+        }
+    }
+}

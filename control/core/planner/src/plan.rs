@@ -1,0 +1,292 @@
+//! The leader's control loop as one pure function from state to commands.
+//!
+//! Proposing again what is already in flight changes nothing: every command names the session, generation or
+//! epoch that was seen, and the Knowledge Base refuses it when that has passed.
+//!
+//! [`plan`] decides for all applications at once. The leader uses a [`Planner`], which does the same in parts, puts
+//! failover first, and makes room for slots that fit nowhere.
+
+use control_model::{
+    name::{Name, Slot},
+    placement::{Measurements, Reservation},
+};
+use control_state::{
+    base::{Binding, ClusterState, KnowledgeBase, LAST},
+    command::{Command, Reason, Refusal, StartMigration},
+    eligibility::View,
+    migration::{self, Event, Migration, State},
+    update::{Hold, Pace, Way},
+};
+
+pub(crate) use self::wants::Waits;
+pub use self::{
+    backlog::lost_slots,
+    batch::{Draft, Part},
+    cache::PlanCache,
+    evictions::drain_obstacle,
+    lookahead::{Lookahead, Unsettled},
+    planner::{Planner, Step},
+    preview::{preview, preview_measured},
+    reservations::claim,
+    updates::{Delay, update_delay},
+};
+use self::{
+    backlog::{Limits, PlanBacklog},
+    wants::{drained_since, start_limit_ms},
+};
+
+mod backlog;
+mod batch;
+mod cache;
+mod company;
+mod evictions;
+mod faults;
+mod lookahead;
+mod moves;
+mod planner;
+mod preview;
+mod rescue;
+mod reservations;
+#[cfg(test)]
+mod tests;
+mod updates;
+mod wants;
+mod widening;
+
+/// The planner's settings.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Inputs {
+    pub failover: Failover,
+    pub optimisation: Optimisation,
+    pub partitions: Partitions,
+    /// An instance that is not ready for this long is bound elsewhere.
+    pub not_ready_ms: u64,
+    /// An instance that has not started within this time is bound elsewhere. Once it runs, it has [`STARTING_MS`].
+    pub start_ms: u64,
+    /// The limit on concurrent migrations per application.
+    pub moves: usize,
+    /// A slot stays at least this long where it was bound, unless it must leave or its goals change.
+    pub rest_ms: u64,
+    /// The same after an optimising move, so that its neighbours follow it and not the reverse.
+    pub moved_rest_ms: u64,
+}
+
+impl Default for Inputs {
+    fn default() -> Self {
+        Self {
+            failover: Failover::Run,
+            optimisation: Optimisation::Run,
+            partitions: Partitions::Derived,
+            not_ready_ms: 10_000,
+            start_ms: 60_000,
+            moves: 2,
+            rest_ms: 120_000,
+            moved_rest_ms: 3_600_000,
+        }
+    }
+}
+
+/// Whether lost clusters' instances are bound elsewhere.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Failover {
+    Run,
+    /// Too many clusters vanished at once. Their instances are bound elsewhere only if an operator drains them, and
+    /// stay if they return.
+    Paused,
+}
+
+/// True if slots move only because another cluster serves their goals better.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Optimisation {
+    Run,
+    /// A new leader does not know the measurements yet.
+    Paused,
+}
+
+/// True if an application without a `partition` gets one in a large mesh.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Partitions {
+    Derived,
+    /// It is searched among all clusters, for comparison.
+    Off,
+}
+
+/// Back-off after a rolled-back move, unless its inputs change.
+const COOL_DOWN_MS: u64 = 600_000;
+
+/// The time for a running instance to become ready. Database recovery or loading a model takes minutes, and would start
+/// over elsewhere.
+pub const STARTING_MS: u64 = 600_000;
+
+/// The commands to propose at `now_ms` (the proposer's time, as in [`control_state::command::Batch`]).
+#[must_use]
+pub fn plan(kb: &KnowledgeBase, inputs: &Inputs, now_ms: u64) -> Vec<Command> {
+    let now_ms = now_ms.max(kb.log_time_ms).min(LAST);
+    let mut commands = follow_up(kb, inputs, now_ms);
+    let all = PlanBacklog::scan(
+        (kb, inputs, now_ms),
+        (&PlanCache::default(), &Measurements::default()),
+        None,
+        Limits::NONE,
+    );
+    // A view is expensive, so build it only if some application needs placement.
+    if !all.wants.is_empty() {
+        commands.extend(
+            all.place(View::new(kb, now_ms), (kb, inputs), || false)
+                .commands,
+        );
+    }
+    commands
+}
+
+/// Advances migrations and claims, and ends drains and updates, in time proportional to their number.
+#[must_use]
+pub fn follow_up(kb: &KnowledgeBase, inputs: &Inputs, now_ms: u64) -> Vec<Command> {
+    let now_ms = now_ms.max(kb.log_time_ms).min(LAST);
+    let mut commands = advance(kb, inputs, now_ms);
+    commands.extend(updates::verdicts(kb, inputs, now_ms));
+    commands.extend(end_drains(kb, now_ms));
+    commands.extend(reservations::advance(kb, now_ms));
+    commands
+}
+
+/// The next events of the running migrations.
+fn advance(kb: &KnowledgeBase, inputs: &Inputs, now_ms: u64) -> Vec<Command> {
+    let running = kb.migrations.iter().filter(|(_, m)| m.state.is_running());
+    running
+        .filter_map(|(slot, migration)| {
+            let event = match migration::observe(kb, slot, migration, now_ms) {
+                Some(Event::TargetReady) => company::event(kb, slot, migration, now_ms),
+                Some(Event::Drained) => updates::release_source(kb, slot, migration, now_ms),
+                None if is_late(kb, inputs, slot, migration, now_ms) => Some(Event::TargetFailed),
+                event => event,
+            }?;
+            Some(Command::AdvanceMigration {
+                slot: slot.clone(),
+                target: migration.target,
+                event,
+            })
+        })
+        .collect()
+}
+
+/// Whether a migration's target has missed its readiness deadline.
+fn is_late(
+    kb: &KnowledgeBase,
+    inputs: &Inputs,
+    slot: &Slot,
+    migration: &Migration,
+    now_ms: u64,
+) -> bool {
+    let bindings = kb.slots.get(slot);
+    let target = bindings.and_then(|bindings| bindings.get(&migration.target));
+    let limit_ms = target.map_or(inputs.start_ms, |target| start_limit_ms(inputs, target));
+    let pulled_ms = target.map_or(0, |target| kb.pulled_ms(target, now_ms));
+    migration.state == State::Starting
+        && now_ms.saturating_sub(migration.state_since_ms) >= limit_ms.saturating_add(pulled_ms)
+}
+
+/// True if a starting instance has used up the time that it has by default.
+#[must_use]
+pub fn is_start_overdue(kb: &KnowledgeBase, binding: &Binding, now_ms: u64) -> bool {
+    let age_ms = now_ms.saturating_sub(kb.phase_clock_ms(binding, now_ms));
+    age_ms >= start_limit_ms(&Inputs::default(), binding)
+}
+
+/// Draining bindings outside migrations that may stop.
+fn end_drains(kb: &KnowledgeBase, now_ms: u64) -> Vec<Command> {
+    let mut commands = Vec::new();
+    let index = kb.index();
+    let slots = index
+        .draining()
+        .flat_map(|service| kb.slots.range(service.slots()));
+    for (slot, bindings) in slots {
+        if kb.migrating(slot).is_some() {
+            continue;
+        }
+        for (epoch, binding) in bindings {
+            if migration::may_stop(kb, (slot, *epoch), binding, now_ms) {
+                commands.push(Command::Unbind {
+                    slot: slot.clone(),
+                    epoch: *epoch,
+                });
+            }
+        }
+    }
+    commands
+}
+
+/// Whether a lost cluster's instances are bound elsewhere. Draining it after the loss confirms that it is really gone.
+#[must_use]
+pub fn is_given_up(kb: &KnowledgeBase, failover: Failover, cluster: &Name) -> bool {
+    let lost_ms = kb.clusters.get(cluster).map(|it| match it.state {
+        ClusterState::Lost { since_ms } => since_ms,
+        ClusterState::Ready => LAST,
+    });
+    failover == Failover::Run || drained_since(kb, cluster) > lost_ms
+}
+
+/// The command by which a user moves a slot to `to`; refused where that cluster cannot take it.
+pub fn request_move(
+    kb: &KnowledgeBase,
+    slot: &Slot,
+    to: &Name,
+    now_ms: u64,
+) -> Result<Command, Refusal> {
+    let unknown = || Refusal::UnknownService(slot.service.clone());
+    let app = kb
+        .applications
+        .get(&slot.service.app())
+        .ok_or_else(unknown)?;
+    let goal = kb.goal(&slot.service).ok_or_else(unknown)?;
+    let cluster = kb
+        .clusters
+        .get(to)
+        .ok_or_else(|| Refusal::UnknownCluster(to.clone()))?;
+    if slot.instance >= goal.replicas {
+        return Err(Refusal::UnknownSlot {
+            slot: slot.clone(),
+            replicas: goal.replicas,
+        });
+    }
+    if kb.migrating(slot).is_some() {
+        return Err(Refusal::Migrating(slot.clone()));
+    }
+    let Some((source, _)) = kb.live(slot) else {
+        return Err(Refusal::WrongEvent {
+            slot: slot.clone(),
+            problem: "is not bound yet: see weft explain".to_owned(),
+        });
+    };
+    let reasons = View::new(kb, now_ms).refusals(slot, to, Reservation::New);
+    let way = Pace::of(kb, &slot.service, now_ms).way(slot);
+    if !reasons.is_empty() {
+        return Err(Refusal::Ineligible {
+            slot: slot.clone(),
+            cluster: to.clone(),
+            reasons: reasons.iter().map(ToString::to_string).collect(),
+        });
+    }
+    if let Err(Hold::Dependencies(reason)) = &way {
+        return Err(Refusal::WrongEvent {
+            slot: slot.clone(),
+            problem: format!("cannot move now: {reason}"),
+        });
+    }
+    if let Err(hold @ Hold::Unavailable { .. }) = way {
+        return Err(Refusal::WrongEvent {
+            slot: slot.clone(),
+            problem: format!("cannot stop now: {hold}; wait, or raise maxUnavailable"),
+        });
+    }
+    Ok(Command::StartMigration(Box::new(StartMigration {
+        stops_first: way == Ok(Way::StopFirst) && !kb.must_stop_first(slot),
+        slot: slot.clone(),
+        source,
+        to: to.clone(),
+        session: cluster.session,
+        generation: app.generation,
+        reason: Reason::User,
+        decision: None,
+    })))
+}

@@ -1,0 +1,197 @@
+//! Replicas spread by default, and `spread` demands it.
+
+use std::collections::BTreeSet;
+
+use control_model::{
+    assignment::Want,
+    feature::{Feature, LEVEL},
+};
+use control_state::assignment;
+
+use super::*;
+
+const WEB: &str = "default/wide/web";
+
+fn wide(web: &str) -> String {
+    format!(
+        "apiVersion: weft.dev/v1alpha1
+kind: MeshApplication
+metadata: {{ name: wide }}
+spec:
+  services:
+    - {{ name: web, command: [web], {web} }}
+"
+    )
+}
+
+/// A service that only the price draws anywhere: to the cloud, then to the fog.
+fn thrifty(web: &str) -> String {
+    wide(&format!("requests: {{ cpu: 500m }}, {web}")) + "  weights: { cost: 1 }\n"
+}
+
+/// Applies a goal and returns the sorted clusters of its ready replicas.
+fn apply(world: &mut World, goal: &str) -> Vec<String> {
+    world.apply(goal).unwrap();
+    world.settle();
+    clusters(world)
+}
+
+fn clusters(world: &World) -> Vec<String> {
+    let mut clusters = world.backends(WEB);
+    clusters.sort();
+    clusters
+}
+
+/// The reasons why the first pending replica is not in `cluster`.
+fn reason(world: &World, cluster: &str) -> String {
+    let slots = explain::explain(&world.kb, &service(WEB), world.now_ms);
+    let pending = slots.iter().find(|slot| slot.bound.is_none()).unwrap();
+    refused(&pending.now[&name(cluster)])
+}
+
+fn assert_rests(world: &mut World) {
+    world.step_ms = 20_000;
+    for _ in 0..45 {
+        assert_eq!(world.step(), Vec::new());
+    }
+    world.step_ms = 1_000;
+}
+
+#[test]
+fn replicas_that_request_little_or_no_cpu_spread_and_stay() {
+    for goal in [
+        wide("replicas: 3"),
+        wide("replicas: 3, requests: { memory: 4Gi }"),
+        wide("replicas: 3, requests: { cpu: 10m, memory: 1Gi }"),
+        wide("replicas: 3") + "  weights: { cost: 1 }\n",
+        wide("replicas: 3") + "  links: [{ from: web, to: web }]\n",
+    ] {
+        let mut world = newest();
+        for (cluster, price) in [("fog", 5_000), ("edge", 9_000)] {
+            world.agent(cluster).facts.memory_price_ueur_h = price;
+            world.register(cluster);
+        }
+        world.run(1);
+        assert_eq!(apply(&mut world, &goal), ["cloud", "edge", "fog"], "{goal}");
+        assert_rests(&mut world);
+    }
+}
+
+#[test]
+fn an_upgrade_moves_no_replica_and_new_ones_spread() {
+    let mut world = World::new();
+    let level = Feature::Spread.level() - 1;
+    world.one(Command::RaiseLevel { level }).unwrap();
+    assert_eq!(apply(&mut world, &wide("replicas: 3")), ["cloud"; 3]);
+    world.one(Command::RaiseLevel { level: LEVEL }).unwrap();
+    assert_rests(&mut world);
+    let more = apply(&mut world, &wide("replicas: 5"));
+    assert_eq!(more, ["cloud", "cloud", "cloud", "edge", "fog"]);
+}
+
+#[test]
+fn a_replica_without_a_cluster_of_its_own_waits_for_one() {
+    let mut world = newest();
+    let placed = apply(&mut world, &thrifty("replicas: 4, spread: cluster"));
+    assert_eq!(placed, ["cloud", "edge", "fog"]);
+    assert_eq!(
+        reason(&world, "fog"),
+        "spread: cluster: another replica is there (add a cluster, or lower replicas)"
+    );
+    assert_rests(&mut world);
+    world.join("moon", facts(Tier::Cloud, 90_000));
+    world.settle();
+    assert_eq!(clusters(&world), ["cloud", "edge", "fog", "moon"]);
+    world.lose("fog");
+    world.settle();
+    assert_eq!(clusters(&world), ["cloud", "edge", "moon"]);
+}
+
+#[test]
+fn a_user_cannot_move_a_replica_to_the_cluster_of_another() {
+    let mut world = newest();
+    apply(&mut world, &thrifty("replicas: 2, spread: cluster"));
+    let (first, second) = (service(WEB).slot(0), service(WEB).slot(1));
+    let command = request_move(&world.kb, &first, &name("edge"), world.now_ms);
+    let Ok(Command::StartMigration(mut start)) = command else {
+        panic!("{command:?}");
+    };
+    start.to = world.kb.live(&second).unwrap().1.cluster.clone();
+    start.session = world.kb.clusters[&start.to].session;
+    let refusal = world.refusal(Command::StartMigration(start)).to_string();
+    assert!(refusal.contains("spread: cluster"), "{refusal}");
+}
+
+#[test]
+fn the_second_copy_of_an_update_does_not_count() {
+    for (spread, replicas) in [("cluster", 3), ("node", 6)] {
+        let mut world = newest();
+        let goal = thrifty(&format!("replicas: {replicas}, spread: {spread}"));
+        let before = apply(&mut world, &goal);
+        assert_eq!(before.len(), replicas);
+        world.apply(&goal.replace("[web]", "[web, new]")).unwrap();
+        world.run(90);
+        assert_eq!(clusters(&world), before);
+        let mut bindings = world.kb.slots.values().flat_map(|it| it.values());
+        assert!(bindings.all(|it| it.template.command == ["web", "new"]));
+    }
+}
+
+#[test]
+fn running_replicas_part_when_spread_is_added_and_none_is_stopped_for_it() {
+    let mut world = newest();
+    assert_eq!(apply(&mut world, &thrifty("replicas: 4")), ["cloud"; 4]);
+    let parted = apply(&mut world, &thrifty("replicas: 4, spread: cluster"));
+    assert_eq!(parted, ["cloud", "cloud", "edge", "fog"]);
+    let said = explain::breaches(&world.kb, &service(WEB).app(), world.now_ms);
+    assert!(
+        said[0].contains("in cloud misses a goal: spread"),
+        "{said:?}"
+    );
+    assert_rests(&mut world);
+}
+
+#[test]
+fn a_cluster_gets_as_many_replicas_as_it_has_ready_nodes() {
+    let mut world = newest();
+    let nodes = &mut world.agent("fog").cluster.nodes;
+    nodes.get_mut("n2").unwrap().alive = false;
+    world.run(2);
+    let placed = apply(&mut world, &thrifty("replicas: 6, spread: node"));
+    assert_eq!(placed, ["cloud", "cloud", "edge", "edge", "fog"]);
+    assert_eq!(
+        reason(&world, "fog"),
+        "spread: node: needs a node of its own, replicas take 1 of 1 (add a node, or lower replicas)"
+    );
+}
+
+#[test]
+fn a_node_that_is_away_costs_only_its_own_replica_its_place() {
+    let mut world = newest();
+    let placed = apply(&mut world, &thrifty("replicas: 2, spread: node"));
+    assert_eq!(placed, ["cloud"; 2]);
+    assert_rests(&mut world);
+    let epoch = world.kb.next_epoch;
+    let nodes = &mut world.agent("cloud").cluster.nodes;
+    nodes.get_mut("n2").unwrap().alive = false;
+    world.run(40);
+    assert_eq!(clusters(&world), ["cloud", "fog"]);
+    assert_eq!(world.kb.next_epoch, epoch + 1);
+}
+
+#[test]
+fn adding_spread_over_nodes_replaces_the_instances_and_tells_the_agent() {
+    let told = |world: &World| -> BTreeSet<bool> {
+        let all = assignment::project(&world.kb, &name("cloud")).into_iter();
+        all.map(|it| matches!(it.want, Want::Run(run) if run.spread.is_some()))
+            .collect()
+    };
+    let mut world = newest();
+    apply(&mut world, &thrifty("replicas: 2"));
+    assert_eq!(told(&world), [false].into());
+    let epoch = world.kb.next_epoch;
+    world.apply(&thrifty("replicas: 2, spread: node")).unwrap();
+    world.run(60);
+    assert_eq!(told(&world), [true].into());
+    assert_eq!(world.kb.next_epoch, epoch + 2);
+}

@@ -1,0 +1,350 @@
+//! Updates: their pace, their trial, and going back.
+
+use std::collections::BTreeSet;
+
+use control_model::table::BindingState;
+use control_state::update::{self, HISTORY};
+
+use super::*;
+
+const VOLUME: &str = "volumes: [{ name: data, mountPath: /data }]";
+
+/// The extremes of a stretch of time.
+#[derive(Debug)]
+struct Seen {
+    least_ready: usize,
+    most_running: usize,
+    /// The slots that ran another program than `old`.
+    touched: BTreeSet<u32>,
+}
+
+fn watch(world: &mut World, seconds: usize) -> Seen {
+    let mut seen = Seen {
+        least_ready: usize::MAX,
+        most_running: 0,
+        touched: BTreeSet::new(),
+    };
+    for _ in 0..seconds {
+        world.step();
+        seen.least_ready = seen.least_ready.min(world.backends(A).len());
+        let running = ["cloud", "fog", "edge"].map(|it| world.running(it));
+        seen.most_running = seen.most_running.max(running.iter().sum());
+        for (slot, bindings) in &world.kb.slots {
+            if bindings.values().any(|it| it.template.command != ["old"]) {
+                seen.touched.insert(slot.instance);
+            }
+        }
+    }
+    seen
+}
+
+/// The program of each ready instance.
+fn programs(world: &World) -> Vec<&str> {
+    let bindings = world.kb.slots.values().flat_map(|it| it.values());
+    let ready = bindings.filter(|it| it.state == BindingState::Active && world.kb.is_ready(it));
+    ready.map(|it| &*it.template.command[0]).collect()
+}
+
+fn failure(world: &World) -> Option<&String> {
+    let state = &world.kb.applications[&service(A).app()];
+    state.failed.as_ref()?.reasons.get(&name("a"))
+}
+
+/// Runs `old`, and applies the same with another program.
+fn updating(fields: &str, program: &str) -> World {
+    let mut world = running(&format!("command: [old], {fields}"));
+    world
+        .apply(&single(&format!("command: [{program}], {fields}")))
+        .unwrap();
+    world
+}
+
+#[test]
+fn after_a_failed_update_replacements_run_the_version_that_worked() {
+    for program in ["crash", "missing"] {
+        let mut world = updating(
+            "replicas: 3, requests: { cpu: 100m }, startupSeconds: 15",
+            program,
+        );
+        assert_eq!(watch(&mut world, 30).least_ready, 3);
+        assert!(failure(&world).unwrap().starts_with("revision 2 failed"));
+        world.lose("cloud");
+        world.run(10);
+        assert_eq!(programs(&world), ["old"; 3], "{program}");
+    }
+}
+
+#[test]
+fn one_writer_gets_its_old_version_back() {
+    let mut world = updating("writers: one", "crash");
+    world.run(40);
+    assert_eq!(programs(&world), ["old"]);
+    assert!(failure(&world).unwrap().contains("exited with code 1"));
+}
+
+#[test]
+fn a_version_that_dies_after_five_seconds_reaches_one_replica() {
+    for replicas in [1, 4] {
+        let mut world = updating(&format!("replicas: {replicas}"), "late");
+        let seen = watch(&mut world, 60);
+        assert_eq!((seen.touched.len(), seen.least_ready), (1, replicas));
+        assert_eq!(programs(&world), vec!["old"; replicas]);
+        assert!(failure(&world).unwrap().contains("of 10 s"));
+    }
+}
+
+#[test]
+fn the_others_follow_once_the_first_has_lasted() {
+    for (fields, alone_s) in [
+        ("replicas: 4", 10),
+        ("replicas: 4, minReadySeconds: 30", 30),
+    ] {
+        let mut world = updating(fields, "new");
+        assert_eq!(watch(&mut world, alone_s).touched.len(), 1);
+        assert_eq!(watch(&mut world, 100).least_ready, 4);
+        assert_eq!(programs(&world), ["new"; 4]);
+        assert!(world.kb.updates.is_empty() && failure(&world).is_none());
+    }
+    let mut world = updating("replicas: 4, minReadySeconds: 0", "new");
+    assert_eq!(watch(&mut world, 1).touched.len(), 2);
+}
+
+#[test]
+fn the_same_file_again_is_a_new_attempt_and_the_old_one_clears_the_failure() {
+    let mut world = updating("replicas: 2", "missing");
+    world.settle();
+    let again = world.apply(&single("command: [missing], replicas: 2"));
+    assert!(matches!(again, Ok(Applied::Generation(_))) && failure(&world).is_none());
+    world.settle();
+    assert!(failure(&world).is_some());
+    assert_eq!(
+        world.apply(&single("command: [old], replicas: 2")),
+        Ok(Applied::Unchanged)
+    );
+    assert_eq!(failure(&world), None);
+}
+
+#[test]
+fn a_version_that_fits_nowhere_gives_way_when_a_replica_needs_replacing() {
+    let mut world = running("command: [old], replicas: 2, requests: { cpu: 100m }");
+    world
+        .apply(&single(
+            "command: [new], replicas: 2, requests: { cpu: 100 }",
+        ))
+        .unwrap();
+    world.run(20);
+    assert_eq!(failure(&world), None);
+    world.lose("cloud");
+    world.run(10);
+    assert_eq!(programs(&world), ["old"; 2]);
+}
+
+#[test]
+fn members_with_volumes_restart_and_move_one_at_a_time() {
+    let mut world = running(&format!(
+        "command: [old], replicas: 3, requests: {{ cpu: 100m }}, {VOLUME}"
+    ));
+    world
+        .one(Command::Restart {
+            service: service(A),
+        })
+        .unwrap();
+    let seen = watch(&mut world, 60);
+    assert_eq!((seen.least_ready, seen.most_running), (2, 3));
+    let mut bindings = world.kb.slots.values().flat_map(|it| it.values());
+    assert!(bindings.all(|it| it.template.restarts == 1));
+    let cluster = name("cloud");
+    world.one(Command::AbandonVolumes { cluster }).unwrap();
+    assert_eq!(watch(&mut world, 60).least_ready, 2);
+    assert_eq!((world.running("cloud"), world.backends(A).len()), (0, 3));
+}
+
+#[test]
+fn members_that_call_each_other_surge_one_at_a_time() {
+    let goal = |program| {
+        single(&format!("command: [{program}], replicas: 3")) + "  links: [{ from: a, to: a }]\n"
+    };
+    let mut world = newest();
+    world.apply(&goal("old")).unwrap();
+    world.settle();
+    world.apply(&goal("new")).unwrap();
+    assert_eq!(watch(&mut world, 60).most_running, 4);
+    assert_eq!(programs(&world), ["new"; 3]);
+}
+
+#[test]
+fn no_member_stops_while_another_is_away() {
+    let mut world = running(&format!("command: [old], replicas: 3, {VOLUME}"));
+    let (first, to) = (slot("default/app/a#0"), name("edge"));
+    world
+        .one(Command::MoveWithoutData { slot: first, to })
+        .unwrap();
+    world.settle();
+    world.lose("edge");
+    let ready = world.backends(A).len();
+    world
+        .one(Command::Restart {
+            service: service(A),
+        })
+        .unwrap();
+    assert_eq!(watch(&mut world, 30).least_ready, ready);
+    let view = View::new(&world.kb, world.now_ms);
+    let delay = update_delay(&world.kb, &view, &slot("default/app/a#1"), world.now_ms);
+    assert_eq!(
+        delay.unwrap().to_string(),
+        "default/app/a#0 is not available, and maxUnavailable is 1"
+    );
+}
+
+#[test]
+fn surge_and_unavailability_stay_within_the_goal() {
+    for (limits, least_ready, most_running) in [
+        ("maxSurge: 0, maxUnavailable: 2", 6, 8),
+        ("maxSurge: 50%, maxUnavailable: 0", 8, 12),
+        ("maxSurge: 1", 8, 9),
+        ("maxSurge: 1, maxUnavailable: 25%", 6, 9),
+    ] {
+        let fields =
+            format!("replicas: 8, requests: {{ cpu: 100m }}, minReadySeconds: 0, {limits}");
+        let mut world = updating(&fields, "new");
+        let seen = watch(&mut world, 80);
+        assert_eq!(
+            (seen.least_ready, seen.most_running),
+            (least_ready, most_running),
+            "{limits}"
+        );
+        assert_eq!(programs(&world), ["new"; 8]);
+        let cluster = name("cloud");
+        world.one(Command::DrainCluster { cluster }).unwrap();
+        let seen = watch(&mut world, 80);
+        assert!(
+            seen.least_ready >= least_ready && seen.most_running <= most_running,
+            "{limits}: {seen:?}"
+        );
+        assert_eq!(world.running("cloud"), 0, "{limits}");
+    }
+}
+
+#[test]
+fn without_room_the_old_instance_stops_first_unless_the_goal_forbids_it() {
+    let big = "replicas: 2, requests: { cpu: 3 }, constraints: { tier: [edge] }";
+    let mut world = updating(big, "new");
+    assert_eq!(watch(&mut world, 40).least_ready, 1);
+    assert_eq!(programs(&world), ["new"; 2]);
+    let larger = big.replace("cpu: 3", "cpu: 3500m");
+    world
+        .apply(&single(&format!("command: [larger], {larger}")))
+        .unwrap();
+    world.run(40);
+    assert_eq!(programs(&world), ["larger"; 2]);
+
+    let mut world = updating(&format!("{big}, maxUnavailable: 0"), "new");
+    assert!(watch(&mut world, 40).touched.is_empty());
+    let view = View::new(&world.kb, world.now_ms);
+    let delay = update_delay(&world.kb, &view, &slot("default/app/a#0"), world.now_ms);
+    assert_eq!(delay, Some(Delay::Held(Hold::NoRoom)));
+}
+
+#[test]
+fn nothing_stops_for_a_version_whose_secret_is_missing() {
+    let mut world = running("command: [old], writers: one");
+    world
+        .apply(&single(
+            "command: [new], writers: one, secrets: [{ name: key, env: KEY }]",
+        ))
+        .unwrap();
+    assert_eq!(watch(&mut world, 20).least_ready, 1);
+}
+
+#[test]
+fn a_user_goes_back_to_the_last_version_that_worked_or_a_named_one() {
+    let mut world = updating("replicas: 2", "new");
+    let back = |version| Command::RollBack {
+        service: service(A),
+        version,
+    };
+    world.run(30);
+    world
+        .apply(&single("command: [missing], replicas: 2"))
+        .unwrap();
+    world.settle();
+    world
+        .one(Command::Restart {
+            service: service(A),
+        })
+        .unwrap();
+    world.run(30);
+    world.one(back(None)).unwrap();
+    assert_eq!(watch(&mut world, 30).least_ready, 2);
+    assert_eq!(programs(&world), ["old"; 2]);
+    let versions = &world.kb.services[&service(A)].versions;
+    assert_eq!(versions.current(), 1);
+    assert!(matches!(
+        versions.get(3).unwrap().verdict,
+        update::Verdict::Failed(_)
+    ));
+    world.one(back(Some(2))).unwrap();
+    world.run(30);
+    assert_eq!(programs(&world), ["new"; 2]);
+    assert!(
+        world
+            .refusal(back(Some(9)))
+            .to_string()
+            .contains("no revision 9")
+    );
+}
+
+#[test]
+fn the_history_is_bounded_and_keeps_the_fallback() {
+    let mut world = running("command: [old]");
+    for attempt in 0..2 * HISTORY {
+        world
+            .apply(&single(&format!("command: [missing, v{attempt}]")))
+            .unwrap();
+    }
+    assert_eq!(
+        world.kb.services[&service(A)].versions.earlier.len(),
+        HISTORY
+    );
+    world.settle();
+    assert_eq!(world.kb.goal(&service(A)).unwrap().command, ["old"]);
+}
+
+#[test]
+fn an_update_that_failed_before_the_upgrade_is_undone_when_it_fails_again() {
+    let mut world = World::new();
+    world.one(Command::RaiseLevel { level: 11 }).unwrap();
+    for program in ["old", "crash"] {
+        let fields = format!(
+            "command: [{program}], replicas: 2, requests: {{ cpu: 100m }}, startupSeconds: 5"
+        );
+        world.apply(&single(&fields)).unwrap();
+        world.run(15);
+    }
+    let level = Feature::Rollouts.level();
+    world.one(Command::RaiseLevel { level }).unwrap();
+    world.lose("cloud");
+    world.run(30);
+    assert_eq!(programs(&world), ["old"; 2]);
+}
+
+#[test]
+fn a_rollback_during_the_trial_keeps_the_instance_that_works() {
+    let mut world = updating("replicas: 1", "late");
+    let epoch = |world: &World| world.kb.live(&slot("default/app/a#0")).unwrap().0;
+    let before = epoch(&world);
+    world.run(2);
+    let (service, version) = (service(A), None);
+    world.one(Command::RollBack { service, version }).unwrap();
+    assert_eq!(watch(&mut world, 30).least_ready, 1);
+    assert_eq!((programs(&world), epoch(&world)), (vec!["old"], before));
+}
+
+#[test]
+fn a_corrected_version_does_not_wait_for_the_broken_one() {
+    let mut world = updating("replicas: 1", "crash");
+    world.run(3);
+    world.apply(&single("command: [new], replicas: 1")).unwrap();
+    assert_eq!(watch(&mut world, 30).least_ready, 1);
+    assert_eq!(programs(&world), ["new"]);
+}

@@ -1,0 +1,270 @@
+//! Decides where a slot gets its new version, and whether an update has worked or failed.
+
+use control_model::{
+    feature::Feature,
+    name::{Name, ServiceName, Slot},
+    placement::{Load, Reservation, Verdict},
+    report::Phase,
+};
+use control_state::{
+    base::{Binding, KnowledgeBase},
+    command::{Command, Reason},
+    eligibility::{Unfit, View},
+    migration::{Event, Migration},
+    update::{CRASH_LOOP_MS, Hold, Pace, Update, Way},
+};
+
+use super::{
+    Inputs,
+    wants::{not_ready_limit_ms, start_limit_ms},
+};
+use crate::placement;
+
+/// The reason why an outdated slot is not being updated.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Delay {
+    #[error(transparent)]
+    Held(#[from] Hold),
+    /// No cluster takes the new version; holds the reasons of the slot's own.
+    #[error("the new version cannot run there: {}", .0.join(", "))]
+    Unfit(Vec<String>),
+}
+
+/// The reason why an outdated slot cannot be updated at `now_ms`, if there is one.
+#[must_use]
+pub fn update_delay(
+    kb: &KnowledgeBase,
+    view: &View<'_>,
+    slot: &Slot,
+    now_ms: u64,
+) -> Option<Delay> {
+    target(view, kb, &Pace::of(kb, &slot.service, now_ms), slot).err()
+}
+
+/// The place of a slot's new version.
+pub(super) struct Target {
+    pub(super) cluster: Name,
+    pub(super) way: Way,
+    /// Whether it stops first only because a second copy fits nowhere.
+    pub(super) is_last_resort: bool,
+}
+
+/// Chooses the slot's own cluster if both copies fit, else the cheapest other with room, else stops the old one first.
+pub(super) fn target(
+    view: &View<'_>,
+    kb: &KnowledgeBase,
+    pace: &Pace<'_>,
+    slot: &Slot,
+) -> Result<Target, Delay> {
+    let way = pace.way(slot)?;
+    let (_, binding) = kb.live(slot).ok_or(Delay::Unfit(Vec::new()))?;
+    let here = &binding.cluster;
+    let to = |cluster: &Name, way| Target {
+        cluster: cluster.clone(),
+        way,
+        is_last_resort: false,
+    };
+    let is_paced = kb.supports(Feature::Rollouts);
+    let held = match is_paced {
+        true => Reservation::New,
+        false => kb.held_by_move(slot, here),
+    };
+    let reasons = view.refusals(slot, here, held);
+    let lacks_room = |it: &Unfit| matches!(it, Unfit::Room { .. } | Unfit::Node { .. });
+    let fits_alone =
+        is_paced && reasons.iter().all(lacks_room) && fits_in_its_place(view, kb, slot, binding);
+    if reasons.is_empty() || fits_alone && way == Way::StopFirst {
+        return Ok(to(here, way));
+    }
+    if fits_alone && pace.prefers_stopping() {
+        return Ok(to(here, pace.without_room(slot)?));
+    }
+    let may_leave = control_state::eligibility::stay(kb, slot).is_none()
+        || kb.volume_objection(slot, here).is_some();
+    let verdicts = may_leave
+        .then(|| placement::verdicts(view, slot))
+        .into_iter()
+        .flatten();
+    let others = verdicts.filter_map(|(name, verdict)| match verdict {
+        Verdict::Eligible(parts) if name != *here => Some((parts.total(), name)),
+        _ => None,
+    });
+    match others.min() {
+        Some((_, other)) => Ok(to(&other, way)),
+        None if fits_alone => Ok(Target {
+            is_last_resort: true,
+            ..to(here, pace.without_room(slot)?)
+        }),
+        None => Err(Delay::Unfit(
+            reasons.iter().map(ToString::to_string).collect(),
+        )),
+    }
+}
+
+/// Whether the slot's new version has room once its instance has stopped.
+fn fits_in_its_place(view: &View<'_>, kb: &KnowledgeBase, slot: &Slot, binding: &Binding) -> bool {
+    let Some(goal) = kb
+        .goal(&slot.service)
+        .filter(|_| !kb.is_on_drained_node(binding))
+    else {
+        return false;
+    };
+    let (has, needs) = (
+        Load::of(&binding.template.requests),
+        Load::of(&goal.requests),
+    );
+    let node = kb
+        .clusters
+        .get(&binding.cluster)
+        .and_then(|it| it.nodes.get(&binding.node));
+    let is_large_enough = node.is_some_and(|node| {
+        let report = &node.report;
+        report.cpu_milli >= needs.cpu_milli
+            && report.memory_bytes >= needs.memory
+            && u64::from(report.gpus) >= needs.gpus
+    });
+    let site = view.grounds().clusters.get(&binding.cluster);
+    let has_spare = site.is_some_and(|it| it.capacity.minus(it.booked).plus(has).covers(needs));
+    has.covers(needs) || is_large_enough && has_spare
+}
+
+/// The event for a migration whose source has drained. The source stands by until the target is available.
+pub(super) fn release_source(
+    kb: &KnowledgeBase,
+    slot: &Slot,
+    migration: &Migration,
+    now_ms: u64,
+) -> Option<Event> {
+    let soak_ms = kb.soak_ms(&slot.service, now_ms);
+    let target = kb.slots.get(slot)?.get(&migration.target)?;
+    match target.phase {
+        _ if soak_ms == 0 || !kb.is_current(&slot.service, target) => Some(Event::Drained),
+        Phase::Ready => (target.phase_age_ms(now_ms) >= soak_ms).then_some(Event::Drained),
+        _ => Some(Event::TargetFailed),
+    }
+}
+
+/// Ends the updates that have worked, or have run out of time.
+pub(super) fn verdicts(kb: &KnowledgeBase, inputs: &Inputs, now_ms: u64) -> Vec<Command> {
+    let verdict = |(name, update): (&ServiceName, &Update)| {
+        let replicas = kb.goal(name)?.replicas;
+        let pace = Pace::of(kb, name, now_ms);
+        let (mut is_done, mut is_proven) = (true, replicas == 0);
+        for slot in (0..replicas).map(|instance| name.slot(instance)) {
+            let Some((epoch, binding)) = kb.live(&slot) else {
+                is_done &= kb.migrating(&slot).is_none();
+                continue;
+            };
+            if !kb.is_current(name, binding) {
+                is_done = false;
+            } else if binding.is_withheld {
+                if has_lost_all(kb, name, binding) {
+                    return end(
+                        kb,
+                        name,
+                        Some(format!("its last instance was lost; {}", binding.reason)),
+                    );
+                }
+                is_done = false;
+            } else if pace.is_available(name, binding, now_ms) {
+                is_proven = true;
+            } else if kb.is_in_touch(binding) && binding.phase != Phase::Refused {
+                let was_ready = update.was_ready.contains(&epoch);
+                let waited_ms = if was_ready {
+                    overdue_after_ready((kb, inputs, now_ms), binding)
+                } else {
+                    overdue_at_start((kb, inputs, now_ms), binding)
+                };
+                if let Some(waited_ms) = waited_ms {
+                    let (cluster, reason, seconds) =
+                        (&binding.cluster, &binding.reason, waited_ms / 1_000);
+                    let failure =
+                        format!("{slot} was not ready in {cluster} for {seconds} s: {reason}");
+                    return end(kb, name, Some(failure.trim_end_matches(": ").to_owned()));
+                }
+                is_done = false;
+            }
+        }
+        (is_done && is_proven).then(|| end(kb, name, None))?
+    };
+    kb.updates.iter().filter_map(verdict).collect()
+}
+
+/// True if a withheld binding replaces an instance, and no other serves. One that a change of the goal adds is bound at once.
+fn has_lost_all(kb: &KnowledgeBase, name: &ServiceName, withheld: &Binding) -> bool {
+    const AT_ONCE_MS: u64 = 5_000;
+    let changed_ms = kb
+        .applications
+        .get(&name.app())
+        .map_or(0, |it| it.changed_ms);
+    let mut live = kb
+        .slots
+        .range(name.slots())
+        .filter_map(|(slot, _)| kb.live(slot));
+    withheld.since_ms > changed_ms + AT_ONCE_MS && !live.any(|(_, it)| kb.is_ready(it))
+}
+
+/// The age of an instance that has never been ready, without its pulls, if that is too long.
+fn overdue_at_start(
+    (kb, inputs, now_ms): (&KnowledgeBase, &Inputs, u64),
+    binding: &Binding,
+) -> Option<u64> {
+    let age_ms = now_ms.saturating_sub(binding.since_ms);
+    let age_ms = age_ms.saturating_sub(kb.pulled_ms(binding, now_ms));
+    let limit_ms = match (binding.phase, binding.template.runtime.startup_s) {
+        (Phase::NotReady, None) => CRASH_LOOP_MS,
+        _ => start_limit_ms(inputs, binding),
+    };
+    (binding.phase != Phase::Ready && age_ms >= limit_ms).then_some(age_ms)
+}
+
+/// The time since a once-ready instance turned unready, if that is too long.
+fn overdue_after_ready(
+    (kb, inputs, now_ms): (&KnowledgeBase, &Inputs, u64),
+    binding: &Binding,
+) -> Option<u64> {
+    let limit_ms = match binding.phase {
+        Phase::NotReady => not_ready_limit_ms((kb, inputs), binding).min(inputs.start_ms),
+        Phase::Starting => start_limit_ms(inputs, binding),
+        _ => return None,
+    };
+    let age_ms = now_ms.saturating_sub(kb.phase_clock_ms(binding, now_ms));
+    (age_ms >= limit_ms).then_some(age_ms)
+}
+
+/// Fails an update whose version leaves `slot` without an instance, where the one before may have a place.
+pub(super) fn give_way(kb: &KnowledgeBase, slot: &Slot, now_ms: u64) -> Option<Command> {
+    let name = &slot.service;
+    let (update, service) = (kb.updates.get(name)?, kb.services.get(name)?);
+    let (old, new) = (
+        &service.versions.get(update.fallback)?.template,
+        &service.template,
+    );
+    let was_updated = kb
+        .migrations
+        .get(slot)
+        .is_some_and(|it| it.reason == Reason::Update);
+    let had_instance = was_updated || kb.live(slot).is_some_and(|(_, it)| it.template != *new);
+    let needs_more = !Load::of(&old.requests).covers(Load::of(&new.requests))
+        || (&old.runtime.arch, &old.runtime.node_selector)
+            != (&new.runtime.arch, &new.runtime.node_selector)
+        || new
+            .runtime
+            .secret_names()
+            .any(|it| kb.secrets.get(&name.namespace, it).is_none());
+    let refusal = service.refused_by.values().find(|it| it.counts(now_ms));
+    let why = match refusal {
+        Some(refusal) if update.was_ready.is_empty() => &refusal.reason,
+        _ if had_instance && needs_more => "no cluster has the resources or secrets that it needs",
+        _ => return None,
+    };
+    end(kb, name, Some(format!("{slot} cannot be placed: {why}")))
+}
+
+fn end(kb: &KnowledgeBase, name: &ServiceName, failure: Option<String>) -> Option<Command> {
+    Some(Command::EndUpdate {
+        service: name.clone(),
+        version: kb.services.get(name)?.versions.current(),
+        failure,
+    })
+}

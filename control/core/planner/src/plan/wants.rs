@@ -1,0 +1,430 @@
+//! Finds the slots of an application that need binding, moving or updating.
+
+use std::{cell::LazyCell, collections::BTreeSet};
+
+use control_model::{
+    feature::Feature,
+    goal::{Application, Writers},
+    name::{AppName, Name, ServiceName, Slot},
+    report::Phase,
+};
+use control_state::{
+    base::{AppState, Binding, KnowledgeBase},
+    command::Reason,
+    migration::{Migration, PARTNER_FAILED, State},
+    update::Pace,
+};
+
+pub(crate) use self::waits::Waits;
+use super::{
+    COOL_DOWN_MS, Inputs, STARTING_MS, faults::Exposure, is_given_up, reservations::cleared_cluster,
+};
+use crate::placement::Task;
+
+mod waits;
+
+/// The allowed location for a failed binding's replacement.
+enum RebindScope {
+    /// Anywhere, the same cluster too.
+    Anywhere,
+    /// Anywhere but where it is.
+    Elsewhere,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct PlacementNeeds {
+    pub(super) task: Task,
+    /// Slots that may stay and move only to make room for others: those that a latency limit joins with any, and all
+    /// of an application beside a lasting break.
+    pub(super) neighbours: BTreeSet<Slot>,
+    /// Slots that run an old version.
+    pub(super) outdated: Vec<Slot>,
+    /// Ready slots that must leave a drained node.
+    pub(super) evicted: Vec<Slot>,
+    /// Slots whose move is planned and may begin.
+    pub(super) planned: BTreeSet<Slot>,
+    /// Whether some move is planned, also of a slot that cannot begin it any more.
+    pub(super) is_planned: bool,
+    /// Migrating slots.
+    pub(super) moving: Vec<Slot>,
+    /// Whether time alone can change this: an instance runs, moves, or waits for its predecessor.
+    pub(super) ages: bool,
+    /// Whether something may not stay where it is.
+    pub(super) must_move: bool,
+}
+
+impl PlacementNeeds {
+    pub(super) fn is_at_rest(&self) -> bool {
+        self.len() == 0
+    }
+
+    /// The number of slots to consider.
+    pub(super) fn len(&self) -> usize {
+        let task = &self.task;
+        let task =
+            task.pending.len() + task.movable.len() + task.resting.len() + task.settled.len();
+        task + self.outdated.len()
+            + self.evicted.len()
+            + self.planned.len()
+            + usize::from(self.is_planned)
+    }
+
+    /// Whether only optional moves are asked for.
+    pub(super) fn is_choice(&self) -> bool {
+        !self.must_move
+            && !self.is_planned
+            && self.task.pending.is_empty()
+            && self.outdated.is_empty()
+    }
+}
+
+/// An application's needs at `now_ms`, and the time (ms) until which they hold if nothing changes.
+pub(super) fn wants(
+    (kb, inputs, now_ms): (&KnowledgeBase, &Inputs, u64),
+    (app, state): (&AppName, &AppState),
+) -> (PlacementNeeds, u64) {
+    let mut wants = PlacementNeeds {
+        is_planned: kb.planned(app).next().is_some(),
+        ..PlacementNeeds::default()
+    };
+    let mut until_ms = match wants.is_planned {
+        true => now_ms,
+        false => u64::MAX,
+    };
+    let joined = joined(kb, &state.spec);
+    let exposure = Exposure::of(kb, (app, state));
+    for (name, goal) in &state.spec.services {
+        let service = app.service(name);
+        let pace = LazyCell::new(|| Pace::of(kb, &service, now_ms));
+        for slot in (0..goal.replicas).map(|instance| service.slot(instance)) {
+            if kb.completion(&slot).is_some() {
+                continue;
+            }
+            if kb.migrating(&slot).is_some() {
+                (wants.ages, until_ms) = (true, now_ms);
+                wants.moving.push(slot);
+                continue;
+            }
+            let fenced = kb.fence_wait(&slot, now_ms) == 0;
+            let live = kb.live(&slot);
+            until_ms = until_ms.min(calm_until((kb, inputs, now_ms), &slot, live));
+            wants.ages |= !fenced || live.is_some();
+            let Some((_, binding)) = live else {
+                if fenced {
+                    if let Some(cluster) = cleared_cluster(kb, &slot) {
+                        wants.ages = true;
+                        wants.task.avoid.insert(slot.clone(), cluster.clone());
+                    }
+                    wants.task.pending.insert(slot);
+                }
+                continue;
+            };
+            match broken((kb, inputs, now_ms), &slot, binding) {
+                // Its cluster is unreachable, so it cannot migrate.
+                None if kb.is_lost(&binding.cluster) => {}
+                // Its turn comes with time, or with a change of another slot.
+                None if pace.way(&slot).is_err() => until_ms = now_ms,
+                None => {
+                    let is_joined = joined.contains(name);
+                    let goal = (state, is_joined, exposure);
+                    wants.add_running((kb, inputs, now_ms), goal, (slot, binding));
+                }
+                // One writer: stop a reachable copy first, otherwise wait for fencing.
+                Some(_) if !fenced && !kb.is_in_touch(binding) => until_ms = now_ms,
+                Some(RebindScope::Anywhere) => _ = wants.task.pending.insert(slot),
+                Some(RebindScope::Elsewhere) => {
+                    let avoid = binding.cluster.clone();
+                    wants.task.avoid.insert(slot.clone(), avoid);
+                    wants.task.pending.insert(slot);
+                }
+            }
+        }
+    }
+    // One decision is carried out before the next: in between, both copies of a slot count as load.
+    if wants.is_planned || wants.moving.len() >= inputs.moves {
+        wants.task.movable.clear();
+        wants.task.settled.clear();
+    } else if !wants.moving.is_empty() {
+        let leaves = |slot: &Slot| kb.live(slot).is_some_and(|(_, it)| is_drained(kb, it));
+        wants.task.movable.retain(leaves);
+    }
+    if wants.is_planned || !wants.moving.is_empty() {
+        wants.task.resting.clear();
+    }
+    if wants.task.pending.is_empty() && !wants.must_move {
+        wants.neighbours.clear();
+    }
+    (wants, until_ms)
+}
+
+impl PlacementNeeds {
+    /// Adds a slot that runs where it is wanted, or may.
+    fn add_running(
+        &mut self,
+        (kb, inputs, now_ms): (&KnowledgeBase, &Inputs, u64),
+        (state, is_joined, exposure): (&AppState, bool, Exposure),
+        (slot, binding): (Slot, &Binding),
+    ) {
+        if kb.moves.contains_key(&slot) {
+            self.planned.insert(slot);
+            return;
+        }
+        let just_rolled_back = just_rolled_back(kb, &slot, state, now_ms);
+        let service = kb.services.get(&slot.service);
+        if service.is_some_and(|it| it.template != binding.template) && !just_rolled_back {
+            self.outdated.push(slot.clone());
+        }
+        let rested = now_ms >= rests_until_ms((kb, inputs), &slot, binding);
+        let goal_is_newer = is_goal_newer(state, binding);
+        let stays = control_state::eligibility::stay(kb, &slot).is_some();
+        let has_one_writer = binding.template.writers == Writers::One;
+        // A job runs to its end where it is.
+        if binding.is_job() || kb.is_tied(&slot, &binding.cluster) {
+            return;
+        }
+        let is_drained = is_drained(kb, binding);
+        let is_evicted = !is_drained && kb.must_leave_node(&slot, binding);
+        self.must_move |= is_drained || is_evicted;
+        if binding.phase != Phase::Ready || just_rolled_back {
+            return;
+        }
+        if is_evicted {
+            self.evicted.push(slot);
+            return;
+        }
+        let is_cut = exposure.is_cut && !stays;
+        self.must_move |= is_cut;
+        let is_free = !has_one_writer && !stays && (rested || goal_is_newer);
+        if is_drained || is_free && !exposure.is_unsteady {
+            self.task.movable.insert(slot);
+            return;
+        }
+        let may_end_rest = kb.supports(Feature::Measurements)
+            && now_ms >= binding.since_ms.saturating_add(inputs.rest_ms);
+        if may_end_rest && !has_one_writer && !stays && !exposure.is_unsteady {
+            self.task.resting.insert(slot.clone());
+        }
+        // Its latency limit may fail only for the moment.
+        if exposure.is_unsteady && is_joined && !is_cut {
+            return;
+        }
+        let is_changed = goal_is_newer && now_ms.saturating_sub(state.changed_ms) < COOL_DOWN_MS;
+        if is_changed || is_free || is_cut {
+            self.task.settled.insert(slot.clone());
+        }
+        if !stays && (is_joined || is_cut || exposure.is_beside_break) {
+            self.neighbours.insert(slot);
+        }
+    }
+}
+
+/// True if the application's goal has changed since the slot was bound.
+fn is_goal_newer(state: &AppState, binding: &Binding) -> bool {
+    binding.since_ms < state.changed_ms || binding.generation < state.generation
+}
+
+/// The services of an application that a latency limit, a budget, or bandwidth on limited uplinks joins with others of it.
+fn joined<'a>(kb: &KnowledgeBase, spec: &'a Application) -> BTreeSet<&'a Name> {
+    let has_uplinks = LazyCell::new(|| control_state::eligibility::has_uplinks(kb));
+    let links = spec.links.iter();
+    let links =
+        links.filter(|link| link.max_latency.is_some() || link.bandwidth.is_some() && *has_uplinks);
+    links
+        .flat_map(|link| [&link.from, &link.to.service])
+        .chain(spec.budget.iter().flat_map(|_| spec.services.keys()))
+        .collect()
+}
+
+fn broken(
+    (kb, inputs, now_ms): (&KnowledgeBase, &Inputs, u64),
+    slot: &Slot,
+    binding: &Binding,
+) -> Option<RebindScope> {
+    // It never started, and a newer version has taken its place or its cluster is to be empty.
+    let must_leave = || is_drained(kb, binding) && !kb.is_tied(slot, &binding.cluster);
+    if binding.is_withheld
+        && (!kb.is_current(&slot.service, binding)
+            || kb.dependency_wait(&slot.service).is_none()
+            || must_leave())
+    {
+        return Some(RebindScope::Anywhere);
+    }
+    // It does not serve, so its replacement need not wait for it.
+    if matches!(binding.phase, Phase::Starting | Phase::NotReady)
+        && kb.must_leave_node(slot, binding)
+        && !kb.is_lost(&binding.cluster)
+    {
+        return Some(RebindScope::Anywhere);
+    }
+    // Its data is here, or it must not run a second time: it is waited for.
+    let must_stay = kb.is_tied(slot, &binding.cluster)
+        || binding.runs_once() && !binding.has_ended() && kb.is_current(&slot.service, binding);
+    if must_stay && (kb.is_lost(&binding.cluster) || !binding.has_ended()) {
+        return None;
+    }
+    if kb.is_lost(&binding.cluster) {
+        return is_given_up(kb, inputs.failover, &binding.cluster)
+            .then_some(RebindScope::Elsewhere);
+    }
+    let since_ms = now_ms.saturating_sub(kb.phase_clock_ms(binding, now_ms));
+    match binding.phase {
+        Phase::Ready => None,
+        // A job that completed with an earlier template runs again.
+        Phase::Stopped | Phase::Completed => Some(RebindScope::Anywhere),
+        Phase::Refused => {
+            let service = kb.services.get(&slot.service);
+            let refused = service.and_then(|service| service.refused_by.get(&binding.cluster));
+            match refused.is_some_and(|refused| refused.counts(now_ms)) {
+                true => Some(RebindScope::Elsewhere),
+                false => Some(RebindScope::Anywhere),
+            }
+        }
+        // The verdict on its update decides.
+        Phase::NotReady | Phase::Starting if is_on_trial(kb, slot, binding) => None,
+        Phase::NotReady => {
+            let limit_ms = not_ready_limit_ms((kb, inputs), binding);
+            (since_ms >= limit_ms).then_some(RebindScope::Elsewhere)
+        }
+        Phase::Starting => {
+            (since_ms >= start_limit_ms(inputs, binding)).then_some(RebindScope::Elsewhere)
+        }
+    }
+}
+
+/// The time for a new instance to become ready. One that runs but is not ready may be loading data, and would start
+/// over elsewhere.
+pub(super) fn start_limit_ms(inputs: &Inputs, binding: &Binding) -> u64 {
+    let runs = binding.phase == Phase::Starting && binding.endpoint.is_some();
+    match binding.template.runtime.startup_s {
+        Some(seconds) => u64::from(seconds) * 1_000,
+        None if runs => STARTING_MS,
+        None => inputs.start_ms,
+    }
+}
+
+/// The time for which a once-ready instance may be unready. One that fails its own probe for a while, like a busy
+/// database, still has warm data, so it gets as long as a start unless its node is away.
+pub(super) fn not_ready_limit_ms(
+    (kb, inputs): (&KnowledgeBase, &Inputs),
+    binding: &Binding,
+) -> u64 {
+    let runtime = &binding.template.runtime;
+    if runtime.readiness.is_none() || !kb.is_in_touch(binding) {
+        return inputs.not_ready_ms;
+    }
+    runtime
+        .startup_s
+        .map_or(STARTING_MS, |seconds| u64::from(seconds) * 1_000)
+}
+
+/// Whether the instance runs a version on trial, and its phase is its own doing.
+fn is_on_trial(kb: &KnowledgeBase, slot: &Slot, binding: &Binding) -> bool {
+    let name = &slot.service;
+    kb.updates.contains_key(name) && kb.is_current(name, binding) && kb.is_in_touch(binding)
+}
+
+/// The time (ms) until which a slot's needs hold if nothing changes: the rest time of a healthy instance, or the
+/// deadline of a starting one. Any other may change at any time.
+fn calm_until(
+    (kb, inputs, now_ms): (&KnowledgeBase, &Inputs, u64),
+    slot: &Slot,
+    live: Option<(u64, &Binding)>,
+) -> u64 {
+    let Some((_, binding)) = live else {
+        return now_ms;
+    };
+    let is_lost = kb.is_lost(&binding.cluster);
+    if is_lost && is_given_up(kb, inputs.failover, &binding.cluster) {
+        return now_ms;
+    }
+    let end_ms = match binding.phase {
+        Phase::Ready if binding.template.writers == Writers::One => u64::MAX,
+        Phase::Ready => rests_until_ms((kb, inputs), slot, binding),
+        // Until its cluster is back, or failover goes on.
+        _ if is_lost => u64::MAX,
+        Phase::NotReady => {
+            let limit_ms = not_ready_limit_ms((kb, inputs), binding);
+            kb.phase_clock_ms(binding, now_ms).saturating_add(limit_ms)
+        }
+        Phase::Starting => {
+            let limit_ms = start_limit_ms(inputs, binding);
+            kb.phase_clock_ms(binding, now_ms).saturating_add(limit_ms)
+        }
+        Phase::Stopped | Phase::Refused | Phase::Completed => return now_ms,
+    };
+    let migration = kb.migrations.get(slot);
+    let rolled_back = migration.filter(|it| it.state == State::RolledBack);
+    let tried_again_ms = rolled_back.map(|it| it.state_since_ms.saturating_add(COOL_DOWN_MS));
+    // From then on a large gain ends its rest.
+    let large_gain_ms = binding.since_ms.saturating_add(inputs.rest_ms);
+    let large_gain_ms =
+        (binding.phase == Phase::Ready && end_ms < u64::MAX).then_some(large_gain_ms);
+    // Past deadlines no longer matter.
+    let ends = [Some(end_ms), large_gain_ms, tried_again_ms]
+        .into_iter()
+        .flatten();
+    ends.filter(|end_ms| *end_ms > now_ms)
+        .min()
+        .unwrap_or(u64::MAX)
+}
+
+/// The earliest time for an optimising move without a large gain.
+fn rests_until_ms((kb, inputs): (&KnowledgeBase, &Inputs), slot: &Slot, binding: &Binding) -> u64 {
+    let migration = kb.migrations.get(slot);
+    let has_moved =
+        migration.is_some_and(|it| it.state == State::Done && it.reason == Reason::Goal);
+    let rest_ms = match has_moved {
+        true => inputs.moved_rest_ms,
+        false => inputs.rest_ms,
+    };
+    binding.since_ms.saturating_add(rest_ms)
+}
+
+/// Log time at which the cluster's drain began.
+pub(super) fn drained_since(kb: &KnowledgeBase, cluster: &Name) -> Option<u64> {
+    kb.clusters.get(cluster)?.drained_since_ms
+}
+
+fn is_drained(kb: &KnowledgeBase, binding: &Binding) -> bool {
+    drained_since(kb, &binding.cluster).is_some()
+}
+
+/// Whether the slot's last move was rolled back recently, with no change by its owner or its cluster's operator since.
+/// Losing the target cluster does not count against the slot.
+pub(super) fn just_rolled_back(
+    kb: &KnowledgeBase,
+    slot: &Slot,
+    state: &AppState,
+    now_ms: u64,
+) -> bool {
+    let drained_ms = kb.live(slot).and_then(|(_, it)| {
+        let of_node = kb.node_drain(&it.cluster, &it.node).map(|it| it.since_ms);
+        drained_since(kb, &it.cluster).max(of_node)
+    });
+    let refused_by = kb.services.get(&slot.service).map(|it| &it.refused_by);
+    // A slot that must leave tries again after a refusal, or after a failure that was only its partner's.
+    let goes_on = |migration: &Migration| {
+        let refused = refused_by.and_then(|all| all.get(&migration.to));
+        let was_refused = refused.is_some_and(|it| it.counts(now_ms));
+        drained_ms.is_some() && (was_refused || migration.failure.starts_with(PARTNER_FAILED))
+    };
+    let drained_ms = drained_ms.unwrap_or(0);
+    kb.migrations.get(slot).is_some_and(|migration| {
+        migration.state == State::RolledBack
+            && !kb.is_lost(&migration.to)
+            && !goes_on(migration)
+            && !migration.is_undone()
+            && migration.state_since_ms >= state.changed_ms.max(drained_ms)
+            && now_ms.saturating_sub(migration.state_since_ms) < COOL_DOWN_MS
+    })
+}
+
+/// Whether a latency limit joins two services of an application.
+pub(super) fn are_joined(spec: &Application, a: &ServiceName, b: &ServiceName) -> bool {
+    let mut links = spec.links.iter().filter(|link| link.max_latency.is_some());
+    links.any(|link| {
+        let is_between =
+            |from: &ServiceName, to: &ServiceName| link.from == from.service && link.to == *to;
+        is_between(a, b) || is_between(b, a)
+    })
+}

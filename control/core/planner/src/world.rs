@@ -1,0 +1,648 @@
+//! A small mesh for tests: agents that do what their assignments say, nodes that apply their tables.
+//!
+//! A step is a second by default: agents act and report, the leader plans, and all of it goes through the log. After
+//! every entry the world checks that two replicas are equal (one is now and then stored and reloaded), that no slot has
+//! two live bindings and that no address names two services.
+#![expect(clippy::new_without_default, reason = "`new` makes three clusters")]
+#![expect(clippy::unwrap_used, reason = "only tests call it")]
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::IpAddr,
+    sync::Arc,
+};
+
+use control_model::{
+    assignment::{Assignment, Want},
+    facts::ClusterFacts,
+    fake_cluster::{Cluster, Node, Schedule},
+    goal::{self, Tier},
+    name::{Atom, InstanceId, Name, ServiceName},
+    placement::{Load, Measurements, Reservation},
+    report::{Phase, Report},
+    table::BindingState,
+};
+use control_state::{
+    assignment,
+    base::{Binding, KnowledgeBase, SlotBindings},
+    command::{Applied, Batch, Command, Outcome, Refusal},
+    eligibility::{Unfit, View},
+    fixture::{apply, facts, mesh, name, service},
+    index::{DirtyTables, ObjectKey},
+    table::{self, RemoteRefs, Revision, Table},
+};
+
+pub use self::hosts::{Pull, Registry};
+use crate::plan::{Draft, Inputs, PlanCache, follow_up, plan};
+
+mod hosts;
+mod network;
+mod programs;
+
+pub struct Agent {
+    pub facts: ClusterFacts,
+    pub session: u64,
+    pub connected: bool,
+    pub cluster: Cluster,
+    /// Services that the cluster cannot run.
+    pub refuses: BTreeSet<String>,
+    /// Services whose instances start and never answer.
+    pub mute: BTreeSet<String>,
+    /// Services whose instances do not end when they are stopped.
+    pub lingers: BTreeSet<String>,
+    /// Services whose instances run and do not answer yet.
+    pub loads: BTreeSet<String>,
+    /// Services whose instances listen on IPv4, too.
+    pub by4: BTreeSet<String>,
+    /// Instances of these that do: service and epoch.
+    pub loaded: BTreeSet<(String, u64)>,
+}
+
+pub struct World {
+    pub kb: KnowledgeBase,
+    replica: KnowledgeBase,
+    index: u64,
+    pub now_ms: u64,
+    pub step_ms: u64,
+    pub agents: BTreeMap<Name, Agent>,
+    pub inputs: Inputs,
+    /// The figures that the leader plans with.
+    pub measured: Measurements,
+    /// Flows that every node sees to draining backends.
+    pub flows: u64,
+    /// Whether nodes acknowledge their tables.
+    pub acknowledge: bool,
+    pub registry: Registry,
+    faults: network::Faults,
+    vips: BTreeMap<IpAddr, (ServiceName, u64)>,
+    streams: Streams,
+    /// Each cluster's last report, its session, and the instances to report again.
+    said: BTreeMap<Name, (u64, Report, BTreeSet<InstanceId>)>,
+    /// Never expires here, so only a change can place a pending instance.
+    tried: PlanCache,
+}
+
+/// Projections that are updated incrementally, as a lead does.
+#[derive(Default)]
+struct Streams {
+    seen: BTreeMap<Name, u64>,
+    orders: BTreeMap<Name, (Vec<Assignment>, Vec<control_model::publish::Publication>)>,
+    tables: BTreeMap<(Name, Atom), Table>,
+}
+
+impl Streams {
+    /// Updates the dirty projections and asserts that they equal a full recomputation.
+    fn check(&mut self, kb: &KnowledgeBase) {
+        kb.lookup.check(kb);
+        for (name, cluster) in &kb.clusters {
+            let seen = self.seen.insert(name.clone(), kb.index);
+            let published = control_state::publish::project(kb, name);
+            let orders = (assignment::project(kb, name), published);
+            if seen.is_none_or(|seen| kb.orders_changed(name, seen)) {
+                self.orders.insert(name.clone(), orders);
+            } else {
+                assert_eq!(self.orders[name], orders, "orders of {name}");
+            }
+            let changed = seen.map_or(DirtyTables::All, |seen| kb.tables_changed(name, seen));
+            let named = RemoteRefs::of(kb, name);
+            let own: BTreeSet<u32> = cluster.nodes.values().map(|it| it.number).collect();
+            let mut endpoints = BTreeSet::new();
+            for node in cluster.nodes.keys() {
+                let Some(mut table) = table::project(kb, name, node) else {
+                    continue;
+                };
+                table.revision = Revision::default();
+                let mut peers = table.peers.iter().map(|it| it.number);
+                assert!(peers.all(|it| own.contains(&it) || named.nodes.contains(&it)));
+                let backends = table.services.iter().flat_map(|it| &it.backends);
+                let away = backends.filter(|it| !own.contains(&it.node));
+                endpoints.extend(away.map(|it| it.addr6));
+                let key = (name.clone(), node.clone());
+                let may_differ = match &changed {
+                    DirtyTables::All => true,
+                    DirtyTables::Nodes(nodes) => nodes.contains(node),
+                };
+                if may_differ {
+                    self.tables.insert(key, table);
+                } else {
+                    assert_eq!(self.tables[&key], table, "table of {name}/{node}");
+                }
+            }
+            // An instance without a node is in no table.
+            let mut lives = kb.slots.values().flat_map(SlotBindings::values);
+            let is_on_a_node =
+                |it: &Arc<Binding>| it.cluster != *name || cluster.nodes.contains_key(&it.node);
+            if lives.all(is_on_a_node) {
+                assert_eq!(named.endpoints, endpoints, "endpoints that {name} knows");
+            }
+            assert!(named.endpoints.is_superset(&endpoints));
+        }
+    }
+}
+
+/// The keys whose values are not the same in both.
+fn differing<'a, K: Ord, V: PartialEq>(
+    a: &'a BTreeMap<K, V>,
+    b: &'a BTreeMap<K, V>,
+) -> impl Iterator<Item = &'a K> {
+    let new = b.keys().filter(|key| !a.contains_key(key));
+    a.iter()
+        .filter(|(key, value)| b.get(key) != Some(value))
+        .map(|(key, _)| key)
+        .chain(new)
+}
+
+/// Asserts that [`KnowledgeBase::changed_since`] names what users are shown otherwise than before.
+pub fn check_trail(before: &KnowledgeBase, now: &KnowledgeBase) {
+    let Some(named) = now.changed_since(before.index) else {
+        return;
+    };
+    let named: BTreeSet<&ObjectKey> = named.collect();
+    let check = |thing: ObjectKey| assert!(named.contains(&thing), "{thing:?} is not in {named:?}");
+    for name in differing(&before.applications, &now.applications) {
+        check(ObjectKey::Application(name.clone()));
+    }
+    for name in before.services.keys().chain(now.services.keys()) {
+        if !now.services.contains_key(name) {
+            check(ObjectKey::Service(name.clone()));
+        } else if before.vips(name) != now.vips(name) {
+            check(ObjectKey::Application(name.app()));
+        }
+    }
+    for slot in differing(&before.slots, &now.slots) {
+        let of = |kb: &KnowledgeBase| -> BTreeMap<_, _> {
+            let lives = kb.slots.get(slot).into_iter().flatten();
+            lives.map(|(epoch, it)| (*epoch, it.clone())).collect()
+        };
+        for epoch in differing(&of(before), &of(now)) {
+            check(ObjectKey::Binding(slot.clone(), *epoch));
+        }
+    }
+    for slot in differing(&before.migrations, &now.migrations) {
+        check(ObjectKey::Migration(slot.clone()));
+    }
+    for name in differing(&before.clusters, &now.clusters) {
+        check(ObjectKey::Cluster(name.clone()));
+    }
+    for (name, cluster) in &before.clusters {
+        let bound = |kb: &KnowledgeBase| {
+            let bindings = kb.slots.values().flat_map(SlotBindings::values);
+            bindings.filter(|it| it.cluster == *name).count()
+        };
+        assert_eq!(now.bound_to(name) as usize, bound(now));
+        if bound(before) != bound(now) {
+            check(ObjectKey::Cluster(name.clone()));
+        }
+        let nodes = now.clusters.get(name).map(|now| &now.nodes);
+        for node in cluster.nodes.keys() {
+            if !nodes.is_some_and(|nodes| nodes.contains_key(node)) {
+                check(ObjectKey::Node(name.clone(), node.clone()));
+            }
+        }
+    }
+}
+
+impl World {
+    /// A mesh of cloud (cheap, far), fog and edge (dear, near), two nodes of four vCPU each.
+    pub fn new() -> Self {
+        let mut world = Self::empty();
+        for (cluster, tier, price) in [
+            ("cloud", Tier::Cloud, 20_000),
+            ("fog", Tier::Fog, 40_000),
+            ("edge", Tier::Edge, 80_000),
+        ] {
+            world.join(cluster, facts(tier, price));
+        }
+        world.run(2);
+        world
+    }
+
+    pub fn empty() -> Self {
+        let mut world = Self {
+            kb: KnowledgeBase::default(),
+            replica: KnowledgeBase::default(),
+            index: 0,
+            now_ms: 1_000_000,
+            step_ms: 1000,
+            agents: BTreeMap::new(),
+            inputs: Inputs::default(),
+            measured: Measurements::default(),
+            flows: 0,
+            acknowledge: true,
+            registry: Registry::default(),
+            faults: network::Faults::default(),
+            vips: BTreeMap::new(),
+            streams: Streams::default(),
+            said: BTreeMap::new(),
+            tried: PlanCache::for_ms(u64::MAX),
+        };
+        assert_eq!(world.one(Command::InitMesh(mesh())), Ok(Applied::Changed));
+        world
+    }
+
+    pub fn join(&mut self, cluster: &str, facts: ClusterFacts) {
+        self.join_with(cluster, facts, 2);
+    }
+
+    pub fn join_with(&mut self, cluster: &str, facts: ClusterFacts, nodes: usize) {
+        let nodes = (1..=nodes).map(|number| format!("n{number}"));
+        let agent = Agent {
+            facts,
+            session: 0,
+            connected: true,
+            cluster: Cluster::new(cluster, nodes, &Node::default()),
+            refuses: BTreeSet::new(),
+            mute: BTreeSet::new(),
+            lingers: BTreeSet::new(),
+            loads: BTreeSet::new(),
+            by4: BTreeSet::new(),
+            loaded: BTreeSet::new(),
+        };
+        self.agents.insert(name(cluster), agent);
+        self.register(cluster);
+    }
+
+    /// The agent says hello with a new session.
+    pub fn register(&mut self, cluster: &str) {
+        let session = self.index + 100;
+        let agent = self.agents.get_mut(&name(cluster)).unwrap();
+        agent.session = session;
+        agent.connected = true;
+        let command = Command::RegisterCluster {
+            cluster: name(cluster),
+            session,
+            facts: Box::new(agent.facts.clone()),
+        };
+        self.one(command).unwrap();
+    }
+
+    pub fn agent(&mut self, cluster: &str) -> &mut Agent {
+        self.agents.get_mut(&name(cluster)).unwrap()
+    }
+
+    /// The cluster is cut off, and the leader finds out.
+    pub fn lose(&mut self, cluster: &str) {
+        let agent = self.agent(cluster);
+        agent.connected = false;
+        let session = agent.session;
+        let command = Command::Lost {
+            cluster: name(cluster),
+            session,
+        };
+        self.one(command).unwrap();
+    }
+
+    pub fn apply(&mut self, yaml: &str) -> Outcome {
+        let application = goal::parse(yaml).unwrap().remove(0);
+        self.one(Command::Apply(Box::new(application)))
+    }
+
+    pub fn one(&mut self, command: Command) -> Outcome {
+        self.entry(vec![command]).remove(0)
+    }
+
+    /// One log entry, with every invariant checked after it.
+    pub fn entry(&mut self, commands: Vec<Command>) -> Vec<Outcome> {
+        self.index += 1;
+        let batch = Batch {
+            log_time_ms: self.now_ms,
+            commands,
+        };
+        for command in &batch.commands {
+            self.check_view(command);
+        }
+        let before = self.kb.sketch();
+        let outcomes = self.kb.apply(self.index, &batch);
+        check_trail(&before, &self.kb);
+        let text = serde_json::to_string(&batch).unwrap();
+        let logged: Batch = serde_json::from_str(&text).unwrap();
+        assert_eq!(self.replica.apply(self.index, &logged), outcomes);
+        if self.index.is_multiple_of(16) {
+            let snapshot = serde_json::to_string(&self.replica).unwrap();
+            self.replica = serde_json::from_str(&snapshot).unwrap();
+        }
+        assert_eq!(self.kb, self.replica, "the replicas differ");
+        check_one_live_binding(&self.kb);
+        self.check_vips();
+        self.streams.check(&self.kb);
+        outcomes
+    }
+
+    /// Asserts that the view of one slot in one cluster agrees with the full view.
+    fn check_view(&self, command: &Command) {
+        let (slot, cluster) = match command {
+            Command::Bind(bind) => (&bind.slot, &bind.cluster),
+            Command::StartMigration(start) => (&start.slot, &start.to),
+            _ => return,
+        };
+        // Only the full view counts the room that a slot has reserved by leaving a drained node.
+        let mut clusters = self.kb.clusters.values();
+        if self.kb.migrating(slot).is_some() && clusters.any(|it| !it.drained_nodes.is_empty()) {
+            return;
+        }
+        let refusals = |view: View<'_>| {
+            let mut refusals = view.refusals(slot, cluster, Reservation::New);
+            // Only the planner keeps bandwidth and budgets.
+            refusals.retain(|it| !matches!(it, Unfit::Bandwidth { .. } | Unfit::Budget { .. }));
+            refusals
+        };
+        let whole = refusals(View::new(&self.kb, self.now_ms));
+        let around = View::around(&self.kb, self.now_ms, slot, cluster);
+        assert_eq!(refusals(around), whole, "{slot} in {cluster}");
+    }
+
+    /// An address names another service only after its quarantine.
+    fn check_vips(&mut self) {
+        for service in self.kb.services.keys() {
+            for vip in self.kb.vips(service) {
+                let addresses = [Some(vip.addr6.into()), vip.addr4.map(Into::into)];
+                for address in addresses.into_iter().flatten() {
+                    let now = self.kb.log_time_ms;
+                    if let Some((owner, seen_ms)) = self.vips.get(&address) {
+                        let rested = now - seen_ms >= control_state::base::REST_MS;
+                        assert!(
+                            owner == service || rested,
+                            "reused too soon: {address} of {owner}"
+                        );
+                    }
+                    self.vips.insert(address, (service.clone(), now));
+                }
+            }
+        }
+    }
+
+    /// The first half of a step: agents act and report.
+    pub fn report(&mut self) {
+        self.now_ms += self.step_ms;
+        let clusters: Vec<Name> = self.agents.keys().cloned().collect();
+        for cluster in &clusters {
+            self.act(cluster);
+            self.check_writers();
+            if let Some(report) = self.report_of(cluster) {
+                let command = self.say(cluster, &report);
+                self.one(command).unwrap();
+                let session = self.agents[cluster].session;
+                let unsettled = self.kb.unsettled(cluster, &report.instances);
+                self.said
+                    .insert(cluster.clone(), (session, report, unsettled));
+            }
+        }
+    }
+
+    /// One step: agents act and report, the leader plans.
+    pub fn step(&mut self) -> Vec<Command> {
+        self.report();
+        let commands = self.drafted();
+        if self.measured.is_empty() {
+            assert_eq!(commands, plan(&self.kb, &self.inputs, self.now_ms));
+        }
+        if !commands.is_empty() {
+            let outcomes = self.entry(commands.clone());
+            for (command, outcome) in commands.iter().zip(outcomes) {
+                assert!(outcome.is_ok(), "{command:?} was refused: {outcome:?}");
+            }
+            // A plan whose commands are in flight may be made again: nothing of it changes anything then.
+            for outcome in self.entry(commands.clone()) {
+                assert!(outcome.is_err(), "{outcome:?}");
+            }
+        }
+        commands
+    }
+
+    /// Logs a report in full at first and now and then, and otherwise as a delta.
+    fn say(&self, cluster: &Name, report: &Report) -> Command {
+        let session = self.agents[cluster].session;
+        let changes = |after, last: &Report, again: &BTreeSet<_>| Command::ReportChanges {
+            cluster: cluster.clone(),
+            session,
+            after,
+            changes: Box::new(report.since(last, again)),
+        };
+        // Imitates a lead that missed the last report.
+        let anew = self.kb.reported(cluster, session);
+        let anew = anew.map(|(after, last)| changes(after, &last, &BTreeSet::new()));
+        let after = self.kb.clusters[cluster].reported_index;
+        let known = self.said.get(cluster);
+        let known = known.filter(|(then, ..)| *then == session && !self.index.is_multiple_of(8));
+        let known = known.map(|(_, last, unsettled)| changes(after, last, unsettled));
+        let whole = Command::Report {
+            cluster: cluster.clone(),
+            session,
+            report: Box::new(report.clone()),
+        };
+        for changes in anew.iter().chain(&known) {
+            let [told, of_all] = [changes, &whole].map(|command| {
+                let mut kb = self.kb.clone();
+                apply(&mut kb, self.now_ms, command.clone()).unwrap();
+                kb
+            });
+            assert!(told == of_all, "{changes:?} is not {whole:?}");
+        }
+        match self.index % 3 {
+            0 => anew.or(known).unwrap_or(whole),
+            _ => known.unwrap_or(whole),
+        }
+    }
+
+    /// Plans from a draft, skipping cached failures.
+    fn drafted(&mut self) -> Vec<Command> {
+        let (kb, inputs, now_ms) = (&self.kb, &self.inputs, self.now_ms);
+        let mut commands = follow_up(kb, inputs, now_ms);
+        let draft = Draft::measured((kb, inputs, now_ms), &self.measured, &self.tried, None);
+        let part = draft.place(|| false);
+        assert_eq!(part.next, None);
+        self.tried.extend(part.tried, now_ms);
+        commands.extend(part.commands);
+        commands
+    }
+
+    pub fn run(&mut self, steps: usize) {
+        for _ in 0..steps {
+            self.step();
+        }
+    }
+
+    /// Steps until nothing is planned for a while; panics after two minutes.
+    pub fn settle(&mut self) {
+        self.settled();
+    }
+
+    /// The same, returning all that was planned.
+    pub fn settled(&mut self) -> Vec<Command> {
+        let (mut quiet, mut all) = (0, Vec::new());
+        for _ in 0..120 {
+            let commands = self.step();
+            quiet = if commands.is_empty() { quiet + 1 } else { 0 };
+            all.extend(commands);
+            if quiet == 5 {
+                return all;
+            }
+        }
+        panic!("still busy: {:?}", self.step());
+    }
+
+    /// Carries the assignments out: stops first, at once.
+    fn act(&mut self, cluster: &Name) {
+        let mut assignments = assignment::project(&self.kb, cluster);
+        let agent = self.agents.get_mut(cluster).unwrap();
+        if !agent.connected {
+            return;
+        }
+        let runs = assignments.iter().map(|it| it.want != Want::Stop);
+        assert!(runs.is_sorted(), "stops come first");
+        assignments.retain(|it| it.want != Want::Stop || !agent.lingers.contains(&it.id.service));
+        let (kb, orders) = (&self.kb, self.kb.node_orders(cluster));
+        agent.cluster.obey(&orders);
+        agent.cluster.follow(&assignments, |cluster, id, _| {
+            if agent.refuses.contains(&id.service) || programs::is_missing(kb, id) {
+                return Schedule::Refuse;
+            }
+            let alive = cluster.nodes.iter().filter(|(name, node)| {
+                node.alive && hosts::may_run((&assignments, &orders), id, (name, node))
+            });
+            let emptiest = alive.min_by_key(|(_, node)| node.endpoints.len());
+            emptiest.map_or(Schedule::Later, |(name, _)| Schedule::On(name.clone()))
+        });
+    }
+
+    /// Applies the tables, and reports with the faults that the test has set.
+    fn report_of(&mut self, cluster: &Name) -> Option<Report> {
+        let agent = self.agents.get_mut(cluster).filter(|it| it.connected)?;
+        for (name, node) in &mut agent.cluster.nodes {
+            let table = table::project(&self.kb, cluster, name);
+            table.iter().for_each(|table| node.apply(table));
+            let is_silent = table.is_none() || !node.managed;
+            let report = &mut node.report;
+            if is_silent {
+                report.reached.clear();
+                report.draining_flows.clear();
+            }
+            if is_silent || !self.acknowledge {
+                report.applied = (0, 0);
+            }
+            for (_, flows) in &mut report.draining_flows {
+                *flows = self.flows;
+            }
+            self.faults
+                .measure(&self.kb, (cluster.as_str(), name), report);
+        }
+        let mut report = agent.cluster.report();
+        for it in &mut report.instances {
+            let service = &it.id.service;
+            let is_loaded = agent.loaded.contains(&(service.clone(), it.id.epoch));
+            match it.phase {
+                Phase::Refused => it.reason = "no such program".to_owned(),
+                Phase::Ready if agent.mute.contains(service) => it.phase = Phase::NotReady,
+                Phase::Ready if agent.loads.contains(service) && !is_loaded => {
+                    (it.phase, it.reason) = (Phase::Starting, "it takes no connection".to_owned());
+                }
+                _ => {}
+            }
+            if let Some(endpoint) = &mut it.endpoint {
+                endpoint.addr4 = agent.by4.contains(service).then_some([10, 1, 0, 1].into());
+            }
+            programs::behave(&self.kb, it, self.now_ms);
+            self.registry.pull(&self.kb, it);
+        }
+        Some(report)
+    }
+
+    /// No two copies of a slot with one writer run anywhere, in clusters that are connected or not, unless
+    /// its node has fenced it: a lost cluster's copies are dead after lease, a tenth and the grace.
+    fn check_writers(&mut self) {
+        for agent in self.agents.values_mut().filter(|agent| !agent.connected) {
+            let lost_ms = self.kb.clusters.values().filter_map(|c| match c.state {
+                control_state::base::ClusterState::Lost { since_ms }
+                    if c.session == agent.session =>
+                {
+                    Some(since_ms)
+                }
+                _ => None,
+            });
+            if lost_ms
+                .max()
+                .is_some_and(|since| self.now_ms - since >= 6_000)
+            {
+                let ids: Vec<_> = agent.cluster.running.keys().cloned().collect();
+                let writers = ids.iter().filter(|id| id.service.ends_with("/store"));
+                writers.for_each(|id| agent.cluster.kill(id));
+            }
+        }
+        let mut seen = BTreeSet::new();
+        for id in self
+            .agents
+            .values()
+            .flat_map(|it| it.cluster.running.keys())
+        {
+            if id.service.ends_with("/store") {
+                assert!(
+                    seen.insert((&id.service, id.instance)),
+                    "two writers: {id:?}"
+                );
+            }
+        }
+    }
+
+    /// The ready backends of a service as the client's node sees them: cluster by cluster.
+    pub fn backends(&self, name: &str) -> Vec<String> {
+        self.kb
+            .slots
+            .iter()
+            .filter(|(slot, _)| slot.service == service(name))
+            .flat_map(|(_, bindings)| bindings.values())
+            .filter(|b| b.state == BindingState::Active && b.phase == Phase::Ready)
+            .filter(|b| self.agents[&b.cluster].connected)
+            .map(|b| b.cluster.to_string())
+            .collect()
+    }
+
+    /// An agent runs what it was told once: it lost what it heard since.
+    pub fn run_again(&mut self, cluster: &Name, id: InstanceId) {
+        let agent = self.agents.get_mut(cluster).unwrap();
+        agent.cluster.start(&id, "n1".to_owned(), Load::default());
+    }
+
+    pub fn running(&self, cluster: &str) -> usize {
+        self.agents[&name(cluster)].cluster.running.len()
+    }
+
+    pub fn quiet_migrations(&self) -> bool {
+        self.kb.migrations.values().all(|m| !m.state.is_running())
+    }
+
+    pub fn refusal(&mut self, command: Command) -> Refusal {
+        let before = self.kb.clone();
+        let refusal = self.one(command).unwrap_err();
+        let mut after = self.kb.clone();
+        (after.index, after.log_time_ms) = (before.index, before.log_time_ms);
+        assert_eq!(after, before, "a refusal changes nothing");
+        refusal
+    }
+}
+
+/// A slot has one live binding, and a probing one only while it migrates.
+pub fn check_one_live_binding(kb: &KnowledgeBase) {
+    for (slot, bindings) in &kb.slots {
+        let count = |state: BindingState| bindings.values().filter(|b| b.state == state).count();
+        assert!(!bindings.is_empty(), "{slot} is empty");
+        assert!(
+            count(BindingState::Active) <= 1,
+            "too many bindings: {slot} {bindings:?}"
+        );
+        let probing = count(BindingState::Probing);
+        assert!(
+            probing <= usize::from(kb.migrating(slot).is_some()),
+            "too many bindings: {slot}"
+        );
+    }
+}
+
+fn rtt_us(a: &str, b: &str) -> u32 {
+    match (a.min(b), a.max(b)) {
+        ("cloud", "edge") => 40_000,
+        ("cloud", "fog") => 30_000,
+        ("edge", "fog") => 10_000,
+        (a, b) if a == b => 300,
+        _ => 60_000,
+    }
+}

@@ -1,0 +1,67 @@
+//! The faults of the network between the nodes of a test's mesh.
+
+use std::collections::BTreeMap;
+
+use control_model::{
+    name::Slot,
+    report::{NodeReport, PathCause, PathState, PeerPath},
+};
+use control_state::base::KnowledgeBase;
+
+use super::{World, rtt_us};
+
+/// The cause that the first end gives for its path to the second. An end is `cluster` or `cluster/node`.
+#[derive(Default)]
+pub(super) struct Faults(BTreeMap<(String, String), PathCause>);
+
+impl Faults {
+    fn between(&self, from: (&str, &str), to: (&str, &str)) -> Option<PathCause> {
+        let is = |end: &str, (cluster, node): (&str, &str)| {
+            end == cluster || end.split_once('/') == Some((cluster, node))
+        };
+        let mut all = self.0.iter();
+        let found = all.find(|((a, b), _)| is(a, from) && is(b, to));
+        found.map(|(_, cause)| *cause)
+    }
+
+    /// Fills in what node `from` measures. It reaches no backend on an unreachable peer.
+    pub(super) fn measure(&self, kb: &KnowledgeBase, from: (&str, &str), report: &mut NodeReport) {
+        report.rtt_us.clear();
+        report.paths.clear();
+        for (name, cluster) in &kb.clusters {
+            for (node, peer) in &cluster.nodes {
+                let cause = self.between(from, (name.as_str(), node));
+                if let Some(cause) = cause {
+                    report.paths.insert(peer.number, PeerPath::broken(cause));
+                }
+                if cause.is_none_or(|it| it.state() == PathState::Relayed) {
+                    let rtt_us = rtt_us(from.0, name.as_str());
+                    report.rtt_us.insert(peer.number, rtt_us);
+                }
+            }
+        }
+        report.reached.retain(|id| {
+            let lives = Slot::of(id).ok().and_then(|slot| kb.slots.get(&slot));
+            let target = lives.and_then(|it| it.get(&id.epoch));
+            let cause = target.and_then(|it| self.between(from, (it.cluster.as_str(), &it.node)));
+            cause.is_none_or(|it| it.state() == PathState::Relayed)
+        });
+    }
+}
+
+impl World {
+    /// Both ends report `cause` from now on.
+    pub fn impair(&mut self, a: &str, b: &str, cause: PathCause) {
+        self.claim(a, b, cause);
+        self.claim(b, a, cause);
+    }
+
+    /// Only `from` reports `cause`.
+    pub fn claim(&mut self, from: &str, to: &str, cause: PathCause) {
+        self.faults.0.insert((from.into(), to.into()), cause);
+    }
+
+    pub fn heal(&mut self) {
+        self.faults = Faults::default();
+    }
+}

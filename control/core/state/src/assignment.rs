@@ -1,0 +1,98 @@
+//! Assignment projection: the instances that one cluster must run or stop.
+//!
+//! An assignment list is complete. Stops come first, so that a cluster stops the instances that were bound elsewhere
+//! before it starts any. An agent reports [`Phase::Stopped`] even for an instance that
+//! it does not know, because only that report clears an owed stop. It may forget an instance that it has reported as
+//! stopped and that no list names.
+
+use std::borrow::Cow;
+
+use control_model::{
+    assignment::{Assignment, NodeSpread, Run, Want},
+    goal::Runtime,
+    name::{InstanceId, Name, Slot},
+    report::Phase,
+    table::BindingState,
+};
+
+use self::callees::Callees;
+use crate::base::{Binding, KnowledgeBase};
+
+pub mod callees;
+
+/// The assignments of `cluster`, stops first.
+#[must_use]
+pub fn project(kb: &KnowledgeBase, cluster: &Name) -> Vec<Assignment> {
+    let stop = |id: InstanceId, runtime: &Runtime| Assignment {
+        id,
+        want: Want::Stop,
+        grace_ms: runtime.stop_grace_ms(),
+        is_live: false,
+    };
+    let owed = kb.owed_stops.get(cluster).into_iter().flatten().cloned();
+    let owed = owed.map(|id| {
+        // The instance's own template is gone; only the service's current one is known.
+        let slot = Slot::of(&id).ok();
+        let service = slot.and_then(|slot| kb.services.get(&slot.service));
+        match service {
+            Some(service) => stop(id, &service.template.runtime),
+            None => stop(id, &Runtime::default()),
+        }
+    });
+    let mut stops: Vec<Assignment> = owed.collect();
+    let mut runs = Vec::new();
+    let index = kb.index();
+    let slots = index
+        .within(cluster)
+        .into_iter()
+        .flat_map(|service| kb.slots.range(service.slots()));
+    for (slot, bindings) in slots {
+        for (epoch, binding) in bindings.iter().filter(|(_, b)| b.cluster == *cluster) {
+            let id = slot.at(*epoch);
+            if binding.state == BindingState::Stopping {
+                stops.push(stop(id, &binding.template.runtime));
+            } else if !binding.is_withheld {
+                runs.push(Assignment {
+                    want: Want::Run(Box::new(run(kb, slot, *epoch, binding))),
+                    id,
+                    grace_ms: binding.template.runtime.stop_grace_ms(),
+                    is_live: binding.state == BindingState::Active,
+                });
+            }
+        }
+    }
+    stops.extend(runs);
+    stops
+}
+
+fn run(kb: &KnowledgeBase, slot: &Slot, epoch: u64, binding: &Binding) -> Run {
+    let template = &binding.template;
+    let mut calls = Cow::Borrowed(&template.calls);
+    if template.calls_all {
+        calls.to_mut().extend(kb.siblings(&slot.service));
+    }
+    let Callees { mut env, hosts, .. } = Callees::of(kb, &slot.service, &binding.cluster, &calls);
+    env.extend(template.env.clone());
+    env.insert("WEFT_SERVICE".to_owned(), slot.service.to_string());
+    env.insert("WEFT_INSTANCE".to_owned(), slot.instance.to_string());
+    env.insert("WEFT_EPOCH".to_owned(), epoch.to_string());
+    env.insert("WEFT_CLUSTER".to_owned(), binding.cluster.to_string());
+    Run {
+        image: template.image.clone(),
+        command: template.command.clone(),
+        env,
+        hosts,
+        requests: template.requests,
+        ports: template.ports.clone(),
+        writers: template.writers,
+        secrets: kb.secrets.of(&slot.service, &template.runtime),
+        runtime: template.runtime.clone(),
+        has_completed: binding.phase == Phase::Completed,
+        existing_volumes: kb.existing_volumes(slot, binding),
+        spread: template.one_per_node.then_some(NodeSpread {
+            restarts: template.restarts,
+        }),
+        pinned_image: kb.pinned_image(&slot.service, binding).cloned(),
+        volume_node: kb.volume_node(slot, binding),
+    }
+}

@@ -1,0 +1,215 @@
+//! Service discovery for an instance: environment variables and /etc/hosts names of the services that it calls.
+//!
+//! | | variable | name |
+//! |---|---|---|
+//! | short | `WEFT_<SERVICE>_<POLICY>_ADDR` | `<policy>.<service>`, and `<service>` for the link's policy, else the first |
+//! | full | `WEFT_<SERVICE>__<APPLICATION>__<NAMESPACE>_<POLICY>_ADDR` | `<policy>.<service>.<application>.<namespace>` |
+//!
+//! In the short form, a service of another application is `<service>.<application>`, and one of another namespace is
+//! `<service>.<application>.<namespace>`. Variables replace `.` and `-` with `_`. So `cart-api` and `cart` of
+//! application `api` share a short variable, and the nearer service wins. The full form is unique: two underscores
+//! separate the names, and a run of two or more `-` gets one extra `_`.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::IpAddr,
+};
+
+use control_model::{
+    assignment::HostLine,
+    declared::Vip,
+    goal::{Application, PolicyName},
+    name::{Name, ServiceName},
+};
+
+use crate::base::KnowledgeBase;
+
+/// Names of the instance's own loopback.
+const LOOPBACK: [&str; 2] = ["localhost", "ip6-localhost"];
+
+/// Variables and /etc/hosts of one instance.
+pub struct Callees {
+    pub env: BTreeMap<String, String>,
+    pub hosts: Vec<HostLine>,
+    names: BTreeSet<String>,
+}
+
+impl Callees {
+    /// The variables and names of an instance of `caller` in `cluster` that calls `callees`.
+    pub fn of(
+        kb: &KnowledgeBase,
+        caller: &ServiceName,
+        cluster: &Name,
+        callees: &BTreeSet<ServiceName>,
+    ) -> Self {
+        let mut told = Self {
+            env: BTreeMap::new(),
+            hosts: Vec::new(),
+            names: LOOPBACK.map(str::to_owned).into(),
+        };
+        let mut callees: Vec<&ServiceName> = callees.iter().collect();
+        callees.sort_by_key(|callee| {
+            let is_foreign = callee.namespace != caller.namespace;
+            (is_foreign, callee.app() != caller.app())
+        });
+        let has_ipv4 = kb
+            .clusters
+            .get(cluster)
+            .is_none_or(|it| it.without_ipv4.is_none());
+        let policies = link_policies(kb, caller);
+        let own = kb.applications.get(&caller.app()).map(|it| &it.spec);
+        for callee in callees {
+            let short = short(caller, callee);
+            let by4 = has_ipv4 && !kb.index().is_reached_by_ipv6_alone(callee);
+            let (vips, named) = (kb.vips(callee), policies.get(callee));
+            let plain = vips.iter().position(|vip| Some(&vip.policy) == named);
+            for (i, vip) in vips.iter().enumerate() {
+                let (is_plain, first) = (i == plain.unwrap_or(0), told.hosts.len());
+                told.name(callee, &short, (vip, by4), is_plain);
+                if let Some(spec) = own.filter(|it| callee.is_of(&it.name)) {
+                    let replica = vip.instance.filter(|_| spec.domain.is_some());
+                    let replica = replica.map(|it| format!("{short}-{it}."));
+                    for prefix in is_plain.then(String::new).into_iter().chain(replica) {
+                        told.add_names(first, further_names(spec, &callee.service, &prefix));
+                    }
+                }
+            }
+        }
+        told
+    }
+
+    /// Gives the lines from `first` on those of `names` that are free.
+    fn add_names(&mut self, first: usize, mut names: Vec<String>) {
+        names.retain(|name| self.names.insert(name.clone()));
+        for line in &mut self.hosts[first..] {
+            line.names.extend_from_slice(&names);
+        }
+    }
+
+    /// Names an address. `by4` is true if some backend serves its IPv4 half.
+    fn name(
+        &mut self,
+        callee: &ServiceName,
+        short: &str,
+        (vip, by4): (&Vip, bool),
+        is_plain: bool,
+    ) {
+        let policy = vip.policy.to_string();
+        let (suffix, prefix) = match vip.instance {
+            Some(instance) => (
+                format!("{policy}_{instance}"),
+                format!("{instance}.{policy}"),
+            ),
+            None => (policy.clone(), policy),
+        };
+        let suffix = suffix.to_uppercase();
+        let key = short.to_uppercase().replace(['-', '.'], "_");
+        let key = format!("WEFT_{key}_{suffix}_ADDR");
+        if !self.env.contains_key(&key) {
+            self.set(&key, vip, by4);
+        }
+        // A full variable overrides a short one with the same spelling.
+        self.set(&format!("WEFT_{}_{suffix}_ADDR", full(callee)), vip, by4);
+        let ServiceName {
+            namespace,
+            application,
+            service,
+        } = callee;
+        let mut names = vec![format!("{prefix}.{short}")];
+        names.extend(is_plain.then(|| short.to_owned()));
+        names.push(format!("{prefix}.{service}.{application}.{namespace}"));
+        names.retain(|name| self.names.insert(name.clone()));
+        for address in vip
+            .addr4
+            .filter(|_| by4)
+            .map(IpAddr::V4)
+            .into_iter()
+            .chain([vip.addr6.into()])
+        {
+            let names = names.clone();
+            self.hosts.push(HostLine { address, names });
+        }
+    }
+
+    /// `_ADDR` is IPv4 where that is answered, for programs that know no better; `_ADDR4` and `_ADDR6` say which.
+    fn set(&mut self, key: &str, vip: &Vip, by4: bool) {
+        let addr6 = vip.addr6.to_string();
+        let addr4 = vip.addr4.map(|addr4| addr4.to_string());
+        let any = addr4.as_ref().filter(|_| by4).unwrap_or(&addr6).clone();
+        self.env.insert(key.to_owned(), any);
+        self.env.insert(format!("{key}6"), addr6);
+        match addr4 {
+            Some(addr4) => self.env.insert(format!("{key}4"), addr4),
+            None => self.env.remove(&format!("{key}4")),
+        };
+    }
+}
+
+/// A service's name and aliases after `prefix`: alone, and below each beginning of the application's domain.
+fn further_names(spec: &Application, service: &Name, prefix: &str) -> Vec<String> {
+    let aliases = spec
+        .services
+        .get(service)
+        .into_iter()
+        .flat_map(|it| &it.aliases);
+    let mut names = Vec::new();
+    for stem in [service.as_str()]
+        .into_iter()
+        .chain(aliases.map(String::as_str))
+    {
+        let mut name = format!("{prefix}{stem}");
+        for label in spec.domain.iter().flat_map(|it| it.split('.')) {
+            names.push(name.clone());
+            name = format!("{name}.{label}");
+        }
+        names.push(name);
+    }
+    names
+}
+
+/// The policies that the caller's links name, by callee. They are not in the template, so a change restarts nothing.
+fn link_policies<'a>(
+    kb: &'a KnowledgeBase,
+    caller: &ServiceName,
+) -> BTreeMap<&'a ServiceName, PolicyName> {
+    let state = kb.applications.get(&caller.app());
+    let links = state.into_iter().flat_map(|state| &state.spec.links);
+    let own = links.filter(|link| link.from == caller.service);
+    own.filter_map(|link| Some((&link.to, link.policy?)))
+        .collect()
+}
+
+/// The shortest name that identifies `callee` for `caller`.
+fn short(caller: &ServiceName, callee: &ServiceName) -> String {
+    let mut name = callee.service.to_string();
+    if callee.app() != caller.app() {
+        name = format!("{name}.{}", callee.application);
+    }
+    if callee.namespace != caller.namespace {
+        name = format!("{name}.{}", callee.namespace);
+    }
+    name
+}
+
+/// A service's name in a full variable.
+pub fn full(callee: &ServiceName) -> String {
+    let part = |name: &Name| {
+        let mut text = String::new();
+        let mut dashes = 0;
+        for letter in name.as_str().chars() {
+            dashes = if letter == '-' { dashes + 1 } else { 0 };
+            text.push(if letter == '-' {
+                '_'
+            } else {
+                letter.to_ascii_uppercase()
+            });
+            if dashes == 2 {
+                text.push('_');
+            }
+        }
+        text
+    };
+    [&callee.service, &callee.application, &callee.namespace]
+        .map(part)
+        .join("__")
+}

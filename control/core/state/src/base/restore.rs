@@ -1,0 +1,278 @@
+//! Restore and recovery: merges a backup with the present state into a new incarnation.
+//!
+//! ```text
+//!  wishes  (mesh, applications, services and their numbers)    from the backup
+//!  reality (clusters, nodes, bindings, owed stops)             from the present, where there is one
+//! ```
+//!
+//! A restored state knows less than the clusters do. Therefore:
+//! - its incarnation is higher, so agents and nodes treat it as newer whatever the index;
+//! - its counters skip all numbers that can have been issued since the backup;
+//! - numbers allocated since the backup are quarantined;
+//! - an unknown instance is adopted if its slot is free and otherwise left alone, never stopped for being unknown.
+
+use std::sync::Arc;
+
+use control_model::{
+    feature::Feature,
+    name::{Atom, Name, Slot},
+    report::{InstanceReport, Phase},
+    table::BindingState,
+};
+
+use super::{Binding, Cluster, ClusterState, Downtime, KnowledgeBase, LAST, REST_MS};
+use crate::{
+    command::{Applied, Outcome, Refusal},
+    declared::Declared,
+    index::Touch,
+    security::AuditRecord,
+};
+
+/// Upper bound on the epochs issued since a backup.
+const EPOCHS: u64 = 1 << 24;
+/// Upper bound on the nodes that joined since a backup.
+const NODES: u32 = 1 << 16;
+/// The window for adopting unknown instances. Agents report within seconds of reaching a lead.
+const ADOPT_MS: u64 = REST_MS;
+
+impl KnowledgeBase {
+    /// Continues from this state in a new incarnation, after `lead` survived the permanent loss of a majority.
+    pub fn recover(&mut self, lead: &str) {
+        self.reincarnate();
+        self.security.note(AuditRecord {
+            index: self.index,
+            at_ms: self.log_time_ms,
+            by: "weft lead recover".to_owned(),
+            what: format!("begin anew with what lead {lead} has"),
+        });
+    }
+
+    /// Begins a new incarnation.
+    fn reincarnate(&mut self) {
+        if let Some(mesh) = &mut self.mesh {
+            mesh.incarnation = mesh.incarnation.saturating_add(1);
+        }
+        self.next_epoch = self.next_epoch.saturating_add(EPOCHS).min(LAST);
+        self.numbers.last_node = self.numbers.last_node.saturating_add(NODES);
+        self.count_epochs();
+        self.adopt_until_ms = self.log_time_ms.saturating_add(ADOPT_MS);
+        self.touch_everything();
+    }
+
+    pub(super) fn restore(&mut self, backup: &Self) -> Outcome {
+        self.may_restore(backup)?;
+        let mut new = backup.sketch();
+        new.index = self.index;
+        new.log_time_ms = self.log_time_ms.max(backup.log_time_ms.min(LAST));
+        new.next_epoch = self.next_epoch.max(backup.next_epoch.min(LAST));
+        new.level = self.level;
+        new.end_refusals(backup.level);
+        new.memory = std::mem::take(&mut self.memory);
+        // A backup has none.
+        new.secrets = std::mem::take(&mut self.secrets);
+        // A lead of an older version reads none.
+        if !self.supports(Feature::Declarations) {
+            new.declared = Declared::default();
+        }
+        if !self.supports(Feature::Multicluster) {
+            new.declared.clear_multicluster();
+        }
+        new.security = std::mem::take(&mut self.security).after(&backup.security);
+        let incarnation = |kb: &Self| kb.mesh.as_ref().map_or(0, |mesh| mesh.incarnation);
+        let (now, then) = (incarnation(self), incarnation(backup));
+        if let Some(mesh) = &mut new.mesh {
+            mesh.incarnation = now.max(then);
+        }
+        if self.clusters.is_empty() {
+            new.believe();
+        } else {
+            new.face(self);
+            new.restore_declared(&self.declared);
+        }
+        if !self.supports(Feature::Paths) {
+            new.clear_paths();
+        }
+        new.clear_unsupported_records();
+        new.record_running_volumes();
+        new.reincarnate();
+        *self = new;
+        Ok(Applied::Changed)
+    }
+
+    /// Drops the records of a backup that a lead of an older version would not read.
+    fn clear_unsupported_records(&mut self) {
+        if !self.supports(Feature::MoveHistory) {
+            self.history.clear();
+        }
+        let has_downtime = self.supports(Feature::Availability);
+        let has_sources = self.supports(Feature::Sources);
+        for cluster in self.clusters.values_mut() {
+            if !has_downtime {
+                cluster.downtime = Downtime::default();
+            }
+            if !has_sources {
+                cluster.facts.take_details();
+            }
+        }
+    }
+
+    fn may_restore(&self, backup: &Self) -> Result<(), Refusal> {
+        let (Some(own), Some(theirs)) = (&self.mesh, &backup.mesh) else {
+            return Err(Refusal::OtherBackup("it holds no mesh".to_owned()));
+        };
+        let same = |mesh: &super::Mesh| (mesh.name.clone(), mesh.prefix6, mesh.prefix4, mesh.seed);
+        if same(own) != same(theirs) {
+            return Err(Refusal::OtherBackup(format!(
+                "it is of mesh {:?} with {}, this is {:?} with {}",
+                theirs.name, theirs.prefix6, own.name, own.prefix6
+            )));
+        }
+        Ok(())
+    }
+
+    /// With no present state, trusts the backup until the agents report. Ends their sessions.
+    fn believe(&mut self) {
+        for cluster in self.clusters.values_mut() {
+            cluster.session = 0;
+            cluster.reported_ms = 0;
+            cluster.reported_index = 0;
+            cluster.state = ClusterState::Ready;
+        }
+        self.clear_paths();
+        self.migrations.clear();
+        self.moves.clear();
+        for bindings in self.slots.values_mut() {
+            bindings.retain(|_, binding| binding.state != BindingState::Probing);
+            for (_, binding) in bindings.iter_mut() {
+                if matches!(binding.state, BindingState::Draining { .. }) {
+                    Arc::make_mut(binding).state = BindingState::Stopping;
+                }
+                if !binding.terminating.is_empty() {
+                    Arc::make_mut(binding).terminating.clear();
+                }
+            }
+        }
+        self.slots.retain(|_, bindings| !bindings.is_empty());
+    }
+
+    /// Keeps the instances of `present` that the restored goals still want.
+    fn face(&mut self, present: &Self) {
+        self.clusters = present.clusters.clone();
+        self.paths = present.paths.clone();
+        self.recent_paths = present.recent_paths.clone();
+        self.migrations = present.migrations.clone();
+        self.moves.clear();
+        self.owed_stops = present.owed_stops.clone();
+        self.slots = present.slots.clone();
+        self.updates.clear();
+        self.merge_volumes(present);
+        // The moves since the backup did happen.
+        for (app, moves) in &present.history {
+            if self.applications.contains_key(app) {
+                self.history.insert(app.clone(), moves.clone());
+            }
+        }
+        let wanted = |kb: &Self, slot: &Slot| {
+            let goal = kb.goal(&slot.service);
+            goal.is_some_and(|goal| slot.instance < goal.replicas)
+        };
+        let mut slots = std::mem::take(&mut self.slots);
+        slots.retain(|slot, _| wanted(self, slot));
+        self.slots = slots;
+        let slots = &self.slots;
+        self.migrations.retain(|slot, _| slots.contains_key(slot));
+        let until = self.log_time_ms.saturating_add(REST_MS);
+        let numbers = &mut self.numbers;
+        numbers.last_node = numbers.last_node.max(present.numbers.last_node);
+        numbers.blocks4 = present.numbers.blocks4.clone();
+        for (own, theirs) in [
+            (&mut numbers.services6, &present.numbers.services6),
+            (&mut numbers.services4, &present.numbers.services4),
+            (&mut numbers.instances4, &present.numbers.instances4),
+        ] {
+            own.quarantine(theirs, until);
+        }
+        for (name, service) in &mut self.services {
+            let known = present.services.get(name);
+            let refused_by = known.map(|service| service.refused_by.clone());
+            let restarts = known.map_or(0, |service| service.restarts);
+            let service = Arc::make_mut(service);
+            service.refused_by = refused_by.unwrap_or_default();
+            service.preempted = known.map(|it| it.preempted.clone()).unwrap_or_default();
+            // Restarts since the backup are not repeated.
+            if restarts > service.restarts {
+                service.versions.image = None;
+            }
+            service.restarted(restarts.max(service.restarts));
+            // The instances that run this version have the present's digest.
+            if let Some(image) = known.and_then(|it| it.pinned_image(&service.template)) {
+                service.versions.image = Some(image.clone());
+            }
+            // Nor are jobs.
+            if let Some(known) = known.filter(|it| it.template == service.template) {
+                service.completed.extend(known.completed.clone());
+            }
+        }
+    }
+
+    /// Binds an unknown instance to its slot if the restore is recent and the slot has no working binding. Returns true
+    /// if it did.
+    pub(super) fn adopt(&mut self, cluster: &Name, slot: &Slot, report: &InstanceReport) -> bool {
+        if self.log_time_ms >= self.adopt_until_ms || report.id.epoch >= LAST {
+            return false;
+        }
+        let serves = self.live(slot).is_some_and(|(epoch, binding)| {
+            epoch > report.id.epoch || matches!(binding.phase, Phase::Ready | Phase::NotReady)
+        });
+        let wanted = self
+            .goal(&slot.service)
+            .is_some_and(|goal| slot.instance < goal.replicas);
+        let runs = matches!(
+            report.phase,
+            Phase::Ready | Phase::NotReady | Phase::Starting
+        );
+        if serves || !wanted || !runs || self.migrating(slot).is_some() {
+            return false;
+        }
+        let Some(Cluster { session, .. }) = self.clusters.get(cluster) else {
+            return false;
+        };
+        let (session, now) = (*session, self.log_time_ms);
+        let generation = self
+            .applications
+            .get(&slot.service.app())
+            .map_or(0, |app| app.generation);
+        let Some(template) = self
+            .services
+            .get(&slot.service)
+            .map(|it| it.template.clone())
+        else {
+            return false;
+        };
+        if let Some((epoch, _)) = self.live(slot) {
+            self.stop_binding(slot, epoch);
+        }
+        let binding = Binding {
+            is_withheld: false,
+            cluster: cluster.clone(),
+            session,
+            generation,
+            template,
+            state: BindingState::Active,
+            since_ms: now,
+            phase: report.phase,
+            phase_since_ms: now,
+            reason: (&*report.reason).into(),
+            node: (&*report.node).into(),
+            endpoint: report.endpoint.clone(),
+            digest: Atom::default(),
+            pull: None,
+            terminating: Vec::new(),
+        };
+        self.put_binding(slot, report.id.epoch, binding);
+        self.report_image(slot, report);
+        self.locate_volumes(slot, report.id.epoch);
+        self.touch_service(&slot.service, Touch::Bindings);
+        true
+    }
+}

@@ -1,0 +1,402 @@
+//! Commands about versions: the history, the verdict on an update, and going back ([`crate::update`]).
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+use control_model::{
+    feature::Feature,
+    goal::{Application, Implied, Spread, Writers},
+    name::{AppName, ServiceName, Slot},
+    report::{InstanceReport, Phase},
+    table::BindingState,
+};
+
+use super::{AppState, Binding, KnowledgeBase, Template};
+use crate::{
+    command::{Applied, Outcome, Reason, Refusal},
+    index::ObjectKey,
+    migration::{Migration, UPDATE_UNDONE},
+    update::{FailedUpdates, HISTORY, Update, Verdict, Version, Versions},
+};
+
+impl KnowledgeBase {
+    /// The versions of a new service.
+    pub(super) fn first_version(&self) -> Versions {
+        match self.supports(Feature::Rollouts) {
+            true => Versions {
+                number: 1,
+                since_ms: self.log_time_ms,
+                ..Versions::default()
+            },
+            false => Versions::default(),
+        }
+    }
+
+    /// Files the template that a service had under `spec`, and puts its new one on trial if an earlier one worked.
+    pub(super) fn begin_version(
+        &mut self,
+        name: &ServiceName,
+        before: Arc<Template>,
+        spec: &Application,
+    ) {
+        if !self.supports(Feature::Rollouts) {
+            return;
+        }
+        self.record_mounted_volumes(name);
+        let trial = self.updates.remove(name);
+        if trial.is_some() {
+            self.cancel_trials(name, &before, "another version replaced it");
+        }
+        let slots = self.slots.range(name.slots());
+        let mut bindings = slots.flat_map(|(_, bindings)| bindings.values());
+        let is_kept =
+            |it: &Arc<Binding>| it.state != BindingState::Stopping && self.is_current(name, it);
+        let is_group = self.members(name).next().is_some();
+        let has_instances = bindings.clone().any(is_kept);
+        let serves = bindings.any(|it| it.phase == Phase::Ready && it.template == before);
+        let Some(service) = self.services.get_mut(name).map(Arc::make_mut) else {
+            return;
+        };
+        let has_completed = service.completed.values().any(|it| it.exit_code == Some(0));
+        service.completed.clear();
+        let versions = &mut service.versions;
+        let has_worked = trial.is_none() && (versions.has_worked || serves || has_completed);
+        let links = spec.links.iter().filter(|link| link.from == name.service);
+        let goal = spec.services.get(&name.service);
+        versions.earlier.push(Version {
+            number: versions.current(),
+            template: before,
+            links: links.cloned().collect(),
+            published: goal.map(|it| it.published.clone()).unwrap_or_default(),
+            since_ms: versions.since_ms,
+            image: versions.image.take(),
+            verdict: if has_worked {
+                Verdict::Worked
+            } else {
+                Verdict::Unproven
+            },
+        });
+        let earlier = &mut versions.earlier;
+        let fallback = earlier
+            .iter()
+            .rev()
+            .find(|it| it.verdict == Verdict::Worked);
+        let fallback = fallback.map(|it| (it.number, it.template.runtime.restart));
+        let next = earlier.iter().map(|it| it.number).max().unwrap_or(0);
+        let again = earlier
+            .iter()
+            .position(|it| it.template == service.template);
+        let again = again.map(|at| earlier.remove(at));
+        versions.number = again
+            .as_ref()
+            .map_or(next.saturating_add(1), |it| it.number);
+        // A version that is applied again resolves its tag anew, unless instances of it stay.
+        versions.image = again.filter(|_| has_instances).and_then(|it| it.image);
+        versions.since_ms = self.log_time_ms;
+        let is_fallback = |number| fallback.is_some_and(|(fallback, _)| fallback == number);
+        versions.has_worked = is_fallback(versions.number);
+        if earlier.len() > HISTORY {
+            earlier.remove(usize::from(is_fallback(earlier[0].number)));
+        }
+        // Going back would run a job a second time.
+        let is_server = service.template.runtime.restart.is_always() && !is_group;
+        if let Some((fallback, restart)) = fallback
+            && is_server
+            && restart.is_always()
+            && !versions.has_worked
+        {
+            let was_ready = BTreeSet::new();
+            self.updates.insert(
+                name.clone(),
+                Update {
+                    fallback,
+                    was_ready,
+                },
+            );
+        }
+    }
+
+    /// Puts the updates on trial that earlier feature levels left unfinished, with the serving version as the fallback.
+    pub(super) fn try_unfinished_updates(&mut self) {
+        let mut unfinished = BTreeMap::new();
+        for slot in self.slots.keys() {
+            if let Some((_, live)) = self.live(slot)
+                && live.phase == Phase::Ready
+                && !self.is_current(&slot.service, live)
+            {
+                unfinished.insert(slot.service.clone(), live.template.clone());
+            }
+        }
+        for (name, template) in unfinished {
+            if let Some(state) = self.applications.get(&name.app()).cloned() {
+                self.begin_version(&name, template, &state.spec);
+            }
+        }
+    }
+
+    /// Draws the consequences of an instance's new phase for its version. `before` is the binding before the report.
+    pub(super) fn judge_version(&mut self, slot: &Slot, before: &Binding, report: &InstanceReport) {
+        let name = &slot.service;
+        let is_wanted = matches!(before.state, BindingState::Active | BindingState::Probing);
+        if !self.supports(Feature::Rollouts) || !is_wanted || !self.is_current(name, before) {
+            return;
+        }
+        let (epoch, now) = (report.id.epoch, self.log_time_ms);
+        let Some(update) = self.updates.get_mut(name) else {
+            if report.phase == Phase::Ready && !before.is_job() {
+                self.note_working(name);
+            }
+            return;
+        };
+        let (cluster, reason) = (&before.cluster, &report.reason);
+        let failure = match report.phase {
+            Phase::Ready => {
+                update.was_ready.insert(epoch);
+                return;
+            }
+            Phase::NotReady | Phase::Starting if before.phase == Phase::Ready => {
+                let lasted_ms = before.phase_age_ms(now);
+                let needed_ms = self.soak_ms(name, now);
+                if lasted_ms >= needed_ms || !self.is_in_touch(before) {
+                    return;
+                }
+                let (lasted, needed) = (lasted_ms / 1_000, needed_ms / 1_000);
+                format!("{slot} was ready in {cluster} for only {lasted} of {needed} s: {reason}")
+            }
+            // The cluster ran the version before, so the refusal is the new version's fault.
+            Phase::Refused
+                if self.migrations.get(slot).is_some_and(|it| {
+                    it.target == epoch && it.reason == Reason::Update && it.from == it.to
+                }) =>
+            {
+                if self.can_follow_image(slot, before) {
+                    return;
+                }
+                format!("{cluster} refused {slot}: {reason}")
+            }
+            _ => return,
+        };
+        self.undo_update(name, failure.trim_end_matches(": "));
+    }
+
+    fn note_working(&mut self, name: &ServiceName) {
+        let service = self.services.get_mut(name);
+        if let Some(service) = service.filter(|it| !it.versions.has_worked) {
+            Arc::make_mut(service).versions.has_worked = true;
+        }
+    }
+
+    /// Whether a migration's target runs a version on trial and is not ready through its own fault.
+    pub(super) fn is_failed_trial(&self, slot: &Slot, target: u64) -> bool {
+        let target = self.slots.get(slot).and_then(|it| it.get(&target));
+        self.updates.contains_key(&slot.service)
+            && target.is_some_and(|it| {
+                matches!(it.phase, Phase::Starting | Phase::NotReady)
+                    && self.is_in_touch(it)
+                    && self.is_current(&slot.service, it)
+            })
+    }
+
+    pub(super) fn end_update(
+        &mut self,
+        name: &ServiceName,
+        version: u64,
+        failure: Option<&str>,
+    ) -> Outcome {
+        let current = self.services.get(name).map(|it| it.versions.current());
+        if current != Some(version) || !self.updates.contains_key(name) {
+            return Err(Refusal::Invalid {
+                path: "version".to_owned(),
+                problem: format!("{name} is not being updated to revision {version}"),
+            });
+        }
+        match failure {
+            Some(failure) => self.undo_update(name, failure),
+            None => {
+                self.updates.remove(name);
+                if self.goal(name).is_some_and(|goal| goal.replicas > 0) {
+                    self.note_working(name);
+                }
+                self.mark(ObjectKey::Application(name.app()));
+            }
+        }
+        Ok(Applied::Changed)
+    }
+
+    /// Rolls back the migrations whose target runs a version that is given up.
+    fn cancel_trials(&mut self, name: &ServiceName, version: &Arc<Template>, reason: &str) {
+        let is_trying = |(slot, migration): (&Slot, &Migration)| {
+            let target = self.slots.get(slot)?.get(&migration.target)?;
+            (target.template == *version).then(|| slot.clone())
+        };
+        let migrations = self.migrations.range(name.slots());
+        for slot in migrations.filter_map(is_trying).collect::<Vec<_>>() {
+            self.cancel_migration(&slot, &format!("{UPDATE_UNDONE}: {reason}"));
+        }
+    }
+
+    /// Stops an update and puts the version back that worked. It ignores the quota, which that version was admitted under.
+    pub(super) fn undo_update(&mut self, name: &ServiceName, failure: &str) {
+        let (Some(update), Some(service), Some(state)) = (
+            self.updates.get(name),
+            self.services.get(name),
+            self.applications.get(&name.app()).cloned(),
+        ) else {
+            return;
+        };
+        let failed = service.versions.current();
+        let Some(fallback) = service.versions.get(update.fallback).cloned() else {
+            self.updates.remove(name);
+            return;
+        };
+        let template = service.template.clone();
+        self.cancel_trials(name, &template, failure);
+        if self.go_back(name, &fallback).is_err() {
+            self.updates.remove(name);
+            return;
+        }
+        // The restored template differs from the fallback's if a service that it called is gone.
+        self.updates.remove(name);
+        self.note_working(name);
+        if let Some(service) = self.services.get_mut(name).map(Arc::make_mut) {
+            let mut earlier = service.versions.earlier.iter_mut();
+            if let Some(version) = earlier.find(|it| it.number == failed) {
+                version.verdict = Verdict::Failed(failure.to_owned());
+            }
+        }
+        let mut record = state.failed.clone().unwrap_or_else(|| {
+            Box::new(FailedUpdates {
+                requested: state.written().clone(),
+                reasons: BTreeMap::new(),
+            })
+        });
+        let reason = format!("revision {failed} failed and was undone: {failure}");
+        record.reasons.insert(name.service.clone(), reason);
+        if let Some(state) = self.applications.get_mut(&name.app()) {
+            Arc::make_mut(state).failed = Some(record);
+        }
+    }
+
+    pub(super) fn forget_failures(&mut self, name: &AppName) {
+        let state = self.applications.get_mut(name);
+        if let Some(state) = state.filter(|it| it.failed.is_some()) {
+            Arc::make_mut(state).failed = None;
+            self.mark(ObjectKey::Application(name.clone()));
+        }
+    }
+
+    pub(super) fn roll_back(&mut self, name: &ServiceName, number: Option<u64>) -> Outcome {
+        let unknown = || Refusal::UnknownService(name.clone());
+        let service = self.services.get(name).ok_or_else(unknown)?;
+        if number == Some(service.versions.current()) {
+            self.forget_failures(&name.app());
+            return Ok(Applied::Unchanged);
+        }
+        let is_other = |it: &Version| {
+            let restarts = service.template.restarts;
+            *service.template
+                != Template {
+                    restarts,
+                    ..(*it.template).clone()
+                }
+        };
+        let mut earlier = service.versions.earlier.iter().rev();
+        let version = match number {
+            Some(number) => service.versions.get(number),
+            None => earlier.find(|it| it.verdict == Verdict::Worked && is_other(it)),
+        };
+        let version = version.cloned().ok_or_else(|| Refusal::Invalid {
+            path: "revision".to_owned(),
+            problem: match number {
+                Some(number) => format!("{name} has no revision {number}: see weft history {name}"),
+                None => {
+                    format!("{name} has no earlier version that worked: see weft history {name}")
+                }
+            },
+        })?;
+        let state = self.applications.get(&name.app()).ok_or_else(unknown)?;
+        let spec = with_version(state, name, &version);
+        self.check_quota(&spec)?;
+        self.check_published(&spec)?;
+        self.go_back(name, &version)
+    }
+
+    fn go_back(&mut self, name: &ServiceName, version: &Version) -> Outcome {
+        let unknown = || Refusal::UnknownService(name.clone());
+        let state = self.applications.get(&name.app()).ok_or_else(unknown)?;
+        let was_group = version.template.image.is_none() && version.template.command.is_empty();
+        if was_group == self.members(name).next().is_none() && self.supports(Feature::Aliases) {
+            return Err(Refusal::Invalid {
+                path: "revision".to_owned(),
+                problem:
+                    "is from before the service got or lost its backends: apply that goal file"
+                        .to_owned(),
+            });
+        }
+        let mut spec = with_version(state, name, version);
+        self.drop_lost_ports(&mut spec, name);
+        let service = self.services.get_mut(name).ok_or_else(unknown)?;
+        let before = service.clone();
+        // Instances that still run the version stay.
+        Arc::make_mut(service).restarts = version.template.restarts;
+        let applied = self.respecify(&spec).inspect_err(|_| {
+            self.services.insert(name.clone(), before);
+        })?;
+        if let (Some(service), Some(image)) = (self.services.get_mut(name), &version.image) {
+            Arc::make_mut(service).versions.image = Some(image.clone());
+        }
+        let waits = self.dependency_wait(name).is_some();
+        if waits && version.verdict == Verdict::Worked {
+            self.release(name);
+        }
+        Ok(applied)
+    }
+}
+
+/// The written goal with a service's template and links as in `version`. Replicas, constraints and addresses stay as
+/// they are. So does `autoscale` if it can work with that template; otherwise the present count becomes the goal.
+fn with_version(state: &AppState, name: &ServiceName, version: &Version) -> Application {
+    let mut spec = state.written().clone();
+    let template = (*version.template).clone();
+    spec.links.retain(|link| {
+        let was_written = template.calls.contains(&link.to);
+        link.from != name.service
+            || match link.implied {
+                None => was_written,
+                Some(Implied::All) => template.calls_all && !was_written,
+                Some(Implied::Backend) => false,
+            }
+    });
+    for link in &version.links {
+        let exists = !link.to.is_of(&spec.name) || spec.services.contains_key(&link.to.service);
+        let mut known = spec.links.iter();
+        if exists && !known.any(|it| (&it.from, &it.to) == (&link.from, &link.to)) {
+            spec.links.push(link.clone());
+        }
+    }
+    if let Some(goal) = spec.services.get_mut(&name.service) {
+        goal.published = crate::publish::published_at(goal, version);
+        goal.image = template.image;
+        goal.command = template.command;
+        goal.env = template.env;
+        goal.ports = template.ports;
+        goal.requests = template.requests;
+        goal.writers = template.writers;
+        goal.runtime = template.runtime;
+        goal.spread = match template.one_per_node {
+            true => Some(Spread::Node),
+            false => goal.spread.filter(|spread| *spread != Spread::Node),
+        };
+        if goal.autoscale_problem().is_some() {
+            let present = state.spec.services.get(&name.service);
+            goal.replicas = present.map_or(goal.replicas, |it| it.replicas);
+            goal.autoscale = None;
+        }
+        if goal.writers == Writers::One {
+            goal.replicas = goal.replicas.min(1);
+        }
+    }
+    spec
+}

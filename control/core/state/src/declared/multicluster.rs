@@ -1,0 +1,214 @@
+//! The Multi-Cluster Services API (KEP-1645): the ServiceExports of all clusters resolve to one import.
+//!
+//! ```text
+//!  ServiceExport in berlin --.                ClusterSetIP: the VIP of one policy
+//!                            +--> Import -->
+//!  ServiceExport in paris  --'                Headless: an `instance` VIP for each pod
+//! ```
+//!
+//! Ports are united; in all else the oldest export wins. Pods never call each other's own addresses, so a pod of a
+//! headless service gets a VIP, which admits the same callers and ports as the service's others.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+use control_model::{
+    declared::{
+        Import, ImportEndpoint, ImportSource, MAX_NAMED_PODS, ServiceExport, ServicePort, Vip,
+    },
+    name::{Name, ServiceName},
+};
+use serde::{Deserialize, Serialize};
+
+use super::Declared;
+use crate::base::KnowledgeBase;
+
+/// Marks the instance numbers of named pods. Other pods go by their endpoints' numbers, which count up from the bottom.
+const NAMED: u32 = 0xe000_0000;
+
+/// The numbers behind the VIP of one pod.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PodNumbers {
+    pub instance: u32,
+    /// From the pool of IPv4 instance numbers; `None` if it had none.
+    pub number4: Option<u32>,
+}
+
+/// Merges exports, which are sorted oldest first; returns the result and the reasons of its conflicts.
+pub fn resolve(exports: &[&ServiceExport]) -> Option<(ServiceExport, Vec<String>)> {
+    let (oldest, others) = exports.split_first()?;
+    let mut merged = (*oldest).clone();
+    for export in others {
+        merged.has_ipv6 &= export.has_ipv6;
+        for port in &export.ports {
+            let clashes = |it: &ServicePort| it.name == port.name || it.has_number_of(port);
+            if !merged.ports.iter().any(clashes) {
+                merged.ports.push(port.clone());
+            }
+        }
+    }
+    let ports = |it: &ServiceExport| it.ports.iter().cloned().collect::<BTreeSet<_>>();
+    let mut conflicts = BTreeSet::new();
+    for it in others {
+        let differences = [
+            ("Port", ports(it) != ports(oldest)),
+            ("Type", it.is_headless != oldest.is_headless),
+            ("IPFamily", it.has_ipv6 != oldest.has_ipv6),
+            ("SessionAffinity", it.has_affinity != oldest.has_affinity),
+            (
+                "SessionAffinityConfig",
+                it.affinity_timeout_s != oldest.affinity_timeout_s,
+            ),
+            (
+                "InternalTrafficPolicy",
+                it.internal_traffic_policy != oldest.internal_traffic_policy,
+            ),
+            (
+                "TrafficDistribution",
+                it.traffic_distribution != oldest.traffic_distribution,
+            ),
+            ("Labels", it.labels != oldest.labels),
+            ("Annotations", it.annotations != oldest.annotations),
+        ];
+        let found = differences.into_iter().filter(|(_, differs)| *differs);
+        conflicts.extend(found.map(|(field, _)| format!("{field}Conflict")));
+    }
+    Some((merged, conflicts.into_iter().collect()))
+}
+
+impl Declared {
+    /// The ServiceExports of a service with their clusters, oldest first; a tie goes to the smaller name.
+    fn service_exports(&self, service: &ServiceName) -> Vec<(&Name, &ServiceExport)> {
+        let parts = self.exports.get(service).into_iter().flatten();
+        let parts = parts.filter_map(|(cluster, it)| Some((cluster, it.multicluster.as_deref()?)));
+        let mut parts: Vec<_> = parts.collect();
+        parts.sort_by_key(|(_, it)| it.created_s);
+        parts
+    }
+
+    pub(super) fn numbers_of(
+        &self,
+        service: &ServiceName,
+        cluster: &Name,
+        hostname: &Name,
+    ) -> Option<PodNumbers> {
+        let numbers = self.pod_numbers.get(service)?.get(cluster)?;
+        numbers.get(hostname).copied()
+    }
+
+    pub(crate) fn clear_multicluster(&mut self) {
+        self.pod_numbers.clear();
+        self.named_pods = 0;
+        for export in self.exports.values_mut().flat_map(BTreeMap::values_mut) {
+            Arc::make_mut(export).clear_multicluster();
+        }
+    }
+}
+
+impl KnowledgeBase {
+    /// Gives each named pod of a headless service its numbers, and releases those of all others.
+    pub(super) fn number_pods(&mut self, service: &ServiceName) {
+        let mut before = self
+            .declared
+            .pod_numbers
+            .remove(service)
+            .unwrap_or_default();
+        let exports = self.declared.service_exports(service);
+        let is_headless = exports.first().is_some_and(|(_, it)| it.is_headless);
+        let pods = self.declared.pods(service).filter(|_| is_headless);
+        let named =
+            pods.filter_map(|(cluster, pod)| Some((cluster.clone(), pod.hostname.clone()?)));
+        let named: BTreeSet<(Name, Name)> = named.collect();
+        let mut after: BTreeMap<Name, BTreeMap<Name, PodNumbers>> = BTreeMap::new();
+        for (cluster, hostname) in named {
+            let known = before.get_mut(&cluster).and_then(|it| it.remove(&hostname));
+            let of_cluster = after.entry(cluster).or_default();
+            if known.is_none() && of_cluster.len() >= MAX_NAMED_PODS {
+                continue;
+            }
+            let mut numbers = known.unwrap_or_else(|| {
+                self.declared.named_pods = self.declared.named_pods.wrapping_add(1);
+                PodNumbers {
+                    instance: NAMED | self.declared.named_pods,
+                    number4: None,
+                }
+            });
+            numbers.number4 = numbers.number4.or_else(|| self.take_instance4());
+            of_cluster.insert(hostname, numbers);
+        }
+        let gone = before.values().flat_map(BTreeMap::values);
+        for number in gone.filter_map(|it| it.number4) {
+            self.release_instance4(service, number);
+        }
+        if !after.is_empty() {
+            self.declared.pod_numbers.insert(service.clone(), after);
+        }
+    }
+
+    /// The VIPs of a headless service's pods. They are not among [`Self::vips`], whose changes restart linked callers.
+    pub(crate) fn pod_vips(&self, service: &ServiceName) -> Vec<Vip> {
+        let clusters = self.declared.pod_numbers.get(service).into_iter();
+        let numbers = clusters
+            .flat_map(BTreeMap::values)
+            .flat_map(BTreeMap::values);
+        numbers
+            .filter_map(|it| self.instance_vip(service, it.instance, it.number4))
+            .collect()
+    }
+
+    /// The import of a service in a cluster; `None` unless some cluster has a ServiceExport for it.
+    #[must_use]
+    pub fn import(&self, service: &ServiceName, importer: &Name) -> Option<Import> {
+        let (clusters, exports): (Vec<&Name>, Vec<&ServiceExport>) =
+            self.declared.service_exports(service).into_iter().unzip();
+        let (spec, conflicts) = resolve(&exports)?;
+        let has_ipv4 = self.clusters.get(importer)?.without_ipv4.is_none()
+            && !self.declared.has_ipv6_alone(service);
+        let usable = |vip: Vip| Vip {
+            addr4: vip.addr4.filter(|_| has_ipv4),
+            ..vip
+        };
+        let mut vips = self.vips(service).into_iter();
+        let vip = usable(vips.find(|it| it.policy == spec.policy())?);
+        let is_served = self.is_served(service);
+        let mut sources = BTreeMap::new();
+        for (&cluster, export) in clusters.iter().zip(&exports) {
+            let pods = &self.declared.export(service, cluster)?.pods;
+            let takes_flows = !(is_served && self.is_lost(cluster));
+            let mut endpoints = Vec::new();
+            if spec.is_headless {
+                let mut seen = BTreeSet::new();
+                let named = pods.iter().filter_map(|pod| {
+                    let hostname = pod.hostname.as_ref().filter(|it| seen.insert(*it))?;
+                    let numbers = self.declared.numbers_of(service, cluster, hostname)?;
+                    let mut vip = self.instance_vip(service, numbers.instance, numbers.number4)?;
+                    vip.addr4 = pod.endpoint.addr4.and(vip.addr4);
+                    Some(ImportEndpoint {
+                        hostname: Some(hostname.clone()),
+                        vip: usable(vip),
+                        is_ready: pod.is_ready && takes_flows,
+                    })
+                });
+                endpoints.extend(named.take(MAX_NAMED_PODS));
+            } else {
+                endpoints.push(ImportEndpoint {
+                    hostname: None,
+                    vip: vip.clone(),
+                    is_ready: takes_flows && pods.iter().any(|it| it.is_ready),
+                });
+            }
+            let mut ports = spec.ports.clone();
+            ports.retain(|it| export.ports.iter().any(|own| own.has_number_of(it)));
+            sources.insert(cluster.clone(), ImportSource { ports, endpoints });
+        }
+        Some(Import {
+            oldest: (*clusters.first()?).clone(),
+            spec,
+            conflicts,
+            vip,
+            sources,
+        })
+    }
+}

@@ -1,0 +1,41 @@
+//! The hard constraints on a slot's cluster.
+//!
+//! The planner filters clusters by them, and applying a command checks them again. A change here can thus change replay.
+
+use control_model::{name::Slot, placement::Stay};
+
+pub use self::{
+    breaks::{Call, LinkEnd, Origin, Role, Users},
+    budget::{draw, exceeded, sum},
+    distances::{Distances, Route},
+    filter::Unfit,
+    inputs::capture,
+    reach::Reach,
+    uplinks::{Bookings, book, has_uplinks, pair_bps},
+    view::{Interrupt, PlacementState, View, place_of},
+};
+use crate::base::KnowledgeBase;
+
+mod breaks;
+mod budget;
+mod distances;
+mod filter;
+mod inputs;
+mod reach;
+mod uplinks;
+mod view;
+
+/// The reason why a slot stays even if another cluster would serve its goals better.
+pub fn stay(kb: &KnowledgeBase, slot: &Slot) -> Option<Stay> {
+    let goal = kb.goal(&slot.service)?;
+    let service = kb.services.get(&slot.service)?;
+    if goal.runtime.local_volumes().next().is_some() {
+        Some(Stay::Volume)
+    } else if goal.pinned {
+        Some(Stay::Pinned)
+    } else if service.by_hand.contains(&slot.instance) {
+        Some(Stay::ByHand)
+    } else {
+        None
+    }
+}

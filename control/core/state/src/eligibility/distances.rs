@@ -1,0 +1,69 @@
+//! Round trips and routes between clusters, as a matrix.
+
+use std::collections::BTreeMap;
+
+use control_model::{name::Name, placement::Grounds};
+
+/// The kind of path between two clusters.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Route {
+    /// Direct, or not known.
+    Open,
+    Relayed,
+    Broken {
+        is_lasting: bool,
+    },
+}
+
+/// Round-trip times and routes between all clusters.
+#[derive(Debug)]
+pub struct Distances {
+    pub count: usize,
+    us: Vec<u32>,
+    pub routes: Vec<Route>,
+}
+
+impl Distances {
+    /// Marks an unmeasured distance.
+    pub const UNKNOWN: u32 = u32::MAX;
+
+    pub(crate) fn of(grounds: &Grounds) -> Self {
+        let count = grounds.clusters.len();
+        let numbers: BTreeMap<&Name, usize> = grounds.clusters.keys().zip(0..).collect();
+        let mut us = vec![Self::UNKNOWN; count * count];
+        for at in 0..count {
+            us[at * count + at] = 0;
+        }
+        for (a, row) in &grounds.rtt_us {
+            for (b, rtt_us) in row {
+                if let (Some(a), Some(b)) = (numbers.get(a), numbers.get(b)) {
+                    us[a * count + b] = *rtt_us;
+                    us[b * count + a] = *rtt_us;
+                }
+            }
+        }
+        let relayed = grounds.paths.relayed.iter();
+        let relayed = relayed.map(|(a, b, _)| (a, b, Route::Relayed));
+        let broken = grounds.paths.unreachable.iter().map(|(a, b, it)| {
+            let is_lasting = it.is_lasting;
+            (a, b, Route::Broken { is_lasting })
+        });
+        let mut routes = vec![Route::Open; count * count];
+        for (a, b, route) in relayed.chain(broken) {
+            if let (Some(a), Some(b)) = (numbers.get(a), numbers.get(b)) {
+                routes[a * count + b] = route;
+                routes[b * count + a] = route;
+            }
+        }
+        Self { count, us, routes }
+    }
+
+    /// Microseconds; a cluster that the grounds do not know is far from all but itself.
+    pub fn us(&self, a: usize, b: usize) -> u32 {
+        match a < self.count && b < self.count {
+            true => self.us[a * self.count + b],
+            false if a == b => 0,
+            false => Self::UNKNOWN,
+        }
+    }
+}

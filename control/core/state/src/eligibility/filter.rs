@@ -1,0 +1,389 @@
+//! Hard constraints: why a slot cannot run in a cluster, each reason with its numbers.
+
+use control_model::{
+    feature::Feature,
+    goal::{self, Bandwidth, Bytes, Cpu, Latency, PolicyName, Spread, Tier},
+    host::NodeNeeds,
+    name::{Atom, Name, ServiceName, Slot},
+    placement::{ReportAge, Reservation, STALE_MS, Site, Usable},
+    report::{PathCause, Phase},
+    text::listed,
+};
+
+use super::view::View;
+use crate::volume::Objection;
+
+/// One reason why a slot cannot run in a cluster.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Unfit {
+    #[error("cluster: not known")]
+    Unknown,
+    #[error("cluster: lost")]
+    Lost,
+    #[error("cluster: drained by its operator")]
+    Drained,
+    #[error("partition: the cluster is outside the application's partition")]
+    Partition,
+    /// It has not reported in this session.
+    #[error("stale report: none yet in this session")]
+    Unreported,
+    /// Its last report is too old.
+    #[error("stale report: {age_s} s old, at most {} s", STALE_MS / 1000)]
+    Stale { age_s: u64 },
+    /// It refused to run the service, or the service did not become ready there.
+    #[error("refused here: {0}")]
+    Refused(String),
+    /// The service names a missing secret, which rules out every cluster.
+    #[error("secret {name}: not set, see weft secret set {namespace}/{name}")]
+    Secret { namespace: Name, name: Name },
+    /// A link names a policy that a service of another application lacks, which rules out every cluster.
+    #[error(
+        "policy: link {from} -> {to} names {policy}, which the callee lacks: add it to its policies, or name another"
+    )]
+    Policy {
+        from: Name,
+        to: ServiceName,
+        policy: PolicyName,
+    },
+    #[error("data: {0}")]
+    Volume(Objection),
+    #[error("cluster: needs {0}")]
+    Cluster(String),
+    /// No ready and undrained node has the architecture, the labels or a container runtime.
+    #[error("{0}")]
+    NoNode(String),
+    #[error("tier: needs {need}, is {is}")]
+    Tier { need: String, is: &'static str },
+    #[error("label: needs {key}={need}, has {}", has.as_deref().map_or_else(|| "none".to_owned(), |v| format!("{key}={v}")))]
+    Label {
+        key: String,
+        need: String,
+        has: Option<String>,
+    },
+    #[error("residency: needs {need}, is in {is}")]
+    Residency { need: String, is: String },
+    #[error("spread: cluster: another replica is there (add a cluster, or lower replicas)")]
+    SharedCluster,
+    #[error(
+        "spread: node: needs a node of its own, replicas take {others} of {nodes} (add a node, or lower replicas)"
+    )]
+    SharedNode { others: usize, nodes: usize },
+    /// Too little is free.
+    #[error("{what}: needs {needs}, {free} free of {of}")]
+    Room {
+        what: &'static str,
+        /// Per instance.
+        needs: String,
+        /// In the cluster.
+        free: String,
+        /// Its ready nodes together.
+        of: String,
+    },
+    /// Enough is free, but on no single node.
+    #[error("{what}: needs {needs} on one node, the freest has {freest}")]
+    Node {
+        what: &'static str,
+        /// Per instance.
+        needs: String,
+        /// The most that one node has free.
+        freest: String,
+    },
+    /// A link would join two clusters that do not reach each other.
+    #[error(
+        "path: link {from} -> {to} would cross {between}, which is unreachable ({reporter}: {}; {})",
+        cause.reason(),
+        cause.remedy()
+    )]
+    Unreachable {
+        from: Name,
+        to: Name,
+        between: String,
+        /// The node that gives the cause.
+        reporter: Atom,
+        cause: PathCause,
+    },
+    /// The service's users in another cluster would lose it.
+    #[error("path: its users in {cluster} do not reach this cluster ({}; {})", cause.reason(), cause.remedy())]
+    Users { cluster: Name, cause: PathCause },
+    /// A link would be too long.
+    #[error("latency: link {from} -> {to} needs {need}, RTT {between} is {rtt}{hint}")]
+    Latency {
+        from: Name,
+        to: Name,
+        need: Latency,
+        between: String,
+        rtt: Latency,
+        /// The way out, if there is one.
+        hint: String,
+    },
+    /// A link has a limit and nobody measured it.
+    #[error("latency: link {from} -> {to} needs {need}, RTT {between} is not measured yet")]
+    Unmeasured {
+        from: Name,
+        to: Name,
+        need: Latency,
+        between: String,
+    },
+    /// An uplink cannot carry the slot's share of its links.
+    #[error(
+        "bandwidth: link {links} needs {needs}, the uplink of {cluster} has {free} free of {of}"
+    )]
+    Bandwidth {
+        links: String,
+        needs: Bandwidth,
+        cluster: Name,
+        free: Bandwidth,
+        of: Bandwidth,
+    },
+    #[error("latency: ingress from {cluster} needs {need}, RTT is {}", rtt.map_or_else(|| "not measured yet".to_owned(), |it| it.to_string()))]
+    Ingress {
+        cluster: Name,
+        need: Latency,
+        rtt: Option<Latency>,
+    },
+    #[error(
+        "budget: needs {needs}, {free} free of {of} (raise spec.budget, or lower requests.cpu)"
+    )]
+    Budget {
+        needs: String,
+        free: String,
+        of: u32,
+    },
+}
+
+fn tier_name(tier: Tier) -> &'static str {
+    match tier {
+        Tier::Cloud => "cloud",
+        Tier::Fog => "fog",
+        Tier::Edge => "edge",
+    }
+}
+
+impl View<'_> {
+    /// Every hard constraint that `cluster` breaks for `slot`; empty means it may run there.
+    #[must_use]
+    pub fn refusals(&self, slot: &Slot, name: &Name, held: Reservation) -> Vec<Unfit> {
+        let Some(goal) = self.goal(slot).filter(|_| !self.is_interrupted()) else {
+            return vec![Unfit::Unknown];
+        };
+        let mut reasons = self.standing(slot, name, held);
+        if matches!(reasons[..], [Unfit::Unknown | Unfit::Lost]) {
+            return reasons;
+        }
+        if held == Reservation::New {
+            reasons.extend(self.missing_policies(slot));
+        }
+        // A slot that a drain leaves with its data must be able to start again there.
+        reasons.retain(|it| *it != Unfit::Drained || !self.kb.is_tied(slot, name));
+        reasons.extend(self.kb.volume_objection(slot, name).map(Unfit::Volume));
+        self.constraints(goal, name, &mut reasons);
+        // The same on a drained node, whose capacity only the agent counts.
+        if self.kb.is_tied_to_drained_node(slot, name) {
+            reasons.retain(|it| !matches!(it, Unfit::NoNode(_)));
+        } else {
+            if held == Reservation::New {
+                self.capacity((slot, goal), name, &mut reasons);
+            }
+            reasons.extend(self.spread(slot, name, held));
+        }
+        reasons.extend(self.breaks(slot, name));
+        reasons.extend(self.stranded_users(slot, name));
+        self.latency(slot, name, &mut reasons);
+        reasons.extend(self.bandwidth(slot, name));
+        reasons.extend(self.over_budget(slot, name));
+        reasons
+    }
+
+    /// Checks a demanded spread. Each slot counts once, so its own second copy is no obstacle.
+    pub fn spread(&self, slot: &Slot, name: &Name, held: Reservation) -> Option<Unfit> {
+        let spread = self.goal(slot)?.spread?;
+        let live = self.kb.live(slot);
+        let serves_here =
+            live.is_some_and(|(_, it)| it.phase == Phase::Ready) && self.kb.frees_room(slot, name);
+        let held = if serves_here {
+            Reservation::Already
+        } else {
+            held
+        };
+        let nodes =
+            self.site(name)?
+                .most_replicas(spread, held, &self.usable(&slot.service, name))?;
+        let replicas = self.slots_of(&slot.service);
+        let others = replicas.filter(|(instance, at)| *instance != slot.instance && *at == name);
+        let others = others.count();
+        (others >= nodes).then_some(match spread {
+            Spread::Cluster => Unfit::SharedCluster,
+            Spread::Node => Unfit::SharedNode { others, nodes },
+        })
+    }
+
+    /// Checks that the cluster is usable and has reported recently.
+    pub fn standing(&self, slot: &Slot, name: &Name, held: Reservation) -> Vec<Unfit> {
+        let Some(site) = self.site(name) else {
+            return vec![Unfit::Unknown];
+        };
+        if site.is_lost {
+            return vec![Unfit::Lost];
+        }
+        let mut reasons = Vec::new();
+        if site.is_drained {
+            reasons.push(Unfit::Drained);
+        }
+        if self.is_outside_partition(name) {
+            reasons.push(Unfit::Partition);
+        }
+        if held == Reservation::New {
+            match site.report {
+                ReportAge::Lately => {}
+                ReportAge::Never => reasons.push(Unfit::Unreported),
+                ReportAge::Before(age_s) => reasons.push(Unfit::Stale { age_s }),
+            }
+            let service = self.kb.services.get(&slot.service);
+            if let Some(refused) = service.and_then(|service| service.refused_by.get(name))
+                && refused.counts(self.now_ms)
+            {
+                reasons.push(Unfit::Refused(refused.reason.clone()));
+            }
+            reasons.extend(self.missing_secrets(slot));
+            if site.report != ReportAge::Never {
+                reasons.extend(self.missing_node(&slot.service, site));
+            }
+        }
+        reasons
+    }
+
+    /// The secrets that a new instance would lack; one that runs has had them.
+    fn missing_secrets(&self, slot: &Slot) -> impl Iterator<Item = Unfit> {
+        let namespace = &slot.service.namespace;
+        let named = self.goal(slot).into_iter();
+        let named = named.flat_map(|goal| goal.runtime.secret_names());
+        let missing = named.filter(|it| self.kb.secrets.get(namespace, it).is_none());
+        missing.map(|it| Unfit::Secret {
+            namespace: namespace.clone(),
+            name: it.clone(),
+        })
+    }
+
+    /// Checks the static constraints, which do not depend on other placements.
+    pub fn constraints(&self, goal: &goal::Service, name: &Name, reasons: &mut Vec<Unfit>) {
+        let Some(site) = self.site(name) else {
+            return;
+        };
+        reasons.extend(self.far_from_users(goal, name));
+        let want = &goal.constraints;
+        if !want.clusters.is_empty() && !want.clusters.contains(name) {
+            let names = listed(want.clusters.iter().map(Name::as_str));
+            reasons.push(Unfit::Cluster(match want.clusters.len() {
+                1 => names,
+                _ => format!("one of {names}"),
+            }));
+        }
+        if !want.tiers.is_empty() && !want.tiers.contains(&site.tier) {
+            let need: Vec<&str> = want.tiers.iter().map(|tier| tier_name(*tier)).collect();
+            reasons.push(Unfit::Tier {
+                need: need.join(" or "),
+                is: tier_name(site.tier),
+            });
+        }
+        for (key, need) in &want.labels {
+            let has = site.labels.get(key);
+            if has != Some(need) {
+                reasons.push(Unfit::Label {
+                    key: key.clone(),
+                    need: need.clone(),
+                    has: has.cloned(),
+                });
+            }
+        }
+        // Only ASCII is folded: Unicode's tables differ between releases, and replicas must agree.
+        let is_here = |region: &String| match self.kb.supports(Feature::RegionCase) {
+            true => region.eq_ignore_ascii_case(&site.region),
+            false => *region == site.region,
+        };
+        if !want.residency.is_empty() && !want.residency.iter().any(is_here) {
+            let need: Vec<&str> = want.residency.iter().map(String::as_str).collect();
+            reasons.push(Unfit::Residency {
+                need: need.join(" or "),
+                is: site.region.clone(),
+            });
+        }
+    }
+
+    fn capacity(
+        &self,
+        (slot, goal): (&Slot, &goal::Service),
+        name: &Name,
+        reasons: &mut Vec<Unfit>,
+    ) {
+        let room = self.room(&slot.service, name);
+        let needs = &goal.requests;
+        let cpu = |milli: u64| Cpu::milli(milli).to_string();
+        let memory = |bytes: u64| Bytes::new(bytes).to_string();
+        let gpu = |gpus: u64| gpus.to_string();
+        type Show<'a> = &'a dyn Fn(u64) -> String;
+        let dimensions: [(&'static str, u64, [u64; 3], Show<'_>); 3] = [
+            (
+                "cpu",
+                needs.cpu.as_milli(),
+                [room.free, room.capacity, room.freest].map(|load| load.cpu_milli),
+                &cpu,
+            ),
+            (
+                "memory",
+                needs.memory.get(),
+                [room.free, room.capacity, room.freest].map(|load| load.memory),
+                &memory,
+            ),
+            (
+                "gpu",
+                u64::from(needs.gpus),
+                [room.free, room.capacity, room.freest].map(|load| load.gpus),
+                &gpu,
+            ),
+        ];
+        for (what, needs, [free, of, freest], show) in dimensions {
+            if needs > free {
+                reasons.push(Unfit::Room {
+                    what,
+                    needs: show(needs),
+                    free: show(free),
+                    of: show(of),
+                });
+            } else if needs > freest {
+                reasons.push(Unfit::Node {
+                    what,
+                    needs: show(needs),
+                    freest: show(freest),
+                });
+            }
+        }
+    }
+}
+
+impl<'a> View<'a> {
+    /// The demands of a service's next instance.
+    pub fn node_needs(&self, name: &ServiceName) -> Option<NodeNeeds<'a>> {
+        let service = self
+            .kb
+            .services
+            .get(name)
+            .filter(|_| self.kb.supports(Feature::Hosts))?;
+        let (template, pinned) = (&service.template, service.versions.image.as_deref());
+        Some(NodeNeeds::of(
+            template.image.as_deref(),
+            &template.command,
+            &template.runtime,
+            pinned,
+        ))
+    }
+
+    pub(crate) fn usable(&self, name: &ServiceName, cluster: &Name) -> Usable {
+        let usable = |site: &Site| site.usable(self.node_needs(name).as_ref());
+        self.site(cluster).map(usable).unwrap_or_default()
+    }
+
+    /// The reason why no node of a cluster can take a new instance, whatever its size.
+    pub fn missing_node(&self, name: &ServiceName, site: &Site) -> Option<Unfit> {
+        site.unmet(&self.node_needs(name)?).map(Unfit::NoNode)
+    }
+}

@@ -1,0 +1,172 @@
+//! Views of a part of the mesh, and the grounds that reproduce them.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    rc::Rc,
+    sync::Arc,
+};
+
+use control_model::{
+    name::{AppName, Name, Slot},
+    placement::{Grounds, Load, SMALL_MESH, Scope},
+};
+
+use super::View;
+
+impl View<'_> {
+    /// True if the mesh has too many clusters to search them all for each application.
+    pub fn is_large(&self) -> bool {
+        self.is.grounds.clusters.len() > SMALL_MESH
+    }
+
+    /// True if a named partition excludes the cluster from this search.
+    #[must_use]
+    pub fn is_outside_partition(&self, cluster: &Name) -> bool {
+        self.outside.contains(cluster)
+    }
+
+    /// The same trials, among the clusters of `scope` alone.
+    pub fn within(&self, scope: &Scope) -> Self {
+        let mut grounds = Grounds {
+            paths: self.is.grounds.paths.clone(),
+            ..Grounds::default()
+        };
+        self.copy_scope(scope, &mut grounds);
+        Self {
+            grounds: Arc::new(grounds),
+            outside: Rc::new(scope.outside.clone()),
+            distances: Rc::default(),
+            ..self.clone()
+        }
+    }
+
+    /// Takes over the trials of a view that [`View::within`] made of this one.
+    pub fn adopt(&mut self, narrow: Self) {
+        *self = Self {
+            grounds: self.grounds.clone(),
+            outside: self.outside.clone(),
+            distances: self.distances.clone(),
+            ..narrow
+        };
+    }
+
+    /// Narrows a view [by](View::by) stored grounds to the clusters among which `app` was placed.
+    #[must_use]
+    pub fn as_decided(&self, app: &AppName) -> Self {
+        let scope = self.is.grounds.partitions.get(app);
+        scope.map_or_else(|| self.clone(), |scope| self.within(scope))
+    }
+
+    /// A view in which only `cluster` takes the slot, and has just the room for it, as after a rescue.
+    pub fn with_room_for(&self, slot: &Slot, cluster: &Name) -> Self {
+        let mut outside = self.anchors(&slot.service.app());
+        outside.remove(cluster);
+        let clusters = outside.iter().chain([cluster]).cloned().collect();
+        let mut view = self.within(&Scope { clusters, outside });
+        let needs = self.load(slot);
+        if let Some(site) = Arc::make_mut(&mut view.grounds).clusters.get_mut(cluster) {
+            site.freest = site.freest.or_more(needs);
+            site.hosts.iter_mut().for_each(|group| group.room = None);
+            view.booked
+                .insert(cluster.clone(), site.capacity.minus(needs));
+        }
+        view
+    }
+
+    /// The capacity of a cluster that nothing has reserved, including trials.
+    pub fn free(&self, cluster: &Name) -> Load {
+        let capacity = self.site(cluster).map(|site| site.capacity);
+        capacity.unwrap_or_default().minus(self.booked(cluster))
+    }
+
+    /// The clusters that every search for an application must know: those of its slots, its data and its partners.
+    pub fn anchors(&self, app: &AppName) -> BTreeSet<Name> {
+        let Some(state) = self.kb.applications.get(app) else {
+            return BTreeSet::new();
+        };
+        let mut anchors: BTreeSet<&Name> = BTreeSet::new();
+        for service in state.spec.services.keys().map(|name| app.service(name)) {
+            anchors.extend(self.clusters_of(&service));
+            let slots = self.kb.slots.range(service.slots());
+            anchors.extend(slots.flat_map(|(_, all)| all.values().map(|it| &it.cluster)));
+            let volumes = self.kb.volumes.range(service.slots());
+            anchors.extend(volumes.flat_map(|(_, all)| all.iter().map(|it| &it.cluster)));
+            anchors.extend(self.users(&service).clusters);
+            for call in self.calls(&service) {
+                anchors.extend(self.clusters_of(&call.from).chain(&call.pods));
+            }
+        }
+        for link in &state.spec.links {
+            anchors.extend(self.clusters_of(&link.to));
+        }
+        anchors.into_iter().cloned().collect()
+    }
+
+    /// The clusters in which calls from outside enter an application, declared or measured.
+    pub(super) fn entrances(&self, app: &AppName) -> BTreeSet<&Name> {
+        let services = self.kb.applications.get(app).into_iter();
+        let services = services.flat_map(|state| state.spec.services.values());
+        let declared = services.flat_map(|goal| &goal.ingress);
+        let measured = self.measured(app).into_iter();
+        let measured = measured.flat_map(|it| it.entering.values().flat_map(BTreeMap::keys));
+        declared.map(|it| &it.cluster).chain(measured).collect()
+    }
+
+    /// The view's grounds with their round trips. That is quadratic in the clusters of a large mesh.
+    pub(super) fn complete_grounds(&self) -> Arc<Grounds> {
+        let is_whole = Arc::ptr_eq(&self.grounds, &self.is.grounds);
+        match self.is.round_trips.as_ref().filter(|_| is_whole) {
+            Some(round_trips) => Arc::new(Grounds {
+                rtt_us: round_trips.all(),
+                ..Grounds::clone(&self.grounds)
+            }),
+            None => self.grounds.clone(),
+        }
+    }
+
+    /// The grounds that reproduce the decisions for some applications, each made in a scope or among all clusters.
+    pub fn grounds_of(&self, decided: &BTreeMap<AppName, Option<Scope>>) -> Arc<Grounds> {
+        let mut grounds = match decided.values().any(Option::is_none) {
+            true => self.complete_grounds(),
+            false => Arc::new(Grounds {
+                paths: self.grounds.paths.clone(),
+                measured: self.grounds.measured.clone(),
+                ..Grounds::default()
+            }),
+        };
+        for (app, scope) in decided {
+            let Some(scope) = scope else {
+                continue;
+            };
+            let grounds = Arc::make_mut(&mut grounds);
+            self.copy_scope(scope, grounds);
+            for entrance in self.entrances(app) {
+                for cluster in &scope.clusters {
+                    self.copy_round_trip(entrance, cluster, grounds);
+                }
+            }
+            grounds.partitions.insert(app.clone(), scope.clone());
+        }
+        grounds
+    }
+
+    /// Adds the clusters of `scope` and the round trips among them.
+    fn copy_scope(&self, scope: &Scope, grounds: &mut Grounds) {
+        for a in &scope.clusters {
+            if let Some(site) = self.is.grounds.clusters.get(a) {
+                let known = grounds.clusters.entry(a.clone());
+                known.or_insert_with(|| site.clone());
+            }
+            for b in scope.clusters.range(a..) {
+                self.copy_round_trip(a, b, grounds);
+            }
+        }
+    }
+
+    fn copy_round_trip(&self, a: &Name, b: &Name, grounds: &mut Grounds) {
+        if let Some(rtt_us) = self.rtt_us(a, b) {
+            let row = grounds.rtt_us.entry(a.min(b).clone()).or_default();
+            row.insert(a.max(b).clone(), rtt_us);
+        }
+    }
+}

@@ -1,0 +1,180 @@
+//! The copy of clusters and locations on which a view rests.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+use control_model::{
+    feature::Feature,
+    name::{AppName, Name, ServiceName, Slot},
+    placement::{AppMeasurements, Grounds, Measurements, SMALL_MESH},
+};
+
+use crate::{
+    base::KnowledgeBase,
+    eligibility::{
+        breaks::{Call, Calls},
+        inputs::{capture, capture_sites},
+    },
+    index::RoundTrips,
+};
+
+/// The actual locations of slots and the state of the clusters.
+#[derive(Clone, Debug, Default)]
+pub struct PlacementState {
+    pub(super) grounds: Arc<Grounds>,
+    /// In a large mesh they are shared with the index, and `grounds` has none.
+    pub round_trips: Option<RoundTrips>,
+    pub(super) placed: BTreeMap<ServiceName, BTreeMap<u32, Name>>,
+    pub(super) calls: Calls,
+}
+
+/// The slot's cluster, or its target if it is moving.
+pub fn place_of<'a>(kb: &'a KnowledgeBase, slot: &Slot) -> Option<&'a Name> {
+    if let Some(migration) = kb.migrating(slot) {
+        return Some(&migration.to);
+    }
+    if let Some(planned) = kb.moves.get(slot) {
+        return Some(&planned.to);
+    }
+    let (_, binding) = kb.live(slot)?;
+    kb.takes_room(binding).then_some(&binding.cluster)
+}
+
+impl PlacementState {
+    pub(super) fn of(kb: &KnowledgeBase, now_ms: u64, measurements: &Measurements) -> Self {
+        Self::capture(kb, now_ms, measurements.applications.clone()).with_all_slots(kb)
+    }
+
+    pub(super) fn by(grounds: Arc<Grounds>, kb: &KnowledgeBase) -> Self {
+        let is = Self {
+            grounds,
+            ..Self::default()
+        };
+        is.with_all_slots(kb)
+    }
+
+    /// The clusters without any slots, in time linear in the nodes.
+    fn capture(
+        kb: &KnowledgeBase,
+        now_ms: u64,
+        measured: BTreeMap<AppName, Arc<AppMeasurements>>,
+    ) -> Self {
+        let is_large = kb.clusters.len() > SMALL_MESH;
+        let mut grounds = match is_large {
+            true => capture_sites(kb, now_ms),
+            false => capture(kb, now_ms),
+        };
+        if kb.supports(Feature::Measurements) {
+            grounds.measured = measured;
+        }
+        Self {
+            grounds: Arc::new(grounds),
+            round_trips: is_large.then(|| kb.index().round_trips().clone()),
+            ..Self::default()
+        }
+    }
+
+    fn with_all_slots(mut self, kb: &KnowledgeBase) -> Self {
+        for slot in kb.slots.keys().chain(kb.moves.keys()) {
+            self.note(kb, slot);
+        }
+        for app in kb.applications.keys() {
+            self.note_calls(kb, app);
+        }
+        self
+    }
+
+    /// Only the state needed to place `applications`.
+    pub fn around<'a>(
+        kb: &KnowledgeBase,
+        now_ms: u64,
+        applications: impl Iterator<Item = &'a AppName>,
+    ) -> Self {
+        Self::measured_around(kb, now_ms, applications, &Measurements::default())
+    }
+
+    /// The same with their measured figures.
+    pub fn measured_around<'a>(
+        kb: &KnowledgeBase,
+        now_ms: u64,
+        applications: impl Iterator<Item = &'a AppName>,
+        measurements: &Measurements,
+    ) -> Self {
+        let applications: Vec<&AppName> = applications.collect();
+        let measured = applications.iter().filter_map(|app| {
+            let figures = measurements.applications.get(*app)?;
+            Some((AppName::clone(app), figures.clone()))
+        });
+        let mut is = Self::capture(kb, now_ms, measured.collect());
+        for app in applications {
+            is.note_around(kb, app);
+            let calls = is.note_calls(kb, app);
+            is.note_ends(kb, &calls);
+        }
+        is
+    }
+
+    pub(super) fn has_breaks(&self) -> bool {
+        !self.grounds.paths.unreachable.is_empty()
+    }
+
+    /// Records and returns the calls of an application's services, if any could cross a break.
+    fn note_calls(&mut self, kb: &KnowledgeBase, app: &AppName) -> Vec<Call> {
+        if !self.has_breaks() {
+            return Vec::new();
+        }
+        let calls = Call::of(kb, app);
+        let mut by_service = Calls::new();
+        for call in &calls {
+            let ends = BTreeSet::from([&call.from, &call.to]);
+            for service in ends.into_iter().filter(|it| it.is_of(app)) {
+                let own = by_service.entry(service.clone()).or_default();
+                own.push(call.clone());
+            }
+        }
+        self.calls.extend(by_service);
+        calls
+    }
+
+    /// Records the locations of the slots at both ends of each call.
+    pub(super) fn note_ends(&mut self, kb: &KnowledgeBase, calls: &[Call]) {
+        let ends = calls.iter().flat_map(|it| [&it.from, &it.to]);
+        self.note_services(kb, &ends.cloned().collect());
+    }
+
+    /// Records the locations of an application's slots and those of its callees.
+    pub(super) fn note_around(&mut self, kb: &KnowledgeBase, app: &AppName) {
+        let Some(state) = kb.applications.get(app) else {
+            return;
+        };
+        let (own, links) = (state.spec.services.keys(), &state.spec.links);
+        let mut services: BTreeSet<ServiceName> = own.map(|name| app.service(name)).collect();
+        services.extend(links.iter().map(|link| link.to.clone()));
+        self.note_services(kb, &services);
+    }
+
+    pub(super) fn note_services(&mut self, kb: &KnowledgeBase, services: &BTreeSet<ServiceName>) {
+        for service in services {
+            let bound = kb.slots.range(service.slots()).map(|(slot, _)| slot);
+            let planned = kb.moves.range(service.slots()).map(|(slot, _)| slot);
+            for slot in bound.chain(planned) {
+                self.note(kb, slot);
+            }
+        }
+    }
+
+    fn note(&mut self, kb: &KnowledgeBase, slot: &Slot) {
+        let Some(cluster) = place_of(kb, slot).cloned() else {
+            return;
+        };
+        match self.placed.get_mut(&slot.service) {
+            Some(placed) => _ = placed.insert(slot.instance, cluster),
+            None => {
+                let placed = BTreeMap::from([(slot.instance, cluster)]);
+                self.placed.insert(slot.service.clone(), placed);
+            }
+        }
+    }
+}

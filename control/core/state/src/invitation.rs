@@ -1,0 +1,282 @@
+//! Join tokens for clusters, and the tracking of agent certificates.
+//!
+//! ```text
+//!  Invite{cluster, hash} --> invited --Join{cluster, hash, certificate}--> used, by one request
+//!                               '-- expires, is withdrawn, or another takes its place
+//! ```
+//!
+//! A token serves one request: a repeat gets the same certificate, and any other request is refused. Joining revokes
+//! all earlier certificates of the cluster, so an old agent cannot return beside the new one. A connected cluster
+//! cannot be joined. Only the token's hash is stored.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use control_model::name::Name;
+use serde::{Deserialize, Serialize};
+
+pub use self::{
+    agent_nodes::{AgentNodes, NodeSigning},
+    nodes::{NodeInvitation, NodeInvitations, NodeRenewal},
+};
+use crate::{
+    base::{ClusterState, KnowledgeBase},
+    command::{Applied, Outcome, Refusal},
+    index::ObjectKey,
+    security::{check_hash, check_length},
+};
+
+mod agent_nodes;
+mod nodes;
+
+/// The limit on open invitations.
+const INVITATIONS: usize = 1_000;
+/// An expired token is kept this long, so that a late caller learns that it expired.
+const KNOWN_MS: u64 = 86_400_000;
+/// The longest chain, bytes: two certificates of an elliptic curve have less than three KiB.
+const CHAIN: usize = 16_384;
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Invitation {
+    /// SHA-256 of the token's secret, in hexadecimal digits.
+    pub hash: String,
+    /// Expiry, log time.
+    pub expires_ms: u64,
+    /// The request that it was used for.
+    #[serde(default)]
+    pub used: Option<TokenUse>,
+}
+
+/// The request that used a token, and its response.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TokenUse {
+    /// SHA-256 of the request, in hexadecimal digits.
+    pub request: String,
+    /// The certificate and its issuer, PEM.
+    pub chain: String,
+    /// Log time.
+    pub at_ms: u64,
+}
+
+/// A certificate that a lead signed for the holder of a token.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Join {
+    pub cluster: Name,
+    /// SHA-256 of the secret that was shown.
+    pub hash: String,
+    /// SHA-256 of the request.
+    pub request: String,
+    /// The certificate and its issuer, PEM.
+    pub chain: String,
+    /// The issue time in the certificate, Unix time.
+    pub issued_ms: u64,
+}
+
+/// A certificate that a lead signed for an agent that has one.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Renewal {
+    pub cluster: Name,
+    /// SHA-256 of the certificate that the agent has shown.
+    pub shown: String,
+    /// The issue time in that certificate, Unix time.
+    pub shown_issued_ms: u64,
+    /// Expiry of the new certificate, Unix time.
+    pub ends_ms: u64,
+}
+
+fn not_invited(cluster: &Name, why: impl Into<String>) -> Refusal {
+    Refusal::NotInvited {
+        cluster: cluster.clone(),
+        why: why.into(),
+    }
+}
+
+impl KnowledgeBase {
+    /// The holder of a cluster's agent's certificates.
+    #[must_use]
+    pub fn agent(&self, cluster: &Name) -> String {
+        let mesh = self.mesh.as_ref().map_or("", |mesh| &mesh.name);
+        format!("weft://{mesh}/agent/{cluster}")
+    }
+
+    /// The holder's certificates issued up to this Unix time (ms) are revoked; 0 if none are.
+    #[must_use]
+    pub fn revoked_until(&self, holder: &str) -> u64 {
+        self.security.holders.get(holder).copied().unwrap_or(0)
+    }
+
+    /// Checks the token for `request` at `now_ms`. Returns the earlier response if the request is a repeat.
+    ///
+    /// # Errors
+    /// With the reason.
+    pub fn may_join(
+        &self,
+        cluster: &Name,
+        hash: &str,
+        request: &str,
+        now_ms: u64,
+    ) -> Result<Option<&TokenUse>, Refusal> {
+        // Comparing hashes of unguessable secrets leaks nothing through timing. A caller with a wrong secret does not
+        // learn whether the cluster has a token.
+        let invitation = self.security.invitations.get(cluster);
+        let Some(invitation) = invitation.filter(|it| it.hash == hash) else {
+            let why = "the token is none, was taken back, or another was made after it";
+            return Err(not_invited(cluster, why));
+        };
+        match &invitation.used {
+            Some(used) if used.request == request => return Ok(Some(used)),
+            Some(_) => {
+                let why = "the token was used by somebody else: it is good for one agent";
+                return Err(not_invited(cluster, why));
+            }
+            None => {}
+        }
+        if invitation.expires_ms <= now_ms.max(self.log_time_ms) {
+            return Err(not_invited(cluster, "the token has expired"));
+        }
+        self.is_free(cluster)?;
+        Ok(None)
+    }
+
+    /// Checks that the cluster has no connected agent.
+    fn is_free(&self, cluster: &Name) -> Result<(), Refusal> {
+        let known = self.clusters.get(cluster);
+        match known.map(|known| known.state) {
+            Some(ClusterState::Ready) => Err(Refusal::ClusterConnected(cluster.clone())),
+            _ => Ok(()),
+        }
+    }
+
+    pub(crate) fn invite(&mut self, cluster: &Name, hash: &str, lasts_ms: u64) -> Outcome {
+        check_hash("hash", hash)?;
+        self.is_free(cluster)?;
+        let now = self.log_time_ms;
+        let invitations = &mut self.security.invitations;
+        invitations.retain(|_, it| it.expires_ms.saturating_add(KNOWN_MS) > now);
+        if !invitations.contains_key(cluster) && invitations.len() >= INVITATIONS {
+            invitations.retain(|_, it| it.expires_ms > now && it.used.is_none());
+        }
+        match invitations.get(cluster) {
+            Some(known) if known.hash == hash => return Ok(Applied::Unchanged),
+            None if invitations.len() >= INVITATIONS => {
+                return Err(Refusal::Exhausted {
+                    what: "invitations of clusters".to_owned(),
+                    size: INVITATIONS as u64,
+                });
+            }
+            _ => {}
+        }
+        let invitation = Invitation {
+            hash: hash.to_owned(),
+            expires_ms: now.saturating_add(lasts_ms),
+            used: None,
+        };
+        invitations.insert(cluster.clone(), invitation);
+        Ok(Applied::Changed)
+    }
+
+    pub(crate) fn withdraw(&mut self, cluster: &Name) -> Outcome {
+        match self.security.invitations.remove(cluster) {
+            Some(_) => Ok(Applied::Changed),
+            None => Ok(Applied::Unchanged),
+        }
+    }
+
+    pub(crate) fn join(&mut self, join: &Join) -> Outcome {
+        let Join {
+            cluster,
+            hash,
+            request,
+            chain,
+            ..
+        } = join;
+        check_hash("request", request)?;
+        check_length("chain", chain, CHAIN)?;
+        if self.may_join(cluster, hash, request, 0)?.is_some() {
+            return Ok(Applied::Unchanged);
+        }
+        let used = self.supersede(self.agent(cluster), join)?;
+        self.revoke_nodes_of(&self.agent(cluster));
+        if let Some(invitation) = self.security.invitations.get_mut(cluster) {
+            invitation.used = Some(used);
+        }
+        Ok(Applied::Changed)
+    }
+
+    /// Revokes the holder's certificates from before `join`: they belong to another machine.
+    fn supersede(&mut self, holder: String, join: &Join) -> Result<TokenUse, Refusal> {
+        if self.revoked_until(&holder) >= join.issued_ms {
+            return Err(Refusal::Revoked { holder });
+        }
+        self.revoke_until(&holder, join.issued_ms.saturating_sub(1))?;
+        Ok(TokenUse {
+            request: join.request.clone(),
+            chain: join.chain.clone(),
+            at_ms: self.log_time_ms,
+        })
+    }
+
+    fn check_not_revoked(
+        &self,
+        holder: String,
+        shown: &str,
+        issued_ms: u64,
+    ) -> Result<(), Refusal> {
+        check_hash("shown", shown)?;
+        if self.revoked_until(&holder) >= issued_ms
+            || self.security.certificates.contains_key(shown)
+        {
+            return Err(Refusal::Revoked { holder });
+        }
+        Ok(())
+    }
+
+    /// Notes that an agent gets another certificate, unless the one that it has shown is revoked.
+    pub(crate) fn renewed(&mut self, renewal: &Renewal) -> Outcome {
+        let holder = self.agent(&renewal.cluster);
+        self.check_not_revoked(holder, &renewal.shown, renewal.shown_issued_ms)?;
+        self.note_certificate(&renewal.cluster, renewal.ends_ms)
+    }
+
+    /// Records the expiry of an agent's certificate.
+    pub(crate) fn note_certificate(&mut self, cluster: &Name, ends_ms: u64) -> Outcome {
+        let known = self
+            .clusters
+            .get_mut(cluster)
+            .ok_or_else(|| Refusal::UnknownCluster(cluster.clone()))?;
+        if known.certificate_ends_ms.replace(ends_ms) == Some(ends_ms) {
+            return Ok(Applied::Unchanged);
+        }
+        self.mark(ObjectKey::Cluster(cluster.clone()));
+        Ok(Applied::Changed)
+    }
+
+    /// Revokes the holder's certificates issued up to `until_ms`, and any older invitation.
+    fn revoke_until(&mut self, holder: &str, until_ms: u64) -> Result<(), Refusal> {
+        if !self.security.holders.contains_key(holder) {
+            self.security.check_room()?;
+        }
+        let until = Arc::make_mut(&mut self.security.holders)
+            .entry(holder.to_owned())
+            .or_default();
+        *until = (*until).max(until_ms);
+        Ok(())
+    }
+
+    /// Ends what would readmit a revoked `holder`: invitations, and the nodes that an agent had signed.
+    pub(crate) fn withdraw_of(&mut self, holder: &str) {
+        self.revoke_nodes_of(holder);
+        self.withdraw_nodes_of(holder);
+        let invited: Vec<Name> = self.security.invitations.keys().cloned().collect();
+        for cluster in invited {
+            if self.agent(&cluster) == holder {
+                self.security.invitations.remove(&cluster);
+            }
+        }
+    }
+}
+
+/// The invitations by cluster.
+pub type Invitations = BTreeMap<Name, Invitation>;
+
+#[cfg(test)]
+mod tests;

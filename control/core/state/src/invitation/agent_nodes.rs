@@ -1,0 +1,72 @@
+//! The node certificates that an agent asks for its own host.
+//!
+//! They renew themselves and admit a worker, and whoever has the agent's certificate chooses their names. So the names
+//! are recorded, and revoked with the agent.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+use control_model::name::Name;
+use serde::{Deserialize, Serialize};
+
+use super::{NodeRenewal, nodes::refused};
+use crate::{
+    base::KnowledgeBase,
+    command::{Applied, Outcome, Refusal},
+};
+
+/// The most names per agent. Its host needs one, and another each time that it is renamed.
+const NAMES: usize = 16;
+
+/// The nodes by the holder of their agent's certificates.
+pub type AgentNodes = BTreeMap<String, BTreeSet<String>>;
+
+/// A certificate that a lead signed for the node on an agent's host.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NodeSigning {
+    /// The node, with the certificate that the agent has shown.
+    pub request: NodeRenewal,
+    /// The issue time in the new certificate, Unix time.
+    pub issued_ms: u64,
+}
+
+impl KnowledgeBase {
+    pub(crate) fn sign_node(&mut self, signing: &NodeSigning) -> Outcome {
+        let NodeSigning { request, issued_ms } = signing;
+        let agent = self.agent(&request.cluster);
+        self.check_not_revoked(agent.clone(), &request.shown, request.shown_issued_ms)?;
+        let holder = self.node_identity(&request.cluster, &request.node);
+        if self.revoked_until(&holder) >= *issued_ms {
+            return Err(Refusal::Revoked { holder });
+        }
+        let nodes = self.security.agent_nodes.entry(agent).or_default();
+        if nodes.len() >= NAMES && !nodes.contains(&holder) {
+            let why = format!(
+                "its agent has had certificates under {NAMES} node names; use an earlier --name, or revoke the agent and join again"
+            );
+            return Err(refused(&request.cluster, why));
+        }
+        nodes.insert(holder);
+        Ok(Applied::Changed)
+    }
+
+    /// Revokes the nodes that `agent` had certificates signed for. The limit on revocations does not hold this up.
+    pub(super) fn revoke_nodes_of(&mut self, agent: &str) {
+        for node in self.security.agent_nodes.remove(agent).unwrap_or_default() {
+            // A certificate that follows a revocation is dated to the next second, which may be ahead of the log.
+            let signed_until_ms = self.revoked_until(&node).saturating_add(1_000);
+            let until_ms = self.log_time_ms.max(signed_until_ms);
+            Arc::make_mut(&mut self.security.holders).insert(node, until_ms);
+        }
+    }
+
+    /// Detaches a node from its agent: a host with a join string of its own has taken the name.
+    pub(super) fn release_node(&mut self, cluster: &Name, node: &Name) {
+        let (agent, node) = (self.agent(cluster), self.node_identity(cluster, node));
+        if let Some(nodes) = self.security.agent_nodes.get_mut(&agent) {
+            nodes.remove(&node);
+        }
+    }
+}

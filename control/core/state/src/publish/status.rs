@@ -1,0 +1,196 @@
+//! The state of published ports, from the nodes' reports.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::SocketAddr,
+};
+
+use control_model::{
+    goal::publish::PublishedPort,
+    name::{Atom, Name, ServiceName},
+};
+
+use super::holders;
+use crate::{
+    base::{KnowledgeBase, Node},
+    index::{Index, ObjectKey},
+    migration::Migration,
+};
+
+/// One published port in one cluster.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct PortState<'a> {
+    pub port: &'a PublishedPort,
+    pub cluster: Name,
+    /// `HOST:PORT` wherever it is open.
+    pub addresses: BTreeSet<String>,
+    /// True if it is open on some node.
+    pub is_open: bool,
+    /// True while a ready node has not reported on it.
+    pub is_pending: bool,
+    /// The reasons why it is closed, in the cluster or on some of its nodes.
+    pub errors: Vec<String>,
+}
+
+impl PortState<'_> {
+    /// A sentence for each error.
+    pub fn problems(&self) -> impl Iterator<Item = String> {
+        let (port, cluster) = (self.port.label(), &self.cluster);
+        let errors = self.errors.iter();
+        errors.map(move |error| format!("port {port} is not open in {cluster}: {error}"))
+    }
+
+    fn add(&mut self, service: &str, nodes: &BTreeMap<Atom, Node>) {
+        let mut errors: BTreeMap<&str, Vec<&Atom>> = BTreeMap::new();
+        for (name, node) in nodes.iter().filter(|(_, node)| node.report.ready) {
+            let report = &node.report;
+            let mut ports = report.host.ports.iter();
+            let key = self.port.key();
+            let error =
+                match ports.find(|it| it.service == service && (it.protocol, it.port) == key) {
+                    Some(status) if status.error.is_empty() => {
+                        self.is_open = true;
+                        self.addresses.extend(status.addresses.iter().cloned());
+                        let own = report
+                            .underlay
+                            .iter()
+                            .filter(|_| status.addresses.is_empty());
+                        let own = own.map(|it| SocketAddr::new(*it, status.port).to_string());
+                        self.addresses.extend(own);
+                        continue;
+                    }
+                    Some(status) => &status.error,
+                    // Every agent that opens ports also reports architectures.
+                    None if report.host.arch.is_empty() => {
+                        "the cluster's agent is too old to publish ports: upgrade it"
+                    }
+                    None => {
+                        self.is_pending = true;
+                        continue;
+                    }
+                };
+            errors.entry(error).or_default().push(name);
+        }
+        for (error, nodes) in errors {
+            self.errors.push(match nodes.len() - 1 {
+                0 => format!("node {}: {error}", nodes[0]),
+                more => format!("node {} and {more} more: {error}", nodes[0]),
+            });
+        }
+    }
+}
+
+/// Each published port of a service, in each cluster that it belongs in now.
+#[must_use]
+pub fn port_states<'a>(kb: &'a KnowledgeBase, service: &ServiceName) -> Vec<PortState<'a>> {
+    let mut states = Vec::new();
+    for port in kb.goal(service).into_iter().flat_map(|it| &it.published) {
+        let index = kb.index();
+        for cluster in index.clusters_of_port(service, port) {
+            states.push(state(kb, &index, (service, port), cluster));
+        }
+    }
+    states
+}
+
+fn state<'a>(
+    kb: &KnowledgeBase,
+    index: &Index,
+    (service, port): (&ServiceName, &'a PublishedPort),
+    cluster: &Name,
+) -> PortState<'a> {
+    let mut state = PortState {
+        port,
+        cluster: cluster.clone(),
+        addresses: BTreeSet::new(),
+        is_open: false,
+        is_pending: false,
+        errors: Vec::new(),
+    };
+    let namespace = &service.namespace;
+    let holder = holders(kb, index, cluster).remove(&port.key());
+    let error = match (kb.clusters.get(cluster), holder) {
+        _ if !kb.may_publish(namespace) => format!(
+            "namespace {namespace} may not publish ports: an admin allows it with weft publish allow {namespace}"
+        ),
+        (None, _) => "there is no such cluster: see weft get clusters".to_owned(),
+        _ if kb.is_lost(cluster) => "the cluster is lost".to_owned(),
+        // This text reaches MeshApplications, so it names nobody.
+        (_, Some((holder, _))) if holder != service => "another service has it there".to_owned(),
+        (Some(known), _) if known.nodes.values().any(|it| it.report.ready) => {
+            state.add(&service.to_string(), &known.nodes);
+            return state;
+        }
+        _ => "the cluster has no ready node: see weft get nodes".to_owned(),
+    };
+    state.errors.push(error);
+    state
+}
+
+/// The reason why a move would close a port that follows the service.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Obstacle {
+    /// The target's nodes have not all opened it yet.
+    Pending(String),
+    /// None of the target's nodes can open it.
+    Refused(String),
+}
+
+/// The first port that is open at a migration's source and not at its target.
+pub(crate) fn obstacle(
+    kb: &KnowledgeBase,
+    service: &ServiceName,
+    migration: &Migration,
+) -> Option<Obstacle> {
+    let index = kb.index();
+    let mut publishing = [service].into_iter().chain(index.groups_of(service));
+    publishing.find_map(|it| own_obstacle(kb, it, migration))
+}
+
+fn own_obstacle(
+    kb: &KnowledgeBase,
+    service: &ServiceName,
+    migration: &Migration,
+) -> Option<Obstacle> {
+    let ports = &kb.goal(service)?.published;
+    let (from, to) = (&migration.from, &migration.to);
+    let mut following = ports
+        .iter()
+        .filter(|it| it.clusters.is_empty() && from != to);
+    following.find_map(|port| {
+        let index = kb.index();
+        let [source, target] = [from, to].map(|it| state(kb, &index, (service, port), it));
+        if !source.is_open {
+            return None;
+        }
+        if target.is_pending {
+            let text = format!("port {} did not open in {to}", port.label());
+            return Some(Obstacle::Pending(text));
+        }
+        let problem = target.problems().next();
+        problem.filter(|_| !target.is_open).map(Obstacle::Refused)
+    })
+}
+
+impl KnowledgeBase {
+    /// Tells watches about the services that publish in a cluster.
+    pub(crate) fn mark_published(&mut self, cluster: &Name) {
+        let services: Vec<_> = self.lookup.published_in(cluster).cloned().collect();
+        for service in services {
+            self.mark(ObjectKey::Service(service));
+        }
+    }
+
+    /// Does so if a report changed what their states show.
+    pub(crate) fn mark_changed_ports(&mut self, cluster: &Name, before: &BTreeMap<Atom, Node>) {
+        fn shown(node: &Node) -> impl PartialEq {
+            let (report, host) = (&node.report, &node.report.host);
+            (report.ready, &report.underlay, &host.ports, &host.arch)
+        }
+        let now = self.clusters.get(cluster).into_iter();
+        let now = now.flat_map(|it| it.nodes.values());
+        if !now.map(shown).eq(before.values().map(shown)) {
+            self.mark_published(cluster);
+        }
+    }
+}

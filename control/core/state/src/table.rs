@@ -1,0 +1,290 @@
+//! Table projection: derives one node's table from the Knowledge Base.
+//!
+//! The types are those of `netmanager_table`. A backend is in a table only while it may get packets: ready, draining or
+//! probing. An unready or stopping one counts as draining, and so does a starting one on the nodes of the replicas that
+//! call it. The terminating pods of an instance are draining backends of epoch 0. A node's table holds the services that its instances link to, that are granted to it or
+//! published in its cluster, and no other; and for each of them its callers, because a link, a grant and a namespace hold for one endpoint of a node and not for its
+//! neighbour.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::Ipv6Addr,
+};
+
+use control_model::{
+    feature::Feature,
+    goal::Grantee,
+    name::{Atom, Name, ServiceName},
+    table::{
+        Health, groups, keeps_connections,
+        ports::{self, unnamed_ports},
+    },
+};
+use ipnet::Ipv4Net;
+pub use netmanager_table::{Backend, BackendState, Revision, Table};
+use netmanager_table::{Callers, HostPort, Mesh, Peer, Service, Vip};
+
+use crate::{
+    base::{Cluster, KnowledgeBase, Node},
+    index::{Index, NodeKey},
+    peers, publish,
+};
+
+/// The links and grants that let a node's endpoints call one service.
+#[derive(Default)]
+struct Access<'a> {
+    services: BTreeSet<&'a ServiceName>,
+    namespaces: BTreeSet<&'a Name>,
+    hosts: bool,
+    /// Without a grant, the hosts may call only these.
+    published: Vec<HostPort>,
+}
+
+/// The table of one node; `None` while it has no number.
+#[must_use]
+pub fn project(kb: &KnowledgeBase, cluster: &Name, node: &str) -> Option<Table> {
+    let mesh = kb.mesh.as_ref()?;
+    let here = kb.clusters.get(cluster)?;
+    let this = here.nodes.get(node)?;
+    let with4 = here.without_ipv4.is_none();
+    let index = kb.index();
+    let callable = callable(kb, &index, cluster, index.on(cluster, node));
+    let mut services: Vec<Service> = callable
+        .into_iter()
+        .filter_map(|(name, access)| service(kb, &name, &access, with4))
+        .collect();
+    for at in 0..services.len() {
+        if !services[at].members.is_empty() {
+            let members = groups::members(&services[at], || services.iter());
+            services[at].backends =
+                groups::merge(&services[at], members.map(|it| it.backends.clone()));
+        }
+    }
+    Some(Table {
+        revision: kb.revision(),
+        mesh: Mesh {
+            prefix6: mesh.prefix6,
+            prefix4: mesh.prefix4.filter(|_| with4),
+            seed: mesh.seed,
+        },
+        node: netmanager_table::Node {
+            number: this.number,
+            blocks4: blocks4(kb, this),
+            carbon_g_kwh: Some(carbon(here)),
+        },
+        peers: peers(kb, &index, &(cluster.clone(), node.into())),
+        services,
+    })
+}
+
+/// The nodes and endpoints of other clusters that a cluster's tables refer to, or will once all its bindings have
+/// nodes.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct RemoteRefs {
+    /// The numbers of nodes.
+    pub nodes: BTreeSet<u32>,
+    /// The IPv6 addresses of endpoints.
+    pub endpoints: BTreeSet<Ipv6Addr>,
+}
+
+impl RemoteRefs {
+    #[must_use]
+    pub fn of(kb: &KnowledgeBase, cluster: &Name) -> Self {
+        let index = kb.index();
+        let number = |(cluster, node): &NodeKey| {
+            let node = kb.clusters.get(cluster)?.nodes.get(node)?;
+            Some(node.number)
+        };
+        let peers = peers::of_cluster(kb, &index, cluster);
+        let callers = index.within(cluster).into_iter();
+        let services = callable(kb, &index, cluster, callers).into_iter();
+        // A link's target may not exist.
+        let services = services.filter(|(name, _)| kb.goal(name).is_some());
+        let backends = services.flat_map(|(name, access)| backends(kb, &name, &access));
+        let own = kb.clusters.get(cluster).into_iter();
+        let own = own.flat_map(|it| it.nodes.values().map(|node| node.number));
+        let own: BTreeSet<u32> = own.collect();
+        let backends = backends.filter(|backend| !own.contains(&backend.node));
+        Self {
+            nodes: peers.iter().filter_map(number).collect(),
+            endpoints: backends.map(|backend| backend.addr6).collect(),
+        }
+    }
+}
+
+/// The services callable by these services or by the cluster's hosts, each with its permitted callers.
+fn callable<'a>(
+    kb: &KnowledgeBase,
+    index: &Index,
+    cluster: &Name,
+    callers: impl Iterator<Item = &'a ServiceName>,
+) -> BTreeMap<ServiceName, Access<'a>> {
+    let mut callable: BTreeMap<ServiceName, Access<'a>> = BTreeMap::new();
+    let hosts = Grantee::HostsOf(cluster.clone());
+    for service in index.granted(kb, |grantee| *grantee == hosts) {
+        callable.entry(service).or_default().hosts = true;
+    }
+    for service in index.published_in(cluster) {
+        let access = callable.entry(service.clone()).or_default();
+        if !access.hosts {
+            access.published = publish::host_ports(kb, index, (service, cluster));
+        }
+    }
+    let mut namespaces = BTreeSet::new();
+    for caller in callers {
+        for service in index.linked_from(kb, caller) {
+            let callers = callable.entry(service.clone()).or_default();
+            callers.services.insert(caller);
+        }
+        namespaces.insert(&caller.namespace);
+    }
+    for namespace in namespaces {
+        let all = Grantee::Namespace(namespace.clone());
+        for service in index.granted(kb, |grantee| *grantee == all) {
+            let callers = callable.entry(service).or_default();
+            callers.namespaces.insert(namespace);
+        }
+    }
+    let members = callable.keys().flat_map(|it| index.members(it));
+    for member in members.cloned().collect::<Vec<_>>() {
+        callable.entry(member).or_default();
+    }
+    callable
+}
+
+/// The nodes whose tables hold `service`, by cluster and name.
+#[must_use]
+pub fn concerned(kb: &KnowledgeBase, service: &ServiceName) -> BTreeSet<(Name, Atom)> {
+    kb.index().concerned(kb, service)
+}
+
+/// A service with its backends; `None` when it is linked to but not there.
+fn service(
+    kb: &KnowledgeBase,
+    name: &ServiceName,
+    access: &Access<'_>,
+    with4: bool,
+) -> Option<Service> {
+    let goal = kb.goal(name)?;
+    let number = kb.services.get(name)?.number6;
+    let vip = |vip: control_model::declared::Vip| Vip {
+        policy: vip.policy,
+        instance: vip.instance,
+        addr6: vip.addr6,
+        addr4: vip.addr4.filter(|_| with4),
+    };
+    let vips = kb.vips(name).into_iter().chain(kb.pod_vips(name));
+    let mut backends = backends(kb, name, access);
+    if !with4 {
+        backends.iter_mut().for_each(|b| b.addr4 = None);
+    }
+    Some(Service {
+        name: name.to_string(),
+        number,
+        ports: ports::settle(unnamed_ports(&goal.ports), &mut backends),
+        vips: vips.map(vip).collect(),
+        backends,
+        any_port: goal.any_port,
+        members: goal
+            .backends
+            .iter()
+            .map(|it| name.app().service(it).to_string())
+            .collect(),
+        callers: Some(Callers {
+            services: access.services.iter().map(ToString::to_string).collect(),
+            namespaces: access.namespaces.iter().map(ToString::to_string).collect(),
+            hosts: access.hosts || !access.published.is_empty(),
+            host_ports: access.published.clone(),
+        }),
+    })
+}
+
+/// The backends of a service, with the ports of those whose template has others than the goal.
+fn backends(kb: &KnowledgeBase, name: &ServiceName, access: &Access<'_>) -> Vec<Backend> {
+    let goal = kb.goal(name).map(|goal| &goal.ports);
+    let is_called_by_replicas = kb.supports(Feature::PeerAddresses)
+        && access.services.contains(name)
+        && kb.vips(name).iter().any(|vip| vip.instance.is_some());
+    kb.slots
+        .range(name.slots())
+        .flat_map(|(slot, bindings)| bindings.iter().map(move |(epoch, b)| (slot, *epoch, b)))
+        .filter_map(|(slot, epoch, binding)| {
+            let node = kb
+                .clusters
+                .get(&binding.cluster)?
+                .nodes
+                .get(&binding.node)?;
+            let ports = &binding.template.ports;
+            let health = Health {
+                state: binding.state,
+                phase: binding.phase,
+                node_is_ready: node.not_ready_since_ms.is_none(),
+                keeps_connections: kb.supports(Feature::KeptConnections)
+                    && keeps_connections(&unnamed_ports(ports)),
+                is_called_by_replicas,
+            };
+            let state = health.backend_state()?;
+            let endpoint = binding.endpoint.as_ref()?;
+            Some(Backend {
+                instance: slot.instance,
+                epoch,
+                node: node.number,
+                addr6: endpoint.addr6,
+                addr4: endpoint.addr4,
+                state,
+                unready: health.is_unready(),
+                ports: (Some(ports) != goal).then(|| unnamed_ports(ports)),
+            })
+        })
+        .chain(kb.exported_backends(name))
+        .chain(terminating(kb, name))
+        .collect()
+}
+
+/// The terminating pods of a service's instances, on nodes that are ready.
+fn terminating(kb: &KnowledgeBase, name: &ServiceName) -> Vec<Backend> {
+    let mut backends = Vec::new();
+    for (slot, bindings) in kb.slots.range(name.slots()) {
+        for binding in bindings.values() {
+            backends.extend(binding.terminating.iter().filter_map(|pod| {
+                let node = kb.clusters.get(&binding.cluster)?.nodes.get(&*pod.node)?;
+                let is_ready = node.not_ready_since_ms.is_none();
+                is_ready.then(|| pod.backend(slot.instance, node.number))
+            }));
+        }
+    }
+    backends
+}
+
+fn blocks4(kb: &KnowledgeBase, node: &Node) -> Vec<Ipv4Net> {
+    let mesh = kb.mesh.as_ref();
+    node.blocks4
+        .keys()
+        .filter_map(|block| mesh?.block4(*block))
+        .collect()
+}
+
+/// The cluster's carbon intensity, saturated to `u32`.
+fn carbon(cluster: &Cluster) -> u32 {
+    u32::try_from(cluster.facts.carbon_g_kwh).unwrap_or(u32::MAX)
+}
+
+fn peers(kb: &KnowledgeBase, index: &Index, place: &NodeKey) -> Vec<Peer> {
+    let peer = |(cluster, node): &NodeKey| {
+        let there = kb.clusters.get(cluster)?;
+        let facts = there.nodes.get(node)?;
+        let public_key = facts.report.public_key.clone();
+        (!public_key.is_empty()).then(|| Peer {
+            number: facts.number,
+            name: format!("{cluster}/{node}"),
+            public_key,
+            endpoint: facts.report.tunnel,
+            blocks4: blocks4(kb, facts),
+            carbon_g_kwh: Some(carbon(there)),
+        })
+    };
+    peers::of(kb, index, place)
+        .iter()
+        .filter_map(peer)
+        .collect()
+}

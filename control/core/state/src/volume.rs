@@ -1,0 +1,352 @@
+//! The places of slots' volumes.
+//!
+//! A slot never starts away from its volumes unless a user abandons them. Placement knows a volume's
+//! cluster; the agent is told its node, once an instance has run on it. The record outlives the instance, the service and
+//! the application.
+//!
+//! ```text
+//!  bound here --> Current --(drain --abandon-data)--> Released --(bound elsewhere)--> Abandoned
+//!  reported ----> Found --(bound here)--> Current          any --(volume delete)--> Deleting --> gone
+//! ```
+
+use control_model::{
+    feature::Feature,
+    goal::runtime::Volume,
+    host::NodePath,
+    name::{Atom, Name, ServiceName, Slot},
+    volume::{VolumeId, VolumeReport},
+};
+use serde::{Deserialize, Serialize};
+
+use crate::base::{Binding, KnowledgeBase, Node};
+
+/// The copy of a slot's volume in one cluster.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct VolumeRecord {
+    pub name: Name,
+    pub cluster: Name,
+    pub state: VolumeState,
+    /// The directory of a volume with `shared: false`; Weft neither measures nor deletes it.
+    pub host_path: Option<String>,
+    /// As last reported; `None` while its agent does not list it.
+    pub bytes: Option<u64>,
+    /// Whether it is known to have been used: an instance ran on it, or it held files.
+    pub is_used: bool,
+    /// Its node; empty while that is not known.
+    #[serde(default, skip_serializing_if = "str::is_empty")]
+    pub node: Atom,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum VolumeState {
+    /// The slot's data.
+    Current,
+    /// Still the slot's data, but a user allowed the slot to leave without it.
+    Released,
+    /// A copy that an agent reported and the leads had no record of.
+    Found,
+    /// The slot left it behind.
+    Abandoned,
+    /// Its agent is asked to delete it.
+    Deleting,
+}
+
+impl VolumeState {
+    /// The state after a user has given the data up.
+    pub(crate) fn abandoned(self) -> Option<Self> {
+        Some(match self {
+            Self::Current => Self::Released,
+            Self::Found => Self::Abandoned,
+            other => other,
+        })
+    }
+
+    /// The state after a user has taken that back.
+    pub(crate) fn kept(self) -> Option<Self> {
+        Some(match self {
+            Self::Released => Self::Current,
+            other => other,
+        })
+    }
+}
+
+impl VolumeRecord {
+    /// Whether it is the slot's data.
+    #[must_use]
+    pub fn is_home(&self) -> bool {
+        matches!(self.state, VolumeState::Current | VolumeState::Released)
+    }
+
+    /// Whether it is a copy of that volume of a goal.
+    pub(crate) fn is_of(&self, volume: &Volume) -> bool {
+        self.name == volume.name && self.host_path == volume.host_path
+    }
+
+    pub(crate) fn is_mounted_by(&self, binding: &Binding) -> bool {
+        let mut volumes = binding.template.runtime.local_volumes();
+        let is_there = self.is_home() || self.node.is_empty() || self.node == binding.node;
+        self.cluster == binding.cluster && is_there && volumes.any(|it| self.is_of(it))
+    }
+
+    /// True if it may hold files that no user has given up.
+    #[must_use]
+    pub fn is_kept_data(&self) -> bool {
+        self.state == VolumeState::Current
+            || self.state == VolumeState::Found && self.may_hold_data()
+    }
+
+    /// Whether it may hold files.
+    fn may_hold_data(&self) -> bool {
+        self.bytes.map_or(self.is_used, |bytes| bytes > 0)
+    }
+}
+
+/// The reason why a slot's volumes keep it out of a cluster.
+#[derive(
+    Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, thiserror::Error,
+)]
+#[serde(rename_all = "snake_case")]
+pub enum Objection {
+    #[error(
+        "its volume {volume} is in {cluster} and does not move (--abandon-data starts it without)"
+    )]
+    Elsewhere { volume: Name, cluster: Name },
+    #[error(
+        "its volume {volume} has copies in several clusters: see weft get volumes, and choose one with weft migrate --to CLUSTER --abandon-data"
+    )]
+    Ambiguous { volume: Name },
+    #[error(
+        "an abandoned copy of its volume {volume} is there: remove it with weft volume delete, or go back to it with weft migrate --abandon-data"
+    )]
+    Stale { volume: Name },
+    #[error("its volume {volume} is being deleted there")]
+    Deleting { volume: Name },
+}
+
+impl KnowledgeBase {
+    /// The copies of a slot's volumes.
+    #[must_use]
+    pub fn volumes_of(&self, slot: &Slot) -> &[VolumeRecord] {
+        self.volumes.get(slot).map_or(&[], Vec::as_slice)
+    }
+
+    /// The reason why the slot's next instance must not start in `cluster`, if its volumes give one.
+    #[must_use]
+    pub fn volume_objection(&self, slot: &Slot, cluster: &Name) -> Option<Objection> {
+        let records = self.volumes.get(slot)?;
+        let template = &self.services.get(&slot.service)?.template;
+        let mut volumes = template.runtime.local_volumes();
+        volumes.find_map(|volume| objection(records, volume, cluster))
+    }
+
+    /// The slot's own volumes that its instance must find in its cluster.
+    pub(crate) fn existing_volumes(&self, slot: &Slot, binding: &Binding) -> Vec<Name> {
+        let records = self.volumes_of(slot).iter();
+        let own = records.filter(|it| it.host_path.is_none() && it.is_mounted_by(binding));
+        own.filter(|it| it.is_used)
+            .map(|it| it.name.clone())
+            .collect()
+    }
+
+    /// The node on which a binding finds the slot's data.
+    pub fn volume_node(&self, slot: &Slot, binding: &Binding) -> Option<String> {
+        let records = self.volumes_of(slot).iter();
+        let mut located = records.filter(|it| it.is_home() && !it.node.is_empty());
+        let record = located.find(|it| it.is_mounted_by(binding))?;
+        Some(record.node.to_string())
+    }
+
+    /// Like [`KnowledgeBase::data_of`], but one whose node is known.
+    fn located_data(&self, slot: &Slot) -> Option<&VolumeRecord> {
+        let runtime = &self.services.get(&slot.service)?.template.runtime;
+        self.volumes_of(slot).iter().find(|it| {
+            it.state == VolumeState::Current
+                && !it.node.is_empty()
+                && runtime.local_volumes().any(|volume| it.is_of(volume))
+        })
+    }
+
+    /// True if the slot's data keeps it on a drained node of `cluster`.
+    #[must_use]
+    pub fn is_tied_to_drained_node(&self, slot: &Slot, cluster: &Name) -> bool {
+        let has_drains = self
+            .clusters
+            .get(cluster)
+            .is_some_and(|it| !it.drained_nodes.is_empty());
+        let data = has_drains.then(|| self.located_data(slot)).flatten();
+        data.is_some_and(|it| {
+            it.cluster == *cluster && self.node_drain(cluster, &it.node).is_some()
+        })
+    }
+
+    /// The worker of that name, which has a data directory of its own.
+    pub(crate) fn worker(&self, cluster: &Name, node: &str) -> Option<&Node> {
+        let node = self.clusters.get(cluster)?.nodes.get(node);
+        node.filter(|it| it.is_worker())
+    }
+
+    /// The reason why the slot's data keeps it on a node that is away or drained, with the way out.
+    #[must_use]
+    pub fn node_data_wait(&self, slot: &Slot) -> Option<String> {
+        let VolumeRecord {
+            name,
+            cluster,
+            node,
+            ..
+        } = self.located_data(slot)?;
+        let (state, which) = if self
+            .worker(cluster, node)
+            .is_some_and(|it| !it.report.ready)
+        {
+            ("waits for", "not ready")
+        } else {
+            self.node_drain(cluster, node)
+                .map(|_| ("stays with", "drained"))?
+        };
+        Some(format!(
+            "it {state} its volume {name} on node {cluster}/{node}, which is {which}; weft node drain {cluster}/{node} --abandon-data starts it without"
+        ))
+    }
+
+    /// All copies of volumes on a node.
+    pub fn volumes_on<'a>(
+        &'a self,
+        path: &'a NodePath,
+    ) -> impl Iterator<Item = (&'a Slot, &'a VolumeRecord)> {
+        let volumes = self.volumes_in(&path.cluster);
+        volumes.filter(|(_, record)| record.node == path.node)
+    }
+
+    /// A volume that the slot's next instance needs and that no user has abandoned.
+    #[must_use]
+    pub fn data_of(&self, slot: &Slot) -> Option<&VolumeRecord> {
+        let records = self.volumes.get(slot)?;
+        let runtime = &self.services.get(&slot.service)?.template.runtime;
+        let is_needed = |it: &VolumeRecord| runtime.local_volumes().any(|volume| it.is_of(volume));
+        let mut records = records.iter();
+        records.find(|it| it.state == VolumeState::Current && is_needed(it))
+    }
+
+    /// The reason why the slot's data keeps it from failing over or from leaving a drained cluster, with the way out.
+    #[must_use]
+    pub fn data_wait(&self, slot: &Slot) -> Option<String> {
+        let VolumeRecord { name, cluster, .. } = self.data_of(slot)?;
+        let is_unbound = self.live(slot).is_none() && self.migrating(slot).is_none();
+        let (state, which) = match self.clusters.get(cluster) {
+            None => ("waits for", ", which has left the mesh"),
+            Some(_) if self.is_lost(cluster) => ("waits for", ", which is lost"),
+            Some(it) if it.drained_since_ms.is_some() => ("stays with", ", which is drained"),
+            Some(_) => match self.node_data_wait(slot) {
+                None if is_unbound => ("waits to start beside", ""),
+                wait => return wait,
+            },
+        };
+        let (service, instance) = (&slot.service, slot.instance);
+        Some(format!(
+            "it {state} its volume {name} in cluster {cluster}{which}; weft migrate {service}/{instance} --to CLUSTER --abandon-data starts it without"
+        ))
+    }
+
+    /// A warning if the service's running update mounts other storage where the version that worked had its data.
+    pub fn storage_change(&self, name: &ServiceName) -> Option<String> {
+        let (update, service) = (self.updates.get(name)?, self.services.get(name)?);
+        let old = &service
+            .versions
+            .get(update.fallback)?
+            .template
+            .runtime
+            .volumes;
+        let is_replaced_by = |old: &Volume, new: &Volume| {
+            let is_same =
+                old.host_path == new.host_path && (old.host_path.is_some() || old.name == new.name);
+            old.mount_path == new.mount_path
+                && !old.read_only
+                && !old.empty_dir
+                && (!is_same || new.empty_dir)
+        };
+        let mut new = service.template.runtime.volumes.iter();
+        let new = new.find(|new| old.iter().any(|old| is_replaced_by(old, new)))?;
+        Some(format!(
+            "spec.services.{}.volumes.{}: {} is another directory than before, and the data is not copied: weft rollback {name} goes back",
+            name.service, new.name, new.mount_path
+        ))
+    }
+
+    /// Whether the slot's data keeps it in `cluster`.
+    #[must_use]
+    pub fn is_tied(&self, slot: &Slot, cluster: &Name) -> bool {
+        self.data_of(slot).is_some_and(|it| it.cluster == *cluster)
+    }
+
+    /// Whether an instance has the copy mounted, or a slot of a goal will.
+    #[must_use]
+    pub fn is_volume_in_use(&self, slot: &Slot, record: &VolumeRecord) -> bool {
+        let goal = self
+            .goal(&slot.service)
+            .filter(|goal| slot.instance < goal.replicas);
+        let mut wanted = goal
+            .into_iter()
+            .flat_map(|goal| goal.runtime.local_volumes());
+        let mut bindings = self.slots.get(slot).into_iter().flat_map(|it| it.values());
+        record.is_home() && wanted.any(|it| record.is_of(it))
+            || bindings.any(|it| record.is_mounted_by(it))
+    }
+
+    /// The volumes that the agent of `cluster` must delete.
+    #[must_use]
+    pub fn volumes_to_delete(&self, cluster: &Name) -> Vec<VolumeId> {
+        self.volumes_in(cluster)
+            .filter(|(_, record)| record.state == VolumeState::Deleting)
+            .map(|(slot, record)| VolumeId::of(slot, &record.name))
+            .collect()
+    }
+
+    /// All copies of volumes in a cluster.
+    pub fn volumes_in<'a>(
+        &'a self,
+        cluster: &'a Name,
+    ) -> impl Iterator<Item = (&'a Slot, &'a VolumeRecord)> {
+        let all = self.volumes.iter();
+        all.flat_map(|(slot, records)| records.iter().map(move |record| (slot, record)))
+            .filter(move |(_, record)| record.cluster == *cluster)
+    }
+
+    /// Whether [`Command::ReportVolumes`](crate::command::Command::ReportVolumes) is understood and worth a log entry.
+    #[must_use]
+    pub fn would_change_volumes(&self, cluster: &Name, reports: &[VolumeReport]) -> bool {
+        self.supports(Feature::Volumes) && !self.reported_volumes(cluster, reports).is_empty()
+    }
+}
+
+fn objection(records: &[VolumeRecord], wanted: &Volume, cluster: &Name) -> Option<Objection> {
+    let name = &wanted.name;
+    let volume = name.clone();
+    let copies = || records.iter().filter(|record| record.is_of(wanted));
+    let in_state = |state| copies().filter(move |record| record.state == state);
+    let only_in = |home: &VolumeRecord| {
+        (home.cluster != *cluster).then(|| Objection::Elsewhere {
+            volume: name.clone(),
+            cluster: home.cluster.clone(),
+        })
+    };
+    if let Some(home) = in_state(VolumeState::Current).next() {
+        return only_in(home);
+    }
+    let is_released = in_state(VolumeState::Released).next().is_some();
+    let mut found = in_state(VolumeState::Found).filter(|it| it.may_hold_data());
+    match (found.next(), found.next()) {
+        _ if is_released => {}
+        (Some(home), None) => return only_in(home),
+        (Some(_), Some(_)) => return Some(Objection::Ambiguous { volume }),
+        (None, _) => {}
+    }
+    let here = copies().find(|record| record.cluster == *cluster)?;
+    match here.state {
+        VolumeState::Deleting => Some(Objection::Deleting { volume }),
+        VolumeState::Found | VolumeState::Abandoned if here.may_hold_data() => {
+            Some(Objection::Stale { volume })
+        }
+        _ => None,
+    }
+}

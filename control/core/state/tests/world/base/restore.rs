@@ -1,0 +1,214 @@
+//! Restoring a backup.
+
+use control_model::{
+    feature::LEVEL,
+    name::{AppName, Name, Slot},
+    table::BindingState,
+};
+use control_planner::world::check_one_live_binding;
+
+use super::*;
+
+fn restored(kb: &KnowledgeBase, backup: &KnowledgeBase) -> KnowledgeBase {
+    let mut kb = kb.clone();
+    let restore = Command::Restore(Box::new(backup.sketch()));
+    let now = kb.log_time_ms;
+    let outcome = kb.apply(kb.index + 1, &batch(now, vec![restore]));
+    assert_eq!(outcome, [Ok(Applied::Changed)]);
+    kb
+}
+
+#[test]
+fn a_restore_brings_wishes_and_addresses_back_and_leaves_alone_what_runs() {
+    let mut world = World::new();
+    world.apply(SHOP).unwrap();
+    world.settle();
+    let backup = world.kb.clone();
+    let other = SHOP.replace("name: shop }", "name: later }");
+    world.apply(&other).unwrap();
+    let shop: AppName = "default/shop".parse().unwrap();
+    let remove = Command::Delete {
+        application: "default/later".parse().unwrap(),
+    };
+    world.settle();
+    let taken = world.kb.services[&service("default/later/front")].number6;
+    let running = world.kb.slots[&slot("default/shop/front#0")].clone();
+
+    let kb = restored(&world.kb, &backup);
+    assert_eq!(kb.applications.keys().collect::<Vec<_>>(), [&shop]);
+    assert_eq!(
+        kb.services.keys().collect::<Vec<_>>(),
+        backup.services.keys().collect::<Vec<_>>()
+    );
+    for (name, service) in &backup.services {
+        assert_eq!(kb.services[name].number6, service.number6, "{name}");
+    }
+    assert_eq!(kb.slots[&slot("default/shop/front#0")], running);
+    assert!(
+        kb.slots.keys().all(|slot| slot.service.app() == shop),
+        "{:?}",
+        kb.slots.keys()
+    );
+    assert!(
+        kb.owed_stops.is_empty(),
+        "what runs is not stopped for being unknown"
+    );
+    assert!(kb.revision() > world.kb.revision());
+    assert_eq!(kb.mesh.as_ref().unwrap().incarnation, 1);
+    assert!(kb.next_epoch > world.kb.next_epoch);
+    check_one_live_binding(&kb);
+
+    // An address that was given since is not given to another before it has rested.
+    let mut later = kb.clone();
+    let new = Command::Apply(Box::new(
+        goal::parse(&other.replace("later", "third"))
+            .unwrap()
+            .remove(0),
+    ));
+    let now = later.log_time_ms;
+    assert!(later.apply(later.index + 1, &batch(now, vec![new]))[0].is_ok());
+    let given: Vec<u32> = later
+        .services
+        .values()
+        .map(|service| service.number6)
+        .collect();
+    assert!(!given.contains(&taken), "{taken} in {given:?}");
+    assert!(matches!(world.one(remove), Ok(Applied::Changed)));
+}
+
+#[test]
+fn a_backup_of_another_mesh_is_refused() {
+    let world = World::new();
+    let mut other = world.kb.clone();
+    other.mesh.as_mut().unwrap().seed += 1;
+    for backup in [other, KnowledgeBase::default()] {
+        let mut kb = world.kb.clone();
+        let restore = Command::Restore(Box::new(backup));
+        let outcome = kb.apply(kb.index + 1, &batch(0, vec![restore]));
+        assert!(
+            matches!(&outcome[0], Err(Refusal::OtherBackup(_))),
+            "{outcome:?}"
+        );
+        assert_eq!(kb.mesh, world.kb.mesh);
+    }
+}
+
+/// Restored leads before any cluster has reconnected. They know one copy of a slot; another cluster runs a later one.
+struct RestoredMesh {
+    kb: KnowledgeBase,
+    moved: Slot,
+    old: u64,
+    from: Name,
+    to: Name,
+    copy: InstanceReport,
+}
+
+impl RestoredMesh {
+    fn new() -> Self {
+        let mut world = World::new();
+        let level = LEVEL;
+        world.one(Command::RaiseLevel { level }).unwrap();
+        world.apply(SHOP).unwrap();
+        world.settle();
+        let mut fresh = KnowledgeBase::default();
+        fresh.apply(1, &batch(0, vec![Command::InitMesh(mesh())]));
+        fresh.apply(2, &batch(0, vec![Command::RaiseLevel { level }]));
+        let kb = restored(&fresh, &world.kb);
+        for (name, cluster) in &kb.clusters {
+            let said = (cluster.session, cluster.reported_ms, cluster.reported_index);
+            assert_eq!(said, (0, 0, 0), "{name}");
+        }
+        let moved = slot("default/shop/front#0");
+        let (old, binding) = kb.live(&moved).unwrap();
+        let from = binding.cluster.clone();
+        let to = kb.clusters.keys().find(|name| **name != from).unwrap();
+        let copy = InstanceReport {
+            id: moved.at(old + 5),
+            node: "n".to_owned(),
+            phase: Phase::Ready,
+            endpoint: None,
+            reason: String::new(),
+            exit_code: None,
+            image: Default::default(),
+            terminating: Vec::new(),
+        };
+        Self {
+            to: to.clone(),
+            kb,
+            moved,
+            old,
+            from,
+            copy,
+        }
+    }
+
+    fn one(&mut self, command: Command) {
+        let now = self.kb.log_time_ms;
+        let at = self.kb.index + 1;
+        self.kb.apply(at, &batch(now, vec![command]))[0]
+            .as_ref()
+            .unwrap();
+    }
+
+    /// Reconnects a cluster with a full report.
+    fn say(&mut self, cluster: &Name, instances: Vec<InstanceReport>) {
+        self.one(Command::RegisterCluster {
+            cluster: cluster.clone(),
+            session: 77,
+            facts: Box::new(self.kb.clusters[cluster].facts.clone()),
+        });
+        self.one(Command::Report {
+            cluster: cluster.clone(),
+            session: 77,
+            report: Box::new(Report {
+                nodes: BTreeMap::new(),
+                instances,
+            }),
+        });
+    }
+
+    /// The later copy serves, and the other is stopped.
+    fn is_adopted(&self) {
+        let (epoch, live) = self.kb.live(&self.moved).unwrap();
+        assert_eq!((epoch, &live.cluster), (self.copy.id.epoch, &self.to));
+        let old = &self.kb.slots[&self.moved][&self.old];
+        assert_eq!(old.state, BindingState::Stopping);
+        assert!(self.kb.next_epoch > epoch);
+        check_one_live_binding(&self.kb);
+    }
+}
+
+#[test]
+fn what_came_to_run_after_the_backup_is_adopted_by_the_restored_leads_and_the_old_copy_is_stopped()
+{
+    let mut back = RestoredMesh::new();
+    // The one that had it has it no more, another has a later copy.
+    let (from, to, copy) = (back.from.clone(), back.to.clone(), back.copy.clone());
+    back.say(&from, Vec::new());
+    back.say(&to, vec![copy]);
+    back.is_adopted();
+}
+
+#[test]
+fn what_was_left_alone_is_adopted_although_nothing_changed_of_it_since() {
+    let mut back = RestoredMesh::new();
+    let (from, to, copy) = (back.from.clone(), back.to.clone(), back.copy.clone());
+    back.say(&to, vec![copy.clone()]);
+    let report = Report {
+        nodes: BTreeMap::new(),
+        instances: vec![copy.clone()],
+    };
+    let again = back.kb.unsettled(&to, &report.instances);
+    assert_eq!(again, [copy.id.clone()].into());
+    assert_eq!(back.kb.live(&back.moved).unwrap().0, back.old);
+    back.say(&from, Vec::new());
+    let changes = |back: &RestoredMesh, again| Command::ReportChanges {
+        cluster: to.clone(),
+        session: 77,
+        after: back.kb.clusters[&to].reported_index,
+        changes: Box::new(report.since(&report, again)),
+    };
+    back.one(changes(&back, &again));
+    back.is_adopted();
+    assert!(back.kb.unsettled(&to, &report.instances).is_empty());
+}

@@ -1,0 +1,13 @@
+//! The Knowledge Base under a real planner and model agents.
+#![expect(clippy::unwrap_used, reason = "a test stops where it cannot go on")]
+
+mod amend;
+mod backup;
+mod base;
+mod callees;
+mod declared;
+mod peers;
+mod publish;
+mod quota;
+mod secret;
+mod table;

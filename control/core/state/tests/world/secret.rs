@@ -1,0 +1,145 @@
+use control_model::{
+    assignment::Want,
+    placement::Verdict,
+    secret::{LONGEST, Value},
+};
+use control_planner::world::World;
+use control_state::{
+    assignment, backup,
+    command::{Applied, Command, Refusal},
+    fixture::{name, service, slot},
+    secret::TOGETHER,
+};
+
+const GOAL: &str = r#"
+apiVersion: weft.dev/v1alpha1
+kind: MeshApplication
+metadata: { name: shop }
+spec:
+  services:
+    - name: db
+      command: [db]
+      secrets: [{ name: password, env: PASSWORD }]
+"#;
+const DB: &str = "default/shop/db";
+const SWORDFISH: &[u8] = b"swordfish";
+
+fn set(namespace: &str, value: &[u8]) -> Command {
+    Command::SetSecret {
+        namespace: name(namespace),
+        name: name("password"),
+        value: Value::new(value),
+    }
+}
+
+fn delete() -> Command {
+    Command::DeleteSecret {
+        namespace: name("default"),
+        name: name("password"),
+    }
+}
+
+/// The secret values of all running instances.
+fn given(world: &World) -> Vec<Option<Value>> {
+    let orders = world.kb.clusters.keys();
+    let orders = orders.flat_map(|cluster| assignment::project(&world.kb, cluster));
+    let runs = orders.filter_map(|order| match order.want {
+        Want::Run(run) => Some(run.secrets.get(&name("password")).cloned()),
+        Want::Stop => None,
+    });
+    runs.collect()
+}
+
+#[test]
+fn what_names_a_secret_waits_for_it_and_says_how_it_is_set() {
+    let mut world = World::new();
+    world.apply(GOAL).unwrap();
+    // The same name in another namespace is a different secret.
+    assert_eq!(world.one(set("bank", b"other")), Ok(Applied::Changed));
+    world.run(5);
+    assert_eq!(given(&world), []);
+    let explained = control_planner::explain::explain(&world.kb, &service(DB), world.now_ms);
+    for (cluster, verdict) in &explained[0].now {
+        let Verdict::Refused(reasons) = verdict else {
+            panic!("{cluster} takes it");
+        };
+        let text = reasons.join(" ");
+        assert!(text.contains("weft secret set default/password"), "{text}");
+    }
+
+    assert_eq!(world.one(set("default", SWORDFISH)), Ok(Applied::Changed));
+    assert_eq!(world.one(set("default", SWORDFISH)), Ok(Applied::Unchanged));
+    world.settle();
+    assert_eq!(given(&world), [Some(Value::new(SWORDFISH))]);
+}
+
+#[test]
+fn what_runs_goes_on_without_its_secret_and_a_new_value_restarts_nothing() {
+    let mut world = World::new();
+    world.one(set("default", SWORDFISH)).unwrap();
+    world.apply(GOAL).unwrap();
+    world.settle();
+    let live = |world: &World| world.kb.live(&slot("default/shop/db#0")).map(|it| it.0);
+    let before = live(&world);
+    world.one(set("default", b"other")).unwrap();
+    world.settle();
+    assert_eq!(given(&world), [Some(Value::new(b"other"))]);
+    assert_eq!(world.one(delete()), Ok(Applied::Changed));
+    assert_eq!(world.one(delete()), Ok(Applied::Unchanged));
+    world.settle();
+    assert_eq!((live(&world), given(&world)), (before, vec![None]));
+}
+
+#[test]
+fn a_value_is_in_no_backup_and_no_debug_output_and_a_restore_keeps_it() {
+    let mut world = World::new();
+    world.one(set("default", SWORDFISH)).unwrap();
+    world.apply(GOAL).unwrap();
+    world.settle();
+    let text = backup::write(&world.kb).unwrap();
+    let (_, backup) = backup::read(&text).unwrap();
+    let names: Vec<_> = backup
+        .secrets
+        .iter()
+        .map(|(_, name, _)| name.as_str())
+        .collect();
+    assert_eq!(names, ["password"]);
+    let written = serde_json::to_string(&backup).unwrap();
+    let encoded = String::from(Value::new(SWORDFISH));
+    assert!(!written.contains(&encoded) && !written.contains("swordfish"));
+    for shown in [
+        format!("{:?}", world.kb),
+        format!("{:?}", set("default", SWORDFISH)),
+        set("default", SWORDFISH).what(),
+        format!("{:?}", given(&world)),
+    ] {
+        assert!(
+            !shown.contains("swordfish") && !shown.contains(&encoded),
+            "{shown}"
+        );
+        // Nor as a list of bytes.
+        assert!(!shown.contains("115, 119"), "{shown}");
+    }
+    world.one(Command::Restore(Box::new(backup))).unwrap();
+    world.settle();
+    assert_eq!(given(&world), [Some(Value::new(SWORDFISH))]);
+}
+
+#[test]
+fn values_are_bounded_one_by_one_and_together() {
+    let mut world = World::new();
+    let mut too_much = |value: &[u8], number: usize| {
+        world.one(Command::SetSecret {
+            namespace: name("default"),
+            name: name(&format!("s{number}")),
+            value: Value::new(value),
+        })
+    };
+    let long = vec![b'x'; LONGEST + 1];
+    assert!(matches!(too_much(&long, 0), Err(Refusal::Invalid { .. })));
+    for number in 0..TOGETHER / LONGEST {
+        assert_eq!(too_much(&long[1..], number), Ok(Applied::Changed));
+    }
+    let refused = too_much(b"x", 9_999).unwrap_err().to_string();
+    assert!(refused.contains("weft secret delete"), "{refused}");
+}

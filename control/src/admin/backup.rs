@@ -1,0 +1,172 @@
+//! `weft backup`, `weft restore` and `weft lead recover`.
+
+use std::{fs, path::PathBuf};
+
+use ::http::Method;
+use anyhow::{Context, bail};
+use clap::{Args, ValueEnum, error::ErrorKind};
+use control_api::http::Restored;
+use serde_json::json;
+use weft_lead::Recovery;
+
+use crate::{
+    admin::security::write_out,
+    client::{ApiRequest, Leads, is_undone},
+    user::{Common, Format, Output},
+};
+
+/// Writes a backup of the leads' state to a file.
+#[derive(Debug, Args)]
+#[command(override_usage = "weft backup [OPTIONS] --out <FILE>")]
+pub(crate) struct Backup {
+    /// The backup file to write, which must not exist; only its owner may read it.
+    #[arg(long, value_name = "FILE", required_unless_present = "file_or_format")]
+    out: Option<PathBuf>,
+    /// The output format; -o is short for it if --out is given.
+    #[arg(long, value_enum, default_value = "table")]
+    output: Format,
+    /// The output format if --out is given; otherwise the backup file to write.
+    #[arg(short = 'o', hide = true, value_name = "OUTPUT")]
+    file_or_format: Option<PathBuf>,
+    #[command(flatten)]
+    leads: Leads,
+}
+
+impl Backup {
+    fn file_and_format(&self) -> Result<(&PathBuf, Format), String> {
+        match (&self.out, &self.file_or_format) {
+            (Some(file), None) | (None, Some(file)) => Ok((file, self.output)),
+            (Some(file), Some(format)) => {
+                let name = format.to_string_lossy();
+                let invalid =
+                    |_| format!("invalid value {name:?} for -o: use table, wide, json or yaml");
+                Ok((file, Format::from_str(&name, false).map_err(invalid)?))
+            }
+            (None, None) => Err("--out FILE is missing".to_owned()),
+        }
+    }
+
+    pub(crate) fn run(self) -> anyhow::Result<()> {
+        let (file, format) = self
+            .file_and_format()
+            .unwrap_or_else(|error| clap::Error::raw(ErrorKind::InvalidValue, error + "\n").exit());
+        let text = self.leads.ask_bytes(&ApiRequest::get("/v1/backup"))?;
+        let out = file.display();
+        let text = std::str::from_utf8(&text).context("the lead's answer is not a backup")?;
+        let (header, base) =
+            control_state::backup::read(text).context("the lead sent an invalid backup")?;
+        write_out(file, text)?;
+        let mut summary = format!(
+            "wrote a backup of mesh {} up to log entry {} to {out}",
+            header.mesh, header.index
+        );
+        let secrets = base.secrets.iter().count();
+        if secrets > 0 {
+            summary += &format!(
+                "\nthe backup omits the values of {secrets} secrets: a restore keeps those that the leads still have; set the others with weft secret set"
+            );
+        }
+        let fields = json!({
+            "mesh": header.mesh,
+            "index": header.index,
+            "file": out.to_string(),
+            "omitted_secrets": secrets,
+        });
+        format.print(&fields, &summary)
+    }
+}
+
+/// Restores applications and their addresses from a backup, as a new incarnation of the mesh.
+#[derive(Debug, Args)]
+pub(crate) struct Restore {
+    /// A file written by weft backup.
+    #[arg(value_name = "FILE")]
+    file: PathBuf,
+    #[command(flatten)]
+    common: Common,
+}
+
+impl Restore {
+    pub(crate) fn run(self) -> anyhow::Result<()> {
+        let file = self.file.display();
+        let body = fs::read(&self.file).with_context(|| format!("failed to read {file}"))?;
+        let ask = ApiRequest {
+            method: Method::POST,
+            content_type: "application/x-weft-backup",
+            body: body.into(),
+            ..ApiRequest::get("/v1/restore")
+        };
+        let text = |restored: &Restored| {
+            format!(
+                "restored the mesh to log entry {}, as incarnation {}: agents resynchronise, and running instances that are not in the backup keep running",
+                restored.backup_index, restored.incarnation
+            )
+        };
+        let answer = self.common.answer(&ask, text);
+        answer.map_err(|error| match is_undone(&error) {
+            true => error.context(format!("backup {file} was not restored")),
+            false => error.context(format!(
+                "backup {file} may or may not have been restored: check with weft audit"
+            )),
+        })
+    }
+}
+
+/// Turns one stopped lead into a single-member group after a majority of the leads is permanently lost.
+#[derive(Debug, Args)]
+pub(crate) struct Recover {
+    /// The stopped lead's data directory.
+    #[arg(long, value_name = "DIR")]
+    data: PathBuf,
+    /// Perform the recovery; without this flag, only show what would be lost.
+    #[arg(long)]
+    accept_loss: bool,
+    #[command(flatten)]
+    output: Output,
+}
+
+/// The warning about the consequences of losing a majority.
+const RISK: &str = "\
+Data loss: changes that the lost leads acknowledged and this one had not received are lost. Recover the surviving \
+lead with the highest term, and among those the highest entry.
+Split brain: never start a lead with old data again. Two leads of the old group would elect a leader of \
+their own, and the mesh would have two. Stop every other lead and rename its data directory before this one starts; then add them \
+again with weft lead add.";
+
+impl Recover {
+    pub(crate) fn run(self) -> anyhow::Result<()> {
+        let recovery = Recovery::open(self.data.clone())?;
+        let found = recovery.survivor();
+        let state = format!(
+            "lead {} (member {}) has term {}, entry {}, incarnation {}; its group was {}",
+            found.name,
+            found.id,
+            found.term,
+            found.index,
+            found.incarnation,
+            found.members.join(", ")
+        );
+        let mut fields = json!({
+            "name": found.name,
+            "id": found.id,
+            "term": found.term,
+            "index": found.index,
+            "incarnation": found.incarnation,
+            "previous_members": found.members,
+            "recovered": self.accept_loss,
+        });
+        if !self.accept_loss {
+            self.output.format.print(&fields, &state)?;
+            bail!(
+                "nothing was changed: read this warning, then repeat the command with --accept-loss\n{RISK}"
+            );
+        }
+        let now = recovery.run()?;
+        fields["incarnation"] = now.incarnation.into();
+        let text = format!(
+            "{state}\nlead {} is now a single-member group, in incarnation {}: start it with its usual options\n{RISK}",
+            now.name, now.incarnation
+        );
+        self.output.format.print(&fields, &text)
+    }
+}

@@ -1,0 +1,147 @@
+//! `weft publish`: the namespaces that may publish ports.
+
+use std::{
+    collections::BTreeSet,
+    thread,
+    time::{Duration, Instant},
+};
+
+use ::http::Method;
+use clap::{Args, Subcommand};
+use control_api::{
+    http::{Changed, List, Service},
+    publish::{PublishedPort, Publisher},
+};
+use control_model::name::Name;
+
+use crate::{
+    client::{ApiRequest, RESPONSE_TIMEOUT},
+    show::{self, Rows},
+    terminal,
+    user::Common,
+};
+
+/// Addresses that a table shows of one port in one cluster; `-o json` has all.
+const SHOWN_ADDRESSES: usize = 4;
+
+/// Decides which namespaces may publish ports; at first only `default` may.
+#[derive(Debug, Subcommand)]
+pub(crate) enum Publish {
+    /// Lets a namespace's goals publish ports.
+    Allow(Namespace),
+    /// Closes a namespace's published ports and refuses new ones.
+    Deny(Namespace),
+    /// Lists the namespaces that may publish ports, with the services that do.
+    List {
+        #[command(flatten)]
+        common: Common,
+    },
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct Namespace {
+    /// The namespace.
+    namespace: Name,
+    #[command(flatten)]
+    common: Common,
+}
+
+impl Publish {
+    pub(crate) fn run(self) -> anyhow::Result<()> {
+        match self {
+            Self::Allow(it) => it.change(Method::POST, "may publish ports"),
+            Self::Deny(it) => it.change(Method::DELETE, "may not publish ports"),
+            Self::List { common } => {
+                common.answer(&ApiRequest::get("/v1/publishers"), show::list::<Publisher>)
+            }
+        }
+    }
+}
+
+impl Namespace {
+    fn change(self, method: Method, outcome: &str) -> anyhow::Result<()> {
+        let path = format!("/v1/publishers/{}", self.namespace);
+        let request = ApiRequest {
+            method,
+            ..ApiRequest::get(&path)
+        };
+        self.common.answer(&request, |it: &Changed| {
+            let when = if it.changed {
+                "from now on"
+            } else {
+                "as before"
+            };
+            format!("namespace {} {outcome}, {when}", self.namespace)
+        })
+    }
+}
+
+impl Rows for Publisher {
+    const HEADER: &'static [&'static str] = &["NAMESPACE", "PUBLISHING"];
+
+    fn row(&self) -> Vec<String> {
+        vec![self.namespace.clone(), self.services.join("\n")]
+    }
+}
+
+/// In a lab, prints the URLs on the host of these applications' published ports.
+pub(crate) fn show_lab_urls(common: &Common, applications: &[String]) -> anyhow::Result<()> {
+    let Some(lab) = &common.leads.lab else {
+        return Ok(());
+    };
+    let missing =
+        || eprintln!("warning: not all published ports are known yet: weft lab status lists them");
+    let Ok(services) = common
+        .leads
+        .ask::<List<Service>>(&ApiRequest::get("/v1/services"))
+    else {
+        missing();
+        return Ok(());
+    };
+    let mut ports = BTreeSet::new();
+    for Service {
+        name, published, ..
+    } in &services.items
+    {
+        if applications
+            .iter()
+            .any(|it| name.starts_with(&format!("{it}/")))
+        {
+            ports.extend(published.iter().map(|it| (name, &it.protocol, it.port)));
+        }
+    }
+    let start = Instant::now();
+    for (service, protocol, port) in ports {
+        let describe = || lab.describe_port(service, protocol, port);
+        while describe().is_none() && start.elapsed() < RESPONSE_TIMEOUT {
+            thread::sleep(Duration::from_millis(50));
+        }
+        match describe() {
+            Some(line) if common.output.is_text() => _ = terminal::write(&format!("{line}\n"))?,
+            Some(line) => eprintln!("{line}"),
+            None => missing(),
+        }
+    }
+    Ok(())
+}
+
+/// The lines of a port in the table of services, in Docker's notation.
+pub(crate) fn address_lines(port: &PublishedPort) -> Vec<String> {
+    let target = format!("->{}/{} ({})", port.vip_port, port.protocol, port.cluster);
+    let shown = port.addresses.iter().take(SHOWN_ADDRESSES);
+    let mut lines: Vec<_> = shown.map(|address| format!("{address}{target}")).collect();
+    match port.addresses.len() {
+        0 => lines.push(format!("<not open>:{}{target}", port.port)),
+        1..=SHOWN_ADDRESSES => {}
+        count => lines.push(format!("and {} more", count - SHOWN_ADDRESSES)),
+    }
+    lines
+}
+
+/// The notes below that table.
+pub(crate) fn error_lines(service: &str, port: &PublishedPort) -> Vec<String> {
+    let (number, protocol, cluster) = (port.port, &port.protocol, &port.cluster);
+    let line =
+        |error| format!("{service}: port {number}/{protocol} is not open in {cluster}: {error}");
+    port.errors.iter().map(line).collect()
+}

@@ -1,0 +1,12 @@
+//! Commands that deploy and operate applications.
+
+pub(crate) mod call;
+pub(crate) mod explain;
+pub(crate) mod goals;
+pub(crate) mod history;
+pub(crate) mod import;
+pub(crate) mod plan;
+pub(crate) mod rollout;
+pub(crate) mod secret;
+mod subject;
+pub(crate) mod volume;

@@ -1,0 +1,166 @@
+//! `weft history` and `weft rollback`.
+
+use ::http::Method;
+use clap::Args;
+use control_api::{
+    http::{Changed, List, Move},
+    rollout::{RollbackRequest, ServiceRevision},
+};
+use control_model::name::{AppName, ServiceName};
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    applications::{rollout::Wait, subject::Subject},
+    client::{ApiRequest, IdempotencyArgs, lacking},
+    show::{self, Rows},
+    user::Common,
+};
+
+/// Characters of a command in the table.
+const COMMAND_WIDTH: usize = 60;
+/// `sha256:` and twelve digits, as Docker shortens it.
+const DIGEST_WIDTH: usize = 19;
+
+#[derive(Debug, Args)]
+pub(crate) struct History {
+    /// namespace/application/service, or namespace/application.
+    #[arg(value_name = "NAME")]
+    subject: Subject,
+    #[command(flatten)]
+    common: Common,
+}
+
+impl History {
+    pub(crate) fn run(self) -> anyhow::Result<()> {
+        match &self.subject {
+            Subject::Application(application) => self
+                .common
+                .write(&self.moves(application)?, show::list::<Move>),
+            Subject::Service(service) => {
+                self.common.write(&self.of(service)?, ServiceHistory::text)
+            }
+        }
+    }
+
+    fn moves(&self, application: &AppName) -> anyhow::Result<List<Move>> {
+        let path = format!("/v1/moves/{application}");
+        let moves = self.common.leads.ask(&ApiRequest::get(&path));
+        moves.map_err(lacking("a history of moves"))
+    }
+
+    /// Has the versions even if the moves are not to be had.
+    fn of(&self, service: &ServiceName) -> anyhow::Result<ServiceHistory> {
+        let path = format!("/v1/history/{service}");
+        let mut versions: List<ServiceRevision> = self.common.leads.ask(&ApiRequest::get(&path))?;
+        let moves = match self.moves(&service.app()) {
+            Ok(mut moves) => {
+                let slots = format!("{service}#");
+                moves.items.retain(|it| it.slot.starts_with(&slots));
+                versions.warnings.extend(moves.warnings);
+                Some(moves.items)
+            }
+            Err(error) => {
+                versions
+                    .warnings
+                    .push(format!("failed to read the migration history: {error:#}"));
+                None
+            }
+        };
+        Ok(ServiceHistory { versions, moves })
+    }
+}
+
+/// The list of a service's versions, with its moves as a further field.
+#[derive(Debug, Serialize, Deserialize)]
+struct ServiceHistory {
+    #[serde(flatten)]
+    versions: List<ServiceRevision>,
+    /// `None` if the lead did not give them.
+    moves: Option<Vec<Move>>,
+}
+
+impl ServiceHistory {
+    fn text(&self) -> String {
+        let versions = show::list(&self.versions);
+        match self.moves.as_deref() {
+            None | Some([]) => versions,
+            Some(moves) => format!("{versions}\n\n{}", show::rows(moves)),
+        }
+    }
+}
+
+impl Rows for ServiceRevision {
+    const HEADER: &'static [&'static str] =
+        &["REVISION", "STATE", "SINCE", "CHANGES", "RUNS", "DIGEST"];
+
+    fn row(&self) -> Vec<String> {
+        let words: Vec<_> = self
+            .image
+            .iter()
+            .chain(&self.command)
+            .flat_map(|it| it.split_whitespace())
+            .collect();
+        let mut runs = words.join(" ");
+        if let Some((end, _)) = runs.char_indices().nth(COMMAND_WIDTH) {
+            runs.replace_range(end.., "...");
+        }
+        vec![
+            self.revision.to_string(),
+            self.state.clone(),
+            self.since_ms
+                .map_or_else(|| "-".to_owned(), weft_explain::show::units::moment),
+            self.changes.join(" "),
+            runs,
+            show::or_dash(
+                self.digest
+                    .as_ref()
+                    .map(|it| it.get(..DIGEST_WIDTH).unwrap_or(it)),
+            ),
+        ]
+    }
+
+    fn notes(&self) -> Vec<String> {
+        let note = |failure| format!("revision {} failed: {failure}", self.revision);
+        self.failure.iter().map(note).collect()
+    }
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct Rollback {
+    /// namespace/application/service.
+    service: ServiceName,
+    /// A revision that weft history lists; by default the last other one that worked.
+    #[arg(long, value_name = "N")]
+    to_revision: Option<u64>,
+    #[command(flatten)]
+    once: IdempotencyArgs,
+    #[command(flatten)]
+    wait: Wait,
+    #[command(flatten)]
+    common: Common,
+}
+
+impl Rollback {
+    pub(crate) fn run(self) -> anyhow::Result<()> {
+        let service = &self.service;
+        let path = format!("/v1/services/{service}/rollback");
+        let request = RollbackRequest {
+            revision: self.to_revision,
+        };
+        let ask = ApiRequest {
+            method: Method::POST,
+            body: serde_json::to_vec(&request)?.into(),
+            key: self.once.key(),
+            ..ApiRequest::get(&path)
+        };
+        let text = |changed: &Changed| match changed.changed {
+            true => format!(
+                "{service} is rolling back to an earlier version; the next weft apply overrides this"
+            ),
+            false => format!("{service} has that version already"),
+        };
+        self.common.answer(&ask, text)?;
+        self.wait
+            .for_applications(&self.common.leads, vec![service.app().to_string()])
+    }
+}

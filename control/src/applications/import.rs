@@ -1,0 +1,375 @@
+//! `weft convert`, and the conversion of other systems' files for `apply`, `plan` and `delete`.
+
+use std::{
+    collections::BTreeMap,
+    env, fs,
+    io::{self, Read},
+    os::unix::fs::PermissionsExt,
+    path::{Path, PathBuf},
+};
+
+use anyhow::{Context, anyhow, bail, ensure};
+use clap::Args;
+use control_model::{
+    goal::{self, Tier},
+    name::{AppName, Name},
+};
+use weft_import::{Entry, Format, Host, Input, Options};
+
+use crate::{
+    applications::goals::{self, File},
+    terminal,
+};
+
+pub(crate) mod scratch;
+pub(crate) mod secrets;
+
+/// Prints the goal file for Compose, Kubernetes, Oakestra, QONNECT or CODECO files.
+#[derive(Debug, Args)]
+pub(crate) struct Convert {
+    /// A file or a folder of them; `-` is standard input.
+    #[arg(short, long = "file", value_name = "FILE", required = true)]
+    files: Vec<PathBuf>,
+    #[command(flatten)]
+    import: ImportArgs,
+    /// The output format.
+    #[arg(short, long, value_enum, default_value = "yaml")]
+    output: GoalFormat,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+enum GoalFormat {
+    /// One YAML document per application.
+    Yaml,
+    /// One JSON object per application.
+    Json,
+}
+
+impl Convert {
+    pub(crate) fn run(self) -> anyhow::Result<()> {
+        let (files, mut documents) = (self.import.read(&self.files)?, Vec::new());
+        for File {
+            name,
+            text,
+            secrets,
+            ..
+        } in &files
+        {
+            let goals = goal::parse(text).with_context(|| unknown_format(name))?;
+            documents.extend(goals.iter().map(weft_import::write));
+            for variable in goals.iter().flat_map(plain_passwords) {
+                eprintln!(
+                    "warning: {variable} is a plain variable in {name}, so the goal file has its value: move it to secrets before you commit that"
+                );
+            }
+            for secret in secrets.iter().map(secrets::full_name) {
+                eprintln!(
+                    "note: the goal file only names the secret {secret}: run weft secret set, or apply {name} itself"
+                );
+            }
+        }
+        goals::warn_of_split_arguments(&files);
+        let as_json = |document: &String| {
+            let goal: serde_json::Value = goal::yaml::document(document)?;
+            anyhow::Ok(terminal::json(&goal)? + "\n")
+        };
+        let text = match self.output {
+            GoalFormat::Yaml => documents.join("---\n"),
+            GoalFormat::Json => documents
+                .iter()
+                .map(as_json)
+                .collect::<Result<String, _>>()?,
+        };
+        terminal::write(&text).map(drop)
+    }
+}
+
+fn unknown_format(name: &str) -> String {
+    format!("{name} is neither a goal file nor in a format that Weft converts")
+}
+
+/// The variables whose names suggest a secret.
+fn plain_passwords(goal: &goal::Application) -> impl Iterator<Item = String> {
+    const ENDINGS: [&str; 5] = ["PASSWORD", "_PASS", "SECRET", "TOKEN", "_KEY"];
+    let is_telling = |name: &&String| ENDINGS.iter().any(|it| name.to_uppercase().ends_with(it));
+    goal.services.iter().flat_map(move |(service, it)| {
+        let names = it.env.keys().filter(is_telling);
+        names.map(move |name| format!("{name} of {service}"))
+    })
+}
+
+/// The options for files of other systems.
+#[derive(Debug, Args)]
+pub(crate) struct ImportArgs {
+    /// The name of a converted application; by default the one in its file, or that of the file or folder.
+    #[arg(long, requires = "files")]
+    name: Option<Name>,
+    /// The namespace of a converted application; by default the one in its file, or default.
+    #[arg(short, long, requires = "files")]
+    namespace: Option<Name>,
+    /// Manifests whose workloads run in this tier, as for QONNECT: cloud, fog or edge.
+    #[arg(long = "tier", value_name = "TIER=FILE", value_parser = tier, requires = "files")]
+    tiers: Vec<(Tier, PathBuf)>,
+    /// The power of the whole infrastructure, of which CODECO's appEnergyLimit is a percentage.
+    #[arg(long, value_name = "WATTS", requires = "files", value_parser = clap::value_parser!(u32).range(1..))]
+    total_watts: Option<u32>,
+    /// Refuse a conversion that changes or drops any field.
+    #[arg(long, requires = "files")]
+    strict: bool,
+}
+
+fn tier(text: &str) -> anyhow::Result<(Tier, PathBuf)> {
+    let parts = text.split_once('=').and_then(|(name, path)| {
+        Some((
+            serde_json::from_value(name.to_lowercase().into()).ok()?,
+            path.into(),
+        ))
+    });
+    parts.context("invalid tier or file: write cloud=FILE, fog=FILE or edge=FILE")
+}
+
+/// A file that was read, and the argument that named it or its folder.
+struct Source<'a> {
+    argument: &'a Path,
+    format: Option<Format>,
+    input: Input,
+}
+
+/// The files of one format, which are converted together.
+struct Group {
+    name: String,
+    format: Format,
+    inputs: Vec<Input>,
+    options: Options,
+}
+
+impl ImportArgs {
+    /// Reads goal files as they are, and converts the others. It prints the notes of each conversion.
+    pub(crate) fn read(&self, paths: &[PathBuf]) -> anyhow::Result<Vec<File>> {
+        let (mut files, groups) = self.sort(paths)?;
+        for Group {
+            name,
+            format,
+            inputs,
+            options,
+        } in groups
+        {
+            let conversion = weft_import::convert(format, &inputs, &options, &LocalHost);
+            let conversion =
+                conversion.map_err(|error| anyhow!("{name} cannot be converted:\n{error}"))?;
+            for line in weft_import::summary(&conversion.notes) {
+                eprintln!("{line}");
+            }
+            files.push(File {
+                name,
+                text: conversion.goal,
+                is_converted: true,
+                secrets: conversion.secrets,
+            });
+        }
+        Ok(files)
+    }
+
+    /// The applications that the files describe.
+    pub(crate) fn names(&self, paths: &[PathBuf]) -> anyhow::Result<Vec<AppName>> {
+        let ((files, groups), mut names) = (self.sort(paths)?, Vec::new());
+        for File { name, text, .. } in files {
+            names.extend(
+                goal::names(&text).with_context(|| format!("{name} is not a valid goal file"))?,
+            );
+        }
+        for group in groups {
+            names.extend(weft_import::names(
+                group.format,
+                &group.inputs,
+                &group.options,
+                &LocalHost,
+            )?);
+        }
+        Ok(names)
+    }
+
+    /// Separates the goal files from the groups to convert.
+    fn sort(&self, paths: &[PathBuf]) -> anyhow::Result<(Vec<File>, Vec<Group>)> {
+        let mut sources = Vec::new();
+        for path in paths {
+            sources.extend(read(path)?);
+        }
+        for (tier, path) in &self.tiers {
+            for mut source in read(path)? {
+                let name = &source.input.name;
+                ensure!(
+                    source.format == Some(Format::Kubernetes),
+                    "--tier takes Kubernetes manifests, and {name} has none"
+                );
+                // A folder of -f may hold it too.
+                sources.retain(|it| it.input.tier.is_some() || it.input.text != source.input.text);
+                source.input.tier = Some(*tier);
+                sources.push(source);
+            }
+        }
+        let foreign = sources.iter().find_map(|it| it.format);
+        let (mut files, mut formats) = (Vec::new(), BTreeMap::<_, Vec<_>>::new());
+        for source in sources {
+            // An empty template or a small override shows no format of its own.
+            match source
+                .format
+                .or(foreign.filter(|_| !source.input.text.contains(goal::API_VERSION)))
+            {
+                Some(format) => formats.entry(format).or_default().push(source),
+                None => files.push(File::goal(source.input.name, source.input.text)),
+            }
+        }
+        let is_renamed = self.name.is_some() || self.namespace.is_some();
+        if let Some(File { name, text, .. }) = files.first().filter(|_| is_renamed) {
+            goal::names(text).with_context(|| unknown_format(name))?;
+            bail!("--name and --namespace do not apply to the goal file {name}: edit its metadata");
+        }
+        Ok((
+            files,
+            formats
+                .into_iter()
+                .map(|(format, sources)| self.group(format, sources))
+                .collect(),
+        ))
+    }
+
+    fn group(&self, format: Format, sources: Vec<Source<'_>>) -> Group {
+        let Source {
+            argument, input, ..
+        } = &sources[0];
+        // Several manifests are called after their folder, whichever comes first.
+        let is_one = format == Format::Compose || sources.len() == 1;
+        let path = match argument.file_name() {
+            Some(file) if is_one && argument.is_file() => Some(input.folder.join(file)),
+            _ if argument.is_file() || argument.is_dir() || format == Format::Compose => {
+                Some(input.folder.clone())
+            }
+            _ => None,
+        };
+        Group {
+            name: if argument.is_dir() {
+                argument.display().to_string()
+            } else {
+                input.name.clone()
+            },
+            format,
+            options: Options {
+                name: self.name.clone(),
+                namespace: self.namespace.clone(),
+                path,
+                strict: self.strict,
+                total_watts: self.total_watts,
+            },
+            inputs: sources.into_iter().map(|it| it.input).collect(),
+        }
+    }
+}
+
+/// Reads one argument. A folder with a Compose file stands for that and its override, as it does for Compose.
+fn read(argument: &Path) -> anyhow::Result<Vec<Source<'_>>> {
+    let folder = match argument.parent() {
+        _ if argument.is_dir() => argument,
+        Some(parent) if argument.is_file() && parent != "" => parent,
+        _ => Path::new("."),
+    };
+    let folder = folder.canonicalize().unwrap_or_default();
+    let source = |File { name, text, .. }| Source {
+        argument,
+        format: Format::of(&text),
+        input: Input {
+            name,
+            folder: folder.clone(),
+            text,
+            tier: None,
+        },
+    };
+    let sources = |paths: &[PathBuf]| {
+        goals::read(paths).map(|files| files.into_iter().map(source).collect::<Vec<_>>())
+    };
+    let find = |part: &str| {
+        let names = ["compose", "docker-compose"]
+            .map(|stem| ["yaml", "yml"].map(|end| format!("{stem}{part}.{end}")));
+        names
+            .as_flattened()
+            .iter()
+            .map(|it| argument.join(it))
+            .find(|it| it.is_file())
+    };
+    if let Some(main) = find("") {
+        let project = sources(
+            &[main]
+                .into_iter()
+                .chain(find(".override"))
+                .collect::<Vec<_>>(),
+        )?;
+        if project[0].format == Some(Format::Compose) {
+            let names: Vec<_> = project.iter().map(|it| &*it.input.name).collect();
+            eprintln!(
+                "note: folder {} is a Compose project: reading only {}",
+                argument.display(),
+                names.join(" and ")
+            );
+            return Ok(project);
+        }
+    }
+    let sources = sources(&[argument.to_owned()])?;
+    let count = |format| {
+        sources
+            .iter()
+            .filter(|it| it.format == Some(format))
+            .count()
+    };
+    ensure!(
+        count(Format::Compose) <= 1,
+        "{} holds several Compose files: name the one to use, then its overrides, each with -f",
+        argument.display()
+    );
+    if count(Format::Kubernetes) > 0 {
+        let entries = fs::read_dir(argument)
+            .into_iter()
+            .flatten()
+            .flatten()
+            .map(|it| it.path());
+        let mut nested: Vec<_> = entries
+            .filter(|it| goals::within(it).is_ok_and(|files| !files.is_empty()))
+            .collect();
+        nested.sort();
+        for path in nested {
+            eprintln!(
+                "note: the subfolder {} is read only if an -f names it",
+                path.display()
+            );
+        }
+    }
+    Ok(sources)
+}
+
+struct LocalHost;
+
+impl Host for LocalHost {
+    fn variable(&self, name: &str) -> Option<String> {
+        env::var(name).ok()
+    }
+
+    fn read(&self, path: &Path, limit: usize) -> io::Result<Entry> {
+        let metadata = fs::metadata(path)?;
+        if metadata.is_dir() {
+            let names = fs::read_dir(path)?
+                .map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()));
+            return names.collect::<io::Result<_>>().map(Entry::Folder);
+        }
+        // Opening a pipe would block.
+        if !metadata.is_file() {
+            return Err(io::Error::other("the bundle's path is not a regular file"));
+        }
+        let mut bytes = Vec::new();
+        fs::File::open(path)?
+            .take(limit as u64)
+            .read_to_end(&mut bytes)?;
+        Ok(Entry::File {
+            bytes,
+            is_executable: metadata.permissions().mode() & 0o100 != 0,
+        })
+    }
+}
