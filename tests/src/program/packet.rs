@@ -79,6 +79,13 @@ impl Packet {
         }
     }
 
+    /// A TCP segment in the opposite direction.
+    #[must_use]
+    pub fn reply(&self, flags: u8, seq: u32, ack: u32) -> Self {
+        let (src, dst) = ((self.dst, self.dport), (self.src, self.sport));
+        Self::tcp(src, dst, flags, seq, ack)
+    }
+
     /// The same packet with source and destination swapped.
     #[must_use]
     pub fn mirrored(&self) -> Self {

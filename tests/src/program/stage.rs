@@ -15,12 +15,16 @@ use std::{
 use ebpf_common::{
     addr::{Mesh4, Mesh6, NODE_ENDPOINT, Name4, Name6, Policy},
     layout::{
-        BACKEND_LIVE, Backend, CallerKey, Config, Endpoint, PROTO_ICMP, PROTO_ICMP6, PROTO_TCP,
-        PROTO_UDP, TargetKey, VIP_CALLERS, VIP_ITSELF_PORT, Vip, VipKey,
+        ACCOUNT_TCP, BACKEND_DRAINING, BACKEND_LIVE, Backend, CallerKey, Config, Endpoint,
+        PROTO_ICMP, PROTO_ICMP6, PROTO_TCP, PROTO_UDP, TargetKey, VIP_CALLERS, VIP_ITSELF_PORT,
+        Vip, VipKey,
     },
 };
 
-use super::{Node, Outcome, REDIRECTED, Sizes, addr, endpoint, packet::Packet};
+use super::{
+    Node, Outcome, REDIRECTED, Sizes, addr, endpoint,
+    packet::{Packet, Transport, framed},
+};
 
 /// This node's number.
 pub const NODE: u32 = 3;
@@ -46,6 +50,14 @@ pub enum Family {
 
 impl Family {
     pub const BOTH: [Self; 2] = [Self::V4, Self::V6];
+
+    #[must_use]
+    pub fn port_unreachable(self) -> Transport {
+        match self {
+            Self::V4 => Transport::Icmp(3, 3),
+            Self::V6 => Transport::Icmp(1, 4),
+        }
+    }
 }
 
 /// The mesh's IPv6 space.
@@ -137,6 +149,25 @@ impl Stage {
         }
     }
 
+    /// A node whose service 5 is balanced over these backend indices.
+    #[must_use]
+    pub fn serving(backends: &[u32]) -> Self {
+        let mut stage = Self::default();
+        stage.service(Policy::Balanced, 5, backends);
+        stage
+    }
+
+    /// A node with one direct-mapped slot, and these sizes of the shared flow table and its ageing queue.
+    #[must_use]
+    pub fn crowded(flows: u32, ageing: u32) -> Self {
+        Self::new(Sizes {
+            flows,
+            ageing,
+            places: 1,
+            ..Sizes::default()
+        })
+    }
+
     /// A local endpoint.
     #[must_use]
     pub fn endpoint(number: u32) -> Endpoint {
@@ -151,6 +182,15 @@ impl Stage {
     #[must_use]
     pub fn local_backend(number: u32) -> Backend {
         backend_of(NODE, number)
+    }
+
+    /// The same with other `BACKEND_...` flags.
+    #[must_use]
+    pub fn backend_with(number: u32, flags: u32) -> Backend {
+        Backend {
+            flags,
+            ..Self::local_backend(number)
+        }
     }
 
     /// The backend on the other node, as the stage sets it up.
@@ -226,6 +266,18 @@ impl Stage {
         }
     }
 
+    /// Marks a local endpoint's backend as draining.
+    pub fn drain(&mut self, number: u32) {
+        let backend = Self::backend_with(number, BACKEND_DRAINING);
+        self.node.backend(10 + number, &backend);
+    }
+
+    /// Counts a local endpoint's TCP connections.
+    pub fn opened_and_closed(&mut self, number: u32) -> (u64, u64) {
+        let account = self.node.account(number);
+        (account.opened[ACCOUNT_TCP], account.closed[ACCOUNT_TCP])
+    }
+
     /// Gives a local endpoint a quota of flows.
     pub fn limit(&mut self, number: u32, quota: u32) {
         self.quotas.insert(number, quota);
@@ -245,6 +297,11 @@ impl Stage {
     /// Sends a packet of a local endpoint.
     pub fn send(&mut self, from: u32, packet: &Packet) -> Outcome {
         self.node.from_pod(&self.limited(from), &packet.frame())
+    }
+
+    /// The same for the bytes of an IP packet.
+    pub fn send_bytes(&mut self, from: u32, packet: &[u8]) -> Outcome {
+        self.node.from_pod(&self.limited(from), &framed(packet))
     }
 
     /// Sends a packet of a local endpoint, and reads what is delivered and to which endpoint; panics if it is not.

@@ -45,13 +45,7 @@ pub fn point_to(stage: &mut Stage, backend: u32) {
 /// Takes a connection to service 5 through its handshake; the backend's number.
 pub fn connect(stage: &mut Stage, family: Family, port: u16, isn: u32) -> u32 {
     let (backend, seen) = stage.deliver(CLIENT, &segment(family, port, SYN, isn));
-    let accept = Packet::tcp(
-        (seen.dst, seen.dport),
-        (seen.src, seen.sport),
-        SYN | ACK,
-        9,
-        isn + 1,
-    );
+    let accept = seen.reply(SYN | ACK, 9, isn + 1);
     stage.deliver(backend, &accept);
     stage.deliver(CLIENT, &segment(family, port, ACK, isn + 1));
     backend

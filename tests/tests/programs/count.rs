@@ -7,17 +7,13 @@ use weft_tests::program::{
     DROPPED,
     packet::{ACK, PSH, Packet, SYN},
     stage::{
-        CLIENT, Family, NODE, PORT, REMOTE_BACKEND, REMOTE_NODE, Stage, endpoint_address,
-        vip_address,
+        CLIENT, Family, PORT, REMOTE_BACKEND, REMOTE_NODE, Stage, endpoint_address, vip_address,
     },
+    talk::client,
 };
 
 /// The service under test, and so the counter of its VIP.
 const SERVICE: u16 = 5;
-
-fn client(family: Family, port: u16) -> (IpAddr, u16) {
-    (endpoint_address(family, NODE, CLIENT), port)
-}
 
 fn vip(family: Family, port: u16) -> (IpAddr, u16) {
     (vip_address(family, Policy::Balanced, SERVICE), port)

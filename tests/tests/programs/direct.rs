@@ -11,18 +11,11 @@ use ebpf_common::{
 use weft_tests::program::{
     DROPPED, EndpointMaps, endpoint,
     packet::{ACK, Packet, SYN},
-    stage::{
-        CLIENT, Family, NODE, PORT, REMOTE_NODE, Stage, TARGET, endpoint_address, vip_address,
-    },
+    stage::{CLIENT, Family, NODE, REMOTE_NODE, Stage, TARGET, endpoint_address},
+    talk::vip,
 };
 
-fn client(family: Family) -> (IpAddr, u16) {
-    (endpoint_address(family, NODE, CLIENT), 40_000)
-}
-
-fn vip(family: Family, service: u16) -> (IpAddr, u16) {
-    (vip_address(family, Policy::Balanced, service), PORT)
-}
+use crate::sample::client;
 
 /// Opens a connection to a service of one local backend; panics where a packet goes anywhere but to its receiver.
 fn talk(stage: &mut Stage, family: Family, service: u16, backend: &Endpoint, address: IpAddr) {

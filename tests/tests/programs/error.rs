@@ -22,8 +22,6 @@ fn error(src: IpAddr, quoted: &Packet, more: usize) -> Packet {
     Packet {
         transport: kind,
         payload,
-        sport: 0,
-        dport: 0,
         ..Packet::udp((src, 0), (quoted.src, 0), b"")
     }
 }
@@ -48,8 +46,7 @@ fn ends(family: Family) -> ((IpAddr, u16), (IpAddr, u16)) {
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
 fn a_client_learns_that_its_backend_does_not_listen() {
     for family in Family::BOTH {
-        let mut stage = Stage::default();
-        stage.service(Policy::Balanced, 5, &[13]);
+        let mut stage = Stage::serving(&[13]);
         let (client, vip) = ends(family);
         let sent = Packet::udp(client, vip, b"anyone?");
         let (_, seen) = stage.deliver(CLIENT, &sent);
@@ -68,8 +65,7 @@ fn a_client_learns_that_its_backend_does_not_listen() {
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
 fn a_client_learns_it_through_the_tunnel_too() {
     for family in Family::BOTH {
-        let mut stage = Stage::default();
-        stage.service(Policy::Balanced, 5, &[REMOTE_BACKEND]);
+        let mut stage = Stage::serving(&[REMOTE_BACKEND]);
         let (client, vip) = ends(family);
         let sent = Packet::tcp(client, vip, SYN, 1, 0);
         let (_, seen) = stage.deliver(CLIENT, &sent);
@@ -86,8 +82,7 @@ fn a_client_learns_it_through_the_tunnel_too() {
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
 fn an_echo_that_finds_nobody_is_told_to_its_sender() {
     for family in Family::BOTH {
-        let mut stage = Stage::default();
-        stage.service(Policy::Balanced, 5, &[13]);
+        let mut stage = Stage::serving(&[13]);
         let (client, vip) = ends(family);
         let sent = Packet::echo(client.0, vip.0, 77);
         let (_, seen) = stage.deliver(CLIENT, &sent);
@@ -105,8 +100,7 @@ fn an_echo_that_finds_nobody_is_told_to_its_sender() {
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
 fn a_backend_learns_that_its_client_has_stopped_listening() {
     for family in Family::BOTH {
-        let mut stage = Stage::default();
-        stage.service(Policy::Balanced, 5, &[13]);
+        let mut stage = Stage::serving(&[13]);
         let (client, vip) = ends(family);
         let (_, seen) = stage.deliver(CLIENT, &Packet::udp(client, vip, b"question"));
         let answer = Packet::udp(seen.mirrored_ends().0, seen.mirrored_ends().1, b"answer");

@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use ebpf_common::{
     addr::{NODE_ENDPOINT, Policy},
     layout::{
-        ACCOUNT_TCP, BACKEND_DRAINING, BACKEND_LIVE, Backend, FLOW_ESTABLISHED, FLOW_FIN_BACKEND,
-        FLOW_FIN_CLIENT, FLOW_HAIRPIN, FLOW_RST,
+        ACCOUNT_TCP, BACKEND_LIVE, Backend, FLOW_ESTABLISHED, FLOW_FIN_BACKEND, FLOW_FIN_CLIENT,
+        FLOW_HAIRPIN, FLOW_RST,
     },
     reason::Reason,
 };
@@ -23,11 +23,6 @@ fn is_over(flags: u32) -> bool {
     flags & FLOW_RST != 0 || flags & both == both
 }
 
-/// A backend's reply to a segment.
-fn answer(to: &Packet, flags: u8, seq: u32, ack: u32) -> Packet {
-    Packet::tcp((to.dst, to.dport), (to.src, to.sport), flags, seq, ack)
-}
-
 #[test]
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
 fn a_connection_is_established_by_the_clients_answer_and_lingers_when_it_is_over() {
@@ -37,15 +32,14 @@ fn a_connection_is_established_by_the_clients_answer_and_lingers_when_it_is_over
         flows.iter().all(|(_, flow)| is(flow.flags))
     };
     for family in Family::BOTH {
-        let mut stage = Stage::default();
-        point_to(&mut stage, 3);
+        let mut stage = Stage::serving(&[13]);
         let (_, seen) = stage.deliver(CLIENT, &segment(family, 1, SYN, 100));
         stage.deliver(CLIENT, &segment(family, 1, ACK, 101));
         assert!(
             all(&mut stage, |flags| flags & FLOW_ESTABLISHED == 0),
             "the backend has not accepted"
         );
-        stage.deliver(3, &answer(&seen, SYN | ACK, 9, 101));
+        stage.deliver(3, &seen.reply(SYN | ACK, 9, 101));
         assert!(all(&mut stage, |flags| flags & FLOW_ESTABLISHED == 0));
         stage.deliver(CLIENT, &segment(family, 1, ACK, 101));
         assert!(all(&mut stage, |flags| flags & FLOW_ESTABLISHED != 0));
@@ -53,15 +47,11 @@ fn a_connection_is_established_by_the_clients_answer_and_lingers_when_it_is_over
         stage.deliver(CLIENT, &segment(family, 1, FIN | ACK, 101));
         assert!(all(&mut stage, |flags| !is_over(flags)), "half closed");
         assert_eq!(stage.node.account(CLIENT).closed[ACCOUNT_TCP], 0);
-        stage.deliver(3, &answer(&seen, FIN | ACK, 10, 102));
+        stage.deliver(3, &seen.reply(FIN | ACK, 10, 102));
         assert!(all(&mut stage, is_over));
         // A retransmitted FIN does not end it twice.
-        stage.deliver(3, &answer(&seen, FIN | ACK, 10, 102));
-        let account = stage.node.account(CLIENT);
-        assert_eq!(
-            (account.opened[ACCOUNT_TCP], account.closed[ACCOUNT_TCP]),
-            (1, 1)
-        );
+        stage.deliver(3, &seen.reply(FIN | ACK, 10, 102));
+        assert_eq!(stage.opened_and_closed(CLIENT), (1, 1));
         // The last acknowledgement still finds its way.
         assert_eq!(stage.deliver(CLIENT, &segment(family, 1, ACK, 102)).0, 3);
         assert!(all(&mut stage, is_over), "and does not bring it back");
@@ -73,8 +63,7 @@ fn a_connection_is_established_by_the_clients_answer_and_lingers_when_it_is_over
 fn a_reset_ends_a_connection_from_either_side() {
     for family in Family::BOTH {
         for from_client in [true, false] {
-            let mut stage = Stage::default();
-            point_to(&mut stage, 3);
+            let mut stage = Stage::serving(&[13]);
             connect(&mut stage, family, 1, 100);
             if from_client {
                 stage.deliver(CLIENT, &segment(family, 1, RST, 101));
@@ -98,8 +87,7 @@ fn a_reset_ends_a_connection_from_either_side() {
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
 fn a_syn_never_trusts_an_old_flow() {
     for family in Family::BOTH {
-        let mut stage = Stage::default();
-        point_to(&mut stage, 3);
+        let mut stage = Stage::serving(&[13]);
         assert_eq!(connect(&mut stage, family, 1, 100), 3);
         // The service has moved; the client uses its source port again.
         point_to(&mut stage, 4);
@@ -123,11 +111,7 @@ fn a_syn_never_trusts_an_old_flow() {
             flows.len() == 2 && flows.iter().all(|(_, flow)| flow.backend == 14),
             "nothing is left of the old flow"
         );
-        let account = stage.node.account(CLIENT);
-        assert_eq!(
-            (account.opened[ACCOUNT_TCP], account.closed[ACCOUNT_TCP]),
-            (2, 1)
-        );
+        assert_eq!(stage.opened_and_closed(CLIENT), (2, 1));
     }
 }
 
@@ -143,11 +127,7 @@ fn a_port_that_is_used_again_after_its_connection_closed_goes_where_new_flows_go
             let flows = stage.node.flows("FLOWS");
             assert!(flows.len() == 2 && flows.iter().all(|(_, flow)| is_over(flow.flags)));
         }
-        let account = stage.node.account(CLIENT);
-        assert_eq!(
-            (account.opened[ACCOUNT_TCP], account.closed[ACCOUNT_TCP]),
-            (4, 4)
-        );
+        assert_eq!(stage.opened_and_closed(CLIENT), (4, 4));
     }
 }
 
@@ -156,18 +136,14 @@ fn a_port_that_is_used_again_after_its_connection_closed_goes_where_new_flows_go
 fn a_flow_to_a_removed_backend_is_reset_and_forgotten() {
     for family in Family::BOTH {
         for gone in [
-            Backend {
-                flags: 0,
-                ..Stage::local_backend(3)
-            },
+            Stage::backend_with(3, 0),
             // Its index names another backend now.
             Backend {
                 generation: 2,
                 ..Stage::local_backend(4)
             },
         ] {
-            let mut stage = Stage::default();
-            point_to(&mut stage, 3);
+            let mut stage = Stage::serving(&[13]);
             connect(&mut stage, family, 1, 100);
             stage.node.backend(13, &gone);
             assert!(resets(&mut stage, &segment(family, 1, ACK | PSH, 101)));
@@ -182,8 +158,7 @@ fn a_flow_to_a_removed_backend_is_reset_and_forgotten() {
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
 fn a_repeated_syn_does_not_keep_a_removed_backend() {
     for family in Family::BOTH {
-        let mut stage = Stage::default();
-        stage.service(Policy::Balanced, 5, &[13, 14]);
+        let mut stage = Stage::serving(&[13, 14]);
         let (first, _) = stage.deliver(CLIENT, &segment(family, 1, SYN, 100));
         stage.node.backend(10 + first, &Backend::default());
         let (second, _) = stage.deliver(CLIENT, &segment(family, 1, SYN, 100));
@@ -195,14 +170,9 @@ fn a_repeated_syn_does_not_keep_a_removed_backend() {
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
 fn a_draining_backend_keeps_its_flows_and_gets_no_new_ones() {
     for family in Family::BOTH {
-        let mut stage = Stage::default();
-        stage.service(Policy::Balanced, 5, &[13, 14]);
+        let mut stage = Stage::serving(&[13, 14]);
         let old = connect(&mut stage, family, 1, 100);
-        let draining = Backend {
-            flags: BACKEND_DRAINING,
-            ..Stage::local_backend(old)
-        };
-        stage.node.backend(10 + old, &draining);
+        stage.drain(old);
         for port in 2..60 {
             assert_ne!(stage.deliver(CLIENT, &segment(family, port, SYN, 1)).0, old);
         }
@@ -214,8 +184,7 @@ fn a_draining_backend_keeps_its_flows_and_gets_no_new_ones() {
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
 fn a_datagram_flow_keeps_its_backend_until_that_is_gone() {
     for family in Family::BOTH {
-        let mut stage = Stage::default();
-        stage.service(Policy::Balanced, 5, &[13, 14]);
+        let mut stage = Stage::serving(&[13, 14]);
         let datagram = Packet::udp(client(family, 1), vip(family, 5), b"x");
         let (first, _) = stage.deliver(CLIENT, &datagram);
         for _ in 0..8 {
@@ -241,25 +210,10 @@ fn two_vips_with_one_backend_do_not_share_a_tuple() {
             let sent = Packet::tcp(client(family, 40_000), vip(family, service), SYN, 1, 0);
             let (_, seen) = stage.deliver(CLIENT, &sent);
             assert!(ports.insert(seen.sport), "{} is used twice", seen.sport);
-            let accept = Packet::tcp(
-                (seen.dst, seen.dport),
-                (seen.src, seen.sport),
-                SYN | ACK,
-                9,
-                2,
-            );
+            let accept = seen.reply(SYN | ACK, 9, 2);
             let (to, heard) = stage.deliver(3, &accept);
             assert_eq!(to, CLIENT);
-            assert_eq!(
-                heard,
-                Packet::tcp(
-                    vip(family, service),
-                    client(family, 40_000),
-                    SYN | ACK,
-                    9,
-                    2
-                )
-            );
+            assert_eq!(heard, sent.reply(SYN | ACK, 9, 2));
             // Also once it is established.
             let ack = Packet::tcp(client(family, 40_000), vip(family, service), ACK, 2, 10);
             assert_eq!(stage.deliver(CLIENT, &ack).1.sport, seen.sport);
@@ -291,8 +245,7 @@ fn echo_requests_with_one_identifier_to_two_vips_are_told_apart() {
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
 fn a_pod_that_is_its_own_backend_talks_to_itself_through_the_node_endpoint() {
     for family in Family::BOTH {
-        let mut stage = Stage::default();
-        stage.service(Policy::Balanced, 5, &[10 + CLIENT]);
+        let mut stage = Stage::serving(&[10 + CLIENT]);
         let node = endpoint_address(family, NODE, NODE_ENDPOINT);
         let own = client(family, 40_000);
         for (flags, back) in [(SYN, SYN | ACK), (ACK, ACK | PSH), (FIN | ACK, FIN | ACK)] {
@@ -322,8 +275,7 @@ fn a_pod_that_is_its_own_backend_talks_to_itself_through_the_node_endpoint() {
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
 fn a_flow_entry_says_what_user_space_must_know() {
     for family in Family::BOTH {
-        let mut stage = Stage::default();
-        point_to(&mut stage, 3);
+        let mut stage = Stage::serving(&[13]);
         stage.deliver(CLIENT, &segment(family, 40_000, SYN, 0x0102_0304));
         let (key, flow) = forward(&mut stage, "FLOWS", 40_000).expect("a forward entry");
         assert_eq!(
@@ -346,8 +298,7 @@ fn a_flow_entry_says_what_user_space_must_know() {
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
 fn balanced_uses_every_backend_and_sticky_one_per_source() {
     for family in Family::BOTH {
-        let mut stage = Stage::default();
-        stage.service(Policy::Balanced, 5, &[13, 14]);
+        let mut stage = Stage::serving(&[13, 14]);
         stage.service(Policy::Sticky, 5, &[13, 14]);
         let backends = |stage: &mut Stage, policy: Policy| -> BTreeSet<u32> {
             (1000..1064)
@@ -370,8 +321,7 @@ fn balanced_uses_every_backend_and_sticky_one_per_source() {
 #[test]
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
 fn a_backend_without_an_address_of_the_family_is_passed_over() {
-    let mut stage = Stage::default();
-    stage.service(Policy::Balanced, 5, &[13, 14]);
+    let mut stage = Stage::serving(&[13, 14]);
     let only6 = Backend {
         addr4: addr("::".parse().expect("an address")),
         flags: BACKEND_LIVE,

@@ -12,28 +12,21 @@ use ebpf_common::{
 use weft_tests::program::{
     packet::{ACK, FIN, PSH, Packet, RST, SYN},
     stage::{CLIENT, Family, NODE, REMOTE_BACKEND, REMOTE_NODE, Stage, endpoint_address},
-    talk::{backend, client, close, connect, forward, point_to, resets, reverse, segment, vip},
+    talk::{backend, client, close, connect, forward, resets, reverse, segment, vip},
 };
 
 #[test]
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
 fn a_repeated_syn_is_the_same_flow_before_and_after_the_answer() {
     for family in Family::BOTH {
-        let mut stage = Stage::default();
-        stage.service(Policy::Balanced, 5, &[13, 14]);
+        let mut stage = Stage::serving(&[13, 14]);
         let syn = segment(family, 1, SYN, 100);
         let first = stage.deliver(CLIENT, &syn);
         for _ in 0..3 {
             assert_eq!(stage.deliver(CLIENT, &syn), first);
         }
         let (number, seen) = first;
-        let accept = Packet::tcp(
-            (seen.dst, seen.dport),
-            (seen.src, seen.sport),
-            SYN | ACK,
-            9,
-            101,
-        );
+        let accept = seen.reply(SYN | ACK, 9, 101);
         stage.deliver(number, &accept);
         assert_eq!(stage.deliver(CLIENT, &syn).0, number, "the answer was lost");
         stage.deliver(number, &accept);
@@ -47,8 +40,7 @@ fn a_repeated_syn_is_the_same_flow_before_and_after_the_answer() {
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
 fn two_pods_with_equal_ports_are_told_apart() {
     for family in Family::BOTH {
-        let mut stage = Stage::default();
-        point_to(&mut stage, 3);
+        let mut stage = Stage::serving(&[13]);
         let other = (endpoint_address(family, NODE, 4), 40_000);
         for (number, from) in [(CLIENT, client(family, 40_000)), (4, other)] {
             let sent = Packet::tcp(from, vip(family, 5), SYN, number, 0);
@@ -72,8 +64,7 @@ fn a_pod_that_calls_itself_and_the_host_that_calls_it_are_told_apart_with_equal_
             [(3, own), (NODE_ENDPOINT, node)],
             [(NODE_ENDPOINT, node), (3, own)],
         ] {
-            let mut stage = Stage::default();
-            point_to(&mut stage, 3);
+            let mut stage = Stage::serving(&[13]);
             let seen = order.map(|(number, from)| {
                 let to_vip = |flags| Packet::tcp(from, vip(family, 5), flags, number, 1);
                 let datagram = Packet::udp(from, vip(family, 5), b"?");
@@ -99,8 +90,7 @@ fn a_pod_that_calls_itself_and_the_host_that_calls_it_are_told_apart_with_equal_
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
 fn a_client_that_lost_its_connection_gets_a_new_one_on_the_same_port() {
     for family in Family::BOTH {
-        let mut stage = Stage::default();
-        point_to(&mut stage, 3);
+        let mut stage = Stage::serving(&[13]);
         connect(&mut stage, family, 1, 100);
         // It restarted, and knows nothing of the connection: half-open (RFC 9293, 3.5.1).
         connect(&mut stage, family, 1, 7000);
@@ -115,8 +105,7 @@ fn a_client_that_lost_its_connection_gets_a_new_one_on_the_same_port() {
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
 fn a_backend_that_lost_its_connection_resets_it_for_the_client() {
     for family in Family::BOTH {
-        let mut stage = Stage::default();
-        point_to(&mut stage, 3);
+        let mut stage = Stage::serving(&[13]);
         connect(&mut stage, family, 1, 100);
         let reset = Packet::tcp(backend(family, 3), client(family, 1), RST, 10, 0);
         let heard = Packet::tcp(vip(family, 5), client(family, 1), RST, 10, 0);
@@ -128,8 +117,7 @@ fn a_backend_that_lost_its_connection_resets_it_for_the_client() {
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
 fn both_sides_that_end_at_once_end_the_connection_once() {
     for family in Family::BOTH {
-        let mut stage = Stage::default();
-        point_to(&mut stage, 3);
+        let mut stage = Stage::serving(&[13]);
         connect(&mut stage, family, 1, 100);
         let fin = Packet::tcp(backend(family, 3), client(family, 1), FIN | ACK, 10, 101);
         stage.deliver(3, &fin);
@@ -149,8 +137,7 @@ fn both_sides_that_end_at_once_end_the_connection_once() {
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
 fn a_connection_that_was_idle_for_hours_goes_on() {
     for family in Family::BOTH {
-        let mut stage = Stage::default();
-        point_to(&mut stage, 3);
+        let mut stage = Stage::serving(&[13]);
         connect(&mut stage, family, 1, 100);
         for (key, mut flow) in stage.node.flows("FLOWS") {
             flow.last_seen_ns = 1;
@@ -172,8 +159,7 @@ fn a_connection_that_was_idle_for_hours_goes_on() {
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
 fn a_connection_whose_forward_half_is_lost_is_reset_and_can_be_made_again() {
     for family in Family::BOTH {
-        let mut stage = Stage::default();
-        point_to(&mut stage, 3);
+        let mut stage = Stage::serving(&[13]);
         connect(&mut stage, family, 1, 100);
         let (key, _) = forward(&mut stage, "FLOWS", 1).expect("a flow");
         stage.node.drop_flow("FLOWS", &key);
@@ -193,8 +179,7 @@ fn a_connection_whose_forward_half_is_lost_is_reset_and_can_be_made_again() {
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
 fn a_handshake_whose_reverse_half_is_lost_is_reset() {
     for family in Family::BOTH {
-        let mut stage = Stage::default();
-        point_to(&mut stage, 3);
+        let mut stage = Stage::serving(&[13]);
         stage.deliver(CLIENT, &segment(family, 1, SYN, 100));
         let (key, _) = reverse(&mut stage, "FLOWS", 1).expect("a flow");
         stage.node.drop_flow("FLOWS", &key);
@@ -207,8 +192,7 @@ fn a_handshake_whose_reverse_half_is_lost_is_reset() {
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
 fn a_datagram_flow_whose_reverse_half_is_lost_gets_it_back() {
     for family in Family::BOTH {
-        let mut stage = Stage::default();
-        point_to(&mut stage, 3);
+        let mut stage = Stage::serving(&[13]);
         let question = Packet::udp(client(family, 1), vip(family, 5), b"?");
         let (_, seen) = stage.deliver(CLIENT, &question);
         let (key, _) = reverse(&mut stage, "FLOWS_LRU", 1).expect("a flow");
@@ -252,8 +236,7 @@ fn one_socket_talks_to_many_services_of_one_backend() {
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
 fn a_port_is_free_for_another_vip_once_its_connection_is_over() {
     for family in Family::BOTH {
-        let mut stage = Stage::default();
-        point_to(&mut stage, 3);
+        let mut stage = Stage::serving(&[13]);
         stage.service(Policy::Balanced, 6, &[13]);
         connect(&mut stage, family, 1, 100);
         let other = Packet::tcp(client(family, 1), vip(family, 6), SYN, 300, 0);
@@ -278,14 +261,8 @@ fn a_port_is_free_for_another_vip_once_its_connection_is_over() {
 fn a_flow_that_may_follow_moves_at_once_when_its_backend_drains_or_dies() {
     for family in Family::BOTH {
         for state in [
-            Backend {
-                flags: BACKEND_DRAINING,
-                ..Stage::local_backend(3)
-            },
-            Backend {
-                flags: 0,
-                ..Stage::local_backend(3)
-            },
+            Stage::backend_with(3, BACKEND_DRAINING),
+            Stage::backend_with(3, 0),
             // Its index names another backend now.
             Backend {
                 generation: 2,
@@ -327,11 +304,7 @@ fn a_flow_that_may_follow_stays_where_there_is_no_other_place() {
         stage.service_with(Policy::Balanced, 5, &[13], VIP_FOLLOW);
         let question = Packet::udp(client(family, 1), vip(family, 5), b"?");
         stage.deliver(CLIENT, &question);
-        let draining = Backend {
-            flags: BACKEND_DRAINING,
-            ..Stage::local_backend(3)
-        };
-        stage.node.backend(13, &draining);
+        stage.drain(3);
         assert_eq!(stage.deliver(CLIENT, &question).0, 3);
         assert_eq!(stage.node.count(Reason::NoBackend), 0);
     }
@@ -345,11 +318,7 @@ fn tcp_never_follows() {
         stage.service_with(Policy::Balanced, 5, &[13], VIP_FOLLOW);
         connect(&mut stage, family, 1, 100);
         stage.service_with(Policy::Balanced, 5, &[14], VIP_FOLLOW);
-        let draining = Backend {
-            flags: BACKEND_DRAINING,
-            ..Stage::local_backend(3)
-        };
-        stage.node.backend(13, &draining);
+        stage.drain(3);
         assert_eq!(stage.deliver(CLIENT, &segment(family, 1, ACK, 101)).0, 3);
         stage.node.backend(13, &Backend::default());
         assert!(resets(&mut stage, &segment(family, 1, ACK, 101)));

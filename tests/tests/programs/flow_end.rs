@@ -1,11 +1,10 @@
 //! Removal of closed connections.
 
 use ebpf_common::{
-    addr::{NODE_ENDPOINT, Policy},
-    layout::{ACCOUNT_TCP, FLOW_FIN_BACKEND, FLOW_FIN_CLIENT, FLOW_QUEUED},
+    addr::NODE_ENDPOINT,
+    layout::{FLOW_FIN_BACKEND, FLOW_FIN_CLIENT, FLOW_QUEUED},
 };
 use weft_tests::program::{
-    Sizes,
     packet::{ACK, FIN, PSH, Packet, SYN},
     stage::{CLIENT, Family, NODE, REMOTE_BACKEND, REMOTE_NODE, Stage, TARGET, endpoint_address},
     talk::{backend, client, close, connect, forward, point_to, resets, segment, vip},
@@ -124,11 +123,7 @@ fn a_connection_between_two_pods_is_forgotten_with_its_last_acknowledgement() {
                 b"",
             );
             assert_eq!(flows(&mut stage), 0, "client first: {client_first}");
-            let account = stage.node.account(CLIENT);
-            assert_eq!(
-                (account.opened[ACCOUNT_TCP], account.closed[ACCOUNT_TCP]),
-                (1, 1)
-            );
+            assert_eq!(stage.opened_and_closed(CLIENT), (1, 1));
             // A peer that missed it gets a reset, and the port is free.
             assert!(resets(
                 &mut stage,
@@ -160,8 +155,7 @@ fn sides_that_end_at_once_keep_the_way_for_both_acknowledgements() {
 fn a_connection_through_the_tunnel_lingers_because_its_last_segments_may_be_lost() {
     for family in Family::BOTH {
         for client_first in [true, false] {
-            let mut stage = Stage::default();
-            stage.service(Policy::Balanced, 5, &[REMOTE_BACKEND]);
+            let mut stage = Stage::serving(&[REMOTE_BACKEND]);
             let (_, seen) = stage.deliver(CLIENT, &segment(family, PORT, SYN, 100));
             let remote = (endpoint_address(family, REMOTE_NODE, 2), TARGET);
             assert_eq!((seen.dst, seen.dport), remote);
@@ -198,12 +192,7 @@ fn a_connection_through_the_tunnel_lingers_because_its_last_segments_may_be_lost
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
 fn a_connection_that_gave_no_way_while_it_was_established_does_once_it_is_over() {
     for family in Family::BOTH {
-        let mut stage = Stage::new(Sizes {
-            flows: 64,
-            ageing: 4,
-            places: 1,
-            ..Sizes::default()
-        });
+        let mut stage = Stage::crowded(64, 4);
         point_to(&mut stage, 3);
         let flags = |stage: &mut Stage| forward(stage, "FLOWS", PORT).map(|(_, flow)| flow.flags);
         connect(&mut stage, family, PORT, 100);
@@ -238,12 +227,7 @@ fn a_connection_that_gave_no_way_while_it_was_established_does_once_it_is_over()
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
 fn a_connection_does_not_give_way_for_another_that_had_its_port() {
     for family in Family::BOTH {
-        let mut stage = Stage::new(Sizes {
-            flows: 64,
-            ageing: 4,
-            places: 1,
-            ..Sizes::default()
-        });
+        let mut stage = Stage::crowded(64, 4);
         // Their keys fill the queue, and nothing else is left of them.
         for port in 1..=4 {
             Ends::connect_from(&mut stage, family, port, 3).end(&mut stage);
@@ -262,12 +246,7 @@ fn a_connection_does_not_give_way_for_another_that_had_its_port() {
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
 fn a_full_table_finds_who_gives_way_behind_many_that_are_gone() {
     for family in Family::BOTH {
-        let mut stage = Stage::new(Sizes {
-            flows: 8,
-            ageing: 256,
-            places: 1,
-            ..Sizes::default()
-        });
+        let mut stage = Stage::crowded(8, 256);
         for port in 1..=100 {
             Ends::connect_from(&mut stage, family, port, 3).end(&mut stage);
         }

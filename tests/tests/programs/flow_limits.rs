@@ -1,7 +1,6 @@
 //! Flow limits and quotas under floods.
 
 use ebpf_common::{
-    addr::Policy,
     layout::{
         ACCOUNT_DATAGRAM, ACCOUNT_INBOUND, ACCOUNT_KINDS, ACCOUNT_TCP, FLOW_ESTABLISHED,
         FLOW_FORWARD, Settled,
@@ -46,12 +45,7 @@ fn a_full_table_refuses_new_connections_and_loses_no_old_one() {
 fn a_flood_of_syns_costs_no_established_connection_and_stays_bounded() {
     for family in Family::BOTH {
         let ageing = 16;
-        let mut stage = Stage::new(Sizes {
-            flows: 64,
-            ageing,
-            places: 1,
-            ..Sizes::default()
-        });
+        let mut stage = Stage::crowded(64, ageing);
         point_to(&mut stage, 3);
         for port in 1..=4 {
             connect(&mut stage, family, port, 100);
@@ -82,12 +76,7 @@ fn a_flood_of_syns_costs_no_established_connection_and_stays_bounded() {
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
 fn connections_that_are_over_give_way_oldest_first() {
     for family in Family::BOTH {
-        let mut stage = Stage::new(Sizes {
-            flows: 64,
-            ageing: 8,
-            places: 1,
-            ..Sizes::default()
-        });
+        let mut stage = Stage::crowded(64, 8);
         point_to(&mut stage, 3);
         for port in 1..=100 {
             connect(&mut stage, family, port, 100);
@@ -96,11 +85,7 @@ fn connections_that_are_over_give_way_oldest_first() {
         assert!(stage.node.flows("FLOWS").len() <= 16);
         assert!(forward(&mut stage, "FLOWS", 90).is_none());
         assert!(forward(&mut stage, "FLOWS", 100).is_some());
-        let account = stage.node.account(CLIENT);
-        assert_eq!(
-            (account.opened[ACCOUNT_TCP], account.closed[ACCOUNT_TCP]),
-            (100, 100)
-        );
+        assert_eq!(stage.opened_and_closed(CLIENT), (100, 100));
     }
 }
 
@@ -108,8 +93,7 @@ fn connections_that_are_over_give_way_oldest_first() {
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
 fn an_endpoint_has_no_more_connections_than_its_quota_and_harms_nobody_else() {
     for family in Family::BOTH {
-        let mut stage = Stage::default();
-        point_to(&mut stage, 3);
+        let mut stage = Stage::serving(&[13]);
         stage.limit(CLIENT, 3);
         for port in 1..=3 {
             connect(&mut stage, family, port, 100);
@@ -178,8 +162,7 @@ fn a_port_spray_of_datagrams_ends_at_the_quota_and_evicts_nobody() {
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
 fn datagrams_from_many_strangers_use_up_the_receivers_notes_and_nothing_else() {
     for family in Family::BOTH {
-        let mut stage = Stage::default();
-        stage.service(Policy::Balanced, 5, &[13]);
+        let mut stage = Stage::serving(&[13]);
         stage.limit(CLIENT, 20);
         let stranger = |port| (endpoint_address(family, REMOTE_NODE, 2), port);
         let to = client(family, 53);
@@ -203,8 +186,7 @@ fn datagrams_from_many_strangers_use_up_the_receivers_notes_and_nothing_else() {
 #[test]
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
 fn an_endpoint_without_a_quota_is_counted_and_not_limited() {
-    let mut stage = Stage::default();
-    point_to(&mut stage, 3);
+    let mut stage = Stage::serving(&[13]);
     for port in 1..=100 {
         stage.deliver(CLIENT, &segment(Family::V4, port, SYN, 1));
     }

@@ -16,9 +16,9 @@ use weft_tests::{
     pinned::DatapathFixture,
     program::{
         bytes::Bytes,
-        packet::{ACK, FIN, Packet, SYN},
+        packet::{ACK, FIN, Packet, SYN, Transport},
         stage::{CLIENT, Family, Stage},
-        talk::{backend, client, close, connect, forward, point_to, resets, reverse, segment, vip},
+        talk::{backend, client, close, connect, forward, resets, reverse, segment, vip},
     },
 };
 
@@ -68,8 +68,7 @@ fn syn_of(family: Family, (pod, port): (u32, u16), isn: u32) -> Packet {
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
 fn a_connection_has_a_place_and_leaves_it_with_its_last_acknowledgement() {
     for family in Family::BOTH {
-        let mut stage = Stage::default();
-        point_to(&mut stage, 3);
+        let mut stage = Stage::serving(&[13]);
         for isn in [100, 5000] {
             connect(&mut stage, family, 7, isn);
             assert_eq!(homes(&mut stage), (1, 0));
@@ -77,17 +76,13 @@ fn a_connection_has_a_place_and_leaves_it_with_its_last_acknowledgement() {
             stage.deliver(CLIENT, &segment(family, 7, ACK, isn + 2));
             assert_eq!(homes(&mut stage), (1, 0), "it does not acknowledge the FIN");
             let mut last = segment(family, 7, ACK, isn + 2);
-            if let weft_tests::program::packet::Transport::Tcp { ack, .. } = &mut last.transport {
+            if let Transport::Tcp { ack, .. } = &mut last.transport {
                 *ack = 11;
             }
             stage.deliver(CLIENT, &last);
             assert_eq!(homes(&mut stage), (0, 0));
         }
-        let account = stage.node.account(CLIENT);
-        assert_eq!(
-            (account.opened[ACCOUNT_TCP], account.closed[ACCOUNT_TCP]),
-            (2, 2)
-        );
+        assert_eq!(stage.opened_and_closed(CLIENT), (2, 2));
     }
 }
 
@@ -95,19 +90,12 @@ fn a_connection_has_a_place_and_leaves_it_with_its_last_acknowledgement() {
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
 fn who_finds_the_place_taken_is_served_from_the_shared_table() {
     for family in Family::BOTH {
-        let mut stage = Stage::default();
-        point_to(&mut stage, 3);
+        let mut stage = Stage::serving(&[13]);
         connect(&mut stage, family, 7, 100);
         let other = competes(7);
         for isn in [1, 1, 40_000] {
             let (number, seen) = stage.deliver(other.0, &syn_of(family, other, isn));
-            let accept = Packet::tcp(
-                (seen.dst, seen.dport),
-                (seen.src, seen.sport),
-                SYN | ACK,
-                9,
-                isn + 1,
-            );
+            let accept = seen.reply(SYN | ACK, 9, isn + 1);
             let (receiver, heard) = stage.deliver(number, &accept);
             assert_eq!((receiver, heard.src), (other.0, vip(family, 5).0));
             assert_eq!(homes(&mut stage), (1, 2));
@@ -120,8 +108,7 @@ fn who_finds_the_place_taken_is_served_from_the_shared_table() {
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
 fn an_answer_is_never_anothers_whichever_of_two_connections_has_the_place() {
     for family in Family::BOTH {
-        let mut stage = Stage::default();
-        point_to(&mut stage, 3);
+        let mut stage = Stage::serving(&[13]);
         stage.service(Policy::Balanced, 6, &[13]);
         stage.service(Policy::Balanced, 7, &[13]);
         let syn = |service, isn| Packet::tcp(client(family, 9), vip(family, service), SYN, isn, 0);
@@ -143,13 +130,7 @@ fn an_answer_is_never_anothers_whichever_of_two_connections_has_the_place() {
                 9,
                 isn + 1,
             );
-            let heard = Packet::tcp(
-                vip(family, service),
-                client(family, 9),
-                SYN | ACK,
-                9,
-                isn + 1,
-            );
+            let heard = syn(service, isn).reply(SYN | ACK, 9, isn + 1);
             assert_eq!(stage.deliver(3, &accept), (CLIENT, heard));
         }
         // A shared-table connection owns the port's reverse entry, so the slot's next user must take another port.
@@ -165,8 +146,7 @@ fn an_answer_is_never_anothers_whichever_of_two_connections_has_the_place() {
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
 fn what_opens_or_is_over_gives_its_place_up_in_time_and_what_is_established_never() {
     for family in Family::BOTH {
-        let mut stage = Stage::default();
-        point_to(&mut stage, 3);
+        let mut stage = Stage::serving(&[13]);
         let other = competes(7);
         let takes_the_place = |stage: &mut Stage| {
             stage.deliver(other.0, &syn_of(family, other, 1));
@@ -207,12 +187,9 @@ fn what_opens_or_is_over_gives_its_place_up_in_time_and_what_is_established_neve
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
 fn a_connection_in_a_place_whose_backend_died_is_reset_and_forgotten() {
     for family in Family::BOTH {
-        let mut stage = Stage::default();
-        point_to(&mut stage, 3);
+        let mut stage = Stage::serving(&[13]);
         connect(&mut stage, family, 7, 100);
-        let mut dead = Stage::local_backend(3);
-        dead.flags = 0;
-        stage.node.backend(13, &dead);
+        stage.node.backend(13, &Stage::backend_with(3, 0));
         assert!(resets(&mut stage, &segment(family, 7, ACK, 101)));
         assert_eq!(homes(&mut stage), (0, 0));
         assert!(resets(&mut stage, &segment(family, 7, FIN | ACK, 101)));

@@ -13,9 +13,8 @@ use ebpf_common::{
 use weft_tests::program::{
     addr,
     packet::{ACK, FIN, Packet, RST, SYN, Transport},
-    stage::{
-        CLIENT, Family, NODE, PORT, REMOTE_BACKEND, Stage, TARGET, endpoint_address, vip_address,
-    },
+    stage::{CLIENT, Family, NODE, PORT, REMOTE_BACKEND, Stage, TARGET, endpoint_address},
+    talk::{client, vip},
 };
 
 const SERVICE: u16 = 5;
@@ -23,14 +22,6 @@ const SERVICE: u16 = 5;
 const MANY: u32 = 1_000_000;
 /// As many events as the ring has room for: 256 KiB, each with 8 bytes of the kernel's.
 const ROOM: u64 = (256 << 10) / (size_of::<Event>() as u64 + 8);
-
-fn client(family: Family, port: u16) -> (IpAddr, u16) {
-    (endpoint_address(family, NODE, CLIENT), port)
-}
-
-fn vip(family: Family, service: u16) -> (IpAddr, u16) {
-    (vip_address(family, Policy::Balanced, service), PORT)
-}
 
 fn syn(family: Family, port: u16, service: u16, seq: u32) -> Packet {
     Packet::tcp(client(family, port), vip(family, service), SYN, seq, 0)

@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use ebpf_common::{addr::Policy, reason::Reason};
+use ebpf_common::reason::Reason;
 use proptest::prelude::*;
 use weft_tests::program::{
     DROPPED, REDIRECTED,
@@ -10,43 +10,22 @@ use weft_tests::program::{
         AUTHENTICATION, DESTINATION, FRAGMENT, HOP_BY_HOP, ROUTING, fragments, has_right_header,
         padding, piece_of, plain, reassembled, with_headers, with_options,
     },
-    packet::{Packet, RST, SYN, Transport, framed},
+    packet::{Packet, RST, SYN, framed},
     stage::{
-        CLIENT, Family, NODE, PORT, REMOTE_BACKEND, REMOTE_NODE, Stage, TARGET, endpoint_address,
-        receiver, vip_address,
+        CLIENT, Family, NODE, REMOTE_BACKEND, REMOTE_NODE, Stage, TARGET, endpoint_address,
+        receiver,
     },
 };
 
-fn client(family: Family) -> (IpAddr, u16) {
-    (endpoint_address(family, NODE, CLIENT), 40_000)
-}
-
-fn vip(family: Family) -> (IpAddr, u16) {
-    (vip_address(family, Policy::Balanced, 5), PORT)
-}
+use crate::sample::{client, questions, vip};
 
 fn backend(family: Family) -> (IpAddr, u16) {
     (endpoint_address(family, NODE, 3), TARGET)
 }
 
-fn served(backend: u32) -> Stage {
-    let mut stage = Stage::default();
-    stage.service(Policy::Balanced, 5, &[backend]);
-    stage
-}
-
-/// One packet of each protocol to the VIP.
-fn questions(family: Family) -> [Packet; 3] {
-    [
-        Packet::tcp(client(family), vip(family), SYN, 7, 0),
-        Packet::udp(client(family), vip(family), b"question"),
-        Packet::echo(client(family).0, vip(family).0, 77),
-    ]
-}
-
 /// Sends raw bytes; returns the receiver and the delivered packet.
 fn deliver(stage: &mut Stage, from: u32, packet: &[u8]) -> (u32, Vec<u8>) {
-    let outcome = stage.node.from_pod(&Stage::endpoint(from), &framed(packet));
+    let outcome = stage.send_bytes(from, packet);
     let counts = stage.node.counts();
     assert_eq!(outcome.action, REDIRECTED, "{packet:x?}: {counts:?}");
     (receiver(&outcome.bytes), outcome.bytes[14..].to_vec())
@@ -54,9 +33,7 @@ fn deliver(stage: &mut Stage, from: u32, packet: &[u8]) -> (u32, Vec<u8>) {
 
 fn assert_dropped(stage: &mut Stage, packet: &[u8], reason: Reason) {
     let before = stage.node.count(reason);
-    let outcome = stage
-        .node
-        .from_pod(&Stage::endpoint(CLIENT), &framed(packet));
+    let outcome = stage.send_bytes(CLIENT, packet);
     let counts = stage.node.counts();
     assert_eq!(outcome.action, DROPPED, "{packet:x?}: {counts:?}");
     assert_eq!(outcome.bytes[14..], *packet, "left as it was");
@@ -108,7 +85,7 @@ fn walked(packet: &[u8]) -> Vec<Vec<u8>> {
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
 fn options_and_extension_headers_are_kept_on_the_way_there_and_back() {
     for family in Family::BOTH {
-        let mut stage = served(13);
+        let mut stage = Stage::serving(&[13]);
         for sent in questions(family) {
             for odd in walked(&sent.bytes()) {
                 let (to, seen) = deliver(&mut stage, CLIENT, &odd);
@@ -137,7 +114,7 @@ fn options_and_extension_headers_are_kept_on_the_way_there_and_back() {
 fn what_cannot_be_walked_is_dropped_with_its_reason() {
     let [v4, _, _] = questions(Family::V4).map(|packet| packet.bytes());
     let [v6, _, _] = questions(Family::V6).map(|packet| packet.bytes());
-    let mut stage = served(13);
+    let mut stage = Stage::serving(&[13]);
     for (options, reason) in [
         // Loose and strict source routes, also behind others.
         (&[131, 7, 4, 10, 24, 0, 5, 0][..], Reason::HeaderChain),
@@ -224,6 +201,17 @@ fn through(stage: &mut Stage, from: u32, pieces: &[Vec<u8>]) -> (u32, Vec<Vec<u8
     (to, out)
 }
 
+/// Fragments out of the tunnel, as endpoint `to` receives them.
+fn arrive(stage: &mut Stage, to: u32, pieces: &[Vec<u8>]) -> Vec<Vec<u8>> {
+    let receive = |piece: &Vec<u8>| {
+        let outcome = stage.node.from_tunnel(piece);
+        assert_eq!(outcome.action, REDIRECTED);
+        assert_eq!(receiver(&outcome.bytes), to);
+        outcome.bytes[14..].to_vec()
+    };
+    pieces.iter().map(receive).collect()
+}
+
 fn datagrams(family: Family) -> [Packet; 2] {
     let long: Vec<u8> = (0..3000_u32).map(|byte| byte as u8).collect();
     [
@@ -240,7 +228,7 @@ fn datagrams(family: Family) -> [Packet; 2] {
 fn a_fragmented_datagram_and_its_fragmented_answer_arrive_whole() {
     for family in Family::BOTH {
         for (index, to) in [(13, 3), (REMOTE_BACKEND, 0)] {
-            let mut stage = served(index);
+            let mut stage = Stage::serving(&[index]);
             for sent in datagrams(family) {
                 let (got, seen) = through(&mut stage, CLIENT, &fragments(&sent.bytes(), 1232, 9));
                 assert_eq!((got, seen.len()), (to, 3));
@@ -254,15 +242,7 @@ fn a_fragmented_datagram_and_its_fragmented_answer_arrive_whole() {
                 let back = seen.mirrored();
                 let pieces = fragments(&back.bytes(), 1232, 4);
                 let heard: Vec<Vec<u8>> = if index == REMOTE_BACKEND {
-                    pieces
-                        .iter()
-                        .map(|piece| {
-                            let outcome = stage.node.from_tunnel(piece);
-                            assert_eq!(outcome.action, REDIRECTED);
-                            assert_eq!(receiver(&outcome.bytes), CLIENT);
-                            outcome.bytes[14..].to_vec()
-                        })
-                        .collect()
+                    arrive(&mut stage, CLIENT, &pieces)
                 } else {
                     let (got, heard) = through(&mut stage, 3, &pieces);
                     assert_eq!(got, CLIENT);
@@ -286,15 +266,7 @@ fn a_remote_clients_fragments_reach_the_local_backend() {
         let mut stage = Stage::default();
         let remote = (endpoint_address(family, REMOTE_NODE, 9), 6000);
         let sent = Packet::udp(remote, backend(family), &[5; 2000]);
-        let seen: Vec<Vec<u8>> = fragments(&sent.bytes(), 1200, 3)
-            .iter()
-            .map(|piece| {
-                let outcome = stage.node.from_tunnel(piece);
-                assert_eq!(outcome.action, REDIRECTED);
-                assert_eq!(receiver(&outcome.bytes), 3);
-                outcome.bytes[14..].to_vec()
-            })
-            .collect();
+        let seen = arrive(&mut stage, 3, &fragments(&sent.bytes(), 1200, 3));
         let seen = Packet::parse(&reassembled(&seen)).expect("its checksum is right");
         assert_eq!(seen.hop_back(&sent), sent);
         // And the answer's, which nobody translates.
@@ -310,7 +282,7 @@ fn a_remote_clients_fragments_reach_the_local_backend() {
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
 fn a_fragment_without_its_first_one_is_dropped() {
     for family in Family::BOTH {
-        let mut stage = served(13);
+        let mut stage = Stage::serving(&[13]);
         let [sent, _] = datagrams(family);
         let pieces = fragments(&sent.bytes(), 1232, 9);
         assert_dropped(&mut stage, &pieces[1], Reason::Fragment);
@@ -338,15 +310,9 @@ fn fragments_of_a_refused_datagram_go_nowhere() {
         let mut stage = Stage::default();
         let [sent, _] = datagrams(family);
         let pieces = fragments(&sent.bytes(), 1232, 9);
-        let outcome = stage
-            .node
-            .from_pod(&Stage::endpoint(CLIENT), &framed(&pieces[0]));
+        let outcome = stage.send_bytes(CLIENT, &pieces[0]);
         let error = Packet::parse(&outcome.bytes[14..]).expect("a right packet");
-        let unreachable = match family {
-            Family::V4 => Transport::Icmp(3, 3),
-            Family::V6 => Transport::Icmp(1, 4),
-        };
-        assert_eq!(error.transport, unreachable);
+        assert_eq!(error.transport, family.port_unreachable());
         assert_dropped(&mut stage, &pieces[1], Reason::Fragment);
     }
 }
@@ -355,7 +321,7 @@ fn fragments_of_a_refused_datagram_go_nowhere() {
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
 fn tiny_and_overlapping_fragments_are_dropped() {
     for family in Family::BOTH {
-        let mut stage = served(13);
+        let mut stage = Stage::serving(&[13]);
         let header = if family == Family::V4 { 20 } else { 40 };
         let tcp = Packet {
             payload: vec![1; 200],
@@ -383,21 +349,28 @@ fn tiny_and_overlapping_fragments_are_dropped() {
         assert_dropped(&mut stage, &huge, Reason::Fragment);
     }
     // RFC 7112: the first fragment holds the whole chain.
-    let mut stage = served(13);
+    let mut stage = Stage::serving(&[13]);
     let sent = questions(Family::V6)[1].bytes();
     let chain = with_headers(&sent, &[(DESTINATION, padding(64))]);
     let first = piece_of(&chain, 0, &chain[40..40 + 32], true, 3);
-    let outcome = stage
-        .node
-        .from_pod(&Stage::endpoint(CLIENT), &framed(&first));
+    let outcome = stage.send_bytes(CLIENT, &first);
     assert_eq!(outcome.action, DROPPED);
+}
+
+/// The backend's "port unreachable" to the client.
+fn refusal_of(family: Family, quote: &[u8]) -> Packet {
+    Packet {
+        transport: family.port_unreachable(),
+        payload: [&[0; 4], quote].concat(),
+        ..Packet::udp((backend(family).0, 0), (client(family).0, 0), b"")
+    }
 }
 
 #[test]
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
 fn an_error_about_an_odd_packet_is_told_in_its_senders_words() {
     for family in Family::BOTH {
-        let mut stage = served(13);
+        let mut stage = Stage::serving(&[13]);
         let sent = Packet::udp(client(family), vip(family), &[9; 400]);
         let mut odds = walked(&sent.bytes());
         odds.push(fragments(&sent.bytes(), 200, 6).swap_remove(0));
@@ -409,23 +382,7 @@ fn an_error_about_an_odd_packet_is_told_in_its_senders_words() {
             } else {
                 seen.len() - 400
             };
-            let kind = match family {
-                Family::V4 => Transport::Icmp(3, 3),
-                Family::V6 => Transport::Icmp(1, 4),
-            };
-            let error = Packet {
-                transport: kind,
-                payload: [&[0; 4], &seen[..quoted]].concat(),
-                ..Packet::udp((backend(family).0, 0), (client(family).0, 0), b"")
-            };
-            let (to, heard) = stage.deliver(
-                3,
-                &Packet {
-                    sport: 0,
-                    dport: 0,
-                    ..error
-                },
-            );
+            let (to, heard) = stage.deliver(3, &refusal_of(family, &seen[..quoted]));
             assert_eq!(to, CLIENT);
             assert_eq!(heard.src, vip(family).0);
             let (quote, mut want) = (&heard.payload[4..], odd[..quoted].to_vec());
@@ -445,20 +402,7 @@ fn an_error_about_an_odd_packet_is_told_in_its_senders_words() {
         let (_, first) = deliver(&mut stage, CLIENT, &pieces[0]);
         let (_, later) = deliver(&mut stage, CLIENT, &pieces[1]);
         drop(first);
-        let error = Packet {
-            transport: match family {
-                Family::V4 => Transport::Icmp(3, 3),
-                Family::V6 => Transport::Icmp(1, 4),
-            },
-            payload: [&[0; 4], &later[..100]].concat(),
-            ..Packet::udp((backend(family).0, 0), (client(family).0, 0), b"")
-        };
-        let frame = Packet {
-            sport: 0,
-            dport: 0,
-            ..error
-        }
-        .frame();
+        let frame = refusal_of(family, &later[..100]).frame();
         let outcome = stage.node.from_pod(&Stage::endpoint(3), &frame);
         assert_eq!(outcome.action, DROPPED);
         assert_eq!(stage.node.count(Reason::Fragment), before + 1);
@@ -469,22 +413,13 @@ fn an_error_about_an_odd_packet_is_told_in_its_senders_words() {
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
 fn a_quote_that_is_cut_off_in_its_headers_is_dropped() {
     for family in Family::BOTH {
-        let mut stage = served(13);
+        let mut stage = Stage::serving(&[13]);
         let sent = Packet::udp(client(family), vip(family), b"x");
         let odd = walked(&sent.bytes()).swap_remove(0);
         let (_, seen) = deliver(&mut stage, CLIENT, &odd);
         let whole = plain(&seen).1.len() + if family == Family::V4 { 28 } else { 48 };
         for len in 0..whole - 4 {
-            let error = Packet {
-                transport: match family {
-                    Family::V4 => Transport::Icmp(3, 3),
-                    Family::V6 => Transport::Icmp(1, 4),
-                },
-                payload: [&[0; 4], &seen[..len]].concat(),
-                sport: 0,
-                dport: 0,
-                ..Packet::udp((backend(family).0, 0), (client(family).0, 0), b"")
-            };
+            let error = refusal_of(family, &seen[..len]);
             let outcome = stage.node.from_pod(&Stage::endpoint(3), &error.frame());
             assert_eq!(outcome.action, DROPPED, "{len} bytes of {whole}");
         }
@@ -494,7 +429,7 @@ fn a_quote_that_is_cut_off_in_its_headers_is_dropped() {
 #[test]
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
 fn odd_bytes_reach_nobody_but_the_backend_and_never_as_a_wrong_packet() {
-    let stage = std::cell::RefCell::new(served(13));
+    let stage = std::cell::RefCell::new(Stage::serving(&[13]));
     let base = prop_oneof![
         Just(walked(&questions(Family::V4)[1].bytes()).swap_remove(3)),
         Just(walked(&questions(Family::V6)[0].bytes()).swap_remove(3)),
@@ -510,7 +445,7 @@ fn odd_bytes_reach_nobody_but_the_backend_and_never_as_a_wrong_packet() {
             packet[at] = value;
         }
         let mut stage = stage.borrow_mut();
-        let outcome = stage.node.from_pod(&Stage::endpoint(CLIENT), &framed(&packet));
+        let outcome = stage.send_bytes(CLIENT, &packet);
         prop_assert!(outcome.action == DROPPED || outcome.action == REDIRECTED);
         if outcome.action == REDIRECTED && has_right_header(&packet) {
             prop_assert!(has_right_header(&outcome.bytes[14..]));

@@ -3,27 +3,21 @@
 use std::{net::IpAddr, time::Instant};
 
 use ebpf_common::{
-    addr::{NODE_ENDPOINT, Policy},
+    addr::NODE_ENDPOINT,
     layout::{PATH_FLOOR, PATH_PORT},
     reason::Reason,
 };
 use weft_tests::program::{
     DROPPED, Outcome, REDIRECTED,
     odd::{fragments, has_right_header},
-    packet::{ACK, Packet, SYN, Transport, framed},
+    packet::{ACK, Packet, SYN, Transport},
     stage::{
-        CLIENT, Family, NODE, PORT, REMOTE_BACKEND, REMOTE_NODE, Stage, TARGET, TUNNEL_MTU,
-        endpoint_address, vip_address,
+        CLIENT, Family, NODE, REMOTE_BACKEND, REMOTE_NODE, Stage, TARGET, TUNNEL_MTU,
+        endpoint_address,
     },
 };
 
-fn client(family: Family) -> (IpAddr, u16) {
-    (endpoint_address(family, NODE, CLIENT), 40_000)
-}
-
-fn vip(family: Family) -> (IpAddr, u16) {
-    (vip_address(family, Policy::Balanced, 5), PORT)
-}
+use crate::sample::{client, questions, vip};
 
 fn remote(family: Family) -> (IpAddr, u16) {
     (endpoint_address(family, REMOTE_NODE, 2), TARGET)
@@ -33,19 +27,9 @@ fn node(family: Family) -> IpAddr {
     endpoint_address(family, NODE, NODE_ENDPOINT)
 }
 
-fn served(backend: u32) -> Stage {
-    let mut stage = Stage::default();
-    stage.service(Policy::Balanced, 5, &[backend]);
-    stage
-}
-
-/// One packet of each protocol to the VIP.
-fn questions(family: Family) -> [Packet; 3] {
-    [
-        Packet::tcp(client(family), vip(family), SYN, 7, 0),
-        Packet::udp(client(family), vip(family), b"question"),
-        Packet::echo(client(family).0, vip(family).0, 77),
-    ]
+fn set_path_mtu(stage: &mut Stage, family: Family, mtu: u32) {
+    let peer = endpoint_address(family, REMOTE_NODE, 1);
+    stage.node.peer(peer, REMOTE_NODE, mtu);
 }
 
 fn expired(family: Family) -> Transport {
@@ -63,7 +47,7 @@ fn headers(family: Family, l4: usize) -> usize {
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
 fn the_last_hop_is_answered_by_the_node_endpoint() {
     for family in Family::BOTH {
-        let mut stage = served(13);
+        let mut stage = Stage::serving(&[13]);
         for sent in questions(family) {
             for ttl in [1, 0] {
                 let sent = Packet {
@@ -129,15 +113,13 @@ fn the_last_hop_out_of_the_tunnel_is_answered_through_it() {
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
 fn a_remote_nodes_last_hop_is_told_in_the_clients_words() {
     for family in Family::BOTH {
-        let mut stage = served(REMOTE_BACKEND);
+        let mut stage = Stage::serving(&[REMOTE_BACKEND]);
         for sent in questions(family) {
             let (_, seen) = stage.deliver(CLIENT, &sent);
             let far = endpoint_address(family, REMOTE_NODE, NODE_ENDPOINT);
             let error = Packet {
                 transport: expired(family),
                 payload: [&[0; 4], &seen.bytes()[..headers(family, 8)]].concat(),
-                sport: 0,
-                dport: 0,
                 ..Packet::udp((far, 0), (sent.src, 0), b"")
             };
             let (to, heard) = stage.arrive(&error);
@@ -165,16 +147,14 @@ fn size_told(outcome: &Outcome, family: Family) -> u32 {
 fn a_packet_is_as_large_as_its_peers_path_carries_and_another_peers_does_not_count() {
     const PATH: u32 = 1340;
     for family in Family::BOTH {
-        let mut stage = served(REMOTE_BACKEND);
+        let mut stage = Stage::serving(&[REMOTE_BACKEND]);
         let full = vec![1; PATH as usize - headers(family, 8) + 1];
         let large = Packet::udp(client(family), vip(family), &full);
         stage
             .node
             .peer(endpoint_address(family, REMOTE_NODE + 1, 2), 8, 1300);
         stage.deliver(CLIENT, &large);
-        stage
-            .node
-            .peer(endpoint_address(family, REMOTE_NODE, 1), REMOTE_NODE, PATH);
+        set_path_mtu(&mut stage, family, PATH);
         assert_eq!(size_told(&stage.send(CLIENT, &large), family), PATH);
         assert_eq!(stage.node.count(Reason::TooBig), 1);
         let fits = Packet::udp(client(family), vip(family), &full[1..]);
@@ -199,9 +179,7 @@ fn a_packet_is_as_large_as_its_peers_path_carries_and_another_peers_does_not_cou
             },
         );
         // An impossible MTU in the map is ignored: the reported MTU never falls below the minimum.
-        stage
-            .node
-            .peer(endpoint_address(family, REMOTE_NODE, 1), REMOTE_NODE, 68);
+        set_path_mtu(&mut stage, family, 68);
         stage.deliver(CLIENT, &large);
     }
 }
@@ -210,19 +188,11 @@ fn a_packet_is_as_large_as_its_peers_path_carries_and_another_peers_does_not_cou
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
 fn only_the_first_of_the_fragments_that_are_too_big_is_answered() {
     for family in Family::BOTH {
-        let mut stage = served(REMOTE_BACKEND);
+        let mut stage = Stage::serving(&[REMOTE_BACKEND]);
         let sent = Packet::udp(client(family), vip(family), &[1; 4000]).bytes();
         let pieces = fragments(&sent, 1368, 5);
-        stage.node.peer(
-            endpoint_address(family, REMOTE_NODE, 1),
-            REMOTE_NODE,
-            PATH_FLOOR,
-        );
-        let mut send = |piece: &[u8]| {
-            stage
-                .node
-                .from_pod(&Stage::endpoint(CLIENT), &framed(piece))
-        };
+        set_path_mtu(&mut stage, family, PATH_FLOOR);
+        let mut send = |piece: &[u8]| stage.send_bytes(CLIENT, piece);
         if family == Family::V4 {
             // They have no DF: the tunnel cuts them again.
             assert!(
@@ -315,10 +285,8 @@ fn a_connection_through_the_tunnel_is_told_what_the_path_carries() {
     const PATH: u32 = 1340;
     for family in Family::BOTH {
         let most = u16::try_from(PATH).expect("16 bits") - headers(family, 20) as u16;
-        let mut stage = served(REMOTE_BACKEND);
-        stage
-            .node
-            .peer(endpoint_address(family, REMOTE_NODE, 1), REMOTE_NODE, PATH);
+        let mut stage = Stage::serving(&[REMOTE_BACKEND]);
+        set_path_mtu(&mut stage, family, PATH);
         let local = (endpoint_address(family, NODE, 3), TARGET);
         let far = (endpoint_address(family, REMOTE_NODE, 9), 40_000);
         for size in SEGMENT_SIZES {
@@ -328,8 +296,7 @@ fn a_connection_through_the_tunnel_is_told_what_the_path_carries() {
                     (CLIENT, Packet::tcp(client(family), vip(family), SYN, 7, 0)),
                     (3, Packet::tcp(local, far, SYN | ACK, 7, 8)),
                 ] {
-                    let frame = framed(&with_tcp_options(&packet, &told));
-                    let outcome = stage.node.from_pod(&Stage::endpoint(from), &frame);
+                    let outcome = stage.send_bytes(from, &with_tcp_options(&packet, &told));
                     assert_eq!(outcome.action, REDIRECTED);
                     assert_eq!(options_of(&outcome.bytes[14..]), want, "{size}");
                 }
@@ -354,12 +321,11 @@ fn segment_sizes_stay_where_nothing_needs_them_changed() {
     for family in Family::BOTH {
         let [large, ..] = options(65_495);
         // A local backend; a segment that opens nothing; options without a size, cut off, or without a length.
-        let mut near = served(13);
+        let mut near = Stage::serving(&[13]);
         let syn = Packet::tcp(client(family), vip(family), SYN, 7, 0);
-        let frame = framed(&with_tcp_options(&syn, &large));
-        let outcome = near.node.from_pod(&Stage::endpoint(CLIENT), &frame);
+        let outcome = near.send_bytes(CLIENT, &with_tcp_options(&syn, &large));
         assert_eq!(options_of(&outcome.bytes[14..]), large);
-        let mut far = served(REMOTE_BACKEND);
+        let mut far = Stage::serving(&[REMOTE_BACKEND]);
         far.deliver(CLIENT, &syn);
         let ack = Packet::tcp(client(family), vip(family), ACK, 8, 9);
         for (packet, options) in [
@@ -372,8 +338,7 @@ fn segment_sizes_stay_where_nothing_needs_them_changed() {
             (&syn, &[1, 1, 1, 2]),
             (&syn, &[8, 200, 2, 4]),
         ] {
-            let frame = framed(&with_tcp_options(packet, options));
-            let outcome = far.node.from_pod(&Stage::endpoint(CLIENT), &frame);
+            let outcome = far.send_bytes(CLIENT, &with_tcp_options(packet, options));
             assert_eq!(outcome.action, REDIRECTED, "{options:?}");
             assert_eq!(options_of(&outcome.bytes[14..]), options);
         }
@@ -415,14 +380,12 @@ fn checksum(packet: &[u8]) -> [u8; 2] {
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
 fn a_datagram_without_a_checksum_stays_without_one() {
     for family in Family::BOTH {
-        let mut stage = served(13);
+        let mut stage = Stage::serving(&[13]);
         let sent = Packet::udp(client(family), vip(family), b"no checksum");
         let mut bytes = sent.bytes();
         let at = headers(family, 6);
         bytes[at..at + 2].fill(0);
-        let outcome = stage
-            .node
-            .from_pod(&Stage::endpoint(CLIENT), &framed(&bytes));
+        let outcome = stage.send_bytes(CLIENT, &bytes);
         assert_eq!(outcome.action, REDIRECTED);
         assert!(has_right_header(&outcome.bytes[14..]));
         assert_eq!(checksum(&outcome.bytes[14..]), [0, 0]);
@@ -433,7 +396,7 @@ fn a_datagram_without_a_checksum_stays_without_one() {
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
 fn a_checksum_that_comes_to_zero_is_sent_as_all_ones() {
     for family in Family::BOTH {
-        let mut stage = served(13);
+        let mut stage = Stage::serving(&[13]);
         // The last word of the payload is chosen so that the backend's copy sums to all ones.
         let probe = |word: u16| Packet::udp(client(family), vip(family), &word.to_be_bytes());
         let (_, seen) = stage.deliver(CLIENT, &probe(0));
@@ -451,7 +414,7 @@ fn a_checksum_that_comes_to_zero_is_sent_as_all_ones() {
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
 fn dscp_and_congestion_marks_go_through_unchanged() {
     for family in Family::BOTH {
-        let mut stage = served(REMOTE_BACKEND);
+        let mut stage = Stage::serving(&[REMOTE_BACKEND]);
         for tos in [0x00, 0x01, 0x02, 0x03, 0xb8, 0xbb] {
             for sent in questions(family) {
                 let sent = Packet { tos, ..sent };

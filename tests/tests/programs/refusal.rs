@@ -15,9 +15,7 @@ use weft_tests::program::{
     },
 };
 
-fn client(family: Family) -> (IpAddr, u16) {
-    (endpoint_address(family, NODE, CLIENT), 40_000)
-}
+use crate::sample::client;
 
 fn vip(family: Family, port: u16) -> (IpAddr, u16) {
     (vip_address(family, Policy::Balanced, 5), port)
@@ -131,8 +129,7 @@ fn a_service_of_a_neighbour_is_refused_as_if_it_were_not_there() {
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
 fn an_undeclared_port_is_refused_at_once() {
     for family in Family::BOTH {
-        let mut stage = Stage::default();
-        stage.service(Policy::Balanced, 5, &[13]);
+        let mut stage = Stage::serving(&[13]);
         assert_refused(
             &mut stage,
             &syn(family, vip(family, 81)),
@@ -145,8 +142,7 @@ fn an_undeclared_port_is_refused_at_once() {
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
 fn a_service_without_backends_refuses_at_once() {
     for family in Family::BOTH {
-        let mut stage = Stage::default();
-        stage.service(Policy::Balanced, 5, &[]);
+        let mut stage = Stage::serving(&[]);
         assert_refused(
             &mut stage,
             &syn(family, vip(family, PORT)),
@@ -160,10 +156,7 @@ fn a_service_without_backends_refuses_at_once() {
 fn a_refused_datagram_is_answered_with_port_unreachable() {
     for family in Family::BOTH {
         let mut stage = Stage::default();
-        let unreachable = match family {
-            Family::V4 => Transport::Icmp(3, 3),
-            Family::V6 => Transport::Icmp(1, 4),
-        };
+        let unreachable = family.port_unreachable();
         for payload in [&b""[..], b"x", &[7; 600]] {
             let datagram = Packet::udp(client(family), vip(family, PORT), payload);
             let error = assert_unreachable(&mut stage, &datagram, Reason::NotLinked);
@@ -236,8 +229,7 @@ fn a_datagram_to_an_endpoint_passes_only_as_an_answer() {
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
 fn a_segment_without_a_flow_is_reset_where_its_sender_expects_it() {
     for family in Family::BOTH {
-        let mut stage = Stage::default();
-        stage.service(Policy::Balanced, 5, &[13]);
+        let mut stage = Stage::serving(&[13]);
         let mut segment = Packet::tcp(client(family), vip(family, PORT), ACK | PSH, 500, 777);
         segment.payload = b"after a reboot".to_vec();
         let reset = answer(&stage.send(CLIENT, &segment), &segment);
@@ -275,8 +267,7 @@ fn a_reset_is_never_answered() {
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
 fn a_pod_sends_only_from_its_own_addresses() {
     for family in Family::BOTH {
-        let mut stage = Stage::default();
-        stage.service(Policy::Balanced, 5, &[13]);
+        let mut stage = Stage::serving(&[13]);
         for source in [
             endpoint_address(family, NODE, 3),
             endpoint_address(family, REMOTE_NODE, 2),
@@ -320,8 +311,7 @@ fn nothing_but_the_mesh_is_reached_from_a_weft_link() {
 #[test]
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
 fn headers_that_are_not_what_they_say_are_dropped_with_their_reason() {
-    let mut stage = Stage::default();
-    stage.service(Policy::Balanced, 5, &[13]);
+    let mut stage = Stage::serving(&[13]);
     let v4 = syn(Family::V4, vip(Family::V4, PORT)).frame();
     let v6 = syn(Family::V6, vip(Family::V6, PORT)).frame();
     let with = |frame: &[u8], at: usize, bytes: &[u8]| {
@@ -352,8 +342,7 @@ fn headers_that_are_not_what_they_say_are_dropped_with_their_reason() {
 #[test]
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
 fn a_packet_shorter_than_it_says_is_dropped() {
-    let mut stage = Stage::default();
-    stage.service(Policy::Balanced, 5, &[13]);
+    let mut stage = Stage::serving(&[13]);
     for family in Family::BOTH {
         for packet in [
             syn(family, vip(family, PORT)),
@@ -386,8 +375,7 @@ fn what_is_larger_than_the_tunnel_takes_is_answered_with_its_size() {
             Family::V4 => 28,
             Family::V6 => 48,
         };
-        let mut stage = Stage::default();
-        stage.service(Policy::Balanced, 5, &[REMOTE_BACKEND]);
+        let mut stage = Stage::serving(&[REMOTE_BACKEND]);
         let fits = vec![1; TUNNEL_MTU as usize - header];
         let datagram = Packet::udp(client(family), vip(family, PORT), &fits);
         assert_eq!(stage.deliver(CLIENT, &datagram).0, 0);
@@ -406,8 +394,7 @@ fn what_is_larger_than_the_tunnel_takes_is_answered_with_its_size() {
 #[test]
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
 fn no_bytes_reach_anyone_but_as_a_right_packet_of_their_sender() {
-    let mut stage = Stage::default();
-    stage.service(Policy::Balanced, 5, &[13]);
+    let stage = Stage::serving(&[13]);
     let stage = std::cell::RefCell::new(stage);
     let base = prop_oneof![
         Just(syn(Family::V4, vip(Family::V4, PORT)).bytes()),

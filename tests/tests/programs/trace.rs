@@ -185,10 +185,7 @@ fn stage(slots: &[Vec<usize>]) -> Stage {
     }
     let (index, service) = (BACKENDS[0], 5);
     stage.retarget(index, service, 9090);
-    let backend = Backend {
-        flags: BACKEND_LIVE | BACKEND_TARGETS,
-        ..Stage::local_backend(3)
-    };
+    let backend = Stage::backend_with(3, BACKEND_LIVE | BACKEND_TARGETS);
     stage.node.backend(index, &backend);
     stage
 }

@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use ebpf_common::{
     addr::{NODE_ENDPOINT, Policy},
-    layout::{BACKEND_LIVE, BACKEND_TARGETS, Backend},
+    layout::{BACKEND_LIVE, BACKEND_TARGETS},
 };
 use proptest::prelude::*;
 use weft_tests::program::{
@@ -34,8 +34,7 @@ fn tcp(family: Family, flags: u8, seq: u32, ack: u32) -> Packet {
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
 fn a_connection_to_a_vip_reaches_the_backend_and_is_answered_by_the_vip() {
     for family in Family::BOTH {
-        let mut stage = Stage::default();
-        stage.service(Policy::Balanced, 5, &[13]);
+        let mut stage = Stage::serving(&[13]);
         let backend = endpoint_address(family, NODE, 3);
         for (from_client, flags) in [
             (true, SYN),
@@ -67,14 +66,10 @@ fn a_connection_to_a_vip_reaches_the_backend_and_is_answered_by_the_vip() {
 fn a_backend_that_serves_on_a_port_of_its_own_is_reached_there() {
     const OWN: u16 = 9090;
     for family in Family::BOTH {
-        let mut stage = Stage::default();
-        stage.service(Policy::Balanced, 5, &[13]);
+        let mut stage = Stage::serving(&[13]);
         stage.service(Policy::Balanced, 6, &[13]);
         stage.retarget(13, 5, OWN);
-        let backend = Backend {
-            flags: BACKEND_LIVE | BACKEND_TARGETS,
-            ..Stage::local_backend(3)
-        };
+        let backend = Stage::backend_with(3, BACKEND_LIVE | BACKEND_TARGETS);
         stage.node.backend(13, &backend);
         let client = (endpoint_address(family, NODE, CLIENT), 40_000);
         for (service, target) in [(5, OWN), (6, TARGET)] {
@@ -97,8 +92,7 @@ fn a_backend_that_serves_on_a_port_of_its_own_is_reached_there() {
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
 fn the_host_is_a_client_through_the_node_endpoint() {
     for family in Family::BOTH {
-        let mut stage = Stage::default();
-        stage.service(Policy::Balanced, 5, &[13]);
+        let mut stage = Stage::serving(&[13]);
         let host = endpoint_address(family, NODE, NODE_ENDPOINT);
         let vip = vip_address(family, Policy::Balanced, 5);
         let sent = Packet::udp((host, 5353), (vip, PORT), b"from the host");
@@ -135,8 +129,7 @@ fn packets() -> impl Strategy<Value = Packet> {
 #[test]
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
 fn undoing_a_translated_flow_gives_the_packet_that_was_sent() {
-    let mut stage = Stage::default();
-    stage.service(Policy::Balanced, 5, &[13]);
+    let stage = Stage::serving(&[13]);
     let stage = std::cell::RefCell::new(stage);
     proptest!(ProptestConfig::with_cases(256), |(sent in packets())| {
         let mut stage = stage.borrow_mut();

@@ -28,8 +28,7 @@ fn assert_dropped(stage: &mut Stage, packet: &Packet, reason: Reason) {
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
 fn a_remote_backend_answers_through_the_tunnel() {
     for family in Family::BOTH {
-        let mut stage = Stage::default();
-        stage.service(Policy::Balanced, 5, &[REMOTE_BACKEND]);
+        let mut stage = Stage::serving(&[REMOTE_BACKEND]);
         let client = endpoint_address(family, NODE, CLIENT);
         let vip = vip_address(family, Policy::Balanced, 5);
         let backend = endpoint_address(family, REMOTE_NODE, 2);
@@ -153,8 +152,7 @@ fn the_tunnel_brings_only_packets_of_remote_endpoints() {
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
 fn what_comes_out_of_a_tunnel_never_goes_into_one() {
     for family in Family::BOTH {
-        let mut stage = Stage::default();
-        stage.service(Policy::Balanced, 5, &[REMOTE_BACKEND]);
+        let mut stage = Stage::serving(&[REMOTE_BACKEND]);
         let source = (endpoint_address(family, REMOTE_NODE, 9), 1);
         for target in [
             endpoint_address(family, REMOTE_NODE, 2),
