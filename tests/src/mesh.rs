@@ -158,6 +158,14 @@ impl Mesh {
         Pod::attach(self.node(node), name, None)
     }
 
+    /// A pod on node `node` that answers with its name.
+    #[must_use]
+    pub fn server(&self, node: u32, name: &str) -> Pod {
+        let pod = self.pod(node, name);
+        pod.serve(name);
+        pod
+    }
+
     /// A pod on node `node` that is an instance.
     #[must_use]
     pub fn instance(&self, node: u32, name: &str, instance: &InstanceRef) -> Pod {

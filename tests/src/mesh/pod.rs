@@ -12,14 +12,14 @@ use std::{
 
 use netmanager_api::{
     stream::InstanceRef,
-    table::{Backend, BackendState},
+    table::{Backend, BackendState, Service},
 };
 use serde_json::Value;
 
 use super::{
     Node, nth,
     plugin::{Call, IFNAME},
-    service::{TARGET_DNS, TARGET_HTTP},
+    service::{TARGET_DNS, TARGET_HTTP, service},
 };
 use crate::{Netns, topology, traffic::Server};
 
@@ -184,6 +184,12 @@ impl Pod {
     #[must_use]
     pub fn addresses(&self) -> [IpAddr; 2] {
         [self.addr4.into(), self.addr6.into()]
+    }
+
+    /// Service `number` with this pod as its only backend.
+    #[must_use]
+    pub fn service(&self, number: u32) -> Service {
+        service(number, vec![self.backend(0, BackendState::Ready)])
     }
 
     /// This pod as a backend of a table.

@@ -104,21 +104,12 @@ pub fn vip(policy: Policy, service: u32, instance: Option<u32>) -> Vip {
 /// Both addresses of a VIP of a service.
 #[must_use]
 pub fn addresses(policy: Policy, service: u32) -> [IpAddr; 2] {
-    both(&vip(policy, service, None))
-}
-
-/// Both addresses of an instance's VIP.
-#[must_use]
-pub fn instance_addresses(service: u32, instance: u32) -> [IpAddr; 2] {
-    both(&vip(Policy::Instance, service, Some(instance)))
+    let vip = vip(policy, service, None);
+    [vip.addr4.unwrap().into(), vip.addr6.into()]
 }
 
 /// Both addresses of a service's balanced VIP.
 #[must_use]
 pub fn balanced(service: u32) -> [IpAddr; 2] {
     addresses(Policy::Balanced, service)
-}
-
-fn both(vip: &Vip) -> [IpAddr; 2] {
-    [vip.addr4.unwrap().into(), vip.addr6.into()]
 }

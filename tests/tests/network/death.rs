@@ -28,9 +28,7 @@ fn vips() -> [IpAddr; 2] {
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
 fn a_client_that_only_waits_is_reset_when_its_backend_dies() {
     let node = Node::start("idle", &[]);
-    let (client, old, new) = (node.attach("c"), node.attach("o"), node.attach("n"));
-    old.serve("old");
-    new.serve("new");
+    let (client, old, new) = (node.attach("c"), node.server("old"), node.server("new"));
     node.follow(&table(2, vec![old.backend(0, Ready)]));
     // Pods of both families, and the host's own processes.
     let mut waiting = Vec::new();
@@ -59,8 +57,7 @@ fn a_client_that_only_waits_is_reset_when_its_backend_dies() {
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
 fn a_client_that_waits_is_reset_by_a_daemon_that_was_away_when_its_backend_died() {
     let mut node = Node::start("away", &[]);
-    let (client, old) = (node.attach("c"), node.attach("o"));
-    old.serve("old");
+    let (client, old) = (node.attach("c"), node.server("old"));
     node.follow(&table(2, vec![old.backend(0, Ready)]));
     let (mut stream, _) = call(&client.netns, VIP4).unwrap();
     node.kill();
@@ -77,9 +74,7 @@ fn a_client_that_waits_is_reset_by_a_daemon_that_was_away_when_its_backend_died(
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
 fn a_released_pod_gets_no_flow_although_the_table_still_lists_it() {
     let mut node = Node::start("left", &[]);
-    let (client, old, new) = (node.attach("c"), node.attach("o"), node.attach("n"));
-    old.serve("old");
-    new.serve("new");
+    let (client, old, new) = (node.attach("c"), node.server("old"), node.server("new"));
     node.follow(&table(2, vec![old.backend(0, Ready)]));
     let (mut stream, _) = call(&client.netns, VIP4).unwrap();
     let both = vec![old.backend(0, Ready), new.backend(1, Ready)];
@@ -106,9 +101,7 @@ fn a_released_pod_gets_no_flow_although_the_table_still_lists_it() {
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
 fn a_connection_to_a_backend_that_lives_on_is_left_alone_when_another_dies() {
     let node = Node::start("other", &[]);
-    let (client, a, b) = (node.attach("c"), node.attach("a"), node.attach("b"));
-    a.serve("a");
-    b.serve("b");
+    let (client, a, b) = (node.attach("c"), node.server("a"), node.server("b"));
     node.follow(&table(2, vec![a.backend(0, Ready), b.backend(1, Ready)]));
     let (mut kept, mut ended) = (Vec::new(), Vec::new());
     while kept.len() < 3 || ended.len() < 3 {
@@ -129,9 +122,7 @@ fn a_connection_to_a_backend_that_lives_on_is_left_alone_when_another_dies() {
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
 fn a_datagram_client_hears_that_its_backend_died_and_then_finds_another() {
     let node = Node::start("udp", &[]);
-    let (client, old, new) = (node.attach("c"), node.attach("o"), node.attach("n"));
-    old.serve("old");
-    new.serve("new");
+    let (client, old, new) = (node.attach("c"), node.server("old"), node.server("new"));
     for (index, to) in [2, 4].into_iter().zip(vips()) {
         let to = SocketAddr::new(to, DNS);
         node.follow(&table(index, vec![old.backend(0, Ready)]));
@@ -151,9 +142,7 @@ fn a_datagram_client_hears_that_its_backend_died_and_then_finds_another() {
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
 fn a_datagram_client_that_only_waits_is_told_when_its_backend_dies() {
     let node = Node::start("told", &[]);
-    let (client, old, new) = (node.attach("c"), node.attach("o"), node.attach("n"));
-    old.serve("old");
-    new.serve("new");
+    let (client, old, new) = (node.attach("c"), node.server("old"), node.server("new"));
     node.follow(&table(2, vec![old.backend(0, Ready)]));
     let mut waiting = Vec::new();
     for from in [&client.netns, &node.netns] {
@@ -179,9 +168,7 @@ fn a_datagram_client_that_only_waits_is_told_when_its_backend_dies() {
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
 fn a_datagram_client_is_told_of_a_death_right_after_another() {
     let node = Node::start("second", &[]);
-    let (client, a, b) = (node.attach("c"), node.attach("a"), node.attach("b"));
-    a.serve("a");
-    b.serve("b");
+    let (client, a, b) = (node.attach("c"), node.server("a"), node.server("b"));
     node.follow(&table(2, vec![a.backend(0, Ready)]));
     let (mut stream, _) = call(&client.netns, VIP4).unwrap();
     node.follow(&table(3, vec![a.backend(0, Draining), b.backend(1, Ready)]));
@@ -214,9 +201,7 @@ fn following(mut table: Table) -> Table {
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
 fn a_datagram_flow_follows_at_once_and_a_connection_is_drained() {
     let node = Node::start("follow", &[]);
-    let (client, old, new) = (node.attach("c"), node.attach("o"), node.attach("n"));
-    old.serve("old");
-    new.serve("new");
+    let (client, old, new) = (node.attach("c"), node.server("old"), node.server("new"));
     node.follow(&following(table(2, vec![old.backend(0, Ready)])));
     let (mut stream, _) = call(&client.netns, VIP4).unwrap();
     let mut sockets = Vec::new();

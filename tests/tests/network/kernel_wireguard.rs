@@ -9,12 +9,8 @@
 
 use std::{fs, time::Duration};
 
-use netmanager_api::table::BackendState::Ready;
 use weft_tests::{
-    mesh::{
-        Mesh, Node, Options, TUNNEL_PORT,
-        service::{balanced, service},
-    },
+    mesh::{Mesh, Node, Options, TUNNEL_PORT, service::balanced},
     traffic::{call, datagram, echo, ping},
 };
 use wireguard_control::{Backend, Device};
@@ -48,9 +44,8 @@ fn a_vip_is_reached(label: &str, args: &[&str]) {
             ..Options::default()
         },
     );
-    let (client, server) = (mesh.pod(1, "client"), mesh.pod(2, "server"));
-    server.serve("server");
-    mesh.follow(&[service(5, vec![server.backend(0, Ready)])]);
+    let (client, server) = (mesh.pod(1, "client"), mesh.server(2, "server"));
+    mesh.follow(&[server.service(5)]);
     mesh.wait_connected();
     for to in balanced(5) {
         for from in [&client.netns, &mesh.node(1).netns] {

@@ -38,8 +38,7 @@ const NOTICED: Duration = Duration::from_millis(500);
 
 fn a_vip_is_served(label: &str, args: &[&str]) {
     let node = Node::start(label, args);
-    let (client, server) = (node.attach("c"), node.attach("s"));
-    server.serve("server");
+    let (client, server) = (node.attach("c"), node.server("server"));
     node.follow(&table(2, vec![server.backend(0, Ready)]));
     for from in [&client.netns, &node.netns] {
         for to in [VIP4.into(), vip6().into()] as [std::net::IpAddr; 2] {
@@ -79,8 +78,7 @@ fn a_kernel_without_tcx_serves_the_same_by_classifiers() {
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
 fn a_daemon_killed_and_started_again_is_not_noticed_by_a_stream() {
     let mut node = Node::start("kill", &[]);
-    let (client, server) = (node.attach("c"), node.attach("s"));
-    server.serve("server");
+    let (client, server) = (node.attach("c"), node.server("server"));
     node.follow(&table(2, vec![server.backend(0, Ready)]));
 
     let (mut stream, _) = call(&client.netns, VIP4).unwrap();
@@ -128,9 +126,7 @@ fn a_daemon_killed_and_started_again_is_not_noticed_by_a_stream() {
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
 fn a_draining_backend_keeps_its_flows_and_a_withdrawn_one_loses_them_at_once() {
     let node = Node::start("drain", &[]);
-    let (client, old, new) = (node.attach("c"), node.attach("o"), node.attach("n"));
-    old.serve("old");
-    new.serve("new");
+    let (client, old, new) = (node.attach("c"), node.server("old"), node.server("new"));
     node.follow(&table(2, vec![old.backend(0, Ready)]));
     let (mut stream, who) = call(&client.netns, VIP4).unwrap();
     assert_eq!(who, "old");

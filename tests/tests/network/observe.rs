@@ -20,19 +20,13 @@ use aya::{
     util::nr_cpus,
 };
 use ebpf_common::addr::Policy;
-use netmanager_api::{
-    observe::{
-        BackendRoute, Filter, FlowEvent, FlowsRequest, ObserveReply, Outcome, Request, Trace,
-        TraceRequest, Verdict, beside,
-    },
-    table::BackendState::Ready,
+use netmanager_api::observe::{
+    BackendRoute, Filter, FlowEvent, FlowsRequest, ObserveReply, Outcome, Request, Trace,
+    TraceRequest, Verdict, beside,
 };
 use weft_tests::{
     Stopwatch,
-    mesh::{
-        Mesh, Node, Options, SOON,
-        service::{addresses, service},
-    },
+    mesh::{Mesh, Node, Options, SOON, service::addresses},
     pinned::DatapathFixture,
     traffic::{HTTP, call, call_at, datagram, echo},
     wait_for,
@@ -168,9 +162,8 @@ fn metrics_move_as_packets_do_and_go_on_over_a_restart() {
             ..Options::default()
         },
     );
-    let (client, server) = (mesh.pod(1, "client"), mesh.pod(1, "server"));
-    server.serve("server");
-    mesh.follow(&[service(5, vec![server.backend(0, Ready)])]);
+    let (client, server) = (mesh.pod(1, "client"), mesh.server(1, "server"));
+    mesh.follow(&[server.service(5)]);
     let vip = "node=\"n1\",service=\"default/shop/s5\",policy=\"balanced\",instance=\"\"";
     let backend = "node=\"n1\",service=\"default/shop/s5\",instance=\"0\",epoch=\"1\",at=\"1\"";
     let requests = format!("weft_vip_packets_total{{{vip},direction=\"request\"}}");
@@ -231,9 +224,8 @@ fn metrics_move_as_packets_do_and_go_on_over_a_restart() {
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
 fn a_refusal_and_a_flows_life_are_told_within_a_second() {
     let mut mesh = Mesh::start("flows", 1);
-    let (client, server) = (mesh.pod(1, "client"), mesh.pod(1, "server"));
-    server.serve("server");
-    mesh.follow(&[service(5, vec![server.backend(0, Ready)])]);
+    let (client, server) = (mesh.pod(1, "client"), mesh.server(1, "server"));
+    mesh.follow(&[server.service(5)]);
     let node = mesh.node(1);
     let mut refusals = Observer::follow(
         node,
@@ -340,9 +332,8 @@ fn who_does_not_read_is_cut_off_with_a_line_that_says_so_and_nobody_else_notices
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
 fn a_trace_says_where_a_probe_then_goes_also_on_another_node() {
     let mut mesh = Mesh::start("trace", 2);
-    let (client, server) = (mesh.pod(1, "client"), mesh.pod(2, "server"));
-    server.serve("server");
-    mesh.follow(&[service(5, vec![server.backend(0, Ready)])]);
+    let (client, server) = (mesh.pod(1, "client"), mesh.server(2, "server"));
+    mesh.follow(&[server.service(5)]);
     mesh.wait_connected();
     let name = client.netns.name();
     let (near, far) = (mesh.node(1), mesh.node(2));

@@ -12,7 +12,6 @@ use std::{
     time::Instant,
 };
 
-use netmanager_api::table::BackendState::Ready;
 use nix::sys::{
     socket::{
         AddressFamily, ControlMessage, ControlMessageOwned, MsgFlags, SockFlag, SockProtocol,
@@ -24,10 +23,7 @@ use nix::sys::{
 use rustix::net::sockopt::{Ipv4PathMtuDiscovery, set_ip_mtu_discover};
 use weft_tests::{
     Netns,
-    mesh::{
-        Mesh, Options, SOON,
-        service::{balanced, service},
-    },
+    mesh::{Mesh, Options, SOON, service::balanced},
     traffic::{DNS, HTTP, call, datagram_socket, echo, ping},
     wait_for,
 };
@@ -41,7 +37,7 @@ fn meshed(label: &str, mtu: u32) -> (Mesh, weft_tests::mesh::Pod, weft_tests::me
     let mut mesh = Mesh::with(label, options);
     let (client, server) = (mesh.pod(1, "client"), mesh.pod(2, "server"));
     server.serve("far");
-    mesh.follow(&[service(5, vec![server.backend(0, Ready)])]);
+    mesh.follow(&[server.service(5)]);
     mesh.wait_connected();
     (mesh, client, server)
 }
@@ -75,12 +71,8 @@ fn connected(netns: &Netns, to: IpAddr) -> UdpSocket {
 
 fn every_payload_arrives_over(label: &str, underlay: u32) {
     let (mut mesh, client, server) = meshed(label, underlay);
-    let near = mesh.pod(1, "near");
-    near.serve("near");
-    mesh.follow(&[
-        service(5, vec![server.backend(0, Ready)]),
-        service(6, vec![near.backend(0, Ready)]),
-    ]);
+    let near = mesh.server(1, "near");
+    mesh.follow(&[server.service(5), near.service(6)]);
     let inner = weft_netmanager::tunnel::mtu_over(underlay) as usize;
     for (to, name) in balanced(5)
         .map(|to| (to, "far"))
@@ -113,12 +105,8 @@ fn every_payload_arrives_over(label: &str, underlay: u32) {
 fn a_train_of_datagrams_that_the_device_cuts_arrives_in_pieces_with_right_checksums() {
     const PIECE: u16 = 1_111;
     let (mut mesh, client, server) = meshed("train", 1_500);
-    let near = mesh.pod(1, "near");
-    near.serve("near");
-    mesh.follow(&[
-        service(5, vec![server.backend(0, Ready)]),
-        service(6, vec![near.backend(0, Ready)]),
-    ]);
+    let near = mesh.server(1, "near");
+    mesh.follow(&[server.service(5), near.service(6)]);
     for to in balanced(5).into_iter().chain(balanced(6)) {
         let socket = connected(&client.netns, to);
         let sent: Vec<u8> = (0..20 * u32::from(PIECE))
@@ -362,12 +350,8 @@ fn offender(socket: &OwnedFd) -> IpAddr {
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
 fn a_trace_to_a_vip_shows_the_two_nodes_on_the_way_by_every_protocol() {
     let (mut mesh, client, server) = meshed("trace", 1_500);
-    let near = mesh.pod(1, "near");
-    near.serve("near");
-    mesh.follow(&[
-        service(5, vec![server.backend(0, Ready)]),
-        service(6, vec![near.backend(0, Ready)]),
-    ]);
+    let near = mesh.server(1, "near");
+    mesh.follow(&[server.service(5), near.service(6)]);
     let endpoint = |node: u32, to: &IpAddr| -> IpAddr {
         let node = mesh.node(node);
         match to {

@@ -5,16 +5,11 @@ use std::{
     os::fd::AsRawFd,
 };
 
-use netmanager_api::table::BackendState::Ready;
 use nix::sys::socket::{AddressFamily, SockFlag, SockType, SockaddrStorage, connect, socket};
 use weft_tests::{
     Netns,
     capture::Capture,
-    mesh::{
-        Mesh, Options, PlainPod, Pod, SOON, TUNNEL_PORT,
-        service::{balanced, service},
-        watch::in_clear,
-    },
+    mesh::{Mesh, Options, PlainPod, Pod, SOON, TUNNEL_PORT, service::balanced, watch::in_clear},
     traffic::{DNS, HTTP, MARKER, any_of, call},
     wait_for,
 };
@@ -35,10 +30,9 @@ impl Stage {
 
     fn on(mut mesh: Mesh) -> Self {
         let (client, plain) = (mesh.pod(1, "client"), mesh.plain(1, "plain"));
-        let far = mesh.pod(2, "far");
-        far.serve("far");
+        let far = mesh.server(2, "far");
         mesh.node(1).masquerade();
-        mesh.follow(&[service(5, vec![far.backend(0, Ready)])]);
+        mesh.follow(&[far.service(5)]);
         Self {
             mesh,
             client,

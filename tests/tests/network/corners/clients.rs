@@ -6,11 +6,10 @@ use std::{
     thread,
 };
 
-use netmanager_api::table::BackendState::Ready;
 use weft_tests::{
     mesh::{
         Clusters, Mesh, Options, Pod, SOON,
-        service::{TARGET_HTTP, balanced, service},
+        service::{TARGET_HTTP, balanced},
     },
     traffic::{HTTP, call, datagram, echo, listen, ping},
     wait_for,
@@ -26,18 +25,13 @@ fn a_client_reaches_backends_of_its_own_node_of_another_node_and_of_another_clus
             ..Options::default()
         },
     );
-    let (client, far) = (mesh.pod(1, "client"), mesh.pod(2, "far"));
-    let near = mesh.pod(1, "near");
+    let (client, far) = (mesh.pod(1, "client"), mesh.server(2, "far"));
+    let near = mesh.server(1, "near");
     assert_eq!(
         client.primary, far.primary,
         "the clusters' pod CIDRs overlap"
     );
-    near.serve("near");
-    far.serve("far");
-    mesh.follow(&[
-        service(5, vec![near.backend(0, Ready)]),
-        service(6, vec![far.backend(0, Ready)]),
-    ]);
+    mesh.follow(&[near.service(5), far.service(6)]);
     mesh.wait_connected();
     for (number, name) in [(5, "near"), (6, "far")] {
         for to in balanced(number) {
@@ -58,12 +52,8 @@ fn a_client_reaches_backends_of_its_own_node_of_another_node_and_of_another_clus
 fn a_call_passes_through_a_chain_of_vips_over_both_nodes() {
     let mut mesh = Mesh::start("chain", 2);
     let (first, second) = (mesh.pod(1, "first"), mesh.pod(2, "second"));
-    let third = mesh.pod(1, "third");
-    third.serve("third");
-    mesh.follow(&[
-        service(5, vec![second.backend(0, Ready)]),
-        service(6, vec![third.backend(0, Ready)]),
-    ]);
+    let third = mesh.server(1, "third");
+    mesh.follow(&[second.service(5), third.service(6)]);
     mesh.wait_connected();
     for (to, next) in balanced(5).into_iter().zip(balanced(6)) {
         let listener = listen(&second.netns, TARGET_HTTP).unwrap();
@@ -98,14 +88,9 @@ fn forward(pod: &Pod, listener: &TcpListener, next: IpAddr) {
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
 fn the_host_and_an_unattached_pod_reach_vips_through_the_node_endpoint() {
     let mut mesh = Mesh::start("door", 2);
-    let (near, far) = (mesh.pod(1, "near"), mesh.pod(2, "far"));
+    let (near, far) = (mesh.server(1, "near"), mesh.server(2, "far"));
     let plain = mesh.plain(1, "plain");
-    near.serve("near");
-    far.serve("far");
-    mesh.follow(&[
-        service(5, vec![near.backend(0, Ready)]),
-        service(6, vec![far.backend(0, Ready)]),
-    ]);
+    mesh.follow(&[near.service(5), far.service(6)]);
     mesh.wait_connected();
     mesh.node(1).masquerade();
     for (number, name) in [(5, "near"), (6, "far")] {

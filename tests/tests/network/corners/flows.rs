@@ -74,7 +74,7 @@ fn a_pod_that_is_its_own_backend_reaches_itself_by_every_protocol() {
     let mut mesh = Mesh::start("hairpin", 1);
     let pod = mesh.pod(1, "pod");
     pod.serve("itself");
-    mesh.follow(&[service(5, vec![pod.backend(0, Ready)])]);
+    mesh.follow(&[pod.service(5)]);
     for to in balanced(5) {
         let (mut stream, who) =
             call_from(&pod.netns, own(&pod, to, PORT), SocketAddr::new(to, HTTP)).unwrap();

@@ -4,13 +4,9 @@ use aya::{
     Ebpf, EbpfLoader,
     programs::{LinkOrder, SchedClassifier, TcAttachType, tc::TcAttachOptions},
 };
-use netmanager_api::table::BackendState::Ready;
 use weft_tests::{
     Netns,
-    mesh::{
-        Mesh, Node, Pod, SOON,
-        service::{balanced, service},
-    },
+    mesh::{Mesh, Node, Pod, SOON, service::balanced},
     raw::{self, ethernet},
     traffic::{call, datagram, ping},
     wait_for,
@@ -130,9 +126,8 @@ fn refused(node: &Node, pod: &Pod, is_done: impl Fn(u64) -> bool) {
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
 fn another_program_on_a_pods_link_is_left_alone_and_leaves_us_alone() {
     let mut mesh = Mesh::start("foreign", 1);
-    let (client, server) = (mesh.pod(1, "client"), mesh.pod(1, "server"));
-    server.serve("server");
-    mesh.follow(&[service(5, vec![server.backend(0, Ready)])]);
+    let (client, server) = (mesh.pod(1, "client"), mesh.server(1, "server"));
+    mesh.follow(&[server.service(5)]);
     let exchange = || {
         for to in balanced(5) {
             assert_eq!(call(&client.netns, to).unwrap().1, "server");

@@ -1,12 +1,8 @@
 //! Host configurations: a firewall, reverse-path filters, a filtering bridge.
 
-use netmanager_api::table::BackendState::Ready;
 use weft_tests::{
     Netns,
-    mesh::{
-        Mesh, Options, Pod,
-        service::{balanced, service},
-    },
+    mesh::{Mesh, Options, Pod, service::balanced},
     traffic::{call, datagram, echo, ping},
 };
 
@@ -28,14 +24,9 @@ impl TwoNodes {
         for node in &mesh.nodes {
             node.wait_ready();
         }
-        let (client, near) = (mesh.pod(1, "client"), mesh.pod(1, "near"));
-        let far = mesh.pod(2, "far");
-        near.serve("near");
-        far.serve("far");
-        mesh.follow(&[
-            service(5, vec![near.backend(0, Ready)]),
-            service(6, vec![far.backend(0, Ready)]),
-        ]);
+        let (client, near) = (mesh.pod(1, "client"), mesh.server(1, "near"));
+        let far = mesh.server(2, "far");
+        mesh.follow(&[near.service(5), far.service(6)]);
         mesh.wait_connected();
         Self {
             mesh,

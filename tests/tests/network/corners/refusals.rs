@@ -26,9 +26,8 @@ const UNDECLARED: u16 = 81;
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
 fn undeclared_ports_and_unlinked_services_are_refused_at_once_in_every_protocol() {
     let mut mesh = Mesh::start("refuse", 1);
-    let (client, server) = (mesh.pod(1, "client"), mesh.pod(1, "server"));
-    server.serve("server");
-    mesh.follow(&[service(5, vec![server.backend(0, Ready)])]);
+    let (client, server) = (mesh.pod(1, "client"), mesh.server(1, "server"));
+    mesh.follow(&[server.service(5)]);
     let node = mesh.node(1);
     for from in [&client.netns, &node.netns] {
         for (number, port, reason) in [
@@ -85,8 +84,7 @@ fn refused_datagram(netns: &Netns, to: SocketAddr) -> Duration {
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
 fn a_client_whose_link_is_taken_away_is_refused_from_then_on() {
     let mut mesh = Mesh::start("unlink", 1);
-    let (client, server) = (mesh.pod(1, "client"), mesh.pod(1, "server"));
-    server.serve("server");
+    let (client, server) = (mesh.pod(1, "client"), mesh.server(1, "server"));
     let linked = service(5, vec![server.backend(0, Ready)]);
     for _ in 0..2 {
         mesh.follow(std::slice::from_ref(&linked));

@@ -6,7 +6,6 @@ use std::{
     net::{IpAddr, Ipv4Addr, UdpSocket},
 };
 
-use netmanager_api::table::BackendState::Ready;
 use tokio::runtime::Builder;
 use weft_netmanager::wireguard::{Config, Tunnels, WireGuard, peers::WantedPeer};
 use weft_tests::{
@@ -14,7 +13,7 @@ use weft_tests::{
     capture::Capture,
     mesh::{
         Mesh, Node, SOON, TUNNEL_PORT,
-        service::{TARGET_DNS, balanced, service},
+        service::{TARGET_DNS, balanced},
     },
     program::packet::{Packet, SYN, Transport},
     raw::{self, ETH_P_ARP, Tunnel, ethernet, kind_of},
@@ -101,7 +100,7 @@ fn a_pod_sends_only_from_its_own_addresses_and_only_to_what_it_may() {
     let mut mesh = Mesh::start("spoof", 2);
     let (pod, other) = (mesh.pod(1, "pod"), mesh.pod(1, "other"));
     let far = mesh.pod(2, "far");
-    mesh.follow(&[service(5, vec![other.backend(0, Ready)])]);
+    mesh.follow(&[other.service(5)]);
     let node = mesh.node(1);
     let (vip, own) = (balanced(5), pod.addresses());
     let ear = host_ear(&node.netns);
@@ -243,9 +242,8 @@ fn a_pod_sends_only_from_its_own_addresses_and_only_to_what_it_may() {
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
 fn a_pods_link_layer_claims_are_not_believed() {
     let mut mesh = Mesh::start("claims", 1);
-    let (pod, other) = (mesh.pod(1, "pod"), mesh.pod(1, "other"));
-    other.serve("other");
-    mesh.follow(&[service(5, vec![other.backend(0, Ready)])]);
+    let (pod, other) = (mesh.pod(1, "pod"), mesh.server(1, "other"));
+    mesh.follow(&[other.service(5)]);
     let node = mesh.node(1);
     let neighbours = |netns: &Netns| {
         let all = netns.ip("neigh show").unwrap();
@@ -352,10 +350,7 @@ fn nobody_enters_the_mesh_from_the_underlay_or_an_unattached_pod_by_a_mesh_addre
     // A machine on a link of the node that the watch does not look at.
     let neighbour = Netns::new("neighbour").unwrap();
     topology::veth(&mesh.node(1).netns, "side", &neighbour, "eth0").unwrap();
-    mesh.follow(&[
-        service(5, vec![pod.backend(0, Ready)]),
-        service(6, vec![far.backend(0, Ready)]),
-    ]);
+    mesh.follow(&[pod.service(5), far.service(6)]);
     mesh.wait_connected();
     let node = mesh.node(1);
     let captures = vec![
@@ -388,7 +383,7 @@ fn a_peer_reaches_only_local_endpoints_and_only_from_its_own() {
     let mut mesh = Mesh::start("peer", 3);
     let (pod, third) = (mesh.pod(1, "pod"), mesh.pod(3, "third"));
     let bad = mesh.pod(2, "bad");
-    mesh.follow(&[service(5, vec![pod.backend(0, Ready)])]);
+    mesh.follow(&[pod.service(5)]);
     mesh.wait_connected();
     let ear = host_ear(&mesh.node(1).netns);
     let captures = vec![

@@ -27,8 +27,7 @@ fn a_full_table_refuses_new_connections_at_once_and_keeps_every_old_one() {
         .status();
     assert!(limit.unwrap().success());
     let node = Node::start("full", &["--flows", "1024"]);
-    let (client, server) = (node.attach("c"), node.attach("s"));
-    server.serve("server");
+    let (client, server) = (node.attach("c"), node.server("server"));
     node.follow(&table(2, vec![server.backend(0, Ready)]));
     let vips: [IpAddr; 2] = [VIP4.into(), vip6().into()];
     let mut streams: Vec<_> = (0..CONNECTIONS)

@@ -304,6 +304,13 @@ impl Node {
         }
     }
 
+    /// Attaches a pod that answers with `name`, and is named by its first letter.
+    pub(crate) fn server(&self, name: &str) -> Pod {
+        let pod = self.attach(&name[..1]);
+        pod.serve(name);
+        pod
+    }
+
     /// A pod that is attached as the CNI plugin does it.
     pub(crate) fn attach(&self, name: &str) -> Pod {
         let netns = Netns::new(&format!("p{name}")).unwrap();

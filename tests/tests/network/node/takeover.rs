@@ -69,8 +69,7 @@ fn maps_change_under_load(label: &str, args: &[&str], calls: usize) {
     let mut node = Node::prepare(label, &[&["--flows", "1024"], args].concat());
     node.program.clone_from(&previous);
     node.run_ready();
-    let (client, server) = (node.attach("c"), node.attach("s"));
-    server.serve("server");
+    let (client, server) = (node.attach("c"), node.server("server"));
     node.follow(&table(2, vec![server.backend(0, Ready)]));
     for _ in 0..calls {
         call(&client.netns, vip6()).unwrap();
@@ -81,8 +80,7 @@ fn maps_change_under_load(label: &str, args: &[&str], calls: usize) {
         node.kill();
         node.program = None;
         node.args[1] = flows.to_string();
-        node.run();
-        node.wait_ready();
+        node.run_ready();
         let map = MapData::from_pin(node.path("bpf/v2/maps/FLOWS")).unwrap();
         assert_eq!(map.info().unwrap().max_entries(), flows);
         assert!(!node.path("bpf/v2/next").exists());
@@ -90,8 +88,7 @@ fn maps_change_under_load(label: &str, args: &[&str], calls: usize) {
         node.kill();
         succeed(&node, &mut node.downgrade());
         node.program.clone_from(&previous);
-        node.run();
-        node.wait_ready();
+        node.run_ready();
     }
     unharmed(&load.end());
     let late = node.attach("late");
@@ -121,8 +118,7 @@ fn a_node_with_classifiers_changes_maps_and_no_request_fails() {
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
 fn a_node_that_spliced_keeps_its_flag_and_its_connections_and_loses_the_pins() {
     let mut node = Node::start("retired", &[]);
-    let (client, server) = (node.attach("c"), node.attach("s"));
-    server.serve("server");
+    let (client, server) = (node.attach("c"), node.server("server"));
     node.follow(&table(2, vec![server.backend(0, Ready)]));
     let (mut open, _) = call(&client.netns, vip6()).unwrap();
     node.kill();
@@ -151,8 +147,7 @@ fn a_node_that_spliced_keeps_its_flag_and_its_connections_and_loses_the_pins() {
     }
 
     node.args = vec![format!("--splice-cgroup={}", node.path("pods").display())];
-    node.run();
-    node.wait_ready();
+    node.run_ready();
     assert!(node.log().contains("--splice-cgroup does nothing"));
     assert_eq!(offsets.get(&0, 0).unwrap(), [0; 4]);
     assert_eq!(retired.iter().find(|pin| pin.exists()), None);
@@ -164,8 +159,7 @@ fn a_node_that_spliced_keeps_its_flag_and_its_connections_and_loses_the_pins() {
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
 fn a_daemon_that_is_killed_or_restarted_costs_no_request_and_no_retransmission() {
     let mut node = Node::start("restart", &[]);
-    let (client, server) = (node.attach("c"), node.attach("s"));
-    server.serve("server");
+    let (client, server) = (node.attach("c"), node.server("server"));
     node.follow(&table(2, vec![server.backend(0, Ready)]));
     let load = Load::start(&client, &server);
     thread::sleep(CALM);
@@ -173,8 +167,7 @@ fn a_daemon_that_is_killed_or_restarted_costs_no_request_and_no_retransmission()
         kill(Pid::from_raw(node.pid() as i32), signal).unwrap();
         node.kill();
         thread::sleep(CALM);
-        node.run();
-        node.wait_ready();
+        node.run_ready();
     }
     unharmed(&load.end());
 }
@@ -183,8 +176,7 @@ fn a_daemon_that_is_killed_or_restarted_costs_no_request_and_no_retransmission()
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
 fn sizes_that_change_across_a_restart_lose_no_flow_and_one_too_small_is_refused_by_its_option() {
     let mut node = Node::start("sizes", &[]);
-    let (client, server) = (node.attach("c"), node.attach("s"));
-    server.serve("server");
+    let (client, server) = (node.attach("c"), node.server("server"));
     node.follow(&table(2, vec![server.backend(0, Ready)]));
     let load = Load::start(&client, &server);
     let (mut old, _) = call(&client.netns, vip6()).unwrap();
@@ -205,8 +197,7 @@ fn sizes_that_change_across_a_restart_lose_no_flow_and_one_too_small_is_refused_
             .flat_map(|size| size.split('='))
             .map(str::to_owned)
             .collect();
-        node.run();
-        node.wait_ready();
+        node.run_ready();
         echo(&mut old, b"still there").unwrap();
         thread::sleep(CALM / 2);
     }
@@ -223,8 +214,7 @@ fn sizes_that_change_across_a_restart_lose_no_flow_and_one_too_small_is_refused_
         .collect();
     node.kill();
     node.args = vec!["--backends".into(), "512".into()];
-    node.run();
-    node.wait_ready();
+    node.run_ready();
     node.follow(&table(3, backends));
     node.kill();
     node.args = vec!["--backends".into(), "64".into()];
@@ -235,8 +225,7 @@ fn sizes_that_change_across_a_restart_lose_no_flow_and_one_too_small_is_refused_
     assert!(said.contains("--backends 64 is too small"), "{said}");
     assert!(said.contains("102 are in use"), "{said}");
     node.args = Vec::new();
-    node.run();
-    node.wait_ready();
+    node.run_ready();
 }
 
 #[test]
@@ -280,8 +269,7 @@ fn one_update_switches_every_link_of_a_node() {
         assert_eq!(connects(client), Err(ErrorKind::TimedOut));
     }
     node.kill();
-    node.run();
-    node.wait_ready();
+    node.run_ready();
     for client in &clients {
         call(&client.netns, VIP4).unwrap();
     }
@@ -335,8 +323,7 @@ fn endpoint_numbers_go_on_after_all_that_were_given_when_state_or_pins_are_lost(
     node.wait_saved(1);
     node.kill();
     fs::remove_file(node.path("state/attachments.json")).unwrap();
-    node.run();
-    node.wait_ready();
+    node.run_ready();
     let next = node.attach("n").reserved.endpoint;
     assert!(next > highest, "{next}");
 
@@ -351,8 +338,7 @@ fn endpoint_numbers_go_on_after_all_that_were_given_when_state_or_pins_are_lost(
         ..kept.backend(0, Ready)
     };
     node.write_table(&table(2, vec![own]));
-    node.run();
-    node.wait_ready();
+    node.run_ready();
     let next = node.attach("z").reserved.endpoint;
     assert_eq!(next, kept.reserved.endpoint + 71);
 }
