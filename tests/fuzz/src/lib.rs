@@ -25,76 +25,31 @@ pub struct Target {
     pub run: fn(&[u8]),
 }
 
+impl Target {
+    const fn new(name: &'static str, run: fn(&[u8])) -> Self {
+        Self { name, run }
+    }
+}
+
 /// Every target; the last needs root.
 pub const TARGETS: [Target; 17] = [
-    Target {
-        name: "address",
-        run: address::run,
-    },
-    Target {
-        name: "cni_config",
-        run: cni::config,
-    },
-    Target {
-        name: "cni_door",
-        run: cni::door,
-    },
-    Target {
-        name: "agent_stream",
-        run: leads::stream,
-    },
-    Target {
-        name: "backup",
-        run: requests::backup,
-    },
-    Target {
-        name: "commands",
-        run: leads::commands,
-    },
-    Target {
-        name: "goal",
-        run: leads::goal,
-    },
-    Target {
-        name: "import",
-        run: import::run,
-    },
-    Target {
-        name: "join",
-        run: requests::join,
-    },
-    Target {
-        name: "lead",
-        run: requests::lead,
-    },
-    Target {
-        name: "names",
-        run: leads::names,
-    },
-    Target {
-        name: "relay",
-        run: relay::run,
-    },
-    Target {
-        name: "paths",
-        run: paths::run,
-    },
-    Target {
-        name: "stream",
-        run: stream::run,
-    },
-    Target {
-        name: "table",
-        run: table::run,
-    },
-    Target {
-        name: "token",
-        run: requests::token,
-    },
-    Target {
-        name: "programs",
-        run: programs::run,
-    },
+    Target::new("address", address::run),
+    Target::new("cni_config", cni::config),
+    Target::new("cni_door", cni::door),
+    Target::new("agent_stream", leads::stream),
+    Target::new("backup", requests::backup),
+    Target::new("commands", leads::commands),
+    Target::new("goal", leads::goal),
+    Target::new("import", import::run),
+    Target::new("join", requests::join),
+    Target::new("lead", requests::lead),
+    Target::new("names", leads::names),
+    Target::new("relay", relay::run),
+    Target::new("paths", paths::run),
+    Target::new("stream", stream::run),
+    Target::new("table", table::run),
+    Target::new("token", requests::token),
+    Target::new("programs", programs::run),
 ];
 
 /// The target of a name; panics with all names where there is none.
