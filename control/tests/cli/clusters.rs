@@ -10,8 +10,7 @@ use crate::{
 
 /// Removes cluster edge with `verb`, runs the command that this prints, and checks that all of edge is revoked.
 fn remove_and_revoke(verb: &str) {
-    let mut leads = Leads::new();
-    leads.start(true);
+    let leads = Leads::started();
     let agent = agent(&leads);
     eventually(|| {
         let nodes = leads.answer(&["get", "nodes"]);

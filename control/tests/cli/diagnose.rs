@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 use tokio::runtime::Runtime;
 use weft_testkit::wait::retry;
 
-use super::{GOAL, LIMIT, Leads, cert, done, text, weft};
+use super::{GOAL, LIMIT, Leads, cert, done, text, weft, words};
 
 /// Retries `attempt` until it succeeds.
 pub(super) fn eventually<T>(attempt: impl FnMut() -> Result<T, String>) -> T {
@@ -24,7 +24,7 @@ pub(super) fn eventually<T>(attempt: impl FnMut() -> Result<T, String>) -> T {
 }
 
 impl Leads {
-    fn started() -> Self {
+    fn with_viewer() -> Self {
         let mut leads = Self::new();
         leads.lease = "60s";
         leads.start(true);
@@ -38,7 +38,7 @@ impl Leads {
     fn diagnose(&self, options: &str, code: i32, parts: &[&str]) -> String {
         let command = format!("diagnose --lead {} {options}", self.addresses[0]);
         eventually(|| {
-            let output = weft(self.dir.path(), &command.split(' ').collect::<Vec<_>>());
+            let output = weft(self.dir.path(), &words(&command));
             let shown = text(&output.stdout);
             match output.status.code() == Some(code) && parts.iter().all(|it| shown.contains(it)) {
                 true => Ok(shown),
@@ -70,7 +70,7 @@ impl Leads {
 
 #[test]
 fn a_viewer_sees_a_sound_group_then_a_dead_lead_then_the_lost_quorum() {
-    let mut leads = Leads::started();
+    let mut leads = Leads::with_viewer();
     let viewer = "--credentials viewer";
     let sound = [
         "every lead answers and is up to date: a, b, c",
@@ -102,7 +102,7 @@ fn a_viewer_sees_a_sound_group_then_a_dead_lead_then_the_lost_quorum() {
 
 #[test]
 fn each_address_without_a_lead_has_its_own_reason() {
-    let mut leads = Leads::started();
+    let mut leads = Leads::with_viewer();
     leads.kill_last();
     let dir = leads.dir.path();
     // The kernel completes the TCP handshake, and nothing follows.
@@ -238,7 +238,7 @@ async fn follow(
 
 #[test]
 fn a_bundle_shows_the_broken_path_and_no_secret() {
-    let leads = Leads::started();
+    let leads = Leads::with_viewer();
     let dir = leads.dir.path();
     leads.diagnose("--credentials viewer", 0, &["every lead runs"]);
     let _agent = agent(&leads);

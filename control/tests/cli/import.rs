@@ -53,8 +53,7 @@ fn convert_needs_no_lead_and_its_output_converts_to_itself() {
 
 #[test]
 fn apply_sets_only_its_own_secrets_and_only_deployers_read_the_stored_goal() {
-    let mut leads = Leads::new();
-    leads.start(true);
+    let leads = Leads::started();
     let dir = leads.dir.path();
     write_project(dir);
     let words = |line: &'static str| line.split(' ').collect::<Vec<_>>();
@@ -121,8 +120,7 @@ fn apply_sets_only_its_own_secrets_and_only_deployers_read_the_stored_goal() {
 
 #[test]
 fn an_empty_dir_becomes_a_volume_only_with_a_word_for_its_data() {
-    let mut leads = Leads::new();
-    leads.start(true);
+    let leads = Leads::started();
     let write = |mount: &str| {
         let compose = format!("name: blog\nservices: {{ db: {{ image: db, {mount} }} }}");
         fs::write(leads.dir.path().join("compose.yaml"), compose).unwrap();

@@ -25,6 +25,7 @@ use std::{
 };
 
 use serde_json::Value;
+use weft_testkit::wait::{ensure, retry};
 
 const GOAL: &str = "
 apiVersion: weft.dev/v1alpha1
@@ -50,6 +51,10 @@ fn weft(dir: &Path, arguments: &[&str]) -> Output {
         .unwrap()
 }
 
+fn words(line: &str) -> Vec<&str> {
+    line.split(' ').collect()
+}
+
 fn text(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
 }
@@ -72,13 +77,8 @@ fn refused(dir: &Path, arguments: &[&str]) -> (i32, String) {
 }
 
 fn cert(dir: &Path, role: &str, name: &str) {
-    let out = format!("{role}-{name}");
-    done(
-        dir,
-        &[
-            "cert", "--ca", "ca", "--role", role, "--name", name, "--out", &out,
-        ],
-    );
+    let line = format!("cert --ca ca --role {role} --name {name} --out {role}-{name}");
+    done(dir, &words(&line));
 }
 
 /// Three leads as processes, killed with the test.
@@ -106,6 +106,12 @@ impl Leads {
             running: Vec::new(),
             lease: "2s",
         }
+    }
+
+    fn started() -> Self {
+        let mut leads = Self::new();
+        leads.start(true);
+        leads
     }
 
     fn start(&mut self, first: bool) {
@@ -154,19 +160,12 @@ impl Leads {
 
     /// Retries until it succeeds.
     fn answer(&self, arguments: &[&str]) -> Value {
-        let end = Instant::now() + LIMIT;
-        loop {
+        retry(LIMIT, Duration::from_millis(50), || {
             let output = self.ask(arguments);
-            if output.status.success() {
-                return serde_json::from_slice(&output.stdout).unwrap();
-            }
-            assert!(
-                Instant::now() < end,
-                "{arguments:?}: {}",
-                text(&output.stderr)
-            );
-            std::thread::sleep(Duration::from_millis(50));
-        }
+            let error = format!("{arguments:?}: {}", text(&output.stderr));
+            ensure(output.status.success(), error)
+                .map(|()| serde_json::from_slice(&output.stdout).unwrap())
+        })
     }
 
     /// Applies with an idempotency key, so that a retry after a lost response returns the original result.
@@ -187,8 +186,7 @@ impl Drop for Leads {
 
 #[test]
 fn nothing_acknowledged_is_lost_when_every_lead_is_killed() {
-    let mut leads = Leads::new();
-    leads.start(true);
+    let mut leads = Leads::started();
     assert_eq!(leads.apply("one", "first"), "created");
     assert_eq!(leads.apply("one", "second"), "unchanged");
     assert_eq!(leads.apply("two", "third"), "created");
@@ -221,8 +219,7 @@ fn nothing_acknowledged_is_lost_when_every_lead_is_killed() {
 
 #[test]
 fn who_waits_is_told_why_it_does_not_come_to_be_and_who_names_no_service_which_there_are() {
-    let mut leads = Leads::new();
-    leads.start(true);
+    let leads = Leads::started();
     assert_eq!(leads.apply("one", "first"), "created");
     let wait = ["apply", "-f", "one.yaml", "--wait", "--timeout", "2s"];
     let output = leads.ask(&wait);
@@ -250,8 +247,7 @@ fn who_waits_is_told_why_it_does_not_come_to_be_and_who_names_no_service_which_t
 
 #[test]
 fn a_goal_file_with_splice_is_applied_with_a_warning() {
-    let mut leads = Leads::new();
-    leads.start(true);
+    let leads = Leads::started();
     assert_eq!(leads.apply("one", "first"), "created");
     for splice in [true, false] {
         let goal = format!(
@@ -272,8 +268,7 @@ spec:
 
 #[test]
 fn a_folder_is_applied_whole_or_not_at_all_and_deleted_by_the_same_name() {
-    let mut leads = Leads::new();
-    leads.start(true);
+    let leads = Leads::started();
     // Until there is a leader.
     assert_eq!(leads.apply("one", "first"), "created");
     let folder = leads.dir.path().join("goals");
@@ -316,8 +311,7 @@ fn a_folder_is_applied_whole_or_not_at_all_and_deleted_by_the_same_name() {
 
 #[test]
 fn a_context_says_what_no_flag_and_no_variable_does() {
-    let mut leads = Leads::new();
-    leads.start(true);
+    let leads = Leads::started();
     assert_eq!(leads.apply("one", "first"), "created");
     let dir = leads.dir.path().to_owned();
     let config = dir.join("config.yaml");
@@ -340,16 +334,8 @@ fn a_context_says_what_no_flag_and_no_variable_does() {
     assert_eq!(code, Some(2), "{said}");
     assert!(said.contains("weft context set"), "{said}");
     let lead = addresses.join(",");
-    let set = [
-        "context",
-        "set",
-        "home",
-        "--lead",
-        &lead,
-        "--credentials",
-        "user-ann",
-    ];
-    assert_eq!(weft(&set), (Some(0), String::new()));
+    let set = format!("context set home --lead {lead} --credentials user-ann");
+    assert_eq!(weft(&words(&set)), (Some(0), String::new()));
     let (code, said) = weft(&get);
     assert_eq!(code, Some(0), "{said}");
     assert!(said.contains("name: shop/one"), "{said}");
@@ -367,33 +353,21 @@ fn a_context_says_what_no_flag_and_no_variable_does() {
 
 #[test]
 fn no_secret_is_in_a_lead_s_log() {
-    let mut leads = Leads::new();
-    leads.start(true);
+    let mut leads = Leads::started();
     let dir = leads.dir.path().to_owned();
     let goal = GOAL.replace("NAME", "one") + "      env: { PASSWORD: swordfish }\n";
     std::fs::write(dir.join("one.yaml"), &goal).unwrap();
     leads.answer(&["apply", "-f", "one.yaml"]);
-    let create = [
-        "token", "create", "ci", "--access", "viewer", "--out", "ci.token",
-    ];
+    let create = words("token create ci --access viewer --out ci.token");
     let end = Instant::now() + LIMIT;
     // At first some lead knows no tokens.
     while !leads.ask(&create).status.success() {
         assert!(Instant::now() < end, "no token is made");
         let _ = std::fs::remove_file(dir.join("ci.token"));
     }
-    done(
-        &dir,
-        &[
-            "backup",
-            "--out",
-            "mesh.backup",
-            "--lead",
-            &leads.addresses[0].to_string(),
-            "--credentials",
-            "user-ann",
-        ],
-    );
+    let lead = leads.addresses[0];
+    let backup = format!("backup --out mesh.backup --lead {lead} --credentials user-ann");
+    done(&dir, &words(&backup));
     leads.answer(&["restore", "mesh.backup"]);
     // Only the requester sees the refused content.
     std::fs::write(dir.join("bad.yaml"), goal.replace("100m", "much")).unwrap();
@@ -453,8 +427,7 @@ impl Drop for RunningCommand {
 
 #[test]
 fn a_watch_shows_every_change_once_whichever_leads_are_killed() {
-    let mut leads = Leads::new();
-    leads.start(true);
+    let mut leads = Leads::started();
     assert_eq!(leads.apply("one", "first"), "created");
     let watch = RunningCommand::start(&leads, &["get", "applications", "--watch"]);
     let header = ["CHANGE", "APPLICATION", "READY", "SERVICES", "GENERATION"];
@@ -487,23 +460,12 @@ fn wrong_use_is_2_and_what_does_not_work_is_1_with_the_way_out() {
         (&["fly"], 2, "fly"),
         (&["get", "gnomes"], 2, "gnomes"),
         (
-            &[
-                "init",
-                "--dir",
-                "x",
-                "--mesh",
-                "m",
-                "--no-ipv4",
-                "--prefix4",
-                "10.16.0.0/12",
-            ],
+            &words("init --dir x --mesh m --no-ipv4 --prefix4 10.16.0.0/12"),
             2,
             "--prefix4",
         ),
         (
-            &[
-                "cert", "--ca", "ca", "--role", "node", "--name", "n", "--out", "n",
-            ],
+            &words("cert --ca ca --role node --name n --out n"),
             2,
             "--cluster",
         ),
@@ -514,9 +476,7 @@ fn wrong_use_is_2_and_what_does_not_work_is_1_with_the_way_out() {
         ),
         (&["init", "--dir", "x", "--mesh", "Demo"], 1, "\"Demo\""),
         (
-            &[
-                "cert", "--ca", "no", "--role", "user", "--name", "n", "--out", "n",
-            ],
+            &words("cert --ca no --role user --name n --out n"),
             1,
             "no/mesh.json",
         ),
@@ -583,19 +543,9 @@ fn a_lead_says_what_its_first_start_lacks() {
     cert(dir, "lead", "a");
     cert(dir, "user", "ann");
     let start = |name: &str, credentials: &str, rest: &[&str]| {
-        let own = [
-            "lead",
-            "--name",
-            name,
-            "--data",
-            "data",
-            "--listen",
-            "127.0.0.1:0",
-        ];
-        refused(
-            dir,
-            &[&own[..], &["--credentials", credentials], rest].concat(),
-        )
+        let own = words("lead --data data --listen 127.0.0.1:0");
+        let identity = ["--name", name, "--credentials", credentials];
+        refused(dir, &[&own[..], &identity, rest].concat())
     };
     let elsewhere = ["--peer", "a=127.0.0.1:9"];
     let cases = [
@@ -649,18 +599,14 @@ fn a_lead_raises_its_limit_of_descriptors_and_says_where_it_does_not_serve() {
     cert(dir, "lead", "a");
 
     let mut lead = lead_within(dir, "ulimit -Sn 256");
-    let end = Instant::now() + LIMIT;
-    loop {
+    retry(LIMIT, Duration::from_millis(20), || {
         let (soft, hard) = open_files(lead.id()).unwrap();
         let is_lead = std::fs::read_link(format!("/proc/{}/exe", lead.id()))
             .is_ok_and(|program| program.ends_with("weft"));
         // For 4,096 connections of agents and leads, 256 by tokens, 16,384 of the relay, and its own.
-        if is_lead && soft == hard.min(20_992) {
-            break;
-        }
-        assert!(Instant::now() < end, "{soft}, {hard}");
-        std::thread::sleep(Duration::from_millis(20));
-    }
+        let is_raised = is_lead && soft == hard.min(20_992);
+        ensure(is_raised, format!("{soft}, {hard}"))
+    });
     lead.kill().unwrap();
     lead.wait().unwrap();
 

@@ -29,8 +29,7 @@ impl Drop for Ui {
 impl Ui {
     /// Starts the leads, and a console that is given only the first one's address.
     fn start() -> (Leads, Self) {
-        let mut leads = Leads::new();
-        leads.start(true);
+        let leads = Leads::started();
         leads.apply("one", "first");
         let mut process = Command::new(env!("CARGO_BIN_EXE_weft"))
             .current_dir(leads.dir.path())

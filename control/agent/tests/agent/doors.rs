@@ -163,7 +163,7 @@ async fn only_nodes_of_this_cluster_come_in_and_speak_for_themselves() {
         ),
         ("node/edge/n1", "n2", "the hello says node \"n2\""),
     ] {
-        let dialed = FakeNode::dial(agent.door, &authority.issue(who), hello(named)).await;
+        let dialed = agent.dial(&authority.issue(who), named).await;
         let status = dialed.err().expect(who);
         assert_eq!(status.code(), tonic::Code::PermissionDenied, "{who}");
         assert!(status.message().contains(refusal), "{who}: {status}");
@@ -175,7 +175,7 @@ async fn only_nodes_of_this_cluster_come_in_and_speak_for_themselves() {
         Log::says(&["refused", logged]).await;
     }
     let good = authority.issue("node/edge/n1");
-    assert!(FakeNode::dial(agent.door, &good, hello("n1")).await.is_ok());
+    assert!(agent.dial(&good, "n1").await.is_ok());
     agent.end().await;
 }
 
@@ -189,9 +189,7 @@ async fn a_node_that_the_leads_revoked_is_cut_off_also_after_a_restart_without_l
     let mut stream = lead.stream().await;
     stream.welcome(1, Duration::from_secs(60)).await;
     let credentials = authority.issue("node/edge/n1");
-    let mut node = FakeNode::dial(agent.door, &credentials, hello("n1"))
-        .await
-        .unwrap();
+    let mut node = agent.dial(&credentials, "n1").await.unwrap();
     let key = |report: &Report| report.nodes["n1"].public_key.clone();
     stream.report("its key", |told| !key(told).is_empty()).await;
     let mut assignments = Assignments {
@@ -208,35 +206,26 @@ async fn a_node_that_the_leads_revoked_is_cut_off_also_after_a_restart_without_l
     Log::says(&["closing a connection", "weft://m/node/edge/n1", "revoked"]).await;
     // Without its key, other nodes drop it from their tunnels.
     stream.report("no key", |told| key(told).is_empty()).await;
-    let refused = FakeNode::dial(agent.door, &credentials, hello("n1")).await;
+    let refused = agent.dial(&credentials, "n1").await;
     assert!(refused.is_err());
     Log::says(&["refused a certificate", "weft://m/node/edge/n1", "Revoked"]).await;
     let other = authority.issue("node/edge/n2");
-    assert!(
-        FakeNode::dial(agent.door, &other, hello("n2"))
-            .await
-            .is_ok()
-    );
+    assert!(agent.dial(&other, "n2").await.is_ok());
     agent.end().await;
     lead.die(stream).await;
     let agent = Running::start(&authority, nobody(), state, driver).await;
-    let refused = FakeNode::dial(agent.door, &credentials, hello("n1")).await;
+    let refused = agent.dial(&credentials, "n1").await;
     assert!(refused.is_err(), "after a restart");
     agent.end().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nodes_are_told_which_agents_and_leads_count_no_more() {
-    let authority = Authority::new();
-    let mut lead = FakeLead::start(&authority.issue("lead/a")).await;
-    let leads = vec![lead.address];
-    let agent = Running::start(&authority, leads, None, FakeDriver::new()).await;
+    let (authority, mut lead, agent) = Running::with_lead().await;
     let stream = lead.stream().await;
     stream.welcome(1, Duration::from_secs(60)).await;
     let credentials = authority.issue("node/edge/n2");
-    let mut node = FakeNode::dial(agent.door, &credentials, hello("n2"))
-        .await
-        .unwrap();
+    let mut node = agent.dial(&credentials, "n2").await.unwrap();
     let holders = ["agent/edge", "lead/b", "node/edge/n9"];
     let holders = holders.map(|holder| (format!("weft://m/{holder}"), 7));
     let assignments = Assignments {
@@ -305,7 +294,7 @@ async fn a_node_that_says_nothing_or_no_word_of_http2_or_too_much_is_let_go() {
     // If the write takes seconds, the server disconnects for silence first.
     let is_let_go = [tonic::Code::OutOfRange, tonic::Code::Internal].contains(&refused.code());
     assert!(is_let_go, "{refused:?}");
-    assert!(FakeNode::dial(agent.door, &good, hello("n1")).await.is_ok());
+    assert!(agent.dial(&good, "n1").await.is_ok());
     agent.end().await;
 }
 
@@ -316,24 +305,17 @@ async fn a_node_has_so_many_connections_and_leaves_the_others_theirs() {
     let good = authority.issue("node/edge/n1");
     let mut held = Vec::new();
     for _ in 0..8 {
-        let dialed = FakeNode::dial(agent.door, &good, hello("n1")).await;
+        let dialed = agent.dial(&good, "n1").await;
         held.push(dialed.unwrap());
     }
-    let one_more = FakeNode::dial(agent.door, &good, hello("n1")).await;
+    let one_more = agent.dial(&good, "n1").await;
     assert!(one_more.is_err());
     Log::says(&["too many connections", "weft://m/node/edge/n1"]).await;
     let other = authority.issue("node/edge/n2");
-    assert!(
-        FakeNode::dial(agent.door, &other, hello("n2"))
-            .await
-            .is_ok()
-    );
+    assert!(agent.dial(&other, "n2").await.is_ok());
     drop(held);
     soon("room", async {
-        while FakeNode::dial(agent.door, &good, hello("n1"))
-            .await
-            .is_err()
-        {}
+        while agent.dial(&good, "n1").await.is_err() {}
     })
     .await;
     agent.end().await;

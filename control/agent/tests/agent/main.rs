@@ -35,7 +35,7 @@ use netmanager_api::{
     conditions::{Conditions, Coordinate, NodeCoordinate},
     identity::Credentials,
     stream::{FromNode, Measured},
-    table::{Mesh, Node, Peer, Revision, Table},
+    table::{Mesh, Node, Peer, Revision, Service, Table},
 };
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
@@ -89,6 +89,14 @@ impl Running {
         Self::start_as(authority.issue("agent/edge"), leads, state, driver).await
     }
 
+    /// Starts a lead, and an agent without a state directory that follows it.
+    async fn with_lead() -> (Authority, FakeLead, Self) {
+        let authority = Authority::new();
+        let lead = FakeLead::start(&authority.issue("lead/a")).await;
+        let agent = Self::start(&authority, vec![lead.address], None, FakeDriver::new()).await;
+        (authority, lead, agent)
+    }
+
     async fn start_as(
         credentials: Credentials,
         leads: Vec<SocketAddr>,
@@ -129,6 +137,10 @@ impl Running {
             shutdown,
             serving,
         }
+    }
+
+    async fn dial(&self, credentials: &Credentials, node: &str) -> Result<FakeNode, tonic::Status> {
+        FakeNode::dial(self.door, credentials, hello(node)).await
     }
 
     /// Fetches the metrics.
@@ -201,6 +213,19 @@ fn table(index: u64, number: u32) -> Table {
         },
         peers: Vec::new(),
         services: Vec::new(),
+    }
+}
+
+fn empty_service(name: String, number: u32) -> Service {
+    Service {
+        name,
+        number,
+        ports: Vec::new(),
+        vips: Vec::new(),
+        backends: Vec::new(),
+        any_port: false,
+        members: Vec::new(),
+        callers: None,
     }
 }
 
@@ -290,10 +315,7 @@ async fn bring_up(
 
 #[tokio::test]
 async fn an_instance_goes_from_its_order_to_ready_and_to_stopped() {
-    let authority = Authority::new();
-    let mut lead = FakeLead::start(&authority.issue("lead/a")).await;
-    let leads = vec![lead.address];
-    let agent = Running::start(&authority, leads, None, FakeDriver::new()).await;
+    let (authority, mut lead, agent) = Running::with_lead().await;
     let (mut stream, _node) = bring_up(&authority, &agent, &mut lead, Writers::Many, LEASE).await;
     assert_eq!(stream.hello.cluster, "edge");
     assert_eq!(stream.hello.session, None);
@@ -319,10 +341,7 @@ async fn an_instance_goes_from_its_order_to_ready_and_to_stopped() {
 
 #[tokio::test]
 async fn load_and_places_go_to_the_lead_and_those_of_its_peers_to_a_node() {
-    let authority = Authority::new();
-    let mut lead = FakeLead::start(&authority.issue("lead/a")).await;
-    let leads = vec![lead.address];
-    let agent = Running::start(&authority, leads, None, FakeDriver::new()).await;
+    let (authority, mut lead, agent) = Running::with_lead().await;
     let (mut stream, mut node) =
         bring_up(&authority, &agent, &mut lead, Writers::Many, LEASE).await;
     stream.say(table_with_a_peer(12)).await;
@@ -407,10 +426,7 @@ async fn when_its_lead_dies_the_agent_goes_on_with_the_next_one() {
 
 #[tokio::test]
 async fn a_cluster_that_was_given_up_stops_its_copies_before_it_starts_anything() {
-    let authority = Authority::new();
-    let mut lead = FakeLead::start(&authority.issue("lead/a")).await;
-    let leads = vec![lead.address];
-    let agent = Running::start(&authority, leads, None, FakeDriver::new()).await;
+    let (authority, mut lead, agent) = Running::with_lead().await;
     let (stream, _node) = bring_up(&authority, &agent, &mut lead, Writers::Many, LEASE).await;
     drop(stream);
     let mut again = lead.stream().await;
@@ -430,10 +446,7 @@ async fn a_cluster_that_was_given_up_stops_its_copies_before_it_starts_anything(
 
 #[tokio::test]
 async fn an_instance_with_one_writer_is_fenced_when_renewals_are_not_counted() {
-    let authority = Authority::new();
-    let mut lead = FakeLead::start(&authority.issue("lead/a")).await;
-    let leads = vec![lead.address];
-    let agent = Running::start(&authority, leads, None, FakeDriver::new()).await;
+    let (authority, mut lead, agent) = Running::with_lead().await;
     // Long enough to bring it up, also where the machine stands still for a while.
     let lease = Duration::from_secs(8);
     let (stream, _node) = bring_up(&authority, &agent, &mut lead, Writers::One, lease).await;
@@ -451,10 +464,7 @@ async fn an_instance_with_one_writer_is_fenced_when_renewals_are_not_counted() {
 
 #[tokio::test]
 async fn a_lead_that_does_not_renew_is_left_for_another() {
-    let authority = Authority::new();
-    let mut lead = FakeLead::start(&authority.issue("lead/a")).await;
-    let leads = vec![lead.address];
-    let agent = Running::start(&authority, leads, None, FakeDriver::new()).await;
+    let (_authority, mut lead, agent) = Running::with_lead().await;
     // An agent that slept through its lease leaves before it asks for a renewal.
     loop {
         let mut mute = lead.stream().await;
@@ -496,10 +506,7 @@ async fn a_restarted_agent_without_leads_goes_on_with_what_it_kept() {
 
 #[tokio::test]
 async fn instances_of_a_node_that_died_are_run_on_the_other_one() {
-    let authority = Authority::new();
-    let mut lead = FakeLead::start(&authority.issue("lead/a")).await;
-    let leads = vec![lead.address];
-    let agent = Running::start(&authority, leads, None, FakeDriver::new()).await;
+    let (authority, mut lead, agent) = Running::with_lead().await;
     let (mut stream, first) = bring_up(&authority, &agent, &mut lead, Writers::Many, LEASE).await;
     let _second = ready_node(&authority, agent.door, "n2", 10).await;
     drop(first);
@@ -519,9 +526,7 @@ async fn instances_of_a_node_that_died_are_run_on_the_other_one() {
 
 #[tokio::test]
 async fn what_the_operator_does_not_accept_is_refused_with_the_reason_and_never_started() {
-    let authority = Authority::new();
-    let mut lead = FakeLead::start(&authority.issue("lead/a")).await;
-    let agent = Running::start(&authority, vec![lead.address], None, FakeDriver::new()).await;
+    let (_authority, mut lead, agent) = Running::with_lead().await;
     let mut stream = soon("a stream", lead.streams.recv()).await.unwrap();
     stream.welcome(7, LEASE).await;
     let foreign = InstanceId {

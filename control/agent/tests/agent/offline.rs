@@ -2,7 +2,7 @@
 
 use netmanager_api::{
     stream::ToNode,
-    table::{Backend, BackendState, Service},
+    table::{Backend, BackendState},
 };
 
 use super::*;
@@ -32,16 +32,7 @@ async fn a_host_that_reboots_without_leads_reaches_its_own_instance() {
     let (stream, mut node) = bring_up(&authority, &agent, &mut lead, Writers::Many, LEASE).await;
     // The leads have not heard that it is ready.
     let mut last = table(30, 1);
-    last.services.push(Service {
-        name: id(1).service,
-        number: 1,
-        ports: Vec::new(),
-        vips: Vec::new(),
-        backends: Vec::new(),
-        any_port: false,
-        members: Vec::new(),
-        callers: None,
-    });
+    last.services.push(empty_service(id(1).service, 1));
     let last = BTreeMap::from([("n1".to_owned(), last)]);
     stream.say(ToAgent::Tables(last)).await;
     assert_eq!(serves_at(&mut node, 2).await, revision(30));

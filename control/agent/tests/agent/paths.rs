@@ -8,11 +8,10 @@ use netmanager_api::{
     stream::{FromNode, Measured},
     table::Peer,
 };
-use weft_testkit::authority::Authority;
 
 use crate::{
     LEASE, Running,
-    fake::{AgentStream, FakeDriver, FakeLead, FakeNode, welcome},
+    fake::{AgentStream, FakeNode, welcome},
     ready_node, table,
 };
 
@@ -61,9 +60,7 @@ async fn lead_hears(stream: &mut AgentStream, want: &[NodeCandidates]) {
 
 #[tokio::test]
 async fn candidates_and_relays_travel_to_the_leads_and_within_the_cluster_without_leads() {
-    let authority = Authority::new();
-    let mut lead = FakeLead::start(&authority.issue("lead/a")).await;
-    let agent = Running::start(&authority, vec![lead.address], None, FakeDriver::new()).await;
+    let (authority, mut lead, agent) = Running::with_lead().await;
     let mut stream = lead.stream().await;
     let welcome = Welcome {
         relays: true,

@@ -18,8 +18,7 @@ use weft_testkit::{authority::Authority, log::Log};
 
 use crate::{
     Running,
-    fake::{FakeDriver, FakeLead, FakeNode, Renewals, soon},
-    node_messages::hello,
+    fake::{FakeDriver, FakeLead, Renewals, soon},
 };
 
 /// The certificate that the agent presents.
@@ -40,9 +39,7 @@ async fn an_agent_shows_a_renewed_certificate_and_its_streams_go_on() {
     let node: Credentials = authority.issue("node/edge/n1");
     let is_agent = |role: &Role| matches!(role, Role::Agent { .. });
     let tls = node.client(&[b"h2"], is_agent).unwrap();
-    let stream = FakeNode::dial(agent.door, &node, hello("n1"))
-        .await
-        .unwrap();
+    let stream = agent.dial(&node, "n1").await.unwrap();
     let before = shown_at(agent.door, tls.clone()).await;
     assert_eq!(shown_at(agent.door, tls.clone()).await, before);
 

@@ -4,38 +4,19 @@ use std::collections::BTreeMap;
 
 use control_api::stream::{FromAgent, ToAgent, Welcome};
 use control_model::goal::Writers;
-use netmanager_api::{
-    stream::{CallerTraffic, FromNode, Measured, NodeTraffic},
-    table::Service,
-};
-use weft_testkit::authority::Authority;
+use netmanager_api::stream::{CallerTraffic, FromNode, Measured, NodeTraffic};
 
-use crate::{
-    LEASE, Running, bring_up,
-    fake::{FakeDriver, FakeLead, welcome},
-    id, revision, table,
-};
+use crate::{LEASE, Running, bring_up, empty_service, fake::welcome, id, revision, table};
 
 const CALLEE: &str = "shop/other/details";
 
 #[tokio::test]
 async fn usage_goes_to_a_lead_that_takes_it_and_to_no_other() {
-    let authority = Authority::new();
-    let mut lead = FakeLead::start(&authority.issue("lead/a")).await;
-    let agent = Running::start(&authority, vec![lead.address], None, FakeDriver::new()).await;
+    let (authority, mut lead, agent) = Running::with_lead().await;
     let (mut stream, mut node) =
         bring_up(&authority, &agent, &mut lead, Writers::Many, LEASE).await;
     let mut linked = table(12, 1);
-    linked.services.push(Service {
-        name: CALLEE.to_owned(),
-        number: 5,
-        ports: Vec::new(),
-        vips: Vec::new(),
-        backends: Vec::new(),
-        any_port: false,
-        members: Vec::new(),
-        callers: None,
-    });
+    linked.services.push(empty_service(CALLEE.to_owned(), 5));
     let tables = BTreeMap::from([("n1".to_owned(), linked)]);
     stream.say(ToAgent::Tables(tables)).await;
     assert_eq!(node.table().await, Some(revision(12)));

@@ -147,6 +147,16 @@ impl TestAgent {
         }
     }
 
+    /// As [`Self::follow`], but panics at a refusal.
+    pub(crate) async fn open(
+        mesh: &TestMesh,
+        lead: &str,
+        cluster: &str,
+        session: Option<u64>,
+    ) -> (Self, Welcome) {
+        Self::follow(mesh, lead, cluster, session).await.unwrap()
+    }
+
     async fn follow_now(
         mesh: &TestMesh,
         lead: &str,
@@ -272,9 +282,7 @@ async fn an_agent_on_a_follower_gets_its_tables_and_assignments_also_from_the_ne
         let mut mesh = TestMesh::start(&["a", "b", "c"]).await;
         let leader = mesh.leader().await;
         let [follower, other] = mesh.others(&leader);
-        let (mut agent, welcome) = TestAgent::follow(&mesh, &follower, "edge", None)
-            .await
-            .unwrap();
+        let (mut agent, welcome) = TestAgent::open(&mesh, &follower, "edge", None).await;
         assert_eq!(welcome.lease_ms, 2_000);
         agent.stay_alive();
         agent.say(report(Vec::new())).await?;
@@ -308,8 +316,7 @@ async fn an_agent_says_only_what_changed_once_it_has_said_all() {
         let holds = async || status(&mesh, &leader).await.level >= Feature::Base.level();
         try_until("the feature level", LIMIT, holds).await?;
         let [follower, _] = mesh.others(&leader);
-        let follow = TestAgent::follow(&mesh, &follower, "edge", None).await;
-        let (mut agent, welcome) = follow.unwrap();
+        let (mut agent, welcome) = TestAgent::open(&mesh, &follower, "edge", None).await;
         assert!(welcome.takes_changes);
         agent.stay_alive();
         agent.say(report(Vec::new())).await?;
@@ -335,8 +342,7 @@ async fn an_agent_says_only_what_changed_once_it_has_said_all() {
 
         // A delta needs a full report before it.
         let session = Some(welcome.session);
-        let follow = TestAgent::follow(&mesh, &follower, "edge", session).await;
-        let (mut again, _) = follow.unwrap();
+        let (mut again, _) = TestAgent::open(&mesh, &follower, "edge", session).await;
         again.say(FromAgent::Changes(runs)).await?;
         assert_eq!(end_of(&mut again).await.code(), Code::InvalidArgument);
         mesh.end().await;
@@ -354,8 +360,7 @@ pub(crate) async fn is_ready(mesh: &TestMesh, lead: &str) -> bool {
 async fn an_operator_says_other_facts_and_the_session_goes_on() {
     undisturbed(async || {
         let mesh = TestMesh::start(&["a"]).await;
-        let follow = TestAgent::follow(&mesh, "a", "edge", None).await;
-        let (mut agent, welcome) = follow.unwrap();
+        let (mut agent, welcome) = TestAgent::open(&mesh, "a", "edge", None).await;
         assert!(welcome.takes_facts);
         agent.stay_alive();
         agent.say(report(Vec::new())).await?;
@@ -377,9 +382,7 @@ async fn an_operator_says_other_facts_and_the_session_goes_on() {
 
         // It is started again, with the first facts.
         let session = Some(welcome.session);
-        let (mut agent, again) = TestAgent::follow(&mesh, "a", "edge", session)
-            .await
-            .unwrap();
+        let (mut agent, again) = TestAgent::open(&mesh, "a", "edge", session).await;
         ensure(again.session == welcome.session, "it was lost meanwhile")?;
         agent
             .hear("its table", |it| carbon(it) == Some(Some(before)))
@@ -393,17 +396,14 @@ async fn an_operator_says_other_facts_and_the_session_goes_on() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_silent_cluster_is_lost_and_comes_back_with_a_new_session() {
     undisturbed(async || {
-        let mesh = TestMesh::start(&["a"]).await;
-        mesh.leader().await;
-        let (mut agent, first) = TestAgent::follow(&mesh, "a", "edge", None).await.unwrap();
+        let mesh = TestMesh::elected(&["a"]).await;
+        let (mut agent, first) = TestAgent::open(&mesh, "a", "edge", None).await;
         let session = Some(first.session);
         let state = async || {
-            let (_, list): (_, List<Cluster>) = mesh.get("a", "/v1/clusters").await;
-            list.items[0].state.clone()
+            let clusters: Vec<Cluster> = mesh.list("a", "/v1/clusters").await;
+            clusters[0].state.clone()
         };
-        let (_, again) = TestAgent::follow(&mesh, "a", "edge", session)
-            .await
-            .unwrap();
+        let (_, again) = TestAgent::open(&mesh, "a", "edge", session).await;
         let same = again.session == first.session;
         ensure(same && state().await == "ready", "lost too early")?;
         // A leader that slept blames nobody.
@@ -413,9 +413,7 @@ async fn a_silent_cluster_is_lost_and_comes_back_with_a_new_session() {
         // The stream may have ended by itself.
         let _ = agent.say(report(Vec::new())).await;
         assert_eq!(end_of(&mut agent).await.code(), Code::Aborted);
-        let (_, next) = TestAgent::follow(&mesh, "a", "edge", session)
-            .await
-            .unwrap();
+        let (_, next) = TestAgent::open(&mesh, "a", "edge", session).await;
         assert_ne!(next.session, first.session);
         ensure(state().await == "ready", "lost at once")?;
         mesh.end().await;
@@ -517,7 +515,7 @@ async fn a_lead_that_is_cut_off_closes_its_streams_and_another_takes_them() {
     let mut mesh = TestMesh::start(&["a", "b", "c"]).await;
     let leader = mesh.leader().await;
     let [deaf, other] = mesh.others(&leader);
-    let (mut agent, welcome) = TestAgent::follow(&mesh, &deaf, "edge", None).await.unwrap();
+    let (mut agent, welcome) = TestAgent::open(&mesh, &deaf, "edge", None).await;
     let session = Some(welcome.session);
 
     // A follower that nobody reaches cannot know what is new.
@@ -525,9 +523,7 @@ async fn a_lead_that_is_cut_off_closes_its_streams_and_another_takes_them() {
     let ended = end_of(&mut agent).await;
     assert_eq!(ended.code(), Code::Unavailable, "{ended:?}");
     assert!(ended.message().contains("lost contact"), "{ended:?}");
-    let (mut agent, _) = TestAgent::follow(&mesh, &leader, "edge", session)
-        .await
-        .unwrap();
+    let (mut agent, _) = TestAgent::open(&mesh, &leader, "edge", session).await;
 
     // A leader without a majority cannot, either.
     agent.stay_alive();
@@ -541,8 +537,7 @@ async fn a_lead_that_is_cut_off_closes_its_streams_and_another_takes_them() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_report_has_bounds() {
-    let mesh = TestMesh::start(&["a"]).await;
-    mesh.leader().await;
+    let mesh = TestMesh::elected(&["a"]).await;
     let nodes: Vec<String> = (0..=1_000).map(|node| format!("n{node}")).collect();
     let nodes: Vec<&str> = nodes.iter().map(String::as_str).collect();
     let id = |epoch| InstanceId {
@@ -569,7 +564,7 @@ async fn a_report_has_bounds() {
         ),
         (report(vec![long]), Code::OutOfRange, "too large"),
     ] {
-        let (mut agent, _) = TestAgent::follow(&mesh, "a", "edge", None).await.unwrap();
+        let (mut agent, _) = TestAgent::open(&mesh, "a", "edge", None).await;
         agent.say(report(Vec::new())).await.unwrap();
         agent.say(said).await.unwrap();
         let ended = end_of(&mut agent).await;
@@ -581,8 +576,7 @@ async fn a_report_has_bounds() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_agent_speaks_only_for_its_own_cluster() {
-    let mesh = TestMesh::start(&["a"]).await;
-    mesh.leader().await;
+    let mesh = TestMesh::elected(&["a"]).await;
     let refused = TestAgent::follow(&mesh, "a", "cloud", None).await;
     let status = refused.err().unwrap();
     assert_eq!(status.code(), Code::PermissionDenied, "{status:?}");
@@ -600,7 +594,7 @@ async fn an_agent_that_changes_leads_is_told_only_what_is_new() {
         // A rise of the feature level would be news to the agent.
         crate::once::leveled(&mesh, &leader, control_model::feature::LEVEL).await;
         let [one, other] = mesh.others(&leader);
-        let (mut agent, welcome) = TestAgent::follow(&mesh, &one, "edge", None).await.unwrap();
+        let (mut agent, welcome) = TestAgent::open(&mesh, &one, "edge", None).await;
         assert!(!welcome.goes_on && !welcome.orders_stand);
         agent.stay_alive();
         agent.say(report(Vec::new())).await?;

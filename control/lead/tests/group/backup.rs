@@ -76,12 +76,11 @@ async fn a_backup_brings_a_deleted_application_back_with_its_addresses() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_a_restore_left_alone_is_stopped_once_its_slot_is_bound_again() {
     undisturbed(async || {
-        let mesh = TestMesh::start(&["a"]).await;
-        mesh.leader().await;
+        let mesh = TestMesh::elected(&["a"]).await;
         let level = async || status(&mesh, "a").await.level >= LEVEL;
         wait_until("the feature level", LIMIT, level).await;
         let (_, backup) = mesh.ask("a", "GET", "/v1/backup", "").await;
-        let (mut agent, _) = TestAgent::follow(&mesh, "a", "edge", None).await.unwrap();
+        let (mut agent, _) = TestAgent::open(&mesh, "a", "edge", None).await;
         agent.stay_alive();
         agent.say(report(Vec::new())).await?;
         assert_eq!(apply(&mesh, "a", "one").await.0, StatusCode::OK);
@@ -117,8 +116,7 @@ async fn what_a_restore_left_alone_is_stopped_once_its_slot_is_bound_again() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_backup_of_a_later_feature_level_waits_until_every_lead_has_it() {
-    let mesh = TestMesh::start(&["a"]).await;
-    mesh.leader().await;
+    let mesh = TestMesh::elected(&["a"]).await;
     let level = async || status(&mesh, "a").await.level >= LEVEL;
     wait_until("the feature level", LIMIT, level).await;
     let (_, backup) = mesh.ask("a", "GET", "/v1/backup", "").await;

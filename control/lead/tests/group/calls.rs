@@ -25,8 +25,7 @@ pub(crate) async fn serving(
     lead: &str,
     cluster: &str,
 ) -> Result<TestAgent, String> {
-    let follow = TestAgent::follow(mesh, lead, cluster, None).await;
-    let (mut agent, _) = follow.unwrap();
+    let (mut agent, _) = TestAgent::open(mesh, lead, cluster, None).await;
     agent.stay_alive();
     agent.say(report(Vec::new())).await?;
     assert_eq!(apply(mesh, lead, "one").await.0, StatusCode::OK);
@@ -75,8 +74,7 @@ fn output(text: &'static str) -> Frame {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn any_lead_shows_the_output_of_an_instance_whose_agent_is_at_one_of_them() {
     undisturbed(async || {
-        let mesh = TestMesh::start(&["a", "b", "c"]).await;
-        mesh.leader().await;
+        let mesh = TestMesh::elected(&["a", "b", "c"]).await;
         let mut agent = serving(&mesh, "b", "edge").await?;
         for lead in ["a", "b", "c"] {
             let path = format!("{LOGS}?tail=2");
@@ -117,8 +115,7 @@ async fn any_lead_shows_the_output_of_an_instance_whose_agent_is_at_one_of_them(
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_command_runs_inside_for_who_may_deploy_and_it_is_noted() {
     undisturbed(async || {
-        let mesh = TestMesh::start(&["a", "b", "c"]).await;
-        mesh.leader().await;
+        let mesh = TestMesh::elected(&["a", "b", "c"]).await;
         let mut agent = serving(&mesh, "b", "edge").await?;
         let query = ExecQuery {
             command: vec!["cat".to_owned(), "/etc/hosts".to_owned()],
@@ -158,8 +155,7 @@ async fn a_command_runs_inside_for_who_may_deploy_and_it_is_noted() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn who_cannot_be_called_says_why_and_what_to_do() {
     undisturbed(async || {
-        let mesh = TestMesh::start(&["a"]).await;
-        mesh.leader().await;
+        let mesh = TestMesh::elected(&["a"]).await;
         assert_eq!(apply(&mesh, "a", "two").await.0, StatusCode::OK);
         let refusal = async |path: &str| mesh.ask("a", "GET", path, "").await;
         for (path, status, part) in [

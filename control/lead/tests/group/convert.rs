@@ -1,14 +1,11 @@
 //! `POST /v1/convert`.
 
 use control_api::http::{Converted, NoteSeverity, SourceFormat};
+use control_model::feature::LEVEL;
 use http::StatusCode;
 use serde_json::json;
 
-use crate::{
-    goal,
-    mesh::TestMesh,
-    placement::{apply, start},
-};
+use crate::{goal, mesh::TestMesh, placement::apply};
 
 const COMPOSE: &str = "name: blog
 services:
@@ -42,7 +39,7 @@ async fn convert(mesh: &TestMesh, files: &[(&str, &str)]) -> Converted {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_compose_project_is_converted_from_the_request_alone() {
-    let mesh = start(&["a"]).await;
+    let mesh = TestMesh::at_level(&["a"], LEVEL).await;
     let converted = convert(&mesh, &PROJECT).await;
     assert_eq!(converted.format, SourceFormat::Compose);
     assert_eq!(converted.applications, ["default/blog"], "{converted:?}");
@@ -76,7 +73,7 @@ async fn a_compose_project_is_converted_from_the_request_alone() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn goal_files_pass_through_and_mistakes_are_notes_at_their_lines() {
-    let mesh = start(&["a"]).await;
+    let mesh = TestMesh::at_level(&["a"], LEVEL).await;
     let (one, two) = (goal("one"), format!("---{}", goal("two")));
     assert_eq!(
         convert(&mesh, &[("a", &one)]).await.goal.as_ref(),

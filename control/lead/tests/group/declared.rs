@@ -13,7 +13,7 @@ use crate::{
 };
 
 async fn edge(mesh: &TestMesh) -> Result<TestAgent, String> {
-    let (mut agent, _) = TestAgent::follow(mesh, "a", "edge", None).await.unwrap();
+    let (mut agent, _) = TestAgent::open(mesh, "a", "edge", None).await;
     agent.stay_alive();
     agent.say(report(Vec::new())).await?;
     agent

@@ -211,7 +211,7 @@ async fn use_application(api: &Checker<'_>, agent: &mut TestAgent) -> Result<(),
     let to_fog = r#"{"slot":"shop/one/web#0","to":"fog"}"#;
     api.expect(404, "POST /v1/migrations", to_fog).await;
 
-    let (fog, _) = TestAgent::follow(api.mesh, "a", "fog", None).await.unwrap();
+    let (fog, _) = TestAgent::open(api.mesh, "a", "fog", None).await;
     fog.stay_alive();
     fog.say(changed(report(Vec::new()), |node| {
         node.public_key = "Zm9n".to_owned();
@@ -375,8 +375,7 @@ async fn administer(api: &Checker<'_>) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_route_answers_as_described() {
     undisturbed(async || {
-        let mut mesh = TestMesh::start(&["a", "b", "c"]).await;
-        mesh.leader().await;
+        let mut mesh = TestMesh::elected(&["a", "b", "c"]).await;
         leveled(&mesh, "a", LEVEL).await;
         let address = mesh.join_lead("d").await;
         let api = Checker::of(&mesh).await;
@@ -417,9 +416,7 @@ fn fill(path: &str, value: &str) -> String {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_route_refuses_as_described() {
-    let mesh = TestMesh::start(&["a"]).await;
-    mesh.leader().await;
-    leveled(&mesh, "a", LEVEL).await;
+    let mesh = TestMesh::at_level(&["a"], LEVEL).await;
     let api = Checker::of(&mesh).await;
     let bad_query = "?consistent=x&dry_run=x&abandon=x&abandon_data=x&tail=x&from=x";
     let bad_key = [("idempotency-key", "k".repeat(65))];

@@ -21,7 +21,7 @@ const LEASES: Duration = Duration::from_secs(4);
 async fn an_agent_stays_connected_while_its_reports_find_no_room() {
     undisturbed(async || {
         let mut mesh = security::start(&["a"]).await;
-        let (agent, welcome) = TestAgent::follow(&mesh, "a", "edge", None).await.unwrap();
+        let (agent, welcome) = TestAgent::open(&mesh, "a", "edge", None).await;
         drop(agent);
         mesh.stop("a").await;
         // Short of that, with enough to start.
@@ -29,9 +29,7 @@ async fn an_agent_stays_connected_while_its_reports_find_no_room() {
         mesh.reserve = Some(4 * space.f_bavail * space.f_frsize);
         mesh.start_lead("a").await;
         let session = Some(welcome.session);
-        let (mut agent, again) = TestAgent::follow(&mesh, "a", "edge", session)
-            .await
-            .unwrap();
+        let (mut agent, again) = TestAgent::open(&mesh, "a", "edge", session).await;
         ensure(again.session == welcome.session, "it was lost meanwhile")?;
         agent.stay_alive();
         let watch = Stopwatch::start();
@@ -56,8 +54,7 @@ async fn an_agent_stays_connected_while_its_reports_find_no_room() {
         assert!(nodes.items.is_empty(), "the report waits: {nodes:?}");
         // Revocations do not wait for disk space.
         let viewer = r#"{"holder":"weft://demo/user/viewer"}"#;
-        let (status, text) = mesh.ask("a", "POST", "/v1/revocations", viewer).await;
-        assert_eq!(status, StatusCode::OK, "{text}");
+        mesh.ask_ok("a", "POST", "/v1/revocations", viewer).await;
         mesh.end().await;
         Ok(())
     })

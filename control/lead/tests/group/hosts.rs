@@ -44,8 +44,7 @@ pub(crate) fn workers(nodes: &[&str], instances: Vec<InstanceReport>) -> FromAge
 }
 
 async fn start() -> TestMesh {
-    let mesh = TestMesh::start(&["a"]).await;
-    mesh.leader().await;
+    let mesh = TestMesh::elected(&["a"]).await;
     wait_until("the level", LIMIT, async || {
         status(&mesh, "a").await.level == LEVEL
     })

@@ -3,16 +3,17 @@
 use std::{fs, sync::Arc};
 
 use control_api::{
-    http::{AuditEntry, Changed, InvitationRequest, List, Status},
+    http::{AuditEntry, Changed, Cluster, InvitationRequest, List},
     join::{
         ALPN, Certificate, JoinDoorClient, JoinRequest, Joined, MembershipClient, NodeRequest,
-        RenewDoorClient, RenewRequest,
+        RenewDoorClient, RenewRequest, StatusRequest,
     },
 };
 use control_model::feature::LEVEL;
 use http::StatusCode;
 use netmanager_api::identity::{
-    Credentials, Role, client_by_fingerprints, files::Files, fingerprint, fingerprints_of_file,
+    CertificateInfo, Credentials, Role, SERVER_NAME, client_by_fingerprints, files::Files,
+    fingerprint, fingerprints_of_file,
 };
 use rcgen::{
     BasicConstraints, CertificateParams, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, SanType,
@@ -31,19 +32,12 @@ use crate::{
     agents::TestAgent,
     listeners::{knock, tls_of_chain},
     mesh::{LIMIT, TestMesh, request_by},
+    security::revoke,
 };
 
 /// Leads that know joins, of which `signing` sign.
 async fn start(leads: &[&str], signing: &[&str]) -> TestMesh {
-    let mesh = TestMesh::start(leads).await;
-    mesh.leader().await;
-    for lead in leads {
-        wait_until("the feature level", LIMIT, async || {
-            let (_, status): (_, Status) = mesh.get(lead, "/v1/status").await;
-            status.level >= LEVEL
-        })
-        .await;
-    }
+    let mesh = TestMesh::at_level(leads, LEVEL).await;
     for lead in signing {
         let out = mesh.path().join(format!("lead-{lead}"));
         authority::delegate(&mesh.path().join("ca"), lead, &out).unwrap();
@@ -172,11 +166,8 @@ async fn who_joined_is_that_cluster_s_agent_and_is_renewed_until_it_is_revoked()
     let files = keep(&mesh, &joined.chain, &key, "agent-dune");
     let identity = files.check().unwrap().identity;
     assert_eq!(identity.to_string(), "weft://demo/agent/dune");
-    let (mut agent, _) = TestAgent::follow(&mesh, "a", "dune", None).await.unwrap();
-    let ends = async || {
-        let (_, list): (_, List<control_api::http::Cluster>) = mesh.get("a", "/v1/clusters").await;
-        list.items[0].certificate_ends_ms
-    };
+    let (mut agent, _) = TestAgent::open(&mesh, "a", "dune", None).await;
+    let ends = async || mesh.list::<Cluster>("a", "/v1/clusters").await[0].certificate_ends_ms;
     let own = files.check().unwrap().expires_ms;
     wait_until("its end to be known", LIMIT, async || {
         ends().await == Some(own)
@@ -201,9 +192,7 @@ async fn who_joined_is_that_cluster_s_agent_and_is_renewed_until_it_is_revoked()
     let user = renew("user").await.unwrap_err();
     assert!(user.code() != Code::Ok && !user.message().contains("CERTIFICATE"));
 
-    let body = r#"{"holder":"weft://demo/agent/dune"}"#;
-    let (_, changed): (_, Changed) = mesh.post("a", "/v1/revocations", body).await;
-    assert!(changed.changed);
+    revoke(&mesh, "a", r#"{"holder":"weft://demo/agent/dune"}"#).await;
     wait_until("its stream to end", LIMIT, async || agent.has_ended().await).await;
     let refused = renew("agent-dune").await;
     assert!(refused.is_err(), "{refused:?}");
@@ -252,7 +241,7 @@ async fn a_host_s_node_renews_its_own_certificate_until_its_agent_is_revoked() {
     let (key, request) = new_key();
     let joined = join(&mesh, "a", ("dune", '1'), &request).await.unwrap();
     keep(&mesh, &joined.chain, &key, "agent-dune");
-    let _agent = TestAgent::follow(&mesh, "a", "dune", None).await.unwrap();
+    let _agent = TestAgent::open(&mesh, "a", "dune", None).await;
     for (node, is_renewable) in [("host", true), ("pod", false)] {
         let (key, request) = new_key();
         let request = NodeRequest {
@@ -285,9 +274,7 @@ async fn a_host_s_node_renews_its_own_certificate_until_its_agent_is_revoked() {
 
     let status = async || {
         let mut client = MembershipClient::new(mesh.channel("renewed", "a"));
-        client
-            .status(control_api::join::StatusRequest::default())
-            .await
+        client.status(StatusRequest::default()).await
     };
     assert!(status().await.unwrap().into_inner().not_ready.is_some());
     let body = r#"{"holder":"weft://demo/agent/dune"}"#;
@@ -318,8 +305,7 @@ async fn who_has_no_certificate_gets_no_further_than_joining() {
     assert_eq!(code, Code::InvalidArgument, "{why}");
     // A withdrawn one.
     let path = "/v1/clusters/dune/invitation";
-    let (status, _) = mesh.ask("a", "DELETE", path, "").await;
-    assert_eq!(status, StatusCode::OK);
+    mesh.ask_ok("a", "DELETE", path, "").await;
     let (code, _) = join(&mesh, "a", ("dune", '1'), &request).await.unwrap_err();
     assert_eq!(code, Code::PermissionDenied);
 
@@ -350,8 +336,7 @@ async fn who_has_no_certificate_gets_no_further_than_joining() {
         "{causes:?}"
     );
     // Authorised clients are still served.
-    let (status, _) = mesh.ask("a", "GET", "/v1/status", "").await;
-    assert_eq!(status, StatusCode::OK);
+    mesh.ask_ok("a", "GET", "/v1/status", "").await;
     mesh.end().await;
 }
 
@@ -360,7 +345,7 @@ async fn who_would_join_finds_few_places_and_the_other_doors_have_theirs() {
     let mesh = start(&["a"], &["a"]).await;
     let connect = async || {
         let tcp = TcpStream::connect(mesh.address("a")).await.unwrap();
-        let name = netmanager_api::identity::SERVER_NAME.try_into().unwrap();
+        let name = SERVER_NAME.try_into().unwrap();
         let connector = TlsConnector::from(tls(pins(&mesh)));
         connector.connect(name, tcp).await
     };
@@ -370,8 +355,7 @@ async fn who_would_join_finds_few_places_and_the_other_doors_have_theirs() {
         assert!(held.len() < 10_000, "the door has no end");
         held.push(connect().await);
     }
-    let (status, _) = mesh.ask("a", "GET", "/v1/status", "").await;
-    assert_eq!(status, StatusCode::OK);
+    mesh.ask_ok("a", "GET", "/v1/status", "").await;
     drop(held);
     wait_until("a place", LIMIT, async || {
         let channel = door(&mesh, "a");
@@ -390,7 +374,7 @@ async fn who_stole_what_a_lead_signs_with_makes_no_admin_and_no_lead() {
     let forge = |identity: &str| {
         let signer = KeyPair::from_pem(&read("issuer.key")).unwrap();
         let issuer = Issuer::from_ca_cert_pem(&read("issuer.crt"), signer).unwrap();
-        let name = netmanager_api::identity::SERVER_NAME.to_owned();
+        let name = SERVER_NAME.to_owned();
         let mut params = CertificateParams::new(vec![name]).unwrap();
         let uri = SanType::URI(identity.try_into().unwrap());
         params.subject_alt_names.push(uri);
@@ -422,14 +406,12 @@ async fn who_stole_what_a_lead_signs_with_makes_no_admin_and_no_lead() {
     let tls = tls_of_chain(&mesh, &chain, &key);
     let (status, _) = knock(at, tls.clone(), "GET /v1/status").await.unwrap();
     assert_eq!(status, 403);
-    let shown =
-        netmanager_api::identity::CertificateInfo::of_file(&stolen.join("issuer.crt")).unwrap();
+    let shown = CertificateInfo::of_file(&stolen.join("issuer.crt")).unwrap();
     let body = format!(
         r#"{{"holder":"{}","certificate":"{}"}}"#,
         shown.identity, shown.fingerprint
     );
-    let (status, text) = mesh.ask("a", "POST", "/v1/revocations", &body).await;
-    assert_eq!(status, StatusCode::OK, "{text}");
+    mesh.ask_ok("a", "POST", "/v1/revocations", &body).await;
     wait_until("what it signed to be revoked", LIMIT, async || {
         knock(at, tls.clone(), "GET /v1/status").await.is_err()
     })
@@ -494,7 +476,7 @@ async fn an_agent_that_joined_stays_while_the_authority_is_replaced() {
 async fn wait_for_renewal(mesh: &TestMesh, who: &str) -> (String, Certificate) {
     let mut renewed = None;
     // A cluster is known with its first stream.
-    let _agent = TestAgent::follow(mesh, "a", "dune", None).await.unwrap();
+    let _agent = TestAgent::open(mesh, "a", "dune", None).await;
     wait_until("a certificate of the new authority", LIMIT, async || {
         let (key, request) = new_key();
         let mut door = RenewDoorClient::new(mesh.channel(who, "a"));
@@ -524,17 +506,12 @@ async fn a_cluster_that_left_is_shut_out_and_may_join_again() {
         // The folder of its agent is another machine's.
         let _ = fs::remove_dir_all(mesh.path().join("agent-dune"));
         keep(&mesh, &joined.chain, &key, "agent-dune");
-        let (agent, _) = TestAgent::follow(&mesh, "a", "dune", None).await.unwrap();
-        agent
+        TestAgent::open(&mesh, "a", "dune", None).await.0
     };
-    let clusters = async || {
-        let (_, list): (_, List<control_api::http::Cluster>) = mesh.get("a", "/v1/clusters").await;
-        list.items
-    };
+    let clusters = async || mesh.list::<Cluster>("a", "/v1/clusters").await;
     let change = async |method: &str, rest: &str| {
         let path = format!("/v1/clusters/dune{rest}");
-        let (status, text) = mesh.ask("a", method, &path, "").await;
-        assert_eq!(status, StatusCode::OK, "{text}");
+        let text = mesh.ask_ok("a", method, &path, "").await;
         serde_json::from_str::<Changed>(&text).unwrap().changed
     };
     let mut agent = enter('1').await;
@@ -546,9 +523,7 @@ async fn a_cluster_that_left_is_shut_out_and_may_join_again() {
     assert_eq!(clusters().await[0].leaving_since_ms, None);
     assert!(change("POST", "/leave").await);
 
-    let body = r#"{"holder":"weft://demo/agent/dune"}"#;
-    let (_, changed): (_, Changed) = mesh.post("a", "/v1/revocations", body).await;
-    assert!(changed.changed);
+    revoke(&mesh, "a", r#"{"holder":"weft://demo/agent/dune"}"#).await;
     wait_until("its stream to end", LIMIT, async || agent.has_ended().await).await;
     assert!(TestAgent::follow(&mesh, "a", "dune", None).await.is_err());
     wait_until("it to be lost", LIMIT, async || {

@@ -27,8 +27,7 @@ fn unplaceable() -> String {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn thousands_of_pending_slots_are_answered_briefly_and_each_says_why_or_where_to_ask() {
     undisturbed(async || {
-        let mesh = TestMesh::start(&["a"]).await;
-        mesh.leader().await;
+        let mesh = TestMesh::elected(&["a"]).await;
         let _agent = serving(&mesh, "a", "edge").await?;
         for path in ["/v1/applications?dry_run=true", "/v1/applications"] {
             let (status, text) = mesh.ask("a", "POST", path, &unplaceable()).await;

@@ -17,8 +17,7 @@ async fn ask(mesh: &TestMesh, who: &str) -> (u16, String) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn who_asks_too_often_is_told_to_wait_and_nobody_else_is() {
-    let mut mesh = TestMesh::start(&["a"]).await;
-    mesh.leader().await;
+    let mut mesh = TestMesh::elected(&["a"]).await;
     mesh.stop("a").await;
     mesh.requests_per_second = NonZeroU32::MIN;
     mesh.start_lead("a").await;
@@ -51,8 +50,7 @@ async fn who_asks_too_often_is_told_to_wait_and_nobody_else_is() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn who_guesses_tokens_is_told_to_wait() {
-    let mesh = TestMesh::start(&["a"]).await;
-    mesh.leader().await;
+    let mesh = TestMesh::elected(&["a"]).await;
     let ca = mesh.path().join("ca/ca.crt");
     let is_lead = |role: &Role| matches!(role, Role::Lead { .. });
     let tls = client_without_certificate(&ca, &[b"h2"], is_lead).unwrap();
@@ -76,8 +74,7 @@ async fn who_guesses_tokens_is_told_to_wait() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_goal_file_may_be_sent_as_utf_16() {
-    let mesh = TestMesh::start(&["a"]).await;
-    mesh.leader().await;
+    let mesh = TestMesh::elected(&["a"]).await;
     let goal = "apiVersion: weft.dev/v1alpha1\nkind: MeshApplication\nmetadata: { name: wide }\n\
                 spec: { services: [{ name: web, command: [web] }] }\n";
     let utf16: String = goal.chars().flat_map(|ascii| [ascii, '\0']).collect();

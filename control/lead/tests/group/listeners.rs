@@ -9,6 +9,7 @@ use std::{
     time::{Duration, SystemTime},
 };
 
+use control_api::http::Problem;
 use http::StatusCode;
 use hyper::client::conn::http2;
 use hyper_util::rt::{TokioExecutor, TokioIo};
@@ -21,7 +22,7 @@ use tokio::{
     net::{TcpSocket, TcpStream},
     time::timeout,
 };
-use tokio_rustls::TlsConnector;
+use tokio_rustls::{TlsConnector, client::TlsStream};
 use weft_testkit::log::Log;
 
 use crate::{
@@ -114,6 +115,12 @@ fn to_any_lead(mesh: &TestMesh) -> ConfigBuilder<ClientConfig, WantsClientCert> 
         .with_root_certificates(roots)
 }
 
+async fn connect(at: SocketAddr, tls: Arc<ClientConfig>) -> io::Result<TlsStream<TcpStream>> {
+    let tcp = TcpStream::connect(at).await?;
+    let name = SERVER_NAME.try_into().unwrap();
+    TlsConnector::from(tls).connect(name, tcp).await
+}
+
 /// Sends one HTTP request; returns the status or the connection error.
 pub(crate) async fn knock(
     at: SocketAddr,
@@ -121,9 +128,7 @@ pub(crate) async fn knock(
     ask: &str,
 ) -> io::Result<(u16, String)> {
     let exchange = async {
-        let tcp = TcpStream::connect(at).await?;
-        let name = SERVER_NAME.try_into().unwrap();
-        let mut stream = TlsConnector::from(tls).connect(name, tcp).await?;
+        let mut stream = connect(at, tls).await?;
         let text = format!(
             "{ask} HTTP/1.1\r\nhost: weft\r\nconnection: close\r\ncontent-length: 0\r\n\r\n"
         );
@@ -142,8 +147,7 @@ pub(crate) async fn knock(
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn who_shows_no_good_certificate_does_not_get_past_tls() {
-    let mesh = TestMesh::start(&["a"]).await;
-    mesh.leader().await;
+    let mesh = TestMesh::elected(&["a"]).await;
     let user = ["weft://demo/user/mallory"];
     let cases = [
         (
@@ -187,25 +191,20 @@ async fn who_shows_no_good_certificate_does_not_get_past_tls() {
     assert!(answer.is_err(), "{answer:?}");
     Log::says(&["refused at the TLS handshake", "no certificates"]).await;
     // Authorised clients are still served.
-    let (status, _) = mesh.ask("a", "GET", "/v1/status", "").await;
-    assert_eq!(status, StatusCode::OK);
+    mesh.ask_ok("a", "GET", "/v1/status", "").await;
     mesh.end().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn who_gets_past_tls_and_says_nothing_is_let_go() {
-    let mesh = TestMesh::start(&["a"]).await;
-    mesh.leader().await;
+    let mesh = TestMesh::elected(&["a"]).await;
     let user = mesh.path().join("user");
     let doors = [
         (mesh.address("a"), Some(&*user)),
         (mesh.token_address("a"), None),
     ];
     for (at, dir) in doors {
-        let tcp = TcpStream::connect(at).await.unwrap();
-        let name = SERVER_NAME.try_into().unwrap();
-        let connector = TlsConnector::from(tls(&mesh, dir));
-        let mut silent = connector.connect(name, tcp).await.unwrap();
+        let mut silent = connect(at, tls(&mesh, dir)).await.unwrap();
         let read = timeout(LIMIT, silent.read(&mut [0; 1])).await;
         let read = read.expect("the lead ends the connection");
         assert!(matches!(read, Ok(0) | Err(_)), "{read:?}");
@@ -215,12 +214,9 @@ async fn who_gets_past_tls_and_says_nothing_is_let_go() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn who_answers_pings_and_shows_no_token_does_not_keep_a_place_at_the_door_for_tokens() {
-    let mesh = TestMesh::start(&["a"]).await;
-    mesh.leader().await;
-    let tcp = TcpStream::connect(mesh.token_address("a")).await.unwrap();
-    let name = SERVER_NAME.try_into().unwrap();
-    let connector = TlsConnector::from(tls(&mesh, None));
-    let stream = TokioIo::new(connector.connect(name, tcp).await.unwrap());
+    let mesh = TestMesh::elected(&["a"]).await;
+    let stream = connect(mesh.token_address("a"), tls(&mesh, None)).await;
+    let stream = TokioIo::new(stream.unwrap());
     let begun = http2::handshake::<_, _, String>(TokioExecutor::new(), stream);
     let (mut asks, connection) = begun.await.unwrap();
     let connection = tokio::spawn(connection);
@@ -239,8 +235,7 @@ async fn who_answers_pings_and_shows_no_token_does_not_keep_a_place_at_the_door_
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_is_no_message_or_too_large_ends_and_the_lead_goes_on() {
-    let mesh = TestMesh::start(&["a"]).await;
-    mesh.leader().await;
+    let mesh = TestMesh::elected(&["a"]).await;
     let doors = [
         (mesh.address("a"), Some("user")),
         (mesh.address("a"), Some("agent")),
@@ -250,10 +245,7 @@ async fn what_is_no_message_or_too_large_ends_and_the_lead_goes_on() {
     for (at, who) in doors {
         let dir = who.map(|who| mesh.path().join(who));
         for said in ["\0\u{7f}x", "PRI * HTTP/2.0\r\n\r\nSM\r\n\r\nxyz"] {
-            let tcp = TcpStream::connect(at).await.unwrap();
-            let name = SERVER_NAME.try_into().unwrap();
-            let connector = TlsConnector::from(tls(&mesh, dir.as_deref()));
-            let mut stream = connector.connect(name, tcp).await.unwrap();
+            let mut stream = connect(at, tls(&mesh, dir.as_deref())).await.unwrap();
             // It may be let go before it has said all.
             let _ = stream.write_all(said.repeat(1_000).as_bytes()).await;
             let mut answer = Vec::new();
@@ -262,9 +254,7 @@ async fn what_is_no_message_or_too_large_ends_and_the_lead_goes_on() {
         }
     }
     let goal = " ".repeat((2 << 20) + 1);
-    let (status, problem) = mesh
-        .post::<control_api::http::Problem>("a", "/v1/applications", &goal)
-        .await;
+    let (status, problem) = mesh.post::<Problem>("a", "/v1/applications", &goal).await;
     assert_eq!(status, StatusCode::PAYLOAD_TOO_LARGE);
     assert!(problem.hint.unwrap().contains("several files"));
     let large = " ".repeat((64 << 20) + 1);
@@ -279,15 +269,13 @@ async fn what_is_no_message_or_too_large_ends_and_the_lead_goes_on() {
         let refused = answer.map_or(StatusCode::PAYLOAD_TOO_LARGE, |(status, _)| status);
         assert_eq!(refused, StatusCode::PAYLOAD_TOO_LARGE, "{path}");
     }
-    let (status, _) = mesh.ask("a", "GET", "/v1/status", "").await;
-    assert_eq!(status, StatusCode::OK);
+    mesh.ask_ok("a", "GET", "/v1/status", "").await;
     mesh.end().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_address_that_shows_no_certificate_leaves_room_for_the_others() {
-    let mesh = TestMesh::start(&["a"]).await;
-    mesh.leader().await;
+    let mesh = TestMesh::elected(&["a"]).await;
     let at = mesh.address("a");
     let user = tls(&mesh, Some(&mesh.path().join("user")));
     knock(at, user.clone(), "GET /v1/status").await.unwrap();
@@ -313,8 +301,7 @@ async fn an_address_that_shows_no_certificate_leaves_room_for_the_others() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_area_of_the_door_opens_for_its_role_only() {
-    let mesh = TestMesh::start(&["a"]).await;
-    mesh.leader().await;
+    let mesh = TestMesh::elected(&["a"]).await;
     let holders = [
         ("user", "weft://demo/user/uma"),
         ("agent", "weft://demo/agent/edge"),
@@ -353,8 +340,7 @@ async fn every_area_of_the_door_opens_for_its_role_only() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_user_does_what_their_access_allows_and_nothing_else() {
-    let mesh = TestMesh::start(&["a"]).await;
-    mesh.leader().await;
+    let mesh = TestMesh::elected(&["a"]).await;
     let move_web = r#"{"slot":"shop/one/web#0","to":"edge"}"#;
     let of_bank = goal("two").replace("namespace: shop", "namespace: bank");
     let both = format!("{}\n---\n{of_bank}", goal("one"));

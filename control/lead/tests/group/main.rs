@@ -164,8 +164,7 @@ async fn a_lead_that_heard_nobody_comes_back_without_an_election() {
         mesh.hears(&deaf, true);
         wait_until("it to catch up", LIMIT, async || {
             let path = "/v1/applications?consistent=false";
-            let (_, list): (_, List<Application>) = mesh.get(&deaf, path).await;
-            list.items.len() == number
+            mesh.list::<Application>(&deaf, path).await.len() == number
         })
         .await;
         let now = (mesh.leader().await, term().await);
@@ -184,8 +183,7 @@ struct Case<'a> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_refusal_names_the_field_the_value_and_the_way_out() {
-    let mesh = TestMesh::start(&["a"]).await;
-    mesh.leader().await;
+    let mesh = TestMesh::elected(&["a"]).await;
     let bad_unit = goal("one").replace("100m", "100x");
     let case = |ask, body, status, parts| Case {
         ask,
@@ -244,8 +242,7 @@ async fn a_refusal_names_the_field_the_value_and_the_way_out() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_dry_run_changes_nothing() {
-    let mesh = TestMesh::start(&["a"]).await;
-    mesh.leader().await;
+    let mesh = TestMesh::elected(&["a"]).await;
     let path = "/v1/applications?dry_run=true";
     let (status, answer): (_, ApplyResponse) = mesh.post("a", path, &goal("one")).await;
     assert_eq!(status, StatusCode::OK);

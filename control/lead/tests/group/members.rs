@@ -21,8 +21,7 @@ use crate::{
 const CHANGES: usize = 10;
 
 pub(crate) async fn leads(mesh: &TestMesh, asked: &str) -> Vec<Lead> {
-    let (status, text) = mesh.ask(asked, "GET", "/v1/leads", "").await;
-    assert_eq!(status, StatusCode::OK, "{text}");
+    let text = mesh.ask_ok(asked, "GET", "/v1/leads", "").await;
     let list: List<Lead> = serde_json::from_str(&text).unwrap();
     list.items
 }
@@ -81,8 +80,7 @@ async fn remove_soon(mesh: &TestMesh, asked: &str, name: &str) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_group_grows_from_one_lead_to_five_and_shrinks_again_without_losing_a_change() {
-    let mut mesh = TestMesh::start(&["a"]).await;
-    mesh.leader().await;
+    let mut mesh = TestMesh::elected(&["a"]).await;
     let mut want = Vec::new();
     let mut number = 0;
     let mut change = async |mesh: &TestMesh, asked: &str| {
@@ -147,8 +145,7 @@ async fn a_lead_that_lost_its_disk_comes_back_as_another_member() {
     let there = leads(&mesh, &lost).await;
     let address = there.iter().find(|lead| lead.id == new).unwrap().address;
     let body = format!(r#"{{"name":"{lost}","address":"{address}","replaces":"{lost}"}}"#);
-    let (status, text) = mesh.ask(&other, "POST", "/v1/leads", &body).await;
-    assert_eq!(status, StatusCode::OK, "{text}");
+    mesh.ask_ok(&other, "POST", "/v1/leads", &body).await;
     let ids = |leads: &[Lead]| leads.iter().map(|lead| lead.id).collect::<Vec<_>>();
     assert_eq!(ids(&leads(&mesh, &lost).await), ids(&there));
 
@@ -242,8 +239,7 @@ async fn drain(names: &[&str]) -> Result<(), String> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_wish_about_the_leads_that_cannot_be_met_says_why() {
-    let mesh = TestMesh::start(&["a"]).await;
-    mesh.leader().await;
+    let mesh = TestMesh::elected(&["a"]).await;
     let address = leads(&mesh, "a").await.remove(0).address;
     let body = |name: &str, address: &str, rest: &str| {
         format!(r#"{{"name":"{name}","address":"{address}"{rest}}}"#)

@@ -9,7 +9,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use control_api::http::Status;
+use control_api::http::{List, Status};
 use http::{Method, Request, StatusCode};
 use netmanager_api::identity::{Access, Credentials, Role};
 use serde::de::DeserializeOwned;
@@ -30,7 +30,7 @@ use weft_testkit::{
     wait::{Stopwatch, wait_until},
 };
 
-use crate::relay::Relay;
+use crate::{once::leveled, relay::Relay};
 
 pub(crate) const LIMIT: Duration = Duration::from_secs(60);
 
@@ -69,6 +69,22 @@ impl TestMesh {
     /// Forms a group of leads with these names.
     pub(crate) async fn start(names: &[&str]) -> Self {
         Self::start_some(names, names).await
+    }
+
+    /// Starts the leads and waits for a leader.
+    pub(crate) async fn elected(names: &[&str]) -> Self {
+        let mesh = Self::start(names).await;
+        mesh.leader().await;
+        mesh
+    }
+
+    /// Also waits until every lead has reached a feature level.
+    pub(crate) async fn at_level(names: &[&str], level: u32) -> Self {
+        let mesh = Self::elected(names).await;
+        for lead in names {
+            leveled(&mesh, lead, level).await;
+        }
+        mesh
     }
 
     /// Forms a group of leads with these names, of which only `running` run at first.
@@ -480,6 +496,17 @@ impl TestMesh {
             "it did not wait for an election: {answer:?}"
         );
         answer
+    }
+
+    /// Sends a request that must succeed; returns the response body.
+    pub(crate) async fn ask_ok(&self, lead: &str, method: &str, path: &str, body: &str) -> String {
+        let (status, text) = self.ask(lead, method, path, body).await;
+        assert_eq!(status, StatusCode::OK, "{method} {path}: {text}");
+        text
+    }
+
+    pub(crate) async fn list<T: DeserializeOwned>(&self, lead: &str, path: &str) -> Vec<T> {
+        self.get::<List<T>>(lead, path).await.1.items
     }
 
     /// Gets and reads JSON.

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use control_api::http::{Application, ApplyResponse, ApplyResult, List, Problem, Status};
+use control_api::http::{Application, ApplyResponse, ApplyResult, Problem, Status};
 use http::StatusCode;
 use weft_testkit::wait::{Stopwatch, wait_until};
 
@@ -28,8 +28,7 @@ pub(crate) async fn leveled(mesh: &TestMesh, lead: &str, wanted: u32) {
 }
 
 async fn generation(mesh: &TestMesh, lead: &str) -> u64 {
-    let (_, list): (_, List<Application>) = mesh.get(lead, "/v1/applications").await;
-    list.items[0].generation
+    mesh.list::<Application>(lead, "/v1/applications").await[0].generation
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -117,8 +116,7 @@ async fn new_commands_wait_until_every_lead_says_that_it_knows_them() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_key_has_bounds() {
-    let mesh = TestMesh::start(&["a"]).await;
-    mesh.leader().await;
+    let mesh = TestMesh::elected(&["a"]).await;
     let long = "k".repeat(65);
     let (status, text) = mesh.ask_once("a", APPLY, &goal("one"), &long).await;
     assert_eq!(status, StatusCode::BAD_REQUEST, "{text}");

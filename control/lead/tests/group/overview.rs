@@ -1,6 +1,7 @@
 //! The views that the console polls: overview, pages of lists, an application's status, diagnosis.
 
 use control_api::stream::FromAgent;
+use control_model::feature::LEVEL;
 use http::StatusCode;
 use serde_json::{Value, json};
 use tokio::time::sleep;
@@ -12,7 +13,7 @@ use crate::{
     clusters::{join, say, until},
     goal,
     mesh::{LIMIT, TestMesh},
-    placement::{CALLER, USAGE_INTERVAL, apply, start},
+    placement::{CALLER, USAGE_INTERVAL, apply},
 };
 
 async fn get_as(mesh: &TestMesh, who: &str, route: &str) -> Value {
@@ -34,7 +35,7 @@ fn column(list: &Value, field: &str) -> String {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn totals_and_pages_follow_every_change() {
     undisturbed(async || {
-        let mesh = start(&["a"]).await;
+        let mesh = TestMesh::at_level(&["a"], LEVEL).await;
         let totals = async |who| {
             let overview = get_as(&mesh, who, "overview").await;
             ["applications", "services", "instances", "ready"]
@@ -99,7 +100,7 @@ async fn totals_and_pages_follow_every_change() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_application_is_shown_explained_and_planned_in_parts() {
     undisturbed(async || {
-        let mesh = start(&["a"]).await;
+        let mesh = TestMesh::at_level(&["a"], LEVEL).await;
         let _edge = serving(&mesh, "a", "edge").await?;
         apply(
             &mesh,
@@ -162,7 +163,7 @@ async fn an_application_is_shown_explained_and_planned_in_parts() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_follower_shows_refused_calls_traffic_between_clusters_and_cost_over_time() {
     undisturbed(async || {
-        let mesh = start(&["a", "b", "c"]).await;
+        let mesh = TestMesh::at_level(&["a", "b", "c"], LEVEL).await;
         let edge = serving(&mesh, "a", "edge").await?;
         let _fog = join(&mesh, "fog").await?;
         until(&mesh, "ready", |list| list.iter().all(|it| it.ready == 1)).await?;
@@ -203,7 +204,7 @@ async fn a_follower_shows_refused_calls_traffic_between_clusters_and_cost_over_t
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_lead_without_a_quorum_diagnoses_that_and_still_knows_its_callers() {
-    let mut mesh = start(&["a", "b", "c"]).await;
+    let mut mesh = TestMesh::at_level(&["a", "b", "c"], LEVEL).await;
     let healthy = get(&mesh, "diagnosis").await.to_string();
     assert!(healthy.contains("the mesh has no cluster"), "{healthy}");
     assert!(

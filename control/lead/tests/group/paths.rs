@@ -9,7 +9,6 @@ use control_model::{
     feature::LEVEL,
     report::{InstanceReport, PathCause, PathState, PeerPath},
 };
-use http::StatusCode;
 use weft_testkit::wait::{undisturbed, wait_until};
 
 use crate::{
@@ -17,7 +16,6 @@ use crate::{
     clusters::{join, say, until},
     goal,
     mesh::{LIMIT, TestMesh},
-    once::leveled,
 };
 
 const CALLER: &str = "    - { name: client, command: [/bin/true] }
@@ -71,13 +69,10 @@ async fn rollout(mesh: &TestMesh, words: &str) -> Rollout {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_rollout_waits_for_the_path_of_its_link_and_every_view_names_a_break() {
     undisturbed(async || {
-        let mesh = TestMesh::start(&["a"]).await;
-        mesh.leader().await;
-        leveled(&mesh, "a", LEVEL).await;
+        let mesh = TestMesh::at_level(&["a"], LEVEL).await;
         let mut edge = join(&mesh, "edge").await?;
         until(&mesh, "ready", |list| list.iter().all(|it| it.ready == 1)).await?;
-        let (status, text) = mesh.ask("a", "POST", "/v1/applications", &(goal("one") + CALLER)).await;
-        assert_eq!(status, StatusCode::OK, "{text}");
+        mesh.ask_ok("a", "POST", "/v1/applications", &(goal("one") + CALLER)).await;
         edge.hear("two runs", |it| it.to_run().len() == 2).await?;
 
         report(&edge, None).await?;

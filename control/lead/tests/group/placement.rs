@@ -24,7 +24,6 @@ use crate::{
     clusters::{join, say, until},
     goal,
     mesh::{LIMIT, TestMesh},
-    once::leveled,
 };
 
 pub(crate) const CALLER: &str = "    - { name: client, command: [/bin/true], ports: [{ name: http, port: 80 }], autoscale: { max: 2, callsPerInstance: 50 } }
@@ -34,15 +33,6 @@ pub(crate) const CALLER: &str = "    - { name: client, command: [/bin/true], por
 pub(crate) const USAGE_INTERVAL: Duration = Duration::from_millis(500);
 /// A loaded machine may need more than the default time.
 const PLAN: (&str, &str) = ("POST", "/v1/plan?limit_ms=8000");
-
-pub(crate) async fn start(leads: &[&str]) -> TestMesh {
-    let mesh = TestMesh::start(leads).await;
-    mesh.leader().await;
-    for lead in leads {
-        leveled(&mesh, lead, LEVEL).await;
-    }
-    mesh
-}
 
 pub(crate) async fn apply(mesh: &TestMesh, yaml: &str) -> ApplyResponse {
     let (status, answer) = mesh.post("a", "/v1/applications", yaml).await;
@@ -59,7 +49,7 @@ async fn plan(mesh: &TestMesh, who: &str, request: Value) -> Plan {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_plan_changes_nothing_and_the_apply_does_what_it_said() {
     undisturbed(async || {
-        let mesh = start(&["a"]).await;
+        let mesh = TestMesh::at_level(&["a"], LEVEL).await;
         let _edge = serving(&mesh, "a", "edge").await?;
         let goals = goal("one").replace("100m", "200m") + "---" + &goal("two");
         let planned = plan(&mesh, "deployer", json!({ "goals": goals })).await;
@@ -102,7 +92,7 @@ async fn a_plan_changes_nothing_and_the_apply_does_what_it_said() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_bad_plan_period_or_page_is_refused_by_field_and_value() {
-    let mesh = start(&["a"]).await;
+    let mesh = TestMesh::at_level(&["a"], LEVEL).await;
     for (method, path, body, field, value) in [
         (
             "POST",
@@ -173,7 +163,7 @@ async fn a_bad_plan_period_or_page_is_refused_by_field_and_value() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_deployer_sees_nothing_of_other_namespaces() {
     undisturbed(async || {
-        let mesh = start(&["a"]).await;
+        let mesh = TestMesh::at_level(&["a"], LEVEL).await;
         let _edge = join(&mesh, "edge").await?;
         until(&mesh, "ready", |list| list.iter().all(|it| it.ready == 1)).await?;
         let own = goal("one") + CALLER;
@@ -223,7 +213,7 @@ async fn a_deployer_sees_nothing_of_other_namespaces() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_follower_shows_the_leader_s_measurements_and_says_when_they_are_missing() {
     undisturbed(async || {
-        let mut mesh = start(&["a", "b", "c"]).await;
+        let mut mesh = TestMesh::at_level(&["a", "b", "c"], LEVEL).await;
         let mut edge = join(&mesh, "edge").await?;
         apply(&mesh, &(goal("one") + CALLER)).await;
         edge.hear("two runs", |it| it.to_run().len() == 2).await?;
@@ -287,7 +277,7 @@ async fn a_follower_shows_the_leader_s_measurements_and_says_when_they_are_missi
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_failover_is_among_the_moves() {
     undisturbed(async || {
-        let mesh = start(&["a"]).await;
+        let mesh = TestMesh::at_level(&["a"], LEVEL).await;
         let edge = serving(&mesh, "a", "edge").await?;
         let _fog = join(&mesh, "fog").await?;
         until(&mesh, "two clusters", |list| {

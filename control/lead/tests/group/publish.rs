@@ -41,16 +41,13 @@ fn with_port(agent: &TestAgent, error: &str) -> FromAgent {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_rollout_is_done_only_once_its_published_port_is_open() {
     undisturbed(async || {
-        let mesh = TestMesh::start(&["a"]).await;
-        mesh.leader().await;
-        leveled(&mesh, "a", LEVEL).await;
+        let mesh = TestMesh::at_level(&["a"], LEVEL).await;
         let mut agent = serving(&mesh, "a", "edge").await?;
         let published = |name| goal(name).replace("8080 }", "8080, publish: 443 }");
         let apply = async |text: String| mesh.ask("a", "POST", "/v1/applications", &text).await;
         let (status, text) = apply(published("one")).await;
         assert_eq!(status, StatusCode::FORBIDDEN, "{text}");
-        let (status, text) = mesh.ask("a", "POST", "/v1/publishers/shop", "").await;
-        assert_eq!(status, StatusCode::OK, "{text}");
+        mesh.ask_ok("a", "POST", "/v1/publishers/shop", "").await;
 
         let (status, text) = apply([published("one"), published("two")].join("---")).await;
         assert_eq!(status, StatusCode::CONFLICT, "{text}");
@@ -86,8 +83,7 @@ async fn a_rollout_is_done_only_once_its_published_port_is_open() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn any_lead_forwards_to_the_target_port_and_the_audit_log_has_it_once() {
     undisturbed(async || {
-        let mesh = TestMesh::start(&["a", "b", "c"]).await;
-        mesh.leader().await;
+        let mesh = TestMesh::elected(&["a", "b", "c"]).await;
         leveled(&mesh, "a", LEVEL).await;
         let mut agent = serving(&mesh, "b", "edge").await?;
         let page = Frame::Output("page".into());
@@ -119,9 +115,7 @@ async fn any_lead_forwards_to_the_target_port_and_the_audit_log_has_it_once() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_old_agent_is_not_asked_to_forward() {
     undisturbed(async || {
-        let mesh = TestMesh::start(&["a"]).await;
-        mesh.leader().await;
-        leveled(&mesh, "a", LEVEL).await;
+        let mesh = TestMesh::at_level(&["a"], LEVEL).await;
         let _agent = serving(&mesh, "a", "fog").await?;
         let (status, text) = mesh.ask("a", "POST", FORWARD, "").await;
         assert_eq!(status, StatusCode::NOT_IMPLEMENTED, "{text}");

@@ -220,7 +220,7 @@ async fn a_lead_caps_the_rate_and_the_connections_of_its_relay_or_has_none() {
     assert_eq!(one.next().await, None);
     mesh.relay = None;
     mesh.start_lead("a").await;
-    let (_, welcome) = TestAgent::follow(&mesh, "a", "edge", None).await.unwrap();
+    let (_, welcome) = TestAgent::open(&mesh, "a", "edge", None).await;
     assert!(!welcome.relays);
     assert!(Node::dial(&mesh, "node/edge/n1", at).await.is_err());
     mesh.end().await;
@@ -276,7 +276,7 @@ async fn a_restarted_lead_does_not_withdraw_the_relays_that_it_has_yet_to_hear_o
         let relays = Some(vec!["relay.example:443".to_owned()]);
         mesh.stop("a").await;
         mesh.start_lead("a").await;
-        let (mut edge, _) = TestAgent::follow(&mesh, "a", "edge", None).await.unwrap();
+        let (mut edge, _) = TestAgent::open(&mesh, "a", "edge", None).await;
         edge.stay_alive();
         // The list from before the restart.
         edge.conditions.relays.clone_from(&relays);
@@ -301,9 +301,7 @@ async fn candidates_and_relays_are_pushed_to_agents_and_outlast_the_leader() {
         let mut mesh = TestMesh::start(&["a", "b", "c"]).await;
         let leader = mesh.leader().await;
         let [first, second] = mesh.others(&leader);
-        let (mut fog, welcome) = TestAgent::follow(&mesh, &second, "fog", None)
-            .await
-            .unwrap();
+        let (mut fog, welcome) = TestAgent::open(&mesh, &second, "fog", None).await;
         assert!(welcome.relays);
         fog.stay_alive();
         wait_until("a follower's relay to know the group", LIMIT, async || {
@@ -324,9 +322,7 @@ async fn candidates_and_relays_are_pushed_to_agents_and_outlast_the_leader() {
             .await?;
         drop(relay);
 
-        let (mut edge, _) = TestAgent::follow(&mesh, &first, "edge", None)
-            .await
-            .unwrap();
+        let (mut edge, _) = TestAgent::open(&mesh, &first, "edge", None).await;
         edge.stay_alive();
         edge.say(report(Vec::new())).await?;
         edge.hear("a table", |it| it.tables.contains_key("n1"))

@@ -8,7 +8,6 @@ use control_model::{
     feature::LEVEL,
     report::{InstanceReport, Phase},
 };
-use http::StatusCode;
 use weft_testkit::wait::{undisturbed, wait_until};
 
 use crate::{
@@ -16,12 +15,10 @@ use crate::{
     clusters::{join, say, until},
     goal,
     mesh::{LIMIT, TestMesh},
-    once::leveled,
 };
 
 async fn apply(mesh: &TestMesh, goal: &str) {
-    let (status, text) = mesh.ask("a", "POST", "/v1/applications", goal).await;
-    assert_eq!(status, StatusCode::OK, "{text}");
+    mesh.ask_ok("a", "POST", "/v1/applications", goal).await;
 }
 
 async fn rollout(mesh: &TestMesh) -> Rollout {
@@ -30,9 +27,7 @@ async fn rollout(mesh: &TestMesh) -> Rollout {
 
 /// One lead, and the agent of `edge` with a ready instance of `goal`.
 async fn serving(goal: &str) -> Result<(TestMesh, TestAgent), String> {
-    let mesh = TestMesh::start(&["a"]).await;
-    mesh.leader().await;
-    leveled(&mesh, "a", LEVEL).await;
+    let mesh = TestMesh::at_level(&["a"], LEVEL).await;
     let mut edge = join(&mesh, "edge").await?;
     until(&mesh, "ready", |list| list.iter().all(|it| it.ready == 1)).await?;
     apply(&mesh, goal).await;

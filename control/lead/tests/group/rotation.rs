@@ -52,8 +52,7 @@ async fn distribute(mesh: &TestMesh, asked_as: &Mutex<String>) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_authority_is_replaced_without_a_failed_change_and_the_old_one_counts_no_more() {
-    let mesh = TestMesh::start(&LEADS).await;
-    mesh.leader().await;
+    let mesh = TestMesh::elected(&LEADS).await;
     // One that does not answer at once says none.
     wait_until("every lead's authority", LIMIT, async || {
         let leads = leads(&mesh, "a").await;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use control_api::http::{AuditEntry, Changed, List, Revocation, Status, Token};
+use control_api::http::{AuditEntry, Changed, List, Revocation, Token};
 use http::StatusCode;
 use netmanager_api::identity::{
     Access, CertificateInfo, Credentials, Revoked, Role, client_without_certificate, fingerprint,
@@ -22,16 +22,7 @@ use crate::{
 
 /// A mesh whose leads know tokens and revocations.
 pub(crate) async fn start(leads: &[&str]) -> TestMesh {
-    let mesh = TestMesh::start(leads).await;
-    mesh.leader().await;
-    for lead in leads {
-        wait_until("the feature level", LIMIT, async || {
-            let (_, status): (_, Status) = mesh.get(lead, "/v1/status").await;
-            status.level >= 2
-        })
-        .await;
-    }
-    mesh
+    TestMesh::at_level(leads, 2).await
 }
 
 pub(crate) async fn revoke(mesh: &TestMesh, lead: &str, body: &str) {
@@ -146,8 +137,8 @@ async fn a_revoked_lead_is_refused_by_the_others() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_revoked_agent_s_stream_ends_and_agents_learn_of_their_nodes() {
     let mesh = start(&["a"]).await;
-    let (mut edge, _) = TestAgent::follow(&mesh, "a", "edge", None).await.unwrap();
-    let (mut fog, _) = TestAgent::follow(&mesh, "a", "fog", None).await.unwrap();
+    let (mut edge, _) = TestAgent::open(&mesh, "a", "edge", None).await;
+    let (mut fog, _) = TestAgent::open(&mesh, "a", "fog", None).await;
     revoke(&mesh, "a", r#"{"holder":"weft://demo/node/edge/n1"}"#).await;
     edge.hear("what is revoked", |agent| {
         let holders = &agent.assignments.revoked.holders;
@@ -180,8 +171,7 @@ async fn a_token_opens_the_api_s_own_door_as_far_as_its_access_goes() {
     let secret = "5".repeat(64);
     let hash = fingerprint(secret.as_bytes());
     let body = format!(r#"{{"name":"ci","hash":"{hash}","access":"deployer/shop","days":1}}"#);
-    let (status, text) = mesh.ask("a", "POST", "/v1/tokens", &body).await;
-    assert_eq!(status, StatusCode::OK, "{text}");
+    mesh.ask_ok("a", "POST", "/v1/tokens", &body).await;
     let tls = || {
         let ca = mesh.path().join("ca/ca.crt");
         let is_lead = |role: &Role| matches!(role, Role::Lead { .. });
@@ -241,8 +231,7 @@ async fn a_token_opens_the_api_s_own_door_as_far_as_its_access_goes() {
     assert!(log.items[0].revision[1] > log.items[1].revision[1]);
     let (_, log): (_, List<AuditEntry>) = mesh.get("a", "/v1/audit?limit=1").await;
     assert_eq!(log.items.len(), 1);
-    let (status, _) = mesh.ask("a", "DELETE", "/v1/tokens/ci", "").await;
-    assert_eq!(status, StatusCode::OK);
+    mesh.ask_ok("a", "DELETE", "/v1/tokens/ci", "").await;
     let (status, text) = by_token(&good, ("GET", "/v1/applications"), "").await;
     assert_eq!(status, StatusCode::UNAUTHORIZED, "{text}");
     mesh.end().await;
@@ -250,8 +239,7 @@ async fn a_token_opens_the_api_s_own_door_as_far_as_its_access_goes() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_connection_ends_with_the_certificate_of_the_lead_that_was_dialled() {
-    let mesh = TestMesh::start(&["a"]).await;
-    mesh.leader().await;
+    let mesh = TestMesh::elected(&["a"]).await;
     let credentials = Credentials::load(&mesh.path().join("viewer")).unwrap();
     let channel = dial(&credentials, mesh.address("a"), |_| true).unwrap();
     let asks = async || {

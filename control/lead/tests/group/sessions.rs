@@ -19,7 +19,7 @@ use crate::{
 };
 
 async fn connect(mesh: &TestMesh, cluster: &str) -> Result<TestAgent, String> {
-    let (agent, welcome) = TestAgent::follow(mesh, "a", cluster, None).await.unwrap();
+    let (agent, welcome) = TestAgent::open(mesh, "a", cluster, None).await;
     assert!(welcome.takes_volumes);
     agent.stay_alive();
     agent.say(say(cluster, Vec::new())).await?;
@@ -69,8 +69,7 @@ async fn a_listed_volume_is_logged_once_the_feature_level_allows_it() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_job_is_refused_in_the_name_of_an_agent_that_would_run_it_for_ever() {
     undisturbed(async || {
-        let mesh = TestMesh::start(&["a"]).await;
-        mesh.leader().await;
+        let mesh = TestMesh::elected(&["a"]).await;
         let mut old = connect(&mesh, "fog").await?;
         apply_with(&mesh, "restart: never").await;
         wait_until("the reason", LIMIT, async || {

@@ -110,10 +110,8 @@ async fn a_watch_goes_on_at_another_lead_and_tells_every_change_once() {
     // Nobody watched there before.
     let mut lines = watch(&mesh, &y, "applications", reader.at).await;
     reader.read(&mut lines, 3).await;
-    let (status, text) = mesh
-        .ask(&x, "DELETE", "/v1/applications/shop/one", "")
+    mesh.ask_ok(&x, "DELETE", "/v1/applications/shop/one", "")
         .await;
-    assert_eq!(status, StatusCode::OK, "{text}");
     reader.read(&mut lines, 4).await;
     // The lead that comes back has to hear of it first.
     mesh.start_lead(&leader).await;
@@ -139,8 +137,7 @@ async fn a_watch_goes_on_at_another_lead_and_tells_every_change_once() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_watch_that_cannot_begin_says_why_and_how_it_can() {
-    let mesh = TestMesh::start(&["a"]).await;
-    mesh.leader().await;
+    let mesh = TestMesh::elected(&["a"]).await;
     // Until then nothing is said but that it is out of touch.
     drop(watch(&mesh, "a", "nodes", None).await);
     for (path, status, parts) in [
@@ -174,8 +171,7 @@ async fn a_watch_that_cannot_begin_says_why_and_how_it_can() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn who_reads_nothing_is_cut_off_and_told_where_to_go_on() {
-    let mesh = TestMesh::start(&["a"]).await;
-    mesh.leader().await;
+    let mesh = TestMesh::elected(&["a"]).await;
     let mut lines = watch(&mesh, "a", "services", None).await;
     let Some(WatchEvent::<Service>::Bookmark { .. }) = next(&mut lines).await else {
         panic!("there is no service yet");
@@ -187,8 +183,8 @@ async fn who_reads_nothing_is_cut_off_and_told_where_to_go_on() {
         goal.replace("port: 80,", &format!("port: {port},"))
     };
     let change = async |port: usize| {
-        let (status, text) = mesh.ask("a", "POST", "/v1/applications", &goal(port)).await;
-        assert_eq!(status, StatusCode::OK, "{text}");
+        mesh.ask_ok("a", "POST", "/v1/applications", &goal(port))
+            .await;
     };
     change(1).await;
     let (_, list) = mesh.ask("a", "GET", "/v1/services", "").await;
@@ -220,8 +216,7 @@ async fn who_reads_nothing_is_cut_off_and_told_where_to_go_on() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn who_watches_when_the_mesh_is_restored_begins_anew() {
-    let mesh = TestMesh::start(&["a"]).await;
-    mesh.leader().await;
+    let mesh = TestMesh::elected(&["a"]).await;
     create(&mesh, "a", "one").await;
     let (_, backup) = mesh.ask("a", "GET", "/v1/backup", "").await;
     create(&mesh, "a", "two").await;
@@ -281,13 +276,11 @@ async fn a_lead_that_lost_its_group_ends_its_watches() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_watch_ends_with_the_token_that_began_it() {
-    let mesh = TestMesh::start(&["a"]).await;
-    mesh.leader().await;
+    let mesh = TestMesh::elected(&["a"]).await;
     let secret = "5".repeat(64);
     let hash = fingerprint(secret.as_bytes());
     let body = format!(r#"{{"name":"ci","hash":"{hash}","access":"viewer","days":1}}"#);
-    let (status, text) = mesh.ask("a", "POST", "/v1/tokens", &body).await;
-    assert_eq!(status, StatusCode::OK, "{text}");
+    mesh.ask_ok("a", "POST", "/v1/tokens", &body).await;
     let ca = mesh.path().join("ca/ca.crt");
     let is_lead = |role: &Role| matches!(role, Role::Lead { .. });
     let tls = client_without_certificate(&ca, &[b"h2"], is_lead).unwrap();
@@ -301,8 +294,7 @@ async fn a_watch_ends_with_the_token_that_began_it() {
     })
     .await;
     let (_, mut lines) = lines.unwrap();
-    let (status, text) = mesh.ask("a", "DELETE", "/v1/tokens/ci", "").await;
-    assert_eq!(status, StatusCode::OK, "{text}");
+    mesh.ask_ok("a", "DELETE", "/v1/tokens/ci", "").await;
     // Later changes must not reach this watcher.
     assert_eq!(apply(&mesh, "a", "one").await.0, StatusCode::OK);
     let mut error = String::new();

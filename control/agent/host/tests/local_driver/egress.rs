@@ -59,8 +59,7 @@ fn inside(site: &Site, id: &InstanceId, script: &str) -> String {
 fn serve(driver: &LocalDriver, id: &InstanceId, egress: Egress) -> Status {
     let mut run = shell(SERVER);
     run.runtime.egress = egress;
-    driver.run(id, "edge-1", &run);
-    wait_for_state(driver, id, State::Serving)
+    bring_up(driver, id, &run)
 }
 
 #[test]
@@ -121,8 +120,7 @@ fn names_resolve_by_the_hosts_loopback_resolver_whichever_file_names_it() {
     );
     let driver = site.open();
     wait_for("the node's own server", || resolves_to("192.0.2.3 "));
-    driver.stop(&id(1), GRACE);
-    wait_for_state(&driver, &id(1), State::Gone);
+    stop_and_wait(&driver, &id(1));
     assert_eq!(
         ok(
             "ip",
@@ -183,7 +181,6 @@ fn egress_is_closed_by_the_goal_by_the_settings_and_with_a_reason_without_nft() 
     wait_for("the first is closed", || !has_egress(1));
     assert!(!has_egress(3));
     for epoch in 1..=3 {
-        driver.stop(&id(epoch), GRACE);
-        wait_for_state(&driver, &id(epoch), State::Gone);
+        stop_and_wait(&driver, &id(epoch));
     }
 }

@@ -32,8 +32,7 @@ fn a_command_runs_as_the_instances_user_whose_secrets_are_files_in_memory_and_va
             path: Some(file.to_owned()),
         }];
         run.secrets = BTreeMap::from([(name.clone(), Value::new(b"swordfish"))]);
-        driver.run(&id(epoch), "edge-1", &run);
-        wait_for_state(&driver, &id(epoch), State::Serving);
+        bring_up(&driver, &id(epoch), &run);
         for (terminal, size) in [(None, None), (Some((24, 80)), Some("24 80"))] {
             let query = ExecQuery {
                 command: ["sh", "-c", &script].map(str::to_owned).to_vec(),
@@ -57,8 +56,7 @@ fn a_command_runs_as_the_instances_user_whose_secrets_are_files_in_memory_and_va
             let want: Vec<_> = want.into_iter().chain(size).collect();
             assert_eq!(text.lines().collect::<Vec<_>>(), want, "{terminal:?}");
         }
-        driver.stop(&id(epoch), GRACE);
-        wait_for_state(&driver, &id(epoch), State::Gone);
+        stop_and_wait(&driver, &id(epoch));
     }
 }
 
@@ -85,8 +83,7 @@ fn probes_and_commands_start_with_the_cgroups_groups_and_oom_score_of_their_inst
         let command = words(&format!("{show} >/tmp/probe; test -e /tmp/main"));
         run.runtime.readiness = probe(ProbeCheck::Exec { command }, 30);
         run.runtime.readiness.as_mut().unwrap().period_s = 1000;
-        driver.run(&id(epoch), "edge-1", &run);
-        wait_for_state(&driver, &id(epoch), State::Serving);
+        bring_up(&driver, &id(epoch), &run);
         let exec = |script: &str| {
             let query = ExecQuery {
                 command: words(script),
@@ -98,7 +95,6 @@ fn probes_and_commands_start_with_the_cgroups_groups_and_oom_score_of_their_inst
         assert_eq!(main.1, Ok(0));
         assert_eq!(exec("cat /tmp/probe"), main, "the probe");
         assert_eq!(exec(show), main, "the command");
-        driver.stop(&id(epoch), GRACE);
-        wait_for_state(&driver, &id(epoch), State::Gone);
+        stop_and_wait(&driver, &id(epoch));
     }
 }

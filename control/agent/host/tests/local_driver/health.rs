@@ -69,8 +69,7 @@ fn wait_until_up(site: &Site) {
 fn a_port_that_is_not_listened_on_any_more_takes_the_instance_out_and_no_connection_is_opened() {
     let site = Site::new();
     let driver = site.open();
-    driver.run(&id(1), "edge-1", &shell(MOODY));
-    let serving = wait_for_state(&driver, &id(1), State::Serving);
+    let serving = bring_up(&driver, &id(1), &shell(MOODY));
     assert!(serving.families.v4 && !serving.families.v6, "{serving:?}");
     let pid = site.pid(&id(1)).to_string();
     ok("kill", &["-USR1", &pid]);
@@ -81,8 +80,7 @@ fn a_port_that_is_not_listened_on_any_more_takes_the_instance_out_and_no_connect
     let netns = format!("--net={}", site.pod(&id(1)).join("netns").display());
     let sockets = ok("nsenter", &[&netns, "cat", "/proc/net/tcp"]);
     assert_eq!(sockets.lines().count(), 2, "the listener alone: {sockets}");
-    driver.stop(&id(1), GRACE);
-    wait_for_state(&driver, &id(1), State::Gone);
+    stop_and_wait(&driver, &id(1));
 }
 
 #[test]
@@ -106,10 +104,8 @@ fn sockets_that_open_during_the_readiness_probe_count_at_once() {
     });
     let site = Site::new();
     let driver = site.open();
-    driver.run(&id(1), "edge-1", &run);
-    let serving = wait_for_state(&driver, &id(1), State::Serving);
-    driver.stop(&id(1), GRACE);
-    wait_for_state(&driver, &id(1), State::Gone);
+    let serving = bring_up(&driver, &id(1), &run);
+    stop_and_wait(&driver, &id(1));
     assert!(serving.families.v4 && !serving.families.v6, "{serving:?}");
 }
 
@@ -128,8 +124,7 @@ fn a_command_inside_the_instance_decides_whether_it_is_ready() {
         working_dir: Some("/usr".to_owned()),
         ..Runtime::default()
     };
-    driver.run(&id(1), "edge-1", &without_ports(MOODY, runtime));
-    wait_for_state(&driver, &id(1), State::Serving);
+    bring_up(&driver, &id(1), &without_ports(MOODY, runtime));
     let pid = site.pid(&id(1)).to_string();
     ok("kill", &["-USR1", &pid]);
     let silent = wait_for_state(&driver, &id(1), State::Silent);
@@ -140,8 +135,7 @@ fn a_command_inside_the_instance_decides_whether_it_is_ready() {
     );
     ok("kill", &["-USR1", &pid]);
     wait_for_state(&driver, &id(1), State::Serving);
-    driver.stop(&id(1), GRACE);
-    wait_for_state(&driver, &id(1), State::Gone);
+    stop_and_wait(&driver, &id(1));
 }
 
 #[test]
@@ -166,15 +160,13 @@ fn a_process_that_hangs_is_started_again_and_the_reason_is_shown() {
         grace_s: Some(1),
         ..Runtime::default()
     };
-    driver.run(&id(1), "edge-1", &without_ports(HTTP, runtime));
-    wait_for_state(&driver, &id(1), State::Serving);
+    bring_up(&driver, &id(1), &without_ports(HTTP, runtime));
     ok("kill", &["-STOP", &site.pid(&id(1)).to_string()]);
     let restarting = wait_for_state(&driver, &id(1), State::Restarting);
     let why = "its liveness probe fails: GET / on port 8080 was not answered";
     assert!(restarting.reason.starts_with(why), "{restarting:?}");
     assert!(wait_for_state(&driver, &id(1), State::Serving).life > 1);
-    driver.stop(&id(1), GRACE);
-    wait_for_state(&driver, &id(1), State::Gone);
+    stop_and_wait(&driver, &id(1));
 }
 
 #[test]
@@ -190,8 +182,7 @@ fn a_server_behind_a_shell_has_the_grace_to_end() {
     );
     wait_until_up(&site);
     let mut log = Log::of(&site, &id(1));
-    driver.stop(&id(1), GRACE);
-    wait_for_state(&driver, &id(1), State::Gone);
+    stop_and_wait(&driver, &id(1));
     assert_eq!(log.rest(), "up\ntold\nclean\n");
 }
 
@@ -208,8 +199,7 @@ fn a_stop_begins_with_the_signal_of_the_goal_file() {
     driver.run(&id(1), "edge-1", &without_ports(script, runtime));
     wait_until_up(&site);
     let mut log = Log::of(&site, &id(1));
-    driver.stop(&id(1), GRACE);
-    wait_for_state(&driver, &id(1), State::Gone);
+    stop_and_wait(&driver, &id(1));
     assert_eq!(log.rest(), "up\nint\n");
 }
 
@@ -231,8 +221,7 @@ fn what_a_process_left_ends_politely_before_the_next_one_starts() {
     let log = without_shell(&site.log(&id(1)));
     let first = "up\nfirst ends\ntold\nclean\n";
     assert!(log.starts_with(first), "{log}");
-    driver.stop(&id(1), GRACE);
-    wait_for_state(&driver, &id(1), State::Gone);
+    stop_and_wait(&driver, &id(1));
 }
 
 #[test]
@@ -258,8 +247,7 @@ fn an_instance_that_is_ending_goes_on_so_with_the_next_agent() {
 
     let second = site.open();
     assert_eq!(status(&second, &id(1)).state, State::Stopping);
-    second.stop(&id(1), GRACE);
-    wait_for_state(&second, &id(1), State::Gone);
+    stop_and_wait(&second, &id(1));
     assert_eq!(log.rest(), "up\ntold\nclean\n", "it was told once");
 }
 
@@ -273,8 +261,7 @@ fn a_command_that_was_run_inside_does_not_hold_up_the_next_start() {
         ..Runtime::default()
     };
     let run = without_ports("exec tail -f /dev/null", runtime);
-    driver.run(&id(1), "edge-1", &run);
-    wait_for_state(&driver, &id(1), State::Serving);
+    bring_up(&driver, &id(1), &run);
     let netns = site.pod(&id(1)).join("netns");
     let is_inside = || {
         in_netns(&netns).iter().any(|pid| {
@@ -293,8 +280,7 @@ fn a_command_that_was_run_inside_does_not_hold_up_the_next_start() {
     ok("kill", &["-9", &site.pid(&id(1)).to_string()]);
     wait_for("its second life", || status(&driver, &id(1)).life == 2);
     assert_eq!(visit.join().unwrap(), Ok(137));
-    driver.stop(&id(1), GRACE);
-    wait_for_state(&driver, &id(1), State::Gone);
+    stop_and_wait(&driver, &id(1));
 }
 
 #[test]
@@ -305,9 +291,7 @@ fn an_instance_serves_with_a_closed_unprobed_port_and_beyond_an_uncapped_request
     let mut run = shell("perl -e '$x = \"x\" x (100 << 20)' && echo up && exec sleep 1000");
     run.runtime.unprobed_ports = [8080].into();
     run.runtime.uncapped_memory = true;
-    driver.run(&id(1), "edge-1", &run);
-    wait_for_state(&driver, &id(1), State::Serving);
+    bring_up(&driver, &id(1), &run);
     wait_until_up(&site);
-    driver.stop(&id(1), GRACE);
-    wait_for_state(&driver, &id(1), State::Gone);
+    stop_and_wait(&driver, &id(1));
 }

@@ -35,8 +35,7 @@ fn completes(site: &Site, driver: &LocalDriver, id: &InstanceId, code: i32) -> S
 }
 
 fn stop(driver: &LocalDriver, id: &InstanceId) {
-    driver.stop(id, GRACE);
-    wait_for_state(driver, id, State::Gone);
+    stop_and_wait(driver, id);
     driver.forget(id);
 }
 
@@ -102,8 +101,7 @@ fn a_job_that_exits_while_no_agent_runs_keeps_its_exit_code() {
         let site = Site::new();
         let driver = site.open();
         let script = format!("until test -e go; do sleep 0.02; done; echo done; exit {code}");
-        driver.run(&id(1), "edge-1", &job(&site, restart, &script));
-        wait_for_state(&driver, &id(1), State::Serving);
+        bring_up(&driver, &id(1), &job(&site, restart, &script));
         let pid = site.pid(&id(1));
         drop(driver);
         fs::write(site.path("go"), "").unwrap();
@@ -153,8 +151,7 @@ fn a_job_that_runs_once_is_not_restarted_for_its_liveness_probe_nor_after_a_stop
     let mut run = job(&site, Restart::Never, "exec sleep 1000");
     driver.run(&id(1), "edge-1", &run);
     wait_for("its start", || runs(&site) == 1);
-    driver.stop(&id(1), GRACE);
-    wait_for_state(&driver, &id(1), State::Gone);
+    stop_and_wait(&driver, &id(1));
     driver.run(&id(1), "edge-1", &run);
     assert_eq!(status(&driver, &id(1)).state, State::Completed(143));
     stop(&driver, &id(1));

@@ -261,6 +261,19 @@ fn status(driver: &LocalDriver, id: &InstanceId) -> Status {
     driver.statuses().borrow()[id].clone()
 }
 
+/// Runs an instance and waits until it serves.
+#[track_caller]
+fn bring_up(driver: &LocalDriver, id: &InstanceId, run: &Run) -> Status {
+    driver.run(id, "edge-1", run);
+    wait_for_state(driver, id, State::Serving)
+}
+
+#[track_caller]
+fn stop_and_wait(driver: &LocalDriver, id: &InstanceId) {
+    driver.stop(id, GRACE);
+    wait_for_state(driver, id, State::Gone);
+}
+
 #[track_caller]
 fn wait_for_state(driver: &LocalDriver, id: &InstanceId, state: State) -> Status {
     wait_for_status(driver, id, |status| status.state == state)
@@ -371,8 +384,7 @@ fn a_running_instance_finds_the_newest_addresses_and_its_next_process_has_the_ne
         run.env.insert("STORE".to_owned(), store.to_owned());
         run
     };
-    driver.run(&id(1), "edge-1", &told(&["store"], "10.24.0.7"));
-    wait_for_state(&driver, &id(1), State::Serving);
+    bring_up(&driver, &id(1), &told(&["store"], "10.24.0.7"));
     let pid = site.pid(&id(1));
     let hosts = || fs::read_to_string(format!("/proc/{pid}/root/etc/hosts")).unwrap();
     assert!(hosts().ends_with("10.24.0.7 store\n"), "{}", hosts());
@@ -411,15 +423,13 @@ fn a_running_instance_finds_the_newest_addresses_and_its_next_process_has_the_ne
 fn a_process_that_is_killed_is_started_again_with_the_same_attachment() {
     let site = Site::new();
     let driver = site.open();
-    driver.run(&id(1), "edge-1", &shell(SERVER));
-    wait_for_state(&driver, &id(1), State::Serving);
+    bring_up(&driver, &id(1), &shell(SERVER));
     ok("kill", &["-9", &site.pid(&id(1)).to_string()]);
     let restarting = wait_for_state(&driver, &id(1), State::Restarting);
     assert_eq!(restarting.reason, "its process was ended by SIGKILL");
     assert_eq!(wait_for_state(&driver, &id(1), State::Serving).life, 2);
     assert_eq!(site.verbs(), ["ADD"]);
-    driver.stop(&id(1), GRACE);
-    wait_for_state(&driver, &id(1), State::Gone);
+    stop_and_wait(&driver, &id(1));
 }
 
 #[test]
@@ -450,8 +460,7 @@ fn a_stop_ends_the_stubborn_and_those_that_left_the_group() {
 fn a_new_driver_adopts_what_runs_without_a_gap() {
     let site = Site::new();
     let first = site.open();
-    first.run(&id(1), "edge-1", &shell(SERVER));
-    wait_for_state(&first, &id(1), State::Serving);
+    bring_up(&first, &id(1), &shell(SERVER));
     let pid = site.pid(&id(1));
     assert!(matches!(
         LocalDriver::open(&site.config(), site.own()),
@@ -475,8 +484,7 @@ fn a_new_driver_adopts_what_runs_without_a_gap() {
     drop(second);
 
     let third = site.open();
-    third.stop(&id(1), GRACE);
-    wait_for_state(&third, &id(1), State::Gone);
+    stop_and_wait(&third, &id(1));
     assert!(!site.pod(&id(1)).exists());
     assert_eq!(site.verbs(), ["ADD", "DEL"]);
 }
@@ -486,8 +494,7 @@ fn a_new_driver_adopts_what_runs_without_a_gap() {
 fn what_died_while_nobody_looked_is_cleaned_up_and_may_start_afresh() {
     let site = Site::new();
     let first = site.open();
-    first.run(&id(1), "edge-1", &shell(SERVER));
-    wait_for_state(&first, &id(1), State::Serving);
+    bring_up(&first, &id(1), &shell(SERVER));
     let pid = site.pid(&id(1));
     drop(first);
     ok("kill", &["-9", &pid.to_string()]);
@@ -504,8 +511,7 @@ fn what_died_while_nobody_looked_is_cleaned_up_and_may_start_afresh() {
     assert!(!site.pod(&id(1)).exists());
     second.run(&id(1), "edge-1", &shell(SERVER));
     assert_eq!(wait_for_state(&second, &id(1), State::Serving).life, 2);
-    second.stop(&id(1), GRACE);
-    wait_for_state(&second, &id(1), State::Gone);
+    stop_and_wait(&second, &id(1));
 }
 
 #[test]
@@ -581,8 +587,7 @@ fn an_instance_waits_for_its_nodes_netmanager_and_says_so() {
 
     // The plugin is broken when it is to be detached: its namespace goes all the same.
     fs::write(site.path("fail-DEL"), "").unwrap();
-    driver.stop(&id(1), GRACE);
-    wait_for_state(&driver, &id(1), State::Gone);
+    stop_and_wait(&driver, &id(1));
     assert!(!site.pod(&id(1)).exists());
 }
 
@@ -593,10 +598,8 @@ fn an_instance_without_ports_serves_by_running() {
     let driver = site.open();
     let mut idle = shell("sleep 1000");
     idle.ports.clear();
-    driver.run(&id(1), "edge-1", &idle);
-    wait_for_state(&driver, &id(1), State::Serving);
-    driver.stop(&id(1), GRACE);
-    wait_for_state(&driver, &id(1), State::Gone);
+    bring_up(&driver, &id(1), &idle);
+    stop_and_wait(&driver, &id(1));
 }
 
 #[test]
@@ -661,8 +664,7 @@ fn what_an_instance_writes_is_shown_and_commands_run_inside_it() {
     let driver = site.open();
     let inside = driver.inside().unwrap();
     let run = shell(&format!("echo one; echo two >&2; cat; {SERVER}"));
-    driver.run(&id(1), "edge-1", &run);
-    wait_for_state(&driver, &id(1), State::Serving);
+    bring_up(&driver, &id(1), &run);
     wait_for("its output", || site.log(&id(1)) == "one\ntwo\n");
     let logs = |tail| LogsQuery {
         tail,
@@ -710,8 +712,7 @@ fn what_an_instance_writes_is_shown_and_commands_run_inside_it() {
         inside.exec(&id(1), exec("sleep 1000 >/dev/null 2>&1 &"), ends)
     });
     assert_eq!(left, Ok(0));
-    driver.stop(&id(1), GRACE);
-    wait_for_state(&driver, &id(1), State::Gone);
+    stop_and_wait(&driver, &id(1));
     let (_, refused) = call(&[], |ends| inside.exec(&id(1), exec("true"), ends));
     assert!(refused.unwrap_err().contains("ended"));
     let previous = LogsQuery {

@@ -38,6 +38,5 @@ fn a_forwarded_connection_reaches_the_instances_own_loopback() {
             .unwrap_err()
             .contains("port 6061 of the instance: Connection refused")
     );
-    driver.stop(&id(1), GRACE);
-    wait_for_state(&driver, &id(1), State::Gone);
+    stop_and_wait(&driver, &id(1));
 }

@@ -54,8 +54,7 @@ fn what_an_instance_keeps_in_temporary_places_is_its_own_and_ends_with_it() {
     let private = fs::read_link(site.pod(&id(1)).join("private")).unwrap();
     assert!(private.join("tmp").join(&name).exists());
     for epoch in [1, 2] {
-        driver.stop(&id(epoch), GRACE);
-        wait_for_state(&driver, &id(epoch), State::Gone);
+        stop_and_wait(&driver, &id(epoch));
     }
     assert!(!private.exists());
 }
@@ -79,8 +78,7 @@ fn what_the_command_names_below_tmp_and_all_else_is_the_hosts() {
     assert_eq!(site.log(&id(1)), "given\nend\n");
     assert_eq!(fs::read_to_string(temporary).unwrap(), "given\nmore\n");
     assert_eq!(fs::read_to_string(other).unwrap(), "new\n");
-    driver.stop(&id(1), GRACE);
-    wait_for_state(&driver, &id(1), State::Gone);
+    stop_and_wait(&driver, &id(1));
 }
 
 #[test]
@@ -111,8 +109,7 @@ fn an_instance_cannot_wipe_its_log_nor_fill_the_disk_with_it() {
     });
     assert!(most < 9 << 20, "{most} bytes at once");
     for epoch in [1, 2] {
-        driver.stop(&id(epoch), GRACE);
-        wait_for_state(&driver, &id(epoch), State::Gone);
+        stop_and_wait(&driver, &id(epoch));
     }
 }
 
@@ -128,8 +125,7 @@ fn an_instance_that_locks_its_output_holds_up_no_log() {
         wait_for("an end", || site.log(&id(epoch)).contains("locked\nend\n"));
     }
     for epoch in [1, 2] {
-        driver.stop(&id(epoch), GRACE);
-        wait_for_state(&driver, &id(epoch), State::Gone);
+        stop_and_wait(&driver, &id(epoch));
     }
 }
 
@@ -171,8 +167,7 @@ fn an_instance_prints_on_while_the_recorder_and_the_driver_are_replaced() {
     let log = site.log(&id(1));
     let numbers: Vec<u32> = log.lines().map(|line| line.parse().unwrap()).collect();
     assert!(numbers.is_sorted(), "{numbers:?}");
-    driver.stop(&id(1), GRACE);
-    wait_for_state(&driver, &id(1), State::Gone);
+    stop_and_wait(&driver, &id(1));
 }
 
 #[test]
@@ -228,8 +223,7 @@ fn an_instance_knows_its_host_name_its_limit_and_is_none_that_the_kernel_spares(
         assert!(lines.contains(&"67108864"), "{log}");
         assert!(lines.contains(&"mounts 1"), "Java goes by the first: {log}");
         assert!(!log.contains("/weft-"), "it sees other groups: {log}");
-        driver.stop(&id(1), GRACE);
-        wait_for_state(&driver, &id(1), State::Gone);
+        stop_and_wait(&driver, &id(1));
     }
     let now = fs::read_to_string("/proc/sys/kernel/hostname").unwrap();
     assert_eq!(now, hosts_own);
@@ -245,8 +239,7 @@ fn a_linked_service_wins_over_the_instances_own_host_name() {
     driver.run(&id(1), "edge-1", &run);
     wait_for("an end", || site.log(&id(1)).contains("end\n"));
     assert_eq!(site.log(&id(1)), "10.24.0.7\nend\n");
-    driver.stop(&id(1), GRACE);
-    wait_for_state(&driver, &id(1), State::Gone);
+    stop_and_wait(&driver, &id(1));
 }
 
 /// Writes a lease that lasts, as the agent does.
@@ -280,8 +273,7 @@ fn who_is_ended_for_want_of_memory_is_said_to_be() {
         for part in ["out of memory", "64Mi", "requests.memory"] {
             assert!(reason.contains(part), "{part} is not in: {reason}");
         }
-        driver.stop(&id(1), GRACE);
-        wait_for_state(&driver, &id(1), State::Gone);
+        stop_and_wait(&driver, &id(1));
     }
 }
 
@@ -349,8 +341,7 @@ fn an_instance_has_the_user_the_directory_the_volumes_and_the_files_that_it_asks
         }
         // The volume is the slot's: the next instance finds what the last one left.
         assert_eq!(log.contains("kept\n"), epoch == 2, "{log}");
-        driver.stop(&id(epoch), GRACE);
-        wait_for_state(&driver, &id(epoch), State::Gone);
+        stop_and_wait(&driver, &id(epoch));
     }
     assert_eq!(fs::read_dir(path("data")).unwrap().count(), 0);
     assert_eq!(fs::read(path("new/folder/app.conf")).unwrap(), b"");

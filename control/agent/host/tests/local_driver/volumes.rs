@@ -45,8 +45,7 @@ fn output(site: &Site, driver: &LocalDriver, epoch: u64, run: &Run) -> String {
     driver.run(&id(epoch), "edge-1", run);
     wait_for("an end", || site.log(&id(epoch)).contains("end\n"));
     let log = site.log(&id(epoch));
-    driver.stop(&id(epoch), GRACE);
-    wait_for_state(driver, &id(epoch), State::Gone);
+    stop_and_wait(driver, &id(epoch));
     log
 }
 
@@ -67,8 +66,7 @@ fn a_volume_is_listed_and_is_deleted_only_after_its_instance_even_an_adopted_one
     driver.delete_volumes(&[volume("data"), volume("old")]);
     wait_for("a deletion", || listed(&driver).unwrap().len() < 2);
     assert!(dir(&site).join("file").exists());
-    driver.stop(&id(1), GRACE);
-    wait_for_state(&driver, &id(1), State::Gone);
+    stop_and_wait(&driver, &id(1));
     wait_for("an empty list", || listed(&driver) == Some(Vec::new()));
     assert!(!dir(&site).exists());
 }
@@ -101,8 +99,7 @@ fn an_instance_whose_data_is_missing_is_refused_and_not_started_empty() {
     let site = Site::new();
     let driver = site.open();
     let mut run = with_volume("true");
-    driver.run(&id(1), "edge-1", &run);
-    wait_for_state(&driver, &id(1), State::Serving);
+    bring_up(&driver, &id(1), &run);
     let pid = site.pid(&id(1));
     run.existing_volumes = vec!["data".parse().unwrap()];
     run.hosts.clear();

@@ -9,11 +9,11 @@ use control_state::{
     idempotency::Once,
 };
 
+use crate::settled;
+
 #[test]
 fn what_was_written_is_read() {
-    let mut world = World::new();
-    world.apply(SHOP).unwrap();
-    world.settle();
+    let world = settled(World::new(), SHOP);
     let text = write(&world.kb).unwrap();
     let (header, base) = read(&text).unwrap();
     assert_eq!(base, world.kb.sketch());
@@ -26,9 +26,7 @@ fn what_was_written_is_read() {
 
 #[test]
 fn a_restore_is_the_same_before_and_after_its_backup_is_read() {
-    let mut world = World::new();
-    world.apply(SHOP).unwrap();
-    world.settle();
+    let world = settled(World::new(), SHOP);
     let text = write(&world.kb).unwrap();
     let command = Command::Once(Box::new(Once {
         key: "ann/1".to_owned(),

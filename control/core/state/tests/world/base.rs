@@ -14,6 +14,8 @@ use control_state::{
 };
 use proptest::prelude::*;
 
+use crate::settled;
+
 mod addresses;
 mod autoscale;
 mod downtime;
@@ -121,9 +123,7 @@ fn a_mesh_with_a_wrong_prefix_is_refused_by_its_field() {
 
 #[test]
 fn a_fence_ends_with_the_lease_of_who_is_cut_off_and_the_time_to_stop() {
-    let mut world = World::new();
-    world.apply(SHOP).unwrap();
-    world.settle();
+    let mut world = settled(World::new(), SHOP);
     let (kb, store, now) = (&mut world.kb, slot("default/shop/store#0"), world.now_ms);
     assert_eq!(kb.fenced_ms(), 0);
     let binding = kb.slots[&store].values().next().unwrap().clone();
@@ -145,9 +145,7 @@ fn a_fence_ends_with_the_lease_of_who_is_cut_off_and_the_time_to_stop() {
 
 #[test]
 fn a_time_beyond_all_times_ends_nothing() {
-    let mut world = World::new();
-    world.apply(SHOP).unwrap();
-    world.settle();
+    let mut world = settled(World::new(), SHOP);
     world.now_ms = u64::MAX;
     world.one(Command::Tick).unwrap();
     let store = slot("default/shop/store#0");
@@ -327,9 +325,7 @@ fn a_cluster_that_collides_in_ipv6_cannot_join() {
 
 #[test]
 fn a_cluster_is_forgotten_only_when_lost_and_empty() {
-    let mut world = World::new();
-    world.apply(SHOP).unwrap();
-    world.settle();
+    let mut world = settled(World::new(), SHOP);
     let forget = |abandon| Command::ForgetCluster {
         cluster: name("cloud"),
         abandon,
@@ -355,9 +351,7 @@ fn a_cluster_is_forgotten_only_when_lost_and_empty() {
 
 #[test]
 fn a_cluster_whose_writers_may_still_write_is_not_abandoned() {
-    let mut world = World::new();
-    world.apply(SHOP).unwrap();
-    world.settle();
+    let mut world = settled(World::new(), SHOP);
     world.lose("cloud");
     let application = "default/shop".parse().unwrap();
     world.one(Command::Delete { application }).unwrap();
@@ -553,9 +547,7 @@ fn a_node_that_is_gone_for_good_gives_its_blocks_back_and_its_number_never_retur
 
 #[test]
 fn a_copy_that_was_ended_while_nobody_looked_is_stopped() {
-    let mut world = World::new();
-    world.apply(SHOP).unwrap();
-    world.settle();
+    let mut world = settled(World::new(), SHOP);
     let old = world.kb.live(&slot("default/shop/front#0")).unwrap().0;
     world
         .apply(&SHOP.replace("[front]", "[front, -v]"))

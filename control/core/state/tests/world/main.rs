@@ -11,3 +11,12 @@ mod publish;
 mod quota;
 mod secret;
 mod table;
+
+use control_planner::world::World;
+
+/// Applies a goal and lets the world settle.
+fn settled(mut world: World, goal: &str) -> World {
+    world.apply(goal).unwrap();
+    world.settle();
+    world
+}

@@ -3,8 +3,9 @@ use std::{net::IpAddr, sync::Arc};
 use control_model::{
     goal::Tier,
     name::Name,
+    placement::Load,
     publish::{PortStatus, Publication},
-    table::amend::{LocalPods, LocalState},
+    table::amend::{LocalPods, LocalState, amend},
 };
 use control_planner::world::World;
 use control_state::{
@@ -20,6 +21,8 @@ use control_state::{
     table,
 };
 use ebpf_common::addr::Policy;
+
+use crate::settled;
 
 const WEB: &str = "default/one/web";
 
@@ -44,6 +47,11 @@ fn publishing(app: &str, publish: &str) -> String {
         app,
         &format!("{{ name: http, port: 80, publish: {publish} }}"),
     )
+}
+
+/// A world in which application `one` runs with this `publish` field.
+fn published(publish: &str) -> World {
+    settled(upgraded(World::new()), &publishing("one", publish))
 }
 
 fn opened(world: &World) -> Vec<String> {
@@ -221,23 +229,16 @@ fn a_large_mesh_connects_the_publishing_nodes_with_the_instance() {
 
 #[test]
 fn without_the_leads_a_port_follows_its_instance_to_another_node() {
-    let mut world = upgraded(World::new());
-    world.apply(&publishing("one", "true")).unwrap();
-    world.settle();
+    let mut world = published("true");
     let cloud = name("cloud");
     let table = |node: &str| Arc::new(table::project(&world.kb, &cloud, node).unwrap());
     let tables = ["n1", "n2"].map(|it| (it.to_owned(), table(it))).into();
     let assignments = control_state::assignment::project(&world.kb, &cloud);
     let cluster = &mut world.agent("cloud").cluster;
     cluster.kill(&assignments[0].id);
-    cluster.start(
-        &assignments[0].id,
-        "n2".to_owned(),
-        control_model::placement::Load::default(),
-    );
+    cluster.start(&assignments[0].id, "n2".to_owned(), Load::default());
     let state = LocalState::of(&cluster.report());
-    let amended =
-        control_model::table::amend::amend(&tables, &assignments, &state, &LocalPods::default());
+    let amended = amend(&tables, &assignments, &state, &LocalPods::default());
     let web = &amended["n1"].services[0];
     assert_eq!(web.backends[0].node, amended["n2"].node.number);
     assert_eq!(web.callers, tables["n1"].services[0].callers);
@@ -245,9 +246,7 @@ fn without_the_leads_a_port_follows_its_instance_to_another_node() {
 
 #[test]
 fn a_port_opens_at_a_moves_target_before_traffic_moves_and_closes_at_the_source_last() {
-    let mut world = upgraded(World::new());
-    world.apply(&publishing("one", "true")).unwrap();
-    world.settle();
+    let mut world = published("true");
     answer(&mut world, "cloud", "");
     answer(&mut world, "fog", "");
     start_move(&mut world, "fog");
@@ -263,9 +262,7 @@ fn a_port_opens_at_a_moves_target_before_traffic_moves_and_closes_at_the_source_
 
 #[test]
 fn a_move_that_would_close_a_port_is_rolled_back_with_the_reason() {
-    let mut world = upgraded(World::new());
-    world.apply(&publishing("one", "true")).unwrap();
-    world.settle();
+    let mut world = published("true");
     answer(&mut world, "cloud", "");
     start_move(&mut world, "fog");
     answer(&mut world, "fog", "it is taken by nginx");
@@ -281,9 +278,7 @@ fn a_move_that_would_close_a_port_is_rolled_back_with_the_reason() {
 
 #[test]
 fn a_renumbered_port_leads_to_the_old_number_until_a_new_instance_is_ready() {
-    let mut world = upgraded(World::new());
-    world.apply(&publishing("one", "443")).unwrap();
-    world.settle();
+    let mut world = published("443");
     world
         .apply(&publishing("one", "443").replace("port: 80", "port: 81"))
         .unwrap();
@@ -294,11 +289,7 @@ fn a_renumbered_port_leads_to_the_old_number_until_a_new_instance_is_ready() {
 
 #[test]
 fn a_state_has_the_addresses_or_the_reason() {
-    let mut world = upgraded(World::new());
-    world
-        .apply(&publishing("one", "{ clusters: [edge, moon] }"))
-        .unwrap();
-    world.settle();
+    let mut world = published("{ clusters: [edge, moon] }");
     let want =
         "port 80/TCP is not open in edge: node n1 and 1 more: the cluster's agent is too old";
     assert!(problems(&world).starts_with(want), "{}", problems(&world));
@@ -361,9 +352,7 @@ fn a_cluster_is_not_told_the_holder_in_another_namespace() {
 
 #[test]
 fn a_rollback_brings_a_port_back_only_if_it_is_free() {
-    let mut world = upgraded(World::new());
-    world.apply(&publishing("one", "true")).unwrap();
-    world.settle();
+    let mut world = published("true");
     world.apply(&goal("one", "")).unwrap();
     world.run(30);
     world.apply(&publishing("two", "true")).unwrap();

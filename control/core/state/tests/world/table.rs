@@ -13,6 +13,8 @@ use control_state::{
 };
 use netmanager_table::{Backend, BackendState, Callers, Service, Table};
 
+use crate::settled;
+
 fn names(table: &Table) -> Vec<String> {
     table.services.iter().map(|s| s.name.clone()).collect()
 }
@@ -25,9 +27,7 @@ fn node_of(world: &World, name: &str) -> (Name, Atom) {
 
 #[test]
 fn a_table_and_the_assignments_are_what_nodes_and_agents_were_given() {
-    let mut world = World::new();
-    world.apply(SHOP).unwrap();
-    world.settle();
+    let world = settled(World::new(), SHOP);
     let (cluster, node) = node_of(&world, "default/shop/client");
     insta::assert_yaml_snapshot!("table", project(&world.kb, &cluster, &node).unwrap());
     let assignments = assignment::project(&world.kb, &name("cloud"));
@@ -36,9 +36,7 @@ fn a_table_and_the_assignments_are_what_nodes_and_agents_were_given() {
 
 #[test]
 fn a_node_knows_only_what_its_instances_link_to() {
-    let mut world = World::new();
-    world.apply(SHOP).unwrap();
-    world.settle();
+    let world = settled(World::new(), SHOP);
     let (cluster, node) = node_of(&world, "default/shop/client");
     let table = project(&world.kb, &cluster, &node).unwrap();
     assert_eq!(names(&table), ["default/shop/front"]);
@@ -131,9 +129,7 @@ spec:
 
 #[test]
 fn an_instance_is_called_on_its_own_ports_until_one_of_the_new_goal_is_ready() {
-    let mut world = World::new();
-    world.apply(SHOP).unwrap();
-    world.settle();
+    let mut world = settled(World::new(), SHOP);
     let (cluster, node) = node_of(&world, "default/shop/client");
     let front = |world: &World| {
         let mut services = project(&world.kb, &cluster, &node).unwrap().services;
@@ -175,9 +171,7 @@ fn an_instance_is_called_on_its_own_ports_until_one_of_the_new_goal_is_ready() {
 #[test]
 fn each_of_several_instances_is_called_on_its_own_ports_while_they_are_replaced() {
     let several = SHOP.replace("command: [front]", "command: [front]\n      replicas: 3");
-    let mut world = World::new();
-    world.apply(&several).unwrap();
-    world.settle();
+    let mut world = settled(World::new(), &several);
     let (cluster, node) = node_of(&world, "default/shop/client");
     world
         .apply(&several.replace("targetPort: 8080", "targetPort: 9090"))
@@ -210,11 +204,8 @@ fn each_of_several_instances_is_called_on_its_own_ports_while_they_are_replaced(
 
 #[test]
 fn a_grant_to_hosts_reaches_every_node_of_that_cluster_and_no_other() {
-    let mut world = World::new();
-    world
-        .apply(&format!("{SHOP}  grants: [{{ toHostsOf: fog }}]\n"))
-        .unwrap();
-    world.settle();
+    let goal = format!("{SHOP}  grants: [{{ toHostsOf: fog }}]\n");
+    let world = settled(World::new(), &goal);
     for node in ["n1", "n2"] {
         let table = project(&world.kb, &name("fog"), node).unwrap();
         assert_eq!(table.services.len(), 4);

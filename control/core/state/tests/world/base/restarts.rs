@@ -56,9 +56,7 @@ fn a_restart_replaces_every_instance_and_none_is_missed_meanwhile() {
 
 #[test]
 fn a_restart_tries_again_what_came_to_nothing() {
-    let mut world = World::new();
-    world.apply(SHOP).unwrap();
-    world.settle();
+    let mut world = settled(World::new(), SHOP);
     let before = epochs(&world, FRONT);
     world.one(restart()).unwrap();
     world.step();
@@ -80,9 +78,7 @@ fn a_restart_tries_again_what_came_to_nothing() {
 
 #[test]
 fn what_was_restarted_since_a_backup_is_not_restarted_by_it() {
-    let mut world = World::new();
-    world.apply(SHOP).unwrap();
-    world.settle();
+    let mut world = settled(World::new(), SHOP);
     let backup = world.kb.sketch();
     world.one(restart()).unwrap();
     world.settle();

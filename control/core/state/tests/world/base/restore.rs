@@ -20,9 +20,7 @@ fn restored(kb: &KnowledgeBase, backup: &KnowledgeBase) -> KnowledgeBase {
 
 #[test]
 fn a_restore_brings_wishes_and_addresses_back_and_leaves_alone_what_runs() {
-    let mut world = World::new();
-    world.apply(SHOP).unwrap();
-    world.settle();
+    let mut world = settled(World::new(), SHOP);
     let backup = world.kb.clone();
     let other = SHOP.replace("name: shop }", "name: later }");
     world.apply(&other).unwrap();
