@@ -89,7 +89,7 @@ fn a_slot_without_a_path_is_pending_with_the_reason_until_the_path_is_back() {
     let pending = [CLIENT, WEB].into_iter();
     let pending: Vec<_> = pending.filter(|it| world.backends(it).is_empty()).collect();
     assert_eq!(pending.len(), 1);
-    let explained = crate::explain::explain(&world.kb, &service(pending[0]), world.now_ms);
+    let explained = explain::explain(&world.kb, &service(pending[0]), world.now_ms);
     let reasons: String = explained[0].now.values().map(refused).collect();
     for part in [
         "link client -> web",
@@ -362,7 +362,7 @@ fn a_stranded_caller_does_not_block_scaling() {
         let backends = world.backends(WEB);
         assert_eq!(backends.len(), 3, "{web}");
         assert!(backends.iter().all(|it| it != "edge"), "{web}");
-        let warnings = crate::explain::breaches(&world.kb, &app, world.now_ms);
+        let warnings = explain::breaches(&world.kb, &app, world.now_ms);
         assert!(warnings.concat().contains("link client -> web"), "{web}");
     }
 }
@@ -429,7 +429,7 @@ fn a_relayed_link_pays_its_egress_twice() {
         "bandwidth: 8Mbps",
     ));
     let cost = |world: &World| {
-        let explained = crate::explain::explain(&world.kb, &service(CLIENT), world.now_ms);
+        let explained = explain::explain(&world.kb, &service(CLIENT), world.now_ms);
         explained[0].footprints[&name("edge")].cost_ueur_h
     };
     let direct = cost(&world);

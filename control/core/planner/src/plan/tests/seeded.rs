@@ -549,6 +549,7 @@ fn whatever_cluster_is_lost_or_drained_nothing_waits_that_would_fit() {
 /// Two services of `a006` leave together, and their target refuses one of them. The seed gives this case only with
 /// the placement of that level.
 #[test]
+#[ignore = "takes a minute: cargo xtask unit --long"]
 fn a_drain_does_not_wait_for_a_slot_whose_partner_was_refused() {
     let mut mesh = Mesh::at_level(Feature::Declarations.level(), 5, 70);
     mesh.run(2 * MINUTE_MS, 2_000);
