@@ -1,7 +1,7 @@
 //! The deadline for single-writer instances. The agent writes it, and each such instance's fence enforces it.
 //!
 //! ```text
-//!  engine.rs --Lease--> store.rs --RUN_DIR/lease.json--> driver/local/fence.rs, and the agent's next life
+//!  engine.rs --Lease--> store.rs --RUN_DIR/lease.json--> host/src/launcher/fence.rs, and the agent's next life
 //! ```
 //!
 //! Times in the file count from boot and include suspension, so all processes agree on them and a reboot invalidates

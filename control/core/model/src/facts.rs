@@ -1,4 +1,4 @@
-//! The origin of a cluster's figures. The agent reads them; the Knowledge Base records source, time and problem.
+//! A cluster's facts, and the origin of their figures. The agent reads them; the Knowledge Base records source, time and problem.
 //!
 //! A figure without an entry in [`ClusterFacts::sources`] is the declared one.
 

@@ -1,6 +1,6 @@
 //! Feature levels: the behaviour that all leads of a group agree on.
 //!
-//! Whatever changes the result of applying a log entry is a [`Feature`], guarded by [`KnowledgeBase::supports`]. The
+//! Whatever changes the result of applying a log entry is a [`Feature`], guarded by `KnowledgeBase::supports`. The
 //! leader raises the level through the log once every lead has it, so an entry always replays by the rules under which
 //! it was written. A new mesh stays at level 0 until all its leads have answered; levels 1 to 8 do not exist.
 //!

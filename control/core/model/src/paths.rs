@@ -10,7 +10,7 @@ use crate::{
 };
 
 /// The pairs of clusters without a direct path. A pair keeps its last state while nothing is known of it, until one
-/// cluster has reported no ready node for [`LASTING_MS`].
+/// cluster has reported no ready node for `LASTING_MS`.
 ///
 /// It is part of the [`Grounds`](crate::placement::Grounds), so fields are in the order of their names.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -42,7 +42,7 @@ impl ClusterPaths {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Break {
     pub cause: PathCause,
-    /// True once both clusters have reported it for [`LASTING_MS`] without a pause.
+    /// True once both clusters have reported it for `LASTING_MS` without a pause.
     pub is_lasting: bool,
     /// The node that gives the cause, `cluster/node`.
     pub reporter: Atom,

@@ -32,7 +32,7 @@ pub struct Health {
     pub phase: Phase,
     pub node_is_ready: bool,
     pub keeps_connections: bool,
-    /// See [`Service::is_called_by_replicas`].
+    /// See `Service::is_called_by_replicas`.
     pub is_called_by_replicas: bool,
 }
 

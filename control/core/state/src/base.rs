@@ -206,7 +206,7 @@ pub struct Cluster {
     /// that is unknown, and before [`Feature::Base`].
     #[serde(default)]
     pub first_epoch: u64,
-    /// The longest fencing grace among the stops that the cluster owes; 0 if [`STOP_GRACE_MS`] is enough.
+    /// The longest fencing grace among the stops that the cluster owes; 0 if `STOP_GRACE_MS` is enough.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub owed_grace_ms: u64,
     /// The nodes that get no new instances.

@@ -6,7 +6,6 @@ use control_model::{name::Slot, placement::Stay};
 
 pub use self::{
     breaks::{Call, LinkEnd, Origin, Role, Users},
-    budget::{draw, exceeded, sum},
     distances::{Distances, Route},
     filter::Unfit,
     inputs::capture,
@@ -17,7 +16,7 @@ pub use self::{
 use crate::base::KnowledgeBase;
 
 mod breaks;
-mod budget;
+pub mod budget;
 mod distances;
 mod filter;
 mod inputs;

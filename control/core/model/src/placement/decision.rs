@@ -19,7 +19,7 @@ pub struct Decision {
     pub objective: u64,
     /// No placement of the application in the searched clusters can be below this, micro-EUR per hour.
     pub lower_bound: u64,
-    /// Hex SHA-256 of its [`Grounds`], which are kept beside the log for a while. All decisions of a round share them;
+    /// Hex SHA-256 of its [`Grounds`](super::Grounds), which are kept beside the log for a while. All decisions of a round share them;
     /// later ones also account for the capacity that earlier ones took.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub grounds: Option<Atom>,

@@ -83,7 +83,7 @@ pub struct Site {
     pub labels: BTreeMap<String, String>,
     /// Price of one GiB of memory for an hour, micro-EUR.
     pub memory_price_ueur_h: u64,
-    /// Absent before [`Feature::Spread`], because older leads would hash the grounds without it.
+    /// Absent before `Feature::Spread`, because older leads would hash the grounds without it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub nodes: Option<NodeCount>,
     pub region: String,

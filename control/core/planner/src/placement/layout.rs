@@ -7,7 +7,8 @@ use control_model::{
     placement::{Load, Lost, Parts, Reservation, Verdict},
 };
 use control_state::eligibility::{
-    Bookings, Distances, LinkEnd, Origin, Reach, Role, View, book, draw, exceeded, sum,
+    Bookings, Distances, LinkEnd, Origin, Reach, Role, View, book,
+    budget::{draw, exceeded, sum},
 };
 
 use super::{

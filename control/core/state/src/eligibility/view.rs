@@ -71,7 +71,7 @@ impl<'a> View<'a> {
     }
 
     /// Views `kb` with the clusters of `grounds`. Given the grounds and state of a past decision,
-    /// [`place`](control_planner::placement::search::place) reproduces it on [`View::as_decided`].
+    /// the planner reproduces it on [`View::as_decided`].
     #[must_use]
     pub fn by(grounds: Arc<Grounds>, kb: &'a KnowledgeBase, now_ms: u64) -> Self {
         Self::on_top_of(PlacementState::by(grounds, kb), kb, now_ms)
