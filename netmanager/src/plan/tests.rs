@@ -537,8 +537,12 @@ fn served(state: &KernelState) -> BTreeSet<VipKey> {
         .collect()
 }
 
+fn cases() -> ProptestConfig {
+    ProptestConfig::with_cases(std::env::var_os("WEFT_TEST_LONG").map_or(1_000, |_| 10_000))
+}
+
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(10_000))]
+    #![proptest_config(cases())]
 
     #[test]
     fn every_prefix_of_the_writes_is_whole_and_serves_every_vip_that_was_and_will_be(

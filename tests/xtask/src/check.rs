@@ -102,10 +102,13 @@ pub(crate) fn unit() -> Result<Tally> {
     without_root(&build::test_programs()?, &[])
 }
 
-/// The same with more seeds of the simulation, and with the large meshes.
+/// The same with more seeds, cases and cross-checks, and with the large meshes.
 pub(crate) fn unit_long() -> Result<Tally> {
     let programs = build::test_programs()?;
-    let mut tally = without_root(&programs, &[("WEFT_SIM_SEEDS", "32")])?;
+    let mut tally = without_root(
+        &programs,
+        &[("WEFT_SIM_SEEDS", "32"), ("WEFT_TEST_LONG", "1")],
+    )?;
     let runner = Runner {
         args: &["--ignored", LARGE_MESHES],
         environment: &[],

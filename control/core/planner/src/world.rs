@@ -324,8 +324,16 @@ impl World {
         assert_eq!(self.kb, self.replica, "the replicas differ");
         check_one_live_binding(&self.kb);
         self.check_vips();
-        self.streams.check(&self.kb);
+        if self.cross_checks() {
+            self.streams.check(&self.kb);
+        }
         outcomes
+    }
+
+    /// Whether to compare deltas and dirty projections with a full computation now. That tests the state and takes half
+    /// of the time, so the planner's own tests sample it, except in `cargo xtask unit --long`.
+    fn cross_checks(&self) -> bool {
+        !cfg!(test) || self.index.is_multiple_of(13) || std::env::var_os("WEFT_TEST_LONG").is_some()
     }
 
     /// Asserts that the view of one slot in one cluster agrees with the full view.
@@ -430,7 +438,7 @@ impl World {
             session,
             report: Box::new(report.clone()),
         };
-        for changes in anew.iter().chain(&known) {
+        for changes in anew.iter().chain(&known).filter(|_| self.cross_checks()) {
             let [told, of_all] = [changes, &whole].map(|command| {
                 let mut kb = self.kb.clone();
                 apply(&mut kb, self.now_ms, command.clone()).unwrap();
