@@ -291,17 +291,22 @@ await claim(
 );
 
 const first = leader();
-await claim("it follows a new leader, and changes go on", async () => {
-  weft("lab", "kill", "--lab", lab, `lead-${first}`);
-  await sees("unreachable", card("Leads"));
-  await sees("leader", card("Leads"));
-  await sees(`lead ${first} at`, card("Needs attention"));
-  await page.goto(`${SHOP}/visitor`);
-  await button("Scale visitor").click();
-  await page.getByLabel("Replicas").fill("2");
-  await confirm("Scale");
-  await sees("visitor#1", card("Instances"));
-});
+await claim(
+  "it follows a new leader, and changes go on",
+  async () => {
+    weft("lab", "kill", "--lab", lab, `lead-${first}`);
+    await sees("unreachable", card("Leads"));
+    await sees("leader", card("Leads"));
+    await sees(`lead ${first} at`, card("Needs attention"));
+    await page.goto(`${SHOP}/visitor`);
+    await button("Scale visitor").click();
+    await page.getByLabel("Replicas").fill("2");
+    await confirm("Scale");
+    await sees("visitor#1", card("Instances"));
+  },
+  // A consistent read during the election gets a 503, and the console then asks for the lead's own copy.
+  /status of 503 .*consistent=true/,
+);
 
 await claim(
   "without leads it keeps the data and shows its age, and then recovers",
