@@ -43,7 +43,7 @@ pub struct Run {
     pub requests: Requests,
     /// The ports on which it answers when it is ready (`target_port`).
     pub ports: Vec<Port>,
-    /// Whether it must be fenced when its node's lease ends.
+    /// A single writer is fenced when its node's lease ends.
     pub writers: Writers,
     #[serde(default, skip_serializing_if = "Runtime::is_default")]
     pub runtime: Runtime,
@@ -55,7 +55,7 @@ pub struct Run {
     pub existing_volumes: Vec<Name>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub spread: Option<NodeSpread>,
-    /// Whether it is a job that has completed. An agent that has no record of it must not start it.
+    /// True for a job that has completed. An agent that has no record of it must not start it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_completed: bool,
     /// The digest that this version's instances run; `None` until a node has resolved the tag.

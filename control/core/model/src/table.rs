@@ -9,7 +9,7 @@ pub mod amend;
 pub mod groups;
 pub mod ports;
 
-/// Whether a binding takes traffic.
+/// A binding's stage, which decides the traffic that it takes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum BindingState {

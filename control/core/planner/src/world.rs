@@ -330,7 +330,7 @@ impl World {
         outcomes
     }
 
-    /// Whether to compare deltas and dirty projections with a full computation now. That tests the state and takes half
+    /// True if deltas and dirty projections are now compared with a full computation. That tests the state and takes half
     /// of the time, so the planner's own tests sample it, except in `cargo xtask unit --long`.
     fn cross_checks(&self) -> bool {
         !cfg!(test) || self.index.is_multiple_of(13) || std::env::var_os("WEFT_TEST_LONG").is_some()

@@ -22,7 +22,7 @@ pub struct Explanation {
     pub decision: Option<Decision>,
     /// The current verdict on each cluster.
     pub now: BTreeMap<Name, Verdict>,
-    /// Whether the clusters were not evaluated for this slot, to keep a response small and quick.
+    /// True if the clusters were not evaluated for this slot, to keep a response small and quick.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_skipped: bool,
     /// Money, carbon, power and time now, in its own cluster and in the eligible ones of `now`.

@@ -215,7 +215,7 @@ fn architectures(groups: &[&HostGroup]) -> String {
     Vec::from_iter(names.collect::<BTreeSet<_>>()).join(" and ")
 }
 
-/// Whether a slot already has capacity reserved in the cluster under test.
+/// A slot's hold on capacity in the cluster under test.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reservation {
     /// The cluster needs free capacity, and a fresh report that shows it.
