@@ -43,6 +43,25 @@ const DEVICE: u32 = 1;
 /// Byte offset of `ifindex` in `struct __sk_buff` (linux/bpf.h).
 const IFINDEX: usize = 40;
 
+/// A program, and the dispatcher that calls it through a slot of `PROGRAMS`.
+#[derive(Clone, Copy)]
+struct Hook {
+    dispatcher: &'static str,
+    program: &'static str,
+    slot: u32,
+}
+
+const POD: Hook = Hook {
+    dispatcher: "weft_dispatch_pod",
+    program: "weft_pod",
+    slot: PROGRAM_POD,
+};
+const TUNNEL: Hook = Hook {
+    dispatcher: "weft_dispatch_tunnel",
+    program: "weft_tunnel",
+    slot: PROGRAM_TUNNEL,
+};
+
 /// A program's result for one packet.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Outcome {
@@ -91,12 +110,12 @@ impl Default for Sizes {
 pub struct Node {
     ebpf: Ebpf,
     /// The kernel empties a program array when the last descriptor of it is closed.
-    _programs: ProgramArray<MapData>,
+    programs: ProgramArray<MapData>,
     known: EndpointMaps,
 }
 
 impl Node {
-    /// Loads the object; panics with the verifier log if the kernel rejects it.
+    /// Creates the object's maps.
     #[must_use]
     pub fn load(sizes: Sizes) -> Self {
         let path = object_path();
@@ -108,40 +127,48 @@ impl Node {
             .map_max_entries("SLOTS", 65_536)
             .load_file(&path)
             .unwrap_or_else(|error| panic!("{} does not load: {error:?}", path.display()));
-        let mut programs: ProgramArray<MapData> = ebpf
+        let programs = ebpf
             .take_map("PROGRAMS")
             .expect("the object has PROGRAMS")
             .try_into()
             .expect("PROGRAMS is a program array");
-        for (name, slot) in [
-            ("weft_dispatch_pod", None),
-            ("weft_dispatch_tunnel", None),
-            ("weft_pod", Some(PROGRAM_POD)),
-            ("weft_tunnel", Some(PROGRAM_TUNNEL)),
-        ] {
-            let program: &mut SchedClassifier = ebpf
+        Self {
+            ebpf,
+            programs,
+            known: EndpointMaps::Both,
+        }
+    }
+
+    /// Loads a program and its dispatcher on first use, since the verifier takes most of a test's time. Panics with the
+    /// verifier log if the kernel rejects one.
+    fn provide(&mut self, hook: Hook) {
+        for name in [hook.dispatcher, hook.program] {
+            let program: &mut SchedClassifier = self
+                .ebpf
                 .program_mut(name)
                 .unwrap_or_else(|| panic!("the object has no {name}"))
                 .try_into()
                 .expect("a classifier");
+            if program.fd().is_ok() {
+                return;
+            }
             program
                 .load()
                 .unwrap_or_else(|error| panic!("{name} is refused: {error}"));
-            if let Some(slot) = slot {
+            if name == hook.program {
                 let fd = program.fd().expect("just loaded");
-                programs.set(slot, fd, 0).expect("a slot of PROGRAMS");
+                self.programs
+                    .set(hook.slot, fd, 0)
+                    .expect("a slot of PROGRAMS");
             }
-        }
-        Self {
-            ebpf,
-            _programs: programs,
-            known: EndpointMaps::Both,
         }
     }
 
     /// Instructions that the verifier processed, per program.
     #[must_use]
-    pub fn verified(&self) -> Vec<(&str, u32)> {
+    pub fn verified(&mut self) -> Vec<(&str, u32)> {
+        self.provide(POD);
+        self.provide(TUNNEL);
         self.ebpf
             .programs()
             .filter_map(|(name, program)| {
@@ -260,6 +287,7 @@ impl Node {
 
     /// Makes an endpoint the one that sends by the device with this index.
     pub fn link(&mut self, device: u32, sender: &Endpoint) {
+        self.provide(POD);
         let value = sender.to_array::<64>();
         if self.known != EndpointMaps::ByPlace {
             self.hash::<4, 64>("ENDPOINTS")
@@ -276,12 +304,13 @@ impl Node {
     /// Runs a frame as received on a device of this network namespace. Safe to call concurrently.
     #[must_use]
     pub fn from_link(&self, device: u32, frame: &[u8]) -> Outcome {
-        self.run("weft_dispatch_pod", Some(device), frame)
+        self.run(POD.dispatcher, Some(device), frame)
     }
 
     /// An IP packet that comes out of the tunnel, through the dispatcher.
     pub fn from_tunnel(&mut self, packet: &[u8]) -> Outcome {
-        self.run("weft_dispatch_tunnel", None, packet)
+        self.provide(TUNNEL);
+        self.run(TUNNEL.dispatcher, None, packet)
     }
 
     /// A reason's packet count, summed over CPUs.
@@ -454,7 +483,7 @@ impl Node {
         let program: &SchedClassifier = self
             .ebpf
             .program(name)
-            .expect("loaded above")
+            .expect("a dispatcher")
             .try_into()
             .expect("a classifier");
         let mut out = vec![0_u8; packet.len() + 256];

@@ -10,7 +10,7 @@ const LIMIT: u32 = 1_000_000;
 #[test]
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
 fn the_verifier_goes_through_every_program_with_half_of_its_patience_left() {
-    let node = Node::load(Sizes::default());
+    let mut node = Node::load(Sizes::default());
     let verified: BTreeMap<_, _> = node.verified().into_iter().collect();
     println!("{verified:?}");
     for name in [
