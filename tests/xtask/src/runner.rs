@@ -94,7 +94,11 @@ impl Runner<'_> {
 }
 
 /// Starts `jobs` in their order, `width` at a time, and adds up their counts.
-fn side_by_side<T: Sync>(jobs: &[T], width: usize, run: impl Fn(&T) -> Tally + Sync) -> Tally {
+pub(crate) fn side_by_side<T: Sync>(
+    jobs: &[T],
+    width: usize,
+    run: impl Fn(&T) -> Tally + Sync,
+) -> Tally {
     const POISONED: &str = "nothing panics under the lock";
     let (queue, sum) = (Mutex::new(jobs.iter()), Mutex::new(Tally::default()));
     let next = || queue.lock().expect(POISONED).next();

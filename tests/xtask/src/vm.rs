@@ -4,7 +4,7 @@
 //!  host                                    guest
 //!    a root folder     -- 9p, read-only -->  overlay, changes stay in memory
 //!    initramfs: a static shell, 9p           init.sh, then run.sh or systemd.sh
-//!    standard output  <-- serial line 2 --   the tests' output, and how many programs failed
+//!    standard output  <-- serial line 2 --   the tests' output, and how many failed
 //!    a file           <-- serial line 1 --   the kernel's log; a warning in it fails the run
 //! ```
 //!
@@ -22,7 +22,8 @@ use std::{
     env, fs,
     hash::{DefaultHasher, Hash, Hasher},
     path::{self, Path, PathBuf},
-    process,
+    process::{self, Command},
+    thread,
 };
 
 use anyhow::{Context, Result, ensure};
@@ -30,12 +31,14 @@ use clap::Args;
 
 use self::{
     kernel::{Kernel, Series},
-    machine::Machine,
+    machine::{Clock, Machine},
 };
 use crate::{
     arch::Arch,
     build::{self, Profile, TestProgram},
-    debian, host, package,
+    debian::{self, output},
+    host, package,
+    runner::side_by_side,
     tally::Tally,
 };
 
@@ -49,14 +52,19 @@ const PACKAGES: [&str; 6] = [
     "control/agent/host",
 ];
 
+/// Tests that need root only to give leads their namespaces. They cover nothing of the kernel, and take long here.
+const LEADS_ONLY: [&str; 2] = ["leads_under_faults::", "operators::"];
+/// The most guests that run side by side. Each may take 3 GB.
+const GUESTS: usize = 4;
+
 #[derive(Debug, Args)]
 pub(crate) struct VmArgs {
     /// Only this kernel; else each in turn.
     #[arg(long)]
     kernel: Option<Series>,
-    /// Only the tests whose names contain this.
-    #[arg(long)]
-    test: Option<String>,
+    /// Only the tests whose names contain one of these, separated by commas.
+    #[arg(long, value_delimiter = ',')]
+    test: Vec<String>,
     /// Only the test programs whose names start with this, for instance `programs`.
     #[arg(long)]
     program: Option<String>,
@@ -104,10 +112,46 @@ pub(crate) fn run(args: &VmArgs) -> Result<Tally> {
         return on_each_kernel(&|kernel| installed::run(kernel, &deb));
     }
     host::provide(host::Needs::RUNTIME)?;
-    let programs = programs(args.program.as_deref())?;
-    let variables = variables(&programs, args.test.as_deref());
+    let tests = root_tests(&programs(args.program.as_deref())?, &args.test)?;
+    on_each_kernel(&|kernel| run_in_guests(kernel, &tests))
+}
+
+/// Deals the tests out to guests that run side by side.
+fn run_in_guests(kernel: &Kernel, tests: &[String]) -> Result<Tally> {
+    let guests = thread::available_parallelism()?.get().min(GUESTS);
+    let shares = Vec::from_iter(0..guests.min(tests.len()));
     let root = Path::new("/");
-    on_each_kernel(&|kernel| Machine { kernel, root }.run(&variables, include_str!("vm/run.sh")))
+    Ok(side_by_side(&shares, guests, |&first| {
+        let share = tests.iter().skip(first).step_by(guests).cloned().collect();
+        let machine = Machine { kernel, root };
+        let result = machine.run(
+            Clock::Counted1Ns,
+            &variables(share),
+            include_str!("vm/run.sh"),
+        );
+        result.unwrap_or_else(|error| {
+            println!("FAILED  guest {first}: {error:#}");
+            Tally::FAILED
+        })
+    }))
+}
+
+/// A line for each test that needs root: its folder, program and name, separated by tabs.
+fn root_tests(programs: &[TestProgram], filters: &[String]) -> Result<Vec<String>> {
+    let mut lines = Vec::new();
+    for program in programs {
+        let mut list = Command::new(&program.path);
+        list.args(["--list", "--ignored"]).args(filters);
+        let list = output(list.args(LEADS_ONLY.iter().flat_map(|it| ["--skip", it])))?;
+        let (folder, path) = (program.package_dir.display(), program.path.display());
+        let names = list.lines().filter_map(|line| line.strip_suffix(": test"));
+        lines.extend(names.map(|name| format!("{folder}\t{path}\t{name}\n")));
+    }
+    ensure!(
+        !lines.is_empty(),
+        "no root test's name contains one of {filters:?}"
+    );
+    Ok(lines)
 }
 
 /// Builds the tests, those that only another kernel can run among them, and the binaries that they start.
@@ -143,17 +187,13 @@ fn cached_root(
 }
 
 /// The environment of `run.sh` and the tests.
-fn variables(programs: &[TestProgram], filter: Option<&str>) -> Vec<(&'static str, String)> {
+fn variables(tests: String) -> Vec<(&'static str, String)> {
     let path = env::var("PATH").unwrap_or_default();
-    let lines = programs
-        .iter()
-        .map(|it| format!("{}\t{}\n", it.package_dir.display(), it.path.display()));
     let mut variables = vec![
         ("PATH", format!("/usr/sbin:/usr/bin:/sbin:/bin:{path}")),
         ("HOME", "/root".to_owned()),
         ("TMPDIR", "/tmp/disk".to_owned()),
-        ("PROGRAMS", lines.collect()),
-        ("FILTER", filter.unwrap_or_default().to_owned()),
+        ("TESTS", tests),
         ("INSTA_UPDATE", "no".to_owned()),
         ("WEFT_TEST_SLOWNESS", "6".to_owned()),
         // Tests that work with either tunnel then insist on the kernel's.

@@ -10,7 +10,7 @@ use anyhow::Result;
 use super::{
     cached_root,
     kernel::Kernel,
-    machine::{HARNESS, Machine},
+    machine::{Clock, HARNESS, Machine},
 };
 use crate::{
     arch::Arch,
@@ -31,7 +31,7 @@ pub(super) fn run(kernel: &Kernel, deb: &Path) -> Result<Tally> {
         ("CHECKS", [HARNESS, include_str!("installed.sh")].concat()),
     ];
     let root = root.as_path();
-    Machine { kernel, root }.run(&variables, include_str!("systemd.sh"))
+    Machine { kernel, root }.run(Clock::Real, &variables, include_str!("systemd.sh"))
 }
 
 /// A cached root file system with `packages` and their dependencies.

@@ -5,6 +5,7 @@ use std::{
     io::{BufRead, BufReader},
     path::{Path, PathBuf},
     process::{self, Command, Stdio},
+    sync::atomic::{AtomicU32, Ordering},
 };
 
 use anyhow::{Context, Result};
@@ -17,16 +18,33 @@ use crate::{
     tally::Tally,
 };
 
-/// All tests of one kernel take about half of it on two busy cores.
-const TIMEOUT_S: u32 = 7200;
+/// Ends a guest that hangs. One guest with all tests of a kernel takes about a third of it.
+const TIMEOUT: &str = "6h";
 /// The disk is a sparse file.
 pub(super) const DISK_SIZE: &str = "8G";
 pub(super) const HARNESS: &str = include_str!("harness.sh");
-/// Two processors with the host's clock.
-const REAL_TIME: [&str; 4] = ["-accel", "tcg,thread=multi", "-smp", "2"];
-/// One processor whose clock advances by 2 ns an instruction, however slow or busy the host is. In real time, the
-/// daemons of an emulated lab miss their heartbeats.
-const COUNTED_TIME: [&str; 4] = ["-accel", "tcg", "-icount", "shift=1"];
+
+/// A guest's clock. In real time, emulated daemons miss their heartbeats. A counted clock advances with the instructions
+/// of a single processor, however slow or busy the host is.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Clock {
+    /// The host's, with two processors.
+    Real,
+    /// 1 ns an instruction.
+    Counted1Ns,
+    /// 2 ns an instruction, which halves the cost of a second under load.
+    Counted2Ns,
+}
+
+impl Clock {
+    const fn options(self) -> [&'static str; 4] {
+        match self {
+            Self::Real => ["-accel", "tcg,thread=multi", "-smp", "2"],
+            Self::Counted1Ns => ["-accel", "tcg", "-icount", "shift=0"],
+            Self::Counted2Ns => ["-accel", "tcg", "-icount", "shift=1"],
+        }
+    }
+}
 
 /// An emulated machine with an ext4 disk, two serial lines and no network.
 #[derive(Debug)]
@@ -38,7 +56,12 @@ pub(super) struct Machine<'a> {
 
 impl Machine<'_> {
     /// Runs `script` as the guest's first process. The disk is empty.
-    pub(super) fn run(&self, variables: &[(&str, String)], script: &str) -> Result<Tally> {
+    pub(super) fn run(
+        &self,
+        clock: Clock,
+        variables: &[(&str, String)],
+        script: &str,
+    ) -> Result<Tally> {
         let scratch = Scratch::new("machine")?;
         let (initramfs, disk) = (scratch.0.join("initramfs"), scratch.0.join("disk"));
         let content = initramfs::build(self.kernel, &self.script(variables, script))?;
@@ -52,7 +75,7 @@ impl Machine<'_> {
         )?;
         let shares = [("root", self.root), ("host", Path::new("/"))];
         let shares = shares.map(|(tag, path)| share(tag, path) + ",readonly=on");
-        self.boot(REAL_TIME, &initramfs, &disk, &shares)
+        self.boot(clock, &initramfs, &disk, &shares)
     }
 
     /// Boots from a `disk` that holds the root, with the root's own initramfs. The guest finds `script` as `run.sh`
@@ -67,7 +90,7 @@ impl Machine<'_> {
         let initramfs = format!("boot/initrd.img-{}", self.kernel.release);
         fs::write(folder.join("run.sh"), self.script(variables, script))?;
         self.boot(
-            COUNTED_TIME,
+            Clock::Counted2Ns,
             &self.root.join(initramfs),
             disk,
             &[share("share", folder)],
@@ -92,19 +115,19 @@ impl Machine<'_> {
 
     fn boot(
         &self,
-        processors: [&str; 4],
+        clock: Clock,
         initramfs: &Path,
         disk: &Path,
         shares: &[String],
     ) -> Result<Tally> {
         let release = &self.kernel.release;
-        let log = debian::cache("vm/run")?.join(format!("{release}-kernel.log"));
+        let log = debian::cache("vm/run")?.join(unique(release) + ".log");
         println!("Linux {release}");
         let mut command = Command::new("timeout");
         command
-            .arg(TIMEOUT_S.to_string())
+            .arg(TIMEOUT)
             .arg(format!("qemu-system-{}", self.kernel.arch.machine()))
-            .args(processors)
+            .args(clock.options())
             .args(["-m", "3072"])
             .args(["-nodefaults", "-no-reboot", "-display", "none"])
             .arg("-kernel")
@@ -138,7 +161,13 @@ impl Machine<'_> {
              systemd.show_status=error systemd.default_timeout_start_sec=600"
         ));
         command.args(shares.iter().flat_map(|it| ["-virtfs", it]));
-        count(command, &log)
+        let tally = count(command, &log)?;
+        if tally.failed == 0 {
+            fs::remove_file(&log)?;
+        } else {
+            println!("the kernel's log is in {}", log.display());
+        }
+        Ok(tally)
     }
 }
 
@@ -148,12 +177,19 @@ fn share(tag: &str, path: &Path) -> String {
     format!("local,path={path},mount_tag={tag},security_model=none,multidevs=remap")
 }
 
+/// Extends `name` so that no other running guest has it.
+fn unique(name: &str) -> String {
+    static NEXT: AtomicU32 = AtomicU32::new(0);
+    let number = NEXT.fetch_add(1, Ordering::Relaxed);
+    format!("{name}-{}-{number}", process::id())
+}
+
 /// A folder that is removed on drop.
 pub(super) struct Scratch(pub(super) PathBuf);
 
 impl Scratch {
     pub(super) fn new(name: &str) -> Result<Self> {
-        debian::cache(&format!("vm/run/{name}-{}", process::id())).map(Self)
+        debian::cache(&format!("vm/run/{}", unique(name))).map(Self)
     }
 }
 
@@ -181,7 +217,7 @@ fn count(mut qemu: Command, log: &Path) -> Result<Tally> {
         if let Some(count) = Tally::parse(line) {
             tally += count;
         }
-        end = failed_programs(line).or(end);
+        end = failures(line).or(end);
     }
     let status = child.wait().context("failed to wait for qemu")?;
     let logged = fs::read(log).with_context(|| format!("failed to read {}", log.display()))?;
@@ -193,10 +229,7 @@ fn count(mut qemu: Command, log: &Path) -> Result<Tally> {
     match end {
         Some(failed) => tally.failed = tally.failed.max(failed),
         None => {
-            println!(
-                "the guest ended before its tests did ({status}); see {}",
-                log.display()
-            );
+            println!("the guest ended before its tests did ({status})");
             tally.failed += 1;
         }
     }
@@ -208,8 +241,8 @@ fn quoted(value: &str) -> String {
     format!("'{}'", value.replace('\'', r"'\''"))
 }
 
-/// Parses the number of failed programs from the guest's last line.
-fn failed_programs(line: &str) -> Option<u32> {
+/// Parses the number of failures from the guest's last line.
+fn failures(line: &str) -> Option<u32> {
     line.strip_prefix("weft-vm: ")?
         .strip_suffix(" failed")?
         .parse()
@@ -221,10 +254,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_guests_last_line_says_how_many_programs_failed() {
-        assert_eq!(failed_programs("weft-vm: 2 failed"), Some(2));
-        assert_eq!(failed_programs("weft-vm: /target/debug/deps/node-1"), None);
-        assert_eq!(failed_programs("test result: ok. 1 passed; 0 failed"), None);
+    fn only_the_guests_last_line_says_how_many_failed() {
+        assert_eq!(failures("weft-vm: 2 failed"), Some(2));
+        assert_eq!(failures("weft-vm: /target/debug/deps/node-1"), None);
+        assert_eq!(failures("test result: ok. 1 passed; 0 failed"), None);
     }
 
     #[test]

@@ -1,5 +1,5 @@
-# Runs the test programs of $PROGRAMS, one "FOLDER<tab>PROGRAM" a line, and switches the guest off. The last line of the
-# output is the number of programs that failed.
+# Runs the tests of $TESTS, one "FOLDER<tab>PROGRAM<tab>NAME" a line, and switches the guest off. Each has a process and a time
+# limit of its own, so a failure is printed at once and hides no other.
 exec > "$OUTPUT" 2>&1
 mkdir -p /dev/shm /dev/pts /run/netns /run/weft "$TMPDIR"
 mount -t tmpfs tmpfs /dev/shm
@@ -16,12 +16,19 @@ modprobe -a virtio_blk ext4
 mount /dev/vda "$TMPDIR" && chmod 1777 "$TMPDIR"
 ip link set lo up
 echo "weft-vm: Linux $(uname -r)"
-failed=0
-printf '%s' "$PROGRAMS" > /run/weft/tests
-while IFS="$(printf '\t')" read -r folder program; do
-    echo "weft-vm: $program"
-    (cd "$folder" && "$program" --ignored --test-threads=1 --color=never $FILTER) < /dev/null || failed=$((failed + 1))
+passed=0 failed=0
+printf '%s' "$TESTS" > /run/weft/tests
+while IFS="$(printf '\t')" read -r folder program name; do
+    start=$(date +%s)
+    if (cd "$folder" && timeout 5m "$program" --ignored --exact "$name") < /dev/null > /run/weft/output 2>&1; then
+        passed=$((passed + 1)) verdict='ok     '
+    else
+        failed=$((failed + 1)) verdict='FAILED '
+        grep -v '^test result: ' /run/weft/output
+    fi
+    echo "$verdict $name: $(($(date +%s) - start)) s"
 done < /run/weft/tests
+echo "test result: $passed passed; $failed failed; 0 ignored"
 echo "weft-vm: $failed failed"
 sync
 echo o > /proc/sysrq-trigger
