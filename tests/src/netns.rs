@@ -170,6 +170,15 @@ impl Netns {
                 source,
             })
     }
+
+    /// Sends bridged frames through netfilter. Loads `br_netfilter` if the host has not, as Docker and Kubernetes do.
+    pub fn filter_bridges(&self) -> Result<(), NetnsError> {
+        if !self.run(|| Path::new("/proc/sys/net/bridge").exists()) {
+            succeed(Command::new("modprobe").arg("br_netfilter"), "the host")?;
+        }
+        self.sysctl("bridge.bridge-nf-call-iptables", "1")?;
+        self.sysctl("bridge.bridge-nf-call-ip6tables", "1")
+    }
 }
 
 impl Drop for Netns {

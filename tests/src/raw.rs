@@ -5,7 +5,10 @@
     reason = "a step of a test that fails, fails the test, here as in its body"
 )]
 
-use std::os::fd::{AsRawFd, OwnedFd};
+use std::{
+    collections::BTreeMap,
+    os::fd::{AsRawFd, OwnedFd},
+};
 
 use nix::{
     ifaddrs::getifaddrs,
@@ -42,11 +45,12 @@ pub fn send(netns: &Netns, device: &str, frame: &[u8]) {
 #[derive(Debug)]
 pub struct Tunnel {
     fd: OwnedFd,
-    to: LinkAddr,
+    /// By EtherType: the kernel's WireGuard refuses a packet that is not of its address's type.
+    to: BTreeMap<u16, LinkAddr>,
 }
 
 impl Tunnel {
-    /// Finds `device`, over which `traffic` makes a packet pass.
+    /// Finds `device`, over which `traffic` makes a packet of each IP version pass.
     ///
     /// # Panics
     /// When the device is not there or no packet passes.
@@ -60,13 +64,15 @@ impl Tunnel {
         });
         setsockopt(&fd, ReceiveTimeout, &TimeVal::new(3, 0)).unwrap();
         traffic();
-        loop {
+        let mut to = BTreeMap::new();
+        while to.len() < 2 {
             let (_, from) = recvfrom::<LinkAddr>(fd.as_raw_fd(), &mut [0; 128]).unwrap();
-            if let Some(to) = from.filter(|from| from.ifindex() == index) {
-                let fd = netns.run(open);
-                return Self { fd, to };
+            if let Some(from) = from.filter(|from| from.ifindex() == index) {
+                to.insert(u16::from_be(from.protocol()), from);
             }
         }
+        let fd = netns.run(open);
+        Self { fd, to }
     }
 
     /// Sends a packet into it.
@@ -74,7 +80,8 @@ impl Tunnel {
     /// # Panics
     /// When the device is gone.
     pub fn send(&self, packet: &[u8]) {
-        sendto(self.fd.as_raw_fd(), packet, &self.to, MsgFlags::empty()).unwrap();
+        let to = &self.to[&kind_of(packet)];
+        sendto(self.fd.as_raw_fd(), packet, to, MsgFlags::empty()).unwrap();
     }
 }
 

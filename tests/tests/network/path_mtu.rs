@@ -181,17 +181,21 @@ fn a_path_that_narrows_under_a_connection_is_told_to_the_sender_and_the_connecti
         echo(stream, &[2; 200_000]).unwrap();
     }
     println!("went on after {:?}", began.elapsed());
+    // The kernel's WireGuard sets no DF, so the router fragments what goes forward.
+    let is_fragmented = mesh.node(1).log().contains("kind=Kernel");
     for to in balanced(5) {
         let socket = connected(&client.netns, to);
         let header = if to.is_ipv4() { 28 } else { 48 };
         let full = vec![0; 1_420 - header];
-        // The first is refused with the MTU, which the socket reports on the next call.
-        let mtu = wait_for("the client knows the path", SOON, || {
-            let _ = socket.send(&full);
-            learned(&client.netns, to)
-        });
-        // 1,280 where the first was refused while the search went on.
-        assert!((1_280..=1_340).contains(&mtu), "{to}: {mtu}");
+        if !is_fragmented {
+            // The first is refused with the MTU, which the socket reports on the next call.
+            let mtu = wait_for("the client knows the path", SOON, || {
+                let _ = socket.send(&full);
+                learned(&client.netns, to)
+            });
+            // 1,280 where the first was refused while the search went on.
+            assert!((1_280..=1_340).contains(&mtu), "{to}: {mtu}");
+        }
         // Larger ones leave in fragments of their sender's own; answers to the first ones may still come.
         let socket = connected(&client.netns, to);
         echo_datagram_at_last(&socket, 1_420 - header).unwrap();
@@ -234,10 +238,10 @@ fn a_full_map_of_paths_names_its_option_and_refuses_no_pod() {
     mesh.follow(&[]);
     mesh.wait_connected();
     mesh.underlay.narrow(2, 1_400);
-    wait_for("the node says so", SOON, || {
-        mesh.node(1).log().contains("--paths 2").then_some(())
+    wait_for("the node behind the black hole says so", SOON, || {
+        mesh.node(2).log().contains("--paths 2").then_some(())
     });
-    let _attached = mesh.pod(1, "late");
+    let _attached = mesh.pod(2, "late");
 }
 
 #[derive(Clone, Copy, Debug)]

@@ -149,7 +149,7 @@ impl Case {
             topology::address(pod, "eth0", &format!("192.0.2.{number}/24"))?;
             pod.ip("route add default via 192.0.2.254")?;
         }
-        node.sysctl("bridge.bridge-nf-call-iptables", "1")?;
+        node.filter_bridges()?;
         Ok(Self {
             name,
             machines: vec![],

@@ -1,8 +1,14 @@
 //! A third-party eBPF program on a pod's link.
 
+use std::mem::ManuallyDrop;
+
 use aya::{
     Ebpf, EbpfLoader,
-    programs::{LinkOrder, SchedClassifier, TcAttachType, tc::TcAttachOptions},
+    programs::{
+        LinkOrder, SchedClassifier, TcAttachType,
+        tc::{NlOptions, TcAttachOptions},
+    },
+    util::KernelVersion,
 };
 use weft_tests::{
     Netns,
@@ -93,18 +99,26 @@ fn object() -> Vec<u8> {
     [elf, bodies, table].concat()
 }
 
-/// The program on the ingress of a pod's link, until it is dropped.
-fn attach(netns: &Netns, device: &str, order: LinkOrder) -> Ebpf {
+/// The program on the ingress of a pod's link. Without TCX, it is a filter with `priority`, which must be dropped
+/// in its namespace.
+fn attach(netns: &Netns, device: &str, order: LinkOrder, priority: u16) -> ManuallyDrop<Ebpf> {
     netns.run(|| {
         let mut ebpf = EbpfLoader::new().load(&object()).unwrap();
         let program: &mut SchedClassifier =
             ebpf.program_mut("foreign").unwrap().try_into().unwrap();
         program.load().unwrap();
-        let options = TcAttachOptions::TcxOrder(order);
+        let options = if KernelVersion::current().unwrap() >= KernelVersion::new(6, 6, 0) {
+            TcAttachOptions::TcxOrder(order)
+        } else {
+            TcAttachOptions::Netlink(NlOptions {
+                priority,
+                ..NlOptions::default()
+            })
+        };
         program
             .attach_with_options(device, TcAttachType::Ingress, options)
             .unwrap();
-        ebpf
+        ManuallyDrop::new(ebpf)
     })
 }
 
@@ -137,7 +151,12 @@ fn another_program_on_a_pods_link_is_left_alone_and_leaves_us_alone() {
     };
     refused(mesh.node(1), &client, |count| count >= FRAMES);
 
-    let before = attach(&mesh.node(1).netns, &client.host_link, LinkOrder::first());
+    let before = attach(
+        &mesh.node(1).netns,
+        &client.host_link,
+        LinkOrder::first(),
+        1,
+    );
     exchange();
     // It runs first and swallows its frames; the few others are the pod's background traffic.
     refused(mesh.node(1), &client, |count| count < FRAMES);
@@ -146,11 +165,18 @@ fn another_program_on_a_pods_link_is_left_alone_and_leaves_us_alone() {
     mesh.node(1).wait_ready();
     exchange();
     refused(mesh.node(1), &client, |count| count < FRAMES);
-    drop(before);
+    mesh.node(1)
+        .netns
+        .run(|| drop(ManuallyDrop::into_inner(before)));
     refused(mesh.node(1), &client, |count| count >= FRAMES);
 
     // A program attached after Weft's never sees what Weft drops.
-    let _behind = attach(&mesh.node(1).netns, &client.host_link, LinkOrder::last());
+    let _behind = attach(
+        &mesh.node(1).netns,
+        &client.host_link,
+        LinkOrder::last(),
+        u16::MAX,
+    );
     exchange();
     refused(mesh.node(1), &client, |count| count >= FRAMES);
 }

@@ -160,11 +160,7 @@ fn filtered(netns: &Netns) -> u64 {
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
 fn a_bridge_that_calls_iptables_sees_no_overlay_packet() {
     let two = TwoNodes::start("bridge", |netns| {
-        for family in ["iptables", "ip6tables"] {
-            netns
-                .sysctl(&format!("bridge.bridge-nf-call-{family}"), "1")
-                .unwrap();
-        }
+        netns.filter_bridges().unwrap();
         nft(netns, NFT_FORWARD);
     });
     // The pods' primary interfaces stand in a bridge, as the reference plugin has them.

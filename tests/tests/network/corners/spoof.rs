@@ -395,7 +395,9 @@ fn a_peer_reaches_only_local_endpoints_and_only_from_its_own() {
         ),
     ];
     let tunnel = Tunnel::find(&mesh.node(2).netns, &mesh.node(2).tunnel_device(), || {
-        ping(&mesh.node(2).netns, mesh.node(1).address6()).unwrap();
+        for to in node_addresses(mesh.node(1)) {
+            ping(&mesh.node(2).netns, to).unwrap();
+        }
     });
     // A malicious peer whose allowed IPs cover all but the third node's addresses: only the programs' own check
     // remains.

@@ -21,9 +21,9 @@ fn a_full_table_refuses_new_connections_at_once_and_keeps_every_old_one() {
     /// Two entries each; up to an eighth more may be direct-mapped.
     const CONNECTIONS: usize = 512;
     const PLACES: usize = 128;
-    // Both ends of each are this process's, which may have 1,024 files by default.
+    // Both ends of each are this process's, which may have 1,024 files by default. The kernel's own hard limit is 4,096.
     let limit = Command::new("prlimit")
-        .args(["--nofile=8192:", "--pid", &process::id().to_string()])
+        .args(["--nofile=4096:", "--pid", &process::id().to_string()])
         .status();
     assert!(limit.unwrap().success());
     let node = Node::start("full", &["--flows", "1024"]);

@@ -24,6 +24,7 @@ use weft_netmanager::{
     tunnel::key_path,
     wireguard::{Kind, generation::Generations, key::PrivateKey},
 };
+use weft_testkit::wait::slowed;
 use weft_tests::{
     Netns, Stopwatch,
     topology::pair,
@@ -271,7 +272,10 @@ fn a_node_skips_backends_behind_a_peer_that_does_not_answer_and_takes_them_back(
     mesh.b.netns.ip("link set eth0 down").unwrap();
     let after = only(&["here"]);
     // A call that was under way when the last probe was missed may take its three seconds more.
-    assert!(after < SILENT + Duration::from_secs(4), "{after:?}");
+    assert!(
+        after < SILENT + slowed(Duration::from_secs(3)) + Duration::from_secs(1),
+        "{after:?}"
+    );
     // From now on no call goes to the silent one.
     assert_eq!(mesh.answers(Policy::Balanced, None, 20), ["here"]);
     mesh.b.netns.ip("link set eth0 up").unwrap();
