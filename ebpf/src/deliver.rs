@@ -1,7 +1,10 @@
 //! The last step: into a local endpoint, or into the tunnel.
 
 use ebpf_common::{
-    layout::{Addr, Config, ENDPOINT_PLAIN_REDIRECT, Endpoint, PATH_FLOOR, PATH_PORT, PROTO_TCP},
+    layout::{
+        Addr, CONFIG_KERNEL_TUNNEL, Config, ENDPOINT_PLAIN_REDIRECT, Endpoint, PATH_FLOOR,
+        PATH_PORT, PROTO_TCP,
+    },
     reason::Reason,
 };
 
@@ -60,7 +63,7 @@ pub(crate) fn fit(
         packet.path_mtu = path_mtu(config, to);
         if len > packet.path_mtu
             && !(len <= config.tunnel_mtu && measures(config, packet))
-            && !(len <= config.tunnel_mtu.max(ETHERNET_MTU) && may_fragment(skb, packet))
+            && !(len <= largest_fragmented(config, packet.path_mtu) && may_fragment(skb, packet))
         {
             return Err(Reason::TooBig);
         }
@@ -98,6 +101,17 @@ fn measures(config: &Config, packet: &Packet) -> bool {
     packet.kind == Kind::Udp
         && packet.key.dport_be == PATH_PORT.to_be()
         && packet.key.src == config.node6
+}
+
+/// The largest packet that the tunnel carries in fragments. The kernel's WireGuard lets its probes be fragmented too, so
+/// what exceeds a narrow path would be lost without an error.
+#[inline(always)]
+fn largest_fragmented(config: &Config, path_mtu: u32) -> u32 {
+    if config.flags & CONFIG_KERNEL_TUNNEL != 0 && path_mtu < config.tunnel_mtu {
+        path_mtu
+    } else {
+        config.tunnel_mtu.max(ETHERNET_MTU)
+    }
 }
 
 /// Whether the tunnel carries a packet in fragments: plain IPv4 without DF. TCP is told the size instead, and adapts.

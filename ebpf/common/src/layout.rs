@@ -146,6 +146,8 @@ impl Addr {
 
 /// Packets that would begin a flow wait, while flows are moved to other maps.
 pub const CONFIG_HOLD_NEW: u32 = 1 << 0;
+/// The tunnel is the kernel's WireGuard. Bit 1 is not free: release 0.1.0 reads it.
+pub const CONFIG_KERNEL_TUNNEL: u32 = 1 << 2;
 
 /// Settings of the mesh and this node. One element.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]

@@ -7,6 +7,7 @@ use std::{
     time::Duration,
 };
 
+use ebpf_common::layout::CONFIG_KERNEL_TUNNEL;
 use ipnet::IpNet;
 use netmanager_api::{
     causes::chain,
@@ -43,6 +44,7 @@ use crate::{
     tickle::DeadBackends,
     traffic::{DestinationMeter, TrafficMeter},
     tunnel::mtu_over,
+    wireguard::Kind,
 };
 
 const TABLE_FILE: &str = "table.json";
@@ -496,6 +498,7 @@ impl Node {
             Some(device) => Some(TunnelDevice {
                 ifindex: device.ifindex,
                 mtu: device.mtu,
+                is_kernel: device.kind == Kind::Kernel,
             }),
             None => self
                 .planner
@@ -505,6 +508,7 @@ impl Node {
                 .map(|config| TunnelDevice {
                     ifindex: config.tunnel_ifindex,
                     mtu: config.tunnel_mtu,
+                    is_kernel: config.flags & CONFIG_KERNEL_TUNNEL != 0,
                 }),
         }
     }

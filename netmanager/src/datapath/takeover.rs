@@ -113,7 +113,7 @@ impl Set {
         let mut configs = Vec::new();
         map.each(|_, config| {
             configs.push(Raw(Config {
-                flags,
+                flags: config.0.flags & !CONFIG_HOLD_NEW | flags,
                 hold_until_s: until.as_secs() as u32,
                 ..config.0
             }));

@@ -7,8 +7,8 @@ use std::{
 };
 
 use ebpf_common::layout::{
-    self, Addr, BACKEND_DRAINING, BACKEND_LIVE, ENDPOINT_PLAIN_REDIRECT, PROTO_ICMP, PROTO_ICMP6,
-    PROTO_TCP, PROTO_UDP, VIP_FOLLOW, VIP_ITSELF_PORT, VipKey,
+    self, Addr, BACKEND_DRAINING, BACKEND_LIVE, CONFIG_KERNEL_TUNNEL, ENDPOINT_PLAIN_REDIRECT,
+    PROTO_ICMP, PROTO_ICMP6, PROTO_TCP, PROTO_UDP, VIP_FOLLOW, VIP_ITSELF_PORT, VipKey,
 };
 use netmanager_api::table::{self, BackendState, Protocol, Table};
 
@@ -65,6 +65,8 @@ pub struct TunnelDevice {
     pub ifindex: u32,
     /// The largest inner packet it takes, bytes.
     pub mtu: u32,
+    /// Whether it is the kernel's WireGuard.
+    pub is_kernel: bool,
 }
 
 pub(super) fn addr(address: Ipv6Addr) -> Addr {
@@ -90,7 +92,10 @@ pub(super) fn config(inputs: &Inputs<'_>) -> layout::Config {
         node: inputs.table.node.number,
         tunnel_ifindex: inputs.tunnel.map_or(0, |tunnel| tunnel.ifindex),
         tunnel_mtu: inputs.tunnel.map_or(0, |tunnel| tunnel.mtu),
-        flags: 0,
+        flags: match inputs.tunnel {
+            Some(tunnel) if tunnel.is_kernel => CONFIG_KERNEL_TUNNEL,
+            _ => 0,
+        },
         hold_until_s: 0,
     }
 }

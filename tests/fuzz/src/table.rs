@@ -60,6 +60,7 @@ fn plan(table: Table, planner: &mut Planner, now: Duration) -> bool {
         tunnel: Some(TunnelDevice {
             ifindex: 3,
             mtu: 1420,
+            is_kernel: false,
         }),
         quota: 0,
     };

@@ -4,7 +4,7 @@ use std::{net::IpAddr, time::Instant};
 
 use ebpf_common::{
     addr::NODE_ENDPOINT,
-    layout::{PATH_FLOOR, PATH_PORT},
+    layout::{CONFIG_KERNEL_TUNNEL, Config, PATH_FLOOR, PATH_PORT},
     reason::Reason,
 };
 use weft_tests::program::{
@@ -206,6 +206,28 @@ fn only_the_first_of_the_fragments_that_are_too_big_is_answered() {
         assert_eq!(size_told(&send(&pieces[0]), family), PATH_FLOOR);
         assert_eq!(send(&pieces[1]).action, DROPPED);
     }
+}
+
+#[test]
+#[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
+fn with_the_kernels_tunnel_a_narrow_path_is_told_also_without_df() {
+    let family = Family::V4;
+    let mut stage = Stage::serving(&[REMOTE_BACKEND]);
+    let mut config: Config = stage.node.element::<96, _>("CONFIG", 0).unwrap();
+    config.flags = CONFIG_KERNEL_TUNNEL;
+    stage.node.configure(&config);
+    let sent = Packet::udp(client(family), vip(family), &[1; 4000]).bytes();
+    let first = &fragments(&sent, 1480, 5)[0];
+    // Larger than the device's MTU, but the underlay is not known to lose fragments.
+    assert_eq!(
+        stage.send_bytes(CLIENT, first).bytes.len(),
+        14 + first.len()
+    );
+    set_path_mtu(&mut stage, family, PATH_FLOOR);
+    assert_eq!(
+        size_told(&stage.send_bytes(CLIENT, first), family),
+        PATH_FLOOR
+    );
 }
 
 #[test]

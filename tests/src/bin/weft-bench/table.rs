@@ -252,6 +252,7 @@ impl TableFixture {
             tunnel: Some(TunnelDevice {
                 ifindex: TUNNEL,
                 mtu: 1_420,
+                is_kernel: false,
             }),
             quota: 0,
         };
