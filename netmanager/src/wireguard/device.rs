@@ -222,7 +222,11 @@ impl Tunnels for WireGuard {
             Kind::Kernel => self.ensure_kernel().await?,
             Kind::Userspace => self.ensure_userspace().await?,
         };
-        let described = self.describe(&device).await?;
+        let mut described = self.describe(&device).await?;
+        if described.port == 0 {
+            // The kernel chooses a free port only when the link comes up.
+            described.port = self.read().await?.listen_port.unwrap_or_default();
+        }
         if self.config.port == 0 || described.port == self.config.port {
             return Ok(described);
         }

@@ -41,10 +41,7 @@ fn what_the_kernel_has_carries_both_families_and_the_trial_leaves_nothing() {
     println!("this kernel's tunnels: {kind:?}");
     assert_eq!(b.ensure().unwrap().kind, kind);
     for (from, to) in [(a.addr4(), b.addr4()), (a.addr6(), b.addr6())] {
-        // If the first handshake comes before the peer is known, or crosses the peer's, the kernel retries after 5 s.
-        wait_for("the tunnel carries", SOON, || {
-            exchange((&a, from), (&b, to), b"by whatever carries it").ok()
-        });
+        exchange((&a, from), (&b, to), b"by whatever carries it").unwrap();
     }
     let links = a.netns.ip("-brief link").unwrap();
     assert_eq!(links.lines().count(), 3, "lo, eth0 and the tunnel: {links}");
