@@ -17,9 +17,9 @@ use weft_agent_driver::{Driver, lease::now};
 
 use crate::{
     calls::CallHandler,
-    certificates::{enrol::Enrolment, renewal::Renewal},
+    certificates::renewal::Renewal,
     cluster::{Cluster, OwnHost},
-    config::{Config, DriverConfig},
+    config::Config,
     connector::{LeadConnector, TlsLeadConnector},
     engine::Engine,
     facts::{self, FactsFile},
@@ -27,7 +27,11 @@ use crate::{
     metrics::{Exporter, Gauges},
     node_server::{CallRouter, NodeServer},
     relays,
-    store::{Folder, StateStorage, Store, StoreError, config_map::ConfigMapStorage},
+    store::{Folder, StateStorage, Store, StoreError},
+};
+#[cfg(feature = "kubernetes")]
+use crate::{
+    certificates::enrol::Enrolment, config::DriverConfig, store::config_map::ConfigMapStorage,
 };
 
 /// Capacity of the engine's event queue.

@@ -26,7 +26,9 @@ use control_model::{
 };
 use netmanager_api::identity::is_label;
 use serde::Deserialize;
-use weft_agent_driver::kubernetes_config::{EnrolmentConfig, KubernetesConfig};
+#[cfg(feature = "kubernetes")]
+use weft_agent_driver::kubernetes_config::EnrolmentConfig;
+use weft_agent_driver::kubernetes_config::KubernetesConfig;
 use weft_agent_host::config::{LocalConfig, LocalNode};
 
 pub use self::{

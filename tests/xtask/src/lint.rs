@@ -1,4 +1,4 @@
-//! Format, clippy and rustdoc, with warnings as errors.
+//! Format, clippy and rustdoc, with warnings as errors, and a check of the demo's features.
 
 use std::{
     env,
@@ -38,6 +38,15 @@ pub(crate) fn run(target: &Path) -> Result<()> {
     // The programs are checked for this machine's target, which needs no second compiler. They use an unstable feature.
     clippy(build::cargo(&["clippy", EBPF, "--quiet", "--locked"]).env("RUSTC_BOOTSTRAP", "weft"))?;
     clippy(build::cargo(&["clippy", "--all-targets", "--keep-going"]).args(CHECKED))?;
+    // The demo builds without Kubernetes, which no test does.
+    eprintln!("$ cargo check --no-default-features");
+    let demo = [
+        "check",
+        "--quiet",
+        "--package=weft",
+        "--no-default-features",
+    ];
+    output(build::cargo(&demo).env("CARGO_TARGET_DIR", target))?;
     // `--examples` selects the features of the development dependencies, with which clippy has just checked all crates.
     let libraries = [
         "--lib",
