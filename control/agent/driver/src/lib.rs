@@ -109,7 +109,7 @@ pub trait Driver: Send + Sync + 'static {
     /// Drops what is remembered of an instance that is `Gone` or `Refused`.
     fn forget(&self, id: &InstanceId);
 
-    /// Processor time that each serving instance has used so far; none where the host does not count it.
+    /// The CPU time of each instance, also while it fails its probe, which overload may cause. Empty where it is not counted.
     fn used(&self) -> BTreeMap<InstanceId, Duration>;
 
     /// The statuses, now and whenever one changes.

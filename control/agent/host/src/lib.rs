@@ -286,10 +286,10 @@ impl Driver for LocalDriver {
 
     fn used(&self) -> BTreeMap<InstanceId, Duration> {
         let statuses = self.shared.statuses.borrow().clone();
-        let serving = statuses
+        let running = statuses
             .into_iter()
-            .filter(|(_, status)| status.state == State::Serving);
-        serving
+            .filter(|(_, status)| matches!(status.state, State::Serving | State::Silent));
+        running
             .filter_map(|(id, _)| {
                 let pod = Pod::of(&self.shared.pods, &id).ok()?;
                 let used = self.shared.cgroups.used(pod.name())?;

@@ -75,6 +75,7 @@ fn a_port_that_is_not_listened_on_any_more_takes_the_instance_out_and_no_connect
     ok("kill", &["-USR1", &pid]);
     let silent = wait_for_state(&driver, &id(1), State::Silent);
     assert!(silent.reason.contains("TCP port 8080"), "{silent:?}");
+    assert!(driver.used().contains_key(&id(1)), "its load still counts");
     ok("kill", &["-USR1", &pid]);
     wait_for_state(&driver, &id(1), State::Serving);
     let netns = format!("--net={}", site.pod(&id(1)).join("netns").display());

@@ -61,7 +61,7 @@ impl Signal {
             .and_then(|it| it.cpu_percent)
             .map(|percent| Self {
                 metric: Metric::Cpu,
-                total: demand.cpu_milli.values().sum(),
+                total: demand.load_milli,
                 instances: u32::try_from(demand.cpu_milli.len()).unwrap_or(u32::MAX),
                 hundred_targets: u128::from(percent) * u128::from(goal.requests.cpu.as_milli()),
                 is_complete: !demand.lacks_cpu && !demand.cpu_milli.is_empty(),

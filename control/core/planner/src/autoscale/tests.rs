@@ -1,4 +1,4 @@
-use control_model::report::Phase;
+use control_model::{report::Phase, usage::InstanceUsage};
 
 use super::*;
 use crate::{
@@ -56,6 +56,14 @@ fn at(ms: u64) -> Now {
     }
 }
 
+fn set_phase(world: &mut World, number: u32, phase: Phase) {
+    let slot = of_shop("front").slot(number);
+    for (_, binding) in world.kb.slots.get_mut(&slot).unwrap().iter_mut() {
+        let binding = Arc::make_mut(binding);
+        (binding.phase, binding.phase_since_ms) = (phase, world.now_ms);
+    }
+}
+
 fn status(decisions: &Decisions) -> Status {
     decisions.statuses[&of_shop("front")]
 }
@@ -83,10 +91,102 @@ fn four_times_the_calls_add_a_replica_at_once_and_five_quiet_minutes_remove_it()
 #[test]
 fn the_cpu_of_replicas_that_start_does_not_order_more() {
     let mut bench = Bench::new(shop("{ max: 8, cpu: 50% }"));
-    let busy = |inventory: &Inventory| Reports::idle().cpu(inventory, "cloud", "front", 500);
+    let busy = |inventory: &Inventory| Reports::calling(5).cpu(inventory, "cloud", "front", 500);
     assert_eq!(status(&bench.run(1, busy)).load_percent, Some(200));
     bench.run(2, busy);
     assert_eq!(bench.replicas(), 2);
+}
+
+/// The highest count in four minutes, while each new instance uses four times its target for its first minute.
+fn peak_with_warm_up(bench: &mut Bench, calls: u64, load_milli: u64) -> u32 {
+    let mut peak = 0;
+    for _ in 0..48 {
+        let mut reports = Reports::calling(calls);
+        let (kb, front) = (&bench.world.kb, of_shop("front"));
+        for slot in (0..bench.replicas()).map(|number| front.slot(number)) {
+            let Some((epoch, binding)) = kb.live(&slot) else {
+                continue;
+            };
+            let cpu_milli = match bench.world.now_ms - binding.since_ms < 60_000 {
+                true => 1_000,
+                false => load_milli / u64::from(bench.replicas()),
+            };
+            let id = slot.at(epoch);
+            let instances = &mut reports.of("cloud").instances;
+            instances.push(InstanceUsage { id, cpu_milli });
+        }
+        bench.run(1, |_| reports.clone());
+        peak = peak.max(bench.replicas());
+    }
+    peak
+}
+
+#[test]
+fn warm_up_adds_no_replica_to_an_idle_service_and_none_beyond_the_load_to_a_busy_one() {
+    let mut bench = Bench::new(shop("{ max: 8, cpu: 50% }"));
+    assert_eq!(peak_with_warm_up(&mut bench, 0, 0), 1);
+    assert_eq!(peak_with_warm_up(&mut bench, 50, 450), 2);
+}
+
+#[test]
+fn the_warm_up_of_a_first_version_with_callers_adds_replicas_only_once() {
+    let mut bench = Bench::new(shop("{ max: 8, cpu: 50% }"));
+    assert_eq!(peak_with_warm_up(&mut bench, 50, 100), 4);
+}
+
+#[test]
+fn an_unready_instance_neither_adds_replicas_nor_dilutes_the_load_of_a_ready_one() {
+    for (ready_milli, unready_milli) in [(100, 2_000), (500, 0)] {
+        let mut bench = Bench::new(shop("{ min: 2, max: 8, cpu: 50% }"));
+        let calm =
+            |it: &Inventory| Reports::calling(5).cpu(it, "cloud", "front", ready_milli.min(200));
+        bench.run(40, calm);
+        set_phase(&mut bench.world, 1, Phase::NotReady);
+        let inventory = inventory(&bench.world);
+        let mut reports = Reports::calling(5).cpu(&inventory, "cloud", "front", ready_milli);
+        reports.of("cloud").instances[1].cpu_milli = unready_milli;
+        let readings = reports.read(&inventory);
+        let demands = (0..12).fold(bench.demands, |it, _| it.next(&inventory, &readings));
+        let decisions = bench
+            .autoscaler
+            .step(&inventory, &demands, at(bench.world.now_ms));
+        assert_eq!(status(&decisions).desired, 2);
+        let loads = Loads::default().next(&inventory, &readings, &demands);
+        assert_eq!(
+            loads.services[&of_shop("front")].cpu_milli,
+            Some(ready_milli)
+        );
+    }
+}
+
+#[test]
+fn a_service_without_callers_scales_by_cpu_once_it_has_warmed_up() {
+    let mut bench = Bench::new(shop("{ max: 8, cpu: 50% }"));
+    assert_eq!(peak_with_warm_up(&mut bench, 0, 700), 3);
+}
+
+#[test]
+fn an_instance_that_keeps_failing_its_probe_adds_replicas_only_if_it_has_callers() {
+    for (calls, want) in [(12, 2), (0, 1)] {
+        let mut bench = Bench::new(shop("{ max: 8, cpu: 50% }"));
+        bench.run(40, |it| Reports::idle().cpu(it, "cloud", "front", 10));
+        let Bench {
+            world,
+            autoscaler,
+            demands,
+        } = &mut bench;
+        let mut desired = Vec::new();
+        // Calls reach it only while it is ready.
+        for (phase, calls) in [(Phase::Ready, calls), (Phase::NotReady, 0)].repeat(3) {
+            world.now_ms += STEP_MS;
+            set_phase(world, 0, phase);
+            let inventory = inventory(world);
+            let reports = Reports::calling(calls).cpu(&inventory, "cloud", "front", 500);
+            *demands = demands.next(&inventory, &reports.read(&inventory));
+            desired.push(status(&autoscaler.step(&inventory, demands, at(world.now_ms))).desired);
+        }
+        assert_eq!(desired[1..], [want; 5], "{calls} calls/s");
+    }
 }
 
 #[test]
@@ -125,10 +225,7 @@ fn scaling_down_does_not_leave_only_unready_instances() {
         world.one(scale).unwrap();
         world.run(20);
         for number in 0..unready {
-            let slot = of_shop("front").slot(number);
-            for (_, binding) in world.kb.slots.get_mut(&slot).unwrap().iter_mut() {
-                Arc::make_mut(binding).phase = Phase::NotReady;
-            }
+            set_phase(&mut world, number, Phase::NotReady);
         }
         let inventory = inventory(&world);
         let quiet = Reports::calling(10).demands(&inventory);

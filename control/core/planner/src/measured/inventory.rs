@@ -19,10 +19,12 @@ use control_state::{
 };
 
 /// An instance's CPU use counts once it has been ready this long, so that no reading includes its start.
-const WARM_UP_MS: u64 = 10_000;
+pub(super) const WARM_UP_MS: u64 = 10_000;
 
 #[derive(Debug, Default)]
 pub struct Inventory {
+    /// Log time.
+    pub(super) now_ms: u64,
     pub(crate) applications: BTreeMap<AppName, Arc<AppState>>,
     pub(crate) prices: BTreeMap<Name, Prices>,
     /// The clusters that are not lost.
@@ -61,6 +63,8 @@ pub(crate) struct Instance {
     pub(crate) epoch: u64,
     pub(crate) cluster: Name,
     pub(crate) health: Health,
+    /// Log time of the last change of its phase.
+    pub(super) phase_since_ms: u64,
     /// The cluster that it left, if an optimising move started it.
     pub(crate) moved_from: Option<Name>,
 }
@@ -102,6 +106,7 @@ impl Inventory {
     #[must_use]
     pub fn of(kb: &KnowledgeBase, now_ms: u64) -> Self {
         let mut inventory = Self {
+            now_ms,
             applications: kb.applications.clone(),
             ..Self::default()
         };
@@ -130,6 +135,7 @@ impl Inventory {
                     epoch: *epoch,
                     cluster: binding.cluster.clone(),
                     health: Health::of(kb, binding, now_ms),
+                    phase_since_ms: binding.phase_since_ms,
                     moved_from: started_by.map(|it| it.from.clone()),
                 });
             }

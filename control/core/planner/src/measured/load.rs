@@ -84,8 +84,7 @@ impl fmt::Display for Saturation {
 
 impl ServiceLoad {
     fn of(goal: &goal::Service, demand: &Demand) -> Option<Self> {
-        let used: u64 = demand.cpu_milli.values().sum();
-        let cpu_milli = used.checked_div(demand.cpu_milli.len() as u64);
+        let cpu_milli = demand.mean_milli;
         let milli_calls_s = (!demand.lacks_calls).then_some(demand.milli_calls_s);
         cpu_milli.or(milli_calls_s)?;
         let percent_of = |whole: goal::Cpu| (cpu_milli? * 100).checked_div(whole.as_milli());

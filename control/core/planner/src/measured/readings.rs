@@ -10,7 +10,7 @@ use control_model::{
     usage::{Rate, Usage},
 };
 
-use super::inventory::{Health, Inventory};
+use super::inventory::Inventory;
 
 #[derive(Debug, Default)]
 pub struct Readings {
@@ -18,7 +18,7 @@ pub struct Readings {
     pub(super) links: BTreeMap<ServiceName, BTreeMap<ServiceName, LinkReading>>,
     /// By service and cluster; an entrance without traffic has a rate of zero.
     pub(super) entering: BTreeMap<ServiceName, BTreeMap<Name, Rate>>,
-    /// The use of ready instances by epoch, which is unique in the mesh.
+    /// The use of instances by epoch, which is unique in the mesh.
     pub(super) cpu_milli: BTreeMap<u64, u64>,
     /// The clusters whose report holds all of their traffic.
     counting: BTreeSet<Name>,
@@ -63,11 +63,10 @@ impl Readings {
                 links.insert(to.clone(), reading);
             }
         }
-        let mut ready = BTreeMap::new();
+        let mut places = BTreeMap::new();
         for (service, _) in inventory.services() {
             let instances = inventory.instances(&service).iter();
-            let instances = instances.filter(|it| it.health == Health::Ready);
-            ready.extend(instances.map(|it| (it.epoch, &it.cluster)));
+            places.extend(instances.map(|it| (it.epoch, &it.cluster)));
             let entrances = inventory.entrances(&service);
             if !entrances.is_empty() {
                 for reached in inventory.members(&service).chain([service.clone()]) {
@@ -82,7 +81,7 @@ impl Readings {
             }
             readings.add_traffic(inventory, cluster, usage);
             let instances = usage.instances.iter();
-            let own = instances.filter(|it| ready.get(&it.id.epoch) == Some(&cluster));
+            let own = instances.filter(|it| places.get(&it.id.epoch) == Some(&cluster));
             let own = own.map(|it| (it.id.epoch, it.cpu_milli));
             readings.cpu_milli.extend(own);
         }

@@ -13,7 +13,7 @@ use control_model::{
 
 use super::{
     gauge::{CPU_MILLI, Gauge, RateGauge},
-    inventory::Inventory,
+    inventory::{Health, Inventory},
     readings::{LinkReading, Readings},
 };
 
@@ -182,7 +182,8 @@ impl Smoother {
         for (service, _) in inventory.services() {
             let mut gauge = known.remove(&service).unwrap_or_default();
             let instances = inventory.instances(&service).iter();
-            let used = instances.filter_map(|it| readings.cpu_milli.get(&it.epoch));
+            let ready = instances.filter(|it| it.health == Health::Ready);
+            let used = ready.filter_map(|it| readings.cpu_milli.get(&it.epoch));
             let (sum, count) = used.fold((0_u64, 0), |(sum, count), it| (sum + it, count + 1));
             if let Some(mean) = sum.checked_div(count) {
                 gauge.push(mean, CPU_MILLI);
