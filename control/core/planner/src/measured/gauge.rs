@@ -3,14 +3,18 @@
 //! Samples are averaged in blocks of 30 s. The figure changes when three blocks in a row are all more than twice or all
 //! less than half of it, and then takes their median. Noise of 30 % spans a factor of 1.86 and rounding adds 5 %, so it
 //! stays in that band. A spike of 30 s touches two blocks at most.
+//!
+//! Silence is weak evidence, since callers come back after lunch or the night. So in a pause a rate falls only after a day.
 
 use control_model::usage::{INTERVAL, Rate};
 
 const SAMPLES_PER_MINUTE: u64 = 60 / INTERVAL.as_secs();
 const BLOCK_SAMPLES: u64 = SAMPLES_PER_MINUTE / 2;
-const BLOCKS: usize = 3;
-/// Samples after which a link that has never carried anything counts as idle.
-const IDLE_SAMPLES: u64 = 60 * SAMPLES_PER_MINUTE;
+const BLOCKS: u64 = 3;
+/// The silence after which callers count as gone, also those who were only declared.
+const IDLE_SAMPLES: u64 = 24 * 60 * SAMPLES_PER_MINUTE;
+/// Traffic pauses when it is below one part in this many of its figure; health checks and crawlers remain.
+const PAUSE_RATIO: u64 = 10;
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Kind {
@@ -18,20 +22,25 @@ pub(super) struct Kind {
     first_samples: u64,
     /// Widens the band, so that figures near zero are calm too.
     slack: u64,
+    /// True if low samples belong to a pause.
+    is_paused: bool,
 }
 
 const MILLI_CALLS: Kind = Kind {
     first_samples: SAMPLES_PER_MINUTE,
     slack: 500,
+    is_paused: false,
 };
 const BYTES: Kind = Kind {
     first_samples: SAMPLES_PER_MINUTE,
     slack: 2_000,
+    is_paused: false,
 };
 /// A new service often idles before its users arrive, so its request holds for ten minutes.
 pub(super) const CPU_MILLI: Kind = Kind {
     first_samples: 10 * SAMPLES_PER_MINUTE,
     slack: 10,
+    is_paused: false,
 };
 
 #[derive(Clone, Debug, Default)]
@@ -39,8 +48,12 @@ pub(super) struct Gauge {
     pub(super) figure: Option<u64>,
     sum: u64,
     samples: u64,
-    /// The means of the latest blocks, all on one side of the band.
-    outliers: Vec<u64>,
+    /// The means of the latest blocks, newest last.
+    means: [u64; BLOCKS as usize],
+    /// The number of blocks in a row on one side of the band.
+    outliers: u64,
+    /// The number of those since the last block of a pause.
+    since_pause: u64,
 }
 
 impl Gauge {
@@ -69,14 +82,24 @@ impl Gauge {
                 .saturating_mul(2)
                 .saturating_add(kind.slack)
         {
-            return self.outliers.clear();
+            (self.outliers, self.since_pause) = (0, 0);
+            return;
         }
-        self.outliers.retain(|it| (*it > figure) == (mean > figure));
-        self.outliers.push(mean);
-        if self.outliers.len() == BLOCKS {
-            self.outliers.sort_unstable();
-            self.figure = Some(rounded(self.outliers[BLOCKS / 2]));
-            self.outliers.clear();
+        let [_, before, last] = self.means;
+        self.means = [before, last, mean];
+        let is_rise = mean > figure;
+        if (last > figure) != is_rise {
+            (self.outliers, self.since_pause) = (0, 0);
+        }
+        self.outliers += 1;
+        self.since_pause = match kind.is_paused && !is_rise {
+            true => 0,
+            false => self.since_pause + 1,
+        };
+        if self.since_pause == BLOCKS || self.outliers == IDLE_SAMPLES / BLOCK_SAMPLES {
+            self.means.sort_unstable();
+            self.figure = Some(rounded(self.means[1]));
+            (self.outliers, self.since_pause) = (0, 0);
         }
     }
 }
@@ -85,6 +108,27 @@ impl Gauge {
 fn rounded(value: u64) -> u64 {
     let unit = 10_u64.pow(value.max(1).ilog10().saturating_sub(1));
     value.saturating_add(unit / 2) / unit * unit
+}
+
+/// The present and the usual traffic of flows among which callers may switch. One that falls silent while the others go
+/// on has lost its callers, and is in no pause.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Activity {
+    present: Rate,
+    usual: Rate,
+}
+
+impl Activity {
+    pub(super) fn add(&mut self, gauge: Option<&RateGauge>, rate: Rate) {
+        self.present += rate;
+        self.usual += gauge.and_then(RateGauge::figure).unwrap_or_default();
+    }
+
+    fn is_paused(&self) -> bool {
+        let is_low = |present: u64, usual: u64| present <= usual / PAUSE_RATIO;
+        is_low(self.present.milli_calls_s, self.usual.milli_calls_s)
+            && is_low(self.present.bytes_s, self.usual.bytes_s)
+    }
 }
 
 /// The gauges of one flow of calls. They start with its first traffic.
@@ -111,11 +155,15 @@ impl RateGauge {
         })
     }
 
-    pub(super) fn push(&mut self, rate: Rate) {
+    pub(super) fn push(&mut self, rate: Rate, activity: &Activity) {
         let has_started = self.calls.figure.is_some() || self.calls.samples > 0;
         if has_started || rate != Rate::default() {
-            self.calls.push(rate.milli_calls_s, MILLI_CALLS);
-            self.bytes.push(rate.bytes_s, BYTES);
+            let kind = |kind| Kind {
+                is_paused: activity.is_paused(),
+                ..kind
+            };
+            self.calls.push(rate.milli_calls_s, kind(MILLI_CALLS));
+            self.bytes.push(rate.bytes_s, kind(BYTES));
             return;
         }
         self.idle_samples += 1;

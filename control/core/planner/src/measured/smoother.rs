@@ -12,7 +12,7 @@ use control_model::{
 };
 
 use super::{
-    gauge::{CPU_MILLI, Gauge, RateGauge},
+    gauge::{Activity, CPU_MILLI, Gauge, RateGauge},
     inventory::{Health, Inventory},
     readings::{LinkReading, Readings},
 };
@@ -37,8 +37,8 @@ struct LinkGauge {
 }
 
 impl LinkGauge {
-    fn push(&mut self, reading: &LinkReading) {
-        self.rate.push(reading.total());
+    fn push(&mut self, reading: &LinkReading, activity: &Activity) {
+        self.rate.push(reading.total(), activity);
         for share in self.shares.values_mut() {
             *share -= share.div_ceil(POLICY_SAMPLES);
         }
@@ -117,15 +117,26 @@ impl Smoother {
         figures: &mut BTreeMap<AppName, AppMeasurements>,
     ) {
         let mut known = mem::take(&mut self.links);
+        let reading = |from: &ServiceName, to: &ServiceName| {
+            let reading = readings.complete_link(from, to);
+            reading.filter(|_| !inventory.is_down(to))
+        };
+        let mut activities = BTreeMap::<AppName, Activity>::new();
+        for (from, link) in inventory.links() {
+            if let Some(reading) = reading(&from, &link.to) {
+                let activity = activities.entry(from.app()).or_default();
+                let gauge = known.get(&(from, link.to.clone()));
+                activity.add(gauge.map(|it| &it.rate), reading.total());
+            }
+        }
         for (from, link) in inventory.links() {
             let key = (from.clone(), link.to.clone());
             if self.links.contains_key(&key) {
                 continue;
             }
             let mut gauge = known.remove(&key).unwrap_or_default();
-            let reading = readings.complete_link(&from, &link.to);
-            if let Some(reading) = reading.filter(|_| !inventory.is_down(&link.to)) {
-                gauge.push(reading);
+            if let Some(reading) = reading(&from, &link.to) {
+                gauge.push(reading, &activities[&from.app()]);
             }
             let offered = || inventory.goal(&link.to)?.policies.first().copied();
             if let Some(rate) = gauge.rate.figure()
@@ -151,11 +162,15 @@ impl Smoother {
             let declared = inventory
                 .goal(service)
                 .map_or(&[][..], |goal| &goal.ingress);
+            let mut activity = Activity::default();
+            for (cluster, rate) in entrances.iter().filter(|it| readings.counts(it.0)) {
+                activity.add(known.get(&(service.clone(), cluster.clone())), *rate);
+            }
             for (cluster, rate) in entrances {
                 let key = (service.clone(), cluster.clone());
                 let mut gauge = known.remove(&key).unwrap_or_default();
                 if is_up && readings.counts(cluster) {
-                    gauge.push(*rate);
+                    gauge.push(*rate, &activity);
                 }
                 // A rate of zero matters only where it replaces a declared one.
                 let is_declared = declared.iter().any(|it| it.cluster == *cluster);

@@ -14,6 +14,7 @@ use super::{
 };
 
 const MINUTE: usize = 12;
+const DAY: usize = 24 * 60 * MINUTE;
 
 fn feed(
     smoother: &mut Smoother,
@@ -72,13 +73,59 @@ fn traffic_counts_after_a_minute_and_cpu_after_ten() {
 }
 
 #[test]
-fn a_silent_link_keeps_its_declared_rate_for_an_hour() {
+fn a_silent_link_keeps_its_declared_rate_for_a_day() {
     let (inventory, idle) = (inventory(&plain_shop()), Reports::idle());
     let mut smoother = Smoother::default();
-    assert!(feed(&mut smoother, &inventory, &idle, 60 * MINUTE - 1).is_empty());
+    assert!(feed(&mut smoother, &inventory, &idle, DAY - 1).is_empty());
     let measurements = feed(&mut smoother, &inventory, &idle, 1);
     assert_eq!(link(&measurements), Some((Rate::default(), BALANCED)));
     assert!(of_app(&measurements).entering.is_empty());
+}
+
+#[test]
+fn demand_is_remembered_for_a_day_through_silence_and_health_checks() {
+    let inventory = inventory(&plain_shop());
+    for rate in [0, 1] {
+        let mut smoother = Smoother::default();
+        let busy = entering(Reports::calling(200), "fog", "store");
+        let known = feed(&mut smoother, &inventory, &busy, MINUTE);
+        let pause = Reports::calling(rate);
+        // The callers return at every point of a block, and each return starts the day anew.
+        for steps in 4 * MINUTE..5 * MINUTE {
+            assert_eq!(feed(&mut smoother, &inventory, &pause, steps), known);
+            assert_eq!(feed(&mut smoother, &inventory, &busy, MINUTE), known);
+        }
+        assert_eq!(feed(&mut smoother, &inventory, &pause, DAY - MINUTE), known);
+        let later = feed(&mut smoother, &inventory, &pause, 2 * MINUTE);
+        assert_eq!(link(&later), Some((calls(rate), BALANCED)));
+        assert!(of_app(&later).entering.is_empty());
+    }
+}
+
+#[test]
+fn callers_who_go_elsewhere_are_followed_within_two_minutes() {
+    let mut world = plain_shop();
+    let goal =
+        "apiVersion: weft.dev/v1alpha1\nkind: MeshApplication\nmetadata: { name: shop }\nspec:
+  services:
+    - { name: client, command: [x], constraints: { tier: [edge] } }
+    - { name: front, command: [x], ports: [{ name: p, port: 80 }] }
+    - { name: next, command: [x], ports: [{ name: p, port: 80 }] }
+  links: [{ from: client, to: front }, { from: client, to: next }]
+  grants: [{ toHostsOf: fog }, { toHostsOf: edge }]";
+    world.apply(goal).unwrap();
+    world.settle();
+    let (inventory, mut smoother) = (inventory(&world), Smoother::default());
+    let before = entering(Reports::calling(200), "fog", "front");
+    feed(&mut smoother, &inventory, &before, MINUTE);
+    let after = Reports::idle().link("edge", ("client", "next"), BALANCED, 200);
+    let after = entering(after, "edge", "front");
+    let measurements = feed(&mut smoother, &inventory, &after, 2 * MINUTE);
+    assert_eq!(link(&measurements), Some((Rate::default(), BALANCED)));
+    assert_eq!(
+        of_app(&measurements).entering[&name("front")],
+        [(name("edge"), calls(30))].into()
+    );
 }
 
 #[test]
