@@ -84,6 +84,20 @@ impl<'a> Demand<'a> {
         self.power_uw(site).saturating_mul(site.carbon_g_kwh.into()) / 1_000
     }
 
+    /// The power that placement reckons with, microwatt: at least that of the request. Rent is paid for the request, so
+    /// any less would let `cost` outweigh `energy` in an idle service, whatever the weights.
+    fn planned_power_uw(&self, site: &Site) -> u128 {
+        let cpu_milli = self.used_milli.max(self.goal.requests.cpu.as_milli());
+        u128::from(cpu_milli) * u128::from(site.cpu_power_mw)
+    }
+
+    /// The carbon of that power, micrograms per hour.
+    pub(super) fn planned_carbon_ug_h(&self, site: &Site) -> u128 {
+        self.planned_power_uw(site)
+            .saturating_mul(site.carbon_g_kwh.into())
+            / 1_000
+    }
+
     /// The rent of an instance's processor and memory, micro-EUR per hour.
     pub(super) fn rent_ueur_h(&self, site: &Site) -> u128 {
         let requests = &self.goal.requests;
@@ -95,7 +109,10 @@ impl<'a> Demand<'a> {
 
     /// A rise of an instance's score, and the rise of carbon intensity that causes it.
     pub(super) fn carbon_slope(&self, site: &Site, rates: &Rates) -> (u64, u64) {
-        let ug_h = self.power_uw(site).saturating_mul(SLOPE_UNITS.into()) / 1_000;
+        let ug_h = self
+            .planned_power_uw(site)
+            .saturating_mul(SLOPE_UNITS.into())
+            / 1_000;
         (rates.energy(ug_h), SLOPE_UNITS)
     }
 

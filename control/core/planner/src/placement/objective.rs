@@ -1,14 +1,14 @@
 //! The objective: one number in one unit, micro-EUR per hour, of four parts.
 //!
 //! ```text
-//!  energy       vCPU in use x W/vCPU x gCO2/kWh     x 10 EUR/kg
+//!  energy       vCPU x W/vCPU x gCO2/kWh            x 10 EUR/kg
 //!  cost         vCPU x price + GiB x price + egress GiB x price (twice through a relay)
 //!  latency      calls/s x RTT = callers that wait   x 0.02 EUR/h each
 //!  performance  vCPU x (utilisation after + other slots of the service there) x 0.04 EUR/h
 //!               + size x the cluster's downtime     x 4 EUR/h
 //! ```
 //!
-//! Traffic and the CPU in use are measured, or else declared ([`super::demand`]).
+//! Traffic is measured, or else declared. For `energy`, measured CPU use counts where it exceeds the request ([`super::demand`]).
 //!
 //! A replica that requests little CPU would hardly mind its siblings. So one that joins them also pays for the vCPU that
 //! it is short of a nominal size ([`joining`]). Replicas that are there already do not, so this term never causes a move.
@@ -119,7 +119,7 @@ pub(crate) fn alone(
     let size_milli = u128::from(size_milli(Load::of(&demand.goal.requests)));
     let down_ueur_h = size_milli * u128::from(site.downtime_ppm) * DOWN_UEUR_H / 1_000_000_000;
     Parts {
-        energy: rates.energy(demand.carbon_ug_h(site)),
+        energy: rates.energy(demand.planned_carbon_ug_h(site)),
         cost: rates.cost(demand.rent_ueur_h(site)),
         latency: rates.latency(waiting.sum(), demand.goal.replicas.into()),
         performance: weigh(down_ueur_h, rates.performance),

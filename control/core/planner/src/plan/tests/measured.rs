@@ -174,6 +174,27 @@ fn a_footprint_follows_the_measured_policy_bytes_and_cpu() {
 }
 
 #[test]
+fn the_weights_choose_the_same_cluster_for_an_idle_service_as_for_a_busy_one() {
+    for (weights, chosen) in [
+        ("energy: 5, cost: 1", "fog"),
+        ("energy: 1, cost: 5", "cloud"),
+    ] {
+        let mut world = newest();
+        world.agent("fog").facts.carbon_g_kwh = 100;
+        world.register("fog");
+        let goal = pair("requests: { cpu: 250m }", "rate: 0", weights);
+        world.apply(&goal).unwrap();
+        world.settle();
+        for used_milli in [250, 100, 1, 0] {
+            let used = &mut figures(&mut world, &service(WEB)).cpu_milli;
+            used.insert(name("web"), used_milli);
+            pass(&mut world, HOUR_MS);
+            assert_eq!(world.backends(WEB), [chosen], "{weights} at {used_milli}m");
+        }
+    }
+}
+
+#[test]
 fn a_new_replica_goes_to_the_callers_and_to_the_next_cluster_when_theirs_is_full() {
     let web = "requests: { cpu: 2 }, autoscale: { min: 1, max: 8, cpu: 70% }";
     let weights = "energy: 1, cost: 1, latency: 1, performance: 1";
