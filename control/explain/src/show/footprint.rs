@@ -2,7 +2,7 @@
 
 use std::cmp::Ordering;
 
-use control_model::placement::{Footprint, Gain};
+use control_model::placement::{Footprint, Gain, Parts};
 
 use super::units::{rounded, series};
 
@@ -52,24 +52,36 @@ pub struct Differences {
 }
 
 impl Differences {
-    /// The effect of going from `here` to `there`. Power counts only through its carbon.
-    pub fn between(here: &Footprint, there: &Footprint) -> Self {
+    /// The effect of going from `here` to `there`, in the terms whose scores differ. Power counts only through its carbon.
+    pub fn between(
+        (here, own): (&Footprint, &Parts),
+        (there, theirs): (&Footprint, &Parts),
+    ) -> Self {
         let mut found = Self::default();
+        if here.carbon_mg_h == there.carbon_mg_h {
+            match theirs.energy.cmp(&own.energy) {
+                Ordering::Less => found.better.push("emit less under load".to_owned()),
+                Ordering::Greater => found.worse.push("emit more under load".to_owned()),
+                Ordering::Equal => {}
+            }
+        }
         for ((verb, places, unit), (less, more), figures) in [
             (
                 ("cost", 6, "EUR/h"),
                 ("less", "more"),
-                Some((here.cost_ueur_h, there.cost_ueur_h)),
+                (own.cost != theirs.cost).then_some((here.cost_ueur_h, there.cost_ueur_h)),
             ),
             (
                 ("emit", 3, "gCO2e/h"),
                 ("less", "more"),
-                Some((here.carbon_mg_h, there.carbon_mg_h)),
+                (own.energy != theirs.energy).then_some((here.carbon_mg_h, there.carbon_mg_h)),
             ),
             (
                 ("wait", 3, "ms a call"),
                 ("less", "longer"),
-                here.rtt_us.zip(there.rtt_us),
+                here.rtt_us
+                    .zip(there.rtt_us)
+                    .filter(|_| own.latency != theirs.latency),
             ),
         ] {
             let Some((here, there)) = figures.filter(|(here, there)| here != there) else {

@@ -59,8 +59,9 @@ fn score<'a>(slot: &'a Explanation, cluster: &Name) -> Option<&'a Parts> {
 
 /// The slot's cluster against the runner-up, which is the better one if the slot waits.
 fn comparison(slot: &Explanation, (here, other): (&Name, &Name), wait: Option<&Wait>) -> String {
-    let footprints = slot.footprints.get(here).zip(slot.footprints.get(other));
-    let mut differences = footprints
+    let side = |cluster| slot.footprints.get(cluster).zip(score(slot, cluster));
+    let mut differences = side(here)
+        .zip(side(other))
         .map(|(here, there)| Differences::between(here, there))
         .unwrap_or_default();
     let scores = score(slot, here).zip(score(slot, other));

@@ -4,10 +4,10 @@ use super::*;
 
 /// A slot in `edge`. `cloud` is cheaper, dirtier and farther away, and `fog` refuses it.
 fn slot(rationale: Value) -> Value {
-    let eligible = |energy: u64| json!({ "eligible": { "energy": energy, "cost": 900, "latency": 0, "performance": 10 } });
+    let eligible = |energy: u64, cost: u64, latency: u64| json!({ "eligible": { "energy": energy, "cost": cost, "latency": latency, "performance": 10 } });
     json!({
         "slot": "shop/one/web#0", "bound": "edge", "decision": null, "rationale": rationale,
-        "now": { "edge": eligible(1_000), "cloud": eligible(4_000), "fog": { "refused": ["cpu 500m > 200m free"] } },
+        "now": { "edge": eligible(1_000, 900, 10), "cloud": eligible(4_000, 600, 310), "fog": { "refused": ["cpu 500m > 200m free"] } },
         "footprints": {
             "edge": { "cost_ueur_h": 21_000, "carbon_mg_h": 300, "power_mw": 2_500, "rtt_us": 1_400 },
             "cloud": { "cost_ueur_h": 11_000, "carbon_mg_h": 1_000, "power_mw": 2_500, "rtt_us": 31_400 },
@@ -50,6 +50,27 @@ fn the_best_cluster_is_compared_with_the_runner_up_in_real_units() {
   It cannot run in:
     fog: cpu 500m > 200m free"
     );
+}
+
+#[test]
+fn a_term_without_weight_is_not_cited() {
+    let mut slot = slot(json!({ "runner_up": "cloud" }));
+    for cluster in ["edge", "cloud"] {
+        for term in ["cost", "latency"] {
+            slot["now"][cluster]["eligible"][term] = json!(0);
+        }
+    }
+    let text = sentences(slot.clone());
+    let reason = "comes next: there it would emit 0.7 gCO2e/h more.\n";
+    assert!(text.contains(reason), "{text}");
+
+    // An idle instance emits nothing anywhere, but its request counts.
+    for cluster in ["edge", "cloud"] {
+        slot["footprints"][cluster]["carbon_mg_h"] = json!(0);
+    }
+    let text = sentences(slot);
+    let reason = "comes next: there it would emit more under load.\n";
+    assert!(text.contains(reason), "{text}");
 }
 
 #[test]
@@ -133,7 +154,8 @@ fn an_application_has_a_sum_and_its_equal_replicas_one_text() {
 
 #[test]
 fn scores_are_shown_on_request_and_for_a_lead_that_has_nothing_else() {
-    let score = "edge: 0.021000 EUR/h, 0.300 gCO2e/h, round trip 1.4 ms; score 1910: 1000 900 0 10";
+    let score =
+        "edge: 0.021000 EUR/h, 0.300 gCO2e/h, round trip 1.4 ms; score 1920: 1000 900 10 10";
     let new = answer("shop/one/web", &[waiting("resting", None)]);
     assert!(!explained(&new, Detail::Sentences).contains("score"));
     let wide = explained(&new, Detail::Scores);
