@@ -4,15 +4,19 @@
 //! less than half of it, and then takes their median. Noise of 30 % spans a factor of 1.86 and rounding adds 5 %, so it
 //! stays in that band. A spike of 30 s touches two blocks at most.
 //!
-//! Silence is weak evidence, since callers come back after lunch or the night. So in a pause a rate falls only after a day.
+//! Silence is weak evidence, since callers come back after lunch or the night. So a rate outlasts a pause, by a day once it has
+//! held for an hour. A shorter peak is remembered in proportion.
+
+use std::mem;
 
 use control_model::usage::{INTERVAL, Rate};
 
 const SAMPLES_PER_MINUTE: u64 = 60 / INTERVAL.as_secs();
 const BLOCK_SAMPLES: u64 = SAMPLES_PER_MINUTE / 2;
 const BLOCKS: u64 = 3;
-/// The silence after which callers count as gone, also those who were only declared.
-const IDLE_SAMPLES: u64 = 24 * 60 * SAMPLES_PER_MINUTE;
+const DAY_SAMPLES: u64 = 24 * 60 * SAMPLES_PER_MINUTE;
+/// The samples of a pause that weigh as much as one with traffic.
+const PAUSE_WEIGHT: u64 = 24;
 /// Traffic pauses when it is below one part in this many of its figure; health checks and crawlers remain.
 const PAUSE_RATIO: u64 = 10;
 
@@ -22,25 +26,20 @@ pub(super) struct Kind {
     first_samples: u64,
     /// Widens the band, so that figures near zero are calm too.
     slack: u64,
-    /// True if low samples belong to a pause.
-    is_paused: bool,
 }
 
 const MILLI_CALLS: Kind = Kind {
     first_samples: SAMPLES_PER_MINUTE,
     slack: 500,
-    is_paused: false,
 };
 const BYTES: Kind = Kind {
     first_samples: SAMPLES_PER_MINUTE,
     slack: 2_000,
-    is_paused: false,
 };
 /// A new service often idles before its users arrive, so its request holds for ten minutes.
 pub(super) const CPU_MILLI: Kind = Kind {
     first_samples: 10 * SAMPLES_PER_MINUTE,
     slack: 10,
-    is_paused: false,
 };
 
 #[derive(Clone, Debug, Default)]
@@ -52,14 +51,17 @@ pub(super) struct Gauge {
     means: [u64; BLOCKS as usize],
     /// The number of blocks in a row on one side of the band.
     outliers: u64,
-    /// The number of those since the last block of a pause.
-    since_pause: u64,
+    /// True if the present block has a sample from a pause.
+    is_paused: bool,
+    /// The samples of a pause that the figure will still outlast.
+    memory: u64,
 }
 
 impl Gauge {
     pub(super) fn at(figure: u64) -> Self {
         Self {
             figure: Some(figure),
+            memory: DAY_SAMPLES,
             ..Self::default()
         }
     }
@@ -72,35 +74,37 @@ impl Gauge {
         }
         let mean = self.sum / self.samples;
         (self.sum, self.samples) = (0, 0);
+        let is_paused = mem::take(&mut self.is_paused);
         let Some(figure) = self.figure else {
-            self.figure = Some(rounded(mean));
-            return;
+            return self.set(mean);
         };
-        if mean.max(figure)
-            <= mean
-                .min(figure)
-                .saturating_mul(2)
-                .saturating_add(kind.slack)
-        {
-            (self.outliers, self.since_pause) = (0, 0);
+        let band = mean.min(figure).saturating_mul(2);
+        if mean.max(figure) <= band.saturating_add(kind.slack) {
+            self.memory = DAY_SAMPLES.min(self.memory + BLOCK_SAMPLES * PAUSE_WEIGHT);
+            self.outliers = 0;
+            return;
+        }
+        if is_paused && mean < figure && self.memory > 0 {
+            self.memory -= BLOCK_SAMPLES;
+            self.outliers = 0;
             return;
         }
         let [_, before, last] = self.means;
         self.means = [before, last, mean];
-        let is_rise = mean > figure;
-        if (last > figure) != is_rise {
-            (self.outliers, self.since_pause) = (0, 0);
+        if (last > figure) != (mean > figure) {
+            self.outliers = 0;
         }
         self.outliers += 1;
-        self.since_pause = match kind.is_paused && !is_rise {
-            true => 0,
-            false => self.since_pause + 1,
-        };
-        if self.since_pause == BLOCKS || self.outliers == IDLE_SAMPLES / BLOCK_SAMPLES {
+        if self.outliers == BLOCKS {
             self.means.sort_unstable();
-            self.figure = Some(rounded(self.means[1]));
-            (self.outliers, self.since_pause) = (0, 0);
+            self.set(self.means[1]);
         }
+    }
+
+    fn set(&mut self, mean: u64) {
+        self.figure = Some(rounded(mean));
+        self.memory = BLOCKS * BLOCK_SAMPLES * PAUSE_WEIGHT;
+        self.outliers = 0;
     }
 }
 
@@ -155,20 +159,34 @@ impl RateGauge {
         })
     }
 
-    pub(super) fn push(&mut self, rate: Rate, activity: &Activity) {
-        let has_started = self.calls.figure.is_some() || self.calls.samples > 0;
-        if has_started || rate != Rate::default() {
-            let kind = |kind| Kind {
-                is_paused: activity.is_paused(),
-                ..kind
-            };
-            self.calls.push(rate.milli_calls_s, kind(MILLI_CALLS));
-            self.bytes.push(rate.bytes_s, kind(BYTES));
+    /// `declared_calls_s` counts until there is a figure. It yields to silence after an hour, or after a day of pause.
+    pub(super) fn push(&mut self, rate: Rate, declared_calls_s: u32, activity: &Activity) {
+        let had_figure = self.calls.figure.is_some();
+        if had_figure || self.calls.samples > 0 || rate != Rate::default() {
+            for (gauge, sample, kind) in [
+                (&mut self.calls, rate.milli_calls_s, MILLI_CALLS),
+                (&mut self.bytes, rate.bytes_s, BYTES),
+            ] {
+                gauge.is_paused |= activity.is_paused();
+                gauge.push(sample, kind);
+            }
+        }
+        // A health check or a trial call says no more than silence.
+        let faint = MILLI_CALLS
+            .slack
+            .min(u64::from(declared_calls_s) * 1_000 / PAUSE_RATIO);
+        let is_faint = |it: Rate| it.milli_calls_s < faint && it.bytes_s <= BYTES.slack;
+        if had_figure || self.figure().is_some_and(|it| !is_faint(it)) {
             return;
         }
-        self.idle_samples += 1;
-        if self.idle_samples == IDLE_SAMPLES {
-            *self = Self::at(rate);
+        self.idle_samples += match activity.is_paused() || rate != Rate::default() {
+            true => 1,
+            false => PAUSE_WEIGHT,
+        };
+        if self.idle_samples >= DAY_SAMPLES {
+            *self = Self::at(self.figure().unwrap_or(rate));
+        } else if self.figure().is_some() {
+            (self.calls, self.bytes) = Default::default();
         }
     }
 }

@@ -37,8 +37,8 @@ struct LinkGauge {
 }
 
 impl LinkGauge {
-    fn push(&mut self, reading: &LinkReading, activity: &Activity) {
-        self.rate.push(reading.total(), activity);
+    fn push(&mut self, reading: &LinkReading, declared_calls_s: u32, activity: &Activity) {
+        self.rate.push(reading.total(), declared_calls_s, activity);
         for share in self.shares.values_mut() {
             *share -= share.div_ceil(POLICY_SAMPLES);
         }
@@ -136,7 +136,7 @@ impl Smoother {
             }
             let mut gauge = known.remove(&key).unwrap_or_default();
             if let Some(reading) = reading(&from, &link.to) {
-                gauge.push(reading, &activities[&from.app()]);
+                gauge.push(reading, link.rate, &activities[&from.app()]);
             }
             let offered = || inventory.goal(&link.to)?.policies.first().copied();
             if let Some(rate) = gauge.rate.figure()
@@ -169,14 +169,14 @@ impl Smoother {
             for (cluster, rate) in entrances {
                 let key = (service.clone(), cluster.clone());
                 let mut gauge = known.remove(&key).unwrap_or_default();
+                let users = declared.iter().find(|it| it.cluster == *cluster);
                 if is_up && readings.counts(cluster) {
-                    gauge.push(*rate, &activity);
+                    gauge.push(*rate, users.map_or(0, |it| it.rate), &activity);
                 }
                 // A rate of zero matters only where it replaces a declared one.
-                let is_declared = declared.iter().any(|it| it.cluster == *cluster);
                 if let Some(rate) = gauge
                     .figure()
-                    .filter(|it| is_declared || *it != Rate::default())
+                    .filter(|it| users.is_some() || *it != Rate::default())
                 {
                     let entering = &mut figures.entry(service.app()).or_default().entering;
                     let entering = entering.entry(service.service.clone()).or_default();

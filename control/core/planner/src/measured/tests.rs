@@ -83,6 +83,25 @@ fn a_silent_link_keeps_its_declared_rate_for_a_day() {
 }
 
 #[test]
+fn a_trial_call_does_not_replace_a_declared_rate() {
+    let (inventory, mut smoother) = (inventory(&plain_shop()), Smoother::default());
+    feed(&mut smoother, &inventory, &Reports::calling(1), 1);
+    assert!(feed(&mut smoother, &inventory, &Reports::idle(), 5 * MINUTE).is_empty());
+    let measurements = feed(&mut smoother, &inventory, &Reports::calling(2), MINUTE);
+    assert_eq!(link(&measurements), Some((calls(2), BALANCED)));
+}
+
+#[test]
+fn a_peak_of_three_minutes_is_forgotten_within_two_hours() {
+    let (inventory, mut smoother) = (inventory(&plain_shop()), Smoother::default());
+    for (rate, minutes) in [(50, 70), (1_000, 3), (50, 120)] {
+        let reports = Reports::calling(rate);
+        let measurements = feed(&mut smoother, &inventory, &reports, minutes * MINUTE);
+        assert_eq!(link(&measurements), Some((calls(rate), BALANCED)));
+    }
+}
+
+#[test]
 fn demand_is_remembered_for_a_day_through_silence_and_health_checks() {
     let inventory = inventory(&plain_shop());
     for rate in [0, 1] {
@@ -90,12 +109,13 @@ fn demand_is_remembered_for_a_day_through_silence_and_health_checks() {
         let busy = entering(Reports::calling(200), "fog", "store");
         let known = feed(&mut smoother, &inventory, &busy, MINUTE);
         let pause = Reports::calling(rate);
-        // The callers return at every point of a block, and each return starts the day anew.
+        // The callers return at every point of a block.
         for steps in 4 * MINUTE..5 * MINUTE {
             assert_eq!(feed(&mut smoother, &inventory, &pause, steps), known);
             assert_eq!(feed(&mut smoother, &inventory, &busy, MINUTE), known);
         }
-        assert_eq!(feed(&mut smoother, &inventory, &pause, DAY - MINUTE), known);
+        feed(&mut smoother, &inventory, &busy, 60 * MINUTE);
+        assert_eq!(feed(&mut smoother, &inventory, &pause, DAY), known);
         let later = feed(&mut smoother, &inventory, &pause, 2 * MINUTE);
         assert_eq!(link(&later), Some((calls(rate), BALANCED)));
         assert!(of_app(&later).entering.is_empty());
