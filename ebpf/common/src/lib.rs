@@ -4,6 +4,7 @@
 //! kernel programs and in the host tests that prove it:
 //!
 //! - [`addr`]: the semantic address codec (an address says mesh, kind, policy and number);
+//! - [`histogram`]: the buckets of response times;
 //! - [`layout`]: the bytes of every map key and value, under one [`layout::LAYOUT_VERSION`];
 //! - [`mod@pick`]: how a flow is hashed and a slot is chosen;
 //! - [`reason`]: why a packet was dropped or answered.
@@ -13,6 +14,7 @@
 #![forbid(unsafe_code)]
 
 pub mod addr;
+pub mod histogram;
 pub mod layout;
 pub mod pick;
 pub mod reason;

@@ -135,6 +135,8 @@ fn the_table_is_written_as_before() {
                 backend(2, BackendState::Probing),
             ],
             any_port: false,
+            holds: false,
+            keeps_outliers: false,
             members: Vec::new(),
             callers: None,
         }],

@@ -70,6 +70,8 @@ mod tests {
                 vips: Vec::new(),
                 backends,
                 any_port: false,
+                holds: false,
+                keeps_outliers: false,
                 members: Vec::new(),
                 callers: None,
             }],

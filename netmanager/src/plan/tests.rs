@@ -91,6 +91,8 @@ fn table(backends: Vec<table::Backend>) -> Table {
             }],
             backends,
             any_port: false,
+            holds: false,
+            keeps_outliers: false,
             members: Vec::new(),
             callers: None,
         }],

@@ -17,9 +17,13 @@ pub use ebpf_common::addr::NODE_ENDPOINT;
 use ipnet::{Ipv4Net, Ipv6Net};
 use serde::{Deserialize, Serialize};
 
-pub use self::path::{PathCause, PathState, PeerPath};
+pub use self::{
+    path::{PathCause, PathState, PeerPath},
+    responses::{Ejection, ResponseSummary, Responses},
+};
 
 mod path;
+mod responses;
 
 /// Which state of the Knowledge Base a table shows: ordered by incarnation, then log index.
 #[derive(
@@ -104,6 +108,13 @@ pub struct Service {
     /// True if undeclared TCP and UDP ports of its VIPs lead to the same port of a backend.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub any_port: bool,
+    /// True while an instance is stopped on purpose before its successor starts. Without a ready backend, new
+    /// connections then wait instead of being refused.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub holds: bool,
+    /// True if no backend is ejected for its failures.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub keeps_outliers: bool,
     /// The services whose instances are its backends, if it has none of its own. The table has them too.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub members: Vec<String>,

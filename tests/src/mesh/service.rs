@@ -61,6 +61,8 @@ pub fn service(number: u32, backends: Vec<Backend>) -> Service {
         vips: policies.chain(instances).collect(),
         backends,
         any_port: false,
+        holds: false,
+        keeps_outliers: false,
         members: Vec::new(),
         callers: None,
     }

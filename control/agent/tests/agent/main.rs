@@ -224,6 +224,8 @@ fn empty_service(name: String, number: u32) -> Service {
         vips: Vec::new(),
         backends: Vec::new(),
         any_port: false,
+        holds: false,
+        keeps_outliers: false,
         members: Vec::new(),
         callers: None,
     }

@@ -7,6 +7,7 @@ use std::{fmt, ops::AddAssign, time::Duration};
 
 use ebpf_common::reason::Reason;
 use netmanager_table::PolicyName;
+pub use netmanager_table::{Ejection, ResponseSummary, Responses};
 use serde::{Deserialize, Serialize};
 
 use crate::name::{InstanceId, Name, ServiceName};

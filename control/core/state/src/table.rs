@@ -185,6 +185,8 @@ fn service(
         vips: vips.map(vip).collect(),
         backends,
         any_port: goal.any_port,
+        holds: false,
+        keeps_outliers: false,
         members: goal
             .backends
             .iter()

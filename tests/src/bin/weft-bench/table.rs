@@ -364,6 +364,8 @@ fn table(services: u32, backends: u32) -> Result<Table> {
         }],
         backends: ((number - 1) * each..number * each).map(backend).collect(),
         any_port: false,
+        holds: false,
+        keeps_outliers: false,
         members: Vec::new(),
         callers: Some(Callers {
             services: vec![CALLER.to_owned()],

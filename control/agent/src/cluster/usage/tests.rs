@@ -103,6 +103,8 @@ fn usage_of(nodes: impl IntoIterator<Item = Node>, now: Instant) -> Usage {
             vips: Vec::new(),
             backends: Vec::new(),
             any_port: false,
+            holds: false,
+            keeps_outliers: false,
             members: Vec::new(),
             callers: None,
         }],

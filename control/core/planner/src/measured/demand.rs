@@ -2,7 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use control_model::name::{Name, ServiceName};
+use control_model::{
+    name::{Name, ServiceName},
+    usage::ResponseSummary,
+};
 
 use super::{
     inventory::{Health, Instance, Inventory, WARM_UP_MS},
@@ -38,6 +41,8 @@ pub(crate) struct Demand {
     pub(crate) milli_calls_s: u64,
     /// True if calls may be uncounted, so that `milli_calls_s` is a lower bound.
     pub(crate) lacks_calls: bool,
+    /// The calls of the last ten seconds or so, from all callers; `None` without any.
+    pub(crate) responses: Option<ResponseSummary>,
     /// Log time at which each instance first served, as far as this leader has seen, by epoch.
     first_ready_ms: BTreeMap<u64, u64>,
     /// Log time of the last interval with calls, or with callers that were not counted.

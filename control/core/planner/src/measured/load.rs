@@ -8,7 +8,7 @@ use std::{
 use control_model::{
     goal::{self, PolicyName},
     name::ServiceName,
-    usage::Rate,
+    usage::{Rate, ResponseSummary},
 };
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -58,6 +58,8 @@ pub struct ServiceLoad {
     /// The calls to all instances together, thousandths per second.
     pub milli_calls_s: Option<u64>,
     pub saturation: Option<Saturation>,
+    /// The outcomes of the calls that ended.
+    pub responses: Option<ResponseSummary>,
 }
 
 /// The resource that a service has used up.
@@ -99,6 +101,7 @@ impl ServiceLoad {
             cpu_percent: of_request.map(|it| u32::try_from(it).unwrap_or(u32::MAX)),
             milli_calls_s,
             saturation,
+            responses: demand.responses,
         })
     }
 }

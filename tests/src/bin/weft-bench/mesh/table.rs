@@ -114,6 +114,8 @@ pub(super) fn table(
             }],
             backends: backends.iter().enumerate().map(backend).collect(),
             any_port: false,
+            holds: false,
+            keeps_outliers: false,
             members: Vec::new(),
             callers: Some(Callers {
                 services: vec![CALLER.to_owned()],

@@ -1,0 +1,150 @@
+//! The outcomes and response times of calls, in a form that adds up over nodes and clusters.
+
+use std::{fmt, ops::AddAssign};
+
+use ebpf_common::histogram::{BUCKETS, floor_us};
+use serde::{Deserialize, Serialize};
+
+/// The calls that ended in the last ten seconds, as thousandths of a call per second.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Responses {
+    /// Calls that were answered or failed.
+    pub milli_calls_s: u64,
+    /// Connections that were refused, or that ended without any response.
+    pub milli_failures_s: u64,
+    /// Calls by rising [bucket](ebpf_common::histogram) of response time. An abandoned call counts with its wait.
+    pub times: Vec<(u8, u64)>,
+}
+
+/// [`Responses`] as users and controllers read them.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ResponseSummary {
+    /// Thousandths of a call per second that were answered or failed.
+    pub milli_calls_s: u64,
+    /// The failed ones among them.
+    pub milli_failures_s: u64,
+    /// From a request's last byte to its response's first, at the caller. `None` if no call got that far.
+    pub median_us: Option<u64>,
+    pub p99_us: Option<u64>,
+}
+
+impl Responses {
+    /// `None` without calls.
+    #[must_use]
+    pub fn summary(&self) -> Option<ResponseSummary> {
+        (self.milli_calls_s > 0).then(|| ResponseSummary {
+            milli_calls_s: self.milli_calls_s,
+            milli_failures_s: self.milli_failures_s.min(self.milli_calls_s),
+            median_us: self.percentile_us(50),
+            p99_us: self.percentile_us(99),
+        })
+    }
+
+    /// Interpolates within the bucket.
+    fn percentile_us(&self, percent: u128) -> Option<u64> {
+        let weights = self.times.iter().map(|it| 100 * u128::from(it.1));
+        let mut rank = weights.clone().sum::<u128>() / 100 * percent;
+        for (&(bucket, _), weight) in self.times.iter().zip(weights) {
+            if rank < weight {
+                let (from, to) = (floor_us(bucket.into()), floor_us(usize::from(bucket) + 1));
+                return Some(from + (u128::from(to - from) * rank / weight) as u64);
+            }
+            rank -= weight;
+        }
+        None
+    }
+}
+
+/// Saturates, and drops buckets that do not exist.
+impl AddAssign<&Self> for Responses {
+    fn add_assign(&mut self, other: &Self) {
+        self.milli_calls_s = self.milli_calls_s.saturating_add(other.milli_calls_s);
+        self.milli_failures_s = self.milli_failures_s.saturating_add(other.milli_failures_s);
+        for &(bucket, rate) in other.times.iter().filter(|it| usize::from(it.0) < BUCKETS) {
+            match self.times.binary_search_by_key(&bucket, |it| it.0) {
+                Ok(at) => self.times[at].1 = self.times[at].1.saturating_add(rate),
+                Err(at) => self.times.insert(at, (bucket, rate)),
+            }
+        }
+    }
+}
+
+/// The reason for which a node gives a backend no new connections for a while.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Ejection {
+    Refusing,
+    Silent,
+    Lossy,
+    /// A reason that a later version added.
+    #[serde(other)]
+    Other,
+}
+
+impl Ejection {
+    /// The name in metrics and the API.
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Refusing => "refusing",
+            Self::Silent => "silent",
+            Self::Lossy => "lossy",
+            Self::Other => "other",
+        }
+    }
+}
+
+impl fmt::Display for Ejection {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Refusing => "it refuses or resets connections",
+            Self::Silent => "it does not respond",
+            Self::Lossy => "connection attempts to it are lost",
+            Self::Other => "its calls fail",
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use ebpf_common::histogram::bucket;
+
+    use super::*;
+
+    fn calls(count: u64, time_us: u32) -> Responses {
+        Responses {
+            milli_calls_s: count,
+            milli_failures_s: 0,
+            times: vec![(bucket(time_us) as u8, count)],
+        }
+    }
+
+    #[test]
+    fn percentiles_are_those_of_the_sum_within_a_quarter() {
+        let mut sum = Responses::default();
+        assert_eq!(sum.summary(), None);
+        for part in [calls(2, 900_000), calls(60, 20_000), calls(38, 100)] {
+            sum += &part;
+        }
+        let summary = sum.summary().unwrap();
+        assert!(summary.median_us.unwrap().abs_diff(20_000) < 5_000);
+        assert!(summary.p99_us.unwrap().abs_diff(900_000) < 225_000);
+    }
+
+    #[test]
+    fn an_absurd_report_adds_up_within_bounds() {
+        let absurd = Responses {
+            milli_calls_s: 1,
+            milli_failures_s: u64::MAX,
+            times: (0..=255).rev().map(|it| (it, u64::MAX)).collect(),
+        };
+        let mut sum = Responses::default();
+        sum += &absurd;
+        sum += &absurd;
+        assert_eq!(sum.times.len(), BUCKETS);
+        assert_eq!(sum.summary().unwrap().milli_failures_s, 2);
+        assert!(absurd.summary().unwrap().p99_us.is_some());
+    }
+}
