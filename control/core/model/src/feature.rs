@@ -79,6 +79,8 @@ features! {
     12 Dependencies "`dependsOn`",
     12 Supervision "probes by gRPC and with headers; `ports[].readiness`; `limits.memory: none`",
     12 Budgets "`budget` and `ingress[].maxLatency`",
+    13 Holds "new connections wait while an instance is stopped for its successor",
+    13 OutlierDetection "`outlierDetection`",
 }
 
 #[cfg(test)]

@@ -242,6 +242,9 @@ pub struct Service {
     /// True if undeclared ports of its VIPs lead to the same port of an instance.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub any_port: bool,
+    /// True with `outlierDetection: false`: nodes eject none of its instances.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub keeps_outliers: bool,
     /// Further host names, for callers in its application.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub aliases: Vec<String>,
@@ -276,6 +279,7 @@ impl Service {
             (!self.published.is_empty(), Feature::PublishedPorts),
             (self.autoscale.is_some(), Feature::Autoscaling),
             (self.any_port, Feature::OpenCalls),
+            (self.keeps_outliers, Feature::OutlierDetection),
             (
                 !self.aliases.is_empty() || !self.backends.is_empty(),
                 Feature::Aliases,

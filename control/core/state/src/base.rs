@@ -56,6 +56,7 @@ mod cluster;
 mod dependencies;
 mod downtime;
 mod excerpt;
+mod gaps;
 pub mod history;
 mod images;
 mod jobs;
@@ -310,6 +311,9 @@ pub struct Service {
     /// True if the current version still waits for its `dependsOn`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub awaits_dependencies: bool,
+    /// The instances that were stopped on purpose while ready, and whose successors have not been ready yet.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub gaps: BTreeSet<u32>,
 }
 
 /// A cluster's refusal of a service, with its back-off.

@@ -185,8 +185,9 @@ fn service(
         vips: vips.map(vip).collect(),
         backends,
         any_port: goal.any_port,
-        holds: false,
-        keeps_outliers: false,
+        holds: kb.has_gap(name) || kb.members(name).any(|it| kb.has_gap(&it)),
+        keeps_outliers: goal.keeps_outliers
+            || (kb.members(name)).any(|it| kb.goal(&it).is_some_and(|it| it.keeps_outliers)),
         members: goal
             .backends
             .iter()

@@ -28,6 +28,7 @@ spec:
         - { name: b, port: 80, targetPort: 8080, publish: { port: 443, clusters: [edge] }, readiness: false }
         - { name: a, port: 80, protocol: UDP, follow: true, publish: true }
       anyPort: true
+      outlierDetection: false
       policies: [balanced, least_loaded, instance]
       vips: [{ policy: balanced, address: 10.24.0.9 }, { policy: balanced, address: "fd00::" }]
       splice: true

@@ -261,6 +261,7 @@ impl Check {
             published,
             autoscale,
             any_port: document.any_port,
+            keeps_outliers: document.outlier_detection == Some(false),
             ..Service::default()
         };
         self.autoscale_fits(path, document, &service);

@@ -180,6 +180,9 @@ pub(super) struct ServiceDoc {
     /// Undeclared TCP and UDP ports of its addresses lead to the same port of an instance.
     #[serde(default)]
     pub(super) any_port: bool,
+    /// `false`: an instance whose calls fail or hang keeps its share of new connections; `true` when it is left out.
+    #[serde(default)]
+    pub(super) outlier_detection: Option<bool>,
     /// Further host names, for callers in the application.
     #[serde(default)]
     #[schemars(with = "Vec<String>")]

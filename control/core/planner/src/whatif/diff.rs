@@ -237,6 +237,7 @@ fn service(mut fields: Fields<'_>, goal: &Service) {
         published: _,
         autoscale,
         any_port,
+        keeps_outliers,
         aliases,
         backends,
         depends_on,
@@ -274,6 +275,7 @@ fn service(mut fields: Fields<'_>, goal: &Service) {
         users.option("maxLatency", max_latency.map(exact));
     }
     fields.unless_default("anyPort", any_port);
+    fields.option("outlierDetection", keeps_outliers.then_some(false));
     fields.flow("aliases", aliases);
     fields.flow("backends", backends);
     for (name, condition) in depends_on {

@@ -433,6 +433,7 @@ impl KnowledgeBase {
         }
         if changed {
             self.touch_service(&slot.service, Touch::Backends);
+            self.end_gap(&slot);
             self.locate_volumes(&slot, id.epoch);
         }
         if let Some(before) = before {

@@ -92,6 +92,9 @@ impl KnowledgeBase {
         if !self.supports(Feature::Paths) {
             new.clear_paths();
         }
+        for service in new.services.values_mut().filter(|it| !it.gaps.is_empty()) {
+            Arc::make_mut(service).gaps.clear();
+        }
         new.clear_unsupported_records();
         new.record_running_volumes();
         new.reincarnate();

@@ -258,6 +258,9 @@ impl KnowledgeBase {
                 let kept = known.preempted.range(..goal.replicas);
                 kept.map(|(slot, it)| (*slot, it.clone())).collect()
             }),
+            gaps: known.map_or_else(BTreeSet::new, |known| {
+                known.gaps.range(..goal.replicas).copied().collect()
+            }),
             by_hand: known
                 .filter(|_| self.is_placed_by_the_same(name, spec))
                 .map_or_else(BTreeSet::new, |known| {

@@ -157,6 +157,7 @@ impl KnowledgeBase {
         let target = self.next_epoch;
         self.next_epoch += 1;
         let state = if start.stops_first || self.must_stop_first(slot) {
+            self.begin_gap(slot);
             self.stop_binding(slot, source);
             State::Stopping
         } else {
@@ -621,6 +622,7 @@ impl KnowledgeBase {
     pub(super) fn set_state(&mut self, slot: &Slot, epoch: u64, state: BindingState) {
         if let Some(binding) = self.slots.get_mut(slot).and_then(|b| b.get_mut(&epoch)) {
             Arc::make_mut(binding).state = state;
+            self.end_gap(slot);
             self.touch_service(&slot.service, Touch::Bindings);
             self.mark(ObjectKey::Binding(slot.clone(), epoch));
         }

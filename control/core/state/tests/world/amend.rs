@@ -384,3 +384,16 @@ fn a_name_over_several_services_follows_their_instances_without_the_leads() {
     edge.instance(WEB).phase = Phase::NotReady;
     assert_eq!(state(&mut edge), BackendState::Draining);
 }
+
+#[test]
+fn a_hold_stays_when_the_agent_drops_the_stopped_instance() {
+    let mut world = running(&GOAL.replace("command: [web]", "command: [web]\n      writers: one"));
+    let (level, service) = (control_model::feature::LEVEL, service(WEB));
+    world.one(Command::RaiseLevel { level }).unwrap();
+    world.one(Command::Restart { service }).unwrap();
+    world.step();
+    let mut edge = Edge::of(&world);
+    edge.instance(WEB).phase = Phase::Stopped;
+    assert_eq!(edge.backends(WEB), []);
+    assert!(edge.amended()[&edge.instance(CLIENT).node].services[0].holds);
+}

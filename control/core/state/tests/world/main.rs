@@ -6,6 +6,7 @@ mod backup;
 mod base;
 mod callees;
 mod declared;
+mod holds;
 mod peers;
 mod publish;
 mod quota;

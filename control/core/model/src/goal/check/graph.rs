@@ -165,6 +165,7 @@ impl Check {
             ports: service.ports.clone(),
             published: service.published.clone(),
             any_port: service.any_port,
+            keeps_outliers: service.keeps_outliers,
             policies: service.policies.clone(),
             vips: service.vips.clone(),
             aliases: service.aliases.clone(),
@@ -177,7 +178,7 @@ impl Check {
             .unprobed_ports
             .clone_from(&service.runtime.unprobed_ports);
         if allowed != *service {
-            let message = "a service with backends has no instances: keep only ports, anyPort, aliases, vips, and policies other than instance";
+            let message = "a service with backends has no instances: keep only ports, anyPort, outlierDetection, aliases, vips, and policies other than instance";
             self.error(path, document.name.referenced.line(), message);
         }
     }

@@ -1,0 +1,45 @@
+//! Planned gaps: the time between the stop of a ready instance and the readiness of its successor.
+//!
+//! Nodes let new connections wait during one. It begins in the entry that stops the instance, so no table lacks both the
+//! backend and the hold. It outlasts its migration, and successors that fail.
+
+use std::sync::Arc;
+
+use control_model::{
+    feature::Feature,
+    name::{ServiceName, Slot},
+};
+
+use super::KnowledgeBase;
+
+impl KnowledgeBase {
+    /// True if a slot of the service is in a planned gap. A job has none: it may complete without ever being ready.
+    pub(crate) fn has_gap(&self, name: &ServiceName) -> bool {
+        let service = self.services.get(name);
+        service.is_some_and(|it| !it.gaps.is_empty() && it.template.runtime.restart.is_always())
+    }
+
+    /// Begins a gap if the slot still serves. The caller stops its instance, which marks the tables dirty.
+    pub(super) fn begin_gap(&mut self, slot: &Slot) {
+        if self.supports(Feature::Holds)
+            && self.serves(slot)
+            && let Some(service) = self.services.get_mut(&slot.service)
+        {
+            Arc::make_mut(service).gaps.insert(slot.instance);
+        }
+    }
+
+    /// Ends the slot's gap if it serves again. The caller has changed a binding, which marks the tables dirty.
+    pub(super) fn end_gap(&mut self, slot: &Slot) {
+        if self.serves(slot)
+            && let Some(service) = self.services.get_mut(&slot.service)
+            && service.gaps.contains(&slot.instance)
+        {
+            Arc::make_mut(service).gaps.remove(&slot.instance);
+        }
+    }
+
+    fn serves(&self, slot: &Slot) -> bool {
+        self.live(slot).is_some_and(|(_, it)| self.is_ready(it))
+    }
+}
