@@ -81,6 +81,7 @@ features! {
     12 Budgets "`budget` and `ingress[].maxLatency`",
     13 Holds "new connections wait while an instance is stopped for its successor",
     13 OutlierDetection "`outlierDetection`",
+    13 FallbackReplicas "scaling and failover start the version that worked until an update has a lasting instance",
 }
 
 #[cfg(test)]

@@ -7,6 +7,9 @@
 //!
 //! A version is on trial only if an earlier one worked. Undoing it changes the specification itself, so placement,
 //! tables and replacements all follow the version that worked, and applying the same file again is a new attempt.
+//!
+//! Until an instance of the new version has lasted, scaling and failover start the fallback, and the update replaces those
+//! instances like any other.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -15,14 +18,17 @@ use std::{
 
 use control_model::{
     feature::Feature,
-    goal::{Application, Link, publish::PublishedPort},
+    goal::{Application, Link, Writers, publish::PublishedPort},
     image::ResolvedImage,
-    name::{Name, ServiceName},
+    name::{Name, ServiceName, Slot},
 };
 use serde::{Deserialize, Serialize};
 
 pub use self::pace::{Hold, Pace, Way};
-use crate::base::{Binding, KnowledgeBase, Template};
+use crate::{
+    base::{Binding, KnowledgeBase, Template},
+    eligibility::View,
+};
 
 mod pace;
 
@@ -100,6 +106,17 @@ pub struct Update {
     pub fallback: u64,
     /// The epochs of its instances that have been ready.
     pub was_ready: BTreeSet<u64>,
+    /// The lowest number of replicas from which the service was scaled up since the trial began.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub scaled_from: Option<u32>,
+}
+
+impl Update {
+    /// True if scaling added the slot during the trial.
+    #[must_use]
+    pub fn has_added(&self, slot: &Slot) -> bool {
+        self.scaled_from.is_some_and(|from| slot.instance >= from)
+    }
 }
 
 /// The undone updates of an application.
@@ -130,11 +147,44 @@ impl KnowledgeBase {
 
     /// Whether the service's current version is on trial and no instance of it has lasted yet.
     pub(crate) fn awaits_canary(&self, name: &ServiceName, now_ms: u64) -> bool {
+        self.is_unproven(name, now_ms) && self.min_ready_ms(name) != Some(0)
+    }
+
+    fn is_unproven(&self, name: &ServiceName, now_ms: u64) -> bool {
         let needed_ms = self.min_ready_ms(name).unwrap_or(CANARY_MS);
         let has_lasted = |it: &Binding| self.is_ready(it) && it.phase_age_ms(now_ms) >= needed_ms;
-        self.updates.contains_key(name)
-            && needed_ms > 0
-            && !self.current_bindings(name).any(has_lasted)
+        self.updates.contains_key(name) && !self.current_bindings(name).any(has_lasted)
+    }
+
+    /// The version that worked, while no instance of the one on trial has lasted.
+    pub(crate) fn fallback(&self, name: &ServiceName, now_ms: u64) -> Option<&Version> {
+        let (update, service) = (self.updates.get(name)?, self.services.get(name)?);
+        let version = service.versions.get(update.fallback);
+        version.filter(|_| self.is_unproven(name, now_ms))
+    }
+
+    /// The template that a slot starts in `cluster` instead of the one on trial, if scaling added the slot or its old
+    /// instance was lost. Placement chose the cluster for the new version, so the fallback must fit there too.
+    pub(crate) fn stand_in(&self, slot: &Slot, cluster: &Name) -> Option<Arc<Template>> {
+        let (name, now_ms) = (&slot.service, self.log_time_ms);
+        let version = self.fallback(name, now_ms)?;
+        let is_added = self.updates.get(name)?.has_added(slot);
+        // An update that waits for its dependencies is undone when it loses its last old instance.
+        let is_lost = |it| !self.is_in_touch(it) && self.dependency_wait(name).is_none();
+        let is_due = self.live(slot).map_or(is_added, |(_, it)| {
+            !self.is_current(name, it) && (is_added || is_lost(it))
+        });
+        // The fence, the limit of one replica and the ties to data all follow the new version.
+        let (old, new) = (&version.template, &self.services.get(name)?.template);
+        let is_safe = (old.writers == Writers::Many || new.writers == Writers::One)
+            && (old.runtime.volumes == new.runtime.volumes || self.volumes_of(slot).is_empty());
+        let mut secrets = old.runtime.secret_names();
+        let may_start = self.supports(Feature::FallbackReplicas)
+            && is_due
+            && is_safe
+            && secrets.all(|it| self.secrets.get(&name.namespace, it).is_some())
+            && View::around(self, now_ms, slot, cluster).has_room_for(version, cluster);
+        may_start.then(|| old.clone())
     }
 
     fn min_ready_ms(&self, name: &ServiceName) -> Option<u64> {

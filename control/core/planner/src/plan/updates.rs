@@ -245,6 +245,12 @@ pub(super) fn give_way(kb: &KnowledgeBase, slot: &Slot, now_ms: u64) -> Option<C
         .get(slot)
         .is_some_and(|it| it.reason == Reason::Update);
     let had_instance = was_updated || kb.live(slot).is_some_and(|(_, it)| it.template != *new);
+    let mut live = kb
+        .slots
+        .range(name.slots())
+        .filter_map(|(it, _)| kb.live(it));
+    let blocks_scaling =
+        update.has_added(slot) && !live.any(|(_, it)| kb.is_current(name, it) && kb.is_ready(it));
     let needs_more = !Load::of(&old.requests).covers(Load::of(&new.requests))
         || (&old.runtime.arch, &old.runtime.node_selector)
             != (&new.runtime.arch, &new.runtime.node_selector)
@@ -255,7 +261,9 @@ pub(super) fn give_way(kb: &KnowledgeBase, slot: &Slot, now_ms: u64) -> Option<C
     let refusal = service.refused_by.values().find(|it| it.counts(now_ms));
     let why = match refusal {
         Some(refusal) if update.was_ready.is_empty() => &refusal.reason,
-        _ if had_instance && needs_more => "no cluster has the resources or secrets that it needs",
+        _ if (had_instance || blocks_scaling) && needs_more => {
+            "no cluster has the resources or secrets that it needs"
+        }
         _ => return None,
     };
     end(kb, name, Some(format!("{slot} cannot be placed: {why}")))

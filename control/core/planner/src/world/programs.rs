@@ -20,7 +20,7 @@ pub(super) fn is_missing(kb: &KnowledgeBase, id: &InstanceId) -> bool {
     })
 }
 
-/// `crash` exits at once, `late` serves for 5 s of every 7, and `exit CODE` completes after 3 s.
+/// `crash` exits at once, `hang` never listens, `late` serves for 5 s of every 7, and `exit CODE` completes after 3 s.
 pub(super) fn behave(kb: &KnowledgeBase, report: &mut InstanceReport, now_ms: u64) {
     let Some(binding) = binding(kb, &report.id).filter(|_| report.phase == Phase::Ready) else {
         return;
@@ -28,6 +28,7 @@ pub(super) fn behave(kb: &KnowledgeBase, report: &mut InstanceReport, now_ms: u6
     let age_s = (now_ms - binding.since_ms) / 1_000;
     let command: Vec<&str> = binding.template.command.iter().map(|it| &**it).collect();
     let (phase, code) = match command[..] {
+        ["hang"] => return report.phase = Phase::Starting,
         ["crash"] => (Phase::NotReady, "1"),
         ["late"] if age_s % 7 >= 5 => (Phase::NotReady, "1"),
         ["exit", code] if age_s >= 3 => (Phase::Completed, code),

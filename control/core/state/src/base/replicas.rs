@@ -77,6 +77,26 @@ impl KnowledgeBase {
         self.rescale(name, replicas)
     }
 
+    /// Records the services whose replicas `spec` is about to change.
+    pub(super) fn note_scaling(&mut self, spec: &Application) {
+        let Some(known) = self.applications.get(&spec.name).cloned() else {
+            return;
+        };
+        for (name, goal) in &spec.services {
+            let from = known.spec.services.get(name).map(|it| it.replicas);
+            let Some(from) = from.filter(|from| *from != goal.replicas) else {
+                continue;
+            };
+            let name = spec.name.service(name);
+            if self.supports(Feature::FallbackReplicas)
+                && goal.replicas > from
+                && let Some(update) = self.updates.get_mut(&name)
+            {
+                update.scaled_from = Some(update.scaled_from.map_or(from, |it| it.min(from)));
+            }
+        }
+    }
+
     /// Sets the present number of an autoscaled service. Rests, back-offs and the generation stay as they are.
     fn rescale(&mut self, name: &ServiceName, replicas: u32) -> Outcome {
         let (app, unknown) = (name.app(), || Refusal::UnknownService(name.clone()));
@@ -101,6 +121,7 @@ impl KnowledgeBase {
         }
         let has_instance_vips = goal.policies.contains(&PolicyName(Policy::Instance));
         self.renumber(name, &spec)?;
+        self.note_scaling(&spec);
         self.scale_down(&spec);
         let is_gone = |slot: &Slot| slot.service == *name && slot.instance >= replicas;
         if self.planned(&app).any(|(slot, _)| is_gone(slot)) {

@@ -96,6 +96,8 @@ impl KnowledgeBase {
         });
         let replaced: Vec<_> = replaced.collect();
         self.services.extend(services);
+        // Before a new version begins its trial, to which the replicas of the same change belong.
+        self.note_scaling(spec);
         let state = AppState {
             spec: spec.clone(),
             generation,

@@ -16,7 +16,7 @@ use control_model::{
 
 use super::{
     BARRED_MS, Binding, Cluster, ClusterState, DRAIN_MS, KnowledgeBase, LAST, Node, RefusedBy,
-    Service, SlotBindings,
+    Service, SlotBindings, Template,
 };
 use crate::{
     command::{Applied, Bind, Outcome, Reason, Refusal, StartMigration},
@@ -59,6 +59,7 @@ impl KnowledgeBase {
             });
         }
         self.eligible(slot, &bind.cluster, Reservation::New)?;
+        let stand_in = self.stand_in(slot, &bind.cluster);
         self.record_rebinding(bind);
         if let Some(epoch) = current {
             self.bar_if_not_ready(slot, epoch);
@@ -73,7 +74,7 @@ impl KnowledgeBase {
         }
         let epoch = self.next_epoch;
         self.next_epoch += 1;
-        self.insert_binding(slot, epoch, &bind.cluster, BindingState::Active);
+        self.insert_binding((slot, epoch), &bind.cluster, BindingState::Active, stand_in);
         if let Some(service) = self.services.get_mut(&slot.service).map(Arc::make_mut) {
             let decision = bind.decision.clone();
             service.decisions.insert(slot.instance, decision);
@@ -161,7 +162,7 @@ impl KnowledgeBase {
             self.stop_binding(slot, source);
             State::Stopping
         } else {
-            self.insert_binding(slot, target, &start.to, BindingState::Probing);
+            self.insert_binding((slot, target), &start.to, BindingState::Probing, None);
             State::Starting
         };
         let migration = Migration {
@@ -345,7 +346,7 @@ impl KnowledgeBase {
                 let is_due = !bound && self.completion(slot).is_none();
                 if is_due && self.eligible(slot, &migration.to, Reservation::New).is_ok() {
                     let (epoch, to) = (migration.target, &migration.to);
-                    self.insert_binding(slot, epoch, to, BindingState::Active);
+                    self.insert_binding((slot, epoch), to, BindingState::Active, None);
                 }
             }
         }
@@ -439,7 +440,7 @@ impl KnowledgeBase {
     #[must_use]
     pub fn fence_wait(&self, slot: &Slot, now_ms: u64) -> u64 {
         let now_ms = now_ms.min(LAST);
-        let one = |template: &super::Template| template.writers == Writers::One;
+        let one = |template: &Template| template.writers == Writers::One;
         let until = |cluster: &Name, node: &str, grace_ms: Option<u64>| {
             let Some(cluster) = self.clusters.get(cluster) else {
                 return 0;
@@ -572,7 +573,14 @@ impl KnowledgeBase {
         })
     }
 
-    fn insert_binding(&mut self, slot: &Slot, epoch: u64, cluster: &Name, state: BindingState) {
+    /// Binds the current version, or else `stand_in`, which waits for no dependency.
+    fn insert_binding(
+        &mut self,
+        (slot, epoch): (&Slot, u64),
+        cluster: &Name,
+        state: BindingState,
+        stand_in: Option<Arc<Template>>,
+    ) {
         let (Some(service), Some(app), Some(to)) = (
             self.services.get(&slot.service),
             self.applications.get(&slot.service.app()),
@@ -580,13 +588,15 @@ impl KnowledgeBase {
         ) else {
             return;
         };
-        let wait = self.dependency_wait(&slot.service);
+        let wait = self
+            .dependency_wait(&slot.service)
+            .filter(|_| stand_in.is_none());
         let binding = Binding {
             is_withheld: wait.is_some(),
             cluster: cluster.clone(),
             session: to.session,
             generation: app.generation,
-            template: service.template.clone(),
+            template: stand_in.unwrap_or_else(|| service.template.clone()),
             state,
             since_ms: self.log_time_ms,
             phase: Phase::Starting,

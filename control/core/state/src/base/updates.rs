@@ -113,6 +113,7 @@ impl KnowledgeBase {
                 Update {
                     fallback,
                     was_ready,
+                    scaled_from: None,
                 },
             );
         }

@@ -5,13 +5,13 @@ use control_model::{
     goal::{self, Bandwidth, Bytes, Cpu, Latency, PolicyName, Spread, Tier},
     host::NodeNeeds,
     name::{Atom, Name, ServiceName, Slot},
-    placement::{ReportAge, Reservation, STALE_MS, Site, Usable},
+    placement::{Load, ReportAge, Reservation, STALE_MS, Site, Usable},
     report::{PathCause, Phase},
     text::listed,
 };
 
 use super::view::View;
-use crate::volume::Objection;
+use crate::{update::Version, volume::Objection};
 
 /// One reason why a slot cannot run in a cluster.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -375,6 +375,18 @@ impl<'a> View<'a> {
             &template.runtime,
             pinned,
         ))
+    }
+
+    /// True if a node of the cluster can take an instance of an earlier version.
+    pub(crate) fn has_room_for(&self, version: &Version, cluster: &Name) -> bool {
+        let (it, pinned) = (&version.template, version.image.as_deref());
+        let needs = NodeNeeds::of(it.image.as_deref(), &it.command, &it.runtime, pinned);
+        self.site(cluster).is_some_and(|site| {
+            let (usable, load) = (site.usable(Some(&needs)), Load::of(&it.requests));
+            site.unmet(&needs).is_none()
+                && usable.freest.covers(load)
+                && usable.free(site, self.booked(cluster)).covers(load)
+        })
     }
 
     pub(crate) fn usable(&self, name: &ServiceName, cluster: &Name) -> Usable {

@@ -5,7 +5,8 @@
 //! | stateless | surges within the application's budget of moves; stops one first where there is no room |
 //! | with volumes, or linked to itself | one at a time |
 //!
-//! Replacing an instance that is not ready costs nothing, so it needs no budget.
+//! Replacing an instance that is not ready costs nothing, so it needs no budget. One of the version that worked may
+//! only be starting or overloaded, and is not given up for a version that has yet to prove itself.
 
 use control_model::{
     feature::Feature,
@@ -16,7 +17,7 @@ use control_model::{
 use ebpf_common::addr::Policy;
 
 use crate::{
-    base::{Binding, KnowledgeBase},
+    base::{Binding, KnowledgeBase, Template},
     migration::State,
 };
 
@@ -36,6 +37,10 @@ pub enum Way {
 pub enum Hold {
     #[error("the first instance of the new version must stay ready for {seconds} s")]
     Canary { seconds: u64 },
+    #[error(
+        "it is starting the version that worked, because no instance of the new one has lasted yet"
+    )]
+    StandIn,
     #[error("maxSurge is {limit}, and as many instances are being replaced")]
     Surge { limit: u32 },
     #[error("{slot} is not available, and maxUnavailable is {limit}")]
@@ -57,6 +62,8 @@ pub struct Pace<'a> {
     unavailable: Vec<Slot>,
     /// While the canary has not lasted: whether there is one.
     has_canary: Option<bool>,
+    /// While no instance on trial has lasted: the template that worked, and the log time at which the trial began.
+    fallback: Option<(&'a Template, u64)>,
     soak_ms: u64,
     is_explicit: bool,
 }
@@ -72,6 +79,7 @@ impl<'a> Pace<'a> {
             surging: 0,
             unavailable: Vec::new(),
             has_canary: None,
+            fallback: None,
             soak_ms: 0,
             is_explicit: false,
         };
@@ -91,6 +99,8 @@ impl<'a> Pace<'a> {
             pace.max_surge = Some(DEFAULT_SURGE.ceil(replicas));
         }
         pace.soak_ms = kb.soak_ms(name, now_ms);
+        let fallback = kb.fallback(name, now_ms);
+        pace.fallback = fallback.map(|it| (&*it.template, service.versions.since_ms));
         let mut is_replacing = false;
         for slot in (0..replicas).map(|instance| name.slot(instance)) {
             let live = kb.live(&slot).map(|(_, binding)| binding);
@@ -144,14 +154,23 @@ impl<'a> Pace<'a> {
             return Err(Hold::Dependencies(reason));
         }
         let must_stop = self.kb.must_stop_first(slot) || self.max_surge == Some(0);
-        if self.is_free(slot) {
+        let live = self.kb.live(slot);
+        let mut is_free = self.is_free(slot);
+        if let (Some((_, live)), Some((fallback, trial_ms))) = (live, self.fallback)
+            && *live.template == *fallback
+        {
+            if live.phase == Phase::Starting && live.since_ms > trial_ms {
+                return Err(Hold::StandIn);
+            }
+            is_free &= self.has_canary != Some(true);
+        }
+        if is_free {
             return Ok(if must_stop {
                 Way::StopFirst
             } else {
                 Way::Surge
             });
         }
-        let live = self.kb.live(slot);
         let is_outdated = live.is_some_and(|(_, it)| !self.kb.is_current(&slot.service, it));
         if is_outdated && self.has_canary == Some(true) {
             let seconds = self.soak_ms / 1_000;

@@ -348,3 +348,83 @@ fn a_corrected_version_does_not_wait_for_the_broken_one() {
     assert_eq!(watch(&mut world, 30).least_ready, 1);
     assert_eq!(programs(&world), ["new"]);
 }
+
+/// Runs `old`, whose successor is still starting after 15 s.
+fn stuck(old: &str, new: &str) -> World {
+    let mut world = running(&format!("command: [old], {old}"));
+    let new = single(&format!("command: [hang], {new}"));
+    world.apply(&new).unwrap();
+    world.run(15);
+    world
+}
+
+fn scale(world: &mut World, replicas: u32) {
+    let service = service(A);
+    world.one(Command::Scale { service, replicas }).unwrap();
+}
+
+#[test]
+fn scaling_during_a_stuck_update_starts_the_version_that_works() {
+    for (fields, ready) in [
+        ("replicas: 1", 4),
+        ("autoscale: { max: 5, callsPerInstance: 5 }", 4),
+        ("maxSurge: 0", 3),
+    ] {
+        let mut world = stuck(fields, fields);
+        scale(&mut world, 4);
+        assert_eq!(watch(&mut world, 15).touched, [0].into(), "{fields}");
+        assert_eq!(programs(&world), vec!["old"; ready], "{fields}");
+        assert_eq!(failure(&world), None, "{fields}");
+    }
+}
+
+#[test]
+fn a_stuck_update_of_any_kind_does_not_block_scaling() {
+    for new in [
+        "requests: { cpu: 100m }, minReadySeconds: 0",
+        "requests: { cpu: 10m }",
+        "requests: { cpu: 100 }",
+        "requests: { cpu: 100m }, secrets: [{ name: key, env: KEY }]",
+    ] {
+        let mut world = stuck("requests: { cpu: 100m }", new);
+        scale(&mut world, 3);
+        world.run(6);
+        assert_eq!(programs(&world), ["old"; 3], "{new}");
+    }
+}
+
+#[test]
+fn failover_during_a_stuck_update_starts_the_version_that_works() {
+    let fields = "replicas: 3, requests: { cpu: 100m }";
+    let mut world = stuck(fields, fields);
+    world.lose("cloud");
+    world.run(6);
+    assert!(programs(&world).len() >= 2, "{:?}", programs(&world));
+}
+
+#[test]
+fn an_unready_old_instance_is_not_given_up_for_a_version_that_is_stuck() {
+    let fields = "replicas: 3, requests: { cpu: 100m }, readiness: { tcpSocket: { port: 80 } }";
+    let mut world = stuck(fields, fields);
+    for cluster in ["cloud", "fog", "edge"] {
+        world.agent(cluster).mute.insert(A.to_owned());
+    }
+    assert_eq!(watch(&mut world, 5).touched, [0].into());
+}
+
+#[test]
+fn replicas_that_were_added_during_a_trial_get_the_version_that_passes_it() {
+    let mut world = updating("replicas: 1", "new");
+    world.run(2);
+    scale(&mut world, 3);
+    world.run(4);
+    assert_eq!(programs(&world), ["new", "old", "old"]);
+    world.run(7);
+    scale(&mut world, 4);
+    world.step();
+    let (_, added) = world.kb.live(&slot("default/app/a#3")).unwrap();
+    assert_eq!(added.template.command, ["new"]);
+    world.run(20);
+    assert_eq!(programs(&world), ["new"; 4]);
+    assert!(world.kb.updates.is_empty() && failure(&world).is_none());
+}
