@@ -128,7 +128,7 @@ enum Command {
     Migrate(user::Migrate),
     /// Replaces all instances of a service, one after another.
     Restart(rollout::Restart),
-    /// Lists the versions and moves of a service, or the moves of an application.
+    /// Lists the moves and scaling of an application, or of a service with its versions.
     History(history::History),
     /// Updates a service to an earlier version.
     Rollback(history::Rollback),

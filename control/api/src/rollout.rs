@@ -3,6 +3,8 @@
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use crate::http::Cause;
+
 /// The limit on listed waiting slots.
 pub const NAMED: usize = 16;
 
@@ -138,6 +140,23 @@ impl SlotState {
 pub struct ScaleRequest {
     /// The desired number of instances.
     pub replicas: u32,
+}
+
+/// A change of a service's replicas.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct Scaling {
+    /// The time of the change.
+    pub at_ms: u64,
+    /// `namespace/application/service`.
+    pub service: String,
+    /// The number of replicas before.
+    pub from: u32,
+    /// The number of replicas after.
+    pub to: u32,
+    /// The codes are `goal`, `user`, `cpu`, `calls`, `forecast` and `autoscaler`.
+    pub cause: Cause,
+    /// The autoscaler's measurement in percent of its target; null for other causes.
+    pub load_percent: Option<u32>,
 }
 
 /// A request to go back to an earlier version.

@@ -4,7 +4,7 @@ use ::http::Method;
 use clap::Args;
 use control_api::{
     http::{Changed, List, Move},
-    rollout::{RollbackRequest, ServiceRevision},
+    rollout::{RollbackRequest, Scaling, ServiceRevision},
 };
 use control_model::name::{AppName, ServiceName};
 use serde::{Deserialize, Serialize};
@@ -33,9 +33,14 @@ pub(crate) struct History {
 impl History {
     pub(crate) fn run(self) -> anyhow::Result<()> {
         match &self.subject {
-            Subject::Application(application) => self
-                .common
-                .write(&self.moves(application)?, show::list::<Move>),
+            Subject::Application(application) => {
+                let mut moves = self.moves(application)?;
+                let scalings = self.scalings(application, &mut moves.warnings);
+                self.common.write(
+                    &ApplicationHistory { moves, scalings },
+                    ApplicationHistory::text,
+                )
+            }
             Subject::Service(service) => {
                 self.common.write(&self.of(service)?, ServiceHistory::text)
             }
@@ -46,6 +51,18 @@ impl History {
         let path = format!("/v1/moves/{application}");
         let moves = self.common.leads.ask(&ApiRequest::get(&path));
         moves.map_err(lacking("a history of moves"))
+    }
+
+    /// `None`, with a warning, if the lead does not give them.
+    fn scalings(&self, application: &AppName, warnings: &mut Vec<String>) -> Option<Vec<Scaling>> {
+        let path = format!("/v1/scalings/{application}");
+        let answer = self
+            .common
+            .leads
+            .ask::<List<Scaling>>(&ApiRequest::get(&path));
+        let answer = answer.map_err(lacking("a history of scaling"));
+        let warn = |error| warnings.push(format!("failed to read the scaling history: {error:#}"));
+        answer.map(|it| it.items).map_err(warn).ok()
     }
 
     /// Has the versions even if the moves are not to be had.
@@ -66,26 +83,80 @@ impl History {
                 None
             }
         };
-        Ok(ServiceHistory { versions, moves })
+        let mut scalings = self.scalings(&service.app(), &mut versions.warnings);
+        if let Some(scalings) = &mut scalings {
+            scalings.retain(|it| it.service == service.to_string());
+        }
+        Ok(ServiceHistory {
+            versions,
+            moves,
+            scalings,
+        })
     }
 }
 
-/// The list of a service's versions, with its moves as a further field.
+/// The list of an application's moves, with its scaling as a further field.
+#[derive(Debug, Serialize, Deserialize)]
+struct ApplicationHistory {
+    #[serde(flatten)]
+    moves: List<Move>,
+    scalings: Option<Vec<Scaling>>,
+}
+
+impl ApplicationHistory {
+    fn text(&self) -> String {
+        let scalings = further_table(self.scalings.as_deref());
+        let List {
+            items,
+            warnings,
+            stale,
+            ..
+        } = &self.moves;
+        match items.is_empty() && warnings.is_empty() && !stale && !scalings.is_empty() {
+            true => scalings.trim_start_matches('\n').to_owned(),
+            false => show::list(&self.moves) + &scalings,
+        }
+    }
+}
+
+/// A table that follows another; nothing without rows.
+fn further_table<T: Rows>(items: Option<&[T]>) -> String {
+    match items {
+        None | Some([]) => String::new(),
+        Some(items) => format!("\n\n{}", show::rows(items)),
+    }
+}
+
+/// The list of a service's versions, with its moves and scaling as further fields.
 #[derive(Debug, Serialize, Deserialize)]
 struct ServiceHistory {
     #[serde(flatten)]
     versions: List<ServiceRevision>,
     /// `None` if the lead did not give them.
     moves: Option<Vec<Move>>,
+    scalings: Option<Vec<Scaling>>,
 }
 
 impl ServiceHistory {
     fn text(&self) -> String {
-        let versions = show::list(&self.versions);
-        match self.moves.as_deref() {
-            None | Some([]) => versions,
-            Some(moves) => format!("{versions}\n\n{}", show::rows(moves)),
-        }
+        show::list(&self.versions)
+            + &further_table(self.moves.as_deref())
+            + &further_table(self.scalings.as_deref())
+    }
+}
+
+impl Rows for Scaling {
+    const HEADER: &'static [&'static str] = &["SCALED", "SERVICE", "FROM", "TO", "CAUSE"];
+
+    fn row(&self) -> Vec<String> {
+        let load = self.load_percent.map(|it| format!(", at {it}% of target"));
+        vec![
+            weft_explain::show::units::moment(self.at_ms),
+            self.service.clone(),
+            self.from.to_string(),
+            self.to.to_string(),
+            self.cause.text.clone() + &load.unwrap_or_default(),
+        ]
     }
 }
 

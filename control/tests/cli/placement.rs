@@ -180,6 +180,11 @@ fn explain_and_history_give_reasons_in_real_units() {
     let web = mesh.leads.answer(&["history", "shop/one/web"]);
     assert_eq!(web["items"][0]["revision"], 1, "{web}");
     assert_eq!(web["moves"], json!([]), "{web}");
+    mesh.leads.answer(&["scale", "shop/one/web", "2"]);
+    for name in ["shop/one", "shop/one/web"] {
+        let scaled = ["SCALED SERVICE", "shop/one/web 1 2 a user scaled it"];
+        mesh.shows(&format!("history {name}"), 0, &scaled);
+    }
 }
 
 #[test]

@@ -82,6 +82,7 @@ features! {
     13 Holds "new connections wait while an instance is stopped for its successor",
     13 OutlierDetection "`outlierDetection`",
     13 FallbackReplicas "scaling and failover start the version that worked until an update has a lasting instance",
+    13 ScaleHistory "`weft history` lists scaling",
 }
 
 #[cfg(test)]

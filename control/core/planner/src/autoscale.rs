@@ -6,7 +6,10 @@
 use std::{collections::BTreeMap, fmt, mem, sync::Arc};
 
 use control_model::{name::ServiceName, usage::INTERVAL};
-use control_state::command::Command;
+use control_state::{
+    base::{ScaleCause, ScaleReason},
+    command::Command,
+};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -202,6 +205,7 @@ impl Autoscaler {
                     generation: state.generation,
                     from: current,
                     replicas: status.desired,
+                    reason: scale_reason(&status, &signals),
                 });
             }
             decisions.statuses.insert(service.clone(), status);
@@ -233,6 +237,26 @@ impl Autoscaler {
             Arc::make_mut(pattern).predictor.record(number, mean);
         }
         &pattern.predictor
+    }
+}
+
+/// Names the target that needs the most replicas, unless the forecast needs more.
+fn scale_reason(status: &Status, signals: &[Signal]) -> ScaleReason {
+    let need = |it: &&Signal| (it.replicas(status.current), it.load_percent());
+    let Some(signal) = signals.iter().max_by_key(need) else {
+        return ScaleReason::default();
+    };
+    let forecast = status.prediction.filter(|it| it.score.wins);
+    let needed = signal.replicas(status.current);
+    if status.desired > needed && forecast.and_then(|it| it.replicas) >= Some(status.desired) {
+        return ScaleCause::Forecast.into();
+    }
+    ScaleReason {
+        cause: match signal.metric {
+            Metric::Calls => ScaleCause::Calls,
+            Metric::Cpu => ScaleCause::Cpu,
+        },
+        load_percent: signal.load_percent(),
     }
 }
 

@@ -35,6 +35,7 @@ pub use self::{
     nodes::{NodeDrain, Removal},
     numbers::Numbers,
     preemption::Preemption,
+    scalings::{SCALINGS_KEPT, ScaleCause, ScaleReason, Scaling},
 };
 use crate::{
     backup,
@@ -69,6 +70,7 @@ mod replicas;
 mod reports;
 mod restarts;
 mod restore;
+mod scalings;
 mod services;
 mod slots;
 mod updates;
@@ -314,6 +316,9 @@ pub struct Service {
     /// The instances that were stopped on purpose while ready, and whose successors have not been ready yet.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub gaps: BTreeSet<u32>,
+    /// The last [`SCALINGS_KEPT`] changes of its replicas.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub scalings: Option<Arc<VecDeque<Scaling>>>,
 }
 
 /// A cluster's refusal of a service, with its back-off.
@@ -579,7 +584,8 @@ impl KnowledgeBase {
                 generation,
                 from,
                 replicas,
-            } => self.autoscale(service, (*generation, *from), *replicas),
+                reason,
+            } => self.autoscale(service, (*generation, *from), *replicas, *reason),
             Command::Preempt { slot, epoch, by } => self.preempt(slot, *epoch, by),
             Command::SetSecret {
                 namespace,

@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     backup,
-    base::{KnowledgeBase, Mesh, PlannedMove},
+    base::{KnowledgeBase, Mesh, PlannedMove, ScaleReason},
     declared::Declaration,
     idempotency::Once,
     invitation::{Join, NodeRenewal, NodeSigning, Renewal},
@@ -293,6 +293,9 @@ pub enum Command {
         from: u32,
         /// Within the service's `min` and `max`.
         replicas: u32,
+        /// For the history. An older lead ignores it.
+        #[serde(default, skip_serializing_if = "ScaleReason::is_default")]
+        reason: ScaleReason,
     },
     /// An instance drains and stops to make room for one of higher priority. Its slot becomes pending.
     Preempt {

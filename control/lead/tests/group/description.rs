@@ -275,6 +275,7 @@ async fn use_application(api: &Checker<'_>, agent: &mut TestAgent) -> Result<(),
     api.ok("POST /v1/services/shop/two/web/restart", "").await;
     api.ok("POST /v1/services/shop/two/web/scale", r#"{"replicas":2}"#)
         .await;
+    api.ok("GET /v1/scalings/shop/two", "").await;
     let rollback = "POST /v1/services/shop/two/web/rollback";
     api.expect(400, rollback, r#"{"revision":9}"#).await;
     api.ok(rollback, r#"{"revision":1}"#).await;

@@ -70,13 +70,13 @@ impl Signal {
         signals.filter(|it| it.hundred_targets > 0).collect()
     }
 
-    fn load_percent(&self) -> Option<u32> {
+    pub(super) fn load_percent(&self) -> Option<u32> {
         let capacity = self.hundred_targets * u128::from(self.instances);
         let percent = (u128::from(self.total) * 10_000).checked_div(capacity)?;
         (self.is_complete || self.total > 0).then(|| u32::try_from(percent).unwrap_or(u32::MAX))
     }
 
-    fn replicas(&self, current: u32) -> u32 {
+    pub(super) fn replicas(&self, current: u32) -> u32 {
         let load = u128::from(self.total) * 100;
         let needed = u32::try_from(load.div_ceil(self.hundred_targets)).unwrap_or(u32::MAX);
         let capacity = |instances: u32| self.hundred_targets * u128::from(instances);

@@ -77,6 +77,12 @@ fn four_times_the_calls_add_a_replica_at_once_and_five_quiet_minutes_remove_it()
     );
     bench.run(1, |_| Reports::calling(360));
     assert_eq!(bench.replicas(), 3);
+    let scaling = bench.world.kb.scalings_of(&of_shop("front")).last();
+    let ScaleReason {
+        cause,
+        load_percent,
+    } = scaling.unwrap().reason;
+    assert_eq!((cause, load_percent), (ScaleCause::Calls, Some(227)));
     bench.run(10, |_| Reports::calling(360));
     assert_eq!(bench.replicas(), 4);
     assert_eq!(

@@ -12,7 +12,7 @@ use control_model::{
 };
 use ebpf_common::addr::Policy;
 
-use super::{AppState, KnowledgeBase};
+use super::{AppState, KnowledgeBase, ScaleCause, ScaleReason, Scaling};
 use crate::{
     command::{Applied, Outcome, Refusal},
     index::{ObjectKey, Touch},
@@ -49,14 +49,14 @@ impl KnowledgeBase {
         let mut spec = known.written().clone();
         let service = spec.services.get_mut(&name.service).ok_or_else(unknown)?;
         if service.autoscale.is_some() && service.replicas > 0 && replicas > 0 {
-            return self.rescale(name, replicas);
+            return self.rescale(name, replicas, ScaleCause::User.into());
         }
         let is_more = replicas > service.replicas;
         service.replicas = replicas;
         if is_more && self.supports(Feature::ScaleLimit) {
             spec.check_slots()?;
         }
-        self.apply_application(&spec)
+        self.change_application(&spec, ScaleCause::User)
     }
 
     pub(super) fn autoscale(
@@ -64,6 +64,7 @@ impl KnowledgeBase {
         name: &ServiceName,
         (generation, from): (u64, u32),
         replicas: u32,
+        reason: ScaleReason,
     ) -> Outcome {
         // A stopped service has no such slot.
         self.wanted(&name.slot(0), generation)?;
@@ -74,11 +75,11 @@ impl KnowledgeBase {
                 problem: format!("is {from}, and {name} has {present} replicas"),
             });
         }
-        self.rescale(name, replicas)
+        self.rescale(name, replicas, reason)
     }
 
     /// Records the services whose replicas `spec` is about to change.
-    pub(super) fn note_scaling(&mut self, spec: &Application) {
+    pub(super) fn note_scaling(&mut self, spec: &Application, reason: ScaleReason) {
         let Some(known) = self.applications.get(&spec.name).cloned() else {
             return;
         };
@@ -88,6 +89,13 @@ impl KnowledgeBase {
                 continue;
             };
             let name = spec.name.service(name);
+            let scaling = Scaling {
+                at_ms: self.log_time_ms,
+                from,
+                to: goal.replicas,
+                reason,
+            };
+            self.record_scaling(&name, scaling);
             if self.supports(Feature::FallbackReplicas)
                 && goal.replicas > from
                 && let Some(update) = self.updates.get_mut(&name)
@@ -98,7 +106,7 @@ impl KnowledgeBase {
     }
 
     /// Sets the present number of an autoscaled service. Rests, back-offs and the generation stay as they are.
-    fn rescale(&mut self, name: &ServiceName, replicas: u32) -> Outcome {
+    fn rescale(&mut self, name: &ServiceName, replicas: u32, reason: ScaleReason) -> Outcome {
         let (app, unknown) = (name.app(), || Refusal::UnknownService(name.clone()));
         let known = self.applications.get(&app).cloned().ok_or_else(unknown)?;
         let mut spec = known.spec.clone();
@@ -121,7 +129,7 @@ impl KnowledgeBase {
         }
         let has_instance_vips = goal.policies.contains(&PolicyName(Policy::Instance));
         self.renumber(name, &spec)?;
-        self.note_scaling(&spec);
+        self.note_scaling(&spec, reason);
         self.scale_down(&spec);
         let is_gone = |slot: &Slot| slot.service == *name && slot.instance >= replicas;
         if self.planned(&app).any(|(slot, _)| is_gone(slot)) {

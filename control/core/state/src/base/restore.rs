@@ -107,6 +107,15 @@ impl KnowledgeBase {
         if !self.supports(Feature::MoveHistory) {
             self.history.clear();
         }
+        if !self.supports(Feature::ScaleHistory) {
+            for service in self
+                .services
+                .values_mut()
+                .filter(|it| it.scalings.is_some())
+            {
+                Arc::make_mut(service).scalings = None;
+            }
+        }
         let has_downtime = self.supports(Feature::Availability);
         let has_sources = self.supports(Feature::Sources);
         for cluster in self.clusters.values_mut() {
@@ -202,6 +211,9 @@ impl KnowledgeBase {
             let service = Arc::make_mut(service);
             service.refused_by = refused_by.unwrap_or_default();
             service.preempted = known.map(|it| it.preempted.clone()).unwrap_or_default();
+            if let Some(known) = known {
+                service.scalings.clone_from(&known.scalings);
+            }
             // Restarts since the backup are not repeated.
             if restarts > service.restarts {
                 service.versions.image = None;

@@ -16,7 +16,7 @@ use control_model::{
 use ebpf_common::addr::{Mesh4, Mesh6, Name4, Name6, Policy};
 
 use super::{
-    AppState, DRAIN_MS, KnowledgeBase, Mesh, Numbers, REST_MS, Service, Template,
+    AppState, DRAIN_MS, KnowledgeBase, Mesh, Numbers, REST_MS, ScaleCause, Service, Template,
     numbers::{NumberStatus, Owner, Pool, Quarantine},
 };
 use crate::{
@@ -59,6 +59,11 @@ impl KnowledgeBase {
     }
 
     pub(crate) fn apply_application(&mut self, spec: &Application) -> Outcome {
+        self.change_application(spec, ScaleCause::Goal)
+    }
+
+    /// `cause` is recorded for the replicas that change.
+    pub(super) fn change_application(&mut self, spec: &Application, cause: ScaleCause) -> Outcome {
         spec.check()?;
         let known = self.applications.get(&spec.name);
         if known.is_some_and(|known| known.written() == spec) {
@@ -68,11 +73,11 @@ impl KnowledgeBase {
         self.check_quota(spec)?;
         self.check_published(spec)?;
         self.check_bandwidths(spec)?;
-        self.respecify(spec)
+        self.respecify(spec, cause)
     }
 
     /// Gives an application a new generation with a checked specification, as its owner would write it.
-    pub(super) fn respecify(&mut self, written: &Application) -> Outcome {
+    pub(super) fn respecify(&mut self, written: &Application, cause: ScaleCause) -> Outcome {
         let scaled = self.scaled(written);
         let unscaled = matches!(scaled, Cow::Owned(_)).then(|| Arc::new(written.clone()));
         let spec: &Application = &scaled;
@@ -97,7 +102,7 @@ impl KnowledgeBase {
         let replaced: Vec<_> = replaced.collect();
         self.services.extend(services);
         // Before a new version begins its trial, to which the replicas of the same change belong.
-        self.note_scaling(spec);
+        self.note_scaling(spec, cause.into());
         let state = AppState {
             spec: spec.clone(),
             generation,
@@ -260,6 +265,7 @@ impl KnowledgeBase {
                 let kept = known.preempted.range(..goal.replicas);
                 kept.map(|(slot, it)| (*slot, it.clone())).collect()
             }),
+            scalings: known.and_then(|known| known.scalings.clone()),
             gaps: known.map_or_else(BTreeSet::new, |known| {
                 known.gaps.range(..goal.replicas).copied().collect()
             }),

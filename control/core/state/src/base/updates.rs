@@ -13,7 +13,7 @@ use control_model::{
     table::BindingState,
 };
 
-use super::{AppState, Binding, KnowledgeBase, Template};
+use super::{AppState, Binding, KnowledgeBase, ScaleCause, Template};
 use crate::{
     command::{Applied, Outcome, Reason, Refusal},
     index::ObjectKey,
@@ -342,7 +342,7 @@ impl KnowledgeBase {
         let before = service.clone();
         // Instances that still run the version stay.
         Arc::make_mut(service).restarts = version.template.restarts;
-        let applied = self.respecify(&spec).inspect_err(|_| {
+        let applied = self.respecify(&spec, ScaleCause::Goal).inspect_err(|_| {
             self.services.insert(name.clone(), before);
         })?;
         if let (Some(service), Some(image)) = (self.services.get_mut(name), &version.image) {

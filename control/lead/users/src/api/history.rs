@@ -1,4 +1,4 @@
-//! Routes for a service's versions.
+//! Routes for a service's versions and scaling.
 
 use axum::{
     Json,
@@ -6,9 +6,13 @@ use axum::{
 };
 use control_api::{
     http::{Changed, List, Problem, ReadQuery},
-    rollout::{RollbackRequest, ServiceRevision},
+    rollout::{RollbackRequest, Scaling, ServiceRevision},
 };
-use control_model::{feature::Feature, goal::Runtime, name::ServiceName};
+use control_model::{
+    feature::Feature,
+    goal::Runtime,
+    name::{AppName, ServiceName},
+};
 use control_state::{
     base::{KnowledgeBase, Template},
     command::Command,
@@ -18,7 +22,9 @@ use weft_lead_access::problem::Refusal;
 
 use super::{
     Answer, Read, Shared, change, check_level, list,
-    rollouts::{known, no_service},
+    rollouts::{known, no_application, no_service},
+    scope::Scope,
+    show::cause,
 };
 use crate::idempotency::Key;
 
@@ -172,6 +178,46 @@ fn changes(a: &Template, b: &Template) -> Vec<String> {
     ];
     let changed = fields.into_iter().filter(|(_, differs)| *differs);
     changed.map(|(field, _)| field.to_owned()).collect()
+}
+
+/// The last 50 changes of replicas of each service of an application, oldest first. A deployer sees its namespaces.
+#[utoipa::path(get, path = "/v1/scalings/{namespace}/{application}",
+    params(("namespace" = String, Path), ("application" = String, Path), ReadQuery),
+    responses((status = 200, body = List<Scaling>), (status = 404, body = Problem)))]
+pub(super) async fn scalings(
+    State(lead): Shared,
+    scope: Scope,
+    Path((namespace, application)): Path<(String, String)>,
+    query: Read,
+) -> Answer<List<Scaling>> {
+    let name = scope.application("application", &format!("{namespace}/{application}"))?;
+    let mut is_known = false;
+    let found = list(&lead, query, |base| {
+        is_known = base.applications.contains_key(&name);
+        scalings_in(base, &name)
+    });
+    let found = found.await?;
+    is_known
+        .then_some(found)
+        .ok_or_else(|| no_application(&name))
+}
+
+fn scalings_in(base: &KnowledgeBase, app: &AppName) -> Vec<Scaling> {
+    let mut all = Vec::new();
+    let state = base.applications.get(app).into_iter();
+    for name in state.flat_map(|it| it.spec.services.keys()) {
+        let service = app.service(name);
+        all.extend(base.scalings_of(&service).map(|it| Scaling {
+            at_ms: it.at_ms,
+            service: service.to_string(),
+            from: it.from,
+            to: it.to,
+            cause: cause(it.reason.cause),
+            load_percent: it.reason.load_percent,
+        }));
+    }
+    all.sort_by_key(|it| it.at_ms);
+    all
 }
 
 /// Updates a service to an earlier version, until a goal file is applied.

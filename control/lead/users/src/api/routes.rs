@@ -70,6 +70,7 @@ pub(super) fn all() -> Vec<(Permission, UtoipaMethodRouter<Users>)> {
         (Deploying, routes!(rollouts::restart)),
         (Deploying, routes!(rollouts::scale)),
         (Reading, routes!(history::show)),
+        (Reading, routes!(history::scalings)),
         (Deploying, routes!(history::roll_back)),
         (Reading, routes!(volumes::list_all)),
         (Deploying, routes!(volumes::remove)),

@@ -210,6 +210,7 @@ fn a_new_replica_goes_to_the_callers_and_to_the_next_cluster_when_theirs_is_full
                 generation: world.kb.applications[&service(WEB).app()].generation,
                 from,
                 replicas: from + 1,
+                reason: Default::default(),
             };
             world.one(scale).unwrap();
             world.settle();

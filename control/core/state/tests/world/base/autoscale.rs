@@ -1,7 +1,11 @@
 //! The present number of replicas, beside the goal as it was written.
 
 use control_model::{feature::LEVEL, table::BindingState};
-use control_state::{base::AppState, declared::Declaration, quota::Quota};
+use control_state::{
+    base::{AppState, SCALINGS_KEPT, ScaleCause},
+    declared::Declaration,
+    quota::Quota,
+};
 
 use super::*;
 
@@ -35,6 +39,7 @@ fn autoscale(world: &World, to: u32) -> Command {
         generation: state(world).generation,
         from: replicas(world),
         replicas: to,
+        reason: ScaleCause::Cpu.into(),
     }
 }
 
@@ -206,4 +211,35 @@ fn a_quota_counts_the_maximum() {
     let refusal = world.apply(&shop("max: 5")).unwrap_err().to_string();
     assert!(refusal.contains("instances would be 8 of 7"), "{refusal}");
     world.apply(&shop("max: 4")).unwrap();
+}
+
+#[test]
+fn the_history_has_each_change_of_replicas_with_its_cause_and_is_bounded() {
+    let history = |world: &World| {
+        let scalings = world.kb.scalings_of(&service(FRONT));
+        Vec::from_iter(scalings.map(|it| (it.from, it.to, it.reason.cause)))
+    };
+    let mut world = running("max: 8");
+    world.one(autoscale(&world, 5)).unwrap();
+    world.one(scale(6)).unwrap();
+    world.refusal(scale(9));
+    world.apply(&shop("max: 7")).unwrap();
+    world.apply(&shop("max: 3")).unwrap();
+    world.one(scale(0)).unwrap();
+    let (cpu, user, goal) = (ScaleCause::Cpu, ScaleCause::User, ScaleCause::Goal);
+    assert_eq!(
+        history(&world),
+        [(1, 5, cpu), (5, 6, user), (6, 3, goal), (3, 0, user)]
+    );
+    world.entry(
+        [scale(1), scale(2)]
+            .into_iter()
+            .cycle()
+            .take(SCALINGS_KEPT)
+            .collect(),
+    );
+    assert_eq!(
+        (history(&world).len(), history(&world)[0]),
+        (SCALINGS_KEPT, (0, 1, user))
+    );
 }

@@ -135,6 +135,7 @@ fn command() -> impl Strategy<Value = Command> {
                 generation,
                 from,
                 replicas,
+                reason: Default::default(),
             }),
             1 => Just(Command::Delete { application: "default/shop".parse().unwrap() }),
             8 => (slots(), cluster(), session(), 0u64..5, prop::option::of(epoch())).prop_map(
