@@ -153,7 +153,7 @@ pub struct Scaling {
     pub from: u32,
     /// The number of replicas after.
     pub to: u32,
-    /// The codes are `goal`, `user`, `cpu`, `calls`, `forecast` and `autoscaler`.
+    /// The codes are `goal`, `user`, `cpu`, `calls`, `response_time`, `no_gain`, `forecast` and `autoscaler`.
     pub cause: Cause,
     /// The autoscaler's measurement in percent of its target; null for other causes.
     pub load_percent: Option<u32>,

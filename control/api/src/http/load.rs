@@ -88,6 +88,8 @@ pub struct Autoscaler {
     pub target_cpu_percent: Option<u32>,
     /// The target for calls per second and instance.
     pub target_calls_per_instance: Option<u32>,
+    /// The target for the median response time, microseconds.
+    pub target_response_time_us: Option<u32>,
     /// The number of replicas now.
     pub current: u32,
     /// The desired number of replicas; null before the first decision.
@@ -95,7 +97,7 @@ pub struct Autoscaler {
     /// The load in percent of the target: 100 is on target.
     pub load_percent: Option<u32>,
     /// The reason for `desired`: `on_target`, `above_target`, `below_target`, `forecast`, `stabilising`, `rate_limited`,
-    /// `at_minimum`, `at_maximum` or `missing_data`.
+    /// `at_minimum`, `at_maximum`, `missing_data` or `no_gain`.
     pub reason: Option<Cause>,
     /// Null without `predict: true`, and before the autoscaler's first decision.
     pub forecast: Option<Forecast>,

@@ -278,6 +278,10 @@ impl Service {
             (!self.constraints.clusters.is_empty(), Feature::Hosts),
             (!self.published.is_empty(), Feature::PublishedPorts),
             (self.autoscale.is_some(), Feature::Autoscaling),
+            (
+                self.autoscale.is_some_and(|it| it.response_time.is_some()),
+                Feature::ResponseTimeTargets,
+            ),
             (self.any_port, Feature::OpenCalls),
             (self.keeps_outliers, Feature::OutlierDetection),
             (

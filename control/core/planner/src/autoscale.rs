@@ -14,10 +14,14 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 pub use self::predictor::{PERIOD_MS, Predictor, Score};
-use self::scaler::{Metric, Scaler, Signal};
+use self::{
+    response_time::ResponseTuner,
+    scaler::{Metric, Scaler, Signal},
+};
 use crate::measured::{Demands, Inventory, Loads, Saturation};
 
 mod predictor;
+mod response_time;
 mod scaler;
 #[cfg(test)]
 mod tests;
@@ -40,7 +44,7 @@ pub struct Now {
 pub struct Status {
     pub current: u32,
     pub desired: u32,
-    /// The load of an instance in percent of the target; with two targets, the higher.
+    /// The load of an instance in percent of the target; with several targets, the highest.
     pub load_percent: Option<u32>,
     pub reason: Reason,
     /// Present with `predict: true`.
@@ -68,6 +72,7 @@ pub enum Reason {
     AtMinimum,
     AtMaximum,
     MissingData,
+    NoGain,
 }
 
 impl fmt::Display for Reason {
@@ -82,6 +87,9 @@ impl fmt::Display for Reason {
             Self::AtMinimum => "the load needs fewer replicas than autoscale.min",
             Self::AtMaximum => "the load needs more replicas than autoscale.max",
             Self::MissingData => "load measurements are missing, so the service is not scaled down",
+            Self::NoGain => {
+                "the response time is above its target, but more replicas do not shorten it"
+            }
         })
     }
 }
@@ -126,7 +134,7 @@ impl OpenPeriod {
 /// The state of one leadership. A new one scales nothing down for five minutes.
 #[derive(Debug, Default)]
 pub struct Autoscaler {
-    services: BTreeMap<ServiceName, (Scaler, OpenPeriod)>,
+    services: BTreeMap<ServiceName, (Scaler, OpenPeriod, ResponseTuner)>,
     patterns: Patterns,
 }
 
@@ -184,8 +192,8 @@ impl Autoscaler {
             ) else {
                 continue;
             };
-            let (mut scaler, mut period) = known.remove(&service).unwrap_or_default();
-            let (current, signals) = (goal.replicas, Signal::all(goal, demand));
+            let (mut scaler, mut period, mut tuner) = known.remove(&service).unwrap_or_default();
+            let (current, mut signals) = (goal.replicas, Signal::all(goal, demand));
             let predicted = signals.first().filter(|_| autoscale.predict);
             let prediction = predicted.map(|signal| {
                 let predictor = self.learn(&service, signal, &mut period, now.unix_ms);
@@ -197,7 +205,17 @@ impl Autoscaler {
                     replicas: load.map(|load| signal.replicas_for(load, current)),
                 }
             });
-            let status = scaler.decide(autoscale, current, &signals, prediction, now.elapsed_ms);
+            tuner.follow(state.generation);
+            signals.extend(tuner.signal(autoscale, current, demand, now.elapsed_ms));
+            let mut status =
+                scaler.decide(autoscale, current, &signals, prediction, now.elapsed_ms);
+            let is_content = matches!(
+                status.reason,
+                Reason::OnTarget | Reason::BelowTarget | Reason::AtMinimum
+            );
+            if is_content && tuner.is_futile() {
+                status.reason = Reason::NoGain;
+            }
             let status = keep_serving(inventory, &service, status);
             if status.desired != current {
                 decisions.commands.push(Command::Autoscale {
@@ -209,7 +227,7 @@ impl Autoscaler {
                 });
             }
             decisions.statuses.insert(service.clone(), status);
-            self.services.insert(service, (scaler, period));
+            self.services.insert(service, (scaler, period, tuner));
         }
         decisions
     }
@@ -255,6 +273,8 @@ fn scale_reason(status: &Status, signals: &[Signal]) -> ScaleReason {
         cause: match signal.metric {
             Metric::Calls => ScaleCause::Calls,
             Metric::Cpu => ScaleCause::Cpu,
+            Metric::ResponseTime if status.reason == Reason::NoGain => ScaleCause::NoGain,
+            Metric::ResponseTime => ScaleCause::ResponseTime,
         },
         load_percent: signal.load_percent(),
     }

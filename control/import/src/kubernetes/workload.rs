@@ -241,6 +241,7 @@ fn autoscale(service: &mut ServiceDraft<'_>, autoscaler: Field<'_>) {
         max,
         cpu_percent,
         calls_per_instance: None,
+        response_time: None,
         predict: false,
     });
 }

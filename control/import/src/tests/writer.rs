@@ -23,7 +23,7 @@ spec:
       user: "1:2"
       dependsOn: [{ service: job, condition: completed }, db]
       replicas: 3
-      autoscale: { min: 2, max: 9, cpu: 170%, callsPerInstance: 5, predict: true }
+      autoscale: { min: 2, max: 9, cpu: 170%, callsPerInstance: 5, responseTime: 1.5s, predict: true }
       ports:
         - { name: b, port: 80, targetPort: 8080, publish: { port: 443, clusters: [edge] }, readiness: false }
         - { name: a, port: 80, protocol: UDP, follow: true, publish: true }

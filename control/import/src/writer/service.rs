@@ -192,6 +192,7 @@ fn autoscale(autoscale: Autoscale) -> Yaml {
         max,
         cpu_percent,
         calls_per_instance,
+        response_time,
         predict,
     } = autoscale;
     map([
@@ -199,6 +200,7 @@ fn autoscale(autoscale: Autoscale) -> Yaml {
         ("max", bare(max)),
         ("cpu", maybe(cpu_percent.map(Portion::Percent), portion)),
         ("callsPerInstance", maybe(calls_per_instance, bare)),
+        ("responseTime", maybe(response_time, latency)),
         ("predict", unless(predict, false)),
     ])
 }

@@ -2,9 +2,11 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{MAX_REPLICAS, Service, Writers};
+use super::{Latency, MAX_REPLICAS, Service, Writers};
 
-/// The autoscaling of one service. It has at least one target; with both, the one that needs more replicas wins.
+const NO_PORTS: &str = "a service without ports gets no calls: declare its ports, or use cpu";
+
+/// The autoscaling of one service. It has at least one target; of several, the one that needs most replicas wins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Autoscale {
     /// At least 1.
@@ -17,6 +19,9 @@ pub struct Autoscale {
     /// Target of the calls per second that one instance takes; not 0.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub calls_per_instance: Option<u32>,
+    /// Target of the median response time that callers see; not 0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub response_time: Option<Latency>,
     /// True if it scales ahead of the daily pattern.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub predict: bool,
@@ -56,17 +61,25 @@ impl Service {
             let problem =
                 format!("{max} is out of range with min: {min}: use {min} to {MAX_REPLICAS}");
             ("autoscale.max", problem)
-        } else if targets == [None; 2] || targets.contains(&Some(0)) {
-            let problem = "has no target: add cpu: 70% or callsPerInstance: 100";
+        } else if targets == [None; 2] && it.response_time.is_none() || targets.contains(&Some(0)) {
+            let problem =
+                "has no target: add cpu: 70%, callsPerInstance: 100 or responseTime: 200ms";
             ("autoscale", problem.to_owned())
+        } else if it.response_time == Some(Latency::us(0)) {
+            let problem = "0 cannot be reached: use a time that the service meets without load, such as 200ms";
+            ("autoscale.responseTime", problem.to_owned())
+        } else if it.response_time.is_some() && self.ports.is_empty() {
+            ("autoscale.responseTime", NO_PORTS.to_owned())
+        } else if it.predict && targets == [None; 2] {
+            let problem = "true needs a load to forecast, and responseTime is none: add cpu or callsPerInstance, or leave predict out";
+            ("autoscale.predict", problem.to_owned())
         } else if let Some(percent) = it.cpu_percent.filter(|_| self.requests.cpu.as_milli() == 0) {
             let problem = format!(
                 "{percent}% is a share of requests.cpu, and the service requests none: add requests: {{ cpu: 250m }}, or use callsPerInstance"
             );
             ("autoscale.cpu", problem)
         } else if it.calls_per_instance.is_some() && self.ports.is_empty() {
-            let problem = "a service without ports gets no calls: declare its ports, or use cpu";
-            ("autoscale.callsPerInstance", problem.to_owned())
+            ("autoscale.callsPerInstance", NO_PORTS.to_owned())
         } else if replicas != 0 && !it.allows(replicas) {
             let problem = format!(
                 "{replicas} is outside autoscale's bounds: use {min} to {max}, or 0 to stop the service, or change autoscale.min and autoscale.max"

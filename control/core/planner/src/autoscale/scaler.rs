@@ -29,9 +29,10 @@ const MAX_PAUSE_MS: u64 = 60_000;
 pub(super) enum Metric {
     Calls,
     Cpu,
+    ResponseTime,
 }
 
-/// One metric's load and target, in thousandths of a call per second or of a vCPU.
+/// One metric's load and target, in thousandths of a call per second or of a vCPU, or in microseconds.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Signal {
     pub(super) metric: Metric,
@@ -41,6 +42,8 @@ pub(super) struct Signal {
     /// A hundred times the target of one instance; not 0.
     pub(super) hundred_targets: u128,
     pub(super) is_complete: bool,
+    /// The replicas that a metric needs which is not proportional to the load.
+    pub(super) needed: Option<u32>,
 }
 
 impl Signal {
@@ -55,6 +58,7 @@ impl Signal {
                 instances: goal.replicas,
                 hundred_targets: u128::from(target) * 100_000,
                 is_complete: !demand.lacks_calls,
+                needed: None,
             });
         let cpu = goal
             .autoscale
@@ -65,6 +69,7 @@ impl Signal {
                 instances: u32::try_from(demand.cpu_milli.len()).unwrap_or(u32::MAX),
                 hundred_targets: u128::from(percent) * u128::from(goal.requests.cpu.as_milli()),
                 is_complete: !demand.lacks_cpu && !demand.cpu_milli.is_empty(),
+                needed: None,
             });
         let signals = calls.into_iter().chain(cpu);
         signals.filter(|it| it.hundred_targets > 0).collect()
@@ -77,6 +82,9 @@ impl Signal {
     }
 
     pub(super) fn replicas(&self, current: u32) -> u32 {
+        if let Some(needed) = self.needed {
+            return needed;
+        }
         let load = u128::from(self.total) * 100;
         let needed = u32::try_from(load.div_ceil(self.hundred_targets)).unwrap_or(u32::MAX);
         let capacity = |instances: u32| self.hundred_targets * u128::from(instances);
@@ -196,6 +204,7 @@ mod tests {
         max: 40,
         cpu_percent: Some(100),
         calls_per_instance: None,
+        response_time: None,
         predict: false,
     };
 
@@ -206,6 +215,7 @@ mod tests {
             total,
             instances,
             hundred_targets: 10_000,
+            needed: None,
             is_complete: true,
         }
     }

@@ -1,4 +1,7 @@
-use control_model::{report::Phase, usage::InstanceUsage};
+use control_model::{
+    report::Phase,
+    usage::{InstanceUsage, ResponseSummary},
+};
 
 use super::*;
 use crate::{
@@ -291,4 +294,38 @@ fn a_new_leader_scales_ahead_of_the_pattern_that_the_last_one_learnt() {
 
     second.step(&without_predict, &quiet, at(rush_ms));
     assert_eq!(*second.patterns(), Patterns::default());
+}
+
+#[test]
+fn a_response_time_scales_through_the_log_and_the_history_says_when_that_did_not_help() {
+    let mut bench = Bench::new(shop("{ max: 4, responseTime: 200ms }"));
+    let mut run = |steps: usize, median_us: Option<u64>| {
+        let step = |_| {
+            let inventory = inventory(&bench.world);
+            let mut demands = Reports::calling(50).demands(&inventory);
+            let demand = demands.0.get_mut(&of_shop("front")).unwrap();
+            demand.responses = median_us.map(|_| ResponseSummary {
+                milli_calls_s: 50_000,
+                milli_failures_s: 0,
+                median_us,
+                p99_us: median_us,
+            });
+            let now = at(bench.world.now_ms);
+            let decisions = bench.autoscaler.step(&inventory, &demands, now);
+            bench.world.entry(decisions.commands.clone());
+            bench.world.step();
+            status(&decisions)
+        };
+        let last = Vec::from_iter((0..steps).map(step))[steps - 1];
+        (last.current, last.load_percent, last.reason)
+    };
+    assert_eq!(run(10, Some(900_000)).0, 2);
+    assert_eq!(run(70, None), (2, None, Reason::MissingData));
+    assert_eq!(run(100, Some(900_000)), (1, Some(450), Reason::NoGain));
+    let scalings = bench.world.kb.scalings_of(&of_shop("front"));
+    let (slow, no_gain) = (ScaleCause::ResponseTime, ScaleCause::NoGain);
+    assert_eq!(
+        Vec::from_iter(scalings.map(|it| (it.to, it.reason.cause))),
+        [(2, slow), (4, slow), (1, no_gain)]
+    );
 }

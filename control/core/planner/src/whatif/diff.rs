@@ -297,6 +297,7 @@ fn service(mut fields: Fields<'_>, goal: &Service) {
             max,
             cpu_percent,
             calls_per_instance,
+            response_time,
             predict,
         } = *it;
         let mut autoscale = fields.below("autoscale");
@@ -304,6 +305,7 @@ fn service(mut fields: Fields<'_>, goal: &Service) {
         autoscale.put("max", max);
         autoscale.option("cpu", cpu_percent.map(|percent| format!("{percent}%")));
         autoscale.option("callsPerInstance", calls_per_instance);
+        autoscale.option("responseTime", response_time.map(exact));
         autoscale.unless_default("predict", &predict);
     }
     runtime_fields(fields, runtime);

@@ -52,6 +52,8 @@ pub enum ScaleCause {
     Autoscaler,
     Cpu,
     Calls,
+    ResponseTime,
+    NoGain,
     Forecast,
 }
 
@@ -63,6 +65,8 @@ impl fmt::Display for ScaleCause {
             Self::Autoscaler => "autoscaled",
             Self::Cpu => "autoscaled by CPU use",
             Self::Calls => "autoscaled by calls",
+            Self::ResponseTime => "autoscaled by response time",
+            Self::NoGain => "more replicas did not shorten the response time",
             Self::Forecast => "autoscaled by the daily pattern",
         })
     }

@@ -198,6 +198,7 @@ fn autoscaler(goal: Autoscale, current: u32, status: Option<&Status>) -> Autosca
         max: goal.max,
         target_cpu_percent: goal.cpu_percent,
         target_calls_per_instance: goal.calls_per_instance,
+        target_response_time_us: goal.response_time.map(Latency::as_us),
         current,
         desired: status.map(|it| it.desired),
         load_percent: status.and_then(|it| it.load_percent),

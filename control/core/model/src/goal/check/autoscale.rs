@@ -28,11 +28,16 @@ impl Check {
             }
             None => Some(None),
         };
+        let response_time = match &document.response_time {
+            Some(text) => self.parse(&format!("{path}.responseTime"), text).map(Some),
+            None => Some(None),
+        };
         Some(Autoscale {
             min: min?,
             max: max?,
             cpu_percent: cpu_percent?,
             calls_per_instance: calls_per_instance?,
+            response_time: response_time?,
             predict: document.predict,
         })
     }
@@ -62,6 +67,10 @@ impl Check {
         let line = match field {
             "replicas" => document.replicas.as_ref().map(|it| it.referenced.line()),
             "autoscale.cpu" => written.cpu.as_ref().map(|it| it.referenced.line()),
+            "autoscale.responseTime" => written
+                .response_time
+                .as_ref()
+                .map(|it| it.referenced.line()),
             _ => None,
         };
         let line = line.unwrap_or_else(|| written.max.referenced.line());

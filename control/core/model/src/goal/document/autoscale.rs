@@ -6,7 +6,7 @@ use serde::Deserialize;
 use super::{Text, Whole};
 use crate::goal::MAX_REPLICAS;
 
-/// The bounds and targets of scaling by load. It needs `cpu`, `callsPerInstance` or both.
+/// The bounds and targets of scaling by load. It needs at least one of `cpu`, `callsPerInstance` and `responseTime`.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub(crate) struct AutoscaleDoc {
@@ -25,6 +25,10 @@ pub(crate) struct AutoscaleDoc {
     #[serde(default)]
     #[schemars(with = "Option<u32>", extend("minimum" = 1))]
     pub(crate) calls_per_instance: Option<Whole>,
+    /// Target of the median response time that callers see, with the network: `200ms`.
+    #[serde(default)]
+    #[schemars(with = "Option<String>")]
+    pub(crate) response_time: Option<Text>,
     /// Learns the daily pattern and scales ahead of it.
     #[serde(default)]
     pub(crate) predict: bool,

@@ -13,6 +13,7 @@ fn it_becomes_a_checked_type_and_the_service_starts_with_its_minimum() {
         max: 8,
         cpu_percent: Some(70),
         calls_per_instance: Some(100),
+        response_time: None,
         predict: true,
     };
     assert_eq!((parsed.autoscale, parsed.replicas), (Some(expected), 2));
@@ -49,6 +50,18 @@ fn a_wrong_value_is_refused_by_its_field() {
             "max: 2, callsPerInstance: 0",
             "autoscale.callsPerInstance: 0 is out of range",
         ),
+        (
+            "max: 2, responseTime: 200",
+            "autoscale.responseTime: \"200\" is not a latency",
+        ),
+        (
+            "max: 2, responseTime: 0ms",
+            "autoscale.responseTime: 0 cannot be reached",
+        ),
+        (
+            "max: 2, responseTime: 1s, predict: true",
+            "autoscale.predict: true needs a load",
+        ),
         ("max: 2, predict: true", "autoscale: has no target"),
     ] {
         let error = errors(&format!("{SERVER}autoscale: {{ {fields} }}"));
@@ -70,6 +83,7 @@ fn a_service_that_cannot_scale_is_refused() {
             "line 9: spec.services[0].replicas: 9 is outside",
         ),
         ("replicas: 1", "callsPerInstance: 5", "declare its ports"),
+        ("replicas: 1", "responseTime: 1s", "declare its ports"),
     ] {
         let error = errors(&format!(
             "{request}{fields}\n      autoscale: {{ max: 2, {target} }}"
