@@ -84,6 +84,7 @@ features! {
     13 FallbackReplicas "scaling and failover start the version that worked until an update has a lasting instance",
     13 ScaleHistory "`weft history` lists scaling",
     13 ResponseTimeTargets "`autoscale.responseTime`",
+    13 Tolerations "`tolerationSeconds`",
 }
 
 #[cfg(test)]

@@ -227,6 +227,9 @@ pub struct Service {
     /// Whether it stays where it is unless its cluster is lost or drained, or a user moves it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub pinned: bool,
+    /// The time for which its instances stay bound to a lost cluster.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub toleration_s: Option<u32>,
     #[serde(default, skip_serializing_if = "Runtime::is_default")]
     pub runtime: Runtime,
     #[serde(default, skip_serializing_if = "UpdatePolicy::is_default")]
@@ -261,6 +264,7 @@ impl Service {
         let mut volumes = self.runtime.volumes.iter();
         let used = [
             (self.pinned, Feature::RuntimeFields),
+            (self.toleration_s.is_some(), Feature::Tolerations),
             (!self.runtime.is_default(), Feature::RuntimeFields),
             (
                 volumes.any(|it| it.shared.is_some() || it.empty_dir),

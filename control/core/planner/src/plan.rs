@@ -7,7 +7,7 @@
 //! failover first, and makes room for slots that fit nowhere.
 
 use control_model::{
-    name::{Name, Slot},
+    name::{Name, ServiceName, Slot},
     placement::{Measurements, Reservation},
 };
 use control_state::{
@@ -224,6 +224,35 @@ pub fn is_given_up(kb: &KnowledgeBase, failover: Failover, cluster: &Name) -> bo
         ClusterState::Ready => LAST,
     });
     failover == Failover::Run || drained_since(kb, cluster) > lost_ms
+}
+
+/// Log time at which a service stops waiting for a lost cluster, if that is still ahead. Nothing waits for a drained one.
+#[must_use]
+pub fn tolerated_until_ms(
+    kb: &KnowledgeBase,
+    service: &ServiceName,
+    cluster: &Name,
+    now_ms: u64,
+) -> Option<u64> {
+    let cluster = kb
+        .clusters
+        .get(cluster)
+        .filter(|it| it.drained_since_ms.is_none())?;
+    let ClusterState::Lost { since_ms } = cluster.state else {
+        return None;
+    };
+    let toleration_ms = u64::from(kb.goal(service)?.toleration_s?) * 1_000;
+    Some(since_ms.saturating_add(toleration_ms)).filter(|until_ms| *until_ms > now_ms)
+}
+
+/// Whether a slot in a lost cluster is due to be bound elsewhere. A single writer also waits for its fence.
+fn fails_over(
+    (kb, inputs, now_ms): (&KnowledgeBase, &Inputs, u64),
+    slot: &Slot,
+    cluster: &Name,
+) -> bool {
+    is_given_up(kb, inputs.failover, cluster)
+        && tolerated_until_ms(kb, &slot.service, cluster, now_ms).is_none()
 }
 
 /// The command by which a user moves a slot to `to`; refused where that cluster cannot take it.

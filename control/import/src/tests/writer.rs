@@ -41,6 +41,7 @@ spec:
       nodeSelector: { camera: "true" }
       spread: node
       pinned: true
+      tolerationSeconds: 5m
       ingress: [{ cluster: edge, rate: 0, maxLatency: 54321us }]
       readiness: { httpGet: { port: b, path: "/?a", httpHeaders: [{ name: A, value: b c }] }, initialDelaySeconds: 1, periodSeconds: 2 }
       liveness: { grpc: { port: 9, service: a.B }, timeoutSeconds: 3, failureThreshold: 4, successThreshold: 5 }

@@ -279,13 +279,15 @@ fn wait(
         return has_failed.then(|| stuck(SlotState::Stopped, completion.to_string()));
     }
     if let Some(live) = live.filter(|it| base.is_lost(&it.cluster)) {
+        let until_ms = plan::tolerated_until_ms(base, &slot.service, &live.cluster, now_ms);
+        let toleration = until_ms.map_or("", |_| ", and its tolerationSeconds have not passed");
         return Some(match base.data_wait(slot) {
             Some(reason) => stuck(SlotState::NotReady, reason),
             None => WaitingSlot {
                 is_stuck: live.runs_once(),
                 ..stuck(
                     SlotState::NotReady,
-                    format!("cluster {} is lost", live.cluster),
+                    format!("cluster {} is lost{toleration}", live.cluster),
                 )
             },
         });

@@ -17,7 +17,7 @@ use super::{
         ConstraintsDoc, Document, MetadataDoc, PortDoc, ServiceDoc, SpecDoc, Text, Time,
         WeightsDoc, Whole,
     },
-    size::{MAX_CONSTRAINT_BYTES, MAX_LABELS},
+    size::{MAX_CONSTRAINT_BYTES, MAX_LABELS, MAX_TOLERATION_S},
     time,
 };
 use crate::{
@@ -241,6 +241,13 @@ impl Check {
         let domains = [("cluster", Spread::Cluster), ("node", Spread::Node)];
         let spread = document.spread.as_ref();
         let spread = spread.and_then(|text| self.word(&format!("{path}.spread"), text, &domains));
+        let toleration_s = (document.toleration_seconds.as_ref()).and_then(|it| {
+            self.seconds(
+                &format!("{path}.tolerationSeconds"),
+                it,
+                0..=MAX_TOLERATION_S,
+            )
+        });
         let service = Service {
             image,
             command,
@@ -255,6 +262,7 @@ impl Check {
             ingress,
             splice: document.splice,
             pinned: document.pinned,
+            toleration_s: toleration_s.filter(|seconds| *seconds > 0),
             runtime,
             update,
             spread,

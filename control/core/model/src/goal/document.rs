@@ -17,7 +17,7 @@ pub(super) use self::{
 };
 
 use super::{
-    size::{MAX_PRIORITY, MIN_PRIORITY},
+    size::{MAX_PRIORITY, MAX_TOLERATION_S, MIN_PRIORITY},
     yaml::Numeral,
 };
 
@@ -232,6 +232,10 @@ pub(super) struct ServiceDoc {
     /// Disables optimising moves: it leaves its cluster only when that is lost or drained, or a user moves it.
     #[serde(default)]
     pub(super) pinned: bool,
+    /// The time for which it waits for a lost cluster before its instances there are replaced; 0 when it is left out.
+    #[serde(default)]
+    #[schemars(with = "Option<Numeral>", extend("minimum" = 0, "maximum" = MAX_TOLERATION_S))]
+    pub(super) toleration_seconds: Option<Time>,
     /// The readiness probe; without it, an instance is ready once it listens on every declared TCP port.
     #[serde(default, alias = "readinessProbe")]
     pub(super) readiness: Option<ProbeDoc>,

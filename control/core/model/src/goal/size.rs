@@ -31,6 +31,8 @@ pub const MAX_SLOTS: usize = 10_000;
 pub const MAX_REPLICAS: u32 = 1000;
 /// The highest priority, as for a user's PriorityClass in Kubernetes.
 pub const MAX_PRIORITY: i32 = 1_000_000_000;
+/// Thirty days.
+pub(super) const MAX_TOLERATION_S: u32 = 2_592_000;
 pub const MIN_PRIORITY: i32 = -MAX_PRIORITY;
 /// A link's highest bandwidth: that of the fastest Ethernet. Releases accepted more, so the state machine checks it, and
 /// only for a link that does not have its bandwidth yet.

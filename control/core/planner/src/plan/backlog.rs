@@ -19,7 +19,7 @@ use super::{
     Inputs, Optimisation,
     batch::{Part, decision},
     cache::{InputVersions, PlanCache},
-    claim, is_given_up,
+    claim, is_given_up, tolerated_until_ms,
     wants::{PlacementNeeds, wants},
     widening::{drop_optional_moves, place_in_partition},
 };
@@ -74,6 +74,7 @@ pub fn lost_slots((kb, inputs, now_ms): (&KnowledgeBase, &Inputs, u64)) -> Vec<S
         }
         let index = kb.index();
         let services = index.within(name).into_iter();
+        let services = services.filter(|it| tolerated_until_ms(kb, it, name, now_ms).is_none());
         let all = services.flat_map(|service| kb.slots.range(service.slots()));
         let lost = all.map(|(slot, _)| slot).filter(|slot| {
             kb.live(slot).is_some_and(|(_, it)| it.cluster == *name)

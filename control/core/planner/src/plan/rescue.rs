@@ -30,7 +30,7 @@ use self::{
     search::Search,
     victims::{may_move, may_stop},
 };
-use super::{Inputs, is_given_up, reservations::is_lack_of_room};
+use super::{Inputs, fails_over, reservations::is_lack_of_room};
 
 mod capacity;
 mod search;
@@ -74,7 +74,9 @@ pub(super) fn entitled(
     slots.retain(|slot| {
         let is_entitled = match kb.live(slot).map(|(_, it)| it) {
             None => outranks,
-            Some(it) if kb.is_lost(&it.cluster) => is_given_up(kb, inputs.failover, &it.cluster),
+            Some(it) if kb.is_lost(&it.cluster) => {
+                fails_over((kb, inputs, now_ms), slot, &it.cluster)
+            }
             Some(it) if !kb.is_in_touch(it) => it.phase != Phase::Ready,
             // An instance that fails by itself would displace others in one cluster after the other.
             Some(it) => {

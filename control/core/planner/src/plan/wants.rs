@@ -17,7 +17,8 @@ use control_state::{
 
 pub(crate) use self::waits::Waits;
 use super::{
-    COOL_DOWN_MS, Inputs, STARTING_MS, faults::Exposure, is_given_up, reservations::cleared_cluster,
+    COOL_DOWN_MS, Inputs, STARTING_MS, fails_over, faults::Exposure, is_given_up,
+    reservations::cleared_cluster, tolerated_until_ms,
 };
 use crate::placement::Task;
 
@@ -263,7 +264,7 @@ fn broken(
         return None;
     }
     if kb.is_lost(&binding.cluster) {
-        return is_given_up(kb, inputs.failover, &binding.cluster)
+        return fails_over((kb, inputs, now_ms), slot, &binding.cluster)
             .then_some(RebindScope::Elsewhere);
     }
     let since_ms = now_ms.saturating_sub(kb.phase_clock_ms(binding, now_ms));
@@ -335,7 +336,7 @@ fn calm_until(
     };
     let is_lost = kb.is_lost(&binding.cluster);
     if is_lost && is_given_up(kb, inputs.failover, &binding.cluster) {
-        return now_ms;
+        return tolerated_until_ms(kb, &slot.service, &binding.cluster, now_ms).unwrap_or(now_ms);
     }
     let end_ms = match binding.phase {
         Phase::Ready if binding.template.writers == Writers::One => u64::MAX,

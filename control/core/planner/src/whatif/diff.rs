@@ -226,6 +226,7 @@ fn service(mut fields: Fields<'_>, goal: &Service) {
         ingress,
         splice,
         pinned,
+        toleration_s,
         runtime,
         update:
             UpdatePolicy {
@@ -283,6 +284,7 @@ fn service(mut fields: Fields<'_>, goal: &Service) {
     }
     fields.unless_default("splice", splice);
     fields.unless_default("pinned", pinned);
+    fields.option("tolerationSeconds", *toleration_s);
     fields.option("minReadySeconds", *min_ready_s);
     let portion = |portion| match portion {
         Portion::Count(count) => count.to_string(),

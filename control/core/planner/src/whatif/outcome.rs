@@ -19,7 +19,7 @@ use control_state::{
 use super::{Context, FieldChange, diff};
 use crate::{
     placement,
-    plan::{Failover, is_given_up, update_delay},
+    plan::{Failover, is_given_up, tolerated_until_ms, update_delay},
 };
 
 /// Services whose first pending slot lists every cluster's refusal. Each costs an evaluation of all clusters.
@@ -305,11 +305,14 @@ impl Comparison<'_> {
 
     /// The reason why a slot is pending, unless that is the clusters' refusals.
     fn wait(&self, slot: &Slot, failover: Failover) -> Option<String> {
-        let kb = self.after.0;
+        let (kb, now_ms) = (self.after.0, self.after.0.log_time_ms);
         let lost = placed(kb, slot).map(|(_, it)| it).and_then(|it| {
             let why = match is_given_up(kb, failover, &it.cluster) {
                 false => "failover is paused",
                 true if it.runs_once() => "it must not run a second time",
+                true if tolerated_until_ms(kb, &slot.service, &it.cluster, now_ms).is_some() => {
+                    "it waits until its tolerationSeconds have passed"
+                }
                 true => return None,
             };
             Some(format!("cluster {} is lost, and {why}", it.cluster))

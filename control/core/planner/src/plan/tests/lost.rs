@@ -78,3 +78,59 @@ fn that_a_cluster_was_drained_before_it_was_lost_does_not_say_that_it_is_gone() 
     world.run(4);
     assert_eq!(world.backends("default/shop/front"), ["fog"]);
 }
+
+#[test]
+fn a_service_waits_for_a_lost_cluster_as_long_as_it_tolerates() {
+    let mut world = running("command: [x], requests: { cpu: 100m }");
+    let first = world.kb.live(&slot("default/app/a#0")).unwrap().0;
+    deploy(
+        &mut world,
+        "command: [x], requests: { cpu: 100m }, tolerationSeconds: 30s",
+    );
+    world.lose("cloud");
+    world.run(25);
+    assert_eq!(lost_slots((&world.kb, &world.inputs, world.now_ms)), []);
+    world.register("cloud");
+    world.settle();
+    assert_eq!(world.kb.live(&slot("default/app/a#0")).unwrap().0, first);
+
+    world.lose("cloud");
+    let until_ms = world.now_ms + 30_000;
+    assert_eq!(
+        wait(&world, A),
+        Some((WaitCause::ClusterLost, Some(until_ms)))
+    );
+    world.run(29);
+    assert!(world.kb.owed_stops.is_empty());
+    world.run(2);
+    assert_eq!(world.backends(A), ["fog"]);
+}
+
+#[test]
+fn a_drain_or_a_shorter_toleration_ends_the_wait() {
+    let fields =
+        |time| format!("command: [x], requests: {{ cpu: 100m }}, tolerationSeconds: {time}");
+    for is_drained in [true, false] {
+        let mut world = running(&fields("1h"));
+        world.lose("cloud");
+        world.run(10);
+        let cluster = name("cloud");
+        match is_drained {
+            true => world.one(Command::DrainCluster { cluster }).unwrap(),
+            false => world.apply(&single(&fields("5"))).unwrap(),
+        };
+        world.run(2);
+        assert_eq!(world.backends(A), ["fog"]);
+    }
+}
+
+#[test]
+fn a_toleration_never_shortens_the_fence_of_a_single_writer() {
+    let mut world =
+        running("command: [x], requests: { cpu: 100m }, writers: one, tolerationSeconds: 1");
+    world.lose("cloud");
+    world.run(5);
+    assert!(world.kb.owed_stops.is_empty());
+    world.run(3);
+    assert_eq!(world.backends(A), ["fog"]);
+}

@@ -518,7 +518,7 @@ fn random_goal(random: &mut Random, number: u64) -> String {
 /// The pairs of slots whose link crosses a break; a slot that moves counts at its target.
 fn crossings(kb: &KnowledgeBase) -> BTreeSet<(Slot, Slot)> {
     let mut found = BTreeSet::new();
-    let placed = |service: &control_model::name::ServiceName| -> Vec<_> {
+    let placed = |service: &ServiceName| -> Vec<_> {
         let slots = (0..2).map(|instance| service.slot(instance));
         let placed = slots
             .filter_map(|it| Some((control_state::eligibility::place_of(kb, &it)?.clone(), it)));

@@ -15,7 +15,7 @@ use control_state::{
 use super::{PlacementNeeds, is_drained, is_goal_newer, just_rolled_back, rests_until_ms, wants};
 use crate::{
     placement::Prospect,
-    plan::{COOL_DOWN_MS, Inputs, faults::Exposure},
+    plan::{COOL_DOWN_MS, Inputs, faults::Exposure, tolerated_until_ms},
 };
 
 /// The planner's view of one application's running slots.
@@ -62,7 +62,8 @@ impl<'a> Waits<'a> {
             .tie(slot, binding)
             .filter(|it| !is_forced || holds_always(*it))
         {
-            return (cause, None);
+            let until_ms = tolerated_until_ms(kb, &slot.service, &binding.cluster, self.now_ms);
+            return (cause, until_ms.filter(|_| cause == WaitCause::ClusterLost));
         }
         let Some(prospect) = prospect else {
             return (WaitCause::NoOtherCluster, None);
