@@ -41,6 +41,8 @@ facts:
   carbon_g_kwh: 0
   # The bandwidth to the other clusters, which links book; at most 800Gbps. Without this value: no limit.
   # uplink: 1Gbps
+  # Degrees north and east, for constraints.location of goal files.
+  # location: { latitude: 48.137, longitude: 11.575 }
 
 # Live figures that replace those of facts (docs/telemetry.md), such as
 #   cpu_power_mw: { kepler: { url: "http://kepler.kepler.svc:28282/metrics", cpus: 16 } }

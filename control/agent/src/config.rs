@@ -405,13 +405,15 @@ driver:
     #[test]
     fn every_fact_takes_decimals() {
         let facts = "facts: { tier: Edge, region: AT, cpu_price_ueur_h: 4e+04, memory_price_ueur_h: 1.4, \
-                     egress_price_ueur_gib: \"7.5\", cpu_power_mw: 9_000, carbon_g_kwh: 212.5, uplink: 2.5Gbps }";
+                     egress_price_ueur_gib: \"7.5\", cpu_power_mw: 9_000, carbon_g_kwh: 212.5, uplink: 2.5Gbps, \
+                     location: { latitude: 47.07, longitude: -15 } }";
         let text = GOOD.replace(GOOD.lines().nth(2).unwrap(), facts);
         let want = ClusterFacts {
             memory_price_ueur_h: 1,
             egress_price_ueur_gib: 8,
             carbon_g_kwh: 213,
             uplink_bps: Some(2_500_000_000),
+            location: control_model::location::Location::parse("47.07", "-15").ok(),
             ..parse(GOOD).unwrap().facts
         };
         assert_eq!(parse(&text).unwrap().facts, want);

@@ -328,6 +328,9 @@ impl LeadClient {
                     if !stream.welcome.takes_usage {
                         facts.take_details();
                     }
+                    if !stream.welcome.takes_location {
+                        facts.location = None;
+                    }
                     permit.send(FromAgent::Facts(facts));
                     has_new_facts = false;
                 }
@@ -505,6 +508,7 @@ mod tests {
                 takes_declared: false,
                 takes_volumes: false,
                 takes_usage: false,
+                takes_location: false,
                 goes_on: false,
                 orders_stand: false,
                 relays: false,

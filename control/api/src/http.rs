@@ -373,12 +373,24 @@ pub struct Cluster {
     /// The bandwidth to other clusters that its operator states, bits per second.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub uplink_bps: Option<u64>,
+    /// The location that its operator states.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub location: Option<Location>,
     /// The share of recent time in which it was lost, millionths, as placement counts it; left out in watches.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub downtime_ppm: Option<u32>,
     /// Its prices, power and carbon intensity.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub figures: Vec<ClusterFigure>,
+}
+
+/// A point on the Earth.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct Location {
+    /// Millionths of a degree north.
+    pub latitude_udeg: i32,
+    /// Millionths of a degree east.
+    pub longitude_udeg: i32,
 }
 
 /// The last move of a slot.

@@ -198,6 +198,9 @@ pub struct Welcome {
     /// True if the lead takes [`FromAgent::Usage`], and [`FromAgent::Facts`] with an uplink and sources.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub takes_usage: bool,
+    /// True if the lead takes [`FromAgent::Facts`] with a location.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub takes_location: bool,
     /// True if the lead resumes from [`Hello::reached`]; otherwise it resends everything.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub goes_on: bool,

@@ -6,7 +6,8 @@ use std::{
 };
 
 use control_model::{
-    goal::{Bandwidth, Grant, Grantee, Ingress, Latency, PolicyName, Restart},
+    goal::{Bandwidth, Distance, Grant, Grantee, Ingress, Latency, PolicyName, Restart},
+    location::{Area, Location},
     name::{Name, ServiceName},
 };
 use ebpf_common::addr::Policy;
@@ -104,6 +105,26 @@ fn amount(field: Field<'_>) -> Option<f64> {
 
 fn latency(constraint: Field<'_>) -> Option<Latency> {
     amount(constraint.get("threshold")).map(|ms| Latency::us((ms * 1e3).round() as u32))
+}
+
+/// Oakestra writes the longitude first, and the threshold in kilometres.
+fn area(constraint: Field<'_>) -> Option<Area> {
+    let location = constraint.get("location");
+    let text = location.word().unwrap_or_default();
+    let pair = text.trim_matches(['(', ')', '[', ']', ' ']).split_once(',');
+    let centre = pair.and_then(|(longitude, latitude)| Location::parse(latitude, longitude).ok());
+    let (Some(centre), Some(km)) = (centre, amount(constraint.get("threshold"))) else {
+        constraint.dropped(format!(
+            "location {text:?} and threshold are no point and distance: write longitude,latitude as in 11.575,48.137, and kilometres above 0"
+        ));
+        return None;
+    };
+    let [latitude, longitude] = centre.degrees();
+    location.info(format!(
+        "read as latitude {latitude} and longitude {longitude}; only clusters that state facts.location can match"
+    ));
+    let radius = Distance::metres(u32::try_from(number::ceil(km * 1e3)).unwrap_or(u32::MAX));
+    Some(Area { centre, radius })
 }
 
 fn application<'a>(source: Field<'a>, options: &Options) -> Option<Draft<'a>> {
@@ -257,6 +278,8 @@ fn placement(service: &mut ServiceDraft<'_>) {
                 area.changed(format!("Weft has no areas, so the limit counts from a cluster called {cluster}"));
                 goal.ingress.push(Ingress { cluster, rate: 1, max_latency: latency(constraint) });
             }
+            Some("geo") if goal.constraints.location.is_some() => constraint.dropped("a service has one location constraint at most: the first is kept"),
+            Some("geo") => goal.constraints.location = area(constraint),
             _ => constraint.dropped("Weft has no constraint of this type: use constraints.residency or labels in the goal file"),
         }
     }

@@ -270,6 +270,9 @@ fn agent(lab: &Lab, manifest: &Manifest, machine: &Machine<'_>) -> Result<Vec<St
     if let Some(uplink) = facts.uplink {
         content["facts"]["uplink"] = json!(uplink.to_string());
     }
+    if let Some([latitude, longitude]) = facts.location.map(|it| it.degrees()) {
+        content["facts"]["location"] = json!({ "latitude": latitude, "longitude": longitude });
+    }
     if let Some(sources) = &facts.sources {
         content["sources"] = json!(sources);
     }

@@ -1,7 +1,7 @@
 //! The tables of clusters and nodes.
 
 use control_api::http::{Cluster, ClusterFigure, Node};
-use control_model::facts::Figure;
+use control_model::{facts::Figure, location::Location};
 
 use super::{
     paths,
@@ -41,8 +41,14 @@ impl Rows for Cluster {
         ]
     }
 
-    const WIDE_HEADER: &'static [&'static str] =
-        &["UPLINK", "AVAILABLE", "PRICE", "POWER", "CARBON"];
+    const WIDE_HEADER: &'static [&'static str] = &[
+        "UPLINK",
+        "AVAILABLE",
+        "PRICE",
+        "POWER",
+        "CARBON",
+        "LOCATION",
+    ];
 
     fn wide_row(&self) -> Vec<String> {
         let figure = |figure: Figure, places: u32, unit: &str| {
@@ -57,6 +63,10 @@ impl Rows for Cluster {
             figure(Figure::CpuPrice, 6, "EUR/h"),
             figure(Figure::Power, 3, "W"),
             figure(Figure::Carbon, 0, "g/kWh"),
+            or_dash(self.location.map(|it| Location {
+                latitude_udeg: it.latitude_udeg,
+                longitude_udeg: it.longitude_udeg,
+            })),
         ]
     }
 
@@ -155,6 +165,7 @@ mod tests {
         let cluster = json!({
             "name": "edge", "state": "ready", "tier": "edge", "region": "GB", "labels": {}, "session": 1, "nodes": 1,
             "ready": 1, "bindings": 0, "reported_ms": 1, "uplink_bps": 1_000_000_000, "downtime_ppm": 300,
+            "location": { "latitude_udeg": 51_507_400, "longitude_udeg": -127_800 },
             "figures": [
                 { "name": "cpu_price_ueur_h", "value": 40_000, "source": "declared" },
                 { "name": "cpu_power_mw", "value": 9_500, "source": "kepler", "read_ms": 1, "age_ms": 9, "problem": "it is stale" },
@@ -170,6 +181,7 @@ mod tests {
                 "0.04 EUR/h (declared)",
                 "9.5 W (declared; kepler not in use)",
                 "142 g/kWh (great_britain, 25 min old)",
+                "51.5074,-0.1278",
             ]
         );
         assert_eq!(

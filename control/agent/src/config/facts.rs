@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use control_model::{
     facts::{ClusterFacts, Figure, SourceStatus},
     goal::{Bandwidth, Tier, yaml::Numeral},
+    location::{Location, WrittenLocation},
 };
 use serde::{Deserialize, Deserializer, de};
 
@@ -32,12 +33,18 @@ pub(super) struct WrittenFacts {
     uplink_bps: Option<u64>,
     #[serde(skip)]
     sources: BTreeMap<Figure, SourceStatus>,
+    #[serde(default, deserialize_with = "location")]
+    location: Option<Location>,
 }
 
 fn uplink<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<u64>, D::Error> {
     let text = String::deserialize(deserializer)?;
     let uplink: Bandwidth = text.parse().map_err(de::Error::custom)?;
     Ok(Some(uplink.as_bps()))
+}
+
+fn location<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Location>, D::Error> {
+    Ok(Option::<WrittenLocation>::deserialize(deserializer)?.map(|it| it.0))
 }
 
 fn tier<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Tier, D::Error> {

@@ -84,6 +84,7 @@ pub(crate) fn welcome(session: u64, lease: Duration) -> Welcome {
         takes_declared: true,
         takes_volumes: true,
         takes_usage: true,
+        takes_location: true,
         spread_ms: 0,
         goes_on: false,
         orders_stand: false,

@@ -6,7 +6,11 @@ use std::{collections::BTreeMap, fmt};
 
 use serde::{Deserialize, Serialize};
 
-use crate::goal::{Bandwidth, Tier};
+use crate::{
+    feature::Feature,
+    goal::{Bandwidth, Tier},
+    location::Location,
+};
 
 /// The fastest Ethernet port (IEEE 802.3df). More is a wrong unit, or a way to write "no limit".
 pub const MAX_UPLINK_BPS: u64 = 800_000_000_000;
@@ -84,7 +88,7 @@ impl SourceStatus {
     }
 }
 
-/// The facts of feature level 12. An older lead refuses a [`ClusterFacts`] that has them, so a hello carries them
+/// The facts of feature levels 12 and 13. An older lead refuses a [`ClusterFacts`] that has them, so a hello carries them
 /// beside it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FactDetails {
@@ -92,12 +96,14 @@ pub struct FactDetails {
     pub uplink_bps: Option<u64>,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub sources: BTreeMap<Figure, SourceStatus>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub location: Option<Location>,
 }
 
 impl FactDetails {
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.uplink_bps.is_none() && self.sources.is_empty()
+        *self == Self::default()
     }
 }
 
@@ -142,12 +148,35 @@ impl ClusterFacts {
         FactDetails {
             uplink_bps: self.uplink_bps.take(),
             sources: std::mem::take(&mut self.sources),
+            location: self.location.take(),
         }
     }
 
     /// Undoes [`ClusterFacts::take_details`].
     pub fn set_details(&mut self, details: FactDetails) {
         (self.uplink_bps, self.sources) = (details.uplink_bps, details.sources);
+        self.location = details.location;
+    }
+
+    /// The feature level that every lead must have to read them.
+    #[must_use]
+    pub fn level(&self) -> u32 {
+        match self.location {
+            Some(_) => Feature::Locations.level(),
+            None if self.uplink_bps.is_some() || !self.sources.is_empty() => {
+                Feature::Sources.level()
+            }
+            None => 0,
+        }
+    }
+
+    /// Removes the fields that a lead of this feature level refuses.
+    pub fn limit_to(&mut self, level: u32) {
+        if level < Feature::Sources.level() {
+            self.take_details();
+        } else if level < Feature::Locations.level() {
+            self.location = None;
+        }
     }
 
     /// The reason why a lead refuses these facts. Declared figures have no limits.
@@ -216,6 +245,9 @@ pub struct ClusterFacts {
     /// The figures that have a source. The fields above hold the values in force.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub sources: BTreeMap<Figure, SourceStatus>,
+    /// For `constraints.location`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub location: Option<Location>,
 }
 
 impl ClusterFacts {
@@ -234,6 +266,7 @@ impl ClusterFacts {
             prefixes: Vec::new(),
             uplink_bps: None,
             sources: BTreeMap::new(),
+            location: None,
         }
     }
 }
@@ -276,11 +309,17 @@ mod tests {
     fn facts_without_their_details_have_no_field_that_an_older_lead_refuses() {
         let mut whole = facts(40, "file", Some(1), None);
         whole.uplink_bps = Some(1000);
+        whole.location = Location::parse("1", "2").ok();
+        for (level, left) in [(11, 0), (12, 12), (13, 13)] {
+            let mut limited = whole.clone();
+            limited.limit_to(level);
+            assert_eq!(limited.level(), left);
+        }
         let mut bare = whole.clone();
         let details = bare.take_details();
         let json = serde_json::to_string(&bare).unwrap();
         assert!(
-            !json.contains("uplink") && !json.contains("sources"),
+            !json.contains("uplink") && !json.contains("sources") && !json.contains("location"),
             "{json}"
         );
         assert_eq!(bare.carbon_g_kwh, 40);

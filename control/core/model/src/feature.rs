@@ -85,6 +85,7 @@ features! {
     13 ScaleHistory "`weft history` lists scaling",
     13 ResponseTimeTargets "`autoscale.responseTime`",
     13 Tolerations "`tolerationSeconds`",
+    13 Locations "clusters state their location; `constraints.location`",
 }
 
 #[cfg(test)]

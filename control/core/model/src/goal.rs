@@ -23,13 +23,14 @@ pub use self::{
     graph::{Condition, Implied},
     runtime::{Restart, Runtime},
     size::MAX_REPLICAS,
-    unit::{Bandwidth, Bytes, Cpu, Latency},
+    unit::{Bandwidth, Bytes, Cpu, Distance, Latency},
     update::{Portion, UpdatePolicy},
     yaml::{commas::split_arguments, decode},
 };
 use self::{check::Check, document::Document, publish::PublishedPort, runtime::ProgramSource};
 use crate::{
     feature::Feature,
+    location::Area,
     name::{AppName, Name, ServiceName},
 };
 
@@ -280,6 +281,7 @@ impl Service {
             ),
             (self.runtime.node_field().is_some(), Feature::Hosts),
             (!self.constraints.clusters.is_empty(), Feature::Hosts),
+            (self.constraints.location.is_some(), Feature::Locations),
             (!self.published.is_empty(), Feature::PublishedPorts),
             (self.autoscale.is_some(), Feature::Autoscaling),
             (
@@ -408,6 +410,9 @@ pub struct Constraints {
     /// Clusters, any of them.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub clusters: BTreeSet<Name>,
+    /// The area that the cluster's stated location must be in.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub location: Option<Area>,
 }
 
 /// Calls of users from outside the application.

@@ -104,6 +104,7 @@ mod tests {
             hosts: Vec::new(),
             nodes: None,
             uplink_bps: None,
+            location: None,
             booked_bps: 0,
             downtime_ppm: 0,
         }

@@ -42,6 +42,23 @@ fn oakestras_addresses_become_vips_wherever_they_stand() {
 }
 
 #[test]
+fn oakestras_geographic_constraint_is_kept() {
+    let result = converted(
+        r#"{ "microservices": [
+  { "microservice_name": "a", "code": "a", "constraints": [{ "type": "geo", "location": "11.575, 48.137", "threshold": 2.5 }] },
+  { "microservice_name": "b", "code": "b", "constraints": [{ "type": "geo", "location": "Munich", "threshold": 100 }] }],
+  "application_name": "geo" }"#,
+        &[],
+    );
+    result.assert_spec("
+  services:
+    - { name: a, image: a, anyPort: true, constraints: { location: { latitude: 48.137, longitude: 11.575, maxDistance: 2.5km } } }
+    - { name: b, image: b, anyPort: true }
+  links: all");
+    assert_eq!(result.losses(), "3 dropped constraints[0]");
+}
+
+#[test]
 fn a_descriptor_that_cannot_run_is_refused_with_the_cause() {
     for (text, cause) in [
         (

@@ -37,7 +37,7 @@ spec:
       secrets: [{ name: s, env: S, path: /s }]
       requests: { cpu: 1.5, memory: 1.2Gi, gpu: 1 }
       limits: { cpu: 2, memory: none }
-      constraints: { labels: { a: b }, tier: [fog, edge, cloud], residency: ["NO"], cluster: edge, arch: [386] }
+      constraints: { labels: { a: b }, tier: [fog, edge, cloud], residency: ["NO"], cluster: edge, arch: [386], location: { latitude: -0.000001, longitude: 180, maxDistance: 1234m } }
       nodeSelector: { camera: "true" }
       spread: node
       pinned: true

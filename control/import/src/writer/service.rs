@@ -8,6 +8,7 @@ use control_model::{
         Runtime, Service, UpdatePolicy, Writers,
         runtime::{ConfigFile, Probe, ProbeCheck, SecretUse, Volume},
     },
+    location::Area,
     name::Name,
 };
 
@@ -78,12 +79,14 @@ pub(super) fn write(name: &Name, service: &Service) -> Yaml {
         tiers,
         residency,
         clusters,
+        location,
     } = constraints;
     let constraints = [
         ("labels", pairs(labels)),
         ("tier", list(tiers, word)),
         ("residency", list(residency, text)),
         ("cluster", list(clusters, text)),
+        ("location", maybe(*location, area)),
         ("arch", list(arch, text)),
     ];
     let requests = [
@@ -179,6 +182,15 @@ fn portion(portion: Portion) -> Yaml {
         Portion::Count(count) => text(count),
         Portion::Percent(percent) => bare(format!("{percent}%")),
     }
+}
+
+fn area(Area { centre, radius }: Area) -> Yaml {
+    let [latitude, longitude] = centre.degrees();
+    map([
+        ("latitude", bare(latitude)),
+        ("longitude", bare(longitude)),
+        ("maxDistance", bare(radius)),
+    ])
 }
 
 fn dependency((service, condition): (&Name, &Condition)) -> Yaml {

@@ -2,7 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use control_model::goal::{Bandwidth, Tier};
+use control_model::{
+    goal::{Bandwidth, Tier},
+    location::Location,
+};
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
@@ -27,6 +30,8 @@ pub(crate) struct Facts {
     pub(crate) prefixes: Vec<IpNet>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) uplink: Option<Bandwidth>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) location: Option<Location>,
     /// The `sources` of the agent's file, which the agent checks.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) sources: Option<serde_json::Map<String, serde_json::Value>>,
@@ -50,6 +55,7 @@ impl Facts {
             labels: BTreeMap::new(),
             prefixes: Vec::new(),
             uplink: None,
+            location: None,
             sources: None,
             cpu: 16,
             memory_gib: 64,

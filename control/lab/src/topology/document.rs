@@ -5,6 +5,7 @@ use std::{collections::BTreeMap, fmt, str::FromStr};
 use control_model::{
     facts::uplink_problem,
     goal::{Bandwidth, Bytes, Cpu, Latency, Tier, yaml::Numeral},
+    location::WrittenLocation,
     name::Name,
 };
 use ipnet::IpNet;
@@ -61,6 +62,7 @@ struct WrittenFacts {
     carbon_g_kwh: Option<Rounded>,
     prefixes: Option<Vec<IpNet>>,
     uplink: Option<Parsed<Uplink>>,
+    location: Option<WrittenLocation>,
 }
 
 #[derive(Debug, Deserialize)]
@@ -103,6 +105,7 @@ impl Cluster {
             cpu_power_mw: or(written.cpu_power_mw, typical.cpu_power_mw),
             carbon_g_kwh: or(written.carbon_g_kwh, typical.carbon_g_kwh),
             uplink: written.uplink.map(|Parsed(Uplink(it))| it),
+            location: written.location.map(|it| it.0),
             sources: self.sources.clone(),
             ..typical
         }

@@ -35,10 +35,11 @@ fn each_site_gets_the_leads_addresses_of_its_families() {
 
 #[test]
 fn a_site_keeps_its_uplink_and_sources_for_its_agent() {
-    let text = "clusters: [{name: x, facts: {uplink: 50Mbps}, sources: {carbon_g_kwh: {file: {path: /f}}}}]";
+    let text = "clusters: [{name: x, facts: {uplink: 50Mbps, location: {latitude: -1.5, longitude: 2}}, sources: {carbon_g_kwh: {file: {path: /f}}}}]";
     let spec = parse(text).unwrap();
     let facts = &spec.site("x").unwrap().facts;
     assert_eq!(facts.uplink.unwrap().as_bps(), 50_000_000);
+    assert_eq!(facts.location.unwrap().to_string(), "-1.5,2");
     let sources = facts.sources.as_ref().unwrap();
     assert_eq!(sources["carbon_g_kwh"]["file"]["path"], "/f");
 }

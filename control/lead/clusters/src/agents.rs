@@ -296,6 +296,7 @@ async fn register(
         takes_declared: true,
         takes_volumes: true,
         takes_usage: true,
+        takes_location: true,
         goes_on: sent.reached().is_some(),
         orders_stand: sent.orders_stand(),
         relays: false,

@@ -385,6 +385,8 @@ impl Check {
         ];
         Constraints {
             labels: document.labels.clone(),
+            location: (document.location.as_ref())
+                .and_then(|it| self.area(&format!("{path}.location"), it)),
             tiers: document
                 .tier
                 .iter()

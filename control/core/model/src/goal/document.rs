@@ -384,6 +384,9 @@ pub(super) struct ConstraintsDoc {
     /// Any of these clusters: one name, or a list.
     #[serde(default)]
     pub(super) cluster: Words,
+    /// Only clusters that state a location near this point.
+    #[serde(default)]
+    pub(super) location: Option<AreaDoc>,
     /// Any of these architectures of the node, such as `amd64` or `arm64`: one name, or a list.
     #[serde(default)]
     pub(super) arch: Words,
@@ -391,6 +394,21 @@ pub(super) struct ConstraintsDoc {
     #[serde(default)]
     #[schemars(with = "Option<u32>")]
     pub(super) gpu: Option<Whole>,
+}
+
+/// A point, and the longest distance from it.
+#[derive(Debug, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields, rename_all = "camelCase")]
+pub(super) struct AreaDoc {
+    /// Degrees north.
+    #[schemars(with = "f64", extend("minimum" = -90, "maximum" = 90))]
+    pub(super) latitude: Text,
+    /// Degrees east.
+    #[schemars(with = "f64", extend("minimum" = -180, "maximum" = 180))]
+    pub(super) longitude: Text,
+    /// The great-circle distance: `50km`.
+    #[schemars(with = "String")]
+    pub(super) max_distance: Text,
 }
 
 /// A fixed VIP that a service requests.

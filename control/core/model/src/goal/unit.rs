@@ -62,6 +62,11 @@ pub struct Latency(u32);
 #[serde(transparent)]
 pub struct Bandwidth(u64);
 
+/// A distance in metres: `50km`, `800m`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct Distance(u32);
+
 /// A unit's name and how many of the smallest unit it is.
 type Scale = (&'static str, u64);
 
@@ -207,6 +212,33 @@ impl FromStr for Bandwidth {
     }
 }
 
+impl FromStr for Distance {
+    type Err = UnitError;
+
+    fn from_str(text: &str) -> Result<Self, UnitError> {
+        let form = Form {
+            what: "a distance",
+            example: "50km or 800m",
+            scales: &[("m", 1), ("km", 1000)],
+            max: u32::MAX.into(),
+            rounds_up: true,
+        };
+        parse(text, &form).map(|metres| Self(u32::try_from(metres).unwrap_or(u32::MAX)))
+    }
+}
+
+impl Distance {
+    #[must_use]
+    pub const fn metres(metres: u32) -> Self {
+        Self(metres)
+    }
+
+    #[must_use]
+    pub const fn as_metres(self) -> u32 {
+        self.0
+    }
+}
+
 impl Cpu {
     #[must_use]
     pub const fn milli(milli: u64) -> Self {
@@ -321,6 +353,15 @@ impl fmt::Display for Bandwidth {
                 ("bps", 1),
             ],
         )
+    }
+}
+
+impl fmt::Display for Distance {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.0 {
+            0..1000 => write!(f, "{}m", self.0),
+            _ => write!(f, "{}km", f64::from(self.0) / 1e3),
+        }
     }
 }
 

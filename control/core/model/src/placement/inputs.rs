@@ -20,6 +20,7 @@ use serde::{Deserialize, Serialize};
 use super::hosts::HostGroup;
 use crate::{
     goal::{Requests, Tier},
+    location::Location,
     name::{AppName, Name},
     paths::ClusterPaths,
     placement::measurements::AppMeasurements,
@@ -81,6 +82,8 @@ pub struct Site {
     pub is_drained: bool,
     pub is_lost: bool,
     pub labels: BTreeMap<String, String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub location: Option<Location>,
     /// Price of one GiB of memory for an hour, micro-EUR.
     pub memory_price_ueur_h: u64,
     /// Absent before `Feature::Spread`, because older leads would hash the grounds without it.

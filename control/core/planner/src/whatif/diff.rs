@@ -220,6 +220,7 @@ fn service(mut fields: Fields<'_>, goal: &Service) {
                 tiers,
                 residency,
                 clusters,
+                location,
             },
         policies,
         vips,
@@ -261,6 +262,13 @@ fn service(mut fields: Fields<'_>, goal: &Service) {
     fields.flow("constraints.tier", tiers);
     fields.flow("constraints.residency", residency);
     fields.flow("constraints.cluster", clusters);
+    if let Some(area) = location {
+        let [latitude, longitude] = area.centre.degrees();
+        let mut location = fields.below("constraints.location");
+        location.put("latitude", latitude);
+        location.put("longitude", longitude);
+        location.put("maxDistance", area.radius);
+    }
     fields.flow("policies", policies);
     for (policy, addresses) in vips {
         fields.flow(&format!("vips.{policy}"), addresses);

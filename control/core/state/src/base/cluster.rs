@@ -192,9 +192,8 @@ impl KnowledgeBase {
     /// The facts to store for a cluster. After an agent's restart, the last readings hold until it has new ones.
     fn accepted_facts(&self, name: &Name, facts: &ClusterFacts) -> Result<ClusterFacts, Refusal> {
         let mut facts = facts.clone();
-        if !self.supports(Feature::Sources) {
-            facts.take_details();
-        } else if let Some(problem) = facts.details_problem() {
+        facts.limit_to(self.level);
+        if let Some(problem) = facts.details_problem() {
             let path = format!("cluster {name}");
             return Err(Refusal::Invalid { path, problem });
         } else if let Some(known) = self.clusters.get(name) {

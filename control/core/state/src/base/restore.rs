@@ -117,14 +117,11 @@ impl KnowledgeBase {
             }
         }
         let has_downtime = self.supports(Feature::Availability);
-        let has_sources = self.supports(Feature::Sources);
         for cluster in self.clusters.values_mut() {
             if !has_downtime {
                 cluster.downtime = Downtime::default();
             }
-            if !has_sources {
-                cluster.facts.take_details();
-            }
+            cluster.facts.limit_to(self.level);
         }
     }
 

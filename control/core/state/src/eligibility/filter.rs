@@ -2,8 +2,9 @@
 
 use control_model::{
     feature::Feature,
-    goal::{self, Bandwidth, Bytes, Cpu, Latency, PolicyName, Spread, Tier},
+    goal::{self, Bandwidth, Bytes, Cpu, Distance, Latency, PolicyName, Spread, Tier},
     host::NodeNeeds,
+    location::Area,
     name::{Atom, Name, ServiceName, Slot},
     placement::{Load, ReportAge, Reservation, STALE_MS, Site, Usable},
     report::{PathCause, Phase},
@@ -62,6 +63,8 @@ pub enum Unfit {
     },
     #[error("residency: needs {need}, is in {is}")]
     Residency { need: String, is: String },
+    #[error("location: needs to be within {} of {}, {}", need.radius, need.centre, is.map_or_else(|| "states none (set facts.location in its agent's file)".to_owned(), |it| format!("is {it} away")))]
+    Location { need: Area, is: Option<Distance> },
     #[error("spread: cluster: another replica is there (add a cluster, or lower replicas)")]
     SharedCluster,
     #[error(
@@ -293,6 +296,12 @@ impl View<'_> {
                     need: need.clone(),
                     has: has.cloned(),
                 });
+            }
+        }
+        if let Some(need) = want.location {
+            let is = site.location.map(|it| it.distance(need.centre));
+            if is.is_none_or(|it| it > need.radius) {
+                reasons.push(Unfit::Location { need, is });
             }
         }
         // Only ASCII is folded: Unicode's tables differ between releases, and replicas must agree.

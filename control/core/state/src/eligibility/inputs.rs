@@ -66,6 +66,7 @@ fn site<'a>(
         tier: facts.tier,
         region: facts.region.clone(),
         labels: facts.labels.clone(),
+        location: facts.location,
         cpu_price_ueur_h: facts.cpu_price_ueur_h,
         memory_price_ueur_h: facts.memory_price_ueur_h,
         egress_price_ueur_gib: facts.egress_price_ueur_gib,

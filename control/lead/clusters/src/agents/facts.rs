@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use control_model::{facts::ClusterFacts, feature::Feature, name::Name};
+use control_model::{facts::ClusterFacts, name::Name};
 use control_state::command::Command;
 use tokio::{sync::watch, time::sleep};
 use tonic::{Code, Status};
@@ -21,13 +21,15 @@ pub(super) fn check(facts: &ClusterFacts) -> Result<(), Status> {
     }
 }
 
-fn takes_details(lead: &Lead) -> bool {
-    lead.replica.read(|base| base.supports(Feature::Sources))
+fn level(lead: &Lead) -> u32 {
+    lead.replica.read(|base| base.level)
 }
 
 /// Removes the details while a lead could not decode them in the log. Returns whether any were removed.
 pub(super) fn withhold(lead: &Lead, facts: &mut ClusterFacts) -> bool {
-    !takes_details(lead) && !facts.take_details().is_empty()
+    let (level, needed) = (level(lead), facts.level());
+    facts.limit_to(level);
+    level < needed
 }
 
 /// Logs the newest facts, for as long as there are any; the session goes on. Facts whose details were withheld, such as
@@ -40,8 +42,9 @@ pub(super) async fn keep(
 ) -> Result<(), Status> {
     let mut is_withheld = newest.borrow().is_some();
     loop {
+        let needed = newest.borrow().as_ref().map_or(0, ClusterFacts::level);
         let is_upgraded = async {
-            while !takes_details(lead) {
+            while level(lead) < needed {
                 sleep(PAUSE).await;
             }
         };

@@ -423,6 +423,13 @@ fn cluster(base: &KnowledgeBase, name: &Name, cluster: &base::Cluster) -> Cluste
         without_ipv4: cluster.without_ipv4.clone(),
         prefixes: Vec::from_iter(cluster.facts.prefixes.iter().map(ToString::to_string)),
         uplink_bps: cluster.facts.uplink_bps,
+        location: cluster
+            .facts
+            .location
+            .map(|it| control_api::http::Location {
+                latitude_udeg: it.latitude_udeg,
+                longitude_udeg: it.longitude_udeg,
+            }),
         downtime_ppm: None,
         figures: Figure::ALL.map(|it| figure(&cluster.facts, it)).into(),
     }

@@ -1,12 +1,15 @@
-//! Validates an application's priority, partition and budget.
+//! Validates an application's priority, partition and budget, and a service's location.
 
 use std::collections::BTreeMap;
 
 use super::Check;
-use crate::goal::{
-    Budget,
-    document::{SpecDoc, Whole},
-    size::{MAX_CONSTRAINT_BYTES, MAX_LABELS, MAX_PRIORITY, MIN_PRIORITY},
+use crate::{
+    goal::{
+        Budget,
+        document::{AreaDoc, SpecDoc, Whole},
+        size::{MAX_CONSTRAINT_BYTES, MAX_LABELS, MAX_PRIORITY, MIN_PRIORITY},
+    },
+    location::{Area, Location},
 };
 
 impl Check {
@@ -15,6 +18,31 @@ impl Check {
         let number = spec.priority.as_ref();
         let priority = number.and_then(|it| self.whole("spec.priority", it, range));
         priority.unwrap_or(0)
+    }
+
+    pub(super) fn area(&mut self, path: &str, document: &AreaDoc) -> Option<Area> {
+        let AreaDoc {
+            latitude,
+            longitude,
+            ..
+        } = document;
+        let centre = Location::parse(&latitude.value, &longitude.value).map_err(|error| {
+            let text = if error.field == "latitude" {
+                latitude
+            } else {
+                longitude
+            };
+            self.error(
+                &format!("{path}.{}", error.field),
+                text.referenced.line(),
+                error.to_string(),
+            );
+        });
+        let radius = self.parse(&format!("{path}.maxDistance"), &document.max_distance)?;
+        Some(Area {
+            centre: centre.ok()?,
+            radius,
+        })
     }
 
     pub(super) fn budget(&mut self, spec: &SpecDoc) -> Option<Budget> {

@@ -216,3 +216,32 @@ fn a_caller_waits_for_a_policy_that_another_application_lacks() {
     assert_eq!(aliases(&world, "stock.bank")[0], "balanced.stock.bank");
     assert_eq!(breaches(&world).len(), 1);
 }
+
+#[test]
+fn a_service_runs_within_its_distance_and_the_other_clusters_say_why_not() {
+    let mut world = World::new();
+    let mut locate = |level, cluster: &str, latitude, longitude| {
+        world.one(Command::RaiseLevel { level }).unwrap();
+        world.agent(cluster).facts.location =
+            control_model::location::Location::parse(latitude, longitude).ok();
+        world.register(cluster);
+    };
+    // A lead of level 12 could not read it.
+    locate(12, "cloud", "48.137", "11.575");
+    locate(13, "fog", "52.52", "13.405");
+    locate(13, "edge", "48.265", "11.671");
+    let near = "location: { latitude: 48.137, longitude: 11.575, maxDistance: 50km }";
+    deploy(
+        &mut world,
+        &format!("command: [x], requests: {{ cpu: 100m }}, constraints: {{ {near} }}"),
+    );
+    assert_eq!(world.backends(A), ["edge"]);
+    let verdicts = outlook(&world, A, world.now_ms).now;
+    let reason = |cluster| refused(&verdicts[&name(cluster)]);
+    assert!(
+        reason("fog").starts_with("location: needs to be within 50km of 48.137,11.575, is 504."),
+        "{}",
+        reason("fog")
+    );
+    assert!(reason("cloud").ends_with("states none (set facts.location in its agent's file)"));
+}
