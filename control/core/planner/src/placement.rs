@@ -27,6 +27,7 @@ mod payoff;
 pub(crate) mod problem;
 pub(crate) mod rationale;
 mod search;
+mod shares;
 mod shortlist;
 #[cfg(test)]
 mod tests;

@@ -9,7 +9,7 @@ pub use self::{
     distances::{Distances, Route},
     filter::Unfit,
     inputs::capture,
-    reach::Reach,
+    reach::{Reach, plain_policy},
     uplinks::{Bookings, book, has_uplinks, pair_bps},
     view::{Interrupt, PlacementState, View, place_of},
 };

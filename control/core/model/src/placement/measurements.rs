@@ -38,6 +38,18 @@ pub struct AppMeasurements {
     /// The mean use of one instance by service, thousandths of a vCPU.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub cpu_milli: BTreeMap<Name, u64>,
+    /// The same in the busy hours of the last day, where that was more.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub peak_cpu_milli: BTreeMap<Name, u64>,
+}
+
+impl AppMeasurements {
+    /// The mean use of one instance when its service is busy.
+    #[must_use]
+    pub fn busy_cpu_milli(&self, service: &Name) -> Option<u64> {
+        let peak = self.peak_cpu_milli.get(service);
+        peak.or_else(|| self.cpu_milli.get(service)).copied()
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -36,9 +36,8 @@ const BYTES: Kind = Kind {
     first_samples: SAMPLES_PER_MINUTE,
     slack: 2_000,
 };
-/// A new service often idles before its users arrive, so its request holds for ten minutes.
 pub(super) const CPU_MILLI: Kind = Kind {
-    first_samples: 10 * SAMPLES_PER_MINUTE,
+    first_samples: SAMPLES_PER_MINUTE,
     slack: 10,
 };
 
@@ -99,6 +98,12 @@ impl Gauge {
             self.means.sort_unstable();
             self.set(self.means[1]);
         }
+    }
+
+    /// Takes every fall for a pause.
+    pub(super) fn push_peak(&mut self, sample: u64, kind: Kind) {
+        self.is_paused = true;
+        self.push(sample, kind);
     }
 
     fn set(&mut self, mean: u64) {

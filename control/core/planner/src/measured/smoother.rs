@@ -24,7 +24,8 @@ const POLICY_SAMPLES: u64 = 12;
 pub struct Smoother {
     links: BTreeMap<(ServiceName, ServiceName), LinkGauge>,
     entering: BTreeMap<(ServiceName, Name), RateGauge>,
-    cpu: BTreeMap<ServiceName, Gauge>,
+    /// The present use and its peak.
+    cpu: BTreeMap<ServiceName, [Gauge; 2]>,
     measurements: Arc<Measurements>,
 }
 
@@ -85,7 +86,10 @@ impl Smoother {
                 }
             }
             for (service, milli) in &measured.cpu_milli {
-                smoother.cpu.insert(app.service(service), Gauge::at(*milli));
+                let peak = measured.busy_cpu_milli(service).unwrap_or(*milli);
+                smoother
+                    .cpu
+                    .insert(app.service(service), [*milli, peak].map(Gauge::at));
             }
         }
         smoother.measurements = measurements;
@@ -195,19 +199,24 @@ impl Smoother {
     ) {
         let mut known = mem::take(&mut self.cpu);
         for (service, _) in inventory.services() {
-            let mut gauge = known.remove(&service).unwrap_or_default();
+            let [mut gauge, mut peak] = known.remove(&service).unwrap_or_default();
             let instances = inventory.instances(&service).iter();
             let ready = instances.filter(|it| it.health == Health::Ready);
             let used = ready.filter_map(|it| readings.cpu_milli.get(&it.epoch));
             let (sum, count) = used.fold((0_u64, 0), |(sum, count), it| (sum + it, count + 1));
             if let Some(mean) = sum.checked_div(count) {
                 gauge.push(mean, CPU_MILLI);
+                peak.push_peak(mean, CPU_MILLI);
             }
             if let Some(milli) = gauge.figure {
-                let cpu_milli = &mut figures.entry(service.app()).or_default().cpu_milli;
-                cpu_milli.insert(service.service.clone(), milli);
+                let (figures, name) = (figures.entry(service.app()).or_default(), &service.service);
+                figures.cpu_milli.insert(name.clone(), milli);
+                let peak = peak.figure.filter(|it| *it > milli);
+                figures
+                    .peak_cpu_milli
+                    .extend(peak.map(|it| (name.clone(), it)));
             }
-            self.cpu.insert(service, gauge);
+            self.cpu.insert(service, [gauge, peak]);
         }
     }
 }

@@ -54,7 +54,7 @@ fn entering(mut reports: Reports, cluster: &str, service: &str) -> Reports {
 }
 
 #[test]
-fn traffic_counts_after_a_minute_and_cpu_after_ten() {
+fn traffic_and_cpu_count_after_a_minute() {
     let inventory = inventory(&plain_shop());
     let reports =
         entering(Reports::calling(123), "fog", "store").cpu(&inventory, "cloud", "front", 77);
@@ -66,10 +66,24 @@ fn traffic_counts_after_a_minute_and_cpu_after_ten() {
         of_app(&first).entering[&name("store")],
         [(name("fog"), calls(30))].into()
     );
-    let later = feed(&mut smoother, &inventory, &reports, 9 * MINUTE - 1);
-    assert!(Arc::ptr_eq(&first, &later));
-    let last = feed(&mut smoother, &inventory, &reports, 1);
-    assert_eq!(of_app(&last).cpu_milli, [(name("front"), 77)].into());
+    assert_eq!(of_app(&first).cpu_milli, [(name("front"), 77)].into());
+}
+
+#[test]
+fn the_cpu_use_of_a_busy_hour_is_remembered_through_the_night() {
+    let (inventory, mut smoother) = (inventory(&plain_shop()), Smoother::default());
+    let front = name("front");
+    for (milli, hours, busy) in [(400, 1, 400), (20, 12, 400), (20, 13, 20)] {
+        let reports = Reports::idle().cpu(&inventory, "cloud", "front", milli);
+        let figures = of_app(&feed(
+            &mut smoother,
+            &inventory,
+            &reports,
+            hours * 60 * MINUTE,
+        ));
+        assert_eq!(figures.cpu_milli[&front], milli);
+        assert_eq!(figures.busy_cpu_milli(&front), Some(busy));
+    }
 }
 
 #[test]

@@ -1,6 +1,9 @@
 //! A candidate assignment of an application's slots to clusters, by number, with its feasibility and cost.
 
-use std::{collections::BTreeMap, rc::Rc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    rc::Rc,
+};
 
 use control_model::{
     name::{Name, Slot},
@@ -15,6 +18,7 @@ use super::{
     NEAREST,
     objective::{PathTotals, crowded, entering_score},
     problem::{Call, Fit, Link, Problem, SlotNumber},
+    shares::{Overload, Spread},
 };
 
 /// Cloning is linear in the application's slots and the mesh's clusters.
@@ -31,6 +35,8 @@ pub(crate) struct Layout<'p> {
     spread: Vec<Vec<(usize, u32)>>,
     /// The same before any trial.
     initial: Rc<[Vec<(usize, u32)>]>,
+    /// Per service: the overload that has no price, since it is there already and causes no move.
+    tolerated_milli: Rc<[u64]>,
 }
 
 impl<'p> Layout<'p> {
@@ -46,6 +52,7 @@ impl<'p> Layout<'p> {
             at: vec![Vec::new(); problem.services.len()],
             spread: vec![Vec::new(); problem.services.len()],
             initial: Rc::default(),
+            tolerated_milli: Rc::default(),
         };
         for (service, known) in problem.services.iter().enumerate() {
             for (instance, name) in problem.view.slots_of(&known.name) {
@@ -60,6 +67,12 @@ impl<'p> Layout<'p> {
             layout.booked_bps = clusters.map(|it| booked(problem.name(it))).collect();
         }
         layout.initial = layout.spread.as_slice().into();
+        let tolerated = problem.services.iter().enumerate().map(|(service, it)| {
+            let balance = it.balance.as_ref().filter(|it| !it.causes_moves);
+            let spread = |service| layout.spread(service);
+            balance.map_or(0, |it| it.overload(spread(service), spread, problem).milli)
+        });
+        layout.tolerated_milli = tolerated.collect();
         layout
     }
 
@@ -255,13 +268,49 @@ impl<'p> Layout<'p> {
 
     /// The slot's cost in this layout, including its links.
     pub(super) fn parts(&self, slot: SlotNumber) -> Parts {
-        let Some(cluster) = self.at(slot) else {
-            return self.links_of(slot.service);
+        self.parts_of(&[slot])
+    }
+
+    /// The cost of several slots. Those of one service have their links in common.
+    pub(super) fn parts_of(&self, slots: &[SlotNumber]) -> Parts {
+        let own = slots.iter().filter_map(|slot| {
+            let (service, cluster) = (slot.service, self.at(*slot)?);
+            let others = self.count(service, cluster).saturating_sub(1);
+            Some(
+                self.own(service, cluster)
+                    .plus(self.joining(service, cluster, others)),
+            )
+        });
+        let services: BTreeSet<usize> = slots.iter().map(|it| it.service).collect();
+        let shared = services.into_iter().map(|it| self.links_of(it));
+        own.chain(shared).fold(Parts::default(), Parts::plus)
+    }
+
+    /// A service's overload beyond the tolerated one, with the slots where `spread` has them.
+    fn overload<'s>(&self, service: usize, spread: impl Fn(usize) -> &'s Spread) -> Overload {
+        let Some(balance) = &self.problem.services[service].balance else {
+            return Overload::default();
         };
-        let others = self.count(slot.service, cluster).saturating_sub(1);
-        self.own(slot.service, cluster)
-            .plus(self.joining(slot.service, cluster, others))
-            .plus(self.links_of(slot.service))
+        let mut overload = balance.overload(spread(service), &spread, self.problem);
+        overload.milli = overload.milli.saturating_sub(self.tolerated_milli[service]);
+        overload
+    }
+
+    /// The overload of all services, thousandths of a replica.
+    pub(super) fn overload_milli(&self) -> u64 {
+        let each = (0..self.spread.len()).map(|it| self.overload(it, |it| self.spread(it)));
+        each.map(|it| it.milli).sum()
+    }
+
+    /// The cost that follows from a service's unequal shares: of its entering traffic, and of overload.
+    fn imbalance<'s>(&self, service: usize, spread: impl Fn(usize) -> &'s Spread) -> Parts {
+        let problem = self.problem;
+        let Some(balance) = &problem.services[service].balance else {
+            return Parts::default();
+        };
+        let overload = self.overload(service, &spread).parts(service, problem);
+        let entering = balance.entering(spread(service), problem);
+        entering.map(|(_, parts)| parts).fold(overload, Parts::plus)
     }
 
     /// The penalty of a slot that joins `others` of its service; none up to the number that the cluster had.
@@ -316,9 +365,10 @@ impl<'p> Layout<'p> {
     fn links_of(&self, service: usize) -> Parts {
         let links = self.problem.services[service].links.iter();
         let links = links.map(|link| &self.problem.links[*link]);
-        links.fold(Parts::default(), |sum, link| {
-            sum.plus(link.traffic.parts(self.ways(link), &self.problem.rates))
-        })
+        let links = links.map(|link| link.traffic.parts(self.ways(link), &self.problem.rates));
+        let balanced = self.problem.services[service].balanced.iter();
+        let balanced = balanced.map(|it| self.imbalance(*it, |it| self.spread(it)));
+        links.chain(balanced).fold(Parts::default(), Parts::plus)
     }
 
     /// Prepares an unplaced slot for costing in several clusters.
@@ -353,6 +403,7 @@ impl<'p> Layout<'p> {
                 let each = (0..*count).map(|others| self.joining(service, *cluster, others));
                 sum = each.fold(sum, Parts::plus);
             }
+            sum = sum.plus(self.imbalance(service, |it| self.spread(it)));
         }
         for link in &self.problem.links {
             sum = sum.plus(link.traffic.parts(self.ways(link), &self.problem.rates));
@@ -375,6 +426,13 @@ impl<'p> Layout<'p> {
             let Some(demand) = &service.demand else {
                 continue;
             };
+            if let Some(balance) = service.balance.as_ref().filter(|it| it.prices_entering()) {
+                let measured = balance
+                    .entering(spread, problem)
+                    .filter(|it| it.0.is_measured);
+                scores.extend(measured.map(|(_, parts)| parts.total()));
+                continue;
+            }
             for flow in demand.entering.iter().filter(|it| it.1.is_measured) {
                 let each = spread.iter().map(|(cluster, count)| {
                     entering_score(demand, flow, *cluster, problem)
@@ -495,7 +553,16 @@ impl UnplacedSlot<'_> {
         let needs = layout.problem.services[self.service].needs;
         let others = layout.count(self.service, cluster);
         let own = layout.among(self.service, cluster, (others, needs));
-        let own = own.plus(layout.joining(self.service, cluster, others));
+        let mut own = own.plus(layout.joining(self.service, cluster, others));
+        for service in &layout.problem.services[self.service].balanced {
+            let mut placed = layout.spread[self.service].clone();
+            add(&mut placed, cluster);
+            let spread = |it: usize| match it == self.service {
+                true => placed.as_slice(),
+                false => layout.spread(it),
+            };
+            own = own.plus(layout.imbalance(*service, spread));
+        }
         self.links.iter().fold(own, |sum, (link, ways)| {
             let ways = self.ways(link, *ways, cluster);
             sum.plus(link.traffic.parts(ways, &layout.problem.rates))
@@ -507,12 +574,8 @@ impl UnplacedSlot<'_> {
         let [callers, called] = [link.from, link.to].map(|service| &layout.spread[service]);
         let ways = |callers, called| link.traffic.ways(callers, called, layout.problem);
         let is_to_itself = link.from == link.to;
-        if link.to != self.service && link.traffic.callers_add_up() {
+        if link.to != self.service {
             without.plus(ways(&one, called))
-        } else if link.to != self.service {
-            let mut callers = callers.clone();
-            add(&mut callers, cluster);
-            link.traffic.ways(&callers, called, layout.problem)
         } else if link.traffic.callees_add_up() && !is_to_itself {
             without.plus(ways(callers, &one))
         } else {

@@ -6,6 +6,7 @@
 //!  latency      calls/s x RTT = callers that wait   x 0.02 EUR/h each
 //!  performance  vCPU x (utilisation after + other slots of the service there) x 0.04 EUR/h
 //!               + size x the cluster's downtime     x 4 EUR/h
+//!               + overload, unweighted ([`super::shares`])
 //! ```
 //!
 //! Traffic is measured, or else declared. For `energy`, measured CPU use counts where it exceeds the request ([`super::demand`]).
@@ -22,16 +23,17 @@
 use control_model::{
     goal::{Link, Weights},
     name::Name,
-    placement::{AppMeasurements, Load, Parts, Site},
+    placement::{AppMeasurements, Load, Parts, Site, measurement},
 };
 use control_state::{
     base::KnowledgeBase,
-    eligibility::{Distances, Reach, Route},
+    eligibility::{Distances, Reach, Route, plain_policy},
 };
 
 use super::{
     demand::{Demand, Flow},
     problem::Problem,
+    shares::Division,
 };
 
 /// The cost of a gram of CO2, micro-EUR. Far above the market price, so that at equal weights a typical vCPU's carbon
@@ -44,6 +46,8 @@ const WAITING_UEUR_H: u128 = 20_000;
 const CROWDED_UEUR_H: u128 = 40_000;
 /// The penalty for a vCPU while its cluster is lost, micro-EUR per hour: 1 % of downtime then equals its rent.
 const DOWN_UEUR_H: u128 = 4_000_000;
+/// The wait of a call that its replica has no capacity for: longer than any round trip.
+const QUEUED_US: u128 = 1_000_000;
 /// The least nominal size of a replica, thousandths of a vCPU: joining a sibling then costs 0.01 EUR/h.
 const NOMINAL_MILLI: u64 = 250;
 /// The memory that counts as one vCPU of nominal size: the ratio of general-purpose cloud machines.
@@ -211,41 +215,33 @@ pub(super) fn joining(needs: Load, rates: &Rates) -> u64 {
     weigh(short_milli * CROWDED_UEUR_H / 1000, rates.performance).max(1)
 }
 
-/// The way in which a link's calls are divided among the callee's replicas.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Division {
-    Equal,
-    /// Each caller's nearest replica takes all its calls.
-    Nearest,
-    /// Nearest first, but each replica takes an equal share: an autoscaled one exists because the others are busy.
-    NearestFree,
+/// The penalty for a load beyond the replicas' size, in thousandths of one: it counts as downtime, and its calls as queued.
+/// No weight lowers it.
+pub(super) fn overloaded(needs: Load, excess_milli: u64, milli_calls_s: u128) -> u64 {
+    let down = u128::from(size_milli(needs)) * u128::from(excess_milli) * DOWN_UEUR_H / 1_000_000;
+    let queued = milli_calls_s.saturating_mul(QUEUED_US * WAITING_UEUR_H) / 1_000_000_000;
+    weigh(down.saturating_add(queued), 4_000)
 }
 
 #[derive(Clone, Copy)]
 pub(crate) struct Traffic {
     pub(crate) flow: Flow,
-    division: Division,
+    pub(super) division: Division,
 }
 
 impl Traffic {
     pub(crate) fn of(kb: &KnowledgeBase, link: &Link, measured: Option<&AppMeasurements>) -> Self {
-        let is_autoscaled = || kb.goal(&link.to).is_some_and(|it| it.autoscale.is_some());
+        let policy = measurement(link, measured).map(|it| it.policy);
         Self {
             flow: Flow::of_link(link, measured),
             division: match Reach::of_traffic(kb, link, measured) {
-                Reach::Every => Division::Equal,
-                Reach::Nearest if is_autoscaled() => Division::NearestFree,
-                Reach::Nearest => Division::Nearest,
+                Reach::Every => Division::of(policy.or_else(|| plain_policy(kb, link))),
+                Reach::Nearest => Division::Closest,
             },
         }
     }
 
-    /// True if another caller only adds paths, and leaves those of the others as they are.
-    pub(super) fn callers_add_up(&self) -> bool {
-        self.division != Division::NearestFree
-    }
-
-    /// The same for another callee.
+    /// True if another callee only adds paths, and leaves those of the others as they are.
     pub(super) fn callees_add_up(&self) -> bool {
         self.division == Division::Equal
     }
@@ -261,20 +257,17 @@ impl Traffic {
         if (self.flow.milli_calls_s, self.flow.bytes_h) == (0, 0) {
             return ways;
         }
-        if self.division == Division::NearestFree {
-            return nearest_free(callers, called, problem);
-        }
-        for from in callers {
-            let rtt_us = |to: &(usize, u32)| assumed_rtt_us(from.0, to.0, problem);
-            let mut add = |to: &(usize, u32)| {
-                let pairs = u64::from(from.1) * u64::from(to.1);
-                ways.add((from.0, to.0), pairs, rtt_us(to), problem);
+        for &(from, count) in callers {
+            let mut add = |(to, share): (usize, u64)| {
+                let rtt_us = assumed_rtt_us(from, to, problem);
+                ways.add((from, to), u64::from(count) * share, rtt_us, problem);
             };
-            if self.division == Division::Nearest {
-                let nearest = called.iter().min_by_key(|to| (rtt_us(to), to.0));
-                nearest.into_iter().for_each(add);
-            } else {
-                called.iter().for_each(&mut add);
+            let clusters = called.iter().map(|it| it.0);
+            match self.division {
+                Division::Equal => called.iter().for_each(|it| add((it.0, it.1.into()))),
+                other => clusters
+                    .zip(other.shares(from, called, problem))
+                    .for_each(add),
             }
         }
         ways
@@ -315,44 +308,11 @@ impl Traffic {
     }
 }
 
-fn assumed_rtt_us(from: usize, to: usize, problem: &Problem<'_>) -> u32 {
+pub(super) fn assumed_rtt_us(from: usize, to: usize, problem: &Problem<'_>) -> u32 {
     match problem.distance_us(from, to) {
         Distances::UNKNOWN => UNMEASURED_US,
         us => us,
     }
-}
-
-/// Fills the shortest paths first, until each caller has sent an equal share and each callee has got one.
-fn nearest_free(
-    callers: &[(usize, u32)],
-    called: &[(usize, u32)],
-    problem: &Problem<'_>,
-) -> PathTotals {
-    let shares = |own: &[(usize, u32)], other: &[(usize, u32)]| -> Vec<u64> {
-        let total: u64 = other.iter().map(|it| u64::from(it.1)).sum();
-        own.iter().map(|it| u64::from(it.1) * total).collect()
-    };
-    let (mut unsent, mut free) = (shares(callers, called), shares(called, callers));
-    let mut paths = Vec::with_capacity(callers.len() * called.len());
-    for (caller, from) in callers.iter().enumerate() {
-        for (callee, to) in called.iter().enumerate() {
-            paths.push((assumed_rtt_us(from.0, to.0, problem), caller, callee));
-        }
-    }
-    paths.sort_unstable();
-    let mut ways = PathTotals::default();
-    for (rtt_us, caller, callee) in paths {
-        let pairs = unsent[caller].min(free[callee]);
-        unsent[caller] -= pairs;
-        free[callee] -= pairs;
-        ways.add(
-            (callers[caller].0, called[callee].0),
-            pairs,
-            rtt_us,
-            problem,
-        );
-    }
-    ways
 }
 
 /// Totals over all paths between the instances of two services.

@@ -113,12 +113,11 @@ impl Payoff {
             }
             None => 0,
         };
-        let scores = slots.iter().map(|slot| stay.parts(*slot));
         let prices = services().map(|it| it.move_price);
         Self {
             before: stay.objective(),
             after: go.objective(),
-            moved: scores.fold(Parts::default(), Parts::plus),
+            moved: stay.parts_of(slots),
             price: prices.fold(0, u64::saturating_add),
             doubt,
             doubted_until_ms: until_ms.filter(|_| doubt > 0),

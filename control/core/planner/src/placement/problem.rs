@@ -17,7 +17,7 @@ use control_model::{
     feature::Feature,
     goal,
     name::{AppName, Name, ServiceName, Slot},
-    placement::{Load, Parts, Reservation, Site, Usable},
+    placement::{AppMeasurements, Load, Parts, Reservation, Site, Usable},
 };
 use control_state::eligibility::{Distances, Origin, Reach, Role, Route, Users, View, pair_bps};
 
@@ -26,6 +26,7 @@ use super::{
     layout::Layout,
     objective::{Rates, Traffic, alone, entering_egress_ueur_h, joining},
     payoff::{doubted_until_ms, move_price},
+    shares::Balance,
 };
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -66,6 +67,10 @@ pub(super) struct Service<'v> {
     pub(super) joining: u64,
     /// The links from it and to it.
     pub(super) links: Vec<usize>,
+    /// `None` if its replicas get equal shares wherever they run.
+    pub(super) balance: Option<Balance>,
+    /// The services with a balance that its slots affect: itself and its callees.
+    pub(super) balanced: Vec<usize>,
     /// The links that could cross a break, and the origin of each slot by instance; empty while the mesh has none.
     pub(super) calls: Vec<Call>,
     pub(super) origins: Vec<Origin<usize>>,
@@ -166,6 +171,7 @@ impl<'v> Problem<'v> {
         }
         for service in 0..state.spec.services.len() {
             problem.add_calls(service);
+            problem.add_costs(service, view.measured(app));
         }
         let services = problem.services.iter();
         let elsewhere: BTreeSet<&Name> = services
@@ -176,6 +182,33 @@ impl<'v> Problem<'v> {
         let names = problem.names.iter();
         problem.there = names.map(|name| view.is_there(name)).collect();
         problem
+    }
+
+    /// Works out the balance of one of the application's services, and an instance's own cost in each cluster.
+    fn add_costs(&mut self, service: usize, measured: Option<&AppMeasurements>) {
+        let Some(mut demand) = self.services[service].demand.clone() else {
+            return;
+        };
+        let balance = Balance::of(self, service, measured);
+        if let Some(balance) = &balance {
+            if balance.prices_entering() {
+                demand.entering.clear();
+            }
+            let callers = balance.links.iter().map(|it| self.links[*it].from);
+            for other in callers.chain([service]).collect::<BTreeSet<_>>() {
+                self.services[other].balanced.push(service);
+            }
+        }
+        let count = |(cluster, site): (usize, &&Site)| {
+            let rtt_us = |from: &Name| self.view.rtt_us(from, self.names[cluster]);
+            let egress_ueur_h = entering_egress_ueur_h(&demand, cluster, self);
+            alone(&demand, site, &self.rates, rtt_us).plus(Parts {
+                cost: self.rates.cost(egress_ueur_h),
+                ..Parts::default()
+            })
+        };
+        self.services[service].alone = self.sites.iter().enumerate().map(count).collect();
+        self.services[service].balance = balance;
     }
 
     /// Numbers the calls of one of the application's services, and the origins of its slots.
@@ -224,14 +257,6 @@ impl<'v> Problem<'v> {
         };
         let view = self.view;
         let demand = Demand::of(goal, &name.service, view.measured(&name.app()));
-        let count = |(cluster, site): (usize, &&Site)| {
-            let rtt_us = |from: &Name| view.rtt_us(from, self.names[cluster]);
-            let egress_ueur_h = entering_egress_ueur_h(&demand, cluster, self);
-            alone(&demand, site, &self.rates, rtt_us).plus(Parts {
-                cost: self.rates.cost(egress_ueur_h),
-                ..Parts::default()
-            })
-        };
         let needs = Load::of(&goal.requests);
         let homes = |(slot, _): (&Slot, _)| {
             let is_home = |at: &usize| kb.volume_objection(slot, self.names[*at]).is_none();
@@ -267,11 +292,13 @@ impl<'v> Problem<'v> {
                 false => 0,
             },
             links: Vec::new(),
+            balance: None,
+            balanced: Vec::new(),
             calls: Vec::new(),
             origins: Vec::new(),
             users: Users::default(),
             fits: self.names.iter().map(fit).collect(),
-            alone: self.sites.iter().enumerate().map(count).collect(),
+            alone: Vec::new(),
             demand: Some(demand),
             name,
         }
@@ -292,6 +319,8 @@ impl<'v> Problem<'v> {
                 added: 0,
                 joining: 0,
                 links: Vec::new(),
+                balance: None,
+                balanced: Vec::new(),
                 calls: Vec::new(),
                 origins: Vec::new(),
                 users: Users::default(),

@@ -272,7 +272,7 @@ fn worth_it(
     if left != stuck {
         return left < stuck;
     }
-    if go.cuts > stay.cuts {
+    if go.cuts > stay.cuts || go.layout.overload_milli() > stay.layout.overload_milli() {
         return false;
     }
     let moved = task.movable.keys();

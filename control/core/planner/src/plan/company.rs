@@ -1,13 +1,33 @@
-//! Slots joined by a latency limit switch together: a ready target waits for the others.
+//! Slots joined by a latency limit switch together: a ready target waits for the others. So do replicas of which the
+//! nearest would otherwise get all calls.
 
-use control_model::name::{Name, Slot};
+use control_model::{
+    goal::PolicyName,
+    name::{Name, ServiceName, Slot},
+};
 use control_state::{
     base::KnowledgeBase,
-    eligibility::View,
+    command::Reason,
+    eligibility::{View, plain_policy},
     migration::{self, Event, Migration, State},
 };
+use ebpf_common::addr::Policy;
 
 use super::wants::are_joined;
+
+/// True if the optional moves of a service's replicas start and switch at once, because `closest` may carry its load.
+pub(super) fn moves_at_once(kb: &KnowledgeBase, service: &ServiceName, reason: Reason) -> bool {
+    let closest = PolicyName(Policy::Closest);
+    let state = kb.applications.get(&service.app());
+    let mut links = state.into_iter().flat_map(|it| &it.spec.links);
+    let goal = kb.goal(service).filter(|it| it.policies.contains(&closest));
+    reason == Reason::Goal
+        && goal.is_some_and(|goal| {
+            goal.autoscale.is_some()
+                || !goal.published.is_empty()
+                || links.any(|it| it.to == *service && plain_policy(kb, it) == Some(closest))
+        })
+}
 
 /// The event for a migration whose target is ready: proceed once the joined slots are ready too, roll back if one
 /// failed, `None` while waiting.
@@ -17,6 +37,22 @@ pub(super) fn event(
     migration: &Migration,
     now_ms: u64,
 ) -> Option<Event> {
+    let is_ready =
+        |other, its| migration::observe(kb, other, its, now_ms) == Some(Event::TargetReady);
+    if moves_at_once(kb, &slot.service, migration.reason) {
+        let siblings = kb.migrations.range(slot.service.slots());
+        let mut siblings = siblings
+            .filter(|(_, it)| (it.reason, it.since_ms) == (migration.reason, migration.since_ms));
+        if siblings
+            .clone()
+            .any(|(_, it)| it.state == State::RolledBack)
+        {
+            return Some(Event::TargetFailed);
+        }
+        if siblings.any(|(other, its)| its.state == State::Starting && !is_ready(other, its)) {
+            return None;
+        }
+    }
     let app = slot.service.app();
     let spec = &kb.applications.get(&app)?.spec;
     let first = app.service(&Name::least()).slot(0);
@@ -44,8 +80,7 @@ pub(super) fn event(
         });
     }
     for (other, its) in company {
-        let is_ready = || migration::observe(kb, other, its, now_ms) == Some(Event::TargetReady);
-        if its.state == State::Starting && !is_ready() {
+        if its.state == State::Starting && !is_ready(other, its) {
             view.place(other, &its.from);
         }
     }

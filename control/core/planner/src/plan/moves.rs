@@ -16,7 +16,7 @@ use control_state::{
 };
 
 use super::{
-    Inputs, evictions, updates,
+    Inputs, company, evictions, updates,
     wants::{PlacementNeeds, are_joined, drained_since},
 };
 use crate::placement::{self, Answer, Task};
@@ -245,7 +245,7 @@ impl<'o> CommandBuilder<'o, '_> {
 
     /// Starts to replace an outdated slot, if it has its turn and a place.
     fn update(&mut self, slot: Slot) {
-        if self.going.contains(&slot) || !self.has_turn(&slot) {
+        if self.going.contains(&slot) || !self.has_turn(&slot, Reason::Update) {
             return;
         }
         let pace = self.pace(&slot.service).clone();
@@ -454,7 +454,9 @@ impl<'o> CommandBuilder<'o, '_> {
             let count = left.len();
             for it in left {
                 let kb = self.kb;
-                let Some((source, _)) = kb.live(&it.slot).filter(|_| self.has_turn(&it.slot))
+                let Some((source, _)) = kb
+                    .live(&it.slot)
+                    .filter(|_| self.has_turn(&it.slot, it.reason))
                 else {
                     waiting.push(it);
                     continue;
@@ -493,12 +495,16 @@ impl<'o> CommandBuilder<'o, '_> {
         }
     }
 
-    /// Whether a slot may start moving now. Latency-joined slots move together.
-    fn has_turn(&mut self, slot: &Slot) -> bool {
+    /// Whether a slot may start moving now. Latency-joined slots move together, and so do replicas behind `closest`.
+    fn has_turn(&mut self, slot: &Slot, reason: Reason) -> bool {
         if self.pace(&slot.service).is_explicit() {
             return true;
         }
-        let is_joined = |other: &Slot| are_joined(&self.state.spec, &slot.service, &other.service);
+        let is_joined = |other: &Slot| {
+            are_joined(&self.state.spec, &slot.service, &other.service)
+                || other.service == slot.service
+                    && company::moves_at_once(self.kb, &slot.service, reason)
+        };
         self.budget > 0 || self.going.len() < JOINED && self.going.iter().any(is_joined)
     }
 }

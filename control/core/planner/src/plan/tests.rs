@@ -31,6 +31,7 @@ mod parts;
 mod paths;
 mod rescue;
 mod seeded;
+mod shares;
 mod spread;
 mod stays;
 mod together;

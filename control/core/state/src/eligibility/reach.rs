@@ -51,7 +51,7 @@ impl Reach {
 }
 
 /// The policy of the VIP that the callee's plain name leads to: the link's if the callee has it, else its first.
-fn plain_policy(kb: &KnowledgeBase, link: &Link) -> Option<PolicyName> {
+pub fn plain_policy(kb: &KnowledgeBase, link: &Link) -> Option<PolicyName> {
     let offered = &kb.goal(&link.to)?.policies;
     let named = link.policy.filter(|policy| offered.contains(policy));
     named.or_else(|| offered.first().copied())

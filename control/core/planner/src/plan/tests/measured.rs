@@ -13,12 +13,12 @@ use ebpf_common::addr::Policy;
 use super::{seeded::Random, *};
 use crate::placement;
 
-const HOUR_MS: u64 = 3_600_000;
+pub(super) const HOUR_MS: u64 = 3_600_000;
 const CLIENT: &str = "default/app/client";
-const WEB: &str = "default/app/web";
+pub(super) const WEB: &str = "default/app/web";
 
 /// A client at the edge calls `web`.
-fn pair(web: &str, link: &str, weights: &str) -> String {
+pub(super) fn pair(web: &str, link: &str, weights: &str) -> String {
     format!(
         "apiVersion: weft.dev/v1alpha1\nkind: MeshApplication\nmetadata: {{ name: app }}\nspec:\n  weights: {{ {weights} }}\n  services:
     - {{ name: client, command: [c], constraints: {{ tier: [edge] }} }}
@@ -27,19 +27,19 @@ fn pair(web: &str, link: &str, weights: &str) -> String {
     )
 }
 
-fn serving(goal: &str) -> World {
+pub(super) fn serving(goal: &str) -> World {
     let mut world = newest();
     world.apply(goal).unwrap();
     world.settle();
     world
 }
 
-fn figures<'w>(world: &'w mut World, service: &ServiceName) -> &'w mut AppMeasurements {
+pub(super) fn figures<'w>(world: &'w mut World, service: &ServiceName) -> &'w mut AppMeasurements {
     let all = &mut world.measured.applications;
     Arc::make_mut(all.entry(service.app()).or_default())
 }
 
-fn calls(milli_calls_s: u64) -> Rate {
+pub(super) fn calls(milli_calls_s: u64) -> Rate {
     Rate {
         milli_calls_s,
         bytes_s: 0,
@@ -53,11 +53,11 @@ fn measure(world: &mut World, [from, to]: [&ServiceName; 2], rate: Rate, policy:
     links.or_default().insert(to.clone(), link);
 }
 
-fn measure_web(world: &mut World, rate: Rate, policy: Policy) {
+pub(super) fn measure_web(world: &mut World, rate: Rate, policy: Policy) {
     measure(world, [&service(CLIENT), &service(WEB)], rate, policy);
 }
 
-fn clusters(world: &World, service: &str) -> Vec<String> {
+pub(super) fn clusters(world: &World, service: &str) -> Vec<String> {
     let mut clusters = world.backends(service);
     clusters.sort();
     clusters
