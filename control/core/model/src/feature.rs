@@ -86,6 +86,7 @@ features! {
     13 ResponseTimeTargets "`autoscale.responseTime`",
     13 Tolerations "`tolerationSeconds`",
     13 Locations "clusters state their location; `constraints.location`",
+    13 FailBack "a cluster that was lost keeps the instances that its own callers use",
 }
 
 #[cfg(test)]

@@ -28,6 +28,7 @@ use serde::{Deserialize, Serialize};
 
 pub use self::{
     downtime::Downtime,
+    failback::ReplacedInstance,
     history::{MOVES_KEPT, MoveCause, MoveRecord},
     images::PullTime,
     jobs::Completion,
@@ -57,6 +58,7 @@ mod cluster;
 mod dependencies;
 mod downtime;
 mod excerpt;
+mod failback;
 mod gaps;
 pub mod history;
 mod images;
@@ -217,6 +219,9 @@ pub struct Cluster {
     pub drained_nodes: BTreeMap<Atom, NodeDrain>,
     #[serde(default, skip_serializing_if = "Downtime::is_default")]
     pub downtime: Downtime,
+    /// The instances that it may keep when it returns; empty unless it is lost.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub replaced: Vec<ReplacedInstance>,
     pub nodes: BTreeMap<Atom, Node>,
 }
 

@@ -562,6 +562,8 @@ pub enum Reason {
     /// Another application's instance fits only in its place. It needs
     /// [`Feature::Priorities`](control_model::feature::Feature::Priorities).
     MakeRoom,
+    /// Its earlier instance still serves the callers in a cluster that was lost.
+    FailBack,
 }
 
 pub type Outcome = Result<Applied, Refusal>;

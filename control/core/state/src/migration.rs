@@ -229,7 +229,13 @@ pub fn observe(
     let concerned = AffectedNodes::except(kb, slot, now_ms, is_stranded);
     let happened = match migration.state {
         State::Starting => {
-            target.phase == Phase::Ready && concerned.reached(&slot.at(migration.target))
+            // The phase of an instance that fails back is out of date until its cluster has reported.
+            let cluster = kb.clusters.get(&migration.to);
+            let is_current = migration.reason != Reason::FailBack
+                || cluster.is_some_and(|it| it.reported_ms > 0);
+            is_current
+                && target.phase == Phase::Ready
+                && concerned.reached(&slot.at(migration.target))
         }
         State::Repointing { revision } => {
             let waited_ms = now_ms.saturating_sub(migration.state_since_ms);

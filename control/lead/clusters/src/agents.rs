@@ -508,17 +508,25 @@ async fn push(
 ) -> Result<(), Status> {
     let lead = &clusters.lead;
     let mut applied = lead.replica.watch();
+    // Stops would wait in the socket, and reach instances that the cluster is to keep when it returns.
+    let checked = |message: ToAgent| {
+        let is_order = matches!(message, ToAgent::Assignments(_));
+        match is_order && lead.replica.read(|base| base.is_lost(cluster)) {
+            true => Err(Refusal::ClusterLost(cluster.clone())),
+            false => Ok(message),
+        }
+    };
     loop {
         applied.mark_unchanged();
         let urgent = lead.replica.read(|base| sent.begin(base, cluster));
         if let Some(orders) = urgent {
-            send(outbound, orders).await?;
+            send(outbound, checked(orders).map_err(refused)?).await?;
         }
         while sent.is_looking() {
             let messages;
             (sent, messages) = look(clusters, cluster, sent).await?;
             for message in messages {
-                send(outbound, message).await?;
+                send(outbound, checked(message).map_err(refused)?).await?;
             }
         }
         reached.send_replace(sent.reached());

@@ -165,6 +165,7 @@ pub(crate) mod tests {
                 certificate_ends_ms: None,
                 first_epoch: 0,
                 owed_grace_ms: 0,
+                replaced: Vec::new(),
                 downtime: control_state::base::Downtime::default(),
                 drained_nodes: BTreeMap::new(),
                 nodes: BTreeMap::new(),

@@ -19,7 +19,9 @@ use control_model::{
     name::{AppName, Name, ServiceName, Slot},
     placement::{AppMeasurements, Load, Parts, Reservation, Site, Usable},
 };
-use control_state::eligibility::{Distances, Origin, Reach, Role, Route, Users, View, pair_bps};
+use control_state::eligibility::{
+    Distances, Origin, Reach, Role, Route, Users, View, pair_bps, stay,
+};
 
 use super::{
     demand::Demand,
@@ -202,13 +204,42 @@ impl<'v> Problem<'v> {
         let count = |(cluster, site): (usize, &&Site)| {
             let rtt_us = |from: &Name| self.view.rtt_us(from, self.names[cluster]);
             let egress_ueur_h = entering_egress_ueur_h(&demand, cluster, self);
-            alone(&demand, site, &self.rates, rtt_us).plus(Parts {
+            let mut parts = alone(&demand, site, &self.rates, rtt_us);
+            // An outage of a site cuts its callers off from every other cluster.
+            if site.downtime_ppm > 0 && self.serves_own_site(service, self.names[cluster]) {
+                parts.performance = 0;
+            }
+            parts.plus(Parts {
                 cost: self.rates.cost(egress_ueur_h),
                 ..Parts::default()
             })
         };
         self.services[service].alone = self.sites.iter().enumerate().map(count).collect();
         self.services[service].balance = balance;
+    }
+
+    /// True if a service runs in a cluster that has callers of its own for it.
+    fn serves_own_site(&self, service: usize, cluster: &Name) -> bool {
+        let (kb, name) = (self.view.kb, &self.services[service].name);
+        let callers = |callee: &ServiceName| {
+            let links = self
+                .links
+                .iter()
+                .filter(|it| self.services[it.to].name == *callee);
+            let callers = links.map(|it| &self.services[it.from].name);
+            callers
+                .filter(|it| kb.is_live_in(it, cluster))
+                .cloned()
+                .collect()
+        };
+        let is_local = |caller: &ServiceName| {
+            let is_constrained = |it: &goal::Service| {
+                it.constraints != goal::Constraints::default()
+                    || !it.runtime.node_selector.is_empty()
+            };
+            kb.goal(caller).is_some_and(is_constrained) || stay(kb, &caller.slot(0)).is_some()
+        };
+        kb.is_live_in(name, cluster) && kb.has_callers_in((name, cluster), callers, is_local)
     }
 
     /// Numbers the calls of one of the application's services, and the origins of its slots.

@@ -32,6 +32,7 @@ mod paths;
 mod rescue;
 mod seeded;
 mod shares;
+mod sites;
 mod spread;
 mod stays;
 mod together;

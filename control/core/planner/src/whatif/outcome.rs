@@ -297,6 +297,7 @@ impl Comparison<'_> {
             (_, Some(Reason::Constraint)) => MoveCause::Constraint,
             (_, Some(Reason::User)) => MoveCause::User,
             (_, Some(Reason::MakeRoom)) => MoveCause::MakeRoom,
+            (_, Some(Reason::FailBack)) => MoveCause::FailBack,
             (_, Some(Reason::NotReady)) => MoveCause::NotReady,
             (_, None) => return "its instance fails or is preempted".to_owned(),
         };

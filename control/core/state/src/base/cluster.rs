@@ -171,10 +171,14 @@ impl KnowledgeBase {
             owed_grace_ms,
             drained_nodes,
             downtime: self.downtime_on_return(name),
+            replaced: Vec::new(),
             nodes,
         };
         let before = self.clusters.insert(name.clone(), cluster);
-        if before.is_none_or(|it| it.state != ClusterState::Ready) {
+        if before
+            .as_ref()
+            .is_none_or(|it| it.state != ClusterState::Ready)
+        {
             self.mark_instances_in(name);
         }
         self.touch_exports(name);
@@ -186,6 +190,7 @@ impl KnowledgeBase {
         self.mark(ObjectKey::Cluster(name.clone()));
         self.touch_tables();
         self.lookup.touch_standing(self.index);
+        self.fail_back(name, before.map(|it| it.replaced).unwrap_or_default());
         Ok(Applied::Changed)
     }
 

@@ -120,6 +120,7 @@ fn bare((name, cluster): (&Name, &Cluster)) -> (Name, Cluster) {
         facts: cluster.facts.clone(),
         without_ipv4: cluster.without_ipv4.clone(),
         drained_nodes: cluster.drained_nodes.clone(),
+        replaced: Vec::new(),
         nodes: BTreeMap::new(),
         ..*cluster
     };

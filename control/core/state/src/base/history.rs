@@ -57,6 +57,7 @@ pub enum MoveCause {
     ClusterLost,
     Refused,
     Preempted,
+    FailBack,
 }
 
 impl fmt::Display for MoveCause {
@@ -72,6 +73,7 @@ impl fmt::Display for MoveCause {
             Self::ClusterLost => "its cluster was lost",
             Self::Refused => "its cluster refused it",
             Self::Preempted => "preempted by a higher priority",
+            Self::FailBack => "its callers' cluster is back",
         })
     }
 }
@@ -117,6 +119,7 @@ impl KnowledgeBase {
             Reason::NotReady => MoveCause::NotReady,
             Reason::User => MoveCause::User,
             Reason::MakeRoom => MoveCause::MakeRoom,
+            Reason::FailBack => MoveCause::FailBack,
         };
         let service = self.services.get(&slot.service);
         let decision = service.and_then(|it| it.decisions.get(&slot.instance));

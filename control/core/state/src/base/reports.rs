@@ -371,17 +371,8 @@ impl KnowledgeBase {
 
     fn report_instance(&mut self, cluster: &Name, report: &InstanceReport) {
         let id = &report.id;
-        if report.phase == Phase::Stopped
-            && let Some(owed) = self.owed_stops.get_mut(cluster)
-        {
-            owed.remove(id);
-            self.lookup.touch_cluster(cluster);
-            if owed.is_empty() {
-                self.owed_stops.remove(cluster);
-                if let Some(cluster) = self.clusters.get_mut(cluster) {
-                    cluster.owed_grace_ms = 0;
-                }
-            }
+        if report.phase == Phase::Stopped {
+            self.forgive_stop(cluster, id);
         }
         let Ok(slot) = Slot::of(id) else {
             return;

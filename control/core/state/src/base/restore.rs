@@ -117,7 +117,11 @@ impl KnowledgeBase {
             }
         }
         let has_downtime = self.supports(Feature::Availability);
+        let has_fail_back = self.supports(Feature::FailBack);
         for cluster in self.clusters.values_mut() {
+            if !has_fail_back {
+                cluster.replaced.clear();
+            }
             if !has_downtime {
                 cluster.downtime = Downtime::default();
             }

@@ -369,6 +369,7 @@ impl KnowledgeBase {
         self.touch_service(name, Touch::Bindings);
         self.mark(ObjectKey::Service(name.clone()));
         self.updates.remove(name);
+        self.forget_replaced(name);
         let rest = self.rest_of(name);
         self.numbers
             .services6

@@ -656,6 +656,7 @@ impl KnowledgeBase {
         } else if self.is_lost(&binding.cluster) {
             let cluster = binding.cluster.clone();
             let grace_ms = binding.template.runtime.fence_grace_ms();
+            self.note_replaced(slot, epoch, binding.clone());
             self.remove_binding(slot, epoch);
             self.owe_stop(&cluster, slot.at(epoch), grace_ms);
         } else {
@@ -689,6 +690,21 @@ impl KnowledgeBase {
                 .or_default()
                 .insert(id);
             self.lookup.touch_cluster(cluster);
+        }
+    }
+
+    /// Ends an owed stop, because it is done or no longer wanted.
+    pub(super) fn forgive_stop(&mut self, cluster: &Name, id: &InstanceId) {
+        let Some(owed) = self.owed_stops.get_mut(cluster) else {
+            return;
+        };
+        owed.remove(id);
+        self.lookup.touch_cluster(cluster);
+        if owed.is_empty() {
+            self.owed_stops.remove(cluster);
+            if let Some(cluster) = self.clusters.get_mut(cluster) {
+                cluster.owed_grace_ms = 0;
+            }
         }
     }
 
