@@ -8,12 +8,14 @@ use std::net::{Ipv4Addr, SocketAddr};
 
 use control_model::{
     assignment::Want,
+    host::HostFacts,
     name::InstanceId,
     report::{EndpointFact, InstanceReport, NodeReport, Phase, Report},
 };
 use weft_agent_driver::{Families, State, Status};
 
 use crate::{
+    node_allocator::NodeStrategy,
     nodes::{Node, NodeAvailability, instance_id, smooth::flows},
     reconcile::{Verdict, View},
 };
@@ -115,7 +117,10 @@ fn node_report(view: &View<'_>, node: &Node) -> NodeReport {
         tunnel_mtu: node.measured.tunnel_mtu,
         path_mtu: node.paths.mtus(),
         version: hello.map(|hello| hello.version.clone()).unwrap_or_default(),
-        host: node.host.clone(),
+        host: HostFacts {
+            spreads: view.strategy == NodeStrategy::Spread && !view.has_scheduler,
+            ..node.host.clone()
+        },
     }
 }
 

@@ -250,6 +250,9 @@ pub struct Service {
     pub notes: Vec<String>,
     /// The clusters that its live instances are bound to.
     pub clusters: Vec<String>,
+    /// The node of each ready instance, as `CLUSTER/NODE`; left out by leads before 0.3.0.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub nodes: Vec<String>,
     /// The ports its VIPs answer.
     pub ports: Vec<Port>,
     /// Its semantic service IPs.
@@ -408,7 +411,7 @@ pub struct Migration {
     pub target: u64,
     /// `starting`, `repointing`, `draining`, `stopping`, `done` or `rolled_back`.
     pub state: String,
-    /// `goal`, `update`, `constraint`, `not_ready`, `make_room`, `fail_back` or `user`.
+    /// `goal`, `update`, `constraint`, `not_ready`, `make_room`, `fail_back`, `spread` or `user`.
     pub reason: String,
     /// The start time.
     pub since_ms: u64,

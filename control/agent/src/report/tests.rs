@@ -109,6 +109,23 @@ fn an_instance_on_a_node_that_is_away_is_not_ready_unless_it_serves_on_undisturb
 }
 
 #[test]
+fn only_an_agent_that_spreads_replicas_over_its_nodes_says_so() {
+    let scene = Scene::new();
+    for (strategy, has_scheduler, spreads) in [
+        (NodeStrategy::Spread, false, true),
+        (NodeStrategy::Spread, true, false),
+        (NodeStrategy::Pack, false, false),
+    ] {
+        let view = View {
+            strategy,
+            has_scheduler,
+            ..scene.view()
+        };
+        assert_eq!(report(&view).nodes["n1"].host.spreads, spreads);
+    }
+}
+
+#[test]
 fn what_no_order_names_is_reported_so_that_it_can_be_adopted() {
     let mut scene = attached(with(State::Serving));
     scene.orders.clear();

@@ -87,6 +87,7 @@ features! {
     13 Tolerations "`tolerationSeconds`",
     13 Locations "clusters state their location; `constraints.location`",
     13 FailBack "a cluster that was lost keeps the instances that its own callers use",
+    13 Respread "replicas that share a node move to a free one",
 }
 
 #[cfg(test)]

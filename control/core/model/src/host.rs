@@ -37,6 +37,9 @@ pub struct HostFacts {
     /// `None` on Kubernetes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub managed_by: Option<ManagedBy>,
+    /// True if its agent starts an instance on the node with the fewest replicas of its service.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub spreads: bool,
 }
 
 impl HostFacts {

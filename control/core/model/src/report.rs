@@ -13,7 +13,7 @@ pub use netmanager_table::{PathCause, PathState, PeerPath};
 use serde::{Deserialize, Serialize};
 
 pub use self::changes::Changes;
-use crate::{host::HostFacts, image::ImageStatus, name::InstanceId};
+use crate::{host::HostFacts, image::ImageStatus, name::InstanceId, placement::Load};
 
 pub mod changes;
 
@@ -65,6 +65,15 @@ fn is_zero(number: &u32) -> bool {
 }
 
 impl NodeReport {
+    #[must_use]
+    pub fn capacity(&self) -> Load {
+        Load {
+            cpu_milli: self.cpu_milli,
+            gpus: self.gpus.into(),
+            memory: self.memory_bytes,
+        }
+    }
+
     /// Removes the fields of [`Feature::Paths`](crate::feature::Feature::Paths), which older leads do not read.
     pub fn clear_paths(&mut self) {
         self.paths.clear();

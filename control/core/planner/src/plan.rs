@@ -43,6 +43,7 @@ mod evictions;
 mod faults;
 mod lookahead;
 mod moves;
+mod piles;
 mod planner;
 mod preview;
 mod rescue;

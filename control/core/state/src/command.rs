@@ -564,6 +564,8 @@ pub enum Reason {
     MakeRoom,
     /// Its earlier instance still serves the callers in a cluster that was lost.
     FailBack,
+    /// It shares its node with other replicas, and another node of its cluster has fewer.
+    Spread,
 }
 
 pub type Outcome = Result<Applied, Refusal>;

@@ -6,6 +6,7 @@ use std::{
 };
 
 use control_model::{
+    goal,
     name::{Name, Slot},
     placement::{Load, Lost, Parts, Reservation, Verdict},
 };
@@ -313,15 +314,22 @@ impl<'p> Layout<'p> {
         entering.map(|(_, parts)| parts).fold(overload, Parts::plus)
     }
 
-    /// The penalty of a slot that joins `others` of its service; none up to the number that the cluster had.
+    /// The penalty of a slot that joins `others` of its service. Up to the number that the cluster had, it pays only for
+    /// a lack of nodes, and those that are away count as present.
     fn joining(&self, service: usize, cluster: usize, others: u32) -> Parts {
-        if others < count(&self.initial[service], cluster) {
-            return Parts::default();
-        }
         let it = &self.problem.services[service];
+        let (held, each) = match others < count(&self.initial[service], cluster) {
+            true => (Reservation::Already, 0),
+            false => (Reservation::New, it.joining),
+        };
         let others = others.saturating_sub(it.added);
+        let known = self.problem.sites.get(cluster).zip(it.usable.get(cluster));
+        let nodes =
+            known.and_then(|(site, usable)| site.most_replicas(goal::Spread::Node, held, usable));
+        let shares_node = nodes.is_some_and(|nodes| others as usize >= nodes.max(1));
+        let sharing = if shares_node { it.sharing_node } else { 0 };
         Parts {
-            performance: it.joining.saturating_mul(others.into()),
+            performance: each.saturating_mul(others.into()).saturating_add(sharing),
             ..Parts::default()
         }
     }

@@ -6,6 +6,7 @@
 //!  latency      calls/s x RTT = callers that wait   x 0.02 EUR/h each
 //!  performance  vCPU x (utilisation after + other slots of the service there) x 0.04 EUR/h
 //!               + size x the cluster's downtime     x 4 EUR/h
+//!               + size, if it must share a node with another replica x 0.2 EUR/h
 //!               + overload, unweighted ([`super::shares`])
 //! ```
 //!
@@ -46,6 +47,9 @@ const WAITING_UEUR_H: u128 = 20_000;
 const CROWDED_UEUR_H: u128 = 40_000;
 /// The penalty for a vCPU while its cluster is lost, micro-EUR per hour: 1 % of downtime then equals its rent.
 const DOWN_UEUR_H: u128 = 4_000_000;
+/// The penalty for a vCPU on the node of another replica, micro-EUR per hour. It exceeds the usual differences in price
+/// and carbon, so that only much traffic outweighs it.
+const SHARED_NODE_UEUR_H: u128 = 200_000;
 /// The wait of a call that its replica has no capacity for: longer than any round trip.
 const QUEUED_US: u128 = 1_000_000;
 /// The least nominal size of a replica, thousandths of a vCPU: joining a sibling then costs 0.01 EUR/h.
@@ -213,6 +217,14 @@ pub(crate) fn crowded(
 pub(super) fn joining(needs: Load, rates: &Rates) -> u64 {
     let short_milli = u128::from(size_milli(needs) - needs.cpu_milli);
     weigh(short_milli * CROWDED_UEUR_H / 1000, rates.performance).max(1)
+}
+
+/// The penalty of each replica beyond the number of its cluster's nodes.
+pub(super) fn sharing_node(needs: Load, rates: &Rates) -> u64 {
+    weigh(
+        u128::from(size_milli(needs)) * SHARED_NODE_UEUR_H / 1000,
+        rates.performance,
+    )
 }
 
 /// The penalty for a load beyond the replicas' size, in thousandths of one: it counts as downtime, and its calls as queued.

@@ -26,7 +26,7 @@ use control_state::eligibility::{
 use super::{
     demand::Demand,
     layout::Layout,
-    objective::{Rates, Traffic, alone, entering_egress_ueur_h, joining},
+    objective::{Rates, Traffic, alone, entering_egress_ueur_h, joining, sharing_node},
     payoff::{doubted_until_ms, move_price},
     shares::Balance,
 };
@@ -67,6 +67,8 @@ pub(super) struct Service<'v> {
     pub(super) added: u32,
     /// The penalty of a new slot for each other one in its cluster.
     pub(super) joining: u64,
+    /// The penalty of a slot for which its cluster has no node of its own.
+    pub(super) sharing_node: u64,
     /// The links from it and to it.
     pub(super) links: Vec<usize>,
     /// `None` if its replicas get equal shares wherever they run.
@@ -322,6 +324,10 @@ impl<'v> Problem<'v> {
                 true => joining(needs, &self.rates),
                 false => 0,
             },
+            sharing_node: match kb.supports(Feature::Respread) {
+                true => sharing_node(needs, &self.rates),
+                false => 0,
+            },
             links: Vec::new(),
             balance: None,
             balanced: Vec::new(),
@@ -349,6 +355,7 @@ impl<'v> Problem<'v> {
                 doubted_until_ms: None,
                 added: 0,
                 joining: 0,
+                sharing_node: 0,
                 links: Vec::new(),
                 balance: None,
                 balanced: Vec::new(),

@@ -89,14 +89,8 @@ pub(super) fn place_application(
         is_planned: true,
         way: None,
     }));
-    moves.extend(evicted.into_iter().map(|(slot, to)| Move {
-        slot,
-        reason: Reason::Constraint,
-        to,
-        decision: None,
-        is_planned: false,
-        way: None,
-    }));
+    let evicted = evicted.into_iter();
+    moves.extend(evicted.map(|(slot, to)| Move::unplanned(slot, Reason::Constraint, to)));
     let has_planned = !wants.planned.is_empty();
     let obstacle = orders.begin(moves);
     if let Some((slot, reason)) = obstacle
@@ -108,6 +102,9 @@ pub(super) fn place_application(
     }
     for slot in wants.outdated {
         orders.update(slot);
+    }
+    if orders.commands.is_empty() {
+        wants.piled.into_iter().for_each(|slot| orders.spread(slot));
     }
     orders.commands
 }
@@ -201,6 +198,20 @@ struct Move {
     way: Option<Way>,
 }
 
+impl Move {
+    /// A move that needed no search.
+    fn unplanned(slot: Slot, reason: Reason, to: Name) -> Self {
+        Self {
+            slot,
+            reason,
+            to,
+            decision: None,
+            is_planned: false,
+            way: None,
+        }
+    }
+}
+
 /// Collects the commands for one application.
 struct CommandBuilder<'o, 'v> {
     view: &'o mut View<'v>,
@@ -253,13 +264,17 @@ impl<'o> CommandBuilder<'o, '_> {
         // A move that ends frees room.
         if let Some(target) = target.filter(|it| !it.is_last_resort || self.going.is_empty()) {
             self.begin(vec![Move {
-                slot,
-                reason: Reason::Update,
-                to: target.cluster,
-                decision: None,
-                is_planned: false,
                 way: Some(target.way),
+                ..Move::unplanned(slot, Reason::Update, target.cluster)
             }]);
+        }
+    }
+
+    /// Starts to replace a slot within its cluster, if that takes nothing from its service.
+    fn spread(&mut self, slot: Slot) {
+        let here = self.kb.live(&slot).map(|(_, it)| it.cluster.clone());
+        if let Some(to) = here.filter(|_| self.pace(&slot.service).way(&slot) == Ok(Way::Surge)) {
+            self.begin(vec![Move::unplanned(slot, Reason::Spread, to)]);
         }
     }
 

@@ -17,7 +17,7 @@ use control_state::{
 
 pub(crate) use self::waits::Waits;
 use super::{
-    COOL_DOWN_MS, Inputs, STARTING_MS, fails_over, faults::Exposure, is_given_up,
+    COOL_DOWN_MS, Inputs, STARTING_MS, fails_over, faults::Exposure, is_given_up, piles::piled,
     reservations::cleared_cluster, tolerated_until_ms,
 };
 use crate::placement::Task;
@@ -42,6 +42,8 @@ pub(super) struct PlacementNeeds {
     pub(super) outdated: Vec<Slot>,
     /// Ready slots that must leave a drained node.
     pub(super) evicted: Vec<Slot>,
+    /// Slots that may move to an emptier node of their cluster; at most one per service.
+    pub(super) piled: Vec<Slot>,
     /// Slots whose move is planned and may begin.
     pub(super) planned: BTreeSet<Slot>,
     /// Whether some move is planned, also of a slot that cannot begin it any more.
@@ -151,6 +153,10 @@ pub(super) fn wants(
     }
     if wants.is_planned || !wants.moving.is_empty() {
         wants.task.resting.clear();
+    } else if wants.is_choice() {
+        let services = state.spec.services.keys().map(|it| app.service(it));
+        let slots = services.filter_map(|it| piled((kb, inputs, now_ms), &it, &wants.task));
+        wants.piled = slots.collect();
     }
     if wants.task.pending.is_empty() && !wants.must_move {
         wants.neighbours.clear();

@@ -226,12 +226,9 @@ impl<'a> Nodes<'a> {
         let ranked = cluster.nodes.iter().filter_map(|(name, node)| {
             let (name, report) = (name.as_str(), &node.report);
             let there = self.instances.get(name).map_or(&[][..], Vec::as_slice);
-            let capacity = Load {
-                cpu_milli: report.cpu_milli,
-                gpus: u64::from(report.gpus),
-                memory: report.memory_bytes,
-            };
-            let free = there.iter().fold(capacity, |free, (_, it)| free.minus(*it));
+            let free = there
+                .iter()
+                .fold(report.capacity(), |free, (_, it)| free.minus(*it));
             let is_sibling = |other: &Slot| other.service == slot.service && other != slot;
             let siblings = there.iter().filter(|(it, _)| is_sibling(it)).count();
             let is_home = home.as_deref() == Some(name);

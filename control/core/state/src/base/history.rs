@@ -58,6 +58,7 @@ pub enum MoveCause {
     Refused,
     Preempted,
     FailBack,
+    Spread,
 }
 
 impl fmt::Display for MoveCause {
@@ -74,6 +75,7 @@ impl fmt::Display for MoveCause {
             Self::Refused => "its cluster refused it",
             Self::Preempted => "preempted by a higher priority",
             Self::FailBack => "its callers' cluster is back",
+            Self::Spread => "it shared a node with other replicas",
         })
     }
 }
@@ -120,6 +122,7 @@ impl KnowledgeBase {
             Reason::User => MoveCause::User,
             Reason::MakeRoom => MoveCause::MakeRoom,
             Reason::FailBack => MoveCause::FailBack,
+            Reason::Spread => MoveCause::Spread,
         };
         let service = self.services.get(&slot.service);
         let decision = service.and_then(|it| it.decisions.get(&slot.instance));

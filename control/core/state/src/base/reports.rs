@@ -186,6 +186,7 @@ impl KnowledgeBase {
         if !self.supports(Feature::Hosts) {
             facts.host = HostFacts::default();
         }
+        facts.host.spreads &= self.supports(Feature::Respread);
         match nodes.get_mut(name) {
             Some(node) => {
                 // A restarted agent may know nothing of a dead host, which must stay removable.

@@ -32,16 +32,11 @@ fn site<'a>(
         .iter()
         .filter(|(name, node)| node.report.ready && !is_drained(name));
     let usable = usable.map(|(name, node)| {
-        let has = Load {
-            cpu_milli: node.report.cpu_milli,
-            memory: node.report.memory_bytes,
-            gpus: u64::from(node.report.gpus),
-        };
         // The empty name holds bindings that have no node yet.
         let taken = promised.get(name.as_str()).filter(|_| !name.is_empty());
         (
             &node.report.host,
-            GroupRoom::of_node(has, taken.copied().unwrap_or_default()),
+            GroupRoom::of_node(node.report.capacity(), taken.copied().unwrap_or_default()),
         )
     });
     let usable: Vec<_> = usable.collect();

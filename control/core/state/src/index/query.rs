@@ -182,7 +182,7 @@ impl Index {
     }
 
     /// Reserved capacity per node. The empty name holds bindings that have no node yet.
-    pub(crate) fn promised(&self, cluster: &Name) -> impl Iterator<Item = (&str, Load)> {
+    pub fn promised(&self, cluster: &Name) -> impl Iterator<Item = (&str, Load)> {
         self.promised.within(cluster)
     }
 

@@ -1,4 +1,5 @@
-//! Lost clusters, nodes that are not ready, paused failover, failing sources, missing container runtimes and closed published ports.
+//! Lost clusters, nodes that are not ready, paused failover, failing sources, missing container runtimes, closed published ports
+//! and replicas that share a node.
 
 use std::collections::BTreeMap;
 
@@ -63,6 +64,7 @@ pub(super) fn check(mesh: &Inventory<'_>, found: &mut Findings) {
     check_sources(mesh, found);
     check_runtimes(mesh, found);
     check_published_ports(mesh, found);
+    check_shared_nodes(mesh, found);
     if found.is_empty() {
         let clusters = counted(mesh.clusters.len(), "cluster");
         let nodes = counted(mesh.nodes.len(), "node");
@@ -103,6 +105,42 @@ fn check_runtimes(mesh: &Inventory<'_>, found: &mut Findings) {
             ),
             "install runc or crun there, and restart weft-agent or weft-worker",
         );
+    }
+}
+
+/// Replicas on one node fail together. A free node in another cluster counts only if that would be all of them.
+fn check_shared_nodes(mesh: &Inventory<'_>, found: &mut Findings) {
+    let drained = mesh
+        .clusters
+        .iter()
+        .filter(|it| it.drained_since_ms.is_some());
+    let drained: Vec<_> = drained.map(|it| &it.name).collect();
+    let usable = mesh
+        .live
+        .iter()
+        .filter(|it| it.drained_since_ms.is_none() && !drained.contains(&&it.cluster));
+    let usable: Vec<_> = usable.map(|it| node_name(it)).collect();
+    for service in mesh.services.into_iter().flatten() {
+        let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
+        for node in &service.nodes {
+            *counts.entry(node).or_default() += 1;
+        }
+        let mut piles = counts.iter().filter(|(_, count)| **count > 1);
+        let pile = piles.find_map(|(node, count)| {
+            let mut free = usable.iter().filter(|it| !counts.contains_key(it.as_str()));
+            let beside = free
+                .clone()
+                .find(|it| it.split('/').next() == node.split('/').next());
+            let free = beside.or_else(|| free.next().filter(|_| counts.len() == 1))?;
+            Some((node, count, free))
+        });
+        if let Some((node, count, free)) = pile {
+            let (ready, name) = (service.nodes.len(), &service.name);
+            found.warning(
+                format!("{count} of the {ready} ready replicas of {name} run on node {node}, and none on {free}"),
+                "Weft spreads them within minutes if their goals allow it; otherwise set spread: node, or see weft explain",
+            );
+        }
     }
 }
 

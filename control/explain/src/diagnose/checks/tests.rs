@@ -398,6 +398,23 @@ fn an_awaited_runtime_and_a_closed_port_are_named() {
     ]);
 }
 
+fn add_replicas(snapshot: &mut Snapshot, nodes: &[&str]) {
+    let services = snapshot.mesh.as_mut().unwrap().services.as_mut().unwrap();
+    services.items.push(parse(json!({
+        "name": "a/b/c", "number": 1, "wanted": 3, "ready": 3, "clusters": [], "ports": [], "vips": [], "nodes": nodes,
+    })));
+}
+
+#[test]
+#[rustfmt::skip]
+fn replicas_that_share_a_node_are_named_while_another_is_free() {
+    assert_cases(&[
+        (|m| m.last = |it| add_replicas(it, &["cloud/n1", "cloud/n2", "cloud/n2"]), &[]),
+        (|m| m.last = |it| add_replicas(it, &["cloud/n1", "cloud/n1", "edge/n1"]), &["clusters warning: 2 of the 3 ready replicas of a/b/c run on node cloud/n1, and none on cloud/n2"]),
+        (|m| m.last = |it| add_replicas(it, &["edge/n1"; 3]), &["clusters warning: 3 of the 3 ready replicas of a/b/c run on node edge/n1, and none on cloud/n1"]),
+    ]);
+}
+
 #[test]
 fn a_source_that_is_not_followed_is_named() {
     assert_cases(&[(

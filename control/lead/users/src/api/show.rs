@@ -283,6 +283,11 @@ pub(super) fn service(
         completed: completed(base, name),
         notes: notes(base, name),
         clusters: clusters.into_iter().collect(),
+        nodes: (0..wanted)
+            .filter_map(|instance| base.live(&name.slot(instance)))
+            .filter(|(_, it)| base.is_ready(it))
+            .map(|(_, it)| format!("{}/{}", it.cluster, it.node))
+            .collect(),
         ports: ports
             .iter()
             .map(|port| Port {

@@ -2,10 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use control_model::{
-    assignment::Want,
-    feature::{Feature, LEVEL},
-};
+use control_model::{assignment::Want, feature::Feature};
 use control_state::assignment;
 
 use super::*;
@@ -83,7 +80,8 @@ fn an_upgrade_moves_no_replica_and_new_ones_spread() {
     let level = Feature::Spread.level() - 1;
     world.one(Command::RaiseLevel { level }).unwrap();
     assert_eq!(apply(&mut world, &wide("replicas: 3")), ["cloud"; 3]);
-    world.one(Command::RaiseLevel { level: LEVEL }).unwrap();
+    let level = Feature::Spread.level();
+    world.one(Command::RaiseLevel { level }).unwrap();
     assert_rests(&mut world);
     let more = apply(&mut world, &wide("replicas: 5"));
     assert_eq!(more, ["cloud", "cloud", "cloud", "edge", "fog"]);
@@ -194,4 +192,84 @@ fn adding_spread_over_nodes_replaces_the_instances_and_tells_the_agent() {
     world.run(60);
     assert_eq!(told(&world), [true].into());
     assert_eq!(world.kb.next_epoch, epoch + 2);
+}
+
+/// Three replicas that started while two of the three hosts of `site` were down.
+fn piled(fields: &str, spreads: bool) -> World {
+    let mut world = newest();
+    world.join_with("site", facts(Tier::Edge, 90_000), 3);
+    for (name, node) in &mut world.agent("site").cluster.nodes {
+        (node.alive, node.report.host.spreads) = (name == "n1", spreads);
+    }
+    world.run(2);
+    let goal = format!("replicas: 3, constraints: {{ cluster: site }}, {fields}");
+    apply(&mut world, &thrifty(&goal));
+    assert_eq!(world.places(WEB), ["site/n1"; 3]);
+    for node in world.agent("site").cluster.nodes.values_mut() {
+        node.alive = true;
+    }
+    world
+}
+
+#[test]
+fn piled_replicas_spread_over_the_hosts_that_return_without_a_gap() {
+    let mut world = piled("", true);
+    assert_eq!(pass(&mut world, 0), 0, "they have only just started");
+    world.now_ms += world.inputs.rest_ms;
+    for _ in 0..20 {
+        world.step();
+        assert_eq!(world.backends(WEB).len(), 3);
+    }
+    assert_eq!(BTreeSet::from_iter(world.places(WEB)).len(), 3);
+    assert_eq!(pass(&mut world, 24 * 3_600_000), 0);
+}
+
+#[test]
+fn piled_replicas_stay_if_a_restart_is_unwanted_or_of_no_use() {
+    for (fields, spreads, cpu_milli) in [
+        ("pinned: true", true, 4_000),
+        ("maxSurge: 0, maxUnavailable: 1", true, 4_000),
+        ("", false, 4_000),
+        ("", true, 400),
+    ] {
+        let mut world = piled(fields, spreads);
+        for node in ["site/n2", "site/n3"] {
+            world.machine(node).report.cpu_milli = cpu_milli;
+        }
+        assert_eq!(pass(&mut world, 600_000), 0, "{fields}");
+    }
+}
+
+#[test]
+fn a_replica_that_lands_beside_its_siblings_again_is_not_restarted_over_and_over() {
+    let mut world = piled("", true);
+    // The agent prefers the nodes with the fewest endpoints.
+    for (node, epoch) in ["site/n2", "site/n3"].into_iter().cycle().zip(0..20) {
+        world.machine(node).attach(&service(A).slot(0).at(epoch));
+    }
+    assert_eq!(pass(&mut world, 600_000), 3);
+    assert_eq!(world.places(WEB), ["site/n1"; 3]);
+    assert_eq!(pass(&mut world, 600_000), 0);
+}
+
+#[test]
+fn replicas_do_not_share_a_clusters_only_host_while_another_is_free() {
+    for (requests, is_late) in [("250m", false), ("250m", true), ("10m", true)] {
+        let mut world = newest();
+        world.join_with("cheap", facts(Tier::Fog, 45_000), 1);
+        world.join_with("dear", facts(Tier::Edge, 140_000), 1);
+        world.run(2);
+        if is_late {
+            world.lose("dear");
+        }
+        let goal = format!(
+            "replicas: 2, requests: {{ cpu: {requests} }}, constraints: {{ cluster: [cheap, dear] }}"
+        );
+        apply(&mut world, &wide(&goal));
+        if is_late {
+            world.register("dear");
+            pass(&mut world, 600_000);
+        }
+        assert_eq!(clusters(&world), ["cheap", "dear"], "{requests} {is_late}");
+    }
 }
