@@ -10,7 +10,8 @@ use super::{
 };
 
 impl Rows for Move {
-    const HEADER: &'static [&'static str] = &["MOVED", "SLOT", "FROM", "TO", "CAUSE", "GAIN"];
+    const HEADER: &'static [&'static str] =
+        &["MOVED", "SLOT", "FROM", "TO", "CAUSE", "ESTIMATED GAIN"];
 
     fn row(&self) -> Vec<String> {
         vec![
@@ -105,6 +106,8 @@ mod tests {
         let mut moved: Move = serde_json::from_value(moved).unwrap();
         let gain = "saves 0.7 gCO2e/h and 30 ms a call; adds 0.002 EUR/h";
         assert_eq!(moved.row()[2..], ["cloud", "edge", "a better place", gain]);
+        moved.gain.as_mut().unwrap().assumes_request = true;
+        assert!(moved.row()[5].ends_with("EUR/h (if it uses all the CPU that it requests)"));
         moved.failure = Some("it did not start".to_owned());
         assert_eq!(moved.row()[5], "none: it failed");
         assert!(moved.notes()[0].ends_with("00:00:00: it did not start"));

@@ -66,11 +66,13 @@ pub struct Footprint {
     rtt_us: Option<u64>,
 }
 
-/// The footprint of a moved instance in its old and its new cluster.
+/// The estimated footprint of a moved instance in its old and its new cluster.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct Gain {
     before: Footprint,
     after: Footprint,
+    /// True if power and carbon are those of the CPU request, because the use was not measured yet.
+    assumes_request: Option<bool>,
 }
 
 /// A placed slot compared with its best alternative, all other slots staying where they are.

@@ -18,7 +18,13 @@ pub fn amounts(it: &Footprint) -> String {
 }
 
 /// As in `saves 0.7 gCO2e/h; adds 0.002 EUR/h`.
-pub fn gain(Gain { before, after }: &Gain) -> String {
+pub fn gain(
+    Gain {
+        before,
+        after,
+        assumes_request,
+    }: &Gain,
+) -> String {
     let figures = [
         (6, "EUR/h", Some((before.cost_ueur_h, after.cost_ueur_h))),
         (3, "gCO2e/h", Some((before.carbon_mg_h, after.carbon_mg_h))),
@@ -40,6 +46,12 @@ pub fn gain(Gain { before, after }: &Gain) -> String {
     let sides: Vec<_> = sides.into_iter().filter_map(side).collect();
     match sides.is_empty() {
         true => "none in its own cost, carbon or latency".to_owned(),
+        false if *assumes_request && before.carbon_mg_h != after.carbon_mg_h => {
+            format!(
+                "{} (if it uses all the CPU that it requests)",
+                sides.join("; ")
+            )
+        }
         false => sides.join("; "),
     }
 }

@@ -151,39 +151,68 @@ impl<'a> Cli<'a> {
     }
 
     pub(super) fn instances(&self, killed: &BTreeSet<String>) -> Result<Vec<Instance>, LabError> {
-        let instance = |binding: &Value| {
-            let field = |name: &str| text(&binding[name]);
-            Instance {
-                slot: field("slot").to_owned(),
-                cluster: field("cluster").to_owned(),
-                node: field("node").to_owned(),
-                state: match (field("state"), field("phase")) {
-                    _ if killed.contains(field("node")) => State::Down,
-                    (_, "unknown") => State::Down,
-                    ("active", "ready") => State::Ready,
-                    _ => State::Unready,
-                },
-            }
-        };
         let bindings = self.query(&["get", "bindings"])?;
-        Ok(list(&bindings["items"]).iter().map(instance).collect())
+        Ok(list(&bindings["items"])
+            .iter()
+            .map(|it| instance(it, killed))
+            .collect())
     }
 
-    /// Sums the footprints that `weft explain` gives for the slots where they are bound.
-    pub(super) fn footprint(&self, time_s: f64) -> Result<Footprint, LabError> {
-        let mut own = Vec::new();
+    pub(super) fn footprint(
+        &self,
+        time_s: f64,
+        killed: &BTreeSet<String>,
+    ) -> Result<Footprint, LabError> {
+        let mut slots = Vec::new();
         for application in list(&self.query(&["get", "applications"])?["items"]) {
             let explained = self.query(&["explain", text(&application["name"])])?;
-            let slots = list(&explained["slots"]).iter();
-            own.extend(slots.map(|it| it["footprints"][text(&it["bound"])].clone()));
+            slots.extend_from_slice(list(&explained["slots"]));
         }
-        let sum = |name: &str| own.iter().filter_map(|it| it[name].as_u64()).sum::<u64>() as f64;
+        let bindings = self.query(&["get", "bindings"])?;
         Ok(Footprint {
             time_s,
-            eur_h: sum("cost_ueur_h") / 1e6,
-            carbon_g_h: sum("carbon_mg_h") / 1e3,
-            watts: sum("power_mw") / 1e3,
+            ..running_footprint(list(&bindings["items"]), &slots, killed)
         })
+    }
+}
+
+fn instance(binding: &Value, killed: &BTreeSet<String>) -> Instance {
+    let field = |name: &str| text(&binding[name]);
+    Instance {
+        slot: field("slot").to_owned(),
+        cluster: field("cluster").to_owned(),
+        node: field("node").to_owned(),
+        state: match (field("state"), field("phase")) {
+            _ if killed.contains(field("node")) => State::Down,
+            (_, "unknown") => State::Down,
+            ("active", "ready") => State::Ready,
+            _ => State::Unready,
+        },
+    }
+}
+
+/// Sums the footprints that `weft explain` gives in `slots` over the instances that run on a node.
+pub(super) fn running_footprint(
+    bindings: &[Value],
+    slots: &[Value],
+    killed: &BTreeSet<String>,
+) -> Footprint {
+    let started = bindings
+        .iter()
+        .filter(|it| matches!(text(&it["phase"]), "starting" | "ready" | "not_ready"));
+    let running = started
+        .map(|it| instance(it, killed))
+        .filter(|it| it.state != State::Down && !it.node.is_empty());
+    let own = running.filter_map(|it| {
+        let slot = slots.iter().find(|slot| slot["slot"] == it.slot)?;
+        Some(&slot["footprints"][&it.cluster])
+    });
+    let sum = |name: &str| own.clone().filter_map(|it| it[name].as_u64()).sum::<u64>() as f64;
+    Footprint {
+        time_s: 0.0,
+        eur_h: sum("cost_ueur_h") / 1e6,
+        carbon_g_h: sum("carbon_mg_h") / 1e3,
+        watts: sum("power_mw") / 1e3,
     }
 }
 

@@ -171,7 +171,8 @@ impl Runner<'_> {
             });
             scope.spawn(|| {
                 self.sample(FOOTPRINT_INTERVAL, |time_s| {
-                    let footprint = self.cli.footprint(time_s)?;
+                    let killed = lock(&self.killed).clone();
+                    let footprint = self.cli.footprint(time_s, &killed)?;
                     lock(&self.recording).footprints.push(footprint);
                     Ok(())
                 })

@@ -6,6 +6,7 @@ use serde_json::json;
 use super::{
     application::merge,
     check::Scenario,
+    cli::running_footprint,
     document::{FootprintLimits, Instances, Requests},
     recording::{Footprint, Instance, Phase, Placement, Recording, Request, State},
     report::{self, Summary},
@@ -177,6 +178,29 @@ fn an_event_is_blamed_for_a_request_in_flight_unless_that_already_hung() {
         });
         let counts = [0.0..event_s, event_s..9.0].map(|it| recording.counted(&it, None).len());
         assert_eq!(counts, want, "{event_s} {latency_ms}");
+    }
+}
+
+#[test]
+fn a_footprint_counts_the_instances_that_run_and_not_their_planned_places() {
+    let footprints =
+        json!({ "cloud": { "cost_ueur_h": 1_000_000 }, "edge": { "cost_ueur_h": 4_000_000 } });
+    let slots = [json!({ "slot": "a/b/c#0", "bound": "cloud", "footprints": footprints })];
+    let binding = |cluster, node, phase| json!({ "slot": "a/b/c#0", "cluster": cluster, "node": node, "phase": phase });
+    let source = binding("edge", "edge-1", "ready");
+    for (bindings, eur_h) in [
+        (vec![source.clone()], 4),
+        (vec![source.clone(), binding("cloud", "", "starting")], 4),
+        (vec![source, binding("cloud", "cloud-1", "starting")], 5),
+        (vec![binding("edge", "edge-1", "unknown")], 0),
+        (vec![binding("edge", "edge-1", "completed")], 0),
+        (vec![binding("edge", "edge-2", "ready")], 0),
+    ] {
+        let footprint = running_footprint(&bindings, &slots, &["edge-2".to_owned()].into());
+        assert!(
+            (footprint.eur_h - f64::from(eur_h)).abs() < 1e-9,
+            "{bindings:?}"
+        );
     }
 }
 

@@ -61,6 +61,9 @@ pub struct Footprint {
 pub struct Gain {
     pub before: Footprint,
     pub after: Footprint,
+    /// True if power and carbon are those of the CPU request, because the use was not measured yet.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub assumes_request: bool,
 }
 
 /// The terms of the objective, each already weighted: a score on the scale of micro-EUR per hour. Money is in [`Footprint`].

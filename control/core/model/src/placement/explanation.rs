@@ -25,7 +25,7 @@ pub struct Explanation {
     /// True if the clusters were not evaluated for this slot, to keep a response small and quick.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_skipped: bool,
-    /// Money, carbon, power and time now, in its own cluster and in the eligible ones of `now`.
+    /// Money, carbon, power and time now, in the clusters of its bindings and in the eligible ones of `now`.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub footprints: BTreeMap<Name, Footprint>,
     /// Its cluster compared with the runner-up; absent for a pending, completed or skipped slot.

@@ -38,7 +38,7 @@ const BYTES: Kind = Kind {
 };
 pub(super) const CPU_MILLI: Kind = Kind {
     first_samples: SAMPLES_PER_MINUTE,
-    slack: 10,
+    slack: 2,
 };
 
 #[derive(Clone, Debug, Default)]

@@ -70,6 +70,15 @@ fn traffic_and_cpu_count_after_a_minute() {
 }
 
 #[test]
+fn the_cpu_figure_of_an_idle_service_does_not_keep_its_warm_up() {
+    let (inventory, mut smoother) = (inventory(&plain_shop()), Smoother::default());
+    let reports = |milli| Reports::idle().cpu(&inventory, "cloud", "front", milli);
+    feed(&mut smoother, &inventory, &reports(12), MINUTE);
+    let figures = of_app(&feed(&mut smoother, &inventory, &reports(1), 2 * MINUTE));
+    assert_eq!(figures.cpu_milli[&name("front")], 1);
+}
+
+#[test]
 fn the_cpu_use_of_a_busy_hour_is_remembered_through_the_night() {
     let (inventory, mut smoother) = (inventory(&plain_shop()), Smoother::default());
     let front = name("front");

@@ -31,7 +31,7 @@ pub fn footprints(view: &View<'_>, app: &AppName) -> BTreeMap<Slot, Footprint> {
     all
 }
 
-/// Fills in the footprints of one application's slots, for their current and their eligible clusters.
+/// Fills in the footprints of one application's slots, for the clusters in which they are, run or may run.
 pub(crate) fn fill(layout: &Layout<'_>, slots: &mut [Explanation]) {
     let problem = layout.problem;
     let mut known = BTreeMap::new();
@@ -48,9 +48,11 @@ pub(crate) fn fill(layout: &Layout<'_>, slots: &mut [Explanation]) {
             let footprint = *known.entry(key).or_insert_with(|| of(layout, key));
             Some((name.clone(), footprint?))
         };
+        let bindings = problem.view.kb.slots.get(&slot.slot).into_iter().flatten();
         slot.footprints = eligible
             .map(|(name, _)| name)
             .chain(&slot.bound)
+            .chain(bindings.map(|(_, it)| &it.cluster))
             .filter_map(footprint)
             .collect();
     }

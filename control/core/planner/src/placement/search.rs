@@ -512,9 +512,16 @@ fn gain(before: &Layout<'_>, after: &Layout<'_>, slot: SlotNumber) -> Option<Gai
     if !before.problem.view.kb.supports(Feature::Measurements) {
         return None;
     }
+    let (view, service) = (
+        before.problem.view,
+        &before.problem.services[slot.service].name,
+    );
+    let measured = view.measured(&service.app());
+    let is_measured = measured.is_some_and(|it| it.cpu_milli.contains_key(&service.service));
     Some(Gain {
         before: footprint::of(before, (slot.service, before.at(slot)?))?,
         after: footprint::of(after, (slot.service, after.at(slot)?))?,
+        assumes_request: !is_measured && view.kb.supports(Feature::Estimates),
     })
 }
 

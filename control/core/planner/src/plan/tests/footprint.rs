@@ -41,3 +41,31 @@ spec:
         }
     }
 }
+
+#[test]
+fn the_gain_of_a_move_follows_the_cpu_in_use_or_says_that_it_does_not() {
+    for (used_milli, saved_mg_h) in [(Some(1), 3), (None, 750)] {
+        let mut world = running("command: [a], requests: { cpu: 250m }");
+        let used = &mut measured::figures(&mut world, &service(A)).cpu_milli;
+        used.extend(used_milli.map(|it| (name("a"), it)));
+        let fog = &mut world.agent("fog").facts;
+        (fog.cpu_price_ueur_h, fog.carbon_g_kwh) = (1_000, 100);
+        world.register("fog");
+        pass(&mut world, 600_000);
+        let record = world.kb.moves_of(&service(A).app()).next().unwrap();
+        let gain = record.gain.unwrap();
+        assert_eq!(gain.before.carbon_mg_h - gain.after.carbon_mg_h, saved_mg_h);
+        assert_eq!(gain.assumes_request, used_milli.is_none());
+    }
+}
+
+#[test]
+fn the_source_of_a_move_has_a_footprint_while_it_runs() {
+    let mut world = running("command: [a], requests: { cpu: 250m }");
+    let cluster = name("cloud");
+    world.one(Command::DrainCluster { cluster }).unwrap();
+    world.step();
+    let shown = outlook(&world, A, world.now_ms);
+    assert_eq!(shown.bound, Some(name("fog")));
+    assert!(shown.footprints.contains_key(&name("cloud")));
+}
