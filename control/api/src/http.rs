@@ -411,7 +411,7 @@ pub struct Migration {
     pub target: u64,
     /// `starting`, `repointing`, `draining`, `stopping`, `done` or `rolled_back`.
     pub state: String,
-    /// `goal`, `update`, `constraint`, `not_ready`, `make_room`, `fail_back`, `spread` or `user`.
+    /// `goal`, `update`, `constraint`, `not_ready`, `make_room`, `fail_back`, `spread`, `undo` or `user`.
     pub reason: String,
     /// The start time.
     pub since_ms: u64,

@@ -22,7 +22,7 @@ pub struct Move {
     /// Its target; null if it was preempted and had nowhere to go.
     pub to: Option<String>,
     /// The codes are `goal`, `constraint`, `drain`, `not_ready`, `user`, `update`, `make_room`, `cluster_lost`, `fail_back`,
-    /// `refused` and `preempted`.
+    /// `undo`, `refused` and `preempted`.
     pub cause: Cause,
     /// The gain that its decision expected; null unless it moved a running instance.
     #[schema(value_type = Option<schema::Gain>)]

@@ -89,6 +89,7 @@ features! {
     13 FailBack "a cluster that was lost keeps the instances that its own callers use",
     13 Respread "replicas that share a node move to a free one",
     13 Estimates "the gain of a move says whether the CPU use behind it was measured",
+    13 UndoMoves "a move for a gain that makes calls slower or fail is undone",
 }
 
 #[cfg(test)]

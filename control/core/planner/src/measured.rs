@@ -19,6 +19,7 @@ pub use self::{
     load::{CallHistory, LinkLoad, Loads, Saturation, ServiceLoad},
     network::NetworkLoad,
     readings::Readings,
+    regressions::Regressions,
     smoother::Smoother,
 };
 
@@ -30,6 +31,7 @@ mod inventory;
 mod load;
 mod network;
 mod readings;
+mod regressions;
 mod smoother;
 #[cfg(test)]
 mod tests;

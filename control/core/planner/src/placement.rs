@@ -16,7 +16,7 @@ pub use self::{
     footprint::footprints,
     search::{Answer, Task, place},
 };
-pub(crate) use self::{rationale::Prospect, shortlist::Shortlist};
+pub(crate) use self::{objective::UNMEASURED_US, rationale::Prospect, shortlist::Shortlist};
 
 mod demand;
 mod estimate;

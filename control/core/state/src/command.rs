@@ -566,6 +566,8 @@ pub enum Reason {
     FailBack,
     /// It shares its node with other replicas, and another node of its cluster has fewer.
     Spread,
+    /// Its last move, for a gain, made calls clearly worse than planned.
+    Undo,
 }
 
 pub type Outcome = Result<Applied, Refusal>;

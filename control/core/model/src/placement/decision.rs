@@ -28,6 +28,22 @@ pub struct Decision {
     pub gain: Option<Box<Gain>>,
 }
 
+impl Decision {
+    /// The choice of a cluster that was not compared with others.
+    #[must_use]
+    pub fn without_search(cluster: Name) -> Self {
+        Self {
+            cluster,
+            parts: Parts::default(),
+            others: BTreeMap::new(),
+            objective: 0,
+            lower_bound: 0,
+            grounds: None,
+            gain: None,
+        }
+    }
+}
+
 /// The reason why a cluster was not chosen.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]

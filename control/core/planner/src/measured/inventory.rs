@@ -18,6 +18,8 @@ use control_state::{
     command::Reason,
 };
 
+use super::regressions::RecentMove;
+
 /// An instance's CPU use counts once it has been ready this long, so that no reading includes its start.
 pub(super) const WARM_UP_MS: u64 = 10_000;
 
@@ -30,6 +32,7 @@ pub struct Inventory {
     /// The clusters that are not lost.
     pub(super) reachable: BTreeSet<Name>,
     instances: BTreeMap<ServiceName, Vec<Instance>>,
+    pub(super) moves: BTreeMap<AppName, Vec<RecentMove>>,
     /// The clusters in which a namespace has instances or attached pods.
     namespaces: BTreeMap<Name, BTreeSet<Name>>,
 }
@@ -108,6 +111,7 @@ impl Inventory {
         let mut inventory = Self {
             now_ms,
             applications: kb.applications.clone(),
+            moves: RecentMove::all(kb, now_ms),
             ..Self::default()
         };
         for (name, cluster) in &kb.clusters {

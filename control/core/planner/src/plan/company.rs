@@ -21,7 +21,7 @@ pub(super) fn moves_at_once(kb: &KnowledgeBase, service: &ServiceName, reason: R
     let state = kb.applications.get(&service.app());
     let mut links = state.into_iter().flat_map(|it| &it.spec.links);
     let goal = kb.goal(service).filter(|it| it.policies.contains(&closest));
-    reason == Reason::Goal
+    matches!(reason, Reason::Goal | Reason::Undo)
         && goal.is_some_and(|goal| {
             goal.autoscale.is_some()
                 || !goal.published.is_empty()

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use control_model::{
     feature::Feature,
     name::{AppName, Name, ServiceName, Slot},
-    placement::{Decision, Parts, Reservation},
+    placement::{Decision, Reservation},
 };
 use control_state::{
     base::{AppState, KnowledgeBase, PlannedMove},
@@ -241,15 +241,7 @@ impl<'o> CommandBuilder<'o, '_> {
         let Some(home) = home.filter(is_drained) else {
             return false;
         };
-        let decision = Decision {
-            cluster: home.clone(),
-            parts: Parts::default(),
-            others: BTreeMap::new(),
-            objective: 0,
-            lower_bound: 0,
-            grounds: None,
-            gain: None,
-        };
+        let decision = Decision::without_search(home.clone());
         self.bind(slot.clone(), decision, false);
         true
     }

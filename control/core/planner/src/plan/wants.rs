@@ -1,6 +1,9 @@
 //! Finds the slots of an application that need binding, moving or updating.
 
-use std::{cell::LazyCell, collections::BTreeSet};
+use std::{
+    cell::LazyCell,
+    collections::{BTreeMap, BTreeSet},
+};
 
 use control_model::{
     feature::Feature,
@@ -9,7 +12,7 @@ use control_model::{
     report::Phase,
 };
 use control_state::{
-    base::{AppState, Binding, KnowledgeBase},
+    base::{AppState, Binding, KnowledgeBase, MoveCause},
     command::Reason,
     migration::{Migration, PARTNER_FAILED, State},
     update::Pace,
@@ -23,6 +26,9 @@ use super::{
 use crate::placement::Task;
 
 mod waits;
+
+/// The time for which a service makes no move for a gain after one was undone.
+const UNDONE_MS: u64 = 24 * 3_600_000;
 
 /// The allowed location for a failed binding's replacement.
 enum RebindScope {
@@ -96,6 +102,7 @@ pub(super) fn wants(
     };
     let joined = joined(kb, &state.spec);
     let exposure = Exposure::of(kb, (app, state));
+    let undone = undone(kb, state, now_ms);
     for (name, goal) in &state.spec.services {
         let service = app.service(name);
         let pace = LazyCell::new(|| Pace::of(kb, &service, now_ms));
@@ -130,7 +137,8 @@ pub(super) fn wants(
                 None => {
                     let is_joined = joined.contains(name);
                     let goal = (state, is_joined, exposure);
-                    wants.add_running((kb, inputs, now_ms), goal, (slot, binding));
+                    let may_gain = !exposure.is_unsteady && !undone.contains_key(&service);
+                    wants.add_running((kb, inputs, now_ms), goal, (slot, binding), may_gain);
                 }
                 // One writer: stop a reachable copy first, otherwise wait for fencing.
                 Some(_) if !fenced && !kb.is_in_touch(binding) => until_ms = now_ms,
@@ -171,6 +179,7 @@ impl PlacementNeeds {
         (kb, inputs, now_ms): (&KnowledgeBase, &Inputs, u64),
         (state, is_joined, exposure): (&AppState, bool, Exposure),
         (slot, binding): (Slot, &Binding),
+        may_gain: bool,
     ) {
         if kb.moves.contains_key(&slot) {
             self.planned.insert(slot);
@@ -202,13 +211,13 @@ impl PlacementNeeds {
         let is_cut = exposure.is_cut && !stays;
         self.must_move |= is_cut;
         let is_free = !has_one_writer && !stays && (rested || goal_is_newer);
-        if is_drained || is_free && !exposure.is_unsteady {
+        if is_drained || is_free && may_gain {
             self.task.movable.insert(slot);
             return;
         }
         let may_end_rest = kb.supports(Feature::Measurements)
             && now_ms >= binding.since_ms.saturating_add(inputs.rest_ms);
-        if may_end_rest && !has_one_writer && !stays && !exposure.is_unsteady {
+        if may_end_rest && !has_one_writer && !stays && may_gain {
             self.task.resting.insert(slot.clone());
         }
         // Its latency limit may fail only for the moment.
@@ -223,6 +232,20 @@ impl PlacementNeeds {
             self.neighbours.insert(slot);
         }
     }
+}
+
+/// The services that had a move undone lately and under their present goal, each with the end of its back-off.
+fn undone<'a>(
+    kb: &'a KnowledgeBase,
+    state: &AppState,
+    now_ms: u64,
+) -> BTreeMap<&'a ServiceName, u64> {
+    let since_ms = state.changed_ms.max(now_ms.saturating_sub(UNDONE_MS));
+    let moves = kb.moves_of(&state.spec.name);
+    let undone = moves.filter(|it| it.cause == MoveCause::Undo && it.at_ms > since_ms);
+    undone
+        .map(|it| (&it.slot.service, it.at_ms + UNDONE_MS))
+        .collect()
 }
 
 /// True if the application's goal has changed since the slot was bound.

@@ -299,6 +299,7 @@ impl Comparison<'_> {
             (_, Some(Reason::MakeRoom)) => MoveCause::MakeRoom,
             (_, Some(Reason::FailBack)) => MoveCause::FailBack,
             (_, Some(Reason::Spread)) => MoveCause::Spread,
+            (_, Some(Reason::Undo)) => MoveCause::Undo,
             (_, Some(Reason::NotReady)) => MoveCause::NotReady,
             (_, None) => return "its instance fails or is preempted".to_owned(),
         };

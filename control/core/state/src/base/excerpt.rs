@@ -95,6 +95,8 @@ impl KnowledgeBase {
             let updates = updates.take_while(|(name, _)| name.is_of(app));
             let updates = updates.map(|(name, it)| (name.clone(), it.clone()));
             excerpt.updates.extend(updates);
+            let history = self.history.get(app).map(|it| (app.clone(), it.clone()));
+            excerpt.history.extend(history);
             let moves = self.planned(app);
             let moves = moves.map(|(slot, it)| (slot.clone(), it.clone()));
             excerpt.moves.extend(moves);

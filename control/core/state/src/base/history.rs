@@ -1,7 +1,7 @@
 //! The recent moves of each application, for `weft history`.
 //!
 //! A move is recorded when it ends: a migration between two clusters, a replacement in another cluster, or a preemption.
-//! No decision reads the history. It ends with its application.
+//! Applying a command never reads the history; the planner reads which moves were undone. It ends with its application.
 
 use std::{fmt, sync::Arc};
 
@@ -59,6 +59,7 @@ pub enum MoveCause {
     Preempted,
     FailBack,
     Spread,
+    Undo,
 }
 
 impl fmt::Display for MoveCause {
@@ -76,6 +77,7 @@ impl fmt::Display for MoveCause {
             Self::Preempted => "preempted by a higher priority",
             Self::FailBack => "its callers' cluster is back",
             Self::Spread => "it shared a node with other replicas",
+            Self::Undo => "its last move was undone: calls became slower or failed",
         })
     }
 }
@@ -123,6 +125,7 @@ impl KnowledgeBase {
             Reason::MakeRoom => MoveCause::MakeRoom,
             Reason::FailBack => MoveCause::FailBack,
             Reason::Spread => MoveCause::Spread,
+            Reason::Undo => MoveCause::Undo,
         };
         let service = self.services.get(&slot.service);
         let decision = service.and_then(|it| it.decisions.get(&slot.instance));

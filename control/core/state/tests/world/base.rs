@@ -3,7 +3,7 @@ use std::{collections::BTreeMap, net::Ipv4Addr};
 use control_model::{
     feature::Feature,
     goal::{self, Tier, runtime::STOP_GRACE_MS},
-    placement::{Decision, Parts},
+    placement::Decision,
     report::{InstanceReport, NodeReport, Phase, Report},
 };
 use control_planner::world::World;
@@ -35,15 +35,7 @@ fn batch(log_time_ms: u64, commands: Vec<Command>) -> Batch {
 }
 
 fn decision(cluster: &str) -> Decision {
-    Decision {
-        cluster: name(cluster),
-        parts: Parts::default(),
-        others: BTreeMap::new(),
-        objective: 0,
-        lower_bound: 0,
-        grounds: None,
-        gain: None,
-    }
+    Decision::without_search(name(cluster))
 }
 
 fn node(used4: Vec<Ipv4Addr>) -> NodeReport {

@@ -1,4 +1,4 @@
-//! The leader's loop over usage: each interval it measures, scales and books.
+//! The leader's loop over usage: each interval it measures, scales, undoes harmful moves and books.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -6,7 +6,7 @@ use control_model::{name::AppName, usage::INTERVAL};
 use control_planner::{
     autoscale::{Autoscaler, Now},
     ledger::{Account, Rates},
-    measured::{Demands, Inventory, NetworkLoad, Readings, Smoother},
+    measured::{Demands, Inventory, NetworkLoad, Readings, Regressions, Smoother},
 };
 use control_raft::pieces;
 use control_state::command::Command;
@@ -28,6 +28,7 @@ const IDLE_INTERVAL: Duration = Duration::from_secs(20);
 struct Monitor {
     smoother: Smoother,
     autoscaler: Autoscaler,
+    regressions: Regressions,
     demands: Demands,
     live: Arc<Live>,
     learnt: Arc<Learnt>,
@@ -38,6 +39,7 @@ impl Monitor {
         Self {
             smoother: Smoother::resume(learnt.measurements.clone()),
             autoscaler: Autoscaler::resume(learnt.patterns.clone()),
+            regressions: Regressions::default(),
             demands: Demands::default(),
             live: Arc::default(),
             learnt,
@@ -51,6 +53,9 @@ impl Monitor {
         let mut loads = self.live.loads.next(inventory, &readings, &self.demands);
         let decisions = self.autoscaler.step(inventory, &self.demands, now);
         decisions.mark_saturated(&mut loads);
+        // First, because scaling down may remove a slot that they name.
+        let mut commands = self.regressions.step(inventory, &loads);
+        commands.extend(decisions.commands);
 
         let mut learnt = Learnt {
             changed_ms: self.learnt.changed_ms,
@@ -69,7 +74,7 @@ impl Monitor {
             autoscalers: decisions.statuses,
             network: NetworkLoad::of(inventory, &readings, reports),
         });
-        (decisions.commands, rates)
+        (commands, rates)
     }
 }
 
@@ -125,7 +130,7 @@ fn count(counters: &mut BTreeMap<AppName, Account>, mut entry: BTreeMap<AppName,
     *counters = entry;
 }
 
-/// Proposes the autoscaler's commands. The next step decides anew about those that fail.
+/// Proposes a step's commands. The next step decides anew about those that fail.
 async fn scale(lead: &Lead, commands: Vec<Command>) {
     for commands in pieces(commands) {
         let done = match lead.answer(Ask::Propose(commands.clone())).await {
@@ -137,6 +142,9 @@ async fn scale(lead: &Lead, commands: Vec<Command>) {
             }
         };
         for (command, outcome) in commands.iter().zip(&done.outcomes) {
+            if let (Command::PlanMoves(plan), Ok(_)) = (command, outcome) {
+                tracing::warn!(application = %plan.application, "undoing moves that made calls slower or fail");
+            }
             if let Command::Autoscale {
                 service,
                 from,

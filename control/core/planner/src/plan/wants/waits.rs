@@ -12,7 +12,9 @@ use control_state::{
     paths::LASTING_MS,
 };
 
-use super::{PlacementNeeds, is_drained, is_goal_newer, just_rolled_back, rests_until_ms, wants};
+use super::{
+    PlacementNeeds, is_drained, is_goal_newer, just_rolled_back, rests_until_ms, undone, wants,
+};
 use crate::{
     placement::Prospect,
     plan::{COOL_DOWN_MS, Inputs, faults::Exposure, tolerated_until_ms},
@@ -117,6 +119,10 @@ impl<'a> Waits<'a> {
         {
             let until_ms = last.state_since_ms.saturating_add(COOL_DOWN_MS);
             delays.push((until_ms, WaitCause::BackingOff));
+        }
+        if !is_forced && !prospect.must_leave {
+            let until_ms = undone(kb, state, now_ms).remove(&slot.service);
+            delays.extend(until_ms.map(|it| (it, WaitCause::BackingOff)));
         }
         if self.is_unsteady && !is_forced {
             // At the latest, unless the path changes again.
