@@ -206,6 +206,9 @@ spec:
                         predict:
                           description: Learns the daily pattern and scales ahead of it.
                           type: boolean
+                        responseTime:
+                          description: "Target of the median response time that callers see, with the network: `200ms`."
+                          x-kubernetes-int-or-string: true
                       required:
                       - max
                       type: object
@@ -235,6 +238,23 @@ spec:
                           additionalProperties:
                             x-kubernetes-int-or-string: true
                           description: Labels that the cluster must have.
+                          type: object
+                        location:
+                          description: Only clusters that state a location near this point.
+                          properties:
+                            latitude:
+                              description: Degrees north.
+                              type: number
+                            longitude:
+                              description: Degrees east.
+                              type: number
+                            maxDistance:
+                              description: "The great-circle distance: `50km`."
+                              x-kubernetes-int-or-string: true
+                          required:
+                          - latitude
+                          - longitude
+                          - maxDistance
                           type: object
                         residency:
                           description: Any of these regions.
@@ -573,6 +593,9 @@ spec:
                         x-kubernetes-int-or-string: true
                       description: Labels that the node must have.
                       type: object
+                    outlierDetection:
+                      description: "`false`: an instance whose calls fail or hang keeps its share of new connections; `true` when it is left out."
+                      type: boolean
                     pinned:
                       description: "Disables optimising moves: it leaves its cluster only when that is lost or drained, or a user moves it."
                       type: boolean
@@ -921,6 +944,11 @@ spec:
                       x-kubernetes-int-or-string: true
                     terminationGracePeriodSeconds:
                       description: "Seconds from the stop signal to SIGKILL. When it is left out: 30, and 5 for a single writer that lost its lease."
+                      x-kubernetes-int-or-string: true
+                    tolerationSeconds:
+                      description: >-
+                        The time for which it waits for a lost cluster before its instances there are
+                        replaced; 0 when it is left out.
                       x-kubernetes-int-or-string: true
                     user:
                       description: "The user it runs as: `postgres`, `999` or `user:group`; root when it is left out."

@@ -413,7 +413,7 @@ driver:
             egress_price_ueur_gib: 8,
             carbon_g_kwh: 213,
             uplink_bps: Some(2_500_000_000),
-            location: control_model::location::Location::parse("47.07", "-15").ok(),
+            location: control_model::goal::location::Location::parse("47.07", "-15").ok(),
             ..parse(GOOD).unwrap().facts
         };
         assert_eq!(parse(&text).unwrap().facts, want);

@@ -6,8 +6,10 @@ use std::{
 };
 
 use control_model::{
-    goal::{Bandwidth, Distance, Grant, Grantee, Ingress, Latency, PolicyName, Restart},
-    location::{Area, Location},
+    goal::{
+        Bandwidth, Distance, Grant, Grantee, Ingress, Latency, PolicyName, Restart,
+        location::{Area, Location},
+    },
     name::{Name, ServiceName},
 };
 use ebpf_common::addr::Policy;

@@ -1,7 +1,7 @@
 //! The tables of clusters and nodes.
 
 use control_api::http::{Cluster, ClusterFigure, Node};
-use control_model::{facts::Figure, location::Location};
+use control_model::{facts::Figure, goal::location::Location};
 
 use super::{
     paths,

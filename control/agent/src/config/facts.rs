@@ -4,8 +4,11 @@ use std::collections::BTreeMap;
 
 use control_model::{
     facts::{ClusterFacts, Figure, SourceStatus},
-    goal::{Bandwidth, Tier, yaml::Numeral},
-    location::{Location, WrittenLocation},
+    goal::{
+        Bandwidth, Tier,
+        location::{Location, WrittenLocation},
+        yaml::Numeral,
+    },
 };
 use serde::{Deserialize, Deserializer, de};
 

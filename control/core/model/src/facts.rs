@@ -8,8 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     feature::Feature,
-    goal::{Bandwidth, Tier},
-    location::Location,
+    goal::{Bandwidth, Tier, location::Location},
 };
 
 /// The fastest Ethernet port (IEEE 802.3df). More is a wrong unit, or a way to write "no limit".

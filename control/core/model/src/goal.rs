@@ -27,10 +27,12 @@ pub use self::{
     update::{Portion, UpdatePolicy},
     yaml::{commas::split_arguments, decode},
 };
-use self::{check::Check, document::Document, publish::PublishedPort, runtime::ProgramSource};
+use self::{
+    check::Check, document::Document, location::Area, publish::PublishedPort,
+    runtime::ProgramSource,
+};
 use crate::{
     feature::Feature,
-    location::Area,
     name::{AppName, Name, ServiceName},
 };
 
@@ -40,6 +42,7 @@ pub mod crd;
 mod document;
 mod errors;
 mod graph;
+pub mod location;
 pub mod publish;
 pub mod runtime;
 pub mod size;

@@ -14,7 +14,6 @@ pub mod goal;
 pub mod host;
 pub mod image;
 pub mod line;
-pub mod location;
 pub mod name;
 pub mod paths;
 pub mod placement;

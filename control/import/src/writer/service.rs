@@ -6,9 +6,9 @@ use control_model::{
     goal::{
         Autoscale, Bytes, Condition, Constraints, Cpu, Ingress, Port, Portion, Protocol, Restart,
         Runtime, Service, UpdatePolicy, Writers,
+        location::Area,
         runtime::{ConfigFile, Probe, ProbeCheck, SecretUse, Volume},
     },
-    location::Area,
     name::Name,
 };
 

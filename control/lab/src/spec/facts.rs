@@ -2,10 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use control_model::{
-    goal::{Bandwidth, Tier},
-    location::Location,
-};
+use control_model::goal::{Bandwidth, Tier, location::Location};
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 

@@ -4,8 +4,7 @@ use std::{collections::BTreeMap, fmt, str::FromStr};
 
 use control_model::{
     facts::uplink_problem,
-    goal::{Bandwidth, Bytes, Cpu, Latency, Tier, yaml::Numeral},
-    location::WrittenLocation,
+    goal::{Bandwidth, Bytes, Cpu, Latency, Tier, location::WrittenLocation, yaml::Numeral},
     name::Name,
 };
 use ipnet::IpNet;

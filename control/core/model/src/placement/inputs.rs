@@ -19,8 +19,7 @@ use serde::{Deserialize, Serialize};
 
 use super::hosts::HostGroup;
 use crate::{
-    goal::{Requests, Tier},
-    location::Location,
+    goal::{Requests, Tier, location::Location},
     name::{AppName, Name},
     paths::ClusterPaths,
     placement::measurements::AppMeasurements,

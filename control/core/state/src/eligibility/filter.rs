@@ -2,9 +2,10 @@
 
 use control_model::{
     feature::Feature,
-    goal::{self, Bandwidth, Bytes, Cpu, Distance, Latency, PolicyName, Spread, Tier},
+    goal::{
+        self, Bandwidth, Bytes, Cpu, Distance, Latency, PolicyName, Spread, Tier, location::Area,
+    },
     host::NodeNeeds,
-    location::Area,
     name::{Atom, Name, ServiceName, Slot},
     placement::{Load, ReportAge, Reservation, STALE_MS, Site, Usable},
     report::{PathCause, Phase},

@@ -3,13 +3,11 @@
 use std::collections::BTreeMap;
 
 use super::Check;
-use crate::{
-    goal::{
-        Budget,
-        document::{AreaDoc, SpecDoc, Whole},
-        size::{MAX_CONSTRAINT_BYTES, MAX_LABELS, MAX_PRIORITY, MIN_PRIORITY},
-    },
+use crate::goal::{
+    Budget,
+    document::{AreaDoc, SpecDoc, Whole},
     location::{Area, Location},
+    size::{MAX_CONSTRAINT_BYTES, MAX_LABELS, MAX_PRIORITY, MIN_PRIORITY},
 };
 
 impl Check {

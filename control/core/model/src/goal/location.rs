@@ -7,7 +7,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::goal::{Distance, yaml::Numeral};
+use super::{Distance, yaml::Numeral};
 
 /// Millionths of a degree in a right angle.
 const RIGHT_UDEG: i64 = 90_000_000;
