@@ -511,7 +511,11 @@ async fn push(
     // Stops would wait in the socket, and reach instances that the cluster is to keep when it returns.
     let checked = |message: ToAgent| {
         let is_order = matches!(message, ToAgent::Assignments(_));
-        match is_order && lead.replica.read(|base| base.is_lost(cluster)) {
+        let may_keep = |base: &KnowledgeBase| {
+            let known = base.clusters.get(cluster);
+            base.is_lost(cluster) && known.is_some_and(|it| !it.replaced.is_empty())
+        };
+        match is_order && lead.replica.read(may_keep) {
             true => Err(Refusal::ClusterLost(cluster.clone())),
             false => Ok(message),
         }
