@@ -14,6 +14,17 @@ pub(crate) unsafe fn add(word: *mut u64, value: u64) {
     let _ = unsafe { atomic_xadd::<u64, u64, { AtomicOrdering::Relaxed }>(word, value) };
 }
 
+/// The same for half a word.
+///
+/// # Safety
+///
+/// As for [`add`].
+#[inline(always)]
+pub(crate) unsafe fn add32(word: *mut u32, value: u32) {
+    // SAFETY: the caller's promise.
+    let _ = unsafe { atomic_xadd::<u32, u32, { AtomicOrdering::Relaxed }>(word, value) };
+}
+
 /// Sets bits in a word of map memory; returns the old value.
 ///
 /// # Safety

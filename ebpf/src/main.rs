@@ -20,6 +20,7 @@
 
 mod address;
 mod atomic;
+mod call;
 mod count;
 mod csum;
 mod deliver;

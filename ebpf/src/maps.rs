@@ -29,6 +29,9 @@ use self::place::CellLookup;
 pub(crate) use self::place::{DirectCell, LockedCell};
 use crate::{atomic, parse::Packet};
 
+/// `BPF_F_MMAPABLE` of `linux/bpf.h`: user space changes the map with the same atomic operations.
+pub(crate) const MMAPABLE: u32 = 1 << 10;
+
 // The sizes are what one node of a few hundred pods needs; the loader may set others.
 #[map]
 static CONFIG: Array<Config> = Array::with_max_entries(1, 0);

@@ -106,6 +106,10 @@ pub(crate) struct Packet {
     pub(crate) backend: u32,
     /// 1 if its data begins a call, else 0.
     pub(crate) calls: u32,
+    /// 1 if it opened a flow, else 0.
+    pub(crate) opened: u32,
+    /// For a packet to a VIP: its visitor's mark, or 0.
+    pub(crate) visitor: u32,
     /// The number of the endpoint that sent it; 0 is the tunnel.
     pub(crate) sender: u32,
     /// For an opening SYN: 1 if the connection is in `FLOWS_DIRECT`, else 0.
@@ -142,6 +146,9 @@ pub(crate) struct Packet {
     /// Cursors for header walks: the next header's type and an offset in the options.
     pub(crate) next: Cursor,
     pub(crate) at: Cursor,
+    /// While backends are compared: the turn, and the lowest cost so far.
+    pub(crate) turn: Cursor,
+    pub(crate) cost: Cursor,
     /// Bytes of the packet that an answer quotes.
     pub(crate) quote: [u8; QUOTE_MOST],
 }
@@ -162,6 +169,11 @@ impl Packet {
         self.tcp_flags & (TCP_SYN | TCP_ACK) == TCP_SYN | TCP_ACK
     }
 
+    #[inline(always)]
+    pub(crate) const fn is_syn(&self) -> bool {
+        self.tcp_flags & TCP_SYN != 0
+    }
+
     /// A TCP segment that ends its direction, or the connection.
     #[inline(always)]
     pub(crate) const fn closes(&self) -> bool {
@@ -174,14 +186,17 @@ impl Packet {
         payload(self) as u32 != self.l4_len
     }
 
+    /// The sequence number after a TCP segment's payload.
+    #[inline(always)]
+    pub(crate) fn next_seq(&self) -> u32 {
+        let payload = (payload(self) as u32).wrapping_sub(self.l4_len);
+        u32::from_be(self.seq_be).wrapping_add(payload)
+    }
+
     /// The number that acknowledges a TCP segment with a FIN.
     #[inline(always)]
     pub(crate) fn fin_acknowledged_be(&self) -> u32 {
-        let payload = (payload(self) as u32).wrapping_sub(self.l4_len);
-        u32::from_be(self.seq_be)
-            .wrapping_add(payload)
-            .wrapping_add(1)
-            .to_be()
+        self.next_seq().wrapping_add(1).to_be()
     }
 
     /// Whether a TCP segment acknowledges what ends before `number_be`, and nothing after it.
@@ -223,6 +238,7 @@ impl Packet {
             &mut self.counter,
             &mut self.backend,
             &mut self.calls,
+            &mut self.opened,
         ]);
     }
 

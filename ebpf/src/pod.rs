@@ -8,7 +8,7 @@ use ebpf_common::{
 
 use crate::{
     address::{self, Name},
-    count,
+    call, count,
     deliver::{self, NextHop},
     error, flow, fragment,
     header::{ETHERNET_LEN, TCP_LEN},
@@ -70,6 +70,7 @@ fn forward(
             send(skb, config, packet, way)
         }
         Name::Vip(policy) => {
+            packet.visitor = skb.take_visitor();
             vip::resolve(config, endpoint, packet, policy)?;
             let way = deliver::way(config, family, &packet.to.dst)?;
             let to = packet.to.dst;
@@ -77,6 +78,7 @@ fn forward(
             translate::translate(skb, ETHERNET_LEN, packet)?;
             count::passed(skb, ETHERNET_LEN, packet);
             traffic::count(skb, ETHERNET_LEN, packet);
+            call::note(packet);
             send(skb, config, packet, way)
         }
         Name::Endpoint { .. } => to_endpoint(skb, config, endpoint, packet),
@@ -109,6 +111,7 @@ fn to_endpoint(
         translate::translate(skb, ETHERNET_LEN, packet)?;
         count::passed(skb, ETHERNET_LEN, packet);
         traffic::count(skb, ETHERNET_LEN, packet);
+        call::note(packet);
         return back(skb, config, packet, way);
     }
     admit(endpoint, packet, way)?;

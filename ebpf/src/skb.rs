@@ -12,7 +12,7 @@ use aya_ebpf::{
     },
     programs::TcContext,
 };
-use ebpf_common::reason::Reason;
+use ebpf_common::{layout::VISITOR_MARK, reason::Reason};
 
 use crate::{
     header::{Ethernet, Icmp, Ipv4, Ipv6, Tcp, Udp},
@@ -74,6 +74,20 @@ impl Skb {
     pub(crate) fn ifindex(&self) -> u32 {
         // SAFETY: the context is valid for the run of the program.
         unsafe { (*self.0.skb.skb).ifindex }
+    }
+
+    /// The packet's mark if it is a visitor's, else 0. A visitor's is removed, so that no pod or tunnel sees it.
+    #[inline(always)]
+    pub(crate) fn take_visitor(&mut self) -> u32 {
+        // SAFETY: as for `ifindex`; TC programs may write the mark.
+        unsafe {
+            let mark = (*self.0.skb.skb).mark;
+            if mark >> 16 != VISITOR_MARK >> 16 {
+                return 0;
+            }
+            (*self.0.skb.skb).mark = 0;
+            mark
+        }
     }
 
     /// Payload bytes per segment of an aggregate; 0 for a single packet.

@@ -53,6 +53,17 @@ pub(crate) fn count(skb: &Skb, l2: usize, packet: &Packet) {
     add(packet, u64::from(skb.len()) - l2 as u64);
 }
 
+/// The number of the endpoint that opened a translated packet's flow.
+#[inline(always)]
+pub(crate) fn caller(packet: &Packet) -> u32 {
+    // The reply of a hairpin is addressed to the node endpoint, and goes back to its sender.
+    if packet.key.direction == FLOW_REVERSE && packet.to.dst != packet.key.dst {
+        packet.sender
+    } else {
+        packet.key.endpoint
+    }
+}
+
 #[inline(never)]
 fn add(packet: &Packet, bytes: u64) {
     let has_data = match packet.kind {
@@ -63,14 +74,8 @@ fn add(packet: &Packet, bytes: u64) {
     if !has_data || packet.counter == 0 {
         return;
     }
-    // The reply of a hairpin is addressed to the node endpoint, and goes back to its sender.
-    let is_hairpin = packet.key.direction == FLOW_REVERSE && packet.to.dst != packet.key.dst;
     let key = TrafficKey {
-        endpoint: if is_hairpin {
-            packet.sender
-        } else {
-            packet.key.endpoint
-        },
+        endpoint: caller(packet),
         counter: packet.counter,
     };
     let calls = u64::from(packet.calls);

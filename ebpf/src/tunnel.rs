@@ -8,7 +8,7 @@ use ebpf_common::{
 
 use crate::{
     address::{self, Name},
-    count,
+    call, count,
     deliver::{self, NextHop},
     error, flow, fragment,
     header::TCP_LEN,
@@ -61,6 +61,7 @@ pub(crate) fn from_tunnel(skb: &mut Skb) -> Result<i32, Reason> {
         translate::translate(skb, 0, packet)?;
         count::passed(skb, 0, packet);
         traffic::count(skb, 0, packet);
+        call::note(packet);
     } else if endpoint.number == NODE_ENDPOINT && !is_for_host(packet) {
         return Err(Reason::TunnelDestination);
     } else {

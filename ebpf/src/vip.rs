@@ -3,17 +3,18 @@
 use ebpf_common::{
     addr::{NODE_ENDPOINT, Policy},
     layout::{
-        ACCOUNT_DATAGRAM, ACCOUNT_TCP, Addr, BACKEND_LIVE, BACKEND_TARGETS, Backend, CallerKey,
-        Config, Endpoint, FLOW_ESTABLISHED, FLOW_FORWARD, FLOW_HAIRPIN, FLOW_LAST_ACK, FLOW_QUEUED,
-        FLOW_REVERSE, FLOW_SYN, Flow, FlowKey, PROTO_ICMP, PROTO_ICMP6, TargetKey, VIP_CALLERS,
-        VIP_FOLLOW, VIP_ITSELF_PORT, VIP_NO_HOSTS, Vip, VipKey,
+        ACCOUNT_DATAGRAM, ACCOUNT_TCP, Addr, BACKEND_EJECTED, BACKEND_LIVE, BACKEND_TARGETS,
+        Backend, CallerKey, Config, Endpoint, FLOW_ESTABLISHED, FLOW_FORWARD, FLOW_HAIRPIN,
+        FLOW_LAST_ACK, FLOW_QUEUED, FLOW_REVERSE, FLOW_SYN, Flow, FlowKey, MAX_SPARES, PROTO_ICMP,
+        PROTO_ICMP6, TargetKey, VIP_CALLERS, VIP_FOLLOW, VIP_ITSELF_PORT, VIP_NO_HOSTS, Vip,
+        VipKey,
     },
     pick,
     reason::Reason,
 };
 
 use crate::{
-    count, flow, hold, log,
+    call, count, flow, hold, log,
     maps::{self, Entry, InsertResult, Table, Tally},
     parse::{Family, Kind, Packet},
     traffic,
@@ -140,11 +141,13 @@ fn datagram(
     packet.belongs_to(flow);
     traffic::note_datagram(packet, entry);
     let backend = flow::live_backend(flow);
-    if backend.is_none_or(|backend| backend.flags & BACKEND_LIVE == 0) {
+    if backend
+        .is_none_or(|backend| backend.flags & (BACKEND_LIVE | BACKEND_EJECTED) != BACKEND_LIVE)
+    {
         if follows(packet) {
             match open_datagrams(config, packet, policy) {
                 // A draining backend keeps serving if there is no other.
-                Err(Reason::NoBackend) if backend.is_some() => {}
+                Err(Reason::NoBackend | Reason::BackendStarting) if backend.is_some() => {}
                 moved => return moved,
             }
         } else if backend.is_none() {
@@ -185,7 +188,7 @@ fn reverse_of(key: &FlowKey, flow: &Flow) -> Flow {
     }
 }
 
-/// Whether a datagram's flow is to move when its backend drains or dies.
+/// Whether a datagram's flow is to move when its backend drains, dies or is ejected.
 #[inline(never)]
 fn follows(packet: &mut Packet) -> bool {
     lookup(packet).is_ok_and(|vip| vip.flags & VIP_FOLLOW != 0)
@@ -217,8 +220,10 @@ fn open(table: Table, config: &Config, packet: &mut Packet, policy: Policy) -> R
         Policy::Sticky => hash_source(config, packet),
         _ => hash,
     };
-    let index = pick_backend(packet.family, choice, vip)?;
-    packet.backend = index;
+    let first = pick_backend(packet, choice, vip)?;
+    compare_queues(packet, vip, first, hash);
+    packet.opened = 1;
+    let index = packet.backend;
     let backend = maps::backend(index).ok_or(Reason::Internal)?;
     let address = address_of(backend, packet.family);
     let target_port_be = if backend.flags & BACKEND_TARGETS != 0
@@ -343,12 +348,40 @@ fn admit_caller(packet: &mut Packet, vip: &Vip) -> Result<(), Reason> {
     Err(Reason::NotLinked)
 }
 
-/// The index of a live backend.
+/// Sets `packet.backend` to a live backend, and returns the offset of its slot.
 #[inline(always)]
-fn pick_backend(family: Family, choice: u32, vip: &Vip) -> Result<u32, Reason> {
-    let offset = pick::slot(choice, vip.slot_count).ok_or(Reason::NoBackend)?;
-    let is_v4 = family == Family::V4;
-    pick::first_live(offset, vip, is_v4, maps::slot, maps::backend).map(|(_, index)| index)
+fn pick_backend(packet: &mut Packet, choice: u32, vip: &Vip) -> Result<u32, Reason> {
+    let offset = pick::slot(choice, vip.slot_count).ok_or(pick::gap(vip))?;
+    let is_v4 = packet.family == Family::V4;
+    let (offset, index) = pick::first_live(offset, vip, is_v4, maps::slot, maps::backend)?;
+    packet.backend = index;
+    Ok(offset)
+}
+
+/// Replaces `packet.backend` by one whose queue costs less.
+#[inline(never)]
+fn compare_queues(packet: &mut Packet, vip: &Vip, first: u32, hash: u32) {
+    packet.cost.set(u32::MAX as usize);
+    for turn in 0..pick::COMPARED_SLOTS as usize + MAX_SPARES {
+        packet.turn.set(turn);
+        if compare_next(packet, vip, first, hash).is_none() || packet.cost.get() == 0 {
+            break;
+        }
+    }
+}
+
+#[inline(never)]
+fn compare_next(packet: &mut Packet, vip: &Vip, first: u32, hash: u32) -> Option<()> {
+    let offset = pick::compared(vip, first, packet.turn.get() as u32)?;
+    let slot = maps::slot(vip.slot_base.wrapping_add(offset))?;
+    let index = pick::backend_of(slot);
+    let now_s = maps::seconds(maps::now_ns());
+    let cost = pick::cost(call::queue(index)?, slot, vip.policy, hash, now_s) as usize;
+    if cost < packet.cost.get() && pick::takes(maps::backend(index)?, packet.family == Family::V4) {
+        packet.cost.set(cost);
+        packet.backend = index;
+    }
+    Some(())
 }
 
 /// The hash of a flow: of all of its tuple.
@@ -357,10 +390,13 @@ fn hash_flow(config: &Config, packet: &Packet) -> u32 {
     pick::key_hash(&packet.key, config.seed)
 }
 
-/// The hash that `sticky` picks by: of the source alone.
+/// The hash that `sticky` picks by: of the source alone, or of the visitor behind it.
 #[inline(never)]
 fn hash_source(config: &Config, packet: &Packet) -> u32 {
-    pick::source_hash(&packet.key.src, config.seed)
+    match packet.visitor {
+        0 => pick::source_hash(&packet.key.src, config.seed),
+        mark => pick::source_hash(&Addr::from_v4_be(mark), config.seed),
+    }
 }
 
 #[inline(always)]

@@ -42,6 +42,7 @@ mod attach;
 mod conditions;
 mod departed;
 mod explain;
+mod feedback;
 mod node;
 mod path_mtu;
 mod prefixes;

@@ -6,7 +6,7 @@
 //!  peers <--> [wireguard], [probe] --round-trip times--^       [janitor]: flows, [metrics], [observe]: counters
 //! ```
 //!
-//! The decision logic ([`policy`], [`plan`], [`attachments`], [`routes`]) is pure and separate from the I/O. The daemon
+//! The decision logic ([`policy`], [`feedback`], [`plan`], [`attachments`], [`routes`]) is pure and separate from the I/O. The daemon
 //! may die at any time: all forwarding state lives in the kernel, and the next daemon takes it over.
 
 pub mod attachments;
@@ -14,6 +14,7 @@ pub mod cli;
 pub mod daemon;
 pub mod datapath;
 pub mod enrol;
+pub mod feedback;
 pub mod follow;
 pub mod guard;
 pub mod install;

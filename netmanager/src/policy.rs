@@ -1,25 +1,31 @@
 //! Turns a policy into an array of backend slots: the whole difference between two policies.
 //!
 //! The kernel picks uniformly from the array, so a backend's share is its number of slots. The inputs are readiness,
-//! reachability, distance, load and carbon intensity.
+//! reachability, distance, load, carbon intensity and [responses](crate::feedback). The kernel then compares its pick
+//! with a few others and with the [`spares`], by the calls that wait for each ([`ebpf_common::pick::cost`]).
 //!
 //! | policy | slots |
 //! |---|---|
 //! | balanced | one per backend |
-//! | closest | one per backend of the nodes in the nearest band, and of the next while that is saturated ([`near`]) |
-//! | least_loaded | as many as evens out the reported load ([`load`]) |
+//! | closest | one per backend of the nearest band, and some for the next while that lacks CPU ([`near`]) |
+//! | least_loaded | as many as evens out the reported load ([`load`]); fewer for a slow backend |
 //! | greenest | by the carbon of the backend's cluster, within a latency bound ([`carbon`]) |
 //! | sticky | a Maglev table of 16,381 ([`maglev`]) |
 //! | instance | that instance, or none |
 //!
 //! A new policy is a variant of [`Policy`], an arm in [`slots`] and one in [`follows`]; the kernel's programs and
-//! the maps stay as they are. Backends behind a peer that does not answer are left out, unless that would leave
+//! the maps stay as they are. Ejected backends and those behind a silent peer are left out, unless that would leave
 //! none: then a wrong suspicion costs nothing. Pure: no clock and no I/O; what a policy remembers is passed in.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ebpf_common::addr::Policy;
+use ebpf_common::{
+    addr::Policy,
+    layout::{MAX_SPARES, SPARE_RANK_SHIFT},
+};
 use serde::{Deserialize, Serialize};
+
+use crate::{feedback::Verdict, probe::rtt::mix};
 
 mod allot;
 pub mod carbon;
@@ -44,6 +50,25 @@ pub struct Candidate {
     pub load: Option<u16>,
     /// Carbon intensity of its cluster's power, gCO2e/kWh; `None` where it is unknown.
     pub carbon_g_kwh: Option<u32>,
+    pub advice: Advice,
+}
+
+/// The part of a [`Verdict`] on which slots depend.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Advice {
+    pub(crate) is_ejected: bool,
+    is_limited: bool,
+    slowness: u8,
+}
+
+impl From<Verdict> for Advice {
+    fn from(verdict: Verdict) -> Self {
+        Self {
+            is_ejected: verdict.ejection.is_some(),
+            is_limited: verdict.limit != 0 || verdict.is_on_trial,
+            slowness: verdict.slowness,
+        }
+    }
 }
 
 /// Reachability, distance and load as seen from this node.
@@ -63,6 +88,21 @@ pub struct NetworkView {
     /// Counts up when weights may follow the load by one step.
     #[serde(skip)]
     pub round: u64,
+    /// The percentage of lost round trips to each lossy peer, by node number.
+    #[serde(skip)]
+    pub loss: BTreeMap<u32, u8>,
+    /// By service number and IPv6 address; absent is the default.
+    #[serde(skip)]
+    pub advice: BTreeMap<u32, BTreeMap<u128, Advice>>,
+}
+
+impl NetworkView {
+    /// The round trip from `here` to `node`: measured, or else estimated.
+    #[must_use]
+    pub fn distance_us(&self, here: u32, node: u32) -> Option<u32> {
+        let known = || self.rtt_us.get(&node).or(self.estimated_us.get(&node));
+        (node == here).then_some(0).or_else(|| known().copied())
+    }
 }
 
 /// The previous choices of a service's policies, for hysteresis.
@@ -70,7 +110,7 @@ pub struct NetworkView {
 pub struct PolicyState {
     near: near::Bands,
     within: BTreeSet<u32>,
-    saturated: BTreeSet<u128>,
+    shares: load::Shares,
     weights: load::Weights,
     sticky: maglev::MaglevCache,
 }
@@ -102,7 +142,10 @@ pub fn slots(
     let usable = reachable(candidates, view.sight);
     match wanted.policy {
         Policy::Balanced => indexes(&usable),
-        Policy::Closest => indexes(&near::closest(&usable, view, chosen)),
+        Policy::Closest => {
+            let (near, weights) = near::closest(&usable, view, chosen);
+            allot::slots(&near, &weights)
+        }
         Policy::LeastLoaded => {
             let weights = chosen.weights.follow(&usable, view.sight.round);
             allot::slots(&usable, &weights)
@@ -115,6 +158,31 @@ pub fn slots(
         // Also behind a silent peer: there is no other.
         Policy::Instance => that(candidates, wanted.instance),
     }
+}
+
+/// The slots of the backends that take the excess of those in `slots` that are at their limits. Each band has a rank.
+#[must_use]
+pub fn spares(policy: Policy, candidates: &[Candidate], view: View<'_>, slots: &[u32]) -> Vec<u32> {
+    if !follows(policy).distance || !candidates.iter().any(|it| it.advice.is_limited) {
+        return Vec::new();
+    }
+    let mut others = reachable(candidates, view.sight);
+    let taken: BTreeSet<u32> = slots.iter().copied().collect();
+    others.retain(|it| !taken.contains(&it.index));
+    let distances = near::distances(&others, view);
+    let distance = |it: &Candidate| distances.get(&it.node).copied().unwrap_or(u32::MAX);
+    // Nodes differ in their order of equals.
+    let shuffled = |it: &Candidate| mix(u64::from(view.here) << 32 ^ it.identity as u64);
+    others.sort_by_key(|it| (distance(it) / near::MIN_BAND_US, shuffled(it)));
+    let (mut rank, mut edge) = (0, None);
+    let ranked = others.iter().take(MAX_SPARES).map(|it| {
+        if edge < Some(distance(it)) {
+            rank += 1;
+            edge = Some(distance(it).saturating_add(near::width(distance(it))));
+        }
+        rank << SPARE_RANK_SHIFT | it.index
+    });
+    ranked.collect()
 }
 
 /// The inputs that a policy uses besides readiness and reachability. Only their changes cause replanning.
@@ -175,18 +243,17 @@ fn that(candidates: &[Candidate], instance: Option<u32>) -> Vec<u32> {
         .collect()
 }
 
-/// The candidates behind peers that answer, or all if none does.
+/// The candidates behind peers that answer, or all if none does. Then the same for those that are not ejected.
 fn reachable(candidates: &[Candidate], sight: &NetworkView) -> Vec<Candidate> {
-    let answering: Vec<Candidate> = candidates
-        .iter()
-        .filter(|candidate| !sight.unreachable.contains(&candidate.node))
-        .copied()
-        .collect();
-    if answering.is_empty() {
-        candidates.to_vec()
-    } else {
-        answering
-    }
+    let mut usable = candidates.to_vec();
+    let mut prefer = |is_better: &dyn Fn(&Candidate) -> bool| {
+        if usable.iter().any(is_better) {
+            usable.retain(is_better);
+        }
+    };
+    prefer(&|it| !sight.unreachable.contains(&it.node));
+    prefer(&|it| !it.advice.is_ejected);
+    usable
 }
 
 #[cfg(test)]

@@ -14,9 +14,13 @@ use ebpf_common::{
 };
 use netmanager_api::{stream::CallerTraffic, table::PolicyName};
 
-pub(crate) use self::destinations::{DestinationMeter, DestinationTotals};
+pub(crate) use self::{
+    destinations::{DestinationMeter, DestinationTotals},
+    responses::{ResponseMeter, Samples, milli_rate, responses},
+};
 
 mod destinations;
+mod responses;
 
 /// Readings in a window: five seconds, at one a second.
 const READINGS: usize = 6;

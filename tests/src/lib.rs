@@ -14,6 +14,7 @@ pub mod mixed;
 pub mod netns;
 pub mod pinned;
 pub mod program;
+pub mod queueing;
 pub mod raw;
 pub mod relay;
 pub mod topology;

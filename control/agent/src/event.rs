@@ -37,6 +37,10 @@ pub struct WorkerSenders {
 }
 
 #[derive(Debug)]
+#[expect(
+    clippy::large_enum_variant,
+    reason = "most events are nodes' measurements, the large one"
+)]
 pub enum Event {
     /// A lead accepted the hello sent at `sent`.
     Welcomed {

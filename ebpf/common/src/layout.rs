@@ -21,6 +21,9 @@
 //!  BACKEND_COUNTS  per-CPU arr  Count   by backend index
 //!  REFUSED    per-CPU hash RefusedKey -> u64   packets refused by VIP and reason; full: REASONS counts alone
 //!  TRAFFIC    per-CPU hash TrafficKey -> Traffic   calls and bytes by caller and VIP; full: new pairs are not counted
+//!  CALLS      array        Call                   a flow's present call, by `direct_port`; see [`crate::call`]
+//!  QUEUES     array        Queue                  waiting calls and their limit, by backend index
+//!  OUTCOMES   hash         OutcomeKey -> Outcomes  response times and failures; full: new keys are not counted
 //!  LOG        ring buffer  Event                  the flow log
 //!  LOG_CONFIG array 1      LogConfig              how much of it
 //!  LOG_STATE  per-CPU arr  LogState               its bound, and what it lost
@@ -257,6 +260,17 @@ pub const VIP_CALLERS: u8 = 2;
 pub const VIP_NO_HOSTS: u8 = 4;
 /// On the entry of the VIP itself: it also serves the undeclared TCP and UDP ports.
 pub const VIP_ANY_PORT: u8 = 8;
+/// Without a backend, new flows are dropped instead of refused.
+pub const VIP_HOLD: u8 = 16;
+/// The flags above this bit are a number: see [`Vip::spares`].
+pub const VIP_SPARES_SHIFT: u32 = 5;
+pub const MAX_SPARES: usize = 7;
+/// A spare's slot has its rank, from 1 on, above this bit, and its backend's index below.
+pub const SPARE_RANK_SHIFT: u32 = 24;
+
+/// The upper half of a packet mark whose lower half stands for a visitor of a published port. `sticky` picks by it,
+/// because all visitors have the node endpoint's address.
+pub const VISITOR_MARK: u32 = 0x5745_0000;
 
 /// An endpoint of this node that may call a service.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
@@ -274,7 +288,7 @@ pub struct CallerKey {
 pub struct Vip {
     /// First slot of its run in `SLOTS`.
     pub slot_base: u32,
-    /// Length of the run; 0 is "no backend now".
+    /// Length of the run without its spares; 0 is "no backend now".
     pub slot_count: u32,
     /// The service's number, for counters.
     pub service: u32,
@@ -289,6 +303,19 @@ pub struct Vip {
 }
 
 impl Vip {
+    /// The number of slots after `slot_count` whose backends take flows only while the others are at their limits.
+    #[inline(always)]
+    #[must_use]
+    pub const fn spares(&self) -> u32 {
+        (self.flags >> VIP_SPARES_SHIFT) as u32
+    }
+
+    /// The length of its run in `SLOTS`.
+    #[must_use]
+    pub const fn run_length(&self) -> u32 {
+        self.slot_count.saturating_add(self.spares())
+    }
+
     /// Whether this entry of a VIP itself serves an undeclared port.
     #[inline(always)]
     #[must_use]
@@ -313,6 +340,8 @@ pub const BACKEND_LIVE: u32 = 1;
 pub const BACKEND_DRAINING: u32 = 2;
 /// It listens on other ports than its service's VIPs say: those that differ are in `TARGETS`.
 pub const BACKEND_TARGETS: u32 = 4;
+/// It is ejected, so the flows of a port with [`VIP_FOLLOW`] leave it.
+pub const BACKEND_EJECTED: u32 = 8;
 
 /// A declared port of a service as one backend serves it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
@@ -501,20 +530,25 @@ pub struct Flow {
 pub const DIRECT_FLOWS: u32 = 16_384;
 
 /// The `FLOWS_DIRECT` index for a key of either direction, from the client and its port on this side of the
-/// translation. Clients use every second port in turn (Linux: even ones first), so a client's connections get adjacent
-/// cells.
+/// translation.
 #[must_use]
 #[inline(always)]
 pub const fn direct_flow(key: &FlowKey) -> u32 {
-    /// 2 to the power of 16, divided by the golden ratio: spreads numbers that follow each other.
-    const SPREAD: u32 = 40_503;
     let port_be = match key.direction {
         FLOW_REVERSE => key.dport_be,
         _ => key.sport_be,
     };
-    let port = u16::from_be(port_be);
-    (port.rotate_right(1) as u32).wrapping_add(key.endpoint.wrapping_mul(SPREAD))
-        & (DIRECT_FLOWS - 1)
+    direct_port(key.endpoint, port_be) & (DIRECT_FLOWS - 1)
+}
+
+/// A number for a client and its port. Clients use every second port in turn (Linux: even ones first), so a client's
+/// connections get adjacent numbers.
+#[must_use]
+#[inline(always)]
+pub const fn direct_port(endpoint: u32, port_be: u16) -> u32 {
+    /// 2 to the power of 16, divided by the golden ratio: spreads numbers that follow each other.
+    const SPREAD: u32 = 40_503;
+    (u16::from_be(port_be).rotate_right(1) as u32).wrapping_add(endpoint.wrapping_mul(SPREAD))
 }
 
 /// [`Connection::state`]: the cell is empty. The other bits are a generation that changes with every claim.

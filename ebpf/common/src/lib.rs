@@ -4,6 +4,7 @@
 //! kernel programs and in the host tests that prove it:
 //!
 //! - [`addr`]: the semantic address codec (an address says mesh, kind, policy and number);
+//! - [`call`]: how calls are timed, and the maps for it;
 //! - [`histogram`]: the buckets of response times;
 //! - [`layout`]: the bytes of every map key and value, under one [`layout::LAYOUT_VERSION`];
 //! - [`mod@pick`]: how a flow is hashed and a slot is chosen;
@@ -14,6 +15,7 @@
 #![forbid(unsafe_code)]
 
 pub mod addr;
+pub mod call;
 pub mod histogram;
 pub mod layout;
 pub mod pick;

@@ -9,7 +9,8 @@ use core::borrow::Borrow;
 
 use crate::{
     addr::Policy,
-    layout::{Addr, BACKEND_LIVE, Backend, FlowKey, Vip},
+    call::{LIMIT_UNIT, Queue},
+    layout::{Addr, BACKEND_LIVE, Backend, FlowKey, SPARE_RANK_SHIFT, VIP_HOLD, Vip},
     reason::Reason,
 };
 
@@ -130,9 +131,77 @@ pub fn first_live<B: Borrow<Backend>>(
     Err(Reason::NoBackend)
 }
 
-/// Whether new flows of a family may pick a backend.
+/// The reason for which a VIP without slots takes no flow.
+#[must_use]
 #[inline(always)]
-const fn takes(backend: &Backend, is_v4: bool) -> bool {
+pub const fn gap(vip: &Vip) -> Reason {
+    match vip.flags & VIP_HOLD {
+        0 => Reason::NoBackend,
+        _ => Reason::BackendStarting,
+    }
+}
+
+/// The slots that a flow compares at most, besides the spares. They are evenly spaced, and so cover a service of up to
+/// four backends.
+pub const COMPARED_SLOTS: u32 = 4;
+
+/// The offset of the slot that a flow compares in its `turn`, from 0 on; `None` after the last spare.
+#[must_use]
+#[inline(always)]
+pub const fn compared(vip: &Vip, first: u32, turn: u32) -> Option<u32> {
+    if turn < COMPARED_SLOTS {
+        (first + turn * vip.slot_count / COMPARED_SLOTS).checked_rem(vip.slot_count)
+    } else if turn - COMPARED_SLOTS < vip.spares() {
+        Some(vip.slot_count + turn - COMPARED_SLOTS)
+    } else {
+        None
+    }
+}
+
+/// The index of a slot's backend.
+#[must_use]
+#[inline(always)]
+pub const fn backend_of(slot: u32) -> u32 {
+    slot % (1 << SPARE_RANK_SHIFT)
+}
+
+/// The cost of a slot's backend for a new flow. The first of the cheapest is picked, and 0 ends the comparison.
+///
+/// A backend below its limit beats all that are not. Spares go by rank, and then by their waiting calls. The flow's `hash` rounds the limit at random, so that a limit below
+/// one call admits that share of the flows.
+#[must_use]
+#[inline(always)]
+pub const fn cost(queue: &Queue, slot: u32, policy: u8, hash: u32, now_s: u32) -> u32 {
+    const MAX_WAITING: u32 = 1 << 16;
+    let rank = slot >> SPARE_RANK_SHIFT;
+    let waiting = if queue.waiting > 0 {
+        queue.waiting as u32 % MAX_WAITING
+    } else {
+        0
+    };
+    let limit = if now_s >= queue.until_s {
+        0
+    } else if queue.trial != 0 && policy != Policy::Sticky.code() {
+        LIMIT_UNIT / 4
+    } else if policy == Policy::Closest.code() || policy == Policy::Greenest.code() {
+        queue.limit
+    } else {
+        0
+    };
+    let used = waiting * LIMIT_UNIT + ((hash ^ slot).wrapping_mul(K0 as u32) >> 24);
+    if limit != 0 && used >= limit {
+        MAX_WAITING * 256 + used * 64 / limit
+    } else if rank != 0 || policy == Policy::LeastLoaded.code() {
+        MAX_WAITING * rank + waiting
+    } else {
+        0
+    }
+}
+
+/// Whether new flows of a family may pick a backend.
+#[must_use]
+#[inline(always)]
+pub const fn takes(backend: &Backend, is_v4: bool) -> bool {
     let address = if is_v4 {
         &backend.addr4
     } else {

@@ -65,6 +65,8 @@ reasons! {
     TooBig = 20 "too_big";
     /// It waits, in its link's queue, until a take-over has moved the flows.
     Held = 21 "held";
+    /// To a VIP whose backend is being replaced. The sender gets no answer, and so tries again.
+    BackendStarting = 22 "backend_starting";
 }
 
 #[cfg(test)]

@@ -12,11 +12,8 @@ use ebpf_common::layout::{
     PLACE_EMPTY, PLACE_LIVE, PLACE_TAKEN, direct_flow,
 };
 
-use super::{Entry, seconds};
+use super::{Entry, MMAPABLE, seconds};
 use crate::atomic;
-
-/// `BPF_F_MMAPABLE` of `linux/bpf.h`: user space takes connections out by the same word.
-const MMAPABLE: u32 = 1 << 10;
 
 #[map]
 static FLOWS_DIRECT: Array<Connection> = Array::with_max_entries(DIRECT_FLOWS, MMAPABLE);

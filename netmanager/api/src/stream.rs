@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use crate::identity::Revoked;
 use crate::{
     conditions::{Conditions, Coordinate},
-    table::{PeerPath, PolicyName, Revision, Table},
+    table::{Ejection, PeerPath, PolicyName, Responses, Revision, Table},
 };
 
 /// An instance of a service in one epoch.
@@ -32,6 +32,7 @@ pub struct InstanceRef {
 /// Externally tagged: with an internal tag, serde would read numeric map keys as strings.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
+#[expect(clippy::large_enum_variant, reason = "most messages are the large one")]
 pub enum FromNode {
     /// The first message.
     Hello(Hello),
@@ -127,6 +128,35 @@ pub struct NodeTraffic {
     pub refused: Vec<RefusedTraffic>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub peers: Vec<PeerTraffic>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub responses: Vec<CallerResponses>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub backends: Vec<BackendResponses>,
+    /// The percentage of lost round trips to each lossy peer, by node number.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub loss: BTreeMap<u32, u8>,
+}
+
+/// The outcomes of one endpoint's calls to one service.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CallerResponses {
+    /// As in [`CallerTraffic`].
+    pub endpoint: u32,
+    pub service: u32,
+    pub responses: Responses,
+}
+
+/// The outcomes of the node's calls to one backend.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BackendResponses {
+    pub instance: InstanceRef,
+    pub responses: Responses,
+    /// New flows that got a response, thousandths per second.
+    pub milli_flows_s: u64,
+    /// The calls that wait for it now.
+    pub waiting: u32,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ejection: Option<Ejection>,
 }
 
 /// The packets to one VIP of the table that the node refused for one reason.

@@ -2,16 +2,18 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use ebpf_common::addr::Policy;
 use netmanager_api::{
     conditions::{Conditions, Coordinate, REPEAT, STALE},
     table::Table,
 };
 
 use super::{monotonic, node::Node};
-use crate::{policy::NetworkView, probe::coordinate::estimate_us};
+use crate::{
+    policy::{self, NetworkView},
+    probe::coordinate::estimate_us,
+};
 
-/// Minimum interval between `least_loaded` steps. Shorter than the repeat interval, because a repeat may arrive early.
+/// Minimum interval between the steps by which weights follow the load. Shorter than the repeat interval, because a repeat may arrive early.
 const ROUND: Duration = REPEAT.saturating_sub(Duration::from_secs(1));
 /// An estimate stays while a newer one is within this many microseconds of it ...
 const STICKY_US: u32 = 1_000;
@@ -120,7 +122,7 @@ impl Node {
 fn weighs(table: &Table) -> bool {
     let services = table.services.iter();
     let mut vips = services.flat_map(|service| &service.vips);
-    vips.any(|vip| vip.policy.0 == Policy::LeastLoaded)
+    vips.any(|vip| policy::follows(vip.policy.0).load)
 }
 
 #[cfg(test)]

@@ -19,8 +19,16 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    DaemonError, Settings, conditions::ConditionsCache, departed::without_departed, monotonic,
-    path_mtu::Paths, prefixes::without_ipv4, traversal::Traversal, tunnels::TunnelHandle, wall_ms,
+    DaemonError, Settings,
+    conditions::ConditionsCache,
+    departed::{without_departed, without_lost},
+    feedback::Balancer,
+    monotonic,
+    path_mtu::Paths,
+    prefixes::without_ipv4,
+    traversal::Traversal,
+    tunnels::TunnelHandle,
+    wall_ms,
 };
 use crate::{
     attachments::{AttachError, Attachments},
@@ -97,6 +105,8 @@ pub(super) struct Node {
     guarded: Vec<IpNet>,
     pub(super) sight: NetworkView,
     pub(super) reached: BTreeSet<InstanceRef>,
+    /// The peers that have been silent for so long that their backends' flows end.
+    lost: BTreeSet<u32>,
     /// This node's network coordinate.
     pub(super) coordinate: Option<Coordinate>,
     /// Loads and coordinates from the agent.
@@ -115,6 +125,7 @@ pub(super) struct Node {
     /// Result of the last full sweep that began after the table arrived.
     pub(super) census: Option<Census>,
     pub(super) traffic_counts: TrafficCounts,
+    pub(super) balancer: Balancer,
     pub(super) meter: TrafficMeter,
     pub(super) counts: Counts,
     pub(super) destinations: DestinationMeter,
@@ -192,6 +203,7 @@ impl Node {
             guarded: guard::kept(&parts.store)?,
             sight: parts.store.load(SIGHT_FILE)?.unwrap_or_default(),
             reached: BTreeSet::new(),
+            lost: BTreeSet::new(),
             coordinate: None,
             told: ConditionsCache::default(),
             probes: None,
@@ -205,6 +217,7 @@ impl Node {
             janitor: Janitor::new(parts.datapath.flow_tables()?.into(), Limits::default()),
             census: None,
             traffic_counts: parts.datapath.traffic_counts()?,
+            balancer: Balancer::new(parts.datapath.calls()?),
             meter: TrafficMeter::default(),
             counts: parts.datapath.counts()?,
             destinations: DestinationMeter::default(),
@@ -359,6 +372,19 @@ impl Node {
             let answers = !observed.unreachable.contains(node);
             tracing::info!(node, answers, "a peer node's reachability changed");
         }
+        for node in observed.lost.difference(&self.lost) {
+            tracing::warn!(
+                node,
+                "a peer node is lost: ending its flows where another backend is live"
+            );
+        }
+        for (node, percent) in &observed.loss {
+            if !self.sight.loss.contains_key(node) {
+                tracing::warn!(node, percent, "the path to a peer node loses packets");
+            }
+        }
+        self.lost = observed.lost;
+        self.sight.loss = observed.loss;
         self.sight.rtt_us = observed.rtt_us;
         self.sight.unreachable = observed.unreachable;
         self.reached = observed.reached;
@@ -368,10 +394,11 @@ impl Node {
         self.reconcile().await;
     }
 
-    /// Periodic work: flow sweep, traffic rates, slot reclamation, retries, full resync.
+    /// Periodic work: flow sweep, response times, traffic rates, slot reclamation, retries, full resync.
     pub(super) async fn tick(&mut self) {
         self.ticks += 1;
         self.sweep();
+        let has_advice = self.follow_responses();
         self.measure_traffic();
         self.age().await;
         let is_resync = self.ticks.is_multiple_of(RESYNC_TICKS);
@@ -385,7 +412,7 @@ impl Node {
                 );
             }
         }
-        if is_resync || self.trouble.is_some() || self.planner.is_resting() {
+        if is_resync || has_advice || self.trouble.is_some() || self.planner.is_resting() {
             self.reconcile().await;
         } else {
             self.configure_paths();
@@ -429,8 +456,9 @@ impl Node {
         self.parts.tunnel.carry(&table).await;
         self.configure_paths();
         self.attach_programs(&endpoint)?;
+        let present = without_departed(&table, &self.attachments);
         let inputs = Inputs {
-            table: &without_departed(&table, &self.attachments),
+            table: &without_lost(present, &self.lost, &self.sight.unreachable),
             node: &endpoint,
             pods: &self.attachments.pods(),
             sight: &self.sight,

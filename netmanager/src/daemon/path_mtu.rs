@@ -59,7 +59,8 @@ impl Node {
         }
         if let Some(probes) = &self.paths.probes {
             let nodes = table.peers.iter().map(|peer| peer.number).collect();
-            probes.set(nodes, tunnel.mtu);
+            let lossy = self.sight.loss.keys().copied().collect();
+            probes.set(nodes, lossy, tunnel.mtu);
         }
         let want = entries(mesh, table, &self.paths.narrow.borrow());
         let left_out = self.paths.map.write(&want)?;

@@ -169,7 +169,7 @@ impl Node {
     }
 }
 
-fn instance_of(service: &Service, backend: &Backend) -> InstanceRef {
+pub(super) fn instance_of(service: &Service, backend: &Backend) -> InstanceRef {
     InstanceRef {
         service: service.name.clone(),
         instance: backend.instance,

@@ -48,6 +48,9 @@ impl Node {
             is_partial,
             refused: self.destinations.refused.clone(),
             peers: self.destinations.peers.clone(),
+            responses: self.balancer.callers.clone(),
+            backends: self.balancer.backends.clone(),
+            loss: self.sight.loss.clone(),
         }))
     }
 

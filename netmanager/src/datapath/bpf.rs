@@ -30,8 +30,8 @@ use ebpf_common::layout::{PROGRAM_POD, PROGRAM_TUNNEL};
 use nix::net::if_::if_indextoname;
 
 use super::{
-    Counts, Datapath, DatapathError, FlowAccounts, FlowLog, FlowTable, Hook, LogCounters, Peers,
-    Reasons, TrafficCounts, bpffs,
+    Calls, Counts, Datapath, DatapathError, FlowAccounts, FlowLog, FlowTable, Hook, LogCounters,
+    Peers, Reasons, TrafficCounts, bpffs,
     live::LiveMaps,
     object::{MAPS, open_map, program_error, take_over_dispatcher},
     stem::{self, PROGRAMS},
@@ -192,6 +192,14 @@ impl BpfDatapath {
     /// When they cannot be opened.
     pub fn traffic_counts(&self) -> Result<TrafficCounts, DatapathError> {
         TrafficCounts::open(&self.maps)
+    }
+
+    /// The waiting calls and their outcomes.
+    ///
+    /// # Errors
+    /// When they cannot be opened.
+    pub fn calls(&self) -> Result<Calls, DatapathError> {
+        Calls::open(&self.maps)
     }
 
     /// The flow log's consumer. The ring has one read position, so open only one.

@@ -58,7 +58,7 @@ pub(super) fn check_room(maps: &Path, sizes: &Sizes) -> Result<(), DatapathError
     Batch::<[u8; 20], Raw<layout::Vip>>::open("VIPS", &maps.join("VIPS"))?.each(
         |_, Raw(vip)| {
             vips.2 += 1;
-            slots.2 = slots.2.max(vip.slot_base.saturating_add(vip.slot_count));
+            slots.2 = slots.2.max(vip.slot_base.saturating_add(vip.run_length()));
         },
     )?;
     Batch::<u32, Raw<layout::Backend>>::open("BACKENDS", &maps.join("BACKENDS"))?.each(

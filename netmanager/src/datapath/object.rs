@@ -7,6 +7,7 @@ use aya::{
     maps::{Map, MapData, MapError},
     programs::{ProgramError, SchedClassifier},
 };
+use ebpf_common::call::{Call, OutcomeKey, Outcomes, Queue};
 use ebpf_common::layout::{
     Account, Addr, Backend, CallerKey, Config, Connection, Count, DIRECT_FLOWS, Endpoint, Flow,
     FlowKey, Fragment, FragmentKey, LogConfig, LogState, Peer, RefusedKey, Settled, TargetKey,
@@ -26,7 +27,7 @@ static OBJECT: &[u8] = aya::include_bytes_aligned!(concat!(
 ));
 
 /// Every map, with the bytes of its key and value.
-pub(super) const MAPS: [(&str, usize, usize); 28] = [
+pub(super) const MAPS: [(&str, usize, usize); 31] = [
     ("CONFIG", 4, size_of::<Config>()),
     ("ENDPOINTS", 4, size_of::<Endpoint>()),
     ("LOCAL", size_of::<Addr>(), size_of::<Endpoint>()),
@@ -51,6 +52,9 @@ pub(super) const MAPS: [(&str, usize, usize); 28] = [
     ("BACKEND_COUNTS", 4, size_of::<Count>()),
     ("REFUSED", size_of::<RefusedKey>(), 8),
     ("TRAFFIC", size_of::<TrafficKey>(), size_of::<Traffic>()),
+    ("CALLS", 4, size_of::<Call>()),
+    ("QUEUES", 4, size_of::<Queue>()),
+    ("OUTCOMES", size_of::<OutcomeKey>(), size_of::<Outcomes>()),
     ("LOG", 0, 0),
     ("LOG_CONFIG", 4, size_of::<LogConfig>()),
     ("LOG_STATE", 4, size_of::<LogState>()),

@@ -3,20 +3,16 @@
 //! slot.
 
 use std::{
-    num::NonZeroUsize,
-    os::fd::AsFd,
     path::Path,
-    ptr::NonNull,
     sync::atomic::{AtomicU32, AtomicU64, Ordering, fence},
 };
 
-use aya::maps::{MapData, MapError};
+use aya::maps::MapData;
 use ebpf_common::layout::{
     Connection, FLOW_REVERSE, Flow, FlowKey, PLACE_BITS, PLACE_EMPTY, PLACE_LIVE, direct_flow,
 };
-use nix::sys::mman::{MapFlags, ProtFlags, mmap, munmap};
 
-use super::{DatapathError, object::map_error};
+use super::{DatapathError, mapped::Mapped};
 
 pub(super) const FLOWS_DIRECT: &str = "FLOWS_DIRECT";
 /// Attempts to read a slot without a concurrent write.
@@ -24,23 +20,12 @@ const TRIES: usize = 8;
 
 /// The direct-mapped connection slots.
 #[derive(Debug)]
-pub struct DirectFlows {
-    memory: NonNull<Connection>,
-    count: u32,
-    bytes: NonZeroUsize,
-}
-
-// SAFETY: the memory is shared with the kernel's CPUs anyway: it is only read volatile and changed by atomic operations.
-unsafe impl Send for DirectFlows {}
-// SAFETY: as above.
-unsafe impl Sync for DirectFlows {}
+pub struct DirectFlows(Mapped<Connection>);
 
 impl DirectFlows {
     /// Opens the map that is pinned at `path`.
     pub(super) fn open(path: &Path) -> Result<Self, DatapathError> {
-        let data =
-            MapData::from_pin(path).map_err(|source| map_error(FLOWS_DIRECT, "open", source))?;
-        Self::new(&data)
+        Mapped::open(FLOWS_DIRECT, path).map(Self)
     }
 
     /// Maps the slots into memory. The mapping outlives the descriptor.
@@ -48,57 +33,21 @@ impl DirectFlows {
     /// # Errors
     /// When the map's values are not connection slots, or mmap fails.
     pub fn new(data: &MapData) -> Result<Self, DatapathError> {
-        let failed = |what| move |source| map_error(FLOWS_DIRECT, what, source);
-        let info = data.info().map_err(failed("query it"))?;
-        let (size, count) = (info.value_size() as usize, info.max_entries());
-        if size != size_of::<Connection>() {
-            let expected = size_of::<Connection>();
-            return Err(failed("open")(MapError::InvalidValueSize {
-                size,
-                expected,
-            }));
-        }
-        let bytes = NonZeroUsize::new(size * count as usize).expect("no map has no elements");
-        // SAFETY: a new mapping where the kernel likes; nothing else is touched.
-        let memory = unsafe {
-            mmap(
-                None,
-                bytes,
-                ProtFlags::PROT_READ | ProtFlags::PROT_WRITE,
-                MapFlags::MAP_SHARED,
-                data.fd().as_fd(),
-                0,
-            )
-        }
-        .map_err(|source| DatapathError::Batch {
-            map: FLOWS_DIRECT,
-            what: "mmap it",
-            source: source.into(),
-        })?;
-        Ok(Self {
-            memory: memory.cast(),
-            count,
-            bytes,
-        })
+        Mapped::new(FLOWS_DIRECT, data).map(Self)
     }
 
     pub(super) const fn len(&self) -> u32 {
-        self.count
-    }
-
-    fn at(&self, place: u32) -> Option<NonNull<Connection>> {
-        // SAFETY: within the mapping, which holds `count` elements side by side (their size is a multiple of 8).
-        (place < self.count).then(|| unsafe { self.memory.add(place as usize) })
+        self.0.len()
     }
 
     fn state(&self, place: u32) -> Option<&AtomicU64> {
-        let connection = self.at(place)?;
+        let connection = self.0.at(place)?;
         // SAFETY: an aligned word of the mapping, which lives as long as `self`; programs change it atomically.
         Some(unsafe { AtomicU64::from_ptr(&raw mut (*connection.as_ptr()).state) })
     }
 
     fn spilled(&self, place: u32) -> Option<&AtomicU32> {
-        let connection = self.at(place)?;
+        let connection = self.0.at(place)?;
         // SAFETY: as in `state`.
         Some(unsafe { AtomicU32::from_ptr(&raw mut (*connection.as_ptr()).spilled_s) })
     }
@@ -108,18 +57,19 @@ impl DirectFlows {
         let read = |place| {
             // SAFETY: as in `read`.
             let connection = self
+                .0
                 .at(place)
                 .map(|memory| unsafe { memory.as_ptr().read_volatile() });
             connection.map(|connection| (place, connection))
         };
-        (0..self.count)
+        (0..self.len())
             .filter_map(read)
             .filter(|(_, connection)| *connection != Connection::default())
     }
 
     /// The connection in a slot, if any.
     fn read(&self, place: u32) -> Option<Connection> {
-        let (state, memory) = (self.state(place)?, self.at(place)?);
+        let (state, memory) = (self.state(place)?, self.0.at(place)?);
         for _ in 0..TRIES {
             let before = state.load(Ordering::Acquire);
             if before & PLACE_BITS != PLACE_LIVE {
@@ -146,7 +96,7 @@ impl DirectFlows {
 
     /// The entries of all connections.
     pub(super) fn all(&self) -> impl Iterator<Item = (FlowKey, Flow)> {
-        (0..self.count)
+        (0..self.len())
             .filter_map(|place| self.entries(place))
             .flatten()
     }
@@ -187,7 +137,7 @@ impl DirectFlows {
 
     /// Marks all slots as spilled, so that lookups also consult `FLOWS`.
     pub(super) fn ask_flows(&self, now_s: u32) {
-        for place in 0..self.count {
+        for place in 0..self.len() {
             if let Some(spilled) = self.spilled(place) {
                 spilled.store(now_s.max(1), Ordering::Release);
             }
@@ -197,7 +147,7 @@ impl DirectFlows {
     /// Updates the spill marks after a walk of `FLOWS` that began at `since_s`: sets them where `is_needed`, and clears
     /// the others.
     pub(super) fn spare_flows(&self, since_s: u32, is_needed: impl Fn(u32) -> bool) {
-        for place in 0..self.count {
+        for place in 0..self.len() {
             let Some(spilled) = self.spilled(place) else {
                 continue;
             };
@@ -212,15 +162,6 @@ impl DirectFlows {
             };
             // A concurrent spill writes another time and wins.
             let _ = spilled.compare_exchange(at, says, Ordering::AcqRel, Ordering::Relaxed);
-        }
-    }
-}
-
-impl Drop for DirectFlows {
-    fn drop(&mut self) {
-        // SAFETY: this mapping, of which nothing is borrowed any more.
-        if let Err(error) = unsafe { munmap(self.memory.cast(), self.bytes.get()) } {
-            tracing::warn!(%error, "failed to unmap eBPF map {FLOWS_DIRECT} from memory");
         }
     }
 }

@@ -1,6 +1,12 @@
 //! The layout's types as the plain bytes that maps hold.
 
-use ebpf_common::layout;
+use ebpf_common::{
+    call::{OutcomeKey, Outcomes},
+    layout::{
+        Account, Addr, Backend, CallerKey, Config, Count, Endpoint, Flow, FlowKey, LogConfig,
+        LogState, Peer, RefusedKey, Settled, TargetKey, Traffic, TrafficKey, Vip, VipKey,
+    },
+};
 
 /// A newtype that lets a layout type implement `Pod` despite the orphan rule.
 #[derive(Clone, Copy)]
@@ -11,12 +17,12 @@ macro_rules! plain {
     ($($name:ident),*) => {$(
         // SAFETY: `repr(transparent)` over a `repr(C)` struct of integers without padding (asserted by size in
         // `ebpf_common`), so every byte is initialized and every bit pattern is a value.
-        unsafe impl aya::Pod for Raw<layout::$name> {}
+        unsafe impl aya::Pod for Raw<$name> {}
     )*};
 }
 plain!(
     Account, Addr, Backend, CallerKey, Config, Count, Endpoint, Flow, FlowKey, LogConfig, LogState,
-    Peer, RefusedKey, Settled, TargetKey, Traffic, TrafficKey, Vip, VipKey
+    OutcomeKey, Outcomes, Peer, RefusedKey, Settled, TargetKey, Traffic, TrafficKey, Vip, VipKey
 );
 
 /// The bytes of a layout type.

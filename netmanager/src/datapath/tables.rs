@@ -79,7 +79,7 @@ impl Tables {
         let mut slots = Vec::new();
         self.slots.each(|_, slot| slots.push(slot))?;
         for vip in state.vips.values().filter(|vip| vip.slot_count > 0) {
-            let end = vip.slot_base as usize + vip.slot_count as usize;
+            let end = vip.slot_base as usize + vip.run_length() as usize;
             // Ignore a run that is out of bounds; its VIPs are repointed.
             if let Some(run) = slots.get(vip.slot_base as usize..end) {
                 state.runs.insert(vip.slot_base, run.to_vec());

@@ -218,7 +218,7 @@ impl<M: Maps> Tracer<'_, M> {
     fn opens(&self, key: &FlowKey, policy: Policy) -> Result<(u32, u32, Backend), Reason> {
         let vip = self.lookup(key)?;
         let choice = pick::choice(key, policy, self.asker.config.seed);
-        let offset = pick::slot(choice, vip.slot_count).ok_or(Reason::NoBackend)?;
+        let offset = pick::slot(choice, vip.slot_count).ok_or(pick::gap(&vip))?;
         let (slot, index) = self.from(offset, &vip, key)?;
         let port = self.target(key, &vip, index);
         Ok((slot, vip.slot_count, self.backend(key, index, port, 1_000)?))
@@ -233,7 +233,7 @@ impl<M: Maps> Tracer<'_, M> {
             }
         }
         if slots.is_empty() {
-            return Err(Reason::NoBackend);
+            return Err(pick::gap(&vip));
         }
         let mut backends = slots
             .into_iter()

@@ -156,13 +156,20 @@ pub(super) fn carbon(table: &Table) -> BTreeMap<u32, u32> {
         .collect()
 }
 
-/// The addresses of a VIP, each with the backend indexes of its run. `chosen` is what the policies remember.
+/// The backend indexes of a run, which ends with the spares.
+#[derive(Clone, Debug)]
+pub(super) struct Run {
+    pub(super) slots: Vec<u32>,
+    pub(super) spares: u8,
+}
+
+/// The addresses of a VIP, each with its run. `chosen` is what the policies remember.
 pub(super) fn families(
     vip: &table::Vip,
     candidates: &[(Candidate, bool)],
     inputs: &Inputs<'_>,
     chosen: &mut PolicyState,
-) -> Vec<(Addr, Vec<u32>)> {
+) -> Vec<(Addr, Run)> {
     let wanted = VipPolicy {
         policy: vip.policy.0,
         instance: vip.instance,
@@ -177,7 +184,11 @@ pub(super) fn families(
             .filter(|(_, has4)| choose(*has4))
             .map(|(candidate, _)| *candidate)
             .collect();
-        policy::slots(wanted, &candidates, view, chosen)
+        let mut slots = policy::slots(wanted, &candidates, view, chosen);
+        let others = policy::spares(wanted.policy, &candidates, view, &slots);
+        let spares = others.len() as u8;
+        slots.extend(others);
+        Run { slots, spares }
     };
     let slots6 = slots(&|_| true, chosen);
     let Some(address) = vip.addr4 else {

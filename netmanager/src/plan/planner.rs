@@ -83,6 +83,10 @@ struct ServiceAllocation {
     unready: BTreeSet<u32>,
     /// Its policies' previous choices.
     chosen: PolicyState,
+    /// The start of each address's planned gap.
+    gaps: BTreeMap<Addr, Duration>,
+    /// It holds new flows, so it is replanned.
+    is_holding: bool,
     /// Some entries did not fit, so it is replanned.
     is_short: bool,
 }
@@ -105,7 +109,7 @@ impl Planner {
             planned.vips.insert(*key);
             let is_new = vip.slot_count > 0 && !planned.runs.contains(&vip.slot_base);
             // An overlapping run is not adopted; the next plan repoints its VIPs.
-            if is_new && runs.adopt(vip.slot_base, vip.slot_count) {
+            if is_new && runs.adopt(vip.slot_base, vip.run_length()) {
                 planned.runs.insert(vip.slot_base);
             }
         }
@@ -158,10 +162,10 @@ impl Planner {
         (self.counters.take_given(), std::mem::take(&mut self.given))
     }
 
-    /// Whether replanning unchanged inputs may have an effect: a run is in its grace period, or a service did not fit.
+    /// Whether replanning unchanged inputs may have an effect: a run is in its grace period, or a hold may end.
     #[must_use]
     pub fn is_resting(&self) -> bool {
-        self.runs.is_resting()
+        self.runs.is_resting() || self.services.values().any(|it| it.is_holding)
     }
 
     /// # Errors
@@ -192,6 +196,7 @@ impl Planner {
             let mut planned = before.remove(&service.number).unwrap_or_default();
             let is_known = is_same_node
                 && !planned.is_short
+                && !planned.is_holding
                 && !moved.concerns(service)
                 && last
                     .as_ref()

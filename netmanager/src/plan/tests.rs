@@ -22,6 +22,7 @@ mod capacity;
 mod convergence;
 mod endpoints;
 mod incremental;
+mod stress;
 mod unready;
 
 const CAPACITY: Capacity = Capacity {

@@ -63,7 +63,7 @@ fn within(usable: &[Candidate], view: View<'_>, chosen: &mut PolicyState) -> Vec
         .collect();
     chosen.within = nodes;
     if chosen.within.is_empty() {
-        return near::closest(usable, view, chosen);
+        return near::closest(usable, view, chosen).0;
     }
     usable
         .iter()

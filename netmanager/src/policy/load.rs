@@ -1,4 +1,4 @@
-//! `least_loaded`: weights that even out the reported load.
+//! Weights that follow the reported load: those of `least_loaded`, which even it out, and the shares of `closest`.
 //!
 //! Each round multiplies every weight by `(mean / load) ^ 1/4`, so equal load is the only fixed point. Weights
 //! proportional to spare capacity would be simpler, but oscillate in a busy service: an avoided backend is idle by the
@@ -8,14 +8,12 @@
 //! A load below [`IDLE`] counts as that, and differences within [`ALIKE`] as none, so that a service that
 //! idles shares equally. A backend that nobody reports has the mean weight; when nobody reports any, all are equal.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use super::Candidate;
 
-/// A backend becomes saturated at this percentage of its request ...
-pub const SATURATED: u16 = 90;
-/// ... until it is down here again.
-pub const EASED: u16 = 60;
+/// The load to which a band of `closest` is relieved, percent of its request.
+const TARGET: f64 = 80.0;
 /// A load below this counts as this, percent.
 pub const IDLE: u16 = 10;
 /// Loads that differ from the mean by no more than this many percent of it count as equal.
@@ -25,20 +23,47 @@ const GAIN: f64 = 0.25;
 /// No weight is this many times above or below the mean.
 const STEEPEST: f64 = 8.0;
 
-/// Brings the set of saturated backends up to date.
-pub(super) fn note_saturated(candidates: &[Candidate], saturated: &mut BTreeSet<u128>) {
-    *saturated = candidates
-        .iter()
-        .filter(|candidate| {
-            let edge = if saturated.contains(&candidate.identity) {
-                EASED + 1
-            } else {
-                SATURATED
-            };
-            candidate.load.is_some_and(|load| load >= edge)
-        })
-        .map(|candidate| candidate.identity)
-        .collect();
+/// The share of its flows that each band of `closest` keeps, nearest first.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(super) struct Shares {
+    round: u64,
+    kept: Vec<f64>,
+}
+
+/// One pass over the bands.
+pub(super) struct SharesPass<'a> {
+    before: Vec<f64>,
+    kept: &'a mut Vec<f64>,
+    is_step: bool,
+}
+
+impl Shares {
+    /// A new `round` makes one step.
+    pub(super) fn begin(&mut self, round: u64) -> SharesPass<'_> {
+        SharesPass {
+            is_step: std::mem::replace(&mut self.round, round) != round,
+            before: std::mem::take(&mut self.kept),
+            kept: &mut self.kept,
+        }
+    }
+}
+
+impl SharesPass<'_> {
+    /// The next band's share, which brings its `load` to [`TARGET`] by the same rule as a weight. It keeps at least
+    /// `equal`, the share that `balanced` would give it.
+    pub(super) fn next(&mut self, load: Option<u16>, equal: f64) -> f64 {
+        let before = self.before.get(self.kept.len()).copied().unwrap_or(1.0);
+        let share = match load.map(|load| f64::from(load.max(IDLE))) {
+            Some(load) if self.is_step && (load - TARGET).abs() > ALIKE * TARGET => {
+                before * (TARGET / load).powf(GAIN)
+            }
+            Some(_) => before,
+            None => 1.0,
+        };
+        let share = share.clamp(equal, 1.0);
+        self.kept.push(share);
+        share
+    }
 }
 
 /// The weights of a service's backends; the mean is 1.
@@ -54,7 +79,9 @@ impl Weights {
         let loads: BTreeMap<u128, f64> = candidates
             .iter()
             .filter_map(|candidate| {
-                let load = candidate.load?.max(IDLE);
+                // A slow backend may be idle because it is stuck.
+                let load = candidate.load.filter(|_| candidate.advice.slowness == 0)?;
+                let load = load.max(IDLE);
                 Some((candidate.identity, f64::from(load)))
             })
             .collect();
@@ -64,7 +91,10 @@ impl Weights {
         }
         candidates
             .iter()
-            .map(|candidate| self.of.get(&candidate.identity).copied().unwrap_or(1.0))
+            .map(|candidate| {
+                let slow = 0.5_f64.powi(candidate.advice.slowness.into());
+                self.of.get(&candidate.identity).copied().unwrap_or(slow)
+            })
             .collect()
     }
 
@@ -154,19 +184,21 @@ mod tests {
         assert!(last[0] >= 1.0 / STEEPEST && last[1] <= STEEPEST, "{last:?}");
     }
 
-    #[test]
-    fn saturation_begins_high_and_ends_low() {
-        let mut saturated = BTreeSet::new();
-        for (load, want) in [(89, 0), (90, 1), (75, 1), (61, 1), (60, 0), (89, 0)] {
-            note_saturated(&candidates(&[Some(load)]), &mut saturated);
-            assert_eq!(saturated.len(), want, "{load}");
-        }
-        note_saturated(&candidates(&[Some(100)]), &mut saturated);
-        note_saturated(&candidates(&[None]), &mut saturated);
-        assert_eq!(saturated.len(), 0, "nobody says so any more");
-    }
-
     proptest! {
+        #[test]
+        fn a_band_settles_at_its_target_although_reports_are_late(
+            offered in 100.0f64..300.0,
+            delay in 0usize..=4,
+        ) {
+            let (mut shares, mut reports) = (Shares::default(), VecDeque::from(vec![offered; delay + 1]));
+            for round in 1..=120 {
+                let seen = reports.pop_front().unwrap().min(100.0);
+                let load = offered * shares.begin(round).next(Some(seen.round() as u16), 0.1);
+                reports.push_back(load);
+                prop_assert!(round < 60 || (70.0..90.0).contains(&load), "round {round}: {load}");
+            }
+        }
+
         #[test]
         fn loads_meet_and_stay_together_although_reports_are_late(
             capacities in prop::collection::vec(1.0f64..4.0, 2..12),

@@ -6,74 +6,76 @@
 //! ```
 //!
 //! A band starts at the nearest remaining node and is 1 ms or 10 % wide, whichever is larger. Its backends share the
-//! traffic. The next band joins while all backends of the nearer ones are saturated. A node leaves its band only at
+//! traffic. It passes a share on to the next band while all of them lack CPU. A node leaves its band only at
 //! twice the width, so jitter below a fifth of the width moves it at most once. Distances are measured, or else
 //! estimated from coordinates; this node is at 0. Nodes of unknown distance are used only if no distance is known.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Candidate, PolicyState, View, load};
+use super::{Candidate, PolicyState, View};
 
 /// The narrowest band, microseconds: below it, a difference is noise of the scheduler.
 pub const MIN_BAND_US: u32 = 1_000;
 /// A band is one in this many of the nearest distance wide.
 pub const BAND_RATIO: u32 = 10;
 
+/// A lossy path counts as this much longer: Linux's shortest retransmission timeout, microseconds.
+const LOSS_PENALTY_US: u32 = 200_000;
+
 /// The nodes of each band, nearest first.
 pub(super) type Bands = Vec<BTreeSet<u32>>;
 
-/// The backends that receive traffic.
+/// The backends that receive traffic, and their weights.
 pub(super) fn closest(
     usable: &[Candidate],
     view: View<'_>,
     chosen: &mut PolicyState,
-) -> Vec<Candidate> {
-    load::note_saturated(usable, &mut chosen.saturated);
-    let known = distances(usable, view);
-    if known.is_empty() {
-        chosen.near.clear();
-        return usable.to_vec();
-    }
+) -> (Vec<Candidate>, Vec<f64>) {
+    let mut left = distances(usable, view);
     let before = std::mem::take(&mut chosen.near);
-    let mut left = known;
-    let mut taken: BTreeSet<u32> = BTreeSet::new();
-    while let Some(band) = nearest(&left, before.get(chosen.near.len())) {
-        left.retain(|node, _| !band.contains(node));
-        taken.extend(&band);
-        let has_room = usable.iter().any(|candidate| {
-            band.contains(&candidate.node) && !chosen.saturated.contains(&candidate.identity)
-        });
-        chosen.near.push(band);
-        if has_room {
-            break;
-        }
+    if left.is_empty() {
+        return (usable.to_vec(), vec![1.0; usable.len()]);
     }
-    usable
+    let mut shares = chosen.shares.begin(view.sight.round);
+    let (mut weights, mut rest) = (BTreeMap::new(), 1.0);
+    while let Some(band) = nearest(&left, before.get(chosen.near.len())).filter(|_| rest > 0.0) {
+        let remaining = usable.iter().filter(|it| left.contains_key(&it.node));
+        let members = usable.iter().filter(|it| band.contains(&it.node));
+        let count = members.clone().count() as f64;
+        // The band has room while one of its backends has.
+        let load = members.map(|it| it.load).min().flatten();
+        let share = rest * shares.next(load, count / remaining.count() as f64);
+        weights.extend(band.iter().map(|node| (*node, share / count)));
+        rest -= share;
+        left.retain(|node, _| !band.contains(node));
+        chosen.near.push(band);
+    }
+    let weighted = usable
         .iter()
-        .filter(|candidate| taken.contains(&candidate.node))
-        .copied()
-        .collect()
+        .filter_map(|it| Some((*it, *weights.get(&it.node)?)));
+    weighted.unzip()
 }
 
 /// The known distances to the nodes of `candidates`, microseconds.
 pub(super) fn distances(candidates: &[Candidate], view: View<'_>) -> BTreeMap<u32, u32> {
-    let sight = view.sight;
-    candidates
-        .iter()
-        .filter_map(|candidate| {
-            let node = candidate.node;
-            let measured = || sight.rtt_us.get(&node).copied();
-            let estimated = || sight.estimated_us.get(&node).copied();
-            let own = (node == view.here).then_some(0);
-            Some((node, own.or_else(measured).or_else(estimated)?))
-        })
-        .collect()
+    let known = candidates.iter().filter_map(|candidate| {
+        let (node, sight) = (candidate.node, view.sight);
+        let penalty_us = sight.loss.get(&node).map_or(0, |_| LOSS_PENALTY_US);
+        let distance_us = sight.distance_us(view.here, node)?;
+        Some((node, distance_us.saturating_add(penalty_us)))
+    });
+    known.collect()
+}
+
+/// The width of a band that starts at this distance.
+pub(super) fn width(distance_us: u32) -> u32 {
+    MIN_BAND_US.max(distance_us / BAND_RATIO)
 }
 
 /// The nearest band of `known`; those in `before` leave it late.
 fn nearest(known: &BTreeMap<u32, u32>, before: Option<&BTreeSet<u32>>) -> Option<BTreeSet<u32>> {
     let best = *known.values().min()?;
-    let width = MIN_BAND_US.max(best / BAND_RATIO);
+    let width = width(best);
     let edge = |node| {
         if before.is_some_and(|before| before.contains(node)) {
             2 * width

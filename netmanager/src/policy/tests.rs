@@ -176,36 +176,58 @@ fn far_and_near() -> (Vec<Candidate>, NetworkView) {
 }
 
 #[test]
-fn closest_overflows_to_the_next_band_while_the_near_one_is_saturated_or_silent() {
+fn closest_passes_a_growing_share_on_while_the_near_band_lacks_cpu() {
     let (mut candidates, mut sight) = far_and_near();
     let mut chosen = PolicyState::default();
     let wanted = VipPolicy {
         policy: Policy::Closest,
         instance: None,
     };
-    let mut closest = |candidates: &[Candidate], sight: &NetworkView| {
-        slots(wanted, candidates, from(sight), &mut chosen)
+    let mut near_share = |loads: [u16; 4]| {
+        for (it, load) in candidates.iter_mut().zip(loads) {
+            it.load = Some(load);
+        }
+        sight.round += 1;
+        let slots = slots(wanted, &candidates, from(&sight), &mut chosen);
+        assert!(slots.iter().all(|it| *it < 106), "{slots:?}");
+        100 * slots.iter().filter(|it| **it < 104).count() / slots.len()
     };
-    let near = [100, 101, 102, 103];
-    assert_eq!(closest(&candidates, &sight), near);
-    for it in &mut candidates[..3] {
-        it.load = Some(99);
+    assert_eq!(near_share([99, 99, 99, 70]), 100, "one of them has room");
+    let falling: Vec<_> = (0..20).map(|_| near_share([100; 4])).collect();
+    assert!(falling[0] > 90 && falling[0] < 100, "{falling:?}");
+    assert_eq!(falling[19], 50, "never less than an equal share");
+    assert_eq!(near_share([78; 4]), 50, "on target");
+    assert!((51..70).contains(&near_share([50; 4])));
+}
+
+#[test]
+fn closest_leaves_silent_lossy_and_ejected_backends() {
+    let (mut candidates, mut sight) = far_and_near();
+    sight.unreachable.insert(2);
+    sight.loss.insert(3, 30);
+    assert_eq!(pick(Policy::Closest, &candidates, &sight), [104, 105]);
+    candidates[4].advice.is_ejected = true;
+    assert_eq!(pick(Policy::Closest, &candidates, &sight), [105]);
+    let only = &candidates[4..5];
+    assert_eq!(pick(Policy::Closest, only, &sight), [104], "never the last");
+}
+
+#[test]
+fn spares_exist_only_beside_a_limit_and_come_nearest_first() {
+    let (mut candidates, sight) = far_and_near();
+    let near = [100, 101, 102, 103, 107];
+    let of = |policy, candidates: &[Candidate]| spares(policy, candidates, from(&sight), &near);
+    assert!(of(Policy::Closest, &candidates).is_empty());
+    candidates[0].advice.is_limited = true;
+    for policy in [Policy::Closest, Policy::Greenest] {
+        let spares = of(policy, &candidates).into_iter();
+        let ranked = spares.map(|it| (it >> SPARE_RANK_SHIFT, ebpf_common::pick::backend_of(it)));
+        assert_eq!(
+            BTreeSet::from_iter(ranked),
+            [(1, 104), (1, 105), (2, 106)].into()
+        );
     }
-    assert_eq!(closest(&candidates, &sight), near, "one of them has room");
-    candidates[3].load = Some(90);
-    let both = [100, 101, 102, 103, 104, 105];
-    assert_eq!(closest(&candidates, &sight), both);
-    candidates[3].load = Some(70);
-    assert_eq!(closest(&candidates, &sight), both, "not eased yet");
-    for it in &mut candidates[4..6] {
-        it.load = Some(95);
-    }
-    assert_eq!(closest(&candidates, &sight).len(), 8, "and the next");
-    candidates[3].load = Some(55);
-    assert_eq!(closest(&candidates, &sight), near);
-    sight.unreachable.extend([2, 3]);
-    candidates.iter_mut().for_each(|it| it.load = None);
-    assert_eq!(closest(&candidates, &sight), [104, 105]);
+    assert!(of(Policy::Sticky, &candidates).is_empty());
 }
 
 #[test]

@@ -15,7 +15,10 @@
 //! Times count from the prober's start. Each peer has at most one probe outstanding, and all settled paths together get
 //! at most [`PER_SECOND`] probes a second.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use ebpf_common::layout::PATH_FLOOR;
 
@@ -29,6 +32,8 @@ pub const INTERVAL: Duration = Duration::from_secs(1);
 pub const TIMEOUT: Duration = Duration::from_millis(500);
 /// Probes of one size that are lost in a row before it is taken for too large (`MAX_PROBES`, RFC 8899 5.1.2).
 pub const TRIES: u32 = 3;
+/// The same on a lossy path. If half of all probes are lost, one run in 65,000 is that long.
+const LOSSY_TRIES: u32 = 16;
 /// After this time a settled path is searched for a larger size (`PMTU_RAISE_TIMER`, RFC 8899 5.1.1, is ten minutes;
 /// a path through a tunnel between two nodes is cheaper to ask).
 pub const RAISE: Duration = Duration::from_secs(60);
@@ -94,6 +99,7 @@ pub struct Paths {
     sequence: u64,
     /// Path MTUs known before the first probe.
     known: BTreeMap<u32, u32>,
+    lossy: BTreeSet<u32>,
 }
 
 impl Paths {
@@ -130,6 +136,14 @@ impl Paths {
         }
     }
 
+    /// Names the paths that also lose small packets. Such a path is measured again, since loss may have narrowed it.
+    pub fn set_lossy(&mut self, lossy: BTreeSet<u32>, now: Duration) {
+        for node in &lossy - &self.lossy {
+            self.search_again(node, now);
+        }
+        self.lossy = lossy;
+    }
+
     /// The next deadline for [`Paths::tick`].
     #[must_use]
     pub fn next(&self) -> Option<Duration> {
@@ -145,7 +159,8 @@ impl Paths {
         let mut probes = Vec::new();
         for (node, path) in &mut self.peers {
             if path.open.is_some_and(|open| now >= open.expires) {
-                path.missed(now, rest);
+                let tries = self.lossy.contains(node).then_some(LOSSY_TRIES);
+                path.missed(now, rest, tries);
             }
             if path.open.is_some() || now < path.due {
                 continue;
@@ -260,13 +275,18 @@ impl Path {
         }
     }
 
-    fn missed(&mut self, now: Duration, rest: Duration) {
+    /// `tries` overrides the number of misses that decide.
+    fn missed(&mut self, now: Duration, rest: Duration, tries: Option<u32>) {
         let Some(open) = self.open.take() else {
             return;
         };
         self.lost += 1;
         self.due = now;
-        if self.lost < TRIES && !matches!(self.phase, Phase::Rechecking(_)) {
+        let usual = match self.phase {
+            Phase::Rechecking(_) => 1,
+            _ => TRIES,
+        };
+        if self.lost < tries.unwrap_or(usual) {
             return;
         }
         self.lost = 0;

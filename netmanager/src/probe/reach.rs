@@ -24,7 +24,7 @@ use nix::sys::{
 /// Pause between attempts; it delays a migration.
 const REST: Duration = Duration::from_millis(200);
 /// Tries at once; the others wait.
-const AT_ONCE: usize = 32;
+pub(super) const AT_ONCE: usize = 32;
 /// A try that has no answer by then failed.
 const PATIENCE: Duration = Duration::from_secs(1);
 
@@ -138,7 +138,7 @@ pub(super) async fn attempt(from: Ipv6Addr, to: Ipv6Addr) -> Outcome {
     match tokio::task::spawn_blocking(move || echo(from, to)).await {
         Ok(Ok(())) => Outcome::Reached,
         Ok(Err(error)) => {
-            tracing::debug!(%to, %error, "a new backend failed its reachability check");
+            tracing::debug!(%to, %error, "a ping got no answer");
             Outcome::Failed
         }
         Err(error) => {

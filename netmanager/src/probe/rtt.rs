@@ -11,6 +11,8 @@
 //! rest at up to one probe a second each. A lost probe is retried at once, so a silent peer in use is unreachable
 //! within [`SILENT`]. Each peer has at most one probe outstanding.
 //!
+//! After a miss, a peer in use gets quick probes, which tell loss from a blip.
+//!
 //! A new peer's round-trip time is the minimum of a few quick probes, because peers appear during startup, when busy
 //! machines inflate it. If peers are probed less than once a second, one reply must do. Times count from the prober's
 //! start.
@@ -19,6 +21,8 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     time::Duration,
 };
+
+use super::loss::Loss;
 
 /// Minimum interval between probes of one peer.
 pub const INTERVAL: Duration = Duration::from_secs(1);
@@ -77,9 +81,9 @@ pub struct RttProbe {
 pub enum ReplyEffect {
     /// The probe had timed out or was never sent.
     Late,
-    /// The time that is reported stays.
+    /// The reported time and loss stay.
     Same,
-    /// The reported time changed.
+    /// One of them changed.
     Changed,
 }
 
@@ -90,6 +94,7 @@ struct PeerProbe {
     due: Duration,
     open: Option<(u64, Duration)>,
     misses: u32,
+    loss: Loss,
     /// Answers since it was new or unreachable.
     samples: u32,
     smoothed_us: Option<u32>,
@@ -214,6 +219,7 @@ impl Rtts {
                 due: now + share(FIRST, mix(seed ^ u64::from(*node))),
                 open: None,
                 misses: 0,
+                loss: Loss::default(),
                 samples: 0,
                 smoothed_us: None,
                 strays: Vec::new(),
@@ -247,6 +253,9 @@ impl Rtts {
                 peer.open = None;
                 peer.due = now;
                 peer.misses = peer.misses.saturating_add(1);
+                if peer.misses <= MISSES {
+                    peer.loss.missed();
+                }
                 if peer.misses >= MISSES {
                     peer.samples = 0;
                     peer.smoothed_us = None;
@@ -265,7 +274,10 @@ impl Rtts {
                 break;
             }
             let peer = self.peers.get_mut(&node).expect("it was listed just now");
-            let interval = match peer.samples + 1 < self.pace.samples(peer.interest) {
+            let needed = self.pace.samples(peer.interest);
+            let is_suspect =
+                needed > 1 && peer.interest == Interest::InUse && peer.loss.is_suspected();
+            let interval = match peer.samples + 1 < needed || is_suspect {
                 true => QUICK,
                 false => self.pace.interval(peer.interest),
             };
@@ -293,17 +305,23 @@ impl Rtts {
             return ReplyEffect::Late;
         };
         peer.misses = 0;
+        let loss = peer.loss.percent();
+        peer.loss.answered();
+        let unchanged = match peer.loss.percent() == loss {
+            true => ReplyEffect::Same,
+            false => ReplyEffect::Changed,
+        };
         let sample = u32::try_from(now.saturating_sub(sent).as_micros())
             .expect("an answer in time takes less than a second");
         let smoothed = peer.smooth(sample);
         peer.smoothed_us = Some(smoothed);
         if peer.samples < self.pace.samples(peer.interest) {
-            return ReplyEffect::Same;
+            return unchanged;
         }
         if let Some(reported) = peer.reported_us
             && smoothed.abs_diff(reported) <= STICKY_US.max(reported / STICKY_RATIO)
         {
-            return ReplyEffect::Same;
+            return unchanged;
         }
         peer.reported_us = Some(smoothed);
         ReplyEffect::Changed
@@ -325,6 +343,22 @@ impl Rtts {
             .collect()
     }
 
+    /// The percentage of lost round trips to each lossy peer.
+    #[must_use]
+    pub fn loss(&self) -> BTreeMap<u32, u8> {
+        let peers = self.peers.iter();
+        let lossy = peers.filter_map(|(node, peer)| Some((*node, peer.loss.percent()?)));
+        lossy.collect()
+    }
+
+    /// The unreachable peers that are in use.
+    #[must_use]
+    pub fn missing(&self) -> BTreeSet<u32> {
+        let mut nodes = self.unreachable();
+        nodes.retain(|node| self.peers[node].interest == Interest::InUse);
+        nodes
+    }
+
     /// The peers that missed the last [`MISSES`] probes.
     #[must_use]
     pub fn unreachable(&self) -> BTreeSet<u32> {
@@ -343,7 +377,7 @@ fn share(whole: Duration, random: u64) -> Duration {
 }
 
 /// Spreads a number over all 64 bits (the finaliser of splitmix64).
-pub(super) const fn mix(number: u64) -> u64 {
+pub(crate) const fn mix(number: u64) -> u64 {
     let number = (number ^ (number >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     let number = (number ^ (number >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
     number ^ (number >> 31)

@@ -13,7 +13,8 @@ use std::{
     net::{Ipv4Addr, Ipv6Addr, SocketAddr},
 };
 
-pub use ebpf_common::addr::NODE_ENDPOINT;
+use ebpf_common::addr::{Mesh6, Name6, Policy};
+pub use ebpf_common::{addr::NODE_ENDPOINT, layout::VISITOR_MARK};
 use ipnet::{Ipv4Net, Ipv6Net};
 use serde::{Deserialize, Serialize};
 
@@ -198,16 +199,24 @@ pub struct Vip {
     pub addr4: Option<Ipv4Addr>,
 }
 
-/// A policy in the table: [`ebpf_common::addr::Policy`] by its name.
+/// Whether an address is a `sticky` VIP of any mesh.
+#[must_use]
+pub fn is_sticky(address: Ipv6Addr) -> bool {
+    let mesh = Mesh6::new(address.to_bits() & !(u128::MAX >> Mesh6::LEN));
+    let name = mesh.and_then(|mesh| mesh.decode(address.to_bits()));
+    matches!(name, Some(Name6::Vip { policy, .. }) if policy == Policy::Sticky)
+}
+
+/// A policy in the table: [`Policy`] by its name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "&'static str")]
-pub struct PolicyName(pub ebpf_common::addr::Policy);
+pub struct PolicyName(pub Policy);
 
 impl TryFrom<String> for PolicyName {
     type Error = String;
 
     fn try_from(name: String) -> Result<Self, String> {
-        ebpf_common::addr::Policy::from_name(&name)
+        Policy::from_name(&name)
             .map(Self)
             .ok_or_else(|| format!("unknown policy {name:?}"))
     }

@@ -13,5 +13,6 @@ mod observe;
 mod operators;
 mod path_mtu;
 mod planner;
+mod stress;
 mod traversal;
 mod tunnel;

@@ -68,6 +68,12 @@ impl Conversation {
         self.bytes += counted_len(&packet);
     }
 
+    /// The calls that wait for any backend.
+    fn waiting(&mut self) -> u32 {
+        let queue = |index| self.stage.node.element::<16, [u32; 4]>("QUEUES", index);
+        BACKENDS.map(queue).iter().flatten().map(|it| it[0]).sum()
+    }
+
     #[track_caller]
     fn expect_calls(&mut self, calls: u64) {
         let bytes = self.bytes;
@@ -118,7 +124,9 @@ fn each_turn_of_one_connection_is_a_call() {
             flow.reply(tcp(ACK, 10, 200), 0);
             flow.ask(tcp(PSH | ACK, 200, 10), 100);
             flow.ask(tcp(PSH | ACK, 200, 10), 100);
+            assert_eq!(flow.waiting(), 1);
             flow.reply(tcp(ACK, 10, 300), 500);
+            assert_eq!(flow.waiting(), 0);
             flow.ask(tcp(ACK, 300, 510), 0);
             flow.reply(tcp(PSH | ACK, 510, 300), 500);
             flow.expect_calls(1);
@@ -128,6 +136,7 @@ fn each_turn_of_one_connection_is_a_call() {
             // This reply leaves the lower 16 bits of the acknowledgement number as they were.
             flow.ask(tcp(PSH | ACK, 301, 1_010 + 65_536), 1);
             flow.expect_calls(3);
+            assert_eq!(flow.waiting(), 1, "a flow has one call at a time");
         }
     }
 }

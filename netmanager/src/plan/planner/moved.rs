@@ -20,6 +20,8 @@ pub(super) struct NetworkChanges {
     pub(super) carbon: BTreeSet<u32>,
     /// Backends whose load changed; in a new round, all that have a load.
     load: BTreeSet<u128>,
+    /// Services whose backends' advice changed.
+    advice: BTreeSet<u32>,
 }
 
 impl NetworkChanges {
@@ -40,6 +42,12 @@ impl NetworkChanges {
                 moved.distance.insert(*node);
             });
         }
+        let [was_lossy, is_lossy] =
+            [before, now].map(|it| it.loss.keys().copied().collect::<BTreeSet<_>>());
+        moved.distance.extend(&was_lossy ^ &is_lossy);
+        merge(&before.advice, &now.advice, |service, _| {
+            moved.advice.insert(*service);
+        });
         merge(&before.load, &now.load, |identity, _| {
             moved.load.insert(*identity);
         });
@@ -51,6 +59,9 @@ impl NetworkChanges {
 
     /// Whether this may change where a service's flows go.
     pub(super) fn concerns(&self, service: &Service) -> bool {
+        if self.advice.contains(&service.number) {
+            return true;
+        }
         let follows = service
             .vips
             .iter()

@@ -5,7 +5,9 @@ use std::{
     time::Duration,
 };
 
-use ebpf_common::layout::{self, Addr, BACKEND_TARGETS, VIP_CALLERS, VIP_NO_HOSTS, VipKey};
+use ebpf_common::layout::{
+    self, Addr, BACKEND_TARGETS, VIP_CALLERS, VIP_HOLD, VIP_NO_HOSTS, VIP_SPARES_SHIFT, VipKey,
+};
 use netmanager_api::table::{self, Protocol, Service};
 
 use super::{
@@ -13,15 +15,32 @@ use super::{
     targets::{self, PortGroup},
 };
 use crate::{
-    plan::{Inputs, Shortage, desired},
+    plan::{
+        Inputs, Shortage,
+        desired::{self, Run},
+    },
     policy::Candidate,
 };
+
+/// The longest that new flows wait in a planned gap. Linux repeats a SYN for about two minutes.
+const MAX_HOLD: Duration = Duration::from_secs(30);
 
 /// A service's entries in `VIPS` and `SLOTS`.
 #[derive(Default)]
 struct Entries {
     vips: BTreeSet<VipKey>,
     runs: BTreeSet<u32>,
+    gaps: BTreeMap<Addr, Duration>,
+    now: Duration,
+}
+
+impl Entries {
+    /// Notes a planned gap of an address; true while its flows wait.
+    fn hold(&mut self, address: Addr, planned: &ServiceAllocation) -> bool {
+        let since = planned.gaps.get(&address).copied().unwrap_or(self.now);
+        self.gaps.insert(address, since);
+        self.now < since + MAX_HOLD
+    }
 }
 
 /// Whether a service has UDP flows that another instance could take.
@@ -58,7 +77,16 @@ impl Planner {
         now: Duration,
     ) -> Option<Shortage> {
         let (mut candidates, mut shortage) = self.hold_backends(service, planned, now);
+        let advice = inputs.sight.advice.get(&service.number);
         for (candidate, _) in &mut candidates {
+            let advice = advice.and_then(|it| it.get(&candidate.identity));
+            candidate.advice = advice.copied().unwrap_or_default();
+            if candidate.advice.is_ejected
+                && let Some(mut backend) = self.want.backends.get(&candidate.index).copied()
+            {
+                backend.flags |= layout::BACKEND_EJECTED;
+                self.put_backend(candidate.index, backend);
+            }
             candidate.load = inputs.sight.load.get(&candidate.identity).copied();
             candidate.carbon_g_kwh = self.carbon.get(&candidate.node).copied();
         }
@@ -70,7 +98,10 @@ impl Planner {
             .then(|| targets::by_candidates(service, candidates.clone()));
         candidates.retain(|(candidate, _)| !planned.unready.contains(&candidate.index));
         let ready = targets::by_candidates(service, candidates);
-        let mut wanted = Entries::default();
+        let mut wanted = Entries {
+            now,
+            ..Entries::default()
+        };
         for vip in &service.vips {
             let (whole, others) = vip.instance.and(with_unready.as_ref()).unwrap_or(&ready);
             let mut chosen = std::mem::take(&mut planned.chosen);
@@ -89,7 +120,11 @@ impl Planner {
             }
             planned.chosen = chosen;
         }
-        let Entries { vips, runs } = wanted;
+        let Entries {
+            vips, runs, gaps, ..
+        } = wanted;
+        planned.is_holding = gaps.values().any(|since| now < *since + MAX_HOLD);
+        planned.gaps = gaps;
         if service.any_port {
             self.open_undeclared_ports(service, &vips);
         }
@@ -121,21 +156,29 @@ impl Planner {
         &mut self,
         (service, vip): (&Service, &table::Vip),
         served: &PortGroup<'_>,
-        (address, slots): (Addr, Vec<u32>),
+        (address, Run { slots, spares }): (Addr, Run),
         planned: &ServiceAllocation,
         wanted: &mut Entries,
     ) -> Option<Shortage> {
-        let slot_count = slots.len() as u32;
+        let length = slots.len() as u32;
+        let slot_count = length - u32::from(spares);
         let Some(slot_base) = self.run(slots, &planned.runs, &wanted.runs) else {
             self.keep(address, planned, wanted);
             return Some(Shortage::Slots {
                 service: service.name.clone(),
-                length: slot_count,
+                length,
                 capacity: self.capacity.slots,
             });
         };
         if slot_count > 0 {
             wanted.runs.insert(slot_base);
+        }
+        let mut flags = spares << VIP_SPARES_SHIFT;
+        if service.callers.is_some() {
+            flags |= VIP_CALLERS;
+        }
+        if slot_count == 0 && service.holds && wanted.hold(address, planned) {
+            flags |= VIP_HOLD;
         }
         let itself = layout::Vip {
             slot_base,
@@ -143,11 +186,7 @@ impl Planner {
             service: service.number,
             target_port_be: 0,
             policy: vip.policy.0.code(),
-            flags: if service.callers.is_some() {
-                VIP_CALLERS
-            } else {
-                0
-            },
+            flags,
             counter: self.counters.hold(desired::addr(vip.addr6)),
         };
         let own = served.is_whole.then(|| (desired::itself(address), itself));

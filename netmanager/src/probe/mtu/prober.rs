@@ -41,8 +41,8 @@ const FAR: Duration = Duration::from_secs(1 << 32);
 /// The largest packet.
 const MOST: usize = 65_536;
 
-/// The peers to probe, and the maximum size in bytes.
-type Targets = (BTreeSet<u32>, u32);
+/// The peers to probe, the maximum size in bytes, and the peers behind a lossy path.
+type Targets = (BTreeSet<u32>, u32, BTreeSet<u32>);
 
 /// Running path probes.
 #[derive(Debug)]
@@ -66,7 +66,7 @@ impl PathProbes {
     ) -> io::Result<Self> {
         let socket = UdpSocket::bind((endpoint(mesh, node), PATH_PORT)).await?;
         set_ipv6_mtu_discover(&socket, Ipv6PathMtuDiscovery::PROBE)?;
-        let (targets, wanted) = watch::channel((BTreeSet::new(), 0));
+        let (targets, wanted) = watch::channel(Targets::default());
         let (rerouted, reroutes) = mpsc::unbounded_channel();
         let prober = Prober {
             reroutes,
@@ -90,9 +90,9 @@ impl PathProbes {
     }
 
     /// Measures the paths to exactly `nodes` from now on, up to `most` bytes.
-    pub fn set(&self, nodes: BTreeSet<u32>, most: u32) {
+    pub fn set(&self, nodes: BTreeSet<u32>, lossy: BTreeSet<u32>, most: u32) {
         self.targets.send_if_modified(|old| {
-            let new = (nodes, most);
+            let new = (nodes, most, lossy);
             let changed = *old != new;
             *old = new;
             changed
@@ -159,9 +159,10 @@ impl Prober {
                     if changed.is_err() {
                         return;
                     }
-                    let (nodes, most) = targets.borrow_and_update().clone();
+                    let (nodes, most, lossy) = targets.borrow_and_update().clone();
                     let now = self.now();
                     self.paths.set(nodes, most, now);
+                    self.paths.set_lossy(lossy, now);
                 }
                 Some(node) = self.reroutes.recv() => self.paths.search_again(node, self.now()),
                 received = self.socket.recv_from(&mut self.message) => match received {

@@ -97,6 +97,19 @@ fn a_path_that_shrinks_is_noticed_within_three_seconds_and_measured_again() {
 }
 
 #[test]
+fn loss_does_not_narrow_a_path() {
+    let mut world = World::new(DEVICE, 1_300);
+    world.pass(LONG);
+    world.carries = DEVICE;
+    world.paths.set_lossy([PEER].into(), world.now);
+    for _ in 0..10 {
+        world.lose = 2 * TRIES;
+        world.pass(Duration::from_secs(5));
+        assert_eq!(world.mtu(), DEVICE);
+    }
+}
+
+#[test]
 fn a_path_that_widens_is_used_again_after_a_minute() {
     let mut world = World::new(DEVICE, 1300);
     world.pass(LONG);

@@ -179,10 +179,14 @@ fn balanced_shares_equally_and_closest_by_bands_that_overflow() {
     lab.wait("the near ones are saturated", Policy::Closest, |shares| {
         shares.contains_key("s2")
     });
-    assert_shares(client, Policy::Closest, &within);
-    lab.say_loads([30, 95, 10, 10]);
-    lab.wait("one has room again", Policy::Closest, |shares| {
-        !shares.contains_key("s2")
+    let some = [("s0", 0.46), ("s1", 0.46), ("s2", 0.08), ("s3", 0.0)];
+    assert_shares(client, Policy::Closest, &some);
+    let (mut load, [to, _]) = (30, addresses(Policy::Closest, None));
+    wait_for("one has room again", SOON, || {
+        // Each new report may be a round.
+        load ^= 1;
+        lab.say_loads([load, 95, 10, 10]);
+        (!shares_of(client, to, CALLS).contains_key("s2")).then_some(())
     });
     assert_shares(client, Policy::Closest, &near);
 }

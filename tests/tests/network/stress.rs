@@ -1,0 +1,211 @@
+//! VIPs follow how backends really respond: real sockets, and the real daemon without an agent.
+
+#![expect(
+    clippy::unwrap_used,
+    reason = "a step of a test that fails, fails the test, here as in its body"
+)]
+
+use std::{
+    io::{ErrorKind, Read},
+    net::SocketAddr,
+    thread,
+    time::Duration,
+};
+
+use ebpf_common::addr::Policy;
+use netmanager_api::table::{BackendState::Ready, Service};
+use weft_tests::{
+    mesh::{Mesh, Pod, SOON, service},
+    queueing::{self, QueueServer},
+    traffic::{DNS, HTTP, any_of, call, datagram_over, datagram_socket, echo},
+    wait_for,
+};
+
+const SECOND: Duration = Duration::from_secs(1);
+/// Deadline for a verdict that takes some ten steps of a second.
+const VERDICT: Duration = Duration::from_secs(60);
+
+fn service_of(pods: &[Pod]) -> Service {
+    let backends = (0..)
+        .zip(pods)
+        .map(|(number, pod)| pod.backend(number, Ready));
+    service::service(1, backends.collect())
+}
+
+fn vip(policy: Policy) -> SocketAddr {
+    SocketAddr::new(service::addresses(policy, 1)[0], HTTP)
+}
+
+fn serve(pod: &Pod, time: Duration) -> QueueServer {
+    QueueServer::start(&pod.netns, service::TARGET_HTTP, time, Duration::ZERO).unwrap()
+}
+
+fn wait_logged(mesh: &Mesh, text: &str, meanwhile: impl Fn()) {
+    wait_for(text, VERDICT, || {
+        meanwhile();
+        mesh.node(1).log().contains(text).then_some(())
+    });
+}
+
+#[test]
+#[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
+fn hung_refusing_and_lossy_backends_are_ejected_unless_their_service_opts_out() {
+    let mut mesh = Mesh::start("eject", 1);
+    let client = mesh.pod(1, "client");
+    let pods = ["hung", "refusing", "lossy", "a", "b", "c"].map(|name| mesh.pod(1, name));
+    let [hung, lossy, _a, _b, _c] = [0, 2, 3, 4, 5].map(|at| serve(&pods[at], Duration::ZERO));
+    hung.set_time(Duration::MAX);
+    queueing::lose(&pods[2].netns, service::TARGET_HTTP, 50).unwrap();
+    let mut service = service_of(&pods);
+    mesh.follow(&[service.clone()]);
+    let load =
+        || queueing::call(&client.netns, vip(Policy::Balanced), 60.0, 2 * SECOND, 1).unwrap();
+    for reason in [
+        "does not respond",
+        "refuses or resets",
+        "attempts to it are lost",
+    ] {
+        wait_logged(&mesh, reason, || drop(load()));
+    }
+    wait_for("only the healthy get calls", VERDICT, || {
+        let failed = load().failed_share();
+        (hung.take_calls() + lossy.take_calls() == 0 && failed == 0.0).then_some(())
+    });
+    service.keeps_outliers = true;
+    mesh.follow(&[service]);
+    wait_for("all get their share", SOON, || {
+        (load().failed_share() > 0.25).then_some(())
+    });
+}
+
+#[test]
+#[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
+fn kept_udp_flows_eject_a_silent_backend_and_follow_to_another() {
+    let mut mesh = Mesh::start("queries", 1);
+    let client = mesh.pod(1, "client");
+    let pods = ["silent", "other"].map(|name| mesh.server(1, name));
+    let mut service = service_of(&pods);
+    service.ports.iter_mut().for_each(|it| it.follow = true);
+    mesh.follow(&[service]);
+    let to = SocketAddr::new(vip(Policy::Balanced).ip(), DNS);
+    let sockets = ["silent", "other"].map(|name| {
+        wait_for(name, SOON, || {
+            let socket = datagram_socket(&client.netns, any_of(&to)).unwrap();
+            (datagram_over(&socket, to).unwrap() == name).then_some(socket)
+        })
+    });
+    let rule = "add table ip mute; add chain ip mute deaf { type filter hook input priority 0; policy drop; }";
+    pods[0].netns.succeed("nft", &[rule]).unwrap();
+    sockets[0].set_read_timeout(Some(SECOND / 3)).unwrap();
+    wait_for("the flow moves", VERDICT, || {
+        datagram_over(&sockets[1], to).unwrap();
+        datagram_over(&sockets[0], to).ok()
+    });
+    assert!(mesh.node(1).log().contains("does not respond"));
+}
+
+#[test]
+#[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
+fn closest_spills_what_the_nearest_cannot_do_and_takes_it_back() {
+    let mut mesh = Mesh::start("spill", 2);
+    let client = mesh.pod(1, "client");
+    let pods = [(1, "near"), (2, "far")].map(|(node, name)| mesh.pod(node, name));
+    // Each can do ten calls a second.
+    let [near, far] = pods.each_ref().map(|it| serve(it, SECOND / 10));
+    let mut service = service_of(&pods);
+    // A node without a measured distance is the last resort.
+    service.backends[1].node = 9;
+    mesh.follow(&[service]);
+    mesh.wait_connected();
+    let load = |rate, seconds| {
+        let calls = queueing::call(
+            &client.netns,
+            vip(Policy::Closest),
+            rate,
+            seconds * SECOND,
+            2,
+        );
+        (
+            calls.unwrap().failed_share(),
+            near.take_calls(),
+            far.take_calls(),
+        )
+    };
+    assert_eq!(load(3.0, 2).2, 0);
+    wait_for("both serve", VERDICT, || {
+        let (failed, near, far) = load(15.0, 6);
+        (failed == 0.0 && near > 30 && far > 15).then_some(())
+    });
+    near.set_time(Duration::ZERO);
+    wait_for("the nearest serves all", VERDICT, || {
+        (load(15.0, 2).2 == 0).then_some(())
+    });
+}
+
+#[test]
+#[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
+fn flows_to_a_lost_node_end_but_not_those_to_one_whose_daemon_is_down() {
+    let mut mesh = Mesh::start("lost", 3);
+    let client = mesh.pod(1, "client");
+    let pods =
+        [(1, "here"), (2, "lost"), (3, "daemonless")].map(|(node, name)| mesh.server(node, name));
+    // Service 2 has no other backend.
+    let alone = mesh.server(2, "alone");
+    mesh.follow(&[service_of(&pods), alone.service(2)]);
+    mesh.wait_connected();
+    let [mut lost, mut daemonless] = ["lost", "daemonless"].map(|name| {
+        wait_for(name, SOON, || {
+            let (stream, who) = call(&client.netns, vip(Policy::Balanced).ip()).ok()?;
+            (who == name).then_some(stream)
+        })
+    });
+    let (mut only, _) = call(&client.netns, service::balanced(2)[0]).unwrap();
+    mesh.node_mut(3).kill();
+    wait_logged(&mesh, "node=3 answers=false", || ());
+    mesh.underlay.cut(2);
+    lost.set_read_timeout(Some(VERDICT)).unwrap();
+    assert_eq!(
+        lost.read(&mut [0]).unwrap_err().kind(),
+        ErrorKind::ConnectionReset
+    );
+    echo(&mut daemonless, b"still there").unwrap();
+    mesh.underlay.mend(2);
+    wait_logged(&mesh, "node=2 answers=true", || ());
+    echo(&mut only, b"still there").unwrap();
+}
+
+#[test]
+#[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
+fn a_lossy_path_is_named() {
+    let mut mesh = Mesh::start("loss", 2);
+    let pod = mesh.server(2, "far");
+    mesh.follow(&[pod.service(1)]);
+    mesh.wait_connected();
+    let rule = "add table ip loss; add chain ip loss wan { type filter hook forward priority 0; };
+                add rule ip loss wan numgen random mod 100 < 30 drop";
+    mesh.underlay.router.succeed("nft", &[rule]).unwrap();
+    wait_logged(&mesh, "loses packets node=2", || ());
+}
+
+#[test]
+#[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
+fn a_new_connection_waits_in_a_planned_gap() {
+    let mut mesh = Mesh::start("hold", 1);
+    let (client, successor) = (mesh.pod(1, "client"), mesh.server(1, "successor"));
+    let mut gap = service_of(&[]);
+    gap.holds = true;
+    mesh.follow(&[gap]);
+    thread::scope(|scope| {
+        let waiting = scope.spawn(|| {
+            client
+                .netns
+                .run(|| std::net::TcpStream::connect(vip(Policy::Balanced)))
+        });
+        wait_for("a SYN is dropped", SOON, || {
+            let dropped = mesh.node(1).reasons().get("backend_starting").copied();
+            dropped.filter(|count| *count > 0)
+        });
+        mesh.follow(&[successor.service(1)]);
+        waiting.join().unwrap().unwrap();
+    });
+}
