@@ -1,9 +1,12 @@
 //! Published ports.
 
 use std::{
+    collections::BTreeSet,
     io::ErrorKind,
     net::{TcpListener, UdpSocket},
 };
+
+use ebpf_common::addr::Policy;
 
 use super::*;
 
@@ -132,4 +135,37 @@ fn a_port_that_other_software_translates_stays_its_own() {
     let network = site.start();
     site.publish(&network, &[publication(Protocol::Tcp, 443)]);
     assert_eq!(call(&site.far, at(HOST[0], 443)), "lan");
+}
+
+#[test]
+#[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
+fn visitors_of_a_sticky_port_spread_and_each_keeps_its_backend() {
+    let mut site = Site::new("visitors", 1);
+    let pods = ["a", "b", "c"].map(|name| site.mesh.server(1, name));
+    let backends = (0..)
+        .zip(&pods)
+        .map(|(at, it)| it.backend(at, BackendState::Ready));
+    let mut service = service::service(1, backends.collect());
+    service.vips = vec![service::vip(Policy::Sticky, 1, None)];
+    site.mesh.follow(&[service]);
+    let network = site.start();
+    let mut port = publication(Protocol::Tcp, 443);
+    port.vips = service::addresses(Policy::Sticky, 1).to_vec();
+    assert_eq!(site.publish(&network, &[port]), [""]);
+    // IPv4 visitors pass the kernel's NAT, and IPv6 ones the relay.
+    for (host, prefix, length) in [(HOST[0], "192.0.2.", 24), (HOST[1], "2001:db8:a::", 64)] {
+        let backends = (10..30).map(|number| {
+            let visitor = format!("{prefix}{number}");
+            topology::address(&site.lan, "eth0", &format!("{visitor}/{length}")).unwrap();
+            let call = || {
+                traffic::call_from(&site.lan, at(&visitor, 0), at(host, 443))
+                    .unwrap()
+                    .1
+            };
+            let first = call();
+            assert_eq!([call(), call(), call()], [(); 3].map(|()| first.clone()));
+            first
+        });
+        assert_eq!(backends.collect::<BTreeSet<_>>().len(), 3, "{host}");
+    }
 }

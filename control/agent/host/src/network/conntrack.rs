@@ -183,6 +183,7 @@ mod tests {
             address: None,
             port,
             target: "10.24.0.7:9".parse().unwrap(),
+            is_sticky: false,
         };
         let change = Change {
             before: &[redirect(Tcp, 81)],

@@ -119,6 +119,7 @@ impl Ports {
                 address: None,
                 port: publication.port,
                 target,
+                is_sticky: relay::is_sticky(&targets(publication)),
             })
         });
         redirects.collect()

@@ -3,14 +3,16 @@
 
 use std::{
     collections::BTreeMap,
+    hash::{BuildHasher, BuildHasherDefault, DefaultHasher},
     io::{self, IoSlice, IoSliceMut},
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV6},
-    os::fd::AsRawFd,
+    os::fd::{AsFd, AsRawFd},
     sync::{Arc, Weak},
     time::{Duration, Instant},
 };
 
 use control_model::goal::Protocol;
+use netmanager_api::table::{self, VISITOR_MARK};
 use nix::{
     libc::in6_pktinfo,
     sys::socket::{
@@ -21,7 +23,7 @@ use nix::{
 use rustix::process::{Resource, getrlimit};
 use tokio::{
     io::Interest,
-    net::{TcpListener, TcpStream, UdpSocket},
+    net::{TcpListener, TcpSocket, TcpStream, UdpSocket},
     sync::{OwnedSemaphorePermit, Semaphore, watch},
     task::JoinSet,
     time::{sleep, timeout},
@@ -48,6 +50,27 @@ type Targets = watch::Receiver<Vec<SocketAddr>>;
 pub(super) fn slots() -> Arc<Semaphore> {
     let descriptors = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
     Arc::new(Semaphore::new((descriptors / 8).min(MAX_SLOTS) as usize))
+}
+
+/// True for the addresses of a `sticky` VIP.
+pub(super) fn is_sticky(targets: &[SocketAddr]) -> bool {
+    let mut addresses = targets.iter().map(SocketAddr::ip);
+    addresses.any(|it| matches!(it, IpAddr::V6(address) if table::is_sticky(address)))
+}
+
+/// Tells a `sticky` VIP which visitor a socket stands for.
+fn mark(socket: &impl AsFd, targets: &[SocketAddr], visitor: IpAddr) -> io::Result<()> {
+    /// Leaves out the bits by which Cilium and kube-proxy route and filter.
+    const VISITOR_BITS: u32 = 0x30ff;
+    if is_sticky(targets) {
+        let hash = BuildHasherDefault::<DefaultHasher>::default().hash_one(visitor);
+        setsockopt(
+            socket,
+            sockopt::Mark,
+            &(VISITOR_MARK | hash as u32 & VISITOR_BITS),
+        )?;
+    }
+    Ok(())
 }
 
 #[derive(Debug)]
@@ -124,8 +147,16 @@ async fn serve_tcp(listener: TcpListener, targets: Targets, slots: Arc<Semaphore
 }
 
 async fn connect(mut client: TcpStream, targets: Vec<SocketAddr>, _slot: OwnedSemaphorePermit) {
-    for target in targets {
-        if let Ok(Ok(mut server)) = timeout(CONNECT_TIMEOUT, TcpStream::connect(target)).await {
+    for &target in &targets {
+        let connected = async {
+            let socket = match target {
+                SocketAddr::V4(_) => TcpSocket::new_v4(),
+                SocketAddr::V6(_) => TcpSocket::new_v6(),
+            }?;
+            mark(&socket, &targets, client.peer_addr()?.ip())?;
+            socket.connect(target).await
+        };
+        if let Ok(Ok(mut server)) = timeout(CONNECT_TIMEOUT, connected).await {
             let _ = client.set_nodelay(true).and(server.set_nodelay(true));
             if tokio::io::copy_bidirectional(&mut client, &mut server)
                 .await
@@ -206,7 +237,7 @@ struct Upstream {
 
 impl Upstream {
     async fn open(
-        target: SocketAddr,
+        (target, targets): (SocketAddr, &[SocketAddr]),
         client: Client,
         front: Arc<UdpSocket>,
         slots: Arc<Semaphore>,
@@ -217,6 +248,7 @@ impl Upstream {
             SocketAddr::V6(_) => IpAddr::from(Ipv6Addr::UNSPECIFIED),
         };
         let back = Arc::new(UdpSocket::bind(SocketAddr::new(any, 0)).await?);
+        mark(&back, targets, (*client.remote.ip()).into())?;
         back.connect(target).await?;
         let socket = Arc::downgrade(&back);
         let answers = Task::spawn(async move {
@@ -267,7 +299,8 @@ async fn serve_udp(
                     // Its task frees the slot when it next runs.
                     tokio::task::yield_now().await;
                 }
-                Upstream::open(target, client, socket.clone(), slots.clone()).await
+                let targets = targets.borrow().clone();
+                Upstream::open((target, &targets), client, socket.clone(), slots.clone()).await
             }
         };
         let Ok(mut upstream) = upstream else {

@@ -182,6 +182,7 @@ impl DnsRelay {
             address: Some(GATEWAY.into()),
             port: PORT,
             target: (GATEWAY, relay.port).into(),
+            is_sticky: false,
         })
     }
 }

@@ -6,6 +6,7 @@ use std::{
 };
 
 use control_model::goal::Protocol;
+use netmanager_api::table::VISITOR_MARK;
 
 use super::{
     filter::REPLY_MARK,
@@ -25,6 +26,8 @@ pub(super) struct Redirect {
     pub(super) address: Option<IpAddr>,
     pub(super) port: u16,
     pub(super) target: SocketAddr,
+    /// True if the target is a `sticky` VIP, which must tell the visitors apart.
+    pub(super) is_sticky: bool,
 }
 
 impl Redirect {
@@ -93,6 +96,14 @@ pub(super) fn render(
     let mut leave = vec![format!(
         "oifname {own} ct direction reply meta mark set {REPLY_MARK:#x}"
     )];
+    let sticky = redirects.iter().filter(|it| it.is_sticky);
+    leave.extend(sticky.map(|it| {
+        let (family, vip) = (family(it.target.ip()), it.target.ip());
+        // A fixed seed makes all nodes agree.
+        let visitor =
+            format!("jhash ct original {family} saddr mod 65536 seed 0x1 offset {VISITOR_MARK}");
+        format!("{family} daddr {vip} ct status dnat ct direction original meta mark set {visitor}")
+    }));
     // If the mesh's routes are gone, a published port must not lead to the default route.
     leave.extend(mesh.link.iter().flat_map(|link| {
         mesh.prefixes.iter().map(move |prefix| {
