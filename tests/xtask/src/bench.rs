@@ -3,6 +3,7 @@
 use std::{
     collections::BTreeMap,
     ffi::OsString,
+    fs,
     path::{Path, PathBuf},
     process::Command,
 };
@@ -12,8 +13,9 @@ use clap::{Args, ValueEnum};
 
 use crate::{
     build,
+    checkout::Checkout,
     debian::{self, Apt},
-    host,
+    host, mixed,
 };
 
 /// The wireguard-go that `tunnel` compares with: a commit of 24 October 2026, which Go's checksum database verifies.
@@ -35,6 +37,9 @@ pub(crate) struct BenchArgs {
     /// Number of times `control` kills the leader; 3 by default.
     #[arg(long)]
     kills: Option<u32>,
+    /// The older version whose leads `control` runs too.
+    #[arg(long, value_name = "COMMIT", default_value = "ec0d3f4")]
+    base: String,
     /// Round-trip time between the leads of `control`, milliseconds. If set, only failover is measured.
     #[arg(long, value_name = "MS")]
     rtt: Option<u64>,
@@ -62,13 +67,15 @@ pub(crate) struct BenchArgs {
 enum Bench {
     /// A VIP on one node against the direct veth route, iptables and nftables.
     Vip,
+    /// A slow, a hung, an overloaded and a lossy backend behind a VIP, HAProxy and nftables; the CPU added per call.
+    Balance,
     /// Nanoseconds per packet of each program, IPv6 against IPv4; small datagrams against the direct route.
     Datapath,
     /// A VIP on another node against wireguard-go and against the same tunnel without the programs; a relayed VIP; idle peers.
     Tunnel,
     /// 10,000 services with 100,000 backends: load, one change, bytes, nanoseconds per packet.
     Table,
-    /// Changes acknowledged by three leads against a three-member etcd, and what a lost leader costs.
+    /// Changes acknowledged by three leads against a three-member etcd and older leads, and what a lost leader costs.
     Control,
     /// 250 agents with 40 nodes and 1,000 endpoints each on three leads: one endpoint's change, memory, a restart.
     Agents,
@@ -113,6 +120,7 @@ fn console(args: &BenchArgs) -> Result<()> {
 pub(crate) fn run(args: &BenchArgs) -> Result<()> {
     let name = match args.name {
         Bench::Vip => "vip",
+        Bench::Balance => "balance",
         Bench::Datapath => "datapath",
         Bench::Tunnel => "tunnel",
         Bench::Table => "table",
@@ -131,7 +139,9 @@ pub(crate) fn run(args: &BenchArgs) -> Result<()> {
     })?;
     let built = match args.name {
         // Without `weft`, which is half of the build.
-        Bench::Vip | Bench::Datapath | Bench::Tunnel | Bench::Table => data_path_programs()?,
+        Bench::Vip | Bench::Balance | Bench::Datapath | Bench::Tunnel | Bench::Table => {
+            data_path_programs()?
+        }
         _ => build::release().and_then(|_| build::executables(&["weft-tests"]))?,
     };
     let bench = built
@@ -149,6 +159,10 @@ pub(crate) fn run(args: &BenchArgs) -> Result<()> {
             ],
         ),
         Bench::Tunnel => vec!["--wireguard-go".into(), wireguard_go()?.into()],
+        Bench::Balance => {
+            host::check(host::Needs::HAPROXY)?;
+            vec!["--haproxy".into(), "haproxy".into()]
+        }
         Bench::Loss => on_disk(&binaries, &[]),
         Bench::Soak => on_disk(&binaries, &[("--minutes", args.minutes)]),
         _ => Vec::new(),
@@ -218,12 +232,39 @@ fn control(args: &BenchArgs, binaries: &Path) -> Result<Vec<OsString>> {
     let mut own: Vec<OsString> = vec!["--data".into(), binaries.into()];
     match args.rtt {
         Some(rtt) => own.extend(["--rtt".into(), rtt.to_string().into()]),
-        None => own.extend(["--etcd".into(), etcd()?.into()]),
+        None => {
+            let older = older_lead(&mixed::base(Some(&args.base))?)?;
+            own.extend([
+                "--etcd".into(),
+                etcd()?.into(),
+                "--older".into(),
+                older.into(),
+            ]);
+        }
     }
     if let Some(kills) = args.kills {
         own.extend(["--kills".into(), kills.to_string().into()]);
     }
     Ok(own)
+}
+
+/// The folder with a commit's `weft`, which is built once, by that commit's release profile.
+fn older_lead(commit: &str) -> Result<PathBuf> {
+    let folder = debian::cache(&format!("bench/weft-{commit}"))?;
+    if !folder.join("weft").exists() {
+        let checkout = Checkout::make(build::target().join("older"), commit)?;
+        let args = ["build", "--release", "--bin", "weft"];
+        let mut command = build::cargo(&args);
+        command
+            .current_dir(checkout.path())
+            .env_remove("CARGO_TARGET_DIR");
+        for (name, built) in build::announced_by(command, &args)? {
+            // An existing file is trusted as complete.
+            fs::copy(built, folder.join("part"))?;
+            fs::rename(folder.join("part"), folder.join(name))?;
+        }
+    }
+    Ok(folder)
 }
 
 /// Extra arguments of a lead benchmark: a data directory on the build's disk, and the `sizes` that are set.

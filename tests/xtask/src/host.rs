@@ -56,6 +56,15 @@ impl Needs {
             ("psql", "postgresql"),
         ],
     };
+    pub(crate) const HAPROXY: Self = Self {
+        programs: &[("haproxy", "haproxy")],
+    };
+    pub(crate) const MQTT: Self = Self {
+        programs: &[
+            ("mosquitto", "mosquitto"),
+            ("mosquitto_sub", "mosquitto-clients"),
+        ],
+    };
     pub(crate) const TOMCAT: Self = Self {
         programs: &[("/usr/share/tomcat10/bin/catalina.sh", "tomcat10")],
     };

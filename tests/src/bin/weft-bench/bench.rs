@@ -13,6 +13,7 @@ use weft_testkit::steal::CpuTime;
 use crate::{
     agents::{Agents, console::Console},
     awake::IdleLoops,
+    balance,
     case::{self, Case},
     control::{self, Control},
     figures::{Figures, Series},
@@ -71,6 +72,12 @@ pub(crate) struct Bench {
 enum Name {
     /// A VIP on one node.
     Vip,
+    /// A slow, a hung, an overloaded and a lossy backend.
+    Balance {
+        /// The program to compare with.
+        #[arg(long, value_name = "FILE")]
+        haproxy: PathBuf,
+    },
     /// Nanoseconds per packet of each program.
     Datapath,
     /// A VIP on another node.
@@ -98,7 +105,8 @@ impl Name {
     fn is_pinned(&self) -> bool {
         match self {
             Self::Vip | Self::Datapath | Self::Tunnel { .. } | Self::Table => true,
-            Self::Control(_)
+            Self::Balance { .. }
+            | Self::Control(_)
             | Self::Agents(_)
             | Self::Loss(_)
             | Self::Soak(_)
@@ -139,6 +147,7 @@ impl Bench {
         let _awake = self.name.is_pinned().then(IdleLoops::keep).transpose()?;
         let measured = match &self.name {
             Name::Vip => self.vip()?,
+            Name::Balance { haproxy } => self.balance(haproxy)?,
             Name::Datapath => self.datapath()?,
             Name::Tunnel { wireguard_go } => self.tunnel(wireguard_go)?,
             Name::Table => self.table()?,
@@ -151,6 +160,7 @@ impl Bench {
         let report = Report {
             bench: match self.name {
                 Name::Vip => "vip",
+                Name::Balance { .. } => "balance",
                 Name::Datapath => "datapath",
                 Name::Tunnel { .. } => "tunnel",
                 Name::Table => "table",
@@ -210,7 +220,7 @@ impl Bench {
             figures,
             reference: |series| Series {
                 case: match series.case {
-                    control::WEFT => control::ETCD,
+                    control::WEFT | control::OLDER => control::ETCD,
                     other => other,
                 },
                 ..series
@@ -263,6 +273,25 @@ impl Bench {
             figures,
             reference: by_direct_route,
             gates: gate::VIP,
+            place: String::new(),
+        })
+    }
+
+    fn balance(&self, haproxy: &Path) -> Result<BenchResult> {
+        let mut figures = Figures::default();
+        balance::measure(&self.binaries, haproxy, self.rounds(), &mut figures)?;
+        Ok(BenchResult {
+            figures,
+            reference: |series| Series {
+                // A share of failures is often 0.
+                case: if series.metric.ends_with("failed") {
+                    ""
+                } else {
+                    balance::HAPROXY
+                },
+                ..series
+            },
+            gates: gate::BALANCE.as_flattened(),
             place: String::new(),
         })
     }

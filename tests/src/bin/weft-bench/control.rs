@@ -36,6 +36,7 @@ use crate::{
 pub(crate) const LOAD: Duration = Duration::from_secs(2);
 pub(crate) const WEFT: &str = "weft";
 pub(crate) const ETCD: &str = "etcd";
+pub(crate) const OLDER: &str = "weft, older";
 const DISK: &str = "disk";
 
 pub(crate) const WRITES: &str = "writes_per_second";
@@ -63,6 +64,9 @@ pub(crate) struct Control {
     /// The etcd to compare with.
     #[arg(long, value_name = "PROGRAM", default_value = "etcd")]
     etcd: PathBuf,
+    /// The folder of an older `weft`, whose leads are measured too.
+    #[arg(long, value_name = "DIR")]
+    older: Option<PathBuf>,
     /// Data directory of the members, on the disk to measure.
     #[arg(long, value_name = "DIR", default_value = ".")]
     data: PathBuf,
@@ -99,7 +103,19 @@ impl Control {
             let leads = runtime.block_on(start)?;
             {
                 let etcd = runtime.block_on(Etcd::start(&self.etcd, data.path()))?;
-                writes(&runtime, (&leads, &etcd), data.path(), rounds, figures)?;
+                let older = self.older.as_ref().map(|older| {
+                    let data = data.path().join("older");
+                    std::fs::create_dir(&data)?;
+                    runtime.block_on(Leads::start(older, &data, &[], LeadHosts::here()?))
+                });
+                let older = older.transpose()?;
+                writes(
+                    &runtime,
+                    (&leads, older.as_ref(), &etcd),
+                    data.path(),
+                    rounds,
+                    figures,
+                )?;
             }
             self.falls(&runtime, leads, figures)?;
             return Ok(place);
@@ -142,15 +158,15 @@ impl Control {
     }
 }
 
-/// Both stores in every round, each round in another order.
+/// Every store in every round, each round in another order.
 fn writes(
     runtime: &Runtime,
-    (leads, etcd): (&Leads, &Etcd),
+    (leads, older, etcd): (&Leads, Option<&Leads>, &Etcd),
     data: &Path,
     rounds: Rounds,
     figures: &mut Figures,
 ) -> Result<()> {
-    let mut stores = [
+    let mut stores = vec![
         (
             WEFT,
             runtime.block_on(Writers::of_weft(leads))?,
@@ -158,6 +174,13 @@ fn writes(
         ),
         (ETCD, runtime.block_on(Writers::of_etcd(etcd))?, etcd.pids()),
     ];
+    if let Some(older) = older {
+        stores.push((
+            OLDER,
+            runtime.block_on(Writers::of_weft(older))?,
+            older.pids(),
+        ));
+    }
     for (_, writers, _) in &mut stores {
         runtime.block_on(writers.write(rounds.time))?;
     }

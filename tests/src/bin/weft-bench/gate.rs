@@ -5,7 +5,9 @@
 use serde::Serialize;
 
 use crate::{
-    agents, case, control,
+    agents,
+    balance::{self, Fault},
+    case, control,
     figures::{Figures, Interval, Series},
     load::{Family, Metric},
     loss, soak, statistics, table, tunnel,
@@ -75,6 +77,33 @@ pub(crate) const VIP: &[Gate] = &[
 const UDP: Gate = Gate {
     ..at_least(case::VIP, Metric::Datagrams, case::DIRECT, 0.95)
 };
+
+pub(crate) const BALANCE: &[[Gate; 2]] = &[
+    beside_haproxy(Fault::Slow),
+    beside_haproxy(Fault::Hung),
+    beside_haproxy(Fault::Overloaded),
+    beside_haproxy(Fault::Lossy),
+    [
+        by_haproxy(balance::ADDED_CPU[0].1, 0.25),
+        by_haproxy(balance::ADDED_CPU[1].1, 0.25),
+    ],
+];
+
+const fn beside_haproxy(fault: Fault) -> [Gate; 2] {
+    let [failed, p99] = fault.metrics();
+    [
+        weft(failed, GateBaseline::Nothing, Bound::AtMost(1.0)),
+        by_haproxy(p99, 1.2),
+    ]
+}
+
+const fn by_haproxy(metric: &'static str, most: f64) -> Gate {
+    weft(
+        metric,
+        GateBaseline::Case(balance::HAPROXY),
+        Bound::RatioAtMost(most),
+    )
+}
 
 pub(crate) const DATAPATH: &[Gate] = &[
     Gate {

@@ -3,6 +3,7 @@
 
 mod agents;
 mod awake;
+mod balance;
 mod bench;
 mod case;
 mod control;

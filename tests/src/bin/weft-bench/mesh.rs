@@ -13,7 +13,7 @@ use std::{
 };
 
 use anyhow::{Context, Result};
-use netmanager_api::table::Peer;
+use netmanager_api::table::{Peer, Service};
 use weft_netmanager::{
     tunnel::{key_path, pid_path, socket_path},
     wireguard::key::PrivateKey,
@@ -29,7 +29,7 @@ mod cni;
 mod table;
 
 pub(crate) use cni::Addresses;
-pub(crate) use table::{caller, identity, vips};
+pub(crate) use table::{caller, identity, service, vips};
 
 /// UDP port of the tunnels; in a namespace of its own any port is free.
 const TUNNEL_PORT: u16 = 27_460;
@@ -70,7 +70,10 @@ impl Machine {
         let dir = std::env::temp_dir().join(netns.name());
         fs::create_dir_all(dir.join("bpf"))
             .with_context(|| format!("failed to make {}", dir.display()))?;
-        table::write(&dir, &table::table(number, 1, &[], vec![])?)?;
+        table::write(
+            &dir,
+            &table::table(number, 1, vec![table::loaded(&[])], vec![])?,
+        )?;
         let serial = NEXT_DEVICE.fetch_add(1, Ordering::Relaxed);
         let device = format!("wb{}-{serial}", std::process::id());
         let log = File::create(dir.join("netmanager.log")).context("failed to make the log")?;
@@ -108,6 +111,19 @@ impl Machine {
         Ok(machine)
     }
 
+    /// Starts node 1 with a remembered round trip to a node that it does not probe.
+    pub(crate) fn start_far_from(
+        netns: Netns,
+        binaries: &Path,
+        (node, rtt): (u8, Duration),
+    ) -> Result<Self> {
+        let state = std::env::temp_dir().join(netns.name()).join("state");
+        fs::create_dir_all(&state)?;
+        let sight = format!(r#"{{"rtt_us":{{"{node}":{}}}}}"#, rtt.as_micros());
+        fs::write(state.join("sight.json"), sight)?;
+        Self::start(netns, 1, binaries, &[])
+    }
+
     fn socket(&self) -> PathBuf {
         self.dir.join("cni.sock")
     }
@@ -123,8 +139,12 @@ impl Machine {
 
     /// Gives the node a table with these backends, by node, and these peers.
     pub(crate) fn follow(&mut self, backends: &[(u8, Addresses)], peers: &[Peer]) -> Result<()> {
+        self.declare(vec![table::loaded(backends)], peers)
+    }
+
+    pub(crate) fn declare(&mut self, services: Vec<Service>, peers: &[Peer]) -> Result<()> {
         self.revision += 1;
-        let table = table::table(self.number, self.revision, backends, peers.to_vec())?;
+        let table = table::table(self.number, self.revision, services, peers.to_vec())?;
         table::write(&self.dir, &table)
     }
 

@@ -1,33 +1,28 @@
 //! The table of a bench: one service with a port for each load.
 
 use std::{
-    net::{IpAddr, Ipv4Addr, SocketAddr},
+    net::{IpAddr, SocketAddr},
     path::Path,
 };
 
 use anyhow::{Context, Result};
 use ebpf_common::addr::Policy;
 use netmanager_api::table::{
-    Backend, BackendState, Callers, Mesh, Node, Peer, PolicyName, Port, Protocol, Revision,
-    Service, Table, Vip,
+    Backend, BackendState, Callers, Mesh, Node, Peer, Port, Protocol, Revision, Service, Table,
 };
 use weft_atomic_file::{AtomicFile, Fsync};
+use weft_tests::mesh;
 
 use super::Addresses;
 use crate::load::Metric;
 
-const MESH6: &str = "fd77:6566:7400::/48";
-const MESH4: &str = "10.16.0.0/12";
-/// The balanced VIPs of service 1.
-const VIP6: [u16; 8] = [0xfd77, 0x6566, 0x7400, 0x1000, 0, 1, 0, 0];
-const VIP4: Ipv4Addr = Ipv4Addr::new(10, 24, 0, 1);
 const SERVICE: &str = "bench/bench/server";
 /// The client's service, which alone may call it.
 const CALLER: &str = "bench/bench/client";
 
 /// The VIP's addresses, IPv4 first.
 pub(crate) fn vips() -> Vec<IpAddr> {
-    vec![VIP4.into(), VIP6.into()]
+    mesh::service::balanced(1).to_vec()
 }
 
 /// The CNI arguments of the service's instance.
@@ -60,13 +55,29 @@ pub(super) fn peer(number: u8, public_key: String, endpoint: SocketAddr) -> Resu
     })
 }
 
-/// The table of one node; each backend with the number of its node.
-pub(super) fn table(
-    node: u8,
-    index: u64,
+/// The service that `Metric`s load.
+pub(super) fn loaded(backends: &[(u8, Addresses)]) -> Service {
+    let mut service = service(
+        1,
+        Policy::Balanced,
+        &Metric::ALL.map(Metric::port),
+        backends,
+    );
+    for port in &mut service.ports {
+        if port.port == Metric::Datagrams.port() {
+            port.protocol = Protocol::Udp;
+        }
+    }
+    service
+}
+
+/// A service with TCP ports, and each backend with the number of its node.
+pub(crate) fn service(
+    number: u32,
+    policy: Policy,
+    ports: &[u16],
     backends: &[(u8, Addresses)],
-    peers: Vec<Peer>,
-) -> Result<Table> {
+) -> Service {
     let backend = |(instance, (node, addresses)): (usize, &(u8, Addresses))| Backend {
         instance: instance as u32,
         epoch: 1,
@@ -77,23 +88,40 @@ pub(super) fn table(
         unready: false,
         ports: None,
     };
-    let port = |metric: Metric| Port {
-        protocol: match metric {
-            Metric::Datagrams => Protocol::Udp,
-            _ => Protocol::Tcp,
-        },
-        port: metric.port(),
-        target_port: metric.port(),
+    let port = |&port: &u16| Port {
+        protocol: Protocol::Tcp,
+        port,
+        target_port: port,
         follow: false,
     };
+    Service {
+        name: SERVICE.to_owned(),
+        ports: ports.iter().map(port).collect(),
+        vips: vec![mesh::service::vip(policy, number, None)],
+        backends: backends.iter().enumerate().map(backend).collect(),
+        callers: Some(Callers {
+            services: vec![CALLER.to_owned()],
+            ..Callers::default()
+        }),
+        ..mesh::service::service(number, Vec::new())
+    }
+}
+
+/// The table of one node.
+pub(super) fn table(
+    node: u8,
+    index: u64,
+    services: Vec<Service>,
+    peers: Vec<Peer>,
+) -> Result<Table> {
     Ok(Table {
         revision: Revision {
             incarnation: 1,
             index,
         },
         mesh: Mesh {
-            prefix6: MESH6.parse()?,
-            prefix4: Some(MESH4.parse()?),
+            prefix6: mesh::service::prefix6(),
+            prefix4: Some(mesh::service::prefix4()),
             seed: 7,
         },
         node: Node {
@@ -102,26 +130,7 @@ pub(super) fn table(
             carbon_g_kwh: None,
         },
         peers,
-        services: vec![Service {
-            name: SERVICE.to_owned(),
-            number: 1,
-            ports: Metric::ALL.map(port).to_vec(),
-            vips: vec![Vip {
-                policy: PolicyName(Policy::Balanced),
-                instance: None,
-                addr6: VIP6.into(),
-                addr4: Some(VIP4),
-            }],
-            backends: backends.iter().enumerate().map(backend).collect(),
-            any_port: false,
-            holds: false,
-            keeps_outliers: false,
-            members: Vec::new(),
-            callers: Some(Callers {
-                services: vec![CALLER.to_owned()],
-                ..Callers::default()
-            }),
-        }],
+        services,
     })
 }
 
