@@ -1,6 +1,6 @@
 //! Stories of an operator on a lab: other people's software, and the promises that Weft makes about data and updates.
 //!
-//! `servers`, `console` and `measured` each have a lab to themselves, and `imports`, `hosts` and `images` follow each other in one with a registry.
+//! `servers`, `console`, `measured` and `stress` each have a lab to themselves, and `imports`, `hosts` and `images` follow each other in one with a registry.
 //! The others share a third, and overlap wherever they do not fail the same cluster:
 //!
 //! ```text
@@ -30,6 +30,7 @@ mod postgres;
 mod reaching;
 mod servers;
 mod stage;
+mod stress;
 mod trust;
 mod users;
 mod writes;
@@ -89,6 +90,8 @@ enum Story {
     Outages,
     /// Bookinfo and a redis client move by their measured traffic; a service scales up and down.
     Measured,
+    /// gRPC, MQTT and PostgreSQL clients cause no ejection in ten minutes, and recover from a lost cluster.
+    Stress,
 }
 
 impl SoftwareArgs {
@@ -141,6 +144,11 @@ pub(crate) fn run(args: &SoftwareArgs) -> Result<()> {
                 Ok(())
             },
         ));
+    }
+    if args.has(Story::Stress) {
+        host::provide(host::Needs::MQTT)?;
+        let steps = |mesh: &Mesh, report: &Report| stress::show(Stage { mesh, report });
+        result = result.and(demo::in_a_lab(&args.lab, &binaries, &LAB, steps));
     }
     let sharing = [Story::Trust, Story::Postgres, Story::Etcd, Story::Outages];
     if sharing.into_iter().any(|story| args.has(story)) {

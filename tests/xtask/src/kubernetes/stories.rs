@@ -15,6 +15,7 @@ mod faults;
 mod foreign;
 mod goals;
 mod host;
+mod hung;
 mod image_user;
 mod load;
 mod multicluster;
@@ -71,6 +72,7 @@ pub(super) const NAMED: &[(&str, Story)] = &[
     ("drains-leads", drains::of_berlin),
     ("exec", exec::show),
     ("autoscale", autoscale::show),
+    ("hung", hung::show),
     ("autoscaler", autoscaler::show),
     ("primary-address", primary_address::show),
     ("renewal", renewal::show),
