@@ -5,5 +5,6 @@ pub(crate) mod flows;
 pub(crate) mod get;
 mod observe_client;
 pub(crate) mod report;
+pub(crate) mod top;
 pub(crate) mod trace;
 pub(crate) mod ui;

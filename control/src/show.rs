@@ -12,6 +12,7 @@ mod plan;
 mod report;
 mod suggest;
 mod table;
+mod top;
 
 use weft_explain::show::{footprint, refusals, scores, units};
 
@@ -23,4 +24,5 @@ pub(crate) use self::{
     report::{report, report_csv, report_gaps},
     suggest::suggested_links,
     table::{Rows, list, or_dash, rows, table, wide_list},
+    top::top,
 };

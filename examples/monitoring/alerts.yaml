@@ -88,6 +88,13 @@ groups:
         annotations:
           summary: "Service {{ $labels.service }} is saturated"
           description: Raise its CPU, its replicas or autoscale.max.
+      - alert: WeftServiceDegraded
+        expr: max by (service, reason) (weft_lead_service_degraded) > 0
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: "Service {{ $labels.service }} is degraded: {{ $labels.reason }}"
+          description: Run weft top to see its instances.
   - name: weft-paths
     rules:
       - alert: WeftPathUnreachable

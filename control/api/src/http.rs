@@ -27,7 +27,10 @@ pub use self::{
     diagnosis::{Diagnosis, Finding},
     explain::{ClusterScore, ExplainQuery, Explained},
     filter::{PageQuery, SearchQuery, WorkloadQuery},
-    load::{Autoscaler, Cause, ClusterFigure, DeclaredLink, Forecast, Link, ServiceLoad, Traffic},
+    load::{
+        Autoscaler, Cause, ClusterFigure, DeclaredLink, Ejection, Forecast, InstanceLoad, Link,
+        PathLoss, Responses, ServiceLoad, Traffic,
+    },
     nodes::{Node, NodeDrain, NodeRemovalQuery, RemainingInstance},
     overview::{ClusterHealth, ClusterPath, ClusterSummary, Overview, OverviewQuery, TierSummary},
     paths::{NodePath, PathBreak, PathSummary, RelayedPair},

@@ -82,6 +82,16 @@ pub(crate) struct Get {
     output: Output,
 }
 
+/// The application `[NAMESPACE/]NAME`; `prefix` is that of `--namespace`, with its slash.
+pub(super) fn application_name(name: &str, prefix: Option<String>) -> anyhow::Result<AppName> {
+    let whole = match prefix {
+        Some(prefix) => format!("{prefix}{}", name.strip_prefix(&prefix).unwrap_or(name)),
+        None if name.contains('/') => name.to_owned(),
+        None => format!("default/{name}"),
+    };
+    Ok(whole.parse()?)
+}
+
 impl Get {
     pub(crate) fn run(self) -> anyhow::Result<()> {
         ensure!(
@@ -129,12 +139,7 @@ impl Get {
             self.kind == Kind::Applications,
             "only an application can be named: leave {name} out"
         );
-        let name: AppName = match self.prefix() {
-            Some(prefix) => format!("{prefix}{}", name.strip_prefix(&prefix).unwrap_or(name)),
-            None if name.contains('/') => name.to_owned(),
-            None => format!("default/{name}"),
-        }
-        .parse()?;
+        let name = application_name(name, self.prefix())?;
         if self.output != Output::Goal {
             let mut found = self.fetch::<http::Application>("applications", "")?;
             found

@@ -16,6 +16,9 @@ impl Rows for Link {
         "MEASURED",
         "POLICY",
         "PLANNED WITH",
+        "FAILED",
+        "MEDIAN",
+        "P99",
     ];
     const IS_NAMESPACED: bool = true;
 
@@ -33,6 +36,7 @@ impl Rows for Link {
             .find_map(|it| it.policy.as_ref());
         let planned = self.planned.as_ref().map(traffic);
         let planned = planned.or_else(|| declared.as_ref().map(|_| "declared".to_owned()));
+        let [failed, median, p99] = super::top::outcomes(self.responses);
         vec![
             self.from.clone(),
             self.to.clone(),
@@ -40,6 +44,9 @@ impl Rows for Link {
             or_dash(self.measured.as_ref().map(traffic)),
             or_dash(policy),
             or_dash(planned),
+            failed,
+            median,
+            p99,
         ]
     }
 
@@ -110,6 +117,8 @@ impl Rows for LoadedService {
                 .iter()
                 .map(|it| format!("{name} is saturated: {}", it.text)),
         );
+        let degraded = load.degraded.iter();
+        notes.extend(degraded.map(|it| format!("{name} is degraded: {}", it.text)));
         let Some(scaler) = &load.autoscaler else {
             return notes;
         };
@@ -131,6 +140,7 @@ fn load_cell(load: &ServiceLoad) -> Option<String> {
         cpu.or_else(|| load.cpu_milli.map(|milli| format!("cpu {milli}m"))),
         load.milli_calls_s.map(calls),
         load.saturation.as_ref().map(|_| "saturated".to_owned()),
+        load.degraded.as_ref().map(|_| "degraded".to_owned()),
     ];
     let parts: Vec<_> = parts.into_iter().flatten().collect();
     (!parts.is_empty()).then(|| parts.join(", "))
@@ -200,7 +210,7 @@ mod tests {
         ] {
             (link["from"], link["to"]) = (json!("a/b/c"), json!("a/b/d"));
             let link: Link = serde_json::from_value(link).unwrap();
-            assert_eq!(link.row()[2..], cells);
+            assert_eq!(link.row()[2..6], cells);
         }
     }
 

@@ -67,7 +67,7 @@ fn rows_with<T: Rows>(items: &[T], header: &[&str], row: impl Fn(&T) -> Vec<Stri
     text
 }
 
-fn with_caveats<T>(mut text: String, list: &List<T>) -> String {
+pub(super) fn with_caveats<T>(mut text: String, list: &List<T>) -> String {
     for warning in &list.warnings {
         text += &format!("\nwarning: {warning}");
     }

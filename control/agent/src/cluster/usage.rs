@@ -6,18 +6,19 @@
 //! smoothed here, because the autoscaler must see a rise early. Pure: calls carry `now`.
 
 use std::{
-    collections::{BTreeMap, VecDeque},
+    collections::{BTreeMap, BTreeSet, VecDeque},
     time::{Duration, Instant},
 };
 
 use control_model::{
     name::InstanceId,
     usage::{
-        EnteringUsage, InstanceUsage, LinkUsage, PeerUsage, Rate, RefusalCause, RefusedUsage, Usage,
+        BackendUsage, EnteringUsage, InstanceUsage, LinkResponses, LinkUsage, PathLoss, PeerUsage,
+        Rate, RefusalCause, RefusedUsage, Responses, Usage,
     },
 };
 use netmanager_api::{
-    stream::{Endpoint, NodeTraffic},
+    stream::{BackendResponses, Endpoint, InstanceRef, NodeTraffic},
     table::{NODE_ENDPOINT, PolicyName, Table},
 };
 
@@ -72,6 +73,9 @@ struct TrafficSums<'a> {
     refused: BTreeMap<(&'a str, RefusalCause), u64>,
     /// Bytes per second, by the backends' cluster.
     peers: BTreeMap<&'a str, u64>,
+    responses: BTreeMap<(&'a str, &'a str), Responses>,
+    backends: BTreeMap<InstanceRef, BackendUsage>,
+    loss: Vec<PathLoss>,
 }
 
 impl<'a> TrafficSums<'a> {
@@ -96,6 +100,23 @@ impl<'a> TrafficSums<'a> {
                 bytes_s: row.bytes_s,
             };
         }
+        for row in &traffic.responses {
+            let from = callers.get(&row.endpoint).copied().flatten();
+            if let Some(link) = from.zip(services.get(&row.service).copied()) {
+                *self.responses.entry(link).or_default() += &row.responses;
+            }
+        }
+        let names: BTreeSet<&str> = services.values().copied().collect();
+        let backends = traffic.backends.iter();
+        for row in backends.filter(|it| names.contains(&*it.instance.service)) {
+            if let Some(usage) = backend_usage(row) {
+                let sum = self.backends.entry(row.instance.clone());
+                sum.and_modify(|sum| *sum += &usage).or_insert(usage);
+            }
+        }
+        let (from, loss) = (table.node.number, traffic.loss.iter());
+        self.loss
+            .extend(loss.map(|(&to, &percent)| PathLoss { from, to, percent }));
         for row in &traffic.refused {
             let callee = services.get(&row.service).copied();
             if let Some(key) = callee.zip(RefusalCause::of(&row.reason)) {
@@ -117,6 +138,18 @@ impl<'a> TrafficSums<'a> {
             }
         }
     }
+}
+
+fn backend_usage(row: &BackendResponses) -> Option<BackendUsage> {
+    Some(BackendUsage {
+        service: row.instance.service.parse().ok()?,
+        instance: row.instance.instance,
+        epoch: row.instance.epoch,
+        responses: row.responses.clone(),
+        milli_flows_s: row.milli_flows_s,
+        waiting: row.waiting,
+        ejections: row.ejection.map(|it| (it, 1)).into_iter().collect(),
+    })
 }
 
 pub(crate) fn usage<'a>(
@@ -160,7 +193,18 @@ pub(crate) fn usage<'a>(
         let cluster = cluster.parse().ok()?;
         Some(PeerUsage { cluster, bytes_s })
     });
+    let responses = sums.responses.into_iter();
+    let responses = responses.filter_map(|((from, to), responses)| {
+        Some(LinkResponses {
+            from: from.parse().ok()?,
+            to: to.parse().ok()?,
+            responses,
+        })
+    });
     let usage = Usage {
+        responses: responses.collect(),
+        backends: sums.backends.into_values().collect(),
+        loss: sums.loss,
         links: links.collect(),
         entering: entering.collect(),
         instances: cpu.instances(),

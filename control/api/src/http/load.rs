@@ -25,6 +25,60 @@ pub struct Link {
     /// Seconds for which the present leader has counted the caller's calls.
     #[serde(default)]
     pub observed_s: u64,
+    /// Null without calls.
+    #[serde(default)]
+    pub responses: Option<Responses>,
+}
+
+/// The calls that were answered or failed in about the last 10 s, as their callers' nodes saw them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct Responses {
+    /// Thousandths of a call per second.
+    pub milli_calls_s: u64,
+    /// The connections among them that were refused, or ended without any response. An error response is no failure.
+    pub milli_failures_s: u64,
+    /// The median time from a request's last byte to its response's first, microseconds.
+    pub median_us: Option<u64>,
+    /// The 99th percentile of that time.
+    pub p99_us: Option<u64>,
+}
+
+/// The calls to one instance.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct InstanceLoad {
+    /// The slot, as in its binding.
+    pub slot: String,
+    /// The binding's epoch.
+    pub epoch: u64,
+    /// Null if the instance is gone, or is a pod of an exported Service.
+    pub cluster: Option<String>,
+    /// Null without calls.
+    pub responses: Option<Responses>,
+    /// The calls that wait for it.
+    pub waiting: u32,
+    /// The calling nodes that give it no new connections for a while.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub ejections: Vec<Ejection>,
+}
+
+/// The nodes that have ejected an instance for one reason.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct Ejection {
+    /// The codes are `refusing`, `silent` and `lossy`.
+    pub reason: Cause,
+    /// The number of nodes.
+    pub nodes: u32,
+}
+
+/// A path between two nodes that loses packets.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct PathLoss {
+    /// The node that measures, `cluster/node`.
+    pub from: String,
+    /// Its peer.
+    pub to: String,
+    /// The percentage of round trips that fail.
+    pub percent: u8,
 }
 
 /// A link as its goal file has it.
@@ -66,6 +120,15 @@ pub struct ServiceLoad {
     pub saturation: Option<Cause>,
     /// Null unless the goal has `autoscale`.
     pub autoscaler: Option<Autoscaler>,
+    /// Null without calls.
+    #[serde(default)]
+    pub responses: Option<Responses>,
+    /// Null unless the service is degraded. The codes are `failing_calls`, `ejected` and `kept_connections`.
+    #[serde(default)]
+    pub degraded: Option<Cause>,
+    /// Its instances, while it has calls.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub instances: Vec<InstanceLoad>,
 }
 
 /// A cause, as a machine-readable code and as text. Later versions may add codes.

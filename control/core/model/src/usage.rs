@@ -3,7 +3,7 @@
 //! Usage is never logged. Each report is complete: a link or an instance that it does not name had no traffic or no
 //! reading. Only the caller's node counts a call, so the reports of all clusters add up without counting one twice.
 
-use std::{fmt, ops::AddAssign, time::Duration};
+use std::{collections::BTreeMap, fmt, ops::AddAssign, time::Duration};
 
 use ebpf_common::reason::Reason;
 use netmanager_table::PolicyName;
@@ -25,6 +25,13 @@ pub const MAX_INSTANCES: usize = 16_384;
 pub const MAX_REFUSED: usize = 256;
 /// The limit of [`Usage::peers`].
 pub const MAX_PEERS: usize = 1_024;
+
+/// The limit of [`Usage::loss`].
+pub const MAX_LOSSES: usize = 256;
+/// The limit of [`Usage::responses`] and of [`Usage::backends`], in buckets of response times. A row counts as
+/// [`ROW_BUCKETS`] more.
+const MAX_BUCKETS: usize = 75_000;
+const ROW_BUCKETS: usize = 25;
 
 /// The limit of [`Rate::milli_calls_s`]: 100 million calls a second.
 pub const MAX_MILLI_CALLS_S: u64 = 100_000_000_000;
@@ -70,6 +77,12 @@ pub struct Usage {
     pub refused: Vec<RefusedUsage>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub peers: Vec<PeerUsage>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub responses: Vec<LinkResponses>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub backends: Vec<BackendUsage>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub loss: Vec<PathLoss>,
     /// False if traffic may be missing, for example because a node's NetManager is too old to count it. The rates are
     /// then lower bounds, and an absent link is unknown rather than idle.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
@@ -97,6 +110,53 @@ pub struct InstanceUsage {
     pub id: InstanceId,
     /// The CPU that it uses, whatever it requests, in thousandths of a vCPU.
     pub cpu_milli: u64,
+}
+
+/// The outcomes of the calls of one service's instances in this cluster to a service.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LinkResponses {
+    pub from: ServiceName,
+    pub to: ServiceName,
+    pub responses: Responses,
+}
+
+/// The outcomes of all of this cluster's calls to one instance, wherever it runs.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BackendUsage {
+    pub service: ServiceName,
+    pub instance: u32,
+    pub epoch: u64,
+    pub responses: Responses,
+    /// New flows that got a response, thousandths per second.
+    pub milli_flows_s: u64,
+    /// The calls that wait for it now.
+    pub waiting: u32,
+    /// The number of nodes that have ejected it.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub ejections: BTreeMap<Ejection, u32>,
+}
+
+/// Saturates.
+impl AddAssign<&Self> for BackendUsage {
+    fn add_assign(&mut self, other: &Self) {
+        self.responses += &other.responses;
+        self.milli_flows_s = self.milli_flows_s.saturating_add(other.milli_flows_s);
+        self.waiting = self.waiting.saturating_add(other.waiting);
+        for (reason, nodes) in &other.ejections {
+            let sum = self.ejections.entry(*reason).or_default();
+            *sum = sum.saturating_add(*nodes);
+        }
+    }
+}
+
+/// A path from one of this cluster's nodes that loses packets.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PathLoss {
+    /// The nodes' numbers.
+    pub from: u32,
+    pub to: u32,
+    /// The round trips that fail.
+    pub percent: u8,
 }
 
 /// The packets to a service that this cluster's nodes refused. A node counts only those to the services of its table.
@@ -159,7 +219,7 @@ impl fmt::Display for RefusalCause {
 }
 
 impl Usage {
-    /// The number of entries in all lists.
+    /// The number of entries in all lists; a long histogram counts as several.
     #[must_use]
     pub fn rows(&self) -> usize {
         self.links.len()
@@ -167,6 +227,17 @@ impl Usage {
             + self.instances.len()
             + self.refused.len()
             + self.peers.len()
+            + self.loss.len()
+            + self
+                .responses
+                .iter()
+                .map(|it| rows_of(&it.responses))
+                .sum::<usize>()
+            + self
+                .backends
+                .iter()
+                .map(|it| rows_of(&it.responses))
+                .sum::<usize>()
     }
 
     /// Applies this module's limits. A list that is too long keeps its busiest entries.
@@ -178,6 +249,9 @@ impl Usage {
         keep_largest(&mut self.instances, MAX_INSTANCES, |it| it.cpu_milli);
         keep_largest(&mut self.refused, MAX_REFUSED, |it| it.milli_packets_s);
         keep_largest(&mut self.peers, MAX_PEERS, |it| it.bytes_s);
+        keep_largest(&mut self.loss, MAX_LOSSES, |it| it.percent);
+        keep_busiest(&mut self.responses, |it| &mut it.responses);
+        keep_busiest(&mut self.backends, |it| &mut it.responses);
         for refused in &mut self.refused {
             refused.milli_packets_s = refused.milli_packets_s.min(MAX_MILLI_CALLS_S);
         }
@@ -195,6 +269,28 @@ impl Usage {
         }
         self
     }
+}
+
+fn rows_of(responses: &Responses) -> usize {
+    1 + responses.times.len() / ROW_BUCKETS
+}
+
+/// Brings histograms into order, and keeps those with the most calls within [`MAX_BUCKETS`].
+fn keep_busiest<T>(list: &mut Vec<T>, responses: impl Fn(&mut T) -> &mut Responses) {
+    let rows = list.drain(..).map(|mut row| {
+        let ordered = responses(&mut row);
+        let sent = std::mem::take(ordered);
+        *ordered += &sent;
+        (ordered.milli_calls_s, ordered.times.len(), row)
+    });
+    let mut rows: Vec<_> = rows.collect();
+    rows.sort_by_key(|it| std::cmp::Reverse(it.0));
+    let mut size = 0;
+    let kept = rows.into_iter().take_while(|(_, buckets, _)| {
+        size += ROW_BUCKETS + buckets;
+        size <= MAX_BUCKETS
+    });
+    list.extend(kept.map(|it| it.2));
 }
 
 fn keep_largest<T, K: Ord>(list: &mut Vec<T>, limit: usize, size: impl Fn(&T) -> K) {
@@ -245,6 +341,26 @@ mod tests {
         assert_eq!(usage.refused[0].cause, RefusalCause::Other);
         assert_eq!(usage.refused[0].milli_packets_s, MAX_MILLI_CALLS_S);
         assert_eq!(usage.peers[0].bytes_s, MAX_BYTES_S);
+    }
+
+    #[test]
+    fn response_times_are_bounded_by_their_buckets_and_the_busiest_stay() {
+        let row = |milli_calls_s| LinkResponses {
+            from: "a/b/c".parse().unwrap(),
+            to: "a/b/d".parse().unwrap(),
+            responses: Responses {
+                milli_calls_s,
+                milli_failures_s: 0,
+                times: (0..=255).map(|bucket| (bucket, 1)).collect(),
+            },
+        };
+        let usage = Usage {
+            responses: (1..=1_000).map(row).collect(),
+            ..Usage::default()
+        };
+        let kept = usage.bounded().responses;
+        assert_eq!(kept.len(), MAX_BUCKETS / (ROW_BUCKETS + 88));
+        assert_eq!(kept[0].responses.milli_calls_s, 1_000);
     }
 
     #[test]

@@ -9,11 +9,8 @@
 //! None of this is in the log, and applying a command never reads it. The leader takes one step per
 //! [`usage::INTERVAL`](control_model::usage::INTERVAL).
 
-pub(crate) use self::{
-    demand::Demand,
-    inventory::{Health, Instance, Prices},
-};
 pub use self::{
+    calls::{Calls, Degradation, InstanceCalls, ServiceCalls},
     demand::Demands,
     inventory::Inventory,
     load::{CallHistory, LinkLoad, Loads, Saturation, ServiceLoad},
@@ -22,7 +19,12 @@ pub use self::{
     regressions::Regressions,
     smoother::Smoother,
 };
+pub(crate) use self::{
+    demand::Demand,
+    inventory::{Health, Instance, Prices},
+};
 
+mod calls;
 mod demand;
 #[cfg(test)]
 pub(crate) mod fixture;

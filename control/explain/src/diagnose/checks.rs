@@ -2,6 +2,7 @@
 //!
 //! Every check yields at least one finding. Missing or stale data is "not checked", never "ok".
 
+mod calls;
 mod certificates;
 mod clocks;
 mod clusters;
@@ -42,7 +43,11 @@ pub fn run(snapshot: &Snapshot) -> Report {
             (Check::Versions, _) => versions::check(snapshot, inventory, &mut found),
             (_, None) => found.not_checked(missing(snapshot), ""),
             (Check::Clusters, Some(mesh)) => clusters::check(mesh, &mut found),
-            (Check::Paths, Some(mesh)) => paths::check(mesh, &routes, &mut found),
+            (Check::Paths, Some(mesh)) => {
+                paths::check(mesh, &routes, &mut found);
+                calls::losses(mesh.view, &mut found);
+            }
+            (Check::Calls, Some(mesh)) => calls::check(mesh.view, &mut found),
             (Check::Mtu, Some(mesh)) => mtu::check(mesh, &mut found),
             (Check::Prefixes, Some(mesh)) => prefixes::check(mesh, &mut found),
         }
@@ -67,6 +72,7 @@ fn missing(snapshot: &Snapshot) -> &'static str {
 
 /// The clusters and nodes of the mesh.
 struct Inventory<'a> {
+    view: &'a MeshView,
     status: &'a Status,
     clusters: &'a [Cluster],
     nodes: &'a [Node],
@@ -85,6 +91,7 @@ impl<'a> Inventory<'a> {
         let lost: BTreeSet<_> = lost.map(|it| &it.name).collect();
         let is_live = |node: &&Node| node.ready && !lost.contains(&node.cluster);
         Some(Self {
+            view: mesh,
             status: &mesh.status,
             clusters: &clusters.items,
             nodes: &nodes.items,

@@ -40,10 +40,11 @@ pub enum Check {
     Paths,
     Mtu,
     Prefixes,
+    Calls,
 }
 
 impl Check {
-    pub const ALL: [Self; 8] = [
+    pub const ALL: [Self; 9] = [
         Self::Leads,
         Self::Certificates,
         Self::Clocks,
@@ -52,6 +53,7 @@ impl Check {
         Self::Paths,
         Self::Mtu,
         Self::Prefixes,
+        Self::Calls,
     ];
 
     pub const fn name(self) -> &'static str {
@@ -64,6 +66,7 @@ impl Check {
             Self::Paths => "paths",
             Self::Mtu => "mtu",
             Self::Prefixes => "prefixes",
+            Self::Calls => "calls",
         }
     }
 }

@@ -29,7 +29,7 @@ use control_model::{
 use control_planner::{
     autoscale::Status,
     ledger::{Account, Report, SeriesQuery, Span, Step},
-    measured::{Loads, NetworkLoad},
+    measured::{Calls, Loads, NetworkLoad},
 };
 use control_raft::{Member, PostError, Storage};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
@@ -63,6 +63,7 @@ pub struct Live {
     pub loads: Loads,
     pub autoscalers: BTreeMap<ServiceName, Status>,
     pub network: NetworkLoad,
+    pub calls: Calls,
 }
 
 impl Live {
@@ -89,7 +90,13 @@ impl Live {
             autoscalers: only(&self.autoscalers, |it, _| it.is_of(app)),
             network: NetworkLoad {
                 refused: only(&self.network.refused, |it, _| it.is_of(app)),
-                bytes_s: ClusterPairs::default(),
+                ..NetworkLoad::default()
+            },
+            calls: Calls {
+                services: only(&self.calls.services, |it, _| it.is_of(app)),
+                links: only(&self.calls.links, |from, links| {
+                    from.is_of(app) || links.keys().any(|to| to.is_of(app))
+                }),
             },
         }
     }

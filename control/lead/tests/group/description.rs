@@ -251,6 +251,7 @@ async fn use_application(api: &Checker<'_>, agent: &mut TestAgent) -> Result<(),
     for route in [
         "links",
         "loads",
+        "losses",
         "partitions",
         "report",
         "report?limit=1&step_ms=3600000",

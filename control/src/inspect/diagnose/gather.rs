@@ -169,11 +169,13 @@ pub(super) async fn snapshot<'a>(
     let Some((client, status)) = best else {
         return (snapshot, None);
     };
-    let (leads, clusters, nodes, services) = tokio::join!(
+    let (leads, clusters, nodes, services, loads, losses) = tokio::join!(
         client.read("/v1/leads"),
         client.read("/v1/clusters"),
         client.read("/v1/nodes"),
         client.read("/v1/services"),
+        client.read("/v1/loads"),
+        client.read("/v1/losses"),
     );
     let rollouts = client.rollouts(&nodes, &services).await;
     snapshot.mesh = Some(MeshView {
@@ -182,6 +184,8 @@ pub(super) async fn snapshot<'a>(
         clusters,
         nodes,
         services,
+        loads,
+        losses,
         rollouts,
     });
     (snapshot, Some(client))

@@ -115,6 +115,46 @@ fn usage_of(nodes: impl IntoIterator<Item = Node>, now: Instant) -> Usage {
 }
 
 #[test]
+fn responses_and_ejections_add_up_over_nodes_for_the_services_of_their_tables() {
+    let responses = Responses {
+        milli_calls_s: 2_000,
+        milli_failures_s: 500,
+        times: vec![(30, 1_500)],
+    };
+    let backend = |service: &str| BackendResponses {
+        instance: InstanceRef {
+            service: service.to_owned(),
+            instance: 1,
+            epoch: 9,
+        },
+        responses: responses.clone(),
+        milli_flows_s: 0,
+        waiting: 3,
+        ejection: Some(table::Ejection::Silent),
+    };
+    let traffic = NodeTraffic {
+        responses: vec![netmanager_api::stream::CallerResponses {
+            endpoint: 2,
+            service: 5,
+            responses: responses.clone(),
+        }],
+        backends: vec![backend(DETAILS), backend("a/b/foreign")],
+        ..NodeTraffic::default()
+    };
+    let now = Instant::now();
+    let usage = usage_of([(); 2].map(|()| node(Some(traffic.clone()), now)), now);
+    let ([link], [backend]) = (&usage.responses[..], &usage.backends[..]) else {
+        panic!("{usage:?}");
+    };
+    assert_eq!(link.responses.milli_failures_s, 1_000);
+    assert_eq!(backend.responses.times, [(30, 3_000)]);
+    assert_eq!(
+        (backend.waiting, backend.ejections[&table::Ejection::Silent]),
+        (6, 2)
+    );
+}
+
+#[test]
 fn instances_calls_add_up_by_link_and_policy_and_all_others_enter() {
     let now = Instant::now();
     let first = traffic(&[

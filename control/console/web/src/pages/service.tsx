@@ -127,7 +127,7 @@ function Load({ status, service }: Props) {
   return (
     <div class="stats">
       <Stat label="Calls" value={thousandths(load?.milli_calls_s)} unit="per second">
-        to all instances
+        {load?.degraded ? <Badge tone="bad">{load.degraded.text}</Badge> : "to all instances"}
       </Stat>
       <Stat label="CPU per instance" value={thousandths(load?.cpu_milli)} unit="vCPU">
         {load?.saturation ? (

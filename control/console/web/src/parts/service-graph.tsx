@@ -195,7 +195,8 @@ function ServiceNode({ node, status }: { node: Node; status: Status }) {
     .filter((it) => it.service === node.service)
     .reduce((sum, it) => sum + it.milli_packets_s, 0);
   const load = status.loads.find((it) => it.service === node.service);
-  const alarm = refused > 0 ? `${calls(refused)} refused` : load?.saturation && "saturated";
+  const trouble = load?.degraded ? "degraded" : load?.saturation && "saturated";
+  const alarm = refused > 0 ? `${calls(refused)} refused` : trouble;
   return (
     <a
       class={`node ${tone}`}

@@ -126,7 +126,14 @@ impl Demands {
         let is_silent = |it: &Name| inventory.reachable.contains(it) && !readings.counts(it);
         let mut demands = BTreeMap::new();
         for (service, _) in inventory.services() {
-            let mut demand = Demand::default();
+            let mut demand = Demand {
+                responses: readings
+                    .calls
+                    .services
+                    .get(&service)
+                    .and_then(|it| it.responses),
+                ..Demand::default()
+            };
             for instance in inventory.instances(&service) {
                 demand.ready += u32::from(instance.health.serves());
                 demand.lacks_calls |=

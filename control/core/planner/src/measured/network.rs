@@ -1,11 +1,11 @@
-//! Refused packets, and the traffic between clusters. Users see them, and no decision reads them.
+//! Refused packets, lossy paths, and the traffic between clusters. Users see them, and no decision reads them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use control_model::{
     name::{Name, ServiceName},
     paths::ClusterPairs,
-    usage::{RefusalCause, Usage},
+    usage::{PathLoss, RefusalCause, Usage},
 };
 use serde::{Deserialize, Serialize};
 
@@ -19,6 +19,8 @@ pub struct NetworkLoad {
     pub refused: BTreeMap<ServiceName, BTreeMap<RefusalCause, u64>>,
     /// Bytes per second in both directions together, without the tunnel's headers.
     pub bytes_s: ClusterPairs<u64>,
+    /// Each with the cluster that reports it, to which the reader must check that its first node belongs.
+    pub loss: Vec<(Name, PathLoss)>,
 }
 
 impl NetworkLoad {
@@ -44,6 +46,8 @@ impl NetworkLoad {
                     *sum = sum.saturating_add(row.milli_packets_s);
                 }
             }
+            let loss = usage.loss.iter().map(|it| (cluster.clone(), it.clone()));
+            load.loss.extend(loss);
             for row in &usage.peers {
                 if row.cluster != *cluster && inventory.prices.contains_key(&row.cluster) {
                     let before = load.bytes_s.get(cluster, &row.cluster).copied();
@@ -57,7 +61,7 @@ impl NetworkLoad {
 }
 
 /// Each service with the clusters from which a link, a grant or a published port leads to it.
-fn callable_from(readings: &Readings) -> BTreeSet<(&ServiceName, &Name)> {
+pub(super) fn callable_from(readings: &Readings) -> BTreeSet<(&ServiceName, &Name)> {
     let mut pairs = BTreeSet::new();
     for (to, link) in readings.links.values().flatten() {
         pairs.extend(link.clusters.iter().map(|cluster| (to, cluster)));

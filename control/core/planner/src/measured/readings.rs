@@ -10,7 +10,7 @@ use control_model::{
     usage::{Rate, Usage},
 };
 
-use super::inventory::Inventory;
+use super::{calls::Calls, inventory::Inventory};
 
 #[derive(Debug, Default)]
 pub struct Readings {
@@ -22,6 +22,7 @@ pub struct Readings {
     pub(super) cpu_milli: BTreeMap<u64, u64>,
     /// The clusters whose report holds all of their traffic.
     counting: BTreeSet<Name>,
+    pub calls: Calls,
 }
 
 #[derive(Debug, Default)]
@@ -75,16 +76,16 @@ impl Readings {
                 }
             }
         }
-        for (cluster, usage) in reports {
-            if !inventory.reachable.contains(cluster) {
-                continue;
-            }
+        let reports = reports.into_iter();
+        let reports = Vec::from_iter(reports.filter(|it| inventory.reachable.contains(it.0)));
+        for &(cluster, usage) in &reports {
             readings.add_traffic(inventory, cluster, usage);
             let instances = usage.instances.iter();
             let own = instances.filter(|it| places.get(&it.id.epoch) == Some(&cluster));
             let own = own.map(|it| (it.id.epoch, it.cpu_milli));
             readings.cpu_milli.extend(own);
         }
+        readings.calls = Calls::of(inventory, &readings, &reports);
         readings
     }
 

@@ -108,7 +108,7 @@ fn check_runtimes(mesh: &Inventory<'_>, found: &mut Findings) {
     }
 }
 
-/// Replicas on one node fail together. A free node in another cluster counts only if that would be all of them.
+/// Replicas on one node fail together. A free node in another cluster does not count, since the goal may rule it out.
 fn check_shared_nodes(mesh: &Inventory<'_>, found: &mut Findings) {
     let drained = mesh
         .clusters
@@ -128,10 +128,7 @@ fn check_shared_nodes(mesh: &Inventory<'_>, found: &mut Findings) {
         let mut piles = counts.iter().filter(|(_, count)| **count > 1);
         let pile = piles.find_map(|(node, count)| {
             let mut free = usable.iter().filter(|it| !counts.contains_key(it.as_str()));
-            let beside = free
-                .clone()
-                .find(|it| it.split('/').next() == node.split('/').next());
-            let free = beside.or_else(|| free.next().filter(|_| counts.len() == 1))?;
+            let free = free.find(|it| it.split('/').next() == node.split('/').next())?;
             Some((node, count, free))
         });
         if let Some((node, count, free)) = pile {

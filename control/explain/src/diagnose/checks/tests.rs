@@ -126,6 +126,8 @@ impl Mesh {
                 clusters: self.list(&self.clusters),
                 nodes: self.list(&self.nodes),
                 services: self.list(&[]),
+                loads: self.list(&[]),
+                losses: self.list(&[]),
                 rollouts: Vec::new(),
             }),
         };
@@ -243,7 +245,7 @@ fn missing_or_stale_data_is_never_ok() {
         (|m| (0..3).for_each(|it| m.stop(it)), &[
             "leads FAULT: no lead answers at 192.0.2.1:7000: connection refused", "leads FAULT", "leads FAULT",
             "certificates not checked", "clocks not checked", "versions not checked", "clusters not checked",
-            "paths not checked", "mtu not checked", "prefixes not checked: no lead answers",
+            "paths not checked", "mtu not checked", "prefixes not checked: no lead answers", "calls not checked",
         ]),
         (|m| m.status.stale = true, &[
             "leads FAULT: no quorum", "certificates not checked: in the stale view of lead a", "versions not checked",
@@ -251,7 +253,7 @@ fn missing_or_stale_data_is_never_ok() {
         ]),
         (|m| m.last = |it| it.mesh.as_mut().unwrap().nodes = Err(refused()), &[
             "leads FAULT: lead a failed to list the nodes", "certificates not checked", "versions not checked",
-            "clusters not checked", "paths not checked", "mtu not checked", "prefixes not checked",
+            "clusters not checked", "paths not checked", "mtu not checked", "prefixes not checked", "calls not checked",
         ]),
         (Mesh::downgrade, &[
             "certificates not checked: these leads did not report their certificate's expiry: a, b, c",
@@ -411,7 +413,7 @@ fn replicas_that_share_a_node_are_named_while_another_is_free() {
     assert_cases(&[
         (|m| m.last = |it| add_replicas(it, &["cloud/n1", "cloud/n2", "cloud/n2"]), &[]),
         (|m| m.last = |it| add_replicas(it, &["cloud/n1", "cloud/n1", "edge/n1"]), &["clusters warning: 2 of the 3 ready replicas of a/b/c run on node cloud/n1, and none on cloud/n2"]),
-        (|m| m.last = |it| add_replicas(it, &["edge/n1"; 3]), &["clusters warning: 3 of the 3 ready replicas of a/b/c run on node edge/n1, and none on cloud/n1"]),
+        (|m| m.last = |it| add_replicas(it, &["edge/n1"; 3]), &[]),
     ]);
 }
 
@@ -428,4 +430,31 @@ fn a_source_that_is_not_followed_is_named() {
             "clusters warning: cluster edge uses its declared carbon_g_kwh of 300 instead of source file: stale: old",
         ],
     )]);
+}
+
+#[test]
+fn degraded_services_and_lossy_paths_are_named() {
+    let mut mesh = Mesh::new(&["edge/a", "fog/b"]);
+    mesh.last = |snapshot| {
+        let view = snapshot.mesh.as_mut().unwrap();
+        let load =
+            |code| json!({ "service": "a/b/c", "degraded": { "code": code, "text": "why" } });
+        let loads = json!([load("failing_calls"), load("kept_connections")]);
+        view.loads.as_mut().unwrap().items = parse(loads);
+        view.losses.as_mut().unwrap().items = parse(json!([
+            { "from": "edge/a", "to": "fog/b", "percent": 40 },
+            { "from": "fog/b", "to": "edge/a", "percent": 50 },
+        ]));
+    };
+    let findings = mesh.report().findings;
+    let found = findings.iter().filter(|it| it.verdict != Verdict::Ok);
+    let loss = "edge <-> fog loses packets: 50% of round trips fail (fog/b to edge/a)";
+    assert_eq!(
+        Vec::from_iter(found.map(|it| (it.verdict, it.message.as_str()))),
+        [
+            (Verdict::Warning, loss),
+            (Verdict::Fault, "a/b/c is degraded: why"),
+            (Verdict::Warning, "a/b/c is degraded: why"),
+        ]
+    );
 }

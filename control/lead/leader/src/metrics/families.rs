@@ -49,6 +49,22 @@ families! {
         "Emissions (CO2e) from an application's CPU energy, accumulated while this lead was the leader.";
     SATURATED: "weft_lead_service_saturated" "gauge" ["service"]
         "1 if a service is saturated (overloaded), otherwise 0; exported by the leader only, and absent if the load is unknown.";
+    DEGRADED: "weft_lead_service_degraded" "gauge" ["service", "reason"]
+        "A degraded service (always 1): `failing_calls`, `ejected` or `kept_connections`; exported by the leader only, like the next seven.";
+    LINK_CALLS: "weft_lead_link_calls_per_second" "gauge" ["from", "to"]
+        "Calls from one service to another that were answered or failed in the last ten seconds.";
+    LINK_FAILURES: "weft_lead_link_failures_per_second" "gauge" ["from", "to"]
+        "Connections among them that were refused, or ended without any response.";
+    LINK_TIME: "weft_lead_link_response_seconds" "gauge" ["from", "to", "percentile"]
+        "Their response time at the caller, at the percentiles 50 and 99.";
+    INSTANCE_CALLS: "weft_lead_instance_calls_per_second" "gauge" ["service", "instance", "epoch"]
+        "Calls to an instance that were answered or failed in the last ten seconds.";
+    INSTANCE_FAILURES: "weft_lead_instance_failures_per_second" "gauge" ["service", "instance", "epoch"]
+        "Connections among them that were refused, or ended without any response.";
+    INSTANCE_TIME: "weft_lead_instance_response_seconds" "gauge" ["service", "instance", "epoch", "percentile"]
+        "Their response time at the callers, at the percentiles 50 and 99.";
+    EJECTIONS: "weft_lead_instance_ejecting_nodes" "gauge" ["service", "instance", "epoch", "reason"]
+        "Calling nodes that have ejected an instance: `refusing`, `silent` or `lossy`.";
     CERTIFICATE: "weft_lead_certificate_left_seconds" "gauge" []
         "Time until this lead's TLS certificate expires.";
 }

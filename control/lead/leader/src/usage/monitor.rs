@@ -73,6 +73,7 @@ impl Monitor {
             loads,
             autoscalers: decisions.statuses,
             network: NetworkLoad::of(inventory, &readings, reports),
+            calls: readings.calls,
         });
         (commands, rates)
     }

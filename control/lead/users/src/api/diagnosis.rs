@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use axum::{Json, extract::State};
-use control_api::http::{Diagnosis, Finding, Node};
+use control_api::http::{Diagnosis, Finding, List, Node};
 use control_state::base::KnowledgeBase;
 use tokio::{sync::Mutex, time::Instant};
 use weft_explain::diagnose::{
@@ -12,9 +12,9 @@ use weft_explain::diagnose::{
 };
 use weft_lead_access::problem::Refusal;
 use weft_lead_clusters::rollout::rollout;
-use weft_lead_leader::Lead;
+use weft_lead_leader::{Lead, Live};
 
-use super::{Answer, Freshness, Users, count, leads, show};
+use super::{Answer, Freshness, Users, count, leads, measured, show};
 
 /// A result is kept this many times as long as it took to compute, within the two limits below.
 const TTL_FACTOR: u32 = 20;
@@ -50,9 +50,16 @@ pub(super) async fn diagnosis(State(users): State<Users>) -> Answer<Diagnosis> {
 
 async fn diagnose(users: Users) -> Result<CachedDiagnosis, Refusal> {
     let (reply, jobs) = (own_reply(&users.lead).await, users.jobs.clone());
+    let mut warnings = Vec::new();
+    let live = measured::from_leader(
+        &users.lead,
+        freshness(&reply),
+        users.lead.live(None),
+        &mut warnings,
+    )
+    .await;
     let job = move |_| {
         let nodes = nodes(&users.lead);
-        let now_ms = users.lead.clock.now_ms();
         let snapshot = Snapshot {
             now_ms: reply.received_ms,
             local: LocalCredentials::default(),
@@ -60,7 +67,7 @@ async fn diagnose(users: Users) -> Result<CachedDiagnosis, Refusal> {
                 users
                     .lead
                     .replica
-                    .read(|base| view(&users, base, &reply, nodes, now_ms)),
+                    .read(|base| view(&users, base, &reply, nodes, (&live, warnings))),
             ),
             probes: vec![Probe {
                 address: users.lead.name.clone(),
@@ -121,18 +128,29 @@ fn nodes(lead: &Lead) -> Vec<Node> {
     all
 }
 
-/// The checks' input. They look only at services that publish a port or lack instances, so the others are not converted.
+const fn freshness(reply: &Reply) -> Freshness {
+    Freshness {
+        stale: reply.status.stale,
+        age_ms: reply.status.age_ms,
+    }
+}
+
+/// The checks' input. They look only at services that publish a port, lack instances or are degraded, so the others are not converted.
 fn view(
     users: &Users,
     base: &KnowledgeBase,
     reply: &Reply,
     nodes: Vec<Node>,
-    now_ms: u64,
+    (live, warnings): (&Live, Vec<String>),
 ) -> MeshView {
-    let fresh = Freshness {
-        stale: reply.status.stale,
-        age_ms: reply.status.age_ms,
-    };
+    let (fresh, now_ms) = (freshness(reply), users.lead.clock.now_ms());
+    let degraded = live
+        .calls
+        .services
+        .iter()
+        .filter(|it| it.1.degraded.is_some());
+    let loads =
+        degraded.filter_map(|(name, _)| Some(measured::service_load(name, base.goal(name)?, live)));
     let (counts, mut services) = (users.readiness.current(base), Vec::new());
     for (app, state) in &base.applications {
         let is_waiting = counts.get(app).is_some_and(|it| it.lacks_instances());
@@ -158,5 +176,10 @@ fn view(
         clusters: Ok(fresh.list(base, show::clusters(base, now_ms))),
         nodes,
         services,
+        loads: Ok(List {
+            warnings,
+            ..fresh.list(base, loads.collect())
+        }),
+        losses: Ok(fresh.list(base, measured::path_losses(base, live))),
     }
 }

@@ -4,17 +4,18 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use axum::{Json, extract::State};
 use control_api::http::{
-    Autoscaler, DeclaredLink, Forecast, Link, List, ReadQuery, ServiceLoad, Traffic,
+    Autoscaler, Cause, DeclaredLink, Ejection, Forecast, InstanceLoad, Link, List, PathLoss,
+    ReadQuery, Responses, ServiceLoad, Traffic,
 };
 use control_model::{
     feature::Feature,
     goal::{self, Autoscale, Bandwidth, Latency, PolicyName},
     name::ServiceName,
     placement::Measurements,
-    usage::{INTERVAL, Rate},
+    usage::{INTERVAL, Rate, ResponseSummary},
 };
-use control_planner::autoscale::Status;
-use control_state::base::AppState;
+use control_planner::{autoscale::Status, measured::InstanceCalls};
+use control_state::base::{AppState, KnowledgeBase};
 use tokio::time::timeout;
 use weft_lead_leader::{Lead, Live, ask::AskError};
 
@@ -126,7 +127,9 @@ pub(super) fn links_of(
     for ((from, to), declared) in pairs {
         let planned = planned.and_then(|it| it.links.get(&from.service)?.get(to));
         let history = live.loads.callers.get(&from);
+        let calls = live.calls.links.get(&from).and_then(|it| it.get(to));
         links.push(Link {
+            responses: calls.copied().map(responses),
             implied: declared.is_some_and(|it| it.implied.is_some()),
             used: history.is_some_and(|it| it.called.contains(to)),
             observed_s: history.map_or(0, |it| u64::from(it.intervals) * INTERVAL.as_secs()),
@@ -148,6 +151,57 @@ pub(super) fn links_of(
     links
 }
 
+const fn responses(summary: ResponseSummary) -> Responses {
+    Responses {
+        milli_calls_s: summary.milli_calls_s,
+        milli_failures_s: summary.milli_failures_s,
+        median_us: summary.median_us,
+        p99_us: summary.p99_us,
+    }
+}
+
+fn instance_load(service: &ServiceName, calls: &InstanceCalls) -> InstanceLoad {
+    let ejections = calls.ejections.iter().map(|(reason, &nodes)| Ejection {
+        reason: cause(reason),
+        nodes,
+    });
+    InstanceLoad {
+        slot: service.slot(calls.number).to_string(),
+        epoch: calls.epoch,
+        cluster: calls.cluster.as_ref().map(ToString::to_string),
+        responses: calls.responses.map(responses),
+        waiting: calls.waiting,
+        ejections: ejections.collect(),
+    }
+}
+
+/// The paths between nodes that lose packets.
+#[utoipa::path(get, path = "/v1/losses", params(ReadQuery),
+    responses((status = 200, body = List<PathLoss>)))]
+pub(super) async fn losses(State(users): State<Users>, query: Read) -> Answer<List<PathLoss>> {
+    let lead = &users.lead;
+    let Json(mut found) = list(lead, query, |_| Vec::new()).await?;
+    let fresh = Freshness {
+        stale: found.stale,
+        age_ms: found.age_ms,
+    };
+    let live = from_leader(lead, fresh, lead.live(None), &mut found.warnings).await;
+    found.items = lead.replica.read(|base| path_losses(base, &live));
+    Ok(Json(found))
+}
+
+/// A cluster speaks only of its own nodes' paths.
+pub(super) fn path_losses(base: &KnowledgeBase, live: &Live) -> Vec<PathLoss> {
+    let named = live.network.loss.iter().filter_map(|(cluster, loss)| {
+        let [from, to] = [loss.from, loss.to].map(|it| base.node_by_number(it));
+        let (from, to) = (from?.to_string(), to?.to_string());
+        let is_own = from.split('/').next() == Some(cluster.as_str());
+        let percent = loss.percent.min(100);
+        is_own.then_some(PathLoss { from, to, percent })
+    });
+    named.collect()
+}
+
 fn traffic(rate: Rate, policy: Option<PolicyName>) -> Traffic {
     Traffic {
         milli_calls_s: rate.milli_calls_s,
@@ -156,7 +210,7 @@ fn traffic(rate: Rate, policy: Option<PolicyName>) -> Traffic {
     }
 }
 
-/// The load, saturation and autoscaler of each service. A deployer sees its namespaces.
+/// The load, calls and autoscaler of each service. A deployer sees its namespaces.
 #[utoipa::path(get, path = "/v1/loads", params(ReadQuery),
     responses((status = 200, body = List<ServiceLoad>)))]
 pub(super) async fn loads(
@@ -179,8 +233,16 @@ fn service_loads(goals: &[Arc<AppState>], live: &Live) -> Vec<ServiceLoad> {
 
 pub(super) fn service_load(name: &ServiceName, goal: &goal::Service, live: &Live) -> ServiceLoad {
     let (load, status) = (live.loads.services.get(name), live.autoscalers.get(name));
+    let calls = live.calls.services.get(name);
+    let instances = calls.into_iter().flat_map(|it| &it.instances);
     ServiceLoad {
         service: name.to_string(),
+        responses: calls.and_then(|it| it.responses).map(responses),
+        degraded: calls.and_then(|it| it.degraded.as_ref()).map(|it| Cause {
+            code: it.code().to_owned(),
+            text: it.to_string(),
+        }),
+        instances: instances.map(|it| instance_load(name, it)).collect(),
         cpu_milli: load.and_then(|it| it.cpu_milli),
         cpu_percent: load.and_then(|it| it.cpu_percent),
         milli_calls_s: load.and_then(|it| it.milli_calls_s),

@@ -65,6 +65,7 @@ pub(super) fn all() -> Vec<(Permission, UtoipaMethodRouter<Users>)> {
         (Reading, routes!(partitions::partitions)),
         (Reading, routes!(measured::links)),
         (Reading, routes!(measured::loads)),
+        (Reading, routes!(measured::losses)),
         (Reading, routes!(report::report)),
         (Reading, routes!(rollouts::show)),
         (Deploying, routes!(rollouts::restart)),

@@ -1,0 +1,346 @@
+//! The outcomes of calls by link, instance and service, and the services that they show to be degraded.
+
+use std::collections::BTreeMap;
+
+use control_model::{
+    name::{Name, ServiceName},
+    usage::{BackendUsage, Ejection, RefusalCause, ResponseSummary, Responses, Usage},
+};
+use ebpf_common::addr::Policy;
+use serde::{Deserialize, Serialize};
+
+use super::{Health, Inventory, Readings, network::callable_from};
+
+/// A service fails from this percentage of its calls ...
+const FAILING_PERCENT: u64 = 5;
+/// ... if they are at least three in ten seconds.
+const MIN_MILLI_FAILURES_S: u64 = 300;
+/// Calls on kept connections matter from this rate, and if there are this many to each new connection.
+const MIN_MILLI_CALLS_S: u64 = 1_000;
+const CALLS_PER_FLOW: u64 = 20;
+/// An instance is new if it became ready this much later than one that gets calls ...
+const NEWER_MS: u64 = 3_000;
+/// ... from when reports can show its calls, and for an hour unless the autoscaler wants it.
+const NEW_MS: std::ops::Range<u64> = 20_000..3_600_000;
+
+/// The last ten seconds or so. What is absent had no calls.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Calls {
+    pub services: BTreeMap<ServiceName, ServiceCalls>,
+    /// By caller and callee.
+    pub links: BTreeMap<ServiceName, BTreeMap<ServiceName, ResponseSummary>>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ServiceCalls {
+    /// Includes the connections that were refused because no instance was ready.
+    pub responses: Option<ResponseSummary>,
+    /// Those that were called or are ready, by number and epoch.
+    pub instances: Vec<InstanceCalls>,
+    pub degraded: Option<Degradation>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct InstanceCalls {
+    pub number: u32,
+    pub epoch: u64,
+    /// `None` if it is gone, or is a pod that Weft does not run.
+    pub cluster: Option<Name>,
+    pub responses: Option<ResponseSummary>,
+    pub waiting: u32,
+    /// The number of calling nodes that have ejected it.
+    pub ejections: BTreeMap<Ejection, u32>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Degradation {
+    /// The percentage of calls that fail.
+    FailingCalls(u64),
+    /// An instance's number, and the reason.
+    Ejected(u32, Ejection),
+    /// The numbers of new instances that get nothing.
+    KeptConnections(Vec<u32>),
+}
+
+impl Degradation {
+    #[must_use]
+    pub const fn code(&self) -> &'static str {
+        match self {
+            Self::FailingCalls(_) => "failing_calls",
+            Self::Ejected(..) => "ejected",
+            Self::KeptConnections(_) => "kept_connections",
+        }
+    }
+}
+
+impl std::fmt::Display for Degradation {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Self::FailingCalls(percent) => write!(f, "{percent}% of its calls fail"),
+            Self::Ejected(number, reason) => write!(f, "replica {number} is ejected: {reason}"),
+            Self::KeptConnections(idle) => write!(
+                f,
+                "{} of its replicas get no calls, because callers keep their connections to older ones",
+                idle.len()
+            ),
+        }
+    }
+}
+
+/// A service's rows, added up by instance number and epoch.
+#[derive(Default)]
+struct Sums {
+    instances: BTreeMap<(u32, u64), BackendUsage>,
+    total: Responses,
+}
+
+impl Calls {
+    /// A cluster speaks only of the services that it may call. `readings` must be those of the same reports.
+    pub(super) fn of(
+        inventory: &Inventory,
+        readings: &Readings,
+        reports: &[(&Name, &Usage)],
+    ) -> Self {
+        let has_rows = |it: &Usage| it.responses.len() + it.backends.len() + it.refused.len() > 0;
+        if !reports.iter().any(|(_, usage)| has_rows(usage)) {
+            return Self::default();
+        }
+        let callable = callable_from(readings);
+        let mut links = BTreeMap::<_, Responses>::new();
+        let mut services = BTreeMap::<ServiceName, Sums>::new();
+        for &(cluster, usage) in reports {
+            for row in &usage.responses {
+                let link = readings.links.get(&row.from).and_then(|it| it.get(&row.to));
+                if link.is_some_and(|it| it.clusters.contains(cluster)) {
+                    *links.entry((&row.from, &row.to)).or_default() += &row.responses;
+                }
+            }
+            let backends = usage.backends.iter();
+            for row in backends.filter(|it| callable.contains(&(&it.service, cluster))) {
+                let sums = services.entry(row.service.clone()).or_default();
+                sums.total += &row.responses;
+                let sum = sums.instances.entry((row.instance, row.epoch));
+                sum.and_modify(|sum| *sum += row)
+                    .or_insert_with(|| row.clone());
+            }
+            let refused = usage.refused.iter();
+            let refused = refused.filter(|it| it.cause == RefusalCause::NoBackend);
+            for row in refused.filter(|it| callable.contains(&(&it.service, cluster))) {
+                services.entry(row.service.clone()).or_default().total += &Responses {
+                    milli_calls_s: row.milli_packets_s,
+                    milli_failures_s: row.milli_packets_s,
+                    times: Vec::new(),
+                };
+            }
+        }
+        for (group, _) in inventory.services().filter(|it| !it.1.backends.is_empty()) {
+            for member in inventory.members(&group) {
+                if let Some(total) = services.get(&member).map(|it| it.total.clone()) {
+                    services.entry(group.clone()).or_default().total += &total;
+                }
+            }
+        }
+        let mut calls = Self::default();
+        for ((from, to), sum) in links {
+            let summary = sum.summary().map(|it| (to.clone(), it));
+            calls.links.entry(from.clone()).or_default().extend(summary);
+        }
+        for (service, sums) in services {
+            let summary = sums.summary(inventory, &service);
+            calls.services.insert(service, summary);
+        }
+        calls
+    }
+}
+
+impl Sums {
+    fn summary(&self, inventory: &Inventory, service: &ServiceName) -> ServiceCalls {
+        let called = self.instances.iter().map(|(key, sum)| {
+            let calls = InstanceCalls {
+                responses: sum.responses.summary(),
+                waiting: sum.waiting,
+                ejections: sum.ejections.clone(),
+                ..InstanceCalls::default()
+            };
+            (*key, calls)
+        });
+        let mut instances: BTreeMap<_, _> = called.collect();
+        for instance in inventory.instances(service) {
+            let key = (instance.number, instance.epoch);
+            if instance.health.serves() || instances.contains_key(&key) {
+                instances.entry(key).or_default().cluster = Some(instance.cluster.clone());
+            }
+        }
+        let instances = instances.into_iter();
+        let instances = instances.map(|((number, epoch), it)| InstanceCalls {
+            number,
+            epoch,
+            ..it
+        });
+        let (instances, responses): (Vec<_>, _) = (instances.collect(), self.total.summary());
+        let failing = responses.filter(|it| it.milli_failures_s >= MIN_MILLI_FAILURES_S);
+        let percent = failing.map(|it| it.milli_failures_s.saturating_mul(100) / it.milli_calls_s);
+        let failing = percent.filter(|it| *it >= FAILING_PERCENT);
+        let ejected = instances.iter().find_map(|it| {
+            let (reason, _) = it.ejections.iter().max_by_key(|(_, nodes)| **nodes)?;
+            Some(Degradation::Ejected(it.number, *reason))
+        });
+        let degraded = failing.map(Degradation::FailingCalls).or(ejected);
+        ServiceCalls {
+            degraded: degraded.or_else(|| self.kept_connections(inventory, service)),
+            responses,
+            instances,
+        }
+    }
+
+    fn kept_connections(
+        &self,
+        inventory: &Inventory,
+        service: &ServiceName,
+    ) -> Option<Degradation> {
+        let goal = inventory.goal(service)?;
+        let mut policies = goal.policies.iter();
+        let spreads = policies.any(|it| matches!(it.0, Policy::Balanced | Policy::LeastLoaded));
+        let flows = self.instances.values().map(|it| it.milli_flows_s);
+        let flows = flows
+            .fold(0, u64::saturating_add)
+            .saturating_mul(CALLS_PER_FLOW);
+        if !spreads || self.total.milli_calls_s < flows.max(MIN_MILLI_CALLS_S) {
+            return None;
+        }
+        let ready = inventory.instances(service).iter();
+        let (busy, idle): (Vec<_>, Vec<_>) = ready
+            .filter(|it| it.health == Health::Ready)
+            .partition(|it| self.instances.contains_key(&(it.number, it.epoch)));
+        let oldest_ms = busy.iter().map(|it| it.phase_since_ms).min()?;
+        let new = idle.iter().filter(|it| {
+            let age_ms = inventory.now_ms.saturating_sub(it.phase_since_ms);
+            let is_wanted = goal.autoscale.is_some() && age_ms >= NEW_MS.start;
+            it.phase_since_ms >= oldest_ms + NEWER_MS && (is_wanted || NEW_MS.contains(&age_ms))
+        });
+        let new: Vec<u32> = new.map(|it| it.number).collect();
+        (!new.is_empty()).then_some(Degradation::KeptConnections(new))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use control_model::usage::{LinkResponses, RefusedUsage};
+
+    use super::*;
+    use crate::measured::fixture::{Reports, inventory, of_shop, plain_shop};
+
+    fn responses(calls_s: u64, failures_s: u64, bucket: u8) -> Responses {
+        Responses {
+            milli_calls_s: calls_s * 1_000,
+            milli_failures_s: failures_s * 1_000,
+            times: vec![(bucket, calls_s * 1_000)],
+        }
+    }
+
+    /// A report on the first instance of `front`, on a new connection for each call.
+    fn row(inventory: &Inventory, responses: Responses) -> BackendUsage {
+        let service = of_shop("front");
+        BackendUsage {
+            epoch: inventory.instances(&service)[0].epoch,
+            service,
+            instance: 0,
+            milli_flows_s: responses.milli_calls_s,
+            responses,
+            waiting: 1,
+            ejections: BTreeMap::new(),
+        }
+    }
+
+    fn front(inventory: &Inventory, reports: &Reports) -> ServiceCalls {
+        let mut calls = reports.read(inventory).calls;
+        calls.services.remove(&of_shop("front")).unwrap_or_default()
+    }
+
+    #[test]
+    fn calls_add_up_over_the_clusters_that_may_make_them() {
+        let (inventory, mut reports) = (inventory(&plain_shop()), Reports::idle());
+        for (cluster, calls_s, bucket) in [("edge", 90, 20), ("edge", 10, 60), ("fog", 500, 80)] {
+            let (usage, responses) = (reports.of(cluster), responses(calls_s, 0, bucket));
+            usage.backends.push(row(&inventory, responses.clone()));
+            let (from, to) = (of_shop("client"), of_shop("front"));
+            usage.responses.push(LinkResponses {
+                from,
+                to,
+                responses,
+            });
+        }
+        let calls = front(&inventory, &reports);
+        let summary = calls.responses.unwrap();
+        assert_eq!((summary.milli_calls_s, calls.degraded), (100_000, None));
+        assert!(summary.median_us < Some(2_000) && summary.p99_us > Some(1_000_000));
+        assert_eq!(calls.instances[0].responses, Some(summary));
+        let link = reports.read(&inventory).calls.links[&of_shop("client")][&of_shop("front")];
+        assert_eq!(link, summary);
+        let loads = reports.loads(&inventory);
+        assert_eq!(loads.services[&of_shop("front")].responses, Some(summary));
+    }
+
+    #[test]
+    fn failures_refusals_and_ejections_degrade_a_service() {
+        let inventory = inventory(&plain_shop());
+        let degraded = |failures_s, ejection: Option<Ejection>, milli_packets_s| {
+            let (mut reports, mut row) = (
+                Reports::idle(),
+                row(&inventory, responses(100, failures_s, 20)),
+            );
+            row.ejections.extend(ejection.map(|it| (it, 1)));
+            reports.of("edge").backends.push(row);
+            reports.of("edge").refused.push(RefusedUsage {
+                service: of_shop("front"),
+                cause: RefusalCause::NoBackend,
+                milli_packets_s,
+            });
+            front(&inventory, &reports).degraded
+        };
+        let silent = Ejection::Silent;
+        assert_eq!(degraded(4, None, 0), None);
+        assert_eq!(
+            degraded(5, Some(silent), 0),
+            Some(Degradation::FailingCalls(5))
+        );
+        assert_eq!(
+            degraded(0, None, 100_000),
+            Some(Degradation::FailingCalls(50))
+        );
+        assert_eq!(
+            degraded(0, Some(silent), 0),
+            Some(Degradation::Ejected(0, silent))
+        );
+    }
+
+    #[test]
+    fn new_replicas_without_calls_are_named_only_if_callers_keep_their_connections() {
+        let mut world = plain_shop();
+        world.run(20);
+        let scale = control_state::command::Command::Autoscale {
+            service: of_shop("front"),
+            from: 1,
+            replicas: 3,
+            reason: Default::default(),
+            generation: world.kb.applications[&of_shop("front").app()].generation,
+        };
+        world.one(scale).unwrap();
+        world.run(60);
+        let inventory = inventory(&world);
+        let degraded = |milli_flows_s| {
+            let mut reports = Reports::idle();
+            reports.of("edge").backends.push(BackendUsage {
+                milli_flows_s,
+                ..row(&inventory, responses(20, 0, 20))
+            });
+            front(&inventory, &reports).degraded
+        };
+        assert_eq!(degraded(0), Some(Degradation::KeptConnections(vec![1, 2])));
+        assert_eq!(degraded(20_000), None);
+    }
+}

@@ -1,0 +1,67 @@
+//! Services that are degraded, and paths that lose packets. Both are the leader's measurements.
+
+use std::collections::BTreeMap;
+
+use super::{
+    Findings,
+    paths::{sorted, title},
+};
+use crate::diagnose::snapshot::MeshView;
+
+pub(super) fn check(mesh: &MeshView, found: &mut Findings) {
+    let Ok(loads) = &mesh.loads else {
+        return found.not_checked("the measurements could not be read", "");
+    };
+    if let Some(warning) = loads.warnings.first() {
+        return found.not_checked(warning, "");
+    }
+    for load in &loads.items {
+        let Some(cause) = &load.degraded else {
+            continue;
+        };
+        let message = format!("{} is degraded: {}", load.service, cause.text);
+        match cause.code.as_str() {
+            "failing_calls" => found.fault(
+                message,
+                "weft top shows which instances fail or are overloaded, and weft logs their output",
+            ),
+            "kept_connections" => found.warning(
+                message,
+                "limit the age of connections in the callers or the server, or restart the callers",
+            ),
+            _ => found.warning(
+                message,
+                "read that replica's weft logs, or replace it with weft restart",
+            ),
+        }
+    }
+    if found.is_empty() {
+        match mesh.losses {
+            Ok(_) => found.ok("no service is degraded"),
+            // Leads that lack that route measure no failures either.
+            Err(_) => found.not_checked(
+                "this lead does not report failed calls",
+                "upgrade every lead",
+            ),
+        }
+    }
+}
+
+/// Reports the worst path of each pair of clusters.
+pub(super) fn losses(mesh: &MeshView, found: &mut Findings) {
+    let mut worst = BTreeMap::new();
+    for loss in mesh.losses.iter().flat_map(|it| &it.items) {
+        let clusters = [&loss.from, &loss.to].map(|it| it.split('/').next().unwrap_or_default());
+        let known = worst.entry(sorted(clusters)).or_insert(loss);
+        if loss.percent > known.percent {
+            *known = loss;
+        }
+    }
+    for (clusters, loss) in worst {
+        let (title, percent) = (title(clusters), loss.percent);
+        found.warning(
+            format!("{title} loses packets: {percent}% of round trips fail ({} to {})", loss.from, loss.to),
+            "check the link between them for congestion and errors; closest and greenest avoid it meanwhile",
+        );
+    }
+}

@@ -1,0 +1,105 @@
+//! The table of `weft top`: calls by service and instance.
+
+use control_api::http::{InstanceLoad, List, Responses, ServiceLoad};
+
+use super::{
+    table::{or_dash, table, with_caveats},
+    units::rounded,
+};
+
+const HEADER: [&str; 8] = [
+    "NAME", "CLUSTER", "CALLS/S", "FAILED", "MEDIAN", "P99", "WAITING", "STATUS",
+];
+
+pub(crate) fn top(loads: &List<ServiceLoad>) -> String {
+    let rows = loads.items.iter().flat_map(|load| {
+        let status = load
+            .degraded
+            .as_ref()
+            .map(|it| format!("degraded: {}", it.text));
+        let waiting = load.instances.iter().map(|it| u64::from(it.waiting)).sum();
+        let total = row(
+            [load.service.clone(), "-".to_owned()],
+            load.responses,
+            waiting,
+            status,
+        );
+        [total]
+            .into_iter()
+            .chain(load.instances.iter().map(instance))
+    });
+    let text = match loads.items.is_empty() {
+        true => "nothing there".to_owned(),
+        false => table(&HEADER, rows),
+    };
+    with_caveats(text, loads)
+}
+
+fn instance(it: &InstanceLoad) -> Vec<String> {
+    let ejections = it.ejections.iter().map(|it| {
+        let nodes = super::units::counted(it.nodes as usize, "node");
+        format!("ejected by {nodes}: {}", it.reason.text)
+    });
+    let status = ejections.reduce(|all, it| format!("{all}; {it}"));
+    let names = [it.slot.clone(), or_dash(it.cluster.as_ref())];
+    row(names, it.responses, it.waiting.into(), status)
+}
+
+fn row(
+    names: [String; 2],
+    responses: Option<Responses>,
+    waiting: u64,
+    status: Option<String>,
+) -> Vec<String> {
+    let calls = rounded(responses.map_or(0, |it| it.milli_calls_s), 3);
+    let last = [waiting.to_string(), or_dash(status)];
+    [&names[..], &[calls], &outcomes(responses), &last].concat()
+}
+
+/// The cells for failures, the median and the 99th percentile.
+pub(super) fn outcomes(responses: Option<Responses>) -> [String; 3] {
+    let failed = responses.and_then(|it| {
+        it.milli_failures_s
+            .saturating_mul(1_000)
+            .checked_div(it.milli_calls_s)
+    });
+    let time = |us: Option<u64>| or_dash(us.map(|us| format!("{} ms", rounded(us, 3))));
+    [
+        or_dash(failed.map(|permille| format!("{}%", rounded(permille, 1)))),
+        time(responses.and_then(|it| it.median_us)),
+        time(responses.and_then(|it| it.p99_us)),
+    ]
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    #[test]
+    fn a_service_is_followed_by_its_instances_and_their_ejections() {
+        let responses = json!({ "milli_calls_s": 20_000, "milli_failures_s": 2_500, "median_us": 1_200, "p99_us": 2_000_000 });
+        let ejections =
+            json!([{ "reason": { "code": "silent", "text": "it does not respond" }, "nodes": 2 }]);
+        let load = json!({
+            "service": "a/b/c", "responses": responses,
+            "degraded": { "code": "failing_calls", "text": "12% of its calls fail" },
+            "instances": [
+                { "slot": "a/b/c#0", "epoch": 1, "cluster": "fog", "waiting": 3, "responses": responses },
+                { "slot": "a/b/c#1", "epoch": 2, "waiting": 0, "ejections": ejections },
+            ],
+        });
+        let list = json!({ "items": [load], "index": 1, "stale": false });
+        let text = super::top(&serde_json::from_value(list).unwrap());
+        let lines = text
+            .lines()
+            .map(|it| Vec::from_iter(it.split_whitespace()).join(" "));
+        assert_eq!(
+            lines.skip(1).collect::<Vec<_>>(),
+            [
+                "a/b/c - 20 12.5% 1.2 ms 2000 ms 3 degraded: 12% of its calls fail",
+                "a/b/c#0 fog 20 12.5% 1.2 ms 2000 ms 3 -",
+                "a/b/c#1 - 0 - - - 0 ejected by 2 nodes: it does not respond",
+            ]
+        );
+    }
+}
