@@ -47,7 +47,7 @@ pub fn run(snapshot: &Snapshot) -> Report {
                 paths::check(mesh, &routes, &mut found);
                 calls::losses(mesh.view, &mut found);
             }
-            (Check::Calls, Some(mesh)) => calls::check(mesh.view, &mut found),
+            (Check::Calls, Some(mesh)) => calls::check(mesh, &mut found),
             (Check::Mtu, Some(mesh)) => mtu::check(mesh, &mut found),
             (Check::Prefixes, Some(mesh)) => prefixes::check(mesh, &mut found),
         }

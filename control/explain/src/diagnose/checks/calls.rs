@@ -3,13 +3,13 @@
 use std::collections::BTreeMap;
 
 use super::{
-    Findings,
+    Findings, Inventory,
     paths::{sorted, title},
 };
 use crate::diagnose::snapshot::MeshView;
 
-pub(super) fn check(mesh: &MeshView, found: &mut Findings) {
-    let Ok(loads) = &mesh.loads else {
+pub(super) fn check(mesh: &Inventory<'_>, found: &mut Findings) {
+    let Ok(loads) = &mesh.view.loads else {
         return found.not_checked("the measurements could not be read", "");
     };
     if let Some(warning) = loads.warnings.first() {
@@ -36,8 +36,8 @@ pub(super) fn check(mesh: &MeshView, found: &mut Findings) {
         }
     }
     if found.is_empty() {
-        match mesh.losses {
-            Ok(_) => found.ok("no service is degraded"),
+        match mesh.view.losses {
+            Ok(_) => mesh.ok("no service is degraded", found),
             // Leads that lack that route measure no failures either.
             Err(_) => found.not_checked(
                 "this lead does not report failed calls",

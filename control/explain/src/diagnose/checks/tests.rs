@@ -249,7 +249,7 @@ fn missing_or_stale_data_is_never_ok() {
         ]),
         (|m| m.status.stale = true, &[
             "leads FAULT: no quorum", "certificates not checked: in the stale view of lead a", "versions not checked",
-            "clusters not checked", "paths not checked", "mtu not checked", "prefixes not checked",
+            "clusters not checked", "paths not checked", "mtu not checked", "prefixes not checked", "calls not checked",
         ]),
         (|m| m.last = |it| it.mesh.as_mut().unwrap().nodes = Err(refused()), &[
             "leads FAULT: lead a failed to list the nodes", "certificates not checked", "versions not checked",
