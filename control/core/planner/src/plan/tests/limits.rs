@@ -223,7 +223,7 @@ fn a_service_runs_within_its_distance_and_the_other_clusters_say_why_not() {
     let mut locate = |level, cluster: &str, latitude, longitude| {
         world.one(Command::RaiseLevel { level }).unwrap();
         world.agent(cluster).facts.location =
-            control_model::goal::location::Location::parse(latitude, longitude).ok();
+            goal::location::Location::parse(latitude, longitude).ok();
         world.register(cluster);
     };
     // A lead of level 12 could not read it.
