@@ -2,12 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use netmanager_table::PathCause;
 use serde::{Deserialize, Serialize};
 
-use crate::{
-    name::{Atom, Name},
-    report::PathCause,
-};
+use crate::name::{Atom, Name};
 
 /// The pairs of clusters without a direct path. A pair keeps its last state while nothing is known of it, until one
 /// cluster has reported no ready node for `LASTING_MS`.
