@@ -17,7 +17,7 @@ use ebpf_common::{
 
 use crate::{
     atomic,
-    maps::MMAPABLE,
+    maps::{Cursor, MMAPABLE},
     parse::{Kind, Packet},
     traffic,
 };
@@ -40,7 +40,7 @@ pub(crate) fn queue(backend: u32) -> Option<&'static Queue> {
 
 /// Notes a translated packet that has a transport header.
 #[inline(never)]
-pub(crate) fn note(packet: &Packet) {
+pub(crate) fn note(packet: &mut Packet) {
     let has_data = match packet.kind {
         Kind::Tcp => packet.has_payload(),
         Kind::Udp => true,
@@ -68,7 +68,7 @@ pub(crate) fn note(packet: &Packet) {
         && (cell.endpoint, cell.port_be, cell.counter) == (endpoint, port_be, packet.counter);
     if is_own && packet.opened == 0 {
         if let Some(event) = event(packet, cell, has_data) {
-            advance(cell, state, event);
+            advance(cell, state, event, &mut packet.turn);
         }
     } else if !is_reverse && (packet.opened | packet.calls) != 0 && (is_own || !state.waits()) {
         (cell.endpoint, cell.port_be, cell.counter) = (endpoint, port_be, packet.counter);
@@ -109,11 +109,13 @@ fn event(packet: &Packet, cell: &mut Call, has_data: bool) -> Option<CallEvent> 
 }
 
 #[inline(never)]
-fn advance(cell: &mut Call, state: CallState, event: CallEvent) {
+fn advance(cell: &mut Call, state: CallState, event: CallEvent, scratch: &mut Cursor) {
     let now_us = now_us();
     let (next, counts) = state.step(event, now_us);
     if swap(cell, state, next) && counts != 0 {
-        count(cell, state, counts, now_us);
+        // Linux 6.1 follows impossible branches of `bucket`, and then loses track of a pointer that the result is added to.
+        scratch.set(bucket(state.age_us(now_us)));
+        count(cell, state, counts, scratch);
     }
 }
 
@@ -143,7 +145,7 @@ fn enqueue(state: CallState, change: i32) {
 
 /// A full map leaves the call uncounted.
 #[inline(never)]
-fn count(cell: &Call, state: CallState, counts: u32, now_us: u32) -> Option<()> {
+fn count(cell: &Call, state: CallState, counts: u32, time_bucket: &Cursor) -> Option<()> {
     let key = OutcomeKey {
         endpoint: cell.endpoint,
         counter: cell.counter,
@@ -170,7 +172,7 @@ fn count(cell: &Call, state: CallState, counts: u32, now_us: u32) -> Option<()> 
                 atomic::add32(total, 1);
             }
         }
-        let index = bucket(state.age_us(now_us));
+        let index = time_bucket.get();
         if counts & COUNT_TIME != 0 && index < BUCKETS {
             atomic::add32(&raw mut (*outcomes).times[index], 1);
         }

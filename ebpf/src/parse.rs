@@ -146,7 +146,7 @@ pub(crate) struct Packet {
     /// Cursors for header walks: the next header's type and an offset in the options.
     pub(crate) next: Cursor,
     pub(crate) at: Cursor,
-    /// While backends are compared: the turn, and the lowest cost so far.
+    /// While backends are compared: the turn, and the lowest cost so far. Afterwards `turn` is scratch space.
     pub(crate) turn: Cursor,
     pub(crate) cost: Cursor,
     /// Bytes of the packet that an answer quotes.
