@@ -179,7 +179,8 @@ fn balanced_shares_equally_and_closest_by_bands_that_overflow() {
     lab.wait("the near ones are saturated", Policy::Closest, |shares| {
         shares.contains_key("s2")
     });
-    let some = [("s0", 0.46), ("s1", 0.46), ("s2", 0.08), ("s3", 0.0)];
+    // One round keeps (80 / 95) ^ 1/4 = 0.96 of the flows, which is 12 and 11 of 24 slots.
+    let some = [("s0", 0.5), ("s1", 0.46), ("s2", 0.04), ("s3", 0.0)];
     assert_shares(client, Policy::Closest, &some);
     let (mut load, [to, _]) = (30, addresses(Policy::Closest, None));
     wait_for("one has room again", SOON, || {
