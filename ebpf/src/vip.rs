@@ -188,7 +188,7 @@ fn reverse_of(key: &FlowKey, flow: &Flow) -> Flow {
     }
 }
 
-/// Whether a datagram's flow is to move when its backend drains, dies or is ejected.
+/// True if a datagram's flow is to move when its backend drains, dies or is ejected.
 #[inline(never)]
 fn follows(packet: &mut Packet) -> bool {
     lookup(packet).is_ok_and(|vip| vip.flags & VIP_FOLLOW != 0)

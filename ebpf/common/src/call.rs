@@ -104,7 +104,7 @@ impl CallState {
         if age > u32::MAX / 2 { 0 } else { age }
     }
 
-    /// Whether it counts in its backend's queue.
+    /// True if it counts in its backend's queue.
     #[must_use]
     #[inline(always)]
     pub const fn waits(self) -> bool {

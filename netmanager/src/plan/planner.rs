@@ -162,7 +162,7 @@ impl Planner {
         (self.counters.take_given(), std::mem::take(&mut self.given))
     }
 
-    /// Whether replanning unchanged inputs may have an effect: a run is in its grace period, or a hold may end.
+    /// True if replanning unchanged inputs may have an effect: a run is in its grace period, or a hold may end.
     #[must_use]
     pub fn is_resting(&self) -> bool {
         self.runs.is_resting() || self.services.values().any(|it| it.is_holding)

@@ -49,7 +49,7 @@ impl Loss {
         (misses & !(misses >> 1)).count_ones()
     }
 
-    /// Whether quick probes should settle if a recent miss was loss.
+    /// True while quick probes should tell if a recent miss was loss.
     pub(super) const fn is_suspected(self) -> bool {
         self.last(RECENT) != 0 && !self.is_lossy
     }

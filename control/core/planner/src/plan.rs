@@ -246,7 +246,7 @@ pub fn tolerated_until_ms(
     Some(since_ms.saturating_add(toleration_ms)).filter(|until_ms| *until_ms > now_ms)
 }
 
-/// Whether a slot in a lost cluster is due to be bound elsewhere. A single writer also waits for its fence.
+/// True if a slot in a lost cluster is due to be bound elsewhere. A single writer also waits for its fence.
 fn fails_over(
     (kb, inputs, now_ms): (&KnowledgeBase, &Inputs, u64),
     slot: &Slot,

@@ -502,7 +502,7 @@ impl<'o> CommandBuilder<'o, '_> {
         }
     }
 
-    /// Whether a slot may start moving now. Latency-joined slots move together, and so do replicas behind `closest`.
+    /// True if a slot may start moving now. Latency-joined slots move together, and so do replicas behind `closest`.
     fn has_turn(&mut self, slot: &Slot, reason: Reason) -> bool {
         if self.pace(&slot.service).is_explicit() {
             return true;
