@@ -163,9 +163,9 @@ async fn decide(
             }
             () = sleep(TICK) => {}
         }
-        let is_deposed = !lead.leads() || !lead.has_majority();
-        if is_deposed
-            || declare_lost(lead, lease_ms).await.is_none()
+        // A stalled leader has heard neither leads nor agents: it keeps its plan, and declares nobody lost.
+        if !lead.leads()
+            || lead.has_majority() && declare_lost(lead, lease_ms).await.is_none()
             || !lost_slots(lead, &inputs).is_subset(&known)
         {
             is_overtaken.store(true, Relaxed);

@@ -229,6 +229,8 @@ async fn a_plan_is_kept_by_a_leader_that_heard_nobody_while_it_was_made() {
         assert!(Instant::now() < end, "it hears its followers");
         sleep(LOOK).await;
     }
+    // The control loop looks several times whether to give the plan up.
+    sleep(Timers::default().lease()).await;
     gate.open_once().await;
     is_deaf.store(false, Ordering::Relaxed);
     // No other plan is made.
