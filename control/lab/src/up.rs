@@ -189,11 +189,14 @@ fn missing(lab: &Lab, manifest: &Manifest) -> Result<Option<String>, LabError> {
     if manifest.host.is_some() && Forwarded::read(lab).is_none() {
         return Ok(Some("the gateway has not started".to_owned()));
     }
-    let answer = mesh::ask(lab, manifest, &["get", "nodes", "-o", "json"])?;
-    let answer: Value = serde_json::from_str(&answer).map_err(|source| LabError::Manifest {
-        path: "weft get nodes -o json".into(),
-        source,
-    })?;
+    let ask = |args: &[&str]| {
+        let answer = mesh::ask(lab, manifest, args)?;
+        serde_json::from_str::<Value>(&answer).map_err(|source| LabError::Manifest {
+            path: format!("weft {}", args.join(" ")).into(),
+            source,
+        })
+    };
+    let answer = ask(&["get", "nodes", "-o", "json"])?;
     let nodes = answer["items"].as_array().map_or(&[][..], Vec::as_slice);
     let wanted: usize = manifest
         .spec
@@ -202,7 +205,11 @@ fn missing(lab: &Lab, manifest: &Manifest) -> Result<Option<String>, LabError> {
         .map(|site| usize::from(site.nodes))
         .sum();
     let ready = nodes.iter().filter(|node| node["ready"] == true).count();
-    Ok((ready < wanted).then(|| format!("{ready} of {wanted} nodes are ready")))
+    if ready < wanted {
+        return Ok(Some(format!("{ready} of {wanted} nodes are ready")));
+    }
+    let is_new = ask(&["status", "-o", "json"])?["level"] == 0;
+    Ok(is_new.then(|| "the leads have not agreed on a feature level".to_owned()))
 }
 
 /// Starts those programs of the machines that are not running.

@@ -43,6 +43,18 @@ async fn serving(goal: &str) -> Result<(TestMesh, TestAgent), String> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_new_mesh_takes_a_goal_that_needs_a_feature_level() {
+    undisturbed(async || {
+        let mesh = TestMesh::elected(&["a"]).await;
+        let goal = goal("one") + "      volumes: [{ name: data, mountPath: /data }]\n";
+        let (status, text) = mesh.ask("a", "POST", "/v1/applications", &goal).await;
+        mesh.end().await;
+        status.is_success().then_some(()).ok_or(text)
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_instance_in_a_lost_cluster_is_not_ready_and_waits_for_its_data() {
     undisturbed(async || {
         let goal = goal("one") + "      volumes: [{ name: data, mountPath: /data }]\n";

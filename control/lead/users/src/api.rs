@@ -41,6 +41,8 @@ use axum::{
     Json, Router,
     extract::{FromRef, Query, State, rejection::QueryRejection},
     http::{Method, Uri},
+    middleware::{Next, from_fn_with_state},
+    response::Response,
 };
 use control_api::http::{Changed, List, ReadQuery};
 use control_state::{
@@ -101,7 +103,9 @@ impl Users {
 
     /// The API's router. Requests must carry a `Caller` extension.
     pub fn routes(&self) -> Router {
-        let router = routes::router().method_not_allowed_fallback(no_method);
+        let router = routes::router()
+            .route_layer(from_fn_with_state(self.lead.clone(), await_first_level))
+            .method_not_allowed_fallback(no_method);
         router.fallback(no_path).with_state(self.clone())
     }
 }
@@ -190,6 +194,23 @@ async fn list<T>(
     items: impl FnOnce(&KnowledgeBase) -> Vec<T>,
 ) -> Answer<List<T>> {
     read(lead, query, |base, fresh| fresh.list(base, items(base))).await
+}
+
+/// Holds a change until a new mesh has a feature level, which it gets a lease after its first election.
+async fn await_first_level(
+    State(lead): Shared,
+    request: axum::extract::Request,
+    next: Next,
+) -> Response {
+    if request.method() != Method::GET {
+        let mut applied = lead.replica.watch();
+        let raised = async {
+            while lead.replica.read(|base| base.level) == 0 && applied.changed().await.is_ok() {}
+        };
+        // The handler refuses what needs a level.
+        let _ = tokio::time::timeout(FOLLOW, raised).await;
+    }
+    next.run(request).await
 }
 
 /// Refuses `what` unless the mesh has reached feature level `wanted`.
