@@ -8,8 +8,9 @@ use aya_ebpf::{
 };
 use ebpf_common::{
     call::{
-        CALL_CELLS, COUNT_ABANDONED, COUNT_REFUSED, COUNT_REPEATED, COUNT_RETRIED, COUNT_SERVED,
-        COUNT_TIME, Call, CallEvent, CallState, OutcomeKey, Outcomes, Phase, QUEUE_CELLS, Queue,
+        CALL_CELLS, COUNT_ABANDONED, COUNT_DROPPED, COUNT_REFUSED, COUNT_REPEATED, COUNT_RETRIED,
+        COUNT_SERVED, COUNT_TIME, Call, CallEvent, CallState, OutcomeKey, Outcomes, Phase,
+        QUEUE_CELLS, Queue,
     },
     histogram::{BUCKETS, bucket},
     layout::{FLOW_REVERSE, direct_port},
@@ -164,6 +165,7 @@ fn count(cell: &Call, state: CallState, counts: u32, time_bucket: &Cursor) -> Op
         for (bit, total) in [
             (COUNT_SERVED, &raw mut (*outcomes).served),
             (COUNT_REFUSED, &raw mut (*outcomes).refused),
+            (COUNT_DROPPED, &raw mut (*outcomes).dropped),
             (COUNT_ABANDONED, &raw mut (*outcomes).abandoned),
             (COUNT_RETRIED, &raw mut (*outcomes).retried),
             (COUNT_REPEATED, &raw mut (*outcomes).repeated),

@@ -16,12 +16,13 @@ use netmanager_api::table::Ejection;
 pub mod outliers;
 pub mod queues;
 
-/// The calls to one backend that ended or became overdue in one step. The first six are as in
+/// The calls to one backend that ended or became overdue in one step. The first seven are as in
 /// [`Outcomes`](ebpf_common::call::Outcomes).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Sample {
     pub served: u64,
     pub refused: u64,
+    pub dropped: u64,
     pub abandoned: u64,
     pub retried: u64,
     pub repeated: u64,
@@ -33,9 +34,12 @@ pub struct Sample {
 }
 
 impl Sample {
+    fn timed(&self) -> u64 {
+        self.times.values().sum()
+    }
+
     fn answered(&self) -> u64 {
-        let timed: u64 = self.times.values().sum();
-        timed.saturating_sub(self.abandoned)
+        self.timed().saturating_sub(self.abandoned)
     }
 
     /// The answered and abandoned calls in the buckets above that of `time`.
@@ -54,6 +58,7 @@ impl AddAssign<&Self> for Sample {
     fn add_assign(&mut self, other: &Self) {
         self.served += other.served;
         self.refused += other.refused;
+        self.dropped += other.dropped;
         self.abandoned += other.abandoned;
         self.retried += other.retried;
         self.repeated += other.repeated;

@@ -70,6 +70,7 @@ pub const COUNT_REFUSED: u32 = 4;
 pub const COUNT_ABANDONED: u32 = 8;
 pub const COUNT_RETRIED: u32 = 16;
 pub const COUNT_REPEATED: u32 = 32;
+pub const COUNT_DROPPED: u32 = 64;
 
 impl CallState {
     const PHASE: u64 = 7;
@@ -163,7 +164,8 @@ impl CallState {
                 (Self(self.0 & !Self::PHASE | Phase::LATER.0 as u64), 0)
             }
             (CallEvent::CallerClose, Phase::FIRST) => (IDLE, COUNT_TIME | COUNT_ABANDONED),
-            (CallEvent::BackendClose, Phase::CONNECTING | Phase::FIRST) => (IDLE, COUNT_REFUSED),
+            (CallEvent::BackendClose, Phase::CONNECTING) => (IDLE, COUNT_REFUSED),
+            (CallEvent::BackendClose, Phase::FIRST) => (IDLE, COUNT_DROPPED),
             (CallEvent::CallerClose | CallEvent::BackendClose, _) => (IDLE, 0),
         }
     }
@@ -221,8 +223,10 @@ pub struct OutcomeKey {
 pub struct Outcomes {
     /// Flows that got their first response.
     pub served: u32,
-    /// Connections that the backend refused, or closed without a response to their request.
+    /// Connections that the backend refused.
     pub refused: u32,
+    /// Connections that the backend closed without a response to their request, which may be the request's fault.
+    pub dropped: u32,
     /// Connections whose caller stopped waiting for the first response.
     pub abandoned: u32,
     /// Repeated SYNs.
@@ -237,6 +241,7 @@ impl Outcomes {
     pub const ZERO: Self = Self {
         served: 0,
         refused: 0,
+        dropped: 0,
         abandoned: 0,
         retried: 0,
         repeated: 0,
@@ -248,7 +253,7 @@ const _: () = {
     assert!(size_of::<Call>() == 24);
     assert!(size_of::<Queue>() == 16);
     assert!(size_of::<OutcomeKey>() == 12);
-    assert!(size_of::<Outcomes>() == 372);
+    assert!(size_of::<Outcomes>() == 376);
 };
 
 #[cfg(test)]
@@ -275,7 +280,7 @@ mod tests {
             (&[Accept, Request, Response], COUNT_TIME | COUNT_SERVED),
             (&[Retry, Accept, Response], COUNT_RETRIED | COUNT_SERVED),
             (&[BackendClose], COUNT_REFUSED),
-            (&[Accept, Request, BackendClose], COUNT_REFUSED),
+            (&[Accept, Request, BackendClose], COUNT_DROPPED),
             (
                 &[Accept, Request, Request, CallerClose],
                 COUNT_TIME | COUNT_ABANDONED,

@@ -2,7 +2,8 @@
 
 use std::{collections::BTreeSet, net::Ipv6Addr, sync::Arc};
 
-use netmanager_api::table::{Backend, BackendState, Table};
+use ebpf_common::addr::Policy;
+use netmanager_api::table::{Backend, BackendState, Service, Table};
 
 use crate::attachments::Attachments;
 
@@ -29,7 +30,11 @@ pub(super) fn without_lost(
         return table;
     }
     let is_live = |it: &Backend| it.state == BackendState::Ready && !unreachable.contains(&it.node);
-    let served = table.services.iter();
+    // No other backend can take the flows of an `instance` VIP.
+    let is_numbered = |it: &Service| {
+        !it.vips.is_empty() && it.vips.iter().all(|vip| vip.policy.0 == Policy::Instance)
+    };
+    let served = table.services.iter().filter(|it| !is_numbered(it));
     let served = served.filter(|it| it.backends.iter().any(is_live));
     let gone = served.flat_map(|it| &it.backends);
     let gone = gone.filter(|it| lost.contains(&it.node));
@@ -53,7 +58,7 @@ fn without(table: &Arc<Table>, has_left: impl Fn(&Backend) -> bool) -> Arc<Table
 mod tests {
     use netmanager_api::{
         cni::{AttachmentKey, PodRef, Reserve},
-        table::{BackendState, Mesh, Node, Revision, Service},
+        table::{BackendState, Mesh, Node, PolicyName, Revision, Vip},
     };
 
     use super::*;
@@ -110,6 +115,16 @@ mod tests {
         };
         assert_eq!(left(&[2]), table(vec![backend(3, 2)]));
         assert_eq!(left(&[2, 3]), all);
+
+        let mut numbered = all.clone();
+        Arc::make_mut(&mut numbered).services[0].vips.push(Vip {
+            policy: PolicyName(Policy::Instance),
+            instance: Some(2),
+            addr6: Ipv6Addr::UNSPECIFIED,
+            addr4: None,
+        });
+        let lost = [2].into();
+        assert_eq!(without_lost(numbered.clone(), &lost, &lost), numbered);
     }
 
     #[test]

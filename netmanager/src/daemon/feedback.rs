@@ -248,13 +248,13 @@ fn by_service(samples: Samples, vips: &Vips) -> ServiceSamples {
         let Some(vip) = vips.get(&key.counter) else {
             continue;
         };
-        // These callers choose their backend, so one that waits by design would make it look hung.
+        // These callers choose their backend, so one that waits by design or sends bad requests would make it look broken.
         if [Policy::Sticky, Policy::Instance]
             .map(Policy::code)
             .contains(&vip.policy)
         {
             sample.overdue.clear();
-            sample.repeated = 0;
+            (sample.repeated, sample.dropped) = (0, 0);
         }
         let backends = sums.entry(vip.service).or_default();
         *backends.entry(key.backend).or_default() += &sample;

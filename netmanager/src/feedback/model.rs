@@ -29,6 +29,8 @@ pub(super) enum Work {
     Parallel(u64),
     Hang,
     Refuse,
+    /// Closes the connection after its request.
+    Drop,
 }
 
 pub(super) struct World<'a> {
@@ -167,8 +169,9 @@ impl Caller {
             End::Served => &mut sample.served,
             End::Abandoned => &mut sample.abandoned,
             End::Refused => &mut sample.refused,
+            End::Dropped => &mut sample.dropped,
         } += 1;
-        if end != End::Refused {
+        if matches!(end, End::Served | End::Abandoned) {
             let bucket = bucket((now_us - since_us) as u32) as u8;
             *sample.times.entry(bucket).or_default() += 1;
         }
@@ -180,6 +183,7 @@ enum End {
     Served,
     Abandoned,
     Refused,
+    Dropped,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -238,6 +242,7 @@ impl World<'_> {
         let distance_us = u64::from(self.distances_ms[server]) * 1_000;
         let time_us = match work {
             Work::Refuse => return (distance_us, End::Refused),
+            Work::Drop => return (2 * distance_us, End::Dropped),
             Work::Hang => NEVER,
             Work::Parallel(time_us) => time_us,
             Work::Serial(_) if free_us[server] > now_us + 3 * SECOND => NEVER,

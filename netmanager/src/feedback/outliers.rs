@@ -31,6 +31,8 @@ const FADE: f64 = 0.05;
 const MIN_FAILURE_RATE: f64 = 0.02;
 /// Ejections end while the remaining backends fail this often: they are no better.
 const PANIC_RATE: f64 = 0.75;
+/// A backend with this failure rate serves next to nothing.
+const ALL_FAIL_RATE: f64 = 0.95;
 /// The weight of the past in a backend's failure rate, per flow.
 const MEMORY: f64 = 0.75;
 /// A failure rate is unknown after this time without a flow.
@@ -113,7 +115,7 @@ impl Record {
     }
 
     fn observe(&mut self, sample: &Sample, timeout: Duration, now: Duration) {
-        let bad = (sample.refused + sample.retried) as f64 + 2.0 * late(sample);
+        let bad = (sample.refused + sample.dropped + sample.retried) as f64 + 2.0 * late(sample);
         let flows = bad + sample.served.saturating_sub(sample.slower_than(timeout)) as f64;
         if flows > 0.0 {
             let (rate, before) = (bad / flows, self.rate.map(|it| it.0));
@@ -128,6 +130,9 @@ impl Record {
     /// Adds a sample to the score; true if it calls for an ejection.
     fn weigh(&mut self, sample: &Sample, peers: Option<f64>) -> bool {
         let is_silent = sample.answered() == 0 && sample.served == 0 && peers.is_some();
+        // A server may drop some requests by design, as nginx does with 444. Only its peers can tell, unless it drops all.
+        let is_telling = peers.is_some() || self.rate.is_some_and(|it| it.0 >= ALL_FAIL_RATE);
+        let dropped = if is_telling { sample.dropped } else { 0 };
         let causes = [
             (
                 if is_silent {
@@ -138,7 +143,7 @@ impl Record {
                 Ejection::Silent,
             ),
             (sample.retried as f64, Ejection::Lossy),
-            (sample.refused as f64, Ejection::Refusing),
+            ((sample.refused + dropped) as f64, Ejection::Refusing),
         ];
         let failures: f64 = causes.iter().map(|it| it.0).sum();
         if failures > 0.0 {

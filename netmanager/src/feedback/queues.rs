@@ -142,7 +142,8 @@ impl Queue {
         let slow =
             sample.slower_than(Duration::from_secs_f64(target)) + sample.overdue.len() as u64;
         let quarters = self.limit.map_or(3, |_| 2);
-        let is_queue = flows > 0 && 4 * slow >= quarters * flows;
+        let calls = flows.max(sample.timed() + sample.overdue.len() as u64);
+        let is_queue = flows > 0 && 4 * slow >= quarters * calls;
         let is_over = is_queue && time - self.recent.error(usual.deviation) > target;
         if !is_over {
             let growth = (target / time).sqrt().clamp(IDLE_GROWTH, MAX_GROWTH);

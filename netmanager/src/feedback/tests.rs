@@ -120,6 +120,7 @@ fn a_failing_backend_is_ejected_and_tried_again() {
     let faults = [
         (Work::Hang, Ejection::Silent),
         (Work::Refuse, Ejection::Refusing),
+        (Work::Drop, Ejection::Refusing),
     ];
     let policies = [Policy::Balanced, Policy::LeastLoaded, Policy::Closest];
     for ((fault, reason), policy) in faults
@@ -170,7 +171,7 @@ fn at_most_half_are_ejected_and_never_the_last() {
 #[test]
 fn what_all_backends_do_alike_is_no_outlier() {
     type Times = fn(u64, usize, f64) -> Work;
-    let cases: [(&str, Times); 5] = [
+    let cases: [(&str, Times); 6] = [
         ("one-way flows", |_, _, _| Work::Hang),
         ("long polls", |_, _, random| {
             Work::Parallel((random * 60e6).min(30e6) as u64)
@@ -180,6 +181,12 @@ fn what_all_backends_do_alike_is_no_outlier() {
         }),
         ("some long polls", |_, _, random| {
             Work::Parallel(if random < 0.7 { 1_000 } else { 30_000_000 })
+        }),
+        ("bad requests begin", |second, _, random| {
+            match second > 30 && random < 0.25 {
+                true => Work::Drop,
+                false => Work::Parallel(1_000),
+            }
         }),
         ("slow everywhere", |second, _, _| {
             Work::Parallel(if second < 30 { 1_000 } else { 3_000_000 })

@@ -19,8 +19,8 @@ pub const MIN_BAND_US: u32 = 1_000;
 /// A band is one in this many of the nearest distance wide.
 pub const BAND_RATIO: u32 = 10;
 
-/// A lossy path counts as this much longer: Linux's shortest retransmission timeout, microseconds.
-const LOSS_PENALTY_US: u32 = 200_000;
+/// A path counts as this much longer for each percent of loss, since a lost SYN costs a second.
+const LOSS_PENALTY_US: u32 = 10_000;
 
 /// The nodes of each band, nearest first.
 pub(super) type Bands = Vec<BTreeSet<u32>>;
@@ -60,7 +60,7 @@ pub(super) fn closest(
 pub(super) fn distances(candidates: &[Candidate], view: View<'_>) -> BTreeMap<u32, u32> {
     let known = candidates.iter().filter_map(|candidate| {
         let (node, sight) = (candidate.node, view.sight);
-        let penalty_us = sight.loss.get(&node).map_or(0, |_| LOSS_PENALTY_US);
+        let penalty_us = LOSS_PENALTY_US * u32::from(*sight.loss.get(&node).unwrap_or(&0));
         let distance_us = sight.distance_us(view.here, node)?;
         Some((node, distance_us.saturating_add(penalty_us)))
     });

@@ -208,6 +208,11 @@ fn closest_leaves_silent_lossy_and_ejected_backends() {
     assert_eq!(pick(Policy::Closest, &candidates, &sight), [104, 105]);
     candidates[4].advice.is_ejected = true;
     assert_eq!(pick(Policy::Closest, &candidates, &sight), [105]);
+    sight.unreachable.insert(4);
+    sight.loss.insert(3, 5);
+    let light = pick(Policy::Closest, &candidates, &sight);
+    assert_eq!(light, [102, 103], "light loss costs less than 80 ms");
+    sight.unreachable.remove(&4);
     let only = &candidates[4..5];
     assert_eq!(pick(Policy::Closest, only, &sight), [104], "never the last");
 }

@@ -87,6 +87,7 @@ fn difference(before: &Outcomes, now: &Outcomes) -> Sample {
     Sample {
         served: rise(before.served, now.served),
         refused: rise(before.refused, now.refused),
+        dropped: rise(before.dropped, now.dropped),
         abandoned: rise(before.abandoned, now.abandoned),
         retried: rise(before.retried, now.retried),
         repeated: rise(before.repeated, now.repeated),
@@ -104,7 +105,7 @@ pub(crate) fn milli_rate(count: u64, window: Duration) -> u64 {
 pub(crate) fn responses(sample: &Sample, window: Duration) -> Responses {
     let (timed, untimed) = (
         sample.times.values().sum::<u64>(),
-        sample.refused + sample.unanswered,
+        sample.refused + sample.dropped + sample.unanswered,
     );
     let times = sample.times.iter();
     Responses {

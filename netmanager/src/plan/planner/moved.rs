@@ -42,9 +42,9 @@ impl NetworkChanges {
                 moved.distance.insert(*node);
             });
         }
-        let [was_lossy, is_lossy] =
-            [before, now].map(|it| it.loss.keys().copied().collect::<BTreeSet<_>>());
-        moved.distance.extend(&was_lossy ^ &is_lossy);
+        merge(&before.loss, &now.loss, |node, _| {
+            moved.distance.insert(*node);
+        });
         merge(&before.advice, &now.advice, |service, _| {
             moved.advice.insert(*service);
         });
