@@ -37,6 +37,8 @@ const MAX_UDP_CLIENTS: usize = 256;
 /// The limit for relays that share their slots. A connection has 16 KiB of buffers.
 const MAX_SLOTS: u64 = 2_048;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+/// The last target gets longer than a node holds a connection in a planned gap.
+const LAST_CONNECT_TIMEOUT: Duration = Duration::from_secs(40);
 const UDP_IDLE_TIMEOUT: Duration = Duration::from_secs(120);
 /// The pause after an error such as a lack of file descriptors.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
@@ -156,7 +158,11 @@ async fn connect(mut client: TcpStream, targets: Vec<SocketAddr>, _slot: OwnedSe
             mark(&socket, &targets, client.peer_addr()?.ip())?;
             socket.connect(target).await
         };
-        if let Ok(Ok(mut server)) = timeout(CONNECT_TIMEOUT, connected).await {
+        let limit = match targets.last() == Some(&target) {
+            true => LAST_CONNECT_TIMEOUT,
+            false => CONNECT_TIMEOUT,
+        };
+        if let Ok(Ok(mut server)) = timeout(limit, connected).await {
             let _ = client.set_nodelay(true).and(server.set_nodelay(true));
             if tokio::io::copy_bidirectional(&mut client, &mut server)
                 .await

@@ -124,6 +124,27 @@ fn nothing_holds_for_a_first_start_a_surge_a_crash_or_a_stopped_service() {
 }
 
 #[test]
+fn a_gap_ends_when_autoscaling_removes_its_slot() {
+    let scaled = goal("maxSurge: 0, autoscale: { min: 1, max: 2, cpu: 50% }");
+    let mut world = settled(newest(), &scaled);
+    let scale = |world: &mut World, replicas| {
+        let service = service(WEB);
+        world.one(Command::Scale { service, replicas }).unwrap();
+    };
+    let gaps = |world: &World| Vec::from_iter(world.kb.services[&service(WEB)].gaps.clone());
+    scale(&mut world, 2);
+    world.settle();
+    world.one(restart()).unwrap();
+    let is_open = (0..60).any(|_| {
+        world.step();
+        gaps(&world) == [1]
+    });
+    assert!(is_open);
+    scale(&mut world, 1);
+    assert_eq!(gaps(&world), [0; 0]);
+}
+
+#[test]
 fn opting_out_of_outlier_detection_reaches_the_tables_and_restarts_nothing() {
     let world = settled(newest(), &goal("outlierDetection: true"));
     let before = entry(&world, WEB);
