@@ -13,12 +13,13 @@ use control_model::{
 use control_state::{
     base::{Binding, KnowledgeBase},
     command::Reason,
+    migration::State,
 };
 
 use super::Inputs;
 use crate::placement::Task;
 
-/// Back-off for a slot that was replaced to spread and is in a pile again. Only the agent knows all that bars a node.
+/// Back-off after a replacement that failed or is in a pile again. Only the agent knows all that bars a node.
 const RETRY_MS: u64 = 3_600_000;
 
 /// A service's live instances by cluster and node.
@@ -32,6 +33,14 @@ pub(super) fn piled(
 ) -> Option<Slot> {
     kb.goal(service)
         .filter(|it| it.replicas > 1 && kb.supports(Feature::Respread))?;
+    // A sibling would fail on the same node.
+    let has_failed = kb.migrations.range(service.slots()).any(|(_, it)| {
+        (it.reason, &it.state) == (Reason::Spread, &State::RolledBack)
+            && now_ms.saturating_sub(it.state_since_ms) < RETRY_MS
+    });
+    if has_failed {
+        return None;
+    }
     let slots = kb.slots.range(service.slots());
     let live = slots.filter_map(|(slot, _)| Some((slot, kb.live(slot)?)));
     let mut counts = Counts::new();

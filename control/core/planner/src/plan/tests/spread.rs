@@ -241,6 +241,23 @@ fn piled_replicas_stay_if_a_restart_is_unwanted_or_of_no_use() {
 }
 
 #[test]
+fn a_host_that_cannot_start_a_replica_is_tried_once_an_hour() {
+    let mut world = piled("", true);
+    for instance in 0..3 {
+        let (epoch, _) = world.kb.live(&service(WEB).slot(instance)).unwrap();
+        world.agent("site").loaded.insert((WEB.to_owned(), epoch));
+    }
+    world.agent("site").loads.insert(WEB.to_owned());
+    let first = world.kb.next_epoch;
+    for _ in 0..55 {
+        world.now_ms += 60_000;
+        world.run(2);
+    }
+    assert_eq!(world.kb.next_epoch - first, 1);
+    assert_eq!(world.places(WEB), ["site/n1"; 3]);
+}
+
+#[test]
 fn a_replica_that_lands_beside_its_siblings_again_is_not_restarted_over_and_over() {
     let mut world = piled("", true);
     // The agent prefers the nodes with the fewest endpoints.
