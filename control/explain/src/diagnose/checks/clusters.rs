@@ -151,6 +151,10 @@ fn check_published_ports(mesh: &Inventory<'_>, found: &mut Findings) {
             .iter()
             .any(|it| it.name == name && is_lost(it))
     };
+    let is_kubernetes = |name: &str| {
+        let mut nodes = mesh.live.iter();
+        nodes.any(|it| it.cluster == name && it.managed_by.is_none())
+    };
     for service in services {
         let mut ports = service
             .published
@@ -163,6 +167,22 @@ fn check_published_ports(mesh: &Inventory<'_>, found: &mut Findings) {
                     port.port, port.protocol, service.name, port.cluster
                 ),
                 "remove the cause, or publish another port; weft get services lists them all",
+            );
+        }
+        // A published port leads to the `sticky` VIP only if the service has no other.
+        let mut policies = service.vips.iter().filter(|it| it.instance.is_none());
+        let is_sticky = policies.next().is_some_and(|it| it.policy == "sticky");
+        let mut ports = service.published.iter();
+        if let Some(port) = ports.find(|it| is_kubernetes(&it.cluster))
+            && is_sticky
+            && policies.next().is_none()
+        {
+            found.warning(
+                format!(
+                    "port {} of {} sticks by node, not by visitor: Kubernetes hides the visitor's address in {}",
+                    port.port, service.name, port.cluster
+                ),
+                "publish the port in a cluster of hosts, or put a proxy with session cookies in front",
             );
         }
     }

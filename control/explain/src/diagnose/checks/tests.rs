@@ -390,6 +390,23 @@ fn add_closed_port(snapshot: &mut Snapshot) {
     })));
 }
 
+fn add_sticky_port(snapshot: &mut Snapshot) {
+    add_closed_port(snapshot);
+    let services = snapshot.mesh.as_mut().unwrap().services.as_mut().unwrap();
+    let service = services.items.last_mut().unwrap();
+    service.published[0].errors.clear();
+    service.vips = vec![parse(json!({ "policy": "sticky", "addr6": "fd00::1" }))];
+}
+
+#[test]
+#[rustfmt::skip]
+fn a_sticky_port_on_kubernetes_is_named() {
+    assert_cases(&[
+        (|m| m.last = add_sticky_port, &["clusters warning: port 443 of a/b/c sticks by node, not by visitor"]),
+        (|m| { m.nodes[2].managed_by = parse(json!("agent")); m.last = add_sticky_port; }, &[]),
+    ]);
+}
+
 #[test]
 #[rustfmt::skip]
 fn an_awaited_runtime_and_a_closed_port_are_named() {
