@@ -45,9 +45,12 @@ async fn serving(goal: &str) -> Result<(TestMesh, TestAgent), String> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_new_mesh_takes_a_goal_that_needs_a_feature_level() {
     undisturbed(async || {
-        let mesh = TestMesh::elected(&["a"]).await;
+        let mut mesh = TestMesh::start_some(&["a", "b", "c"], &["a", "b"]).await;
+        let leader = mesh.leader().await;
+        mesh.start_lead("c").await;
         let goal = goal("one") + "      volumes: [{ name: data, mountPath: /data }]\n";
-        let (status, text) = mesh.ask("a", "POST", "/v1/applications", &goal).await;
+        let ask = ("POST", "/v1/applications");
+        let (status, text) = mesh.ask_now(&leader, ask, &goal, None).await;
         mesh.end().await;
         status.is_success().then_some(()).ok_or(text)
     })

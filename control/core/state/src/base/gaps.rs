@@ -39,15 +39,6 @@ impl KnowledgeBase {
         }
     }
 
-    /// Ends the gaps of the slots that scaling has removed.
-    pub(super) fn trim_gaps(&mut self, name: &ServiceName, replicas: u32) {
-        if let Some(service) = self.services.get_mut(name)
-            && service.gaps.last() >= Some(&replicas)
-        {
-            Arc::make_mut(service).gaps.retain(|it| *it < replicas);
-        }
-    }
-
     fn serves(&self, slot: &Slot) -> bool {
         self.live(slot).is_some_and(|(_, it)| self.is_ready(it))
     }

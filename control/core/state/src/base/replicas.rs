@@ -131,7 +131,6 @@ impl KnowledgeBase {
         self.renumber(name, &spec)?;
         self.note_scaling(&spec, reason);
         self.scale_down(&spec);
-        self.trim_gaps(name, replicas);
         let is_gone = |slot: &Slot| slot.service == *name && slot.instance >= replicas;
         if self.planned(&app).any(|(slot, _)| is_gone(slot)) {
             self.forget_moves(&app);
