@@ -7,6 +7,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use control_model::goal::runtime::{Probe, ProbeCheck};
 use control_model::text::listed;
 use serde::{Deserialize, Deserializer, Serialize, de::DeserializeOwned};
 
@@ -50,6 +51,9 @@ pub struct Config {
     /// A name such as `SIGQUIT`, a number, or empty.
     pub stop_signal: String,
     pub volumes: Vec<String>,
+    /// An image that a release before 0.3.0 stored has none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub healthcheck: Option<Probe>,
 }
 
 /// Go writes `null` for an empty list or map.
@@ -134,6 +138,45 @@ struct Process {
     working_dir: Option<String>,
     stop_signal: Option<String>,
     volumes: Option<BTreeMap<String, serde::de::IgnoredAny>>,
+    healthcheck: Option<Healthcheck>,
+}
+
+/// Docker's extension of the configuration. Times are nanoseconds, and 0 is the default.
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+struct Healthcheck {
+    #[serde(deserialize_with = "nullable")]
+    test: Vec<String>,
+    interval: i64,
+    timeout: i64,
+    retries: i64,
+}
+
+impl Healthcheck {
+    fn probe(self) -> Option<Probe> {
+        let or = |value: i64, default| {
+            u32::try_from(value)
+                .ok()
+                .filter(|it| *it > 0)
+                .unwrap_or(default)
+        };
+        let seconds = |ns: i64| or(ns.saturating_add(999_999_999) / 1_000_000_000, 30);
+        let command = match self.test.split_first().filter(|it| !it.1.is_empty())? {
+            (form, rest) if form == "CMD" => rest.to_vec(),
+            (form, rest) if form == "CMD-SHELL" => {
+                [&["/bin/sh".to_owned(), "-c".to_owned()], rest].concat()
+            }
+            _ => return None,
+        };
+        Some(Probe {
+            check: ProbeCheck::Exec { command },
+            initial_delay_s: 0,
+            period_s: seconds(self.interval),
+            timeout_s: seconds(self.timeout),
+            failure_threshold: or(self.retries, 3),
+            success_threshold: 1,
+        })
+    }
 }
 
 #[derive(Deserialize)]
@@ -209,12 +252,16 @@ impl Manifest {
             let message = "it is not a container image: its configuration has no rootfs";
             return Err(Error::invalid(message));
         };
+        // The index is trusted, since a cross-built image often has its builder's architecture in its configuration.
+        let is_chosen = architectures
+            .as_ref()
+            .is_some_and(|it| it.contains(host_architecture()));
         let architectures = architectures.unwrap_or_else(|| {
             let own = linux_architectures([&file.platform].into_iter());
             source.found(&own);
             own
         });
-        if file.platform.rank(host_architecture()).is_none() {
+        if !is_chosen && file.platform.rank(host_architecture()).is_none() {
             return Err(no_platform([&file.platform].into_iter()));
         }
         if diff_ids.len() != blobs.len() {
@@ -249,6 +296,7 @@ impl Manifest {
             working_dir: process.working_dir.unwrap_or_default(),
             stop_signal: process.stop_signal.unwrap_or_default(),
             volumes: process.volumes.unwrap_or_default().into_keys().collect(),
+            healthcheck: process.healthcheck.and_then(Healthcheck::probe),
         };
         Ok(Self {
             architectures,

@@ -38,6 +38,7 @@ fn layers_of_each_compression_arrive_topmost_first_with_the_configuration() {
         working_dir: "/srv".into(),
         stop_signal: "SIGQUIT".into(),
         volumes: vec!["/data".into()],
+        healthcheck: None,
     };
     assert_eq!(image.config, expected);
     assert!(host.entries("downloads").is_empty() && host.entries("tmp").is_empty());
@@ -53,6 +54,21 @@ fn an_index_gives_this_hosts_platform_and_its_own_digest() {
     assert_eq!(image.resolved.digest, index["digest"]);
     let expected = architectures.map(String::from).into();
     assert_eq!(image.resolved.architectures, expected);
+}
+
+#[test]
+fn an_index_is_trusted_over_a_cross_built_configuration() {
+    let (host, registry) = (Host::new(), Mock::start());
+    let request = registry.tag("1", |content| {
+        let mut entry = content.image(OTHER_ARCHITECTURE, &[Layer::file("a", "b")]);
+        entry["platform"] = serde_json::json!({"os": "linux", "architecture": host_architecture()});
+        content.add(
+            serde_json::json!({"schemaVersion": 2, "manifests": [entry]})
+                .to_string()
+                .as_bytes(),
+        )
+    });
+    assert_eq!(read(&host.pull(&request).unwrap(), "a"), b"b");
 }
 
 #[test]
