@@ -17,7 +17,10 @@ const GROUPS: [(&str, &str); 7] = [
         "Set up and maintain a mesh",
         "lab setup join init cluster node backup restore",
     ),
-    ("Control access", "cert token quota publish audit"),
+    (
+        "Control access",
+        "cert token quota publish privileges audit",
+    ),
     ("Run daemons", "lead agent worker relay"),
     ("Configure this client", "context completion"),
 ];

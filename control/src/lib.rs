@@ -32,7 +32,7 @@ use weft_lab::LabCommand;
 use weft_lead::LeadError;
 
 use self::{
-    admin::{authority, backup, clusters, leads, nodes, publish, quota, security},
+    admin::{authority, backup, clusters, leads, nodes, privileges, publish, quota, security},
     applications::{call, explain, goals, history, import, plan, rollout, secret, volume},
     client::context,
     daemon::{agent, relay, worker},
@@ -76,6 +76,9 @@ enum Command {
     /// Decides which namespaces may publish ports.
     #[command(subcommand)]
     Publish(publish::Publish),
+    /// Decides which namespaces' containers may have devices and privileges.
+    #[command(subcommand)]
+    Privileges(privileges::Privileges),
     /// Manages secrets: values that goal files refer to and that are never shown.
     #[command(subcommand)]
     Secret(secret::Secret),
@@ -240,6 +243,7 @@ pub fn run(cli: Cli) -> anyhow::Result<()> {
         Command::Token(token) => token.run(),
         Command::Quota(quota) => quota.run(),
         Command::Publish(publish) => publish.run(),
+        Command::Privileges(privileges) => privileges.run(),
         Command::PortForward(forward) => forward.run(),
         Command::Secret(secret) => secret.run(),
         Command::Audit(audit) => audit.run(),

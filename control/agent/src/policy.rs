@@ -35,6 +35,9 @@ pub struct Policy {
     /// `false` forbids programs outside an image.
     #[serde(default)]
     pub host_programs: Option<bool>,
+    /// `false` forbids devices and privileges, whatever the mesh's admin allows.
+    #[serde(default)]
+    pub privileges: Option<bool>,
 }
 
 impl Policy {
@@ -55,6 +58,13 @@ impl Policy {
             let program = run.command.first().map_or("", String::as_str);
             return Some(format!(
                 "its operator takes no host programs (accepts.host_programs), and {program:?} is one: give the service an image"
+            ));
+        }
+        if self.privileges == Some(false)
+            && let Some(field) = run.runtime.options().privilege()
+        {
+            return Some(format!(
+                "its operator takes no privileges (accepts.privileges), and the service has {field}: leave it out"
             ));
         }
         let mut volumes = run.runtime.volumes.iter();
@@ -109,6 +119,20 @@ impl Policy {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_operator_can_forbid_privileges() {
+        let mut run = Run::default();
+        run.runtime.options = serde_json::from_str(r#"{"devices":{"/dev/a":"/dev/a"}}"#).unwrap();
+        assert_eq!(Policy::default().host_refusal(&run), None);
+        let policy: Policy = serde_json::from_str(r#"{"privileges":false}"#).unwrap();
+        assert!(
+            policy
+                .host_refusal(&run)
+                .unwrap()
+                .contains("devices (/dev/a)")
+        );
+    }
 
     #[test]
     fn what_the_operator_does_not_take_is_refused_with_the_values() {

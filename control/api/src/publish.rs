@@ -1,4 +1,4 @@
-//! Published ports, and the namespaces that may have them.
+//! Published ports, and the namespaces that an admin has opened for them or for privileges.
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -27,5 +27,14 @@ pub struct Publisher {
     /// Its name.
     pub namespace: String,
     /// Its services that publish a port.
+    pub services: Vec<String>,
+}
+
+/// A namespace whose containers may have devices and privileges.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct PrivilegedNamespace {
+    /// Its name.
+    pub namespace: String,
+    /// Its services that have any.
     pub services: Vec<String>,
 }

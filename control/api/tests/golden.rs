@@ -225,6 +225,7 @@ fn what_a_lead_says_has_a_golden_file() {
     };
     golden("to_agent_renewed", &renewed);
     let run = Run {
+        own_names: Vec::new(),
         image: None,
         command: vec!["bookinfo".to_owned(), "reviews".to_owned()],
         env: BTreeMap::from([("WEFT_EPOCH".to_owned(), "4".to_owned())]),

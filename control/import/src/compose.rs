@@ -18,49 +18,37 @@ use crate::{
 mod container;
 mod disk;
 mod load;
+mod losses;
 mod mounts;
+mod options;
 mod ports;
 mod variables;
 
 const UNREAD: Unread = Unread {
-    inert: "annotations labels develop attach app_protocol consistency name",
+    inert: "annotations labels develop attach app_protocol consistency name logging shm_size pull_policy device_cgroup_rules",
     reasons: &[
         (
-            "cap_add cap_drop privileged security_opt sysctls ulimits userns_mode group_add",
-            "containers run with Weft's fixed capabilities and limits",
+            "dns dns_opt dns_search domainname",
+            "an instance resolves the application's services, and other names as its node does",
         ),
         (
-            "dns dns_opt dns_search domainname extra_hosts",
-            "an instance resolves the application's services, and other names as its node does",
+            "ipc uts cgroup userns_mode",
+            "a container shares no namespace with its node, and has no user namespace",
+        ),
+        ("driver driver_opts", "the mesh is the network"),
+        (
+            "external",
+            "it is not attached: a call to another application needs a link in the goal file",
         ),
         (
             "ipam ipv4_address ipv6_address mac_address enable_ipv6",
             "the mesh assigns addresses: call services by name",
         ),
         (
-            "network_mode pid ipc uts cgroup volumes_from",
-            "a container shares nothing with its node or with other containers: call services by name, and publish ports",
-        ),
-        (
-            "driver driver_opts",
-            "Weft has no drivers: a volume is a directory of the node, and the mesh is the network",
-        ),
-        (
-            "external external_links",
-            "external resources are not attached: a volume starts empty, and a call to another application needs a link in the goal file",
-        ),
-        ("logging", "the node keeps the output for weft logs"),
-        ("devices runtime", "containers get no devices but GPUs"),
-        (
             "stdin_open tty",
             "the program gets no terminal: use weft exec",
         ),
         ("init", "the program itself is PID 1"),
-        ("shm_size", "/dev/shm is bounded only by the memory limit"),
-        (
-            "pull_policy",
-            "each version of a service is pinned to one digest",
-        ),
         (
             "placement",
             "Swarm's nodes are unknown: use constraints or nodeSelector in the goal file",
@@ -80,7 +68,7 @@ struct Project<'a> {
     draft: Draft<'a>,
     /// The contents of the secrets' files, which a mounted folder may hold too.
     secret_files: BTreeSet<Vec<u8>>,
-    /// A service that mounts each lasting volume.
+    /// A service that mounts each lasting volume, or each writable folder of a host.
     volume_users: BTreeMap<String, String>,
 }
 
@@ -122,6 +110,7 @@ pub(crate) fn read(
     }
     project.dependencies();
     project.networks();
+    project.losses();
     for section in ["configs", "networks", "secrets", "volumes"] {
         for (_, unused) in root
             .get(section)
@@ -162,15 +151,19 @@ impl<'a> Project<'a> {
                 .aliases
                 .extend(field.word().map(|it| (field, it.to_owned())));
         }
-        if source.get("hostname").is_set() {
-            source.get("hostname").changed(
-                "callers can use this name, but an instance's host name is SERVICE-NUMBER",
-            );
-        }
         container::read(&mut service);
-        ports::read(&mut service);
+        source.accept_defaults(&[("network_mode", "host")]);
+        service.options.host_network = source.get("network_mode").peek() == Some("host");
+        if service.options.host_network {
+            // Docker ignores them too.
+            source.get("ports").accept();
+            source.get("expose").accept();
+        } else {
+            ports::read(&mut service);
+        }
         self.environment(&mut service);
         self.mounts(&mut service);
+        options::read(&mut service);
         service
     }
 
@@ -222,7 +215,8 @@ impl<'a> Project<'a> {
                     target.goal.runtime.restart = Restart::Never;
                 } else if condition == Condition::Ready && target.goal.runtime.readiness.is_none() {
                     target.waits_for_ports = true;
-                    field.changed(format!("an image's own health check is not run, so this waits only for the declared ports of {callee}: give it a healthcheck"));
+                    target.options.image_healthcheck = true;
+                    field.info(format!("waits for the HEALTHCHECK of the image of {callee}; on Kubernetes, or without one, for its declared ports"));
                 }
                 services
                     .entry(name.clone())
@@ -232,6 +226,7 @@ impl<'a> Project<'a> {
         for service in services.values_mut() {
             let is_server = awaited.contains(&service.name)
                 || !service.goal.ports.is_empty()
+                || service.options.host_network && !service.source.get("ports").is_empty()
                 || service.goal.runtime.readiness.is_some();
             let source = service.source;
             let field = source
@@ -239,13 +234,23 @@ impl<'a> Project<'a> {
                 .or(source.get("restart"));
             let restart = &mut service.goal.runtime.restart;
             match (field.word(), restart.is_always()) {
-                (None, true) => source.get("image").or(source).info("without restart, Weft restarts the program when it ends: write restart: \"no\" for one that runs once"),
-                (Some("always" | "unless-stopped" | "any"), true) | (None | Some("no" | "none" | "false"), false) => {}
+                (policy, true)
+                    if !is_server && policy.is_none_or(|it| it.starts_with("on-failure")) =>
+                {
+                    service.options.may_complete = true
+                }
+                (None, true) => {}
+                (Some(policy), true) if policy.starts_with("on-failure") => field
+                    .info("the service is a server, and is also restarted after an exit with 0"),
+                (Some("always" | "unless-stopped" | "any"), true)
+                | (None | Some("no" | "none" | "false"), false) => {}
                 (Some("no" | "none" | "false"), true) if !is_server => {
                     *restart = Restart::Never;
                     field.info("the service is a job: it is not moved, and --wait waits for it to complete");
                 }
-                (Some(_), true) => field.changed("the service is treated as a server, and is restarted after every exit"),
+                (Some(_), true) => field.changed(
+                    "the service is treated as a server, and is restarted after every exit",
+                ),
                 (Some(policy), false) => {
                     *restart = Restart::OnFailure;
                     if policy != "on-failure" {
@@ -269,9 +274,11 @@ impl<'a> Project<'a> {
                     .aliases
                     .extend(aliases.filter_map(|it| Some((it, it.word()?.to_owned()))));
             }
-            service
-                .source
-                .accept_defaults(&[("network_mode", "none"), ("network_mode", "bridge")]);
+            service.source.accept_defaults(&[
+                ("network_mode", "none"),
+                ("network_mode", "bridge"),
+                ("network_mode", "default"),
+            ]);
             if networks.is_empty() && service.source.get("network_mode").peek() != Some("none") {
                 networks.insert("default");
             }

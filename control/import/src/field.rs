@@ -281,6 +281,14 @@ impl<'a> Field<'a> {
         }
     }
 
+    /// Reports a loss that stops the application or leaves data behind, if it is there.
+    pub(crate) fn breaks(self, reason: impl AsRef<str>) {
+        self.accept();
+        if self.exists() {
+            self.report.add_fatal(self.origin, reason.as_ref());
+        }
+    }
+
     pub(crate) fn refuse(self, reason: impl AsRef<str>) {
         self.accept();
         self.report
@@ -305,8 +313,8 @@ impl<'a> Field<'a> {
                     Self::new(child, self.report).sweep_as(key, unread);
                 }
             }
-            Usage::Unread if has_key(unread.inert) => {
-                self.info("left out; it does not affect how the application runs")
+            Usage::Unread if has_key(unread.inert) || key.starts_with("x-") => {
+                self.info(crate::report::HARMLESS)
             }
             Usage::Unread => {
                 let known = unread.reasons.iter().find(|(keys, _)| has_key(keys));

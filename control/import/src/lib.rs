@@ -66,6 +66,8 @@ pub struct Options {
     pub path: Option<PathBuf>,
     /// Refuses every field that is changed or dropped.
     pub strict: bool,
+    /// Accepts the losses that stop an application or leave data behind.
+    pub allow_losses: bool,
     /// The power of the whole infrastructure, of which CODECO's energy limit is a percentage.
     pub total_watts: Option<u32>,
 }
@@ -111,7 +113,7 @@ pub fn convert(
     options: &Options,
     host: &dyn Host,
 ) -> Result<Conversion, Refused> {
-    let report = Report::default();
+    let report = Report::new(options.allow_losses);
     let applications = read(format, inputs, options, host, &report);
     let (mut texts, mut secrets, mut names) = (Vec::new(), Vec::new(), BTreeSet::new());
     for application in applications {
@@ -142,7 +144,7 @@ pub fn names(
     options: &Options,
     host: &dyn Host,
 ) -> Result<Vec<AppName>, Refused> {
-    let report = Report::default();
+    let report = Report::new(true);
     let applications = read(format, inputs, options, host, &report);
     if applications.is_empty() {
         report.finish(options)?;

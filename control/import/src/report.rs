@@ -16,6 +16,9 @@ use crate::{Input, Options, tree::Origin};
 /// Bytes that a conversion may read or copy. References multiply a file as aliases do, and a value is handled several times.
 const MAX_WORK: usize = 8 * MAX_EXPANDED_BYTES;
 const MAX_REASON_BYTES: usize = 600;
+const ALLOW_LOSSES: &str = " (--allow-losses goes on without it)";
+/// The reason for fields whose loss nobody notices.
+pub(crate) const HARMLESS: &str = "left out; it does not affect how the application runs";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Severity {
@@ -49,10 +52,21 @@ pub struct Note {
     pub reason: String,
 }
 
-/// One line for each note. Notes about the same key of a file, with the same reason, share a line.
+/// One line for each note. Notes about the same key of a file, with the same reason, share a line, and so do all harmless ones.
 #[must_use]
 pub fn summary(notes: &[Note]) -> Vec<String> {
     let mut groups: BTreeMap<_, Vec<&Note>> = BTreeMap::new();
+    let (harmless, notes): (Vec<_>, Vec<_>) = notes.iter().partition(|it| it.reason == HARMLESS);
+    let keys = harmless
+        .iter()
+        .map(|it| printable(it.field.rsplit('.').next().unwrap_or_default()));
+    let keys = Vec::from_iter(keys.collect::<BTreeSet<_>>()).join(", ");
+    let harmless = (!keys.is_empty()).then(|| {
+        format!(
+            "note: left out, without effect on how the application runs: {}",
+            shortened(&keys, MAX_REASON_BYTES)
+        )
+    });
     for note in notes {
         // Each refusal names its own service.
         let key = match note.severity {
@@ -98,7 +112,10 @@ pub fn summary(notes: &[Note]) -> Vec<String> {
             .collect();
         parts.join(": ") + &others
     };
-    groups.into_iter().map(line).collect()
+    harmless
+        .into_iter()
+        .chain(groups.into_iter().map(line))
+        .collect()
 }
 
 /// The fields that prevent a conversion.
@@ -127,9 +144,32 @@ pub(crate) struct Report {
     notes: RefCell<BTreeSet<Note>>,
     has_refusal: Cell<bool>,
     work: Cell<usize>,
+    allows_losses: bool,
 }
 
 impl Report {
+    pub(crate) fn new(allows_losses: bool) -> Self {
+        Self {
+            allows_losses,
+            ..Self::default()
+        }
+    }
+
+    /// Reports a loss that stops the application or leaves data behind.
+    pub(crate) fn add_fatal(&self, origin: &Origin, reason: &str) {
+        match self.allows_losses {
+            true => self.add(Severity::Dropped, origin, reason),
+            false => {
+                let reason = shortened(reason, MAX_REASON_BYTES - ALLOW_LOSSES.len() - 8);
+                self.add(
+                    Severity::Refused,
+                    origin,
+                    &format!("{reason}{ALLOW_LOSSES}"),
+                );
+            }
+        }
+    }
+
     pub(crate) fn add(&self, severity: Severity, origin: &Origin, reason: &str) {
         if self.spend(origin, reason.len()) {
             self.insert(severity, origin, reason);

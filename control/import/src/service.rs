@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use control_model::{
     goal::{
         Bytes, Condition, PolicyName, Port, Protocol, Runtime, Service,
+        options::ContainerOptions,
         runtime::{ConfigFile, SecretUse, StopSignal, Volume},
     },
     name::Name,
@@ -43,9 +44,12 @@ pub(crate) struct ServiceDraft<'a> {
     pub(crate) name: Name,
     pub(crate) source: Field<'a>,
     pub(crate) goal: Service,
+    pub(crate) options: ContainerOptions,
     pub(crate) env: BTreeMap<String, (Field<'a>, Content)>,
     pub(crate) aliases: Vec<(Field<'a>, String)>,
     pub(crate) publications: Vec<Publication<'a>>,
+    /// The ports that the source opens at one address only.
+    pub(crate) private_ports: Vec<Field<'a>>,
     /// False if an instance without a probe is ready once it runs, as in all the formats.
     pub(crate) waits_for_ports: bool,
     files: BTreeMap<String, (Content, u32)>,
@@ -66,9 +70,11 @@ impl<'a> ServiceDraft<'a> {
             name,
             source,
             goal,
+            options: ContainerOptions::default(),
             env: BTreeMap::new(),
             aliases: Vec::new(),
             publications: Vec::new(),
+            private_ports: Vec::new(),
             waits_for_ports: false,
             files: BTreeMap::new(),
         }
@@ -216,12 +222,23 @@ impl<'a> ServiceDraft<'a> {
         } else if is_system || looks_like_file(host_path) || host_path.starts_with("/dev/") {
             return source.dropped("only directories of a node can be mounted, and not over /proc, /sys or /dev: mount the directory that holds it, or pass it as a file of the application");
         }
+        self.mount_host_as(source, (&name, host_path), path, read_only == Some(true));
+    }
+
+    /// Mounts whatever the node has at `host_path`, as the volume `name`.
+    pub(crate) fn mount_host_as(
+        &mut self,
+        source: Field<'a>,
+        (name, host_path): (&str, &str),
+        path: &str,
+        read_only: bool,
+    ) {
         source.info(format!(
             "{host_path} must exist on the node that runs the service"
         ));
-        let volume = self.mount(&name, path);
+        let volume = self.mount(name, path);
         volume.host_path = Some(normal_path(host_path));
-        volume.read_only = read_only == Some(true);
+        volume.read_only = read_only;
         volume.shared = (!volume.read_only).then_some(false);
     }
 
@@ -269,6 +286,7 @@ impl<'a> ServiceDraft<'a> {
     pub(crate) fn finish(self) -> Service {
         let mut goal = self.goal;
         let runtime = &mut goal.runtime;
+        runtime.options = self.options.boxed();
         for (key, (_, content)) in self.env {
             match content {
                 Content::Text(text) => drop(goal.env.insert(key, text)),

@@ -5,6 +5,7 @@ use control_model::goal::{self, Application};
 use super::*;
 
 mod compose;
+mod compose_options;
 mod kubernetes;
 mod orchestrators;
 mod writer;
@@ -55,6 +56,7 @@ fn input(text: &str) -> Input {
 fn options() -> Options {
     Options {
         path: Some("/shop/k8s".into()),
+        allow_losses: true,
         ..Options::default()
     }
 }

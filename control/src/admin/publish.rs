@@ -21,6 +21,7 @@ use crate::{
     user::Common,
 };
 
+const PATH: &str = "/v1/publishers";
 /// Addresses that a table shows of one port in one cluster; `-o json` has all.
 const SHOWN_ADDRESSES: usize = 4;
 
@@ -49,18 +50,16 @@ pub(crate) struct Namespace {
 impl Publish {
     pub(crate) fn run(self) -> anyhow::Result<()> {
         match self {
-            Self::Allow(it) => it.change(Method::POST, "may publish ports"),
-            Self::Deny(it) => it.change(Method::DELETE, "may not publish ports"),
-            Self::List { common } => {
-                common.answer(&ApiRequest::get("/v1/publishers"), show::list::<Publisher>)
-            }
+            Self::Allow(it) => it.change(Method::POST, PATH, "may publish ports"),
+            Self::Deny(it) => it.change(Method::DELETE, PATH, "may not publish ports"),
+            Self::List { common } => common.answer(&ApiRequest::get(PATH), show::list::<Publisher>),
         }
     }
 }
 
 impl Namespace {
-    fn change(self, method: Method, outcome: &str) -> anyhow::Result<()> {
-        let path = format!("/v1/publishers/{}", self.namespace);
+    pub(super) fn change(self, method: Method, list: &str, outcome: &str) -> anyhow::Result<()> {
+        let path = format!("{list}/{}", self.namespace);
         let request = ApiRequest {
             method,
             ..ApiRequest::get(&path)

@@ -116,6 +116,9 @@ pub(crate) struct ImportArgs {
     /// Refuse a conversion that changes or drops any field.
     #[arg(long, requires = "files")]
     strict: bool,
+    /// Convert a Compose file even if a loss would stop the application or leave data behind.
+    #[arg(long, requires = "files", conflicts_with = "strict")]
+    allow_losses: bool,
 }
 
 fn tier(text: &str) -> anyhow::Result<(Tier, PathBuf)> {
@@ -259,6 +262,7 @@ impl ImportArgs {
                 namespace: self.namespace.clone(),
                 path,
                 strict: self.strict,
+                allow_losses: self.allow_losses,
                 total_watts: self.total_watts,
             },
             inputs: sources.into_iter().map(|it| it.input).collect(),

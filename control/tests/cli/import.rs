@@ -6,7 +6,7 @@ use crate::{GOAL, Leads, done, refused, text, weft};
 
 const COMPOSE: &str = "
 services:
-  web: { image: 'web:${WEB_TAG}', secrets: [db_password], cap_add: [NET_ADMIN] }
+  web: { image: 'web:${WEB_TAG}', secrets: [db_password], tty: true }
 secrets:
   db_password: { file: password.txt }
 ";
@@ -35,19 +35,43 @@ fn convert_needs_no_lead_and_its_output_converts_to_itself() {
         assert!(goal.contains(part), "{goal}{notes}");
     }
     assert!(
-        notes.contains("dropped: blog/compose.yaml:3: services.web.cap_add: "),
+        notes.contains("dropped: blog/compose.yaml:3: services.web.tty: "),
         "{notes}"
     );
     assert!(!format!("{goal}{notes}").contains("swordfish"));
     fs::write(dir.join("goal.yaml"), &goal).unwrap();
     assert_eq!(done(dir, &["convert", "-f", "goal.yaml", "--strict"]), goal);
     for (file, option, cause) in [
-        ("blog", "--strict", "cap_add"),
+        ("blog", "--strict", "tty"),
         ("goal.yaml", "--name=a", "edit its metadata"),
         ("blog", "--tier=fog=goal.yaml", "has none"),
     ] {
         let (code, error) = refused(dir, &["convert", "-f", file, option]);
         assert!(code == 1 && error.contains(cause), "{error}");
+    }
+}
+
+#[test]
+fn a_fatal_loss_needs_allow_losses_and_a_privilege_an_admins_word() {
+    let leads = Leads::started();
+    let text = "name: hub\nservices: { a: { image: a, pid: host, cap_add: [NET_ADMIN] } }";
+    fs::write(leads.dir.path().join("compose.yaml"), text).unwrap();
+    let ask = |line: &str| leads.ask(&line.split(' ').collect::<Vec<_>>());
+    let apply = "apply -f compose.yaml --allow-losses";
+    for (line, is_done, said) in [
+        ("apply -f compose.yaml", false, "--allow-losses"),
+        (apply, false, "weft privileges allow default"),
+        ("privileges allow default", true, ""),
+        (apply, true, "dropped: compose.yaml:2: services.a.pid"),
+        ("privileges list", true, "default/hub/a"),
+        ("privileges deny default", false, "default/hub/a"),
+    ] {
+        let output = ask(line);
+        let all = crate::text(&[&output.stdout[..], &output.stderr].concat()).to_string();
+        assert!(
+            output.status.success() == is_done && all.contains(said),
+            "{line}: {all}"
+        );
     }
 }
 

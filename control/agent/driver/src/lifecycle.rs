@@ -188,6 +188,11 @@ impl Lifecycle {
         }
     }
 
+    /// Replaces the probes of the next process.
+    pub fn set_probes(&mut self, plan: Plan) {
+        self.plan = plan;
+    }
+
     /// Sets the probes, and the grace for terminations that were not ordered.
     #[must_use]
     pub fn with_probes(mut self, plan: Plan, grace: Duration) -> Self {

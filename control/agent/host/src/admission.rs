@@ -3,7 +3,10 @@
 use control_model::{assignment::Run, goal::runtime::ProgramSource, name::InstanceId};
 
 use super::shared::Shared;
-use crate::instance::{pod::ContainerRecord, program};
+use crate::{
+    container::devices,
+    instance::{pod::ContainerRecord, program},
+};
 
 /// Checks that an instance can run here at all. Returns a record if it runs as a container.
 pub(crate) fn admit(
@@ -31,6 +34,7 @@ pub(crate) fn admit(
             false => Ok(None),
         };
     }
+    devices::binds(run.runtime.options())?;
     let runtime = shared.containers.runtime().map_err(|reason| {
         let image = run.image.as_deref().unwrap_or_default();
         match (run.program_source(), run.command.first()) {

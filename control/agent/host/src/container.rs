@@ -10,6 +10,7 @@
 //! mount points inside the container's root; the launcher opens no path of the image.
 
 mod cdi;
+pub(crate) mod devices;
 pub(crate) mod exec;
 pub(crate) mod host;
 pub(crate) mod image_volumes;
@@ -25,6 +26,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use control_model::goal::options::ContainerOptions;
 use serde::{Deserialize, Serialize};
 use weft_image::Image;
 
@@ -59,6 +61,8 @@ pub(crate) struct Container {
     pub(crate) is_read_only: bool,
     /// The edits for its GPUs.
     pub(crate) devices: ContainerEdits,
+    #[serde(default)]
+    pub(crate) options: ContainerOptions,
 }
 
 /// The container's first process.
@@ -84,12 +88,28 @@ impl Container {
         // The network namespace is private, so any user may bind any port and ping.
         let _ = fs::write("/proc/sys/net/ipv4/ip_unprivileged_port_start", "0");
         let _ = fs::write("/proc/sys/net/ipv4/ping_group_range", "0 2147483647");
+        // The runtime takes a namespace that it has not made for the host's, and would refuse these.
+        for (name, value) in self
+            .options
+            .sysctls
+            .iter()
+            .filter(|it| it.0.starts_with("net."))
+        {
+            let path = Path::new("/proc/sys").join(name.replace('.', "/"));
+            fs::write(&path, value).map_err(with_path("set", &path))?;
+        }
         let dir = &self.bundle.dir;
         remove_all(dir)?;
         let root = dir.join("rootfs");
         fs::create_dir_all(&root).map_err(with_path("make", &root))?;
         rootfs::mount_writable(&self.image, &self.layer, &root)?;
-        let config = spec::config(self, program, sandbox, &self.files(sandbox)?);
+        let config = spec::config(
+            self,
+            program,
+            sandbox,
+            &self.files(sandbox)?,
+            bounding_set()?,
+        );
         fs::write(self.bundle.config(), serde_json::to_vec(&config)?)?;
         // Join last, so that the setup is charged to the agent.
         for group in &sandbox.groups {
@@ -101,16 +121,27 @@ impl Container {
     /// The instance's files. Those of the goal file are written to memory first.
     fn files(&self, sandbox: &Sandbox) -> io::Result<Vec<Bind>> {
         let pod = Pod::named(&sandbox.pods, sandbox.pod.clone());
+        let resolv_conf = match self.options.host_network {
+            true => "/etc/resolv.conf".into(),
+            false => pod.resolv_conf(),
+        };
         let generated = [
             (pod.hosts(), "/etc/hosts".into()),
             (pod.host_name(), "/etc/hostname".into()),
-            (pod.resolv_conf(), "/etc/resolv.conf".into()),
+            (resolv_conf, "/etc/resolv.conf".into()),
             (
                 identity(&pod.identity_dir()),
                 identity(Path::new(IDENTITY_DIR)),
             ),
         ];
-        let generated = generated.into_iter().filter(|(from, _)| from.exists());
+        let time_zone = ["/etc/localtime", "/etc/timezone"].map(|it| (it.into(), it.into()));
+        let time_zone = time_zone
+            .into_iter()
+            .filter(|_| self.options.host_time_zone);
+        let generated = generated
+            .into_iter()
+            .chain(time_zone)
+            .filter(|(from, _)| from.is_file());
         // Read-only, because they are in the host's run directory, which a container must not fill.
         let read_only = true;
         let mut binds: Vec<_> = generated
@@ -134,6 +165,13 @@ impl Container {
         }
         Ok(binds)
     }
+}
+
+/// The capabilities that this process can pass on, one bit each.
+fn bounding_set() -> io::Result<u64> {
+    let status = fs::read_to_string("/proc/self/status")?;
+    let line = status.lines().find_map(|it| it.strip_prefix("CapBnd:"));
+    u64::from_str_radix(line.unwrap_or_default().trim(), 16).map_err(io::Error::other)
 }
 
 /// Makes all cgroup hierarchies read-only for the calling process. runc would otherwise move the container into groups

@@ -42,6 +42,7 @@ use control_model::{
 };
 use tokio::sync::{mpsc, watch};
 
+pub(crate) use self::veth::GATEWAY;
 pub use self::{mount::mount_resolv_conf, node::Settings, state::Instance};
 use self::{
     node::{Node, Order},

@@ -151,6 +151,7 @@ fn hosts(config: &LocalConfig) -> Hosts {
     let hosts = config.nodes.iter().map(|node| {
         let facts = HostFacts {
             arch: weft_image::host_architecture().to_owned(),
+            knows_options: true,
             ..HostFacts::default()
         };
         (node.name.clone(), facts)

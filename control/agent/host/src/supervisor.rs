@@ -143,7 +143,7 @@ impl Supervisor {
             self.record.is_serving = false;
             self.save_record();
             self.probes.clear();
-            match exit.filter(|exit| exit.completes(self.record.run.runtime.restart)) {
+            match exit.filter(|exit| exit.completes(self.record.run.runtime.restart_policy())) {
                 Some(exit) => self.complete(exit.code, reason),
                 None => self.lifecycle.on(Event::Ended(reason), Instant::now()),
             }
@@ -176,10 +176,11 @@ impl Supervisor {
         };
         self.apply_image_order(&run);
         self.record.run.existing_volumes = run.existing_volumes;
-        if (&run.env, &run.hosts) == (&self.record.run.env, &self.record.run.hosts) {
+        let ours = &mut self.record.run;
+        if (&run.env, &run.hosts, &run.own_names) == (&ours.env, &ours.hosts, &ours.own_names) {
             return;
         }
-        (self.record.run.env, self.record.run.hosts) = (run.env, run.hosts);
+        (ours.env, ours.hosts, ours.own_names) = (run.env, run.hosts, run.own_names);
         self.save_record();
         // Without a process, the next start writes the file.
         if self.lifecycle.has_process()
@@ -282,6 +283,7 @@ impl Supervisor {
         if let Some(event) = self.prepare_container() {
             return event;
         }
+        self.take_image_healthcheck();
         // Leftovers of an earlier process would hold its ports.
         if let Err(reason) = self.kill_remaining() {
             return Event::StartFailed(reason);

@@ -33,6 +33,7 @@ use self::{
 
 pub(crate) mod host_aliases;
 mod image;
+mod options;
 mod pod_template;
 mod security;
 mod slot;
@@ -258,6 +259,7 @@ impl Manifest {
         } else if let Some(group) = group {
             spec["securityContext"] = json!({ "fsGroup": group });
         }
+        options::apply(&mut spec, runtime.options())?;
         let login = image::login(run)?;
         if login.is_some() {
             spec["imagePullSecrets"] = json!([{ "name": login_name(&name) }]);

@@ -171,6 +171,8 @@ fn mismatch(needs: &NodeNeeds<'_>, host: &HostFacts) -> Option<String> {
         format!("is {arch}, not {} (constraints.arch)", list(needs.arch))
     } else if let Some(platforms) = needs.image_arch.filter(|it| !it.contains(&host.arch)) {
         format!("is {arch}, and the image is for {}", list(platforms))
+    } else if needs.needs_options && !host.knows_options {
+        "is too old for the container's options: upgrade it".to_owned()
     } else {
         "has no container runtime: install runc or crun".to_owned()
     })

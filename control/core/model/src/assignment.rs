@@ -64,6 +64,9 @@ pub struct Run {
     /// The node that has the slot's data. The instance starts only where it sees that data, even on a drained node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub volume_node: Option<String>,
+    /// The names in `hosts` that a container resolves to its own addresses instead, so that it can bind to them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub own_names: Vec<String>,
 }
 
 impl Run {

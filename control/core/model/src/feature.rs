@@ -90,6 +90,7 @@ features! {
     13 Respread "replicas that share a node move to a free one",
     13 Estimates "the gain of a move says whether the CPU use behind it was measured",
     13 UndoMoves "a move for a gain that makes calls slower or fail is undone",
+    13 ContainerOptions "`hostname`, `hostAliases`, `hostNetwork`, `securityContext`, `ulimits`, `devices`, `hostTimeZone`, `imageHealthcheck` and `mayComplete`; `weft privileges`",
 }
 
 #[cfg(test)]

@@ -43,6 +43,7 @@ mod document;
 mod errors;
 mod graph;
 pub mod location;
+pub mod options;
 pub mod publish;
 pub mod runtime;
 pub mod size;
@@ -291,6 +292,7 @@ impl Service {
                 self.autoscale.is_some_and(|it| it.response_time.is_some()),
                 Feature::ResponseTimeTargets,
             ),
+            (self.runtime.options.is_some(), Feature::ContainerOptions),
             (self.any_port, Feature::OpenCalls),
             (self.keeps_outliers, Feature::OutlierDetection),
             (

@@ -40,6 +40,9 @@ pub struct HostFacts {
     /// True if its agent starts an instance on the node with the fewest replicas of its service.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub spreads: bool,
+    /// True if its driver knows [`ContainerOptions`](crate::goal::options::ContainerOptions).
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub knows_options: bool,
 }
 
 impl HostFacts {
@@ -82,6 +85,7 @@ pub struct NodeNeeds<'a> {
     pub arch: &'a BTreeSet<String>,
     pub labels: &'a BTreeMap<String, String>,
     pub needs_runtime: bool,
+    pub needs_options: bool,
     /// The architectures of an image that must run, once they are known.
     pub image_arch: Option<&'a BTreeSet<String>>,
 }
@@ -100,6 +104,7 @@ impl<'a> NodeNeeds<'a> {
             arch: &runtime.arch,
             labels: &runtime.node_selector,
             needs_runtime,
+            needs_options: runtime.options().are_essential(),
             image_arch: image_arch.filter(|it| needs_runtime && !it.is_empty()),
         }
     }
@@ -116,6 +121,7 @@ impl<'a> NodeNeeds<'a> {
             && self.has_labels(&host.labels)
             && self.has_platform(&host.arch)
             && (!self.needs_runtime || !host.takes_no_images())
+            && (!self.needs_options || host.knows_options)
     }
 
     /// An unknown architecture meets no constraint.

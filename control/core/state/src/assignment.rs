@@ -94,5 +94,6 @@ fn run(kb: &KnowledgeBase, slot: &Slot, epoch: u64, binding: &Binding) -> Run {
         }),
         pinned_image: kb.pinned_image(&slot.service, binding).cloned(),
         volume_node: kb.volume_node(slot, binding),
+        own_names: callees::own_names(kb, &slot.service),
     }
 }

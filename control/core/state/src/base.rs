@@ -68,6 +68,7 @@ mod nodes;
 mod numbers;
 mod paths;
 mod preemption;
+mod privileges;
 mod replicas;
 mod reports;
 mod restarts;
@@ -138,6 +139,9 @@ pub struct KnowledgeBase {
     pub quotas: BTreeMap<Name, Quota>,
     #[serde(default, skip_serializing_if = "Publishers::is_default")]
     pub publishers: Publishers,
+    /// The namespaces whose containers may have power over their hosts.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub privileged: BTreeSet<Name>,
     #[serde(default, skip_serializing_if = "Secrets::is_empty")]
     pub secrets: Secrets,
     /// Exported Services, attached pods, and the clusters that keep goals.
@@ -578,6 +582,8 @@ impl KnowledgeBase {
             Command::RemoveQuota { namespace } => self.remove_quota(namespace),
             Command::AllowPublishing { namespace } => self.allow_publishing(namespace),
             Command::DenyPublishing { namespace } => self.deny_publishing(namespace),
+            Command::AllowPrivileges { namespace } => self.allow_privileges(namespace),
+            Command::DenyPrivileges { namespace } => self.deny_privileges(namespace),
             Command::PlanMoves(plan) => self.plan_moves(plan),
             Command::DropMoves { slot, .. } => self.drop_moves(slot),
             Command::Restart { service } => self.restart(service),

@@ -214,6 +214,13 @@ pub enum Command {
     DenyPublishing {
         namespace: Name,
     },
+    /// Lets a namespace's containers have power over their hosts.
+    AllowPrivileges {
+        namespace: Name,
+    },
+    DenyPrivileges {
+        namespace: Name,
+    },
     /// Slots of one application are to move together.
     PlanMoves(Box<PlanMoves>),
     /// The planned moves of an application that have not begun are given up.
@@ -337,6 +344,8 @@ impl Command {
             | Self::RemoveQuota { .. }
             | Self::AllowPublishing { .. }
             | Self::DenyPublishing { .. }
+            | Self::AllowPrivileges { .. }
+            | Self::DenyPrivileges { .. }
             | Self::Restart { .. }
             | Self::Scale { .. } => false,
             Self::InitMesh(_)
@@ -456,6 +465,12 @@ impl Command {
             }
             Self::DenyPublishing { namespace } => {
                 format!("forbid namespace {namespace} to publish ports")
+            }
+            Self::AllowPrivileges { namespace } => {
+                format!("allow privileges in namespace {namespace}")
+            }
+            Self::DenyPrivileges { namespace } => {
+                format!("forbid privileges in namespace {namespace}")
             }
             Self::Restart { service } => format!("restart {service}"),
             Self::Scale { service, replicas } => format!("scale {service} to {replicas}"),
@@ -728,6 +743,12 @@ pub enum Refusal {
         "{path}: namespace {namespace} may not publish ports: an admin allows it with weft publish allow {namespace}"
     )]
     MayNotPublish { path: String, namespace: Name },
+    #[error(
+        "{path}: namespace {namespace} may not have power over hosts: an admin allows it with weft privileges allow {namespace}"
+    )]
+    MayNotBePrivileged { path: String, namespace: Name },
+    #[error("the namespace has privileged services: change or delete {0} first")]
+    StillPrivileged(String),
     /// The specification breaks a rule that the goal file's parser checks.
     #[error("{path}: {problem}")]
     Invalid { path: String, problem: String },

@@ -30,7 +30,7 @@ pub fn stay(kb: &KnowledgeBase, slot: &Slot) -> Option<Stay> {
     let service = kb.services.get(&slot.service)?;
     if goal.runtime.local_volumes().next().is_some() {
         Some(Stay::Volume)
-    } else if goal.pinned {
+    } else if goal.pinned || goal.runtime.options().are_exclusive() {
         Some(Stay::Pinned)
     } else if service.by_hand.contains(&slot.instance) {
         Some(Stay::ByHand)

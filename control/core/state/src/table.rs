@@ -132,9 +132,16 @@ fn callable<'a>(
     }
     let mut namespaces = BTreeSet::new();
     for caller in callers {
+        // Its calls come from the node's own endpoint.
+        let is_host = kb
+            .goal(caller)
+            .is_some_and(|it| it.runtime.options().host_network);
         for service in index.linked_from(kb, caller) {
             let callers = callable.entry(service.clone()).or_default();
             callers.services.insert(caller);
+            if is_host {
+                (callers.hosts, callers.published) = (true, Vec::new());
+            }
         }
         namespaces.insert(&caller.namespace);
     }

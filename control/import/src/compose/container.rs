@@ -14,13 +14,7 @@ use crate::{
 
 pub(super) fn read(service: &mut ServiceDraft<'_>) {
     let source = service.source;
-    source.accept_defaults(&[
-        ("privileged", "false"),
-        ("tty", "false"),
-        ("stdin_open", "false"),
-        ("init", "false"),
-        ("pull_policy", "missing"),
-    ]);
+    source.accept_defaults(&[("tty", "false"), ("stdin_open", "false"), ("init", "false")]);
     program(service);
     resources(service);
     healthcheck(service);
@@ -119,7 +113,7 @@ fn resources(service: &mut ServiceDraft<'_>) {
             .iter()
             .any(|it| it == "gpu")
         {
-            device.dropped("containers get no devices but GPUs");
+            device.breaks("only GPUs can be reserved: name another device by its path, in the service's devices");
             continue;
         }
         device.accept_defaults(&[("driver", "nvidia")]);
@@ -152,7 +146,13 @@ fn healthcheck(service: &mut ServiceDraft<'_>) {
         Some(("CMD", rest)) => rest.to_vec(),
         Some(("CMD-SHELL", rest)) => [&["/bin/sh".to_owned(), "-c".to_owned()], rest].concat(),
         Some(_) => return test.refuse("begin the list with CMD, CMD-SHELL or NONE"),
-        None => return check.dropped("an image's own health check is not run: add test"),
+        None if !check.is_set() => return,
+        None => {
+            service.options.image_healthcheck = true;
+            return check.dropped(
+                "the image's HEALTHCHECK runs with its own times: add test to set others",
+            );
+        }
     };
     // Docker's defaults, which also stand for 0.
     let time = |key| seconds(check.get(key)).filter(|it| *it > 0).unwrap_or(30);

@@ -15,12 +15,14 @@ use crate::{
     Entry,
     field::Field,
     service::{
-        Content, DEFAULT_MODE, ServiceDraft, looks_like_file, normal_path, refuse_writable_file,
+        Content, DEFAULT_MODE, ServiceDraft, looks_like_file, may_hold_data, normal_path,
+        refuse_writable_file,
     },
 };
 
 /// Each file is a mount of its own, so a larger folder belongs into the image.
 const MAX_FOLDER_FILES: usize = 256;
+const RESOLV_CONF: &str = "/etc/resolv.conf";
 const ON_DISK: &str = "is an emptyDir: on disk, and without its options";
 
 struct Mount<'a> {
@@ -107,6 +109,16 @@ impl<'a> Project<'a> {
                 "volume" => {
                     let declared = self.root.get("volumes").get(mount.source);
                     declared.accept_defaults(&[("driver", "local"), ("external", "false")]);
+                    if declared.get("external").is_unread() && !declared.get("external").is_empty()
+                    {
+                        declared.get("external").breaks("Docker's volume is not attached, so the service would start with an empty one: mount the folder of its data by its absolute path");
+                    }
+                    for key in ["driver", "driver_opts"]
+                        .into_iter()
+                        .filter(|it| declared.get(it).is_unread() && !declared.get(it).is_empty())
+                    {
+                        declared.get(key).breaks("Weft has no volume drivers, so the service would start with an empty directory: mount the storage on the node, and name it by its absolute path");
+                    }
                     self.lasting(service, &mount);
                 }
                 "bind" => folders.extend(self.bind(service, mount)),
@@ -122,7 +134,7 @@ impl<'a> Project<'a> {
                 }
                 other => mount
                     .field
-                    .dropped(format!("Weft has no mounts of type {other}")),
+                    .breaks(format!("Weft has no mounts of type {other}")),
             }
         }
         for field in source.get("tmpfs").items() {
@@ -165,7 +177,7 @@ impl<'a> Project<'a> {
         if let Some(other) =
             earlier.or((service.goal.replicas > 1).then(|| "the other replicas".to_owned()))
         {
-            mount.field.changed(format!("is not shared with {other}, since each instance has its own volume: to share data, mount an absolute path that all nodes have, such as NFS"));
+            mount.field.breaks(format!("is not shared with {other}, since each instance has its own volume: to share data, mount an absolute path that all nodes have, such as NFS"));
         }
     }
 
@@ -183,12 +195,7 @@ impl<'a> Project<'a> {
         );
         let is_in_project = path.starts_with(folder) && folder.parent().is_some();
         if source.starts_with(['/', '~']) && !is_in_project {
-            service.mount_host(
-                *field,
-                &path.to_string_lossy(),
-                target,
-                Some(mount.read_only),
-            );
+            self.bind_host(service, &mount, &path.to_string_lossy());
             return None;
         }
         let mut files = Vec::new();
@@ -202,6 +209,9 @@ impl<'a> Project<'a> {
             return None;
         }
         let is_folder = !is_file && (collected.is_ok() || !files.is_empty());
+        let is_left_behind = collected
+            .as_ref()
+            .is_err_and(|it| it.kind() != io::ErrorKind::NotFound);
         let obstacle = match collected {
             Ok(()) if files.is_empty() => "holds no files".to_owned(),
             Ok(()) => {
@@ -211,20 +221,81 @@ impl<'a> Project<'a> {
             Err(error) if error.kind() == io::ErrorKind::NotFound => "does not exist".to_owned(),
             Err(error) => format!("is not copied ({error})"),
         };
+        if is_left_behind {
+            field.breaks(format!("{source} {obstacle}, so the service would start without its files: move it out of the project, to a path that the node has, and mount that"));
+        }
         if mount.read_only || !is_folder && looks_like_file(source) && looks_like_file(target) {
-            field.dropped(format!(
-                "{source} {obstacle}: provide it beside the Compose file, or put it into the image"
-            ));
+            if !is_left_behind {
+                field.dropped(format!("{source} {obstacle}: provide it beside the Compose file, or put it into the image"));
+            }
             return None;
         }
-        field.changed(format!(
-            "{source} {obstacle}, so the service gets a new persistent volume there"
-        ));
+        if !is_left_behind {
+            field.info(format!(
+                "{source} {obstacle}, so the service gets a new persistent volume there"
+            ));
+        }
         if looks_like_file(source) {
             return Some(mount);
         }
         self.lasting(service, &mount);
         None
+    }
+
+    /// Mounts a path of the node, whatever it is.
+    fn bind_host(&mut self, service: &mut ServiceDraft<'a>, mount: &Mount<'a>, path: &str) {
+        let (field, target) = (mount.field, mount.target.as_str());
+        if matches!(path, "/etc/localtime" | "/etc/timezone") && path == target {
+            service.options.host_time_zone = true;
+        } else if path.ends_with("/docker.sock") || path.ends_with("/podman.sock") {
+            field.breaks("Weft does not run containers through Docker, so the service would find none of them: remove the service, or configure it without the socket");
+        } else if (path, target) == ("/dev", "/dev") && service.source.get("privileged").is_true() {
+            field.info("a privileged container has the devices that the node has at its start");
+        } else if matches!(target, "/" | "/proc" | "/sys" | "/dev") {
+            field.breaks(format!("nothing can be mounted over {target}: mount it at another path, or name single devices"));
+        } else if path == "/dev/null" {
+            service.set_file(target, Content::Text(String::new()), DEFAULT_MODE);
+        } else if matches!(path, "/dev/urandom" | "/dev/random")
+            || (path, target) == (RESOLV_CONF, RESOLV_CONF)
+        {
+            field.info("left out; the container has its own");
+        } else if matches!(target, "/etc/hosts" | "/etc/hostname" | RESOLV_CONF) {
+            field.dropped("Weft writes this file: use extra_hosts or hostname");
+        } else if Path::new(path).starts_with("/dev")
+            && !path.starts_with("/dev/shm")
+            && path != "/dev/log"
+        {
+            service
+                .options
+                .devices
+                .insert(target.to_owned(), path.to_owned());
+        } else {
+            // A volume's data is found by its name. Earlier releases mounted none of these, or under this name.
+            let is_new = looks_like_file(path) || path.starts_with("/dev/");
+            let name = match is_new {
+                true => format!("host{path}"),
+                false => target.to_owned(),
+            };
+            service.mount_host_as(field, (&name, path), target, mount.read_only);
+            let is_data = !mount.read_only && may_hold_data(path);
+            // A socket or a setting of the host ties the service to no node.
+            if let Some(volume) = service
+                .goal
+                .runtime
+                .volumes
+                .last_mut()
+                .filter(|_| is_new && !is_data)
+            {
+                volume.shared = volume.shared.and(Some(true));
+            }
+            let other = is_data.then(|| {
+                self.volume_users
+                    .insert(path.to_owned(), service.name.to_string())
+            });
+            if let Some(other) = other.flatten().filter(|it| it != service.name.as_str()) {
+                field.changed(format!("{other} mounts it too, and may run on another host: give both one nodeSelector in the goal file"));
+            }
+        }
     }
 
     fn collect(
@@ -304,7 +375,7 @@ impl<'a> Project<'a> {
             }
         }
         if !binary.is_empty() {
-            mount.field.dropped(format!(
+            mount.field.breaks(format!(
                 "a goal holds only text files: put {} into the image, or data into the volume (docs/volumes.md)",
                 listed(binary.iter().map(String::as_str))
             ));
@@ -388,7 +459,7 @@ impl<'a> Project<'a> {
                     });
                     content
                         .map_err(|problem| {
-                            field.dropped(format!(
+                            field.breaks(format!(
                                 "{problem}; provide a text file, or put it into the image"
                             ))
                         })

@@ -88,7 +88,7 @@ fn publish<'a>(service: &mut ServiceDraft<'a>, field: Field<'a>) -> Option<()> {
         text => Some(range(field, text)?),
     };
     if targets.len() > MAX_PORTS {
-        field.dropped(format!(
+        field.breaks(format!(
             "an application publishes at most {MAX_PORTS} ports: narrow the range"
         ));
         return None;
@@ -103,7 +103,7 @@ fn publish<'a>(service: &mut ServiceDraft<'a>, field: Field<'a>) -> Option<()> {
     }
     let is_public = matches!(mapping.address, "" | "0.0.0.0" | "::" | "[::]");
     if !is_public {
-        field.changed("is not published, because Weft would open it on all addresses of the nodes: use weft port-forward, or leave the address out");
+        service.private_ports.push(field);
     }
     for port in targets {
         service.declare(mapping.name, protocol, port, port);

@@ -95,7 +95,12 @@ fn port<'a>(
         field.require("port").port()?,
         protocol(field, field.get("protocol").word())?,
     );
-    let written = field.get("targetPort").or(field.get("port"));
+    // To Kubernetes, 0 is the same as none.
+    field.accept_defaults(&[("targetPort", "0")]);
+    let written = match field.get("targetPort") {
+        target if target.peek() == Some("0") => field.get("port"),
+        target => target.or(field.get("port")),
+    };
     let containers = workloads
         .iter()
         .flat_map(|it| it.pod.get("containers").items());

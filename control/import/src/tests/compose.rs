@@ -43,6 +43,7 @@ services:
       dependsOn: [{ service: db, condition: ready }, { service: init, condition: completed }]
       requests: { memory: 1536Mi }
       limits: { memory: none }
+      securityContext: { capabilities: { add: [NET_ADMIN] } }
     - name: db
       aliases: [store, sql]
       image: db
@@ -54,10 +55,7 @@ services:
       limits: { cpu: 500m, memory: 512Mi }
     - { name: init, image: app, entrypoint: [migrate], restart: never, anyPort: true }"#,
     );
-    assert_eq!(
-        result.losses(),
-        "6 changed ports[3], 9 dropped cap_add, 15 changed timeout"
-    );
+    assert_eq!(result.losses(), "6 changed ports[3], 15 changed timeout");
 }
 
 #[test]
@@ -77,7 +75,7 @@ fn variables_come_from_the_shell_then_dotenv_and_environment_beats_env_file() {
     environment: ['A=${EMPTY:-${X}=}', 'B=${EMPTY-b}$NO', 'C=${X:+c}${NO+d}', 'D=$$X $1 ${COMPOSE_PROJECT_NAME}', X, NO]", &host).assert_spec(r#"
   links: all
   services:
-    - { name: a, image: "a:shell", anyPort: true, env: { A: x=, B: "", C: c, D: $X $1 shop, F: "$X\n#", G: "x\n$", H: "lost#1", X: x } }"#);
+    - { name: a, image: "a:shell", anyPort: true, mayComplete: true, env: { A: x=, B: "", C: c, D: $X $1 shop, F: "$X\n#", G: "x\n$", H: "lost#1", X: x } }"#);
 }
 
 #[test]
@@ -101,7 +99,7 @@ services:
         "
   links: all
   services:
-    - { name: b, image: b, anyPort: true }
+    - { name: b, image: b, anyPort: true, mayComplete: true }
     - name: a
       image: base
       args: [y]
@@ -149,6 +147,7 @@ configs: { motd: { content: hello } }",
     - name: a
       image: a
       anyPort: true
+      mayComplete: true
       volumes:
         - { name: conf, mountPath: /conf, emptyDir: {} }
         - { name: data, mountPath: /data }
@@ -169,7 +168,7 @@ configs: { motd: { content: hello } }",
     );
     assert_eq!(
         result.losses(),
-        "5 dropped volumes[0], 6 changed volumes[1], 9 dropped volumes[4], 10 dropped volumes[5]"
+        "5 dropped volumes[0], 9 dropped volumes[4], 10 dropped volumes[5]"
     );
 }
 
@@ -196,7 +195,7 @@ networks: { back: { internal: true } }",
         .map(|it| it.runtime.egress.is_host())
         .collect();
     assert_eq!(egress, [true, true, false]);
-    assert_eq!(result.losses(), "3 changed volumes[0]");
+    assert_eq!(result.losses(), "3 dropped volumes[0]");
 }
 
 #[test]
@@ -251,6 +250,7 @@ fn a_writable_folder_is_persistent_and_takes_no_other_volumes_name() {
     - name: a
       image: a
       anyPort: true
+      mayComplete: true
       volumes:
         - {{ name: db, mountPath: /d }}
         - {{ name: host-srv-a-org, mountPath: /f, hostPath: /srv/a.org, shared: false }}
@@ -266,7 +266,7 @@ fn a_writable_folder_is_persistent_and_takes_no_other_volumes_name() {
 #[test]
 fn a_single_file_for_data_is_refused_unless_it_is_read_only() {
     let host = [("app.db", "\0"), ("acme.json", "")];
-    for source in ["./app.db", "./acme.json", "/srv/app.db"] {
+    for source in ["./app.db", "./acme.json"] {
         for mode in ["rw", "ro"] {
             let text =
                 format!("services: {{ a: {{ image: a, volumes: ['{source}:/a.db:{mode}'] }} }}");

@@ -193,3 +193,20 @@ spec:
         assert_eq!(found, volumes, "{source}");
     }
 }
+
+#[test]
+fn a_target_port_of_0_is_the_port() {
+    let text = "kind: Service
+metadata: { name: web }
+spec: { selector: { app: web }, ports: [{ port: 80, targetPort: 0 }] }
+---
+kind: Pod
+metadata: { name: web, labels: { app: web } }
+spec: { containers: [{ name: web, image: web }] }";
+    let (_, web) = converted(text, &[])
+        .application()
+        .services
+        .pop_first()
+        .unwrap();
+    assert_eq!((web.ports[0].port, web.ports[0].target_port), (80, 80));
+}

@@ -52,6 +52,19 @@ spec:
       maxUnavailable: 1
       maxSurge: 25%
       readOnlyRoot: true
+      hostname: "007"
+      hostAliases: [{ ip: "::1", hostnames: ["no"] }, { ip: host-gateway, hostnames: [a, b] }]
+      securityContext:
+        privileged: true
+        allowPrivilegeEscalation: false
+        capabilities: { add: [NET_ADMIN], drop: [ALL] }
+        sysctls: [{ name: net.ipv4.ip_local_port_range, value: 1024 65000 }]
+        supplementalGroups: [44, video]
+      ulimits: [{ name: memlock, soft: 0, hard: -1 }]
+      devices: [{ hostPath: /dev/a, path: /dev/b }]
+      hostTimeZone: true
+      imageHealthcheck: true
+      mayComplete: true
       volumes:
         - { name: a, mountPath: /a, hostPath: /h, shared: true, readOnly: true }
         - { name: b, mountPath: /b, emptyDir: {} }
@@ -61,6 +74,7 @@ spec:
     - { name: db, image: db, command: [db], writers: one, limits: { memory: 1Gi }, readiness: { tcpSocket: { port: 1 } }, liveness: { exec: { command: [a] } } }
     - { name: job, command: [job], restart: onFailure, policies: [], spread: cluster }
     - { name: once, command: [job], restart: never, replicas: 0 }
+    - { name: hub, image: hub, hostNetwork: true }
     - { name: both, backends: [web, db] }
   links:
     - all

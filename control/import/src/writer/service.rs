@@ -68,7 +68,9 @@ pub(super) fn write(name: &Name, service: &Service) -> Yaml {
         pod_template,
         unprobed_ports: _,
         uncapped_memory,
+        options,
     } = runtime;
+    let options = options.iter().flat_map(|it| it.fields());
     let UpdatePolicy {
         min_ready_s,
         max_unavailable,
@@ -116,7 +118,7 @@ pub(super) fn write(name: &Name, service: &Service) -> Yaml {
     let pod_template = pod_template
         .as_ref()
         .and_then(|it| it.0.parse::<serde_json::Value>().ok());
-    map([
+    let fields = [
         ("name", text(name)),
         ("aliases", list(aliases, text)),
         ("backends", list(backends, text)),
@@ -160,7 +162,10 @@ pub(super) fn write(name: &Name, service: &Service) -> Yaml {
         ("volumes", list(volumes, volume)),
         ("files", list(files, file)),
         ("podTemplate", maybe(pod_template, Yaml::from)),
-    ])
+    ];
+    map(fields
+        .into_iter()
+        .chain(options.map(|(name, value)| (name, value.into()))))
 }
 
 /// The name of a variant, in lower case.

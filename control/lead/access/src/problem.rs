@@ -353,7 +353,9 @@ impl From<command::Refusal> for Refusal {
             | Why::UnknownService(_)
             | Why::UnknownSlot { .. } => StatusCode::NOT_FOUND,
             Why::NoMesh => StatusCode::SERVICE_UNAVAILABLE,
-            Why::OverQuota { .. } | Why::MayNotPublish { .. } => StatusCode::FORBIDDEN,
+            Why::OverQuota { .. } | Why::MayNotPublish { .. } | Why::MayNotBePrivileged { .. } => {
+                StatusCode::FORBIDDEN
+            }
             Why::Invalid { .. } | Why::Vip { .. } | Why::OtherBackup(_) => StatusCode::BAD_REQUEST,
             _ => StatusCode::CONFLICT,
         };

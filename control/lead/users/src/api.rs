@@ -22,6 +22,7 @@ mod page;
 mod partitions;
 mod paths;
 mod plan;
+mod privileges;
 mod publish;
 mod quotas;
 mod readiness;

@@ -67,6 +67,27 @@ const FORBIDDEN: &str = "mount umount umount2 pivot_root mount_setattr move_moun
     iopl ioperm vhangup bpf perf_event_open userfaultfd io_uring_setup io_uring_enter io_uring_register add_key \
     request_key keyctl fanotify_init kcmp pidfd_getfd process_madvise migrate_pages move_pages";
 
+/// The forbidden calls that a capability is there for.
+const UNLOCKED: [(&str, &str); 13] = [
+    ("BPF", "bpf"),
+    ("DAC_READ_SEARCH", "open_by_handle_at"),
+    ("PERFMON", "perf_event_open"),
+    ("SYSLOG", "syslog"),
+    (
+        "SYS_ADMIN",
+        "mount umount umount2 pivot_root mount_setattr move_mount open_tree fsopen fsconfig fsmount fspick unshare \
+      setns sethostname setdomainname quotactl quotactl_fd syslog bpf perf_event_open fanotify_init",
+    ),
+    ("SYS_BOOT", "reboot"),
+    ("SYS_MODULE", "init_module finit_module delete_module"),
+    ("SYS_NICE", "migrate_pages move_pages"),
+    ("SYS_PACCT", "acct"),
+    ("SYS_PTRACE", "kcmp pidfd_getfd process_madvise"),
+    ("SYS_RAWIO", "iopl ioperm"),
+    ("SYS_TIME", "settimeofday clock_settime clock_settime64"),
+    ("SYS_TTY_CONFIG", "vhangup"),
+];
+
 /// Flags of clone(2) that create a namespace. `clone3` passes its flags in memory, which seccomp cannot read, so it
 /// fails with ENOSYS and the C library uses `clone`.
 const NAMESPACES: [CloneFlags; 7] = [
@@ -87,19 +108,28 @@ const AF_ALG: u64 = 38;
 const PERSONALITIES: [u64; 5] = [0, 0x8, 0x2_0000, 0x2_0008, 0xffff_ffff];
 
 /// The profile, as `linux.seccomp` of the OCI runtime specification.
-pub(super) fn profile() -> Value {
+pub(super) fn profile(capabilities: &[&str]) -> Value {
     let rule = |names: &[&str], is_allowed: bool, args: Value| match is_allowed {
         true => json!({"names": names, "action": "SCMP_ACT_ALLOW", "args": args}),
         false => json!({"names": names, "action": "SCMP_ACT_ERRNO", "args": args}),
     };
     let first = |op: &str, value: u64, masked: u64| json!([{"index": 0, "op": op, "value": value, "valueTwo": masked}]);
-    let allowed: Vec<_> = ALLOWED
+    let mut allowed: Vec<_> = ALLOWED
         .iter()
         .flat_map(|it| it.split_whitespace())
         .collect();
-    let forbidden: Vec<_> = FORBIDDEN.split_whitespace().collect();
-    let namespaces = NAMESPACES.map(|flag| u64::from(flag.bits().cast_unsigned()));
-    let no_namespace = first("SCMP_CMP_MASKED_EQ", namespaces.iter().sum(), 0);
+    let is_unlocked = |call: &&str| {
+        let mut held = UNLOCKED.iter().filter(|it| capabilities.contains(&it.0));
+        held.any(|it| it.1.split_whitespace().any(|it| it == *call))
+    };
+    let (unlocked, forbidden): (Vec<_>, Vec<_>) =
+        FORBIDDEN.split_whitespace().partition(is_unlocked);
+    allowed.extend(unlocked);
+    let mut namespaces = Vec::from(NAMESPACES.map(|flag| u64::from(flag.bits().cast_unsigned())));
+    let mut no_namespace = first("SCMP_CMP_MASKED_EQ", namespaces.iter().sum(), 0);
+    if capabilities.contains(&"SYS_ADMIN") {
+        (namespaces, no_namespace) = (Vec::new(), json!([]));
+    }
     let mut rules = vec![
         rule(&allowed, true, json!([])),
         rule(&forbidden, false, json!([])),

@@ -9,27 +9,10 @@ use serde_json::{Value, json};
 
 use super::{Container, Program, seccomp};
 use crate::{
-    instance::sandbox::Sandbox,
+    instance::{pod::Pod, sandbox::Sandbox},
     linux::cgroup::Group,
     storage::{account::Account, mounts::Bind},
 };
-
-/// Docker's default capabilities without two. `MKNOD` would open the host's disks, since no device cgroup applies, and
-/// `NET_RAW` would let an instance forge packets. `ping` works without it.
-const CAPABILITIES: [&str; 12] = [
-    "CAP_AUDIT_WRITE",
-    "CAP_CHOWN",
-    "CAP_DAC_OVERRIDE",
-    "CAP_FOWNER",
-    "CAP_FSETID",
-    "CAP_KILL",
-    "CAP_NET_BIND_SERVICE",
-    "CAP_SETFCAP",
-    "CAP_SETGID",
-    "CAP_SETPCAP",
-    "CAP_SETUID",
-    "CAP_SYS_CHROOT",
-];
 
 /// The kernel's files that show the host's memory, keys, timing or hardware.
 const MASKED: &str = "/proc/acpi /proc/asound /proc/interrupts /proc/kcore /proc/keys /proc/latency_stats \
@@ -53,14 +36,26 @@ const FILE_SYSTEMS: [(&str, &str, &str); 6] = [
 
 pub(super) const CGROUPS: &str = "/sys/fs/cgroup";
 
+/// `available` has a bit for each capability that the host can give.
 pub(super) fn config(
     container: &Container,
     program: &Program<'_>,
     sandbox: &Sandbox,
     files: &[Bind],
+    available: u64,
 ) -> Value {
-    let devices = &container.devices;
-    let mut mounts = Vec::from(FILE_SYSTEMS.map(file_system));
+    let (devices, options) = (&container.devices, &container.options);
+    // One that is asked for by name must fail the start instead of being left out.
+    let capabilities = options.capabilities().filter(|(number, name)| {
+        available >> number & 1 == 1 || options.added_capabilities.contains(*name)
+    });
+    let capabilities: Vec<_> = capabilities.map(|it| it.1).collect();
+    let mut mounts = Vec::from(
+        FILE_SYSTEMS.map(|(path, kind, flags)| match options.privileged {
+            true => file_system((path, kind, flags.trim_end_matches(",ro"))),
+            false => file_system((path, kind, flags)),
+        }),
+    );
     // Under cgroup v2 the one group takes the place of the whole hierarchy.
     let is_v2 = |group: &Group| group.paths().0 == Path::new(CGROUPS);
     let mut namespaces = vec!["mount", "pid", "ipc", "uts"];
@@ -99,25 +94,42 @@ pub(super) fn config(
     for hook in &devices.hooks {
         hooks.entry(&hook.hook_name).or_default().push(hook);
     }
-    let namespaces: Vec<_> = namespaces.iter().map(|it| json!({"type": it})).collect();
+    let mut namespaces: Vec<_> = namespaces.iter().map(|it| json!({"type": it})).collect();
+    // Its fence stays in the instance's own namespace, by which the driver finds it.
+    if options.host_network {
+        let path = Pod::named(&sandbox.pods, sandbox.pod.clone()).node_netns();
+        namespaces.push(json!({"type": "network", "path": path}));
+    }
+    let mut linux = json!({"namespaces": namespaces, "devices": devices.device_nodes});
+    if !options.privileged {
+        linux["seccomp"] = seccomp::profile(&capabilities);
+        linux["maskedPaths"] = MASKED.split_whitespace().collect();
+        linux["readonlyPaths"] = READ_ONLY.split_whitespace().collect();
+    }
+    for (name, value) in options
+        .sysctls
+        .iter()
+        .filter(|it| !it.0.starts_with("net."))
+    {
+        linux["sysctl"][name] = json!(value);
+    }
     json!({
         "ociVersion": "1.0.2",
         "root": {"path": container.bundle.dir.join("rootfs"), "readonly": container.is_read_only},
         "hostname": sandbox.host,
-        "process": process(container, program, sandbox.account.as_ref()),
+        "process": process(container, program, sandbox.account.as_ref(), &capabilities),
         "mounts": mounts,
         "hooks": hooks,
-        "linux": {
-            "namespaces": namespaces,
-            "devices": devices.device_nodes,
-            "seccomp": seccomp::profile(),
-            "maskedPaths": Vec::from_iter(MASKED.split_whitespace()),
-            "readonlyPaths": Vec::from_iter(READ_ONLY.split_whitespace()),
-        },
+        "linux": linux,
     })
 }
 
-fn process(container: &Container, program: &Program<'_>, account: Option<&Account>) -> Value {
+fn process(
+    container: &Container,
+    program: &Program<'_>,
+    account: Option<&Account>,
+    capabilities: &[&str],
+) -> Value {
     let mut env = program.env.clone();
     let of_devices = container.devices.env.iter();
     let of_devices = of_devices.filter_map(|it| it.split_once('='));
@@ -129,13 +141,24 @@ fn process(container: &Container, program: &Program<'_>, account: Option<&Accoun
     let (uid, gid) = account.map_or((0, 0), |it| (it.owner().uid, it.owner().gid));
     let groups = account.map(Account::groups).unwrap_or_default();
     let groups = [groups, &container.devices.additional_gids].concat();
+    let capabilities: Vec<_> = capabilities.iter().map(|it| format!("CAP_{it}")).collect();
+    let limits = container
+        .options
+        .ulimits
+        .iter()
+        .map(|(name, (soft, hard))| {
+            let kind = format!("RLIMIT_{}", name.to_uppercase());
+            json!({"type": kind, "soft": soft.cast_unsigned(), "hard": hard.cast_unsigned()})
+        });
     json!({
+        "rlimits": limits.collect::<Value>(),
+        "noNewPrivileges": container.options.no_new_privileges,
         "args": program.command,
         "env": env,
         "cwd": program.working_dir.unwrap_or("/"),
         "user": {"uid": uid, "gid": gid, "additionalGids": groups},
         // A user other than root loses them at exec, and regains them only by a setuid program or file capabilities.
-        "capabilities": {"bounding": CAPABILITIES, "effective": CAPABILITIES, "permitted": CAPABILITIES},
+        "capabilities": {"bounding": capabilities, "effective": capabilities, "permitted": capabilities},
     })
 }
 

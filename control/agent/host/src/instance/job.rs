@@ -98,7 +98,7 @@ impl Job {
             id: record.id.clone(),
             node: record.node.clone(),
             life: record.starts + 1,
-            restart: record.run.runtime.restart,
+            restart: record.run.runtime.restart_policy(),
         };
         durable::write(&self.start_path(), &start)
     }

@@ -11,10 +11,11 @@
 //! ```
 
 use std::{
+    collections::BTreeSet,
     env,
     fs::{self, File},
     io::{self, Read, Write},
-    net::IpAddr,
+    net::{IpAddr, Ipv4Addr},
     os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt, symlink},
     path::{Path, PathBuf},
     time::Duration,
@@ -159,6 +160,21 @@ impl Pod {
 
     pub(crate) fn netns(&self) -> PathBuf {
         self.dir.join("netns")
+    }
+
+    /// Its node's network namespace, for a container with `hostNetwork`.
+    pub(crate) fn node_netns(&self) -> PathBuf {
+        self.dir.join("node-netns")
+    }
+
+    /// Mounts the calling thread's network namespace as its node's.
+    pub(crate) fn keep_node_netns(&self) -> io::Result<()> {
+        let path = self.node_netns();
+        if is_netns(&path) {
+            return Ok(());
+        }
+        File::create(&path)?;
+        bind(Path::new("/proc/thread-self/ns/net"), &path)
     }
 
     pub(crate) fn hosts(&self) -> PathBuf {
@@ -378,7 +394,7 @@ impl Pod {
     /// instance's /etc/hosts. Concurrent readers see whole lines, because the old tail is overwritten before
     /// truncation.
     pub(crate) fn write_hosts(&self, record: &PodRecord) -> io::Result<()> {
-        fs::write(self.host_name(), host_name(&record.id) + "\n")?;
+        fs::write(self.host_name(), host_name(record) + "\n")?;
         let mut text = hosts(record);
         let length = text.len();
         let path = self.hosts();
@@ -423,9 +439,10 @@ impl Pod {
 
     /// Removes the folder with all that is in it; succeeds when it is gone.
     pub(crate) fn remove(&self) -> io::Result<()> {
-        let netns = self.netns();
-        if is_netns(&netns) {
-            umount2(&netns, MntFlags::MNT_DETACH)?;
+        for netns in [self.netns(), self.node_netns()] {
+            if is_netns(&netns) {
+                umount2(&netns, MntFlags::MNT_DETACH)?;
+            }
         }
         if let Err(error) = self.drain_output().and(self.archive_logs()) {
             tracing::debug!(pod = self.name, %error, "failed to archive an instance's logs");
@@ -455,32 +472,65 @@ pub(crate) fn identity(pods: &Path) -> PathBuf {
     pods.join("identity")
 }
 
-/// The name of an instance's host: its service and number, as far as the kernel takes them.
-pub(crate) fn host_name(id: &InstanceId) -> String {
+/// The name of an instance's host: the goal file's, or its service and number, as far as the kernel takes them.
+pub(crate) fn host_name(record: &PodRecord) -> String {
     /// `HOST_NAME_MAX` of limits.h, and what one label of a domain name may have.
     const MAX_BYTES: usize = 63;
+    if let Some(name) = &record.run.runtime.options().hostname {
+        return name.clone();
+    }
+    let id = &record.id;
     let number = format!("-{}", id.instance);
     let service = id.service.rsplit('/').next().unwrap_or_default();
     let end = service.len().min(MAX_BYTES - number.len());
     format!("{}{number}", service.get(..end).unwrap_or_default())
 }
 
+/// A resolver returns the addresses of all lines with a name, so each name comes from one source: the goal file's aliases,
+/// the container's own names, the linked services, or else the default host name.
 fn hosts(record: &PodRecord) -> String {
-    let mut text = String::from("127.0.0.1 localhost\n::1 localhost ip6-localhost\n");
-    let own = host_name(&record.id);
-    // A linked service may have this very name, and a resolver would return the addresses of both lines.
-    if !record
-        .run
-        .hosts
+    let (run, options) = (&record.run, record.run.runtime.options());
+    let aliases = options.host_aliases.iter();
+    let aliases = aliases.map(|it| {
+        (
+            it.ip.unwrap_or(network::GATEWAY.into()),
+            it.hostnames.clone(),
+        )
+    });
+    let loopback = [Ipv4Addr::LOCALHOST.into()];
+    let addresses = if options.host_network {
+        &loopback[..]
+    } else {
+        &record.addresses
+    };
+    let at_own_addresses =
+        |names: Vec<String>| Vec::from_iter(addresses.iter().map(|it| (*it, names.clone())));
+    let own = run
+        .own_names
         .iter()
-        .any(|line| line.names.contains(&own))
-    {
-        for address in &record.addresses {
-            text += &format!("{address} {own}\n");
-        }
+        .filter(|it| record.container.is_some() && Some(*it) != options.hostname.as_ref());
+    let sources = [
+        aliases.collect(),
+        at_own_addresses(options.hostname.iter().cloned().collect()),
+        at_own_addresses(own.cloned().collect()),
+        Vec::from_iter(run.hosts.iter().map(|it| (it.address, it.names.clone()))),
+        at_own_addresses(vec![host_name(record)]),
+    ];
+    let (mut texts, mut taken) = (Vec::new(), BTreeSet::new());
+    for lines in &sources {
+        let line = |(address, names): &(IpAddr, Vec<String>)| {
+            let free = Vec::from_iter(
+                names
+                    .iter()
+                    .filter(|it| !taken.contains(it))
+                    .map(String::as_str),
+            );
+            (!free.is_empty()).then(|| format!("{address} {}\n", free.join(" ")))
+        };
+        texts.push(lines.iter().filter_map(line).collect::<String>());
+        taken.extend(lines.iter().flat_map(|it| &it.1));
     }
-    for line in &record.run.hosts {
-        text += &format!("{} {}\n", line.address, line.names.join(" "));
-    }
-    text
+    // The first line with an address gives its name to a reverse look-up.
+    texts[2..].rotate_right(1);
+    "127.0.0.1 localhost\n::1 localhost ip6-localhost\n".to_owned() + &texts.concat()
 }

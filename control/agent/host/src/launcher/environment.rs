@@ -32,7 +32,7 @@ pub(crate) fn container_environment(
 ) -> BTreeMap<String, String> {
     let mut env = account.env().clone();
     env.insert("PATH".to_owned(), DEFAULT_PATH.to_owned());
-    env.insert("HOSTNAME".to_owned(), host_name(&record.id));
+    env.insert("HOSTNAME".to_owned(), host_name(record));
     let of_image = image.env.iter().filter_map(|it| it.split_once('='));
     let of_image = of_image.filter(|(name, _)| !name.is_empty());
     env.extend(of_image.map(|(name, value)| (name.to_owned(), value.to_owned())));

@@ -7,7 +7,7 @@ use std::{
     process::Child,
 };
 
-use control_model::goal::Writers;
+use control_model::goal::{Runtime, Writers};
 use nix::sched::{CloneFlags, unshare};
 
 use super::{
@@ -17,7 +17,7 @@ use super::{
 };
 use crate::{
     container::{
-        Container, image_volumes,
+        Container, devices, image_volumes,
         rootfs::{ImageView, reset_layer},
     },
     error::{SpawnError, failed_to},
@@ -64,7 +64,7 @@ pub(crate) fn start(
         None => host_launch(shared, pod, record, private)?,
     };
     let lease = (record.run.writers == Writers::One).then(|| shared.lease.clone());
-    let job = (!runtime.restart.is_always()).then(|| shared.job(pod));
+    let job = (!runtime.restart_policy().is_always()).then(|| shared.job(pod));
     let is_fenced = lease.is_some() || job.is_some() || record.container.is_some();
     let verb = if is_fenced { "fence" } else { "launch" };
     let helper = helper_command(&shared.weft, verb, pod.name());
@@ -173,10 +173,24 @@ fn container_launch(
         let reason = "the image has no entrypoint or command: give the service an entrypoint";
         return Err(SpawnError::Permanent(reason.to_owned()));
     }
+    if let Some(plugin) = shared
+        .plugin(&record.node)
+        .filter(|_| runtime.options().host_network)
+    {
+        let kept = on_thread(|| {
+            plugin
+                .enter()
+                .map_err(std::io::Error::other)
+                .and_then(|()| pod.keep_node_netns())
+        });
+        kept.map_err(failed_to("enter its node's network"))?;
+    }
     let layer = private.join("layer");
     let view = reset_layer(&layer).and_then(|()| ImageView::open(&image, &layer));
     let view = view.map_err(failed_to("mount its image"))?;
-    let account = image_account(&view, runtime.user.as_deref().unwrap_or(&image.config.user))?;
+    let account = image_account(&view, runtime, &image.config.user)?;
+    // Admission has seen them, so one that is missing was unplugged and may return.
+    let host_devices = devices::binds(runtime.options()).map_err(SpawnError::Transient)?;
     let seed = |path: &Path| {
         let (dir, user) = (view.dir(path)?, account.owner());
         Ok(Seed::new(dir, user))
@@ -198,7 +212,7 @@ fn container_launch(
         env: container_environment(record, &image.config, &account),
         working_dir: Some(format!("/{}", dir.trim_start_matches('/'))),
         sandbox: Sandbox {
-            volumes,
+            volumes: [volumes, host_devices].concat(),
             account: Some(account),
             ..sandbox(shared, pod, record, private)
         },
@@ -209,16 +223,30 @@ fn container_launch(
             image_volumes,
             is_read_only: runtime.read_only_root,
             devices,
+            options: runtime.options().clone(),
         }),
     })
 }
 
-fn image_account(view: &ImageView, user: &str) -> Result<Account, SpawnError> {
+fn image_account(
+    view: &ImageView,
+    runtime: &Runtime,
+    default: &str,
+) -> Result<Account, SpawnError> {
     let read = |path: &str| {
         view.read(Path::new(path))
             .map_err(|error| format!("user: {error}"))
     };
-    let find = || Account::in_image(user, &read("/etc/passwd")?, &read("/etc/group")?);
+    let find = || {
+        let (user, groups) = (
+            runtime.user.as_deref().unwrap_or(default),
+            read("/etc/group")?,
+        );
+        let mut account = Account::in_image(user, &read("/etc/passwd")?, &groups)?;
+        account
+            .join(&runtime.options().groups, &groups)
+            .map(|()| account)
+    };
     find().map_err(SpawnError::Permanent)
 }
 
@@ -240,7 +268,7 @@ fn sandbox(shared: &Shared, pod: &Pod, record: &PodRecord, private: PathBuf) -> 
     Sandbox {
         pods: shared.pods.clone(),
         pod: pod.name().to_owned(),
-        host: host_name(&record.id),
+        host: host_name(record),
         data: shared.data.clone(),
         private,
         groups: shared.cgroups.make(pod.name(), requests, runtime.limits),

@@ -34,7 +34,7 @@ use super::{
 };
 
 /// The node as its instances see it. Link-local, so that nothing takes it for the host's address.
-pub(super) const GATEWAY: Ipv4Addr = Ipv4Addr::new(169, 254, 87, 71);
+pub(crate) const GATEWAY: Ipv4Addr = Ipv4Addr::new(169, 254, 87, 71);
 const GATEWAY6: Ipv6Addr = Ipv6Addr::new(0xfe80, 0, 0, 0, 0, 0, 0, 0x5747);
 /// A unique local prefix (RFC 4193). An instance's IPv4 address follows it.
 const PREFIX6: Ipv6Addr = Ipv6Addr::new(0xfd57, 0x9c3e, 0x41b7, 0, 0, 0, 0, 0);

@@ -124,6 +124,20 @@ impl Account {
         })
     }
 
+    /// Adds groups by number, or by their names in an image's `/etc/group`.
+    ///
+    /// # Errors
+    /// If the image does not know one.
+    pub(crate) fn join(&mut self, names: &[String], groups: &str) -> Result<(), String> {
+        for name in names {
+            let gid = parse_id(find_entry(groups, name).map_or(name, |group| group[2]));
+            self.groups.push(gid.ok_or_else(|| {
+                format!("securityContext.supplementalGroups: the image has no group {name:?}: give its number")
+            })?);
+        }
+        Ok(())
+    }
+
     pub(crate) fn groups(&self) -> &[u32] {
         &self.groups
     }

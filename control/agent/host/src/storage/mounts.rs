@@ -1,7 +1,7 @@
 //! Mounts a goal file's volumes and files into an instance.
 //!
 //! ```text
-//!  volume with hostPath   the host's directory
+//!  volume with hostPath   the host's directory, file or socket
 //!  volume with emptyDir   among the instance's private directories, and removed with them
 //!  any other volume       the slot's own directory (volumes.rs)
 //!  file                   in memory, below /run, until it is bound to its path
@@ -11,7 +11,7 @@
 
 use std::{
     fmt, fs, io,
-    os::unix::fs::PermissionsExt,
+    os::unix::fs::{FileTypeExt, PermissionsExt},
     path::{Path, PathBuf},
 };
 
@@ -78,10 +78,16 @@ pub(crate) fn volumes(
     for volume in &run.runtime.volumes {
         let to = PathBuf::from(&volume.mount_path);
         let from = match &volume.host_path {
-            Some(path) if Path::new(path).is_dir() => PathBuf::from(path),
+            Some(path) if fs::metadata(path).is_ok_and(|it| is_device(it.file_type())) => {
+                return Err(SpawnError::Permanent(format!(
+                    "volumes[{}].hostPath: {path:?} is a device: name it under devices",
+                    volume.name
+                )));
+            }
+            Some(path) if Path::new(path).exists() => PathBuf::from(path),
             Some(path) => {
                 return Err(SpawnError::Permanent(format!(
-                    "volumes[{}].hostPath: {path:?} is not a directory on this machine: make it \
+                    "volumes[{}].hostPath: {path:?} does not exist on this machine: make it \
                      there, or leave hostPath out",
                     volume.name
                 )));
@@ -115,6 +121,10 @@ pub(crate) fn volumes(
     // Mount parents before their children.
     binds.sort_by(|a, b| a.to.cmp(&b.to));
     Ok(binds)
+}
+
+pub(crate) fn is_device(kind: fs::FileType) -> bool {
+    kind.is_char_device() || kind.is_block_device()
 }
 
 /// Creates an `emptyDir`, which any user may write to, as on Kubernetes.

@@ -3,7 +3,11 @@
 use std::time::{Duration, Instant};
 
 use control_model::goal::Protocol;
-use weft_agent_driver::{Families, health::Check, lifecycle::Event};
+use weft_agent_driver::{
+    Families,
+    health::{Check, Plan},
+    lifecycle::Event,
+};
 
 use super::Supervisor;
 use crate::{
@@ -17,6 +21,19 @@ use crate::{
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(250);
 
 impl Supervisor {
+    /// Makes the image's `HEALTHCHECK` the readiness probe, if the goal file asks for that. The record keeps it for the next agent.
+    pub(super) fn take_image_healthcheck(&mut self) {
+        let of_image = self
+            .record
+            .image()
+            .and_then(|it| it.config.healthcheck.clone());
+        let runtime = &mut self.record.run.runtime;
+        if runtime.options().image_healthcheck && runtime.readiness.is_none() {
+            runtime.readiness = of_image;
+            self.lifecycle.set_probes(Plan::of(runtime));
+        }
+    }
+
     /// Collects the results of finished probes.
     pub(super) fn collect_probes(&mut self) {
         let all = std::mem::take(&mut self.probes);

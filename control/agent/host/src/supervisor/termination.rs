@@ -60,7 +60,7 @@ impl Supervisor {
 
     /// The exit of a job's process; `None` for any other instance. `child_code` is the exit code of the supervisor's child.
     pub(super) fn job_exit(&self, child_code: Option<i32>) -> Option<Exit> {
-        let is_job = !self.record.run.runtime.restart.is_always();
+        let is_job = !self.record.run.runtime.restart_policy().is_always();
         is_job.then(|| self.shared.job(&self.pod).exit(child_code))
     }
 

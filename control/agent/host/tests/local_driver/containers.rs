@@ -16,7 +16,7 @@ use super::{
     *,
 };
 
-fn site_with(image: &TestImage) -> (Site, LocalDriver) {
+pub(super) fn site_with(image: &TestImage) -> (Site, LocalDriver) {
     let site = Site::new();
     let driver = site.open();
     image.load(&site);
@@ -34,7 +34,7 @@ fn programs(site: &Site, id: &InstanceId) -> Vec<String> {
     names
 }
 
-fn assert_has(text: &str, parts: &[&str]) {
+pub(super) fn assert_has(text: &str, parts: &[&str]) {
     for part in parts {
         assert!(text.contains(part), "{part:?} is not in: {text}");
     }
@@ -104,7 +104,7 @@ fn root_in_a_container_sees_and_changes_nothing_of_the_host() {
     );
     for pid in ["1", "self"] {
         let status = exec(&format!("cat /proc/{pid}/status"));
-        assert_has(&status, &["CapBnd:\t00000000a00405fb", "Seccomp:\t2"]);
+        assert_has(&status, &["CapBnd:\t00000000a00425fb", "Seccomp:\t2"]);
     }
     for forbidden in [
         "mknod /tmp-node c 1 3",

@@ -36,6 +36,7 @@ mod exec;
 mod health;
 mod image;
 mod jobs;
+mod options;
 mod port_forward;
 mod pulls;
 mod sandbox;

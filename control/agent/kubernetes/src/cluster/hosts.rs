@@ -43,6 +43,7 @@ impl Machine {
                 arch: info.architecture,
                 runtime: info.container_runtime_version,
                 labels: labels(node),
+                knows_options: true,
                 ..HostFacts::default()
             },
             addresses: addresses.take(MAX_ADDRESSES).collect(),

@@ -29,7 +29,7 @@ pub(crate) fn without_refused(run: &Run) -> Run {
 }
 
 /// Refuses an alias that would need another spelling, because its callers have it built in.
-fn host_name(name: &str) -> Result<String, String> {
+pub(super) fn host_name(name: &str) -> Result<String, String> {
     let spelled = name
         .to_ascii_lowercase()
         .replace("least_loaded.", "least-loaded.");

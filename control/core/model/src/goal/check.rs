@@ -30,6 +30,7 @@ mod calls;
 mod container;
 mod graph;
 pub(super) mod image;
+mod options;
 mod placement;
 mod pod_template;
 mod policy;

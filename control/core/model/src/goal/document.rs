@@ -24,6 +24,7 @@ use super::{
 mod autoscale;
 mod graph;
 mod lists;
+mod options;
 mod publish;
 mod runtime;
 mod variables;
@@ -167,6 +168,34 @@ pub(super) struct ServiceDoc {
     /// The container may write only to its volumes.
     #[serde(default)]
     pub(super) read_only_root: bool,
+    /// The container's host name; `SERVICE-NUMBER` when it is left out.
+    #[serde(default)]
+    #[schemars(with = "Option<String>")]
+    pub(super) hostname: Option<Text>,
+    /// Further lines of the container's `/etc/hosts`.
+    #[serde(default)]
+    pub(super) host_aliases: Vec<options::HostAliasDoc>,
+    /// The container uses its node's network, and declares no ports; needs `weft privileges allow`.
+    #[serde(default)]
+    pub(super) host_network: bool,
+    /// The container's privileges. Those beyond the default need `weft privileges allow`.
+    #[serde(default)]
+    pub(super) security_context: options::SecurityContextDoc,
+    /// Limits of the container's processes.
+    #[serde(default)]
+    pub(super) ulimits: Vec<options::UlimitDoc>,
+    /// Devices of the host. The service runs on a node that has them all; needs `weft privileges allow`.
+    #[serde(default)]
+    pub(super) devices: Vec<options::DeviceDoc>,
+    /// On hosts, the container sees the host's `/etc/localtime` and `/etc/timezone`.
+    #[serde(default)]
+    pub(super) host_time_zone: bool,
+    /// On hosts, the image's `HEALTHCHECK` is the readiness probe if there is no other.
+    #[serde(default)]
+    pub(super) image_healthcheck: bool,
+    /// On hosts, an exit with 0 completes the container. Until then it is a server, not a job.
+    #[serde(default)]
+    pub(super) may_complete: bool,
     /// `none`: instances reach only their links; `host` when it is left out.
     #[serde(default)]
     #[schemars(with = "Option<super::runtime::Egress>")]

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{Bytes, Cpu};
+use super::{Bytes, Cpu, options::ContainerOptions};
 use crate::name::Name;
 
 /// Bytes of `files` that one service may have, as much as a ConfigMap.
@@ -84,6 +84,9 @@ pub struct Runtime {
     /// True if an instance may use more memory than it requests, without any limit.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub uncapped_memory: bool,
+    /// Never the default value. Few services have any.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub options: Option<Box<ContainerOptions>>,
 }
 
 /// A part of a Kubernetes pod template, which the agent merges into its own. JSON text with sorted keys.
@@ -134,6 +137,20 @@ impl Runtime {
     #[must_use]
     pub fn is_default(&self) -> bool {
         *self == Self::default()
+    }
+
+    #[must_use]
+    pub fn options(&self) -> &ContainerOptions {
+        self.options.as_deref().unwrap_or(ContainerOptions::NONE)
+    }
+
+    /// The exits that end an instance for good.
+    #[must_use]
+    pub fn restart_policy(&self) -> Restart {
+        match self.restart {
+            Restart::Always if self.options().may_complete => Restart::OnFailure,
+            restart => restart,
+        }
     }
 
     /// The first field about containers that is set, by its name in goal files.

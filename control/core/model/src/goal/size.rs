@@ -45,6 +45,8 @@ pub const MAX_CONSTRAINT_BYTES: usize = 4 << 10;
 pub const MAX_PULL_SECRETS: usize = 16;
 /// Bytes of one service's `podTemplate` as JSON. Each of its instances' assignments carries it.
 pub const MAX_POD_TEMPLATE_BYTES: usize = 16 << 10;
+/// Bytes of a service's `hostAliases`, `devices` or the like, as JSON.
+pub(super) const MAX_OPTION_BYTES: usize = 64 << 10;
 /// Bytes of one argument, or of one `NAME=value`: Linux's `MAX_ARG_STRLEN` less the closing NUL.
 pub const MAX_ARGUMENT_BYTES: usize = (128 << 10) - 1;
 /// Bytes of a command with its environment: Linux's usual `ARG_MAX` of 2 MiB, less room for Weft's own variables.

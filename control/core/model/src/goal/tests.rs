@@ -3,6 +3,7 @@ use super::*;
 mod autoscale;
 mod containers;
 mod limits;
+mod options;
 mod placement;
 mod pod_template;
 mod process;

@@ -18,6 +18,8 @@ use crate::{
 pub struct HostGroup {
     /// Empty if it is not known.
     pub arch: String,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub knows_options: bool,
     /// Only those that some node selector names.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub labels: BTreeMap<String, String>,
@@ -73,22 +75,25 @@ pub fn groups<'a>(
             &host.arch,
             labels.collect::<Vec<_>>(),
             host.takes_no_images(),
+            host.knows_options,
         );
         let sum: &mut GroupRoom = rooms.entry(key).or_default();
         *sum = sum.plus(room);
     }
     let is_mixed = rooms.len() > 1;
-    let groups = rooms
-        .into_iter()
-        .map(|((arch, labels, takes_no_images), room)| HostGroup {
-            arch: arch.clone(),
-            labels: labels
-                .into_iter()
-                .map(|(key, value)| (key.clone(), value.clone()))
-                .collect(),
-            room: is_mixed.then_some(room),
-            takes_no_images,
-        });
+    let groups =
+        rooms.into_iter().map(
+            |((arch, labels, takes_no_images, knows_options), room)| HostGroup {
+                knows_options,
+                arch: arch.clone(),
+                labels: labels
+                    .into_iter()
+                    .map(|(key, value)| (key.clone(), value.clone()))
+                    .collect(),
+                room: is_mixed.then_some(room),
+                takes_no_images,
+            },
+        );
     groups.filter(|it| *it != HostGroup::default()).collect()
 }
 
@@ -118,6 +123,7 @@ impl HostGroup {
         needs.has_arch(&self.arch)
             && needs.has_labels(&self.labels)
             && self.has_runtime(needs)
+            && (!needs.needs_options || self.knows_options)
             && needs.has_platform(&self.arch)
     }
 }
@@ -189,6 +195,10 @@ impl Site {
                 "nodeSelector: no usable node{others} has {}",
                 labels.join(" and ")
             ));
+        }
+        left.retain(|it| !needs.needs_options || it.knows_options);
+        if left.is_empty() {
+            return Some("node: hostname, hostAliases, hostNetwork, securityContext, ulimits and devices need 0.3.0 (upgrade the agent and its workers)".to_owned());
         }
         left.retain(|it| it.has_runtime(needs));
         Some(match needs.image_arch.filter(|_| !left.is_empty()) {

@@ -26,6 +26,7 @@ mod limits;
 mod lost;
 mod measured;
 mod moves;
+mod options;
 mod partitions;
 mod parts;
 mod paths;

@@ -151,6 +151,10 @@ pub(super) fn verdicts(kb: &KnowledgeBase, inputs: &Inputs, now_ms: u64) -> Vec<
         let pace = Pace::of(kb, name, now_ms);
         let (mut is_done, mut is_proven) = (true, replicas == 0);
         for slot in (0..replicas).map(|instance| name.slot(instance)) {
+            if kb.completion(&slot).is_some() {
+                is_proven = true;
+                continue;
+            }
             let Some((epoch, binding)) = kb.live(&slot) else {
                 is_done &= kb.migrating(&slot).is_none();
                 continue;

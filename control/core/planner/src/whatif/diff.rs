@@ -372,7 +372,11 @@ fn runtime_fields(mut fields: Fields<'_>, runtime: &Runtime) {
         pod_template,
         unprobed_ports: _,
         uncapped_memory,
+        options,
     } = runtime;
+    for (name, value) in options.iter().flat_map(|it| it.fields()) {
+        fields.put(name, value);
+    }
     for (name, it) in [("readiness", readiness), ("liveness", liveness)] {
         if let Some(it) = it {
             probe(fields.below(name), it);

@@ -145,6 +145,17 @@ impl Callees {
     }
 }
 
+/// The names by which a service's only instance reaches nothing but itself, at the same ports.
+pub(super) fn own_names(kb: &KnowledgeBase, service: &ServiceName) -> Vec<String> {
+    let is_alone = kb.goal(service).is_some_and(|goal| {
+        goal.any_port
+            && goal.most_replicas() == 1
+            && goal.ports.iter().all(|it| it.port == it.target_port)
+    });
+    let state = kb.applications.get(&service.app()).filter(|_| is_alone);
+    state.map_or_else(Vec::new, |it| further_names(&it.spec, &service.service, ""))
+}
+
 /// A service's name and aliases after `prefix`: alone, and below each beginning of the application's domain.
 fn further_names(spec: &Application, service: &Name, prefix: &str) -> Vec<String> {
     let aliases = spec

@@ -32,6 +32,7 @@ impl KnowledgeBase {
             security: self.security.sketch(),
             quotas: self.quotas.clone(),
             publishers: self.publishers.clone(),
+            privileged: self.privileged.clone(),
             secrets: self.secrets.names(),
             declared: self.declared.clone(),
             volumes: self.volumes.clone(),

@@ -18,6 +18,7 @@ use super::{Binding, KnowledgeBase};
 use crate::{
     command::Refusal,
     index::{ObjectKey, Touch},
+    migration::Migration,
 };
 
 /// The end of one instance of a job.
@@ -84,13 +85,29 @@ impl KnowledgeBase {
     /// Records a completion if a new phase is one. `binding` is as it was before the report.
     pub(super) fn note_job_end(&mut self, slot: &Slot, binding: &Binding, report: &InstanceReport) {
         let has_ended = match report.phase {
-            Phase::Completed => binding.is_job(),
+            Phase::Completed => !binding.template.runtime.restart_policy().is_always(),
             Phase::Stopped => binding.runs_once() && binding.phase != Phase::Refused,
             _ => false,
         };
         if binding.phase == Phase::Completed || report.phase == Phase::Completed {
             // Its assignment says whether it has completed.
             self.touch_service(&slot.service, Touch::Bindings);
+        }
+        let is_target = |it: &Migration| it.target == report.id.epoch;
+        if has_ended
+            && !binding.is_job()
+            && self.migrating(slot).is_some_and(is_target)
+            && self.is_current(&slot.service, binding)
+        {
+            // It will never serve, and its work is done, so the instance that it replaces has no more use.
+            self.forget_migration(slot);
+            for (_, epoch) in self.bindings_at(slot.clone()..=slot.clone()) {
+                match epoch == report.id.epoch {
+                    true => self.set_state(slot, epoch, BindingState::Active),
+                    false => self.stop_binding(slot, epoch),
+                }
+            }
+            return self.complete(slot, binding, report.exit_code);
         }
         if !has_ended || binding.state != BindingState::Active {
             return;

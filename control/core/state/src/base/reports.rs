@@ -187,6 +187,7 @@ impl KnowledgeBase {
             facts.host = HostFacts::default();
         }
         facts.host.spreads &= self.supports(Feature::Respread);
+        facts.host.knows_options &= self.supports(Feature::ContainerOptions);
         match nodes.get_mut(name) {
             Some(node) => {
                 // A restarted agent may know nothing of a dead host, which must stay removable.

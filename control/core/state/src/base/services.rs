@@ -35,6 +35,7 @@ impl KnowledgeBase {
         spec.check()?;
         self.check_quota(spec)?;
         self.check_published(spec)?;
+        self.check_privileges(spec)?;
         self.check_bandwidths(spec)?;
         self.numbered_all(&self.scaled(spec)).map(|_| ())
     }
@@ -72,6 +73,7 @@ impl KnowledgeBase {
         }
         self.check_quota(spec)?;
         self.check_published(spec)?;
+        self.check_privileges(spec)?;
         self.check_bandwidths(spec)?;
         self.respecify(spec, cause)
     }

@@ -513,7 +513,7 @@ impl KnowledgeBase {
         known.map(|known| &**known).ok_or_else(unknown)
     }
 
-    /// Whether a moving slot's two copies must not overlap: one of them has one writer, a volume of its own, or is a job.
+    /// Whether a moving slot's two copies must not overlap: one of them has one writer, a volume of its own or a part of its host, or is a job.
     pub fn must_stop_first(&self, slot: &Slot) -> bool {
         let live = self.live(slot).map(|(_, binding)| &binding.template);
         let next = self.services.get(&slot.service).map(|it| &it.template);
@@ -523,7 +523,11 @@ impl KnowledgeBase {
             && next.is_some_and(|it| it.runtime.has_exclusive_volume());
         let mut templates = live.into_iter().chain(next);
         shares_volume
-            || templates.any(|it| it.writers == Writers::One || !it.runtime.restart.is_always())
+            || templates.any(|it| {
+                it.writers == Writers::One
+                    || !it.runtime.restart.is_always()
+                    || it.runtime.options().are_exclusive()
+            })
     }
 
     /// True if the next instance in `cluster` can use the capacity of the slot's live one.

@@ -101,7 +101,9 @@ impl KnowledgeBase {
             earlier.remove(usize::from(is_fallback(earlier[0].number)));
         }
         // Going back would run a job a second time.
-        let is_server = service.template.runtime.restart.is_always() && !is_group;
+        let is_server = service.template.runtime.restart.is_always()
+            && !is_group
+            && !(has_completed && service.template.runtime.options().may_complete);
         if let Some((fallback, restart)) = fallback
             && is_server
             && restart.is_always()
@@ -321,6 +323,7 @@ impl KnowledgeBase {
         let spec = with_version(state, name, &version);
         self.check_quota(&spec)?;
         self.check_published(&spec)?;
+        self.check_privileges(&spec)?;
         self.go_back(name, &version)
     }
 

@@ -50,5 +50,6 @@ fn of_service(base: &KnowledgeBase, name: &ServiceName, now_ms: u64) -> Option<V
             .filter(|it| it.phase == Phase::NotReady && base.is_in_touch(it))
             .map(|it| it.reason.to_string()),
     };
-    Some(slots.filter(|it| !has_lasted(it)).map(trial).collect())
+    let open = slots.filter(|it| !has_lasted(it) && base.completion(it).is_none());
+    Some(open.map(trial).collect())
 }

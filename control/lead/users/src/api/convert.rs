@@ -45,6 +45,7 @@ fn converted(request: &ConvertRequest) -> Result<Converted, Refusal> {
     let mut options = Options {
         name: optional_name("name", request.name.as_deref())?,
         namespace: optional_name("namespace", request.namespace.as_deref())?,
+        allow_losses: request.allow_losses,
         ..Options::default()
     };
     let mut files = Vec::from_iter(request.files.iter().map(|it| (it, Format::of(&it.text))));

@@ -132,6 +132,7 @@ fn changes(a: &Template, b: &Template) -> Vec<String> {
         limits,
         uncapped_memory,
         restart,
+        options: _,
     } = runtime;
     let y = &b.runtime;
     let fields = [
@@ -177,7 +178,14 @@ fn changes(a: &Template, b: &Template) -> Vec<String> {
         ("restart", *restart != y.restart || *restarts < b.restarts),
     ];
     let changed = fields.into_iter().filter(|(_, differs)| *differs);
-    changed.map(|(field, _)| field.to_owned()).collect()
+    let mut changed: Vec<_> = changed.map(|(field, _)| field.to_owned()).collect();
+    let [before, after] = [runtime, y].map(|it| it.options().fields());
+    let added = after.iter().filter(|it| !before.contains(it));
+    let removed = before
+        .iter()
+        .filter(|it| after.iter().all(|other| other.0 != it.0));
+    changed.extend(added.chain(removed).map(|it| it.0.to_owned()));
+    changed
 }
 
 /// The last 50 changes of replicas of each service of an application, oldest first. A deployer sees its namespaces.

@@ -22,7 +22,7 @@ use weft_lead_access::{
 use super::{
     Users, application_status, applications, backup, calls, clusters, convert, description,
     diagnosis, explain, history, leads, lists, measured, migrations, nodes, overview, partitions,
-    plan, publish, quotas, report, rollouts, scope, secrets, security, volumes, watch,
+    plan, privileges, publish, quotas, report, rollouts, scope, secrets, security, volumes, watch,
 };
 
 #[rustfmt::skip]
@@ -98,6 +98,9 @@ pub(super) fn all() -> Vec<(Permission, UtoipaMethodRouter<Users>)> {
         (Reading, routes!(publish::publishers)),
         (Administration, routes!(publish::allow_publishing)),
         (Administration, routes!(publish::deny_publishing)),
+        (Reading, routes!(privileges::privileged_namespaces)),
+        (Administration, routes!(privileges::allow_privileges)),
+        (Administration, routes!(privileges::deny_privileges)),
         (Reading, routes!(secrets::list_all)),
         (Deploying, routes!(secrets::set)),
         (Deploying, routes!(secrets::remove)),

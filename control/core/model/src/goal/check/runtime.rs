@@ -48,7 +48,7 @@ impl Check {
             check.seconds(&format!("{path}.{field}"), time.as_ref()?, range)
         };
         let mut taken = BTreeMap::new();
-        Runtime {
+        let mut runtime = Runtime {
             readiness: probe(self, "readiness", &document.readiness),
             liveness: probe(self, "liveness", &document.liveness),
             startup_s: seconds(
@@ -87,10 +87,14 @@ impl Check {
             unprobed_ports: unprobed_ports(&document.ports, ports),
             uncapped_memory: document.limits.memory.as_ref().is_some_and(is_none),
             ..self.container(path, document)
-        }
+        };
+        runtime.options = self.options(path, document, &mut taken);
+        // A program of the host would run without them.
+        runtime.in_image |= runtime.options.is_some();
+        runtime
     }
 
-    fn absolute(&mut self, path: &str, text: &Text) -> Option<String> {
+    pub(super) fn absolute(&mut self, path: &str, text: &Text) -> Option<String> {
         let parts = text.value.split('/');
         let is_plain =
             text.value.starts_with('/') && parts.clone().all(|part| part != ".." && part != ".");
@@ -113,7 +117,7 @@ impl Check {
     }
 
     /// An absolute path at which nothing else of the service is put.
-    fn place(
+    pub(super) fn place(
         &mut self,
         path: &str,
         text: &Text,

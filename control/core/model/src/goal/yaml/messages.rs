@@ -18,6 +18,11 @@ pub(super) fn explain(text: &str, error: &serde_saphyr::Error) -> GoalError {
     let location = error.location();
     let written = location.and_then(|location| written(text, location));
     let advice = advice(problem, written.as_deref().unwrap_or_default());
+    // A long name must not displace the list of fields.
+    let advice = match advice.rsplit_once("`, expected one of ") {
+        Some((name, list)) => format!("{}`, expected one of {list}", shortened(name, QUOTED)),
+        None => advice,
+    };
     let advice = shortened(&advice, PROBLEM_BYTES);
     let message = match written.filter(|_| !problem.starts_with("missing")) {
         Some(written) => format!("{advice}; it reads `{written}`"),

@@ -1,0 +1,105 @@
+//! The settings without which an application cannot work, and which Weft lacks.
+
+use super::Project;
+
+/// Docker's name server.
+const RESOLVER: &str = "127.0.0.11";
+const PRIVATE_PORT: &str = "is not published, because Weft would open it on all addresses of the nodes: use weft port-forward, or leave the address out";
+const FATAL: [(&str, &str); 6] = [
+    (
+        "network_mode",
+        "a container shares no network with another: call services by name",
+    ),
+    (
+        "pid",
+        "a container sees only its own processes: run the program as a service without an image",
+    ),
+    (
+        "volumes_from",
+        "each instance has its own volumes: to share data, mount an absolute path that all nodes have, such as NFS",
+    ),
+    (
+        "external_links",
+        "Docker's other containers are out of reach: put the service into this file",
+    ),
+    (
+        "runtime",
+        "containers run with runc or crun: for a GPU, write deploy.resources.reservations.devices",
+    ),
+    (
+        "gpus",
+        "write deploy.resources.reservations.devices instead",
+    ),
+];
+
+/// True if `text` has the address, and not merely a longer one.
+fn mentions(text: &str, address: &str) -> bool {
+    let is_part = |it: char| it.is_ascii_hexdigit();
+    let mut found = text.match_indices(address);
+    found.any(|(at, _)| {
+        !text[..at].ends_with(is_part) && !text[at + address.len()..].starts_with(is_part)
+    })
+}
+
+impl Project<'_> {
+    pub(super) fn losses(&mut self) {
+        let services = &mut self.draft.services;
+        let is_closed = services.values().all(|it| it.publications.is_empty());
+        // Such a service calls the others at 127.0.0.1.
+        let has_host_network = services.values().any(|it| it.options.host_network);
+        let mut addresses = Vec::new();
+        for service in services.values() {
+            let source = service.source;
+            source.accept_defaults(&[("runtime", "runc")]);
+            for (key, reason) in FATAL {
+                let field = source.get(key);
+                if field.is_unread() && !field.is_empty() {
+                    field.breaks(reason);
+                }
+            }
+            for port in &service.private_ports {
+                match is_closed || has_host_network {
+                    true => port.breaks(PRIVATE_PORT),
+                    false => port.changed(PRIVATE_PORT),
+                }
+            }
+            for (name, network) in source.get("networks").entries() {
+                addresses.extend([network.get("ipv4_address"), network.get("ipv6_address")]);
+                let declared = self.root.get("networks").get(name);
+                let (driver, external) = (declared.get("driver"), declared.get("external"));
+                if matches!(driver.peek(), Some("macvlan" | "ipvlan" | "host")) {
+                    driver.breaks(
+                        "a container has no address in the node's network: publish its ports",
+                    );
+                } else if is_closed && !has_host_network && external.is_unread() {
+                    external.breaks("Docker's network is not attached and no port is published, so nobody would reach the application: add ports");
+                }
+            }
+        }
+        addresses.retain(|it| it.peek().is_some_and(|it| !it.is_empty()));
+        for service in services.values_mut() {
+            let source = service.source;
+            let aliases = service.options.host_aliases.iter().filter_map(|it| it.ip);
+            let mut texts = Vec::from_iter(aliases.map(|it| it.to_string()));
+            let dns = source.get("dns");
+            let servers = dns.peek().map_or_else(
+                || dns.items().iter().filter_map(|it| it.peek()).collect(),
+                |it| vec![it],
+            );
+            texts.extend(servers.into_iter().map(str::to_owned));
+            texts.extend(service.texts_mut().map(|it| it.1.clone()));
+            if texts.iter().any(|it| mentions(it, RESOLVER)) {
+                source.get("image").breaks("its settings name Docker's name server 127.0.0.11, and Weft has services' names only in /etc/hosts: let the program resolve them as others do");
+            }
+            for field in &addresses {
+                let address = field.peek().unwrap_or_default();
+                if texts
+                    .iter()
+                    .any(|it| field.spend(it.len()) && mentions(it, address))
+                {
+                    field.breaks(format!("the mesh assigns addresses, and {} uses this one: write the service's name there", service.name));
+                }
+            }
+        }
+    }
+}
