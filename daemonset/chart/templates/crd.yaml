@@ -196,6 +196,23 @@ spec:
                       items:
                         x-kubernetes-preserve-unknown-fields: true
                       type: array
+                    devices:
+                      description: >-
+                        Devices of the host. The service runs on a node that has them all; needs `weft
+                        privileges allow`.
+                      items:
+                        description: A device of the host, or a directory of them.
+                        properties:
+                          hostPath:
+                            description: Its path on the host.
+                            x-kubernetes-int-or-string: true
+                          path:
+                            description: Its path in the container; the same when it is left out.
+                            x-kubernetes-int-or-string: true
+                        required:
+                        - hostPath
+                        type: object
+                      type: array
                     egress:
                       description: "`none`: instances reach only their links; `host` when it is left out."
                       x-kubernetes-int-or-string: true
@@ -226,9 +243,41 @@ spec:
                         - content
                         type: object
                       type: array
+                    hostAliases:
+                      description: Further lines of the container's `/etc/hosts`.
+                      items:
+                        description: A line of `/etc/hosts`.
+                        properties:
+                          hostnames:
+                            description: Its names.
+                            items:
+                              x-kubernetes-int-or-string: true
+                            type: array
+                          ip:
+                            description: An address, or `host-gateway` for the instance's host.
+                            x-kubernetes-int-or-string: true
+                        required:
+                        - ip
+                        - hostnames
+                        type: object
+                      type: array
+                    hostNetwork:
+                      description: >-
+                        The container uses its node's network, and declares no ports; needs `weft
+                        privileges allow`.
+                      type: boolean
+                    hostTimeZone:
+                      description: On hosts, the container sees the host's `/etc/localtime` and `/etc/timezone`.
+                      type: boolean
+                    hostname:
+                      description: The container's host name; `SERVICE-NUMBER` when it is left out.
+                      x-kubernetes-int-or-string: true
                     image:
                       description: Container image.
                       x-kubernetes-int-or-string: true
+                    imageHealthcheck:
+                      description: On hosts, the image's `HEALTHCHECK` is the readiness probe if there is no other.
+                      type: boolean
                     imagePullSecrets:
                       description: Secrets of the namespace with logins to the image's registry.
                       items:
@@ -505,6 +554,11 @@ spec:
                     maxUnavailable:
                       description: "Replicas that updates and moves may stop before their replacements are ready: `1`, `25%`."
                       x-kubernetes-int-or-string: true
+                    mayComplete:
+                      description: >-
+                        On hosts, an exit with 0 completes the container. Until then it is a server,
+                        not a job.
+                      type: boolean
                     minReadySeconds:
                       description: "The time that each new instance of an update must stay ready. When it is left out: 10 for the first, 0 for the others."
                       x-kubernetes-int-or-string: true
@@ -851,6 +905,53 @@ spec:
                         - name
                         type: object
                       type: array
+                    securityContext:
+                      description: >-
+                        The container's privileges. Those beyond the default need `weft privileges
+                        allow`.
+                      properties:
+                        allowPrivilegeEscalation:
+                          description: "`false`: setuid programs and file capabilities give it nothing."
+                          type: boolean
+                        capabilities:
+                          description: Changes to the default capabilities.
+                          properties:
+                            add:
+                              description: Those that it gets too.
+                              items:
+                                x-kubernetes-int-or-string: true
+                              type: array
+                            drop:
+                              description: Those that it loses.
+                              items:
+                                x-kubernetes-int-or-string: true
+                              type: array
+                          type: object
+                        privileged:
+                          description: It gets all capabilities and devices of its host, and no seccomp profile.
+                          type: boolean
+                        supplementalGroups:
+                          description: "Further groups of its user: numbers, or names in the image."
+                          items:
+                            x-kubernetes-int-or-string: true
+                          type: array
+                        sysctls:
+                          description: Kernel parameters of its network and IPC namespaces.
+                          items:
+                            description: A kernel parameter.
+                            properties:
+                              name:
+                                description: As in `net.core.somaxconn`.
+                                x-kubernetes-int-or-string: true
+                              value:
+                                description: Its value.
+                                x-kubernetes-int-or-string: true
+                            required:
+                            - name
+                            - value
+                            type: object
+                          type: array
+                      type: object
                     splice:
                       description: Does nothing and is accepted with a warning. All connections use TCP.
                       type: boolean
@@ -873,6 +974,25 @@ spec:
                         The time for which it waits for a lost cluster before its instances there are
                         replaced; 0 when it is left out.
                       x-kubernetes-int-or-string: true
+                    ulimits:
+                      description: Limits of the container's processes.
+                      items:
+                        description: A limit of each process; -1 is unlimited.
+                        properties:
+                          hard:
+                            description: The most to which a process may raise it; `soft` when it is left out.
+                            type: integer
+                          name:
+                            description: As in `nofile` or `memlock`.
+                            x-kubernetes-int-or-string: true
+                          soft:
+                            description: The limit.
+                            type: integer
+                        required:
+                        - name
+                        - soft
+                        type: object
+                      type: array
                     user:
                       description: "The user it runs as: `postgres`, `999` or `user:group`; root when it is left out."
                       x-kubernetes-int-or-string: true
