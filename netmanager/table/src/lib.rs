@@ -199,7 +199,7 @@ pub struct Vip {
     pub addr4: Option<Ipv4Addr>,
 }
 
-/// Whether an address is a `sticky` VIP of any mesh.
+/// True for a `sticky` VIP of any mesh.
 #[must_use]
 pub fn is_sticky(address: Ipv6Addr) -> bool {
     let mesh = Mesh6::new(address.to_bits() & !(u128::MAX >> Mesh6::LEN));

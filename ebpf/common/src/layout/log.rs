@@ -64,7 +64,7 @@ pub struct Event {
     /// `EVENT_...`.
     pub kind: u8,
     pub proto: u8,
-    /// Whether the packet carried [`LOG_MARK`]: 0 or 1.
+    /// 1 if the packet carried [`LOG_MARK`], else 0.
     pub marked: u8,
     /// [`FLOW_FORWARD`](super::FLOW_FORWARD) or [`FLOW_REVERSE`](super::FLOW_REVERSE), of a translated packet.
     pub direction: u8,

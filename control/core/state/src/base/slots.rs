@@ -513,7 +513,7 @@ impl KnowledgeBase {
         known.map(|known| &**known).ok_or_else(unknown)
     }
 
-    /// Whether a moving slot's two copies must not overlap: one of them has one writer, a volume of its own or a part of its host, or is a job.
+    /// True if a moving slot's two copies must not overlap: one of them has one writer, a volume of its own or a part of its host, or is a job.
     pub fn must_stop_first(&self, slot: &Slot) -> bool {
         let live = self.live(slot).map(|(_, binding)| &binding.template);
         let next = self.services.get(&slot.service).map(|it| &it.template);
