@@ -1,5 +1,6 @@
 //! Commands that deploy and operate applications.
 
+mod builder;
 pub(crate) mod call;
 pub(crate) mod explain;
 pub(crate) mod goals;
@@ -9,4 +10,5 @@ pub(crate) mod plan;
 pub(crate) mod rollout;
 pub(crate) mod secret;
 mod subject;
+pub(crate) mod upload;
 pub(crate) mod volume;

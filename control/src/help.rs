@@ -6,7 +6,7 @@ use clap::Command;
 const GROUPS: [(&str, &str); 7] = [
     (
         "Daily use",
-        "apply get ui explain logs exec port-forward delete",
+        "apply get ui explain logs exec cp port-forward delete",
     ),
     (
         "Manage applications",
@@ -100,7 +100,7 @@ mod tests {
     #[test]
     fn every_command_that_prints_a_result_offers_json() {
         // Servers, other programs' bytes, and actions that print at most a confirmation.
-        let without_result = "relay,worker,ui,port-forward,logs,exec,completion,context set,context use,context remove,\
+        let without_result = "relay,worker,ui,port-forward,logs,exec,cp,completion,context set,context use,context remove,\
             lab ui,lab hello,lab mock,lab exec,lab attach,lab kill,lab start,lab cut,lab heal,lab flush,lab renumber,lab down";
         for (path, command) in tree(&Cli::command(), "") {
             if command.has_subcommands() || without_result.split(',').any(|it| it == path) {

@@ -100,7 +100,7 @@ enum Command {
     Worker(weft_agent::worker::WorkerArgs),
     #[command(flatten)]
     Helpers(agent::Helpers),
-    /// Loads, lists or removes the container images of this host.
+    /// Pushes a container image to the mesh, or loads, lists or removes those of this host.
     #[command(subcommand)]
     Image(image::Images),
     /// Pulls an image for the agent.
@@ -146,6 +146,8 @@ enum Command {
     Logs(call::Logs),
     /// Runs a command inside an instance.
     Exec(call::Exec),
+    /// Copies files or folders into or out of an instance.
+    Cp(call::Cp),
     /// Forwards local ports to a service.
     PortForward(call::PortForward),
     /// Shows the status of the leads.
@@ -275,6 +277,7 @@ pub fn run(cli: Cli) -> anyhow::Result<()> {
         Command::Scale(scale) => scale.run(),
         Command::Logs(logs) => logs.run(),
         Command::Exec(exec) => exec.run(),
+        Command::Cp(cp) => cp.run(),
         Command::Status(status) => status.run(),
         Command::Backup(backup) => backup.run(),
         Command::Restore(restore) => restore.run(),

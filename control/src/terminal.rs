@@ -147,11 +147,11 @@ mod tests {
     }
 
     #[test]
-    fn only_logs_and_exec_write_to_the_raw_streams() {
+    fn only_logs_exec_and_builds_write_to_the_raw_streams() {
         let mut paths = vec![Path::new(env!("CARGO_MANIFEST_DIR")).join("src")];
         while let Some(path) = paths.pop() {
             let stem = path.file_stem().unwrap();
-            if stem == "call" || stem == "terminal" {
+            if stem == "call" || stem == "builder" || stem == "terminal" {
                 continue;
             }
             if path.is_dir() {

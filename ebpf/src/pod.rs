@@ -85,7 +85,7 @@ fn forward(
     }
 }
 
-/// A packet straight to an endpoint: a backend's answer, or a probe of the node endpoint.
+/// A packet straight to an endpoint: a backend's answer, a call to an announced address, or a probe of the node endpoint.
 #[inline(always)]
 fn to_endpoint(
     skb: &mut Skb,
@@ -154,7 +154,7 @@ fn back(skb: &mut Skb, config: &Config, packet: &Packet, way: NextHop) -> Result
     send(skb, config, packet, way)
 }
 
-/// Only answers go from endpoint to endpoint; the node endpoint's probes go too.
+/// Only answers go from endpoint to endpoint; so do the node endpoint's probes, and linked calls to a service with `anyPort`.
 #[inline(always)]
 fn admit(endpoint: &Endpoint, packet: &Packet, way: NextHop) -> Result<(), Reason> {
     if endpoint.number == NODE_ENDPOINT {
@@ -170,10 +170,15 @@ fn admit(endpoint: &Endpoint, packet: &Packet, way: NextHop) -> Result<(), Reaso
         Kind::EchoReply | Kind::IcmpError => true,
     };
     if answer {
-        Ok(())
-    } else {
-        Err(Reason::DirectEndpoint)
+        return Ok(());
     }
+    if !vip::is_linked_backend(packet) {
+        return Err(Reason::DirectEndpoint);
+    }
+    if let (Kind::Udp, NextHop::Local(receiver)) = (packet.kind, way) {
+        flow::note_inbound(packet, receiver)?;
+    }
+    Ok(())
 }
 
 /// Sends the Ethernet frame to its next hop.

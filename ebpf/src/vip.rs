@@ -5,7 +5,7 @@ use ebpf_common::{
     layout::{
         ACCOUNT_DATAGRAM, ACCOUNT_TCP, Addr, BACKEND_EJECTED, BACKEND_LIVE, BACKEND_TARGETS,
         Backend, CallerKey, Config, Endpoint, FLOW_ESTABLISHED, FLOW_FORWARD, FLOW_HAIRPIN,
-        FLOW_LAST_ACK, FLOW_QUEUED, FLOW_REVERSE, FLOW_SYN, Flow, FlowKey, MAX_SPARES, PROTO_ICMP,
+        FLOW_LAST_ACK, FLOW_QUEUED, FLOW_REVERSE, FLOW_SYN, Flow, FlowKey, MAX_SPARES, PROTO_BACKEND, PROTO_ICMP,
         PROTO_ICMP6, TargetKey, VIP_CALLERS, VIP_FOLLOW, VIP_ITSELF_PORT, VIP_NO_HOSTS, Vip,
         VipKey,
     },
@@ -331,6 +331,24 @@ fn lookup(packet: &mut Packet) -> Result<&'static Vip, Reason> {
     };
     admit_caller(packet, vip)?;
     is_served.then_some(vip).ok_or(Reason::UndeclaredPort)
+}
+
+/// True if the packet is for the own address of a backend whose every port its sender may call.
+#[inline(never)]
+pub(crate) fn is_linked_backend(packet: &Packet) -> bool {
+    let key = VipKey {
+        addr: packet.key.dst,
+        port_be: VIP_ITSELF_PORT,
+        proto: PROTO_BACKEND,
+        pad: 0,
+    };
+    maps::vip(&key).is_some_and(|vip| {
+        vip.flags & VIP_CALLERS == 0
+            || maps::is_caller(&CallerKey {
+                endpoint: packet.sender,
+                service: vip.service,
+            })
+    })
 }
 
 /// Refuses a sender that has no link or grant to a service which others on this node may call.

@@ -80,6 +80,7 @@ pub(crate) fn perform(
     match wish {
         CallOperation::Logs(query) => inside.logs(id, query, ends),
         CallOperation::Exec(query) => inside.exec(id, query, ends),
+        CallOperation::Upload(offer) => inside.receive(id, offer, ends),
         CallOperation::PortForward(query) => inside.port_forward(id, query, ends),
     }
 }

@@ -108,11 +108,11 @@ impl NodeAllocator {
         };
         match booking {
             Booking::Held => {
-                space.booked = sum(space.booked, requests);
+                space.booked = space.booked.plus(requests);
                 let slots = space.services.entry(id.service.clone()).or_default();
                 slots.insert(id.instance);
             }
-            Booking::Leaving => space.leaving = sum(space.leaving, requests),
+            Booking::Leaving => space.leaving = space.leaving.plus(requests),
         }
     }
 
@@ -207,9 +207,9 @@ impl NodeAllocation {
 
     /// Whether `wanted` fits. With `Leaving`, stopping instances count as gone; with `Held`, they still use resources.
     fn fits(&self, wanted: Requests, leaving: Booking) -> bool {
-        let mut booked = sum(self.booked, wanted);
+        let mut booked = self.booked.plus(wanted);
         if leaving == Booking::Held {
-            booked = sum(booked, self.leaving);
+            booked = booked.plus(self.leaving);
         }
         booked.cpu <= self.capacity.cpu
             && booked.memory <= self.capacity.memory
@@ -217,21 +217,13 @@ impl NodeAllocation {
     }
 
     fn free(&self) -> Requests {
-        let booked = sum(self.booked, self.leaving);
+        let booked = self.booked.plus(self.leaving);
         let (cpu, memory) = (self.capacity.cpu, self.capacity.memory);
         Requests {
             cpu: Cpu::milli(cpu.as_milli().saturating_sub(booked.cpu.as_milli())),
             memory: Bytes::new(memory.get().saturating_sub(booked.memory.get())),
             gpus: self.capacity.gpus.saturating_sub(booked.gpus),
         }
-    }
-}
-
-fn sum(a: Requests, b: Requests) -> Requests {
-    Requests {
-        cpu: Cpu::milli(a.cpu.as_milli().saturating_add(b.cpu.as_milli())),
-        memory: Bytes::new(a.memory.get().saturating_add(b.memory.get())),
-        gpus: a.gpus.saturating_add(b.gpus),
     }
 }
 

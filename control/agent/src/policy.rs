@@ -61,7 +61,7 @@ impl Policy {
             ));
         }
         if self.privileges == Some(false)
-            && let Some(field) = run.runtime.options().privilege()
+            && let Some(field) = run.runtime.privilege()
         {
             return Some(format!(
                 "its operator takes no privileges (accepts.privileges), and the service has {field}: leave it out"

@@ -208,7 +208,27 @@ impl View<'_> {
     /// One that is ordered to run does not count: leads that start the successor first would never stop it.
     #[must_use]
     pub fn volume_holder(&self, id: &InstanceId, run: &Run) -> Option<&InstanceId> {
-        if !run.runtime.has_exclusive_volume() {
+        // A service that was renamed is still stopping on the claim.
+        let leaves = |(other, status): &(&InstanceId, &Status)| {
+            let orders = self.orders.into_iter().flatten();
+            let mut own = orders.filter(|(it, _)| it.service == other.service);
+            let application =
+                |id: &InstanceId| id.service.rfind('/').map(|at| id.service[..at].to_owned());
+            !status.is_over()
+                && !matches!(status.state, State::Completed(_))
+                && (!run.borrowed.is_empty() || run.volume_node.as_ref() == Some(&status.node))
+                && application(other) == application(id)
+                && own.clone().next().is_some()
+                && own.all(|(_, it)| it.want == Want::Stop)
+        };
+        let mut others = self
+            .statuses
+            .iter()
+            .take_while(|_| !run.borrowed.is_empty() || !run.existing_volumes.is_empty());
+        if let Some((other, _)) = others.find(leaves) {
+            return Some(other);
+        }
+        if !run.has_exclusive_volume() {
             return None;
         }
         let at = |epoch| InstanceId {
@@ -444,6 +464,8 @@ fn place(
     actions: &mut Vec<Action>,
 ) {
     let mut room = view.room();
+    // The nodes that this pass has given to groups.
+    let mut groups = BTreeMap::new();
     for (id, order, run) in starts {
         let status = view.statuses.get(id);
         let live = status.filter(|status| !status.is_over());
@@ -466,10 +488,21 @@ fn place(
             actions.push(Action::Run { id, node });
             continue;
         }
-        let mut eligibility = view.eligibility(id, run);
+        let group = run.group.as_deref();
+        let chosen = group
+            .and_then(|it| groups.get(&it.name))
+            .map(String::as_str);
+        let partner = chosen.or_else(|| view.partner_node(id, run));
+        let mut eligibility = view.eligibility(id, run, partner);
         let left = live.map(|status| (status.node.clone(), "is away".to_owned()));
         eligibility.barred.extend(left);
-        let found = room.find(id, (run.requests, run.spread), &eligibility);
+        // The first of a group takes a node with room for all.
+        let all = group.filter(|it| partner.is_none() && it.requests != Requests::default());
+        let requests = all.map_or(run.requests, |it| it.requests);
+        let found = room.find(id, (requests, run.spread), &eligibility);
+        if let (Some(group), NodeChoice::Node(node)) = (group, &found) {
+            groups.insert(&group.name, node.clone());
+        }
         let id = id.clone();
         match (live, found) {
             // It leaves its node first; only when nothing of it is left does it start on the other one.

@@ -12,8 +12,10 @@
 //! disconnects. In the body of `POST /v1/exec` a frame is its kind (one byte), the payload's length (four bytes,
 //! big-endian) and the payload.
 
+use std::time::Duration;
+
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use control_model::name::InstanceId;
+use control_model::name::{InstanceId, Name};
 pub use generated::{
     call_door_client::CallDoorClient, call_door_server, relay_door_client::RelayDoorClient,
     relay_door_server,
@@ -42,7 +44,47 @@ pub enum CallOperation {
     Exec(ExecQuery),
     /// Leads and agents of 0.1.0 cannot read it.
     PortForward(PortForwardQuery),
+    /// From a lead, for an instance or another lead. Only nodes of 0.3.0 run instances that need one.
+    Upload(UploadOffer),
 }
+
+/// A folder or an image that the caller can send. The receiver asks for it with an empty [`Frame::Output`], or ends the
+/// call with 0 at once if it has no need.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct UploadOffer {
+    pub namespace: Name,
+    /// `sha256:HEX` of the bytes.
+    pub digest: String,
+    pub bytes: u64,
+}
+
+/// The size of an upload.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+pub struct UploadQuery {
+    /// The length of the body.
+    pub bytes: u64,
+}
+
+/// The name under which an upload is an image.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ImagePush {
+    /// As in a service's `image`.
+    pub name: String,
+    /// The upload's; null gives the name back to the registry.
+    pub digest: Option<String>,
+}
+
+/// The largest upload, bytes.
+pub const MAX_UPLOAD_BYTES: u64 = 32 << 30;
+/// The silence after which an upload counts as broken.
+pub const UPLOAD_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The commands of `weft cp`, which a directory or a directory and a name follow. They are valid for any tar, and a host
+/// runs them without one.
+pub const COPY_IN: [&str; 5] = ["tar", "--exclude=.weft-cp", "-xzf", "-", "-C"];
+pub const COPY_OUT: [&str; 5] = ["tar", "--exclude=.weft-cp", "-czf", "-", "-C"];
 
 /// A TCP connection to an instance.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -225,6 +225,13 @@ fn what_a_lead_says_has_a_golden_file() {
     };
     golden("to_agent_renewed", &renewed);
     let run = Run {
+        instance_hosts: Default::default(),
+        any_port: false,
+        publishes_unready: false,
+        borrowed: Default::default(),
+        group: None,
+        new_folders: Vec::new(),
+        keeps_image_volumes: false,
         own_names: Vec::new(),
         image: None,
         command: vec!["bookinfo".to_owned(), "reviews".to_owned()],

@@ -10,6 +10,7 @@
 //! absent. This crate mounts and runs nothing.
 #![forbid(unsafe_code)]
 
+pub mod archive;
 mod digest;
 mod disk;
 mod error;
@@ -21,6 +22,7 @@ mod reference;
 mod request;
 mod settings;
 mod store;
+mod upload;
 
 pub use self::{
     disk::format_size,
@@ -29,5 +31,6 @@ pub use self::{
     pull::{Pull, PullJob, PullStatus, serve_pull},
     request::{PullSecret, Request, docker_config, login_config},
     settings::Settings,
-    store::{Image, Listed, Prune, Removed, Store},
+    store::{Image, InheritedDir, Listed, Prune, Removed, Store},
+    upload::{Upload, UploadKind},
 };

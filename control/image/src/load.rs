@@ -23,7 +23,7 @@ use crate::{
         Descriptor, Document, MAX_DOCUMENT_BYTES, Manifest, Source, nullable, oversized, parse,
     },
     reference::Reference,
-    store::{Origin, Record, Tagging},
+    store::{LockedDir, Origin, Record, Tagging},
 };
 
 const MAX_MEMBERS: usize = 50_000;
@@ -44,17 +44,7 @@ impl Store {
         self.collect(settings)?;
         let (work, disk) = (self.work_dir()?, self.disk(settings));
         let archive = Archive::spool(archive, work.path(), &disk)?;
-        let images = named(archive.images()?, tag)?;
-        let layers = || images.iter().flat_map(|(_, image)| &image.manifest.layers);
-        let diff_ids: Vec<_> = layers().map(|layer| layer.diff_id.clone()).collect();
-        self.lease_during(&work, &diff_ids)?;
-        for layer in layers() {
-            if !self.has_layer(&layer.diff_id)? {
-                let path = &archive.blob(&layer.blob)?.path;
-                let added = self.add_layer(File::open(path).at(path)?, &layer.diff_id, &disk);
-                added.map_err(|error| error.context(format!("layer {}", layer.blob.short())))?;
-            }
-        }
+        let images = self.add_images(&archive, tag, (&work, &disk))?;
         let mut loaded = BTreeSet::new();
         for (name, image) in &images {
             let record = Record::new(name, &image.digest, &image.manifest, &Origin::Archive);
@@ -69,12 +59,33 @@ impl Store {
         list.retain(|it| loaded.contains(&(it.repository.clone(), it.digest.clone())));
         Ok(list)
     }
+
+    /// Stores the layers of an archive's images, which `work` protects. Returns at least one image.
+    pub(crate) fn add_images(
+        &self,
+        archive: &Archive,
+        tag: Option<Reference>,
+        (work, disk): (&LockedDir, &Disk),
+    ) -> Result<Vec<(Reference, ArchivedImage)>, Error> {
+        let images = named(archive.images()?, tag)?;
+        let layers = || images.iter().flat_map(|(_, image)| &image.manifest.layers);
+        let diff_ids: Vec<_> = layers().map(|layer| layer.diff_id.clone()).collect();
+        self.lease_during(work, &diff_ids)?;
+        for layer in layers() {
+            if !self.has_layer(&layer.diff_id)? {
+                let path = &archive.blob(&layer.blob)?.path;
+                let added = self.add_layer(File::open(path).at(path)?, &layer.diff_id, disk);
+                added.map_err(|error| error.context(format!("layer {}", layer.blob.short())))?;
+            }
+        }
+        Ok(images)
+    }
 }
 
-struct ArchivedImage {
+pub(crate) struct ArchivedImage {
     name: Option<String>,
     digest: Digest,
-    manifest: Manifest,
+    pub(crate) manifest: Manifest,
 }
 
 fn named(
@@ -127,7 +138,7 @@ impl Member {
 }
 
 #[derive(Default)]
-struct Archive {
+pub(crate) struct Archive {
     files: BTreeMap<String, Member>,
     /// `docker save` writes a repeated layer as a link to the first.
     links: BTreeMap<String, String>,
@@ -147,7 +158,7 @@ fn normalized(name: &str) -> String {
 }
 
 impl Archive {
-    fn spool(source: impl Read, dir: &Path, disk: &Disk) -> Result<Self, Error> {
+    pub(crate) fn spool(source: impl Read, dir: &Path, disk: &Disk) -> Result<Self, Error> {
         let mut plain = decompress(source).map_err(Error::unreadable)?;
         let mut tar = TarReader::new(&mut plain);
         let mut archive = Self::default();

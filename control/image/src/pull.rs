@@ -8,6 +8,7 @@
 //! The child ends when its standard input closes, which the kernel does when the parent dies.
 
 mod endpoint;
+mod helper;
 mod puller;
 mod registry;
 

@@ -39,6 +39,8 @@ pub(crate) struct Login {
     pub(crate) secret_name: String,
     pub(crate) user: String,
     pub(crate) password: String,
+    /// True if a credential helper gave it, so that it is every namespace's.
+    pub(crate) is_of_host: bool,
 }
 
 impl Login {
@@ -80,6 +82,12 @@ impl Request {
     /// The reference, with the pinned digest if there is one.
     pub(crate) fn reference(&self) -> Result<Reference, Error> {
         let mut reference = Reference::parse(&self.image)?;
+        if reference.registry == crate::upload::REGISTRY {
+            return Err(Error::invalid(format_args!(
+                "{} is no registry: name a pushed image as it was pushed",
+                reference.registry
+            )));
+        }
         if let Some(pinned) = &self.pinned {
             reference.digest = Some(Digest::parse(&pinned.digest)?);
         }
@@ -104,6 +112,7 @@ impl Request {
                     secret_name: secret.name.clone(),
                     user,
                     password,
+                    is_of_host: false,
                 });
             }
         }

@@ -15,6 +15,8 @@ pub struct Settings {
     pub ca_files: Vec<PathBuf>,
     /// Registries that may use plain HTTP or any certificate, as in Docker's setting of this name.
     pub insecure_registries: Vec<String>,
+    /// The NAME of the program `docker-credential-NAME` that gives the login, by the registry's `HOST[:PORT]`.
+    pub credential_helpers: BTreeMap<String, String>,
     /// The silence after which a transfer counts as broken.
     pub timeout_seconds: u16,
     /// The disk usage at which collection starts. The defaults of the three `gc_` fields are the kubelet's.
@@ -33,6 +35,7 @@ impl Default for Settings {
             mirrors: BTreeMap::new(),
             ca_files: Vec::new(),
             insecure_registries: Vec::new(),
+            credential_helpers: BTreeMap::new(),
             timeout_seconds: 30,
             gc_high_percent: 85,
             gc_low_percent: 80,
@@ -47,12 +50,28 @@ impl Settings {
     pub fn validate(&self) -> Result<(), String> {
         let mirrored = self.mirrors.keys().map(|name| ("mirrors", name));
         let insecure = self.insecure_registries.iter();
-        for (field, name) in mirrored.chain(insecure.map(|name| ("insecure_registries", name))) {
+        let helped = self
+            .credential_helpers
+            .keys()
+            .map(|name| ("credential_helpers", name));
+        for (field, name) in mirrored
+            .chain(helped)
+            .chain(insecure.map(|name| ("insecure_registries", name)))
+        {
             if !is_registry(name) {
                 return Err(format!(
                     "{field}: `{name}` is not a registry: write HOST or HOST:PORT, such as docker.io"
                 ));
             }
+        }
+        if let Some(name) = self
+            .credential_helpers
+            .values()
+            .find(|it| !is_path(it) || it.contains('/'))
+        {
+            return Err(format!(
+                "credential_helpers: `{name}` is not a helper: write ecr-login for docker-credential-ecr-login"
+            ));
         }
         for url in self.mirrors.values().flatten() {
             Mirror::parse(url)?;

@@ -14,6 +14,7 @@
 
 mod collect;
 mod files;
+mod inherited;
 
 use std::{
     collections::BTreeSet,
@@ -28,9 +29,12 @@ use std::{
 use control_model::image::ResolvedImage;
 use serde::{Deserialize, Serialize};
 
-pub use self::collect::{Listed, Prune, Removed};
 pub(crate) use self::files::LockedDir;
 use self::files::{Lock, children, read_json, remove, replace_json, sync_dir, to_json};
+pub use self::{
+    collect::{Listed, Prune, Removed},
+    inherited::InheritedDir,
+};
 use crate::{
     Config, Error, ErrorKind, Request, Settings,
     digest::Digest,
@@ -68,6 +72,9 @@ pub struct Image {
     /// Relative to `layer_dir`, topmost first, without duplicates; never empty.
     pub layers: Vec<PathBuf>,
     pub config: Config,
+    /// Parents first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub inherited: Vec<InheritedDir>,
 }
 
 impl Image {
@@ -108,7 +115,9 @@ impl Record {
     ) -> Self {
         let repository = reference.repository();
         let logins = match origin {
-            Origin::Registry(Some(login)) => vec![login.fingerprint(&repository)],
+            Origin::Registry(Some(login)) if !login.is_of_host => {
+                vec![login.fingerprint(&repository)]
+            }
             _ => Vec::new(),
         };
         Self {
@@ -116,12 +125,37 @@ impl Record {
                 digest: digest.to_string(),
                 architectures: manifest.architectures.clone(),
                 is_loaded: matches!(origin, Origin::Archive),
+                is_pushed: false,
             },
             layers: manifest.diff_ids(),
             config: manifest.config.clone(),
             is_public: logins.is_empty(),
             repository,
             logins,
+        }
+    }
+
+    /// `manifest` is `None` for a folder.
+    pub(crate) fn of_upload(
+        reference: &Reference,
+        digest: &Digest,
+        layers: Vec<Digest>,
+        manifest: Option<&Manifest>,
+    ) -> Self {
+        Self {
+            repository: reference.repository(),
+            resolved: ResolvedImage {
+                digest: digest.to_string(),
+                architectures: manifest
+                    .map(|it| it.architectures.clone())
+                    .unwrap_or_default(),
+                is_loaded: false,
+                is_pushed: true,
+            },
+            layers,
+            config: manifest.map(|it| it.config.clone()).unwrap_or_default(),
+            is_public: true,
+            logins: Vec::new(),
         }
     }
 
@@ -273,6 +307,11 @@ impl Store {
         self.touch(&record.key());
         let lowest = infos.iter().position(|info| info.is_opaque);
         let visible = infos.iter().take(lowest.map_or(usize::MAX, |at| at + 1));
+        let inherited = inherited::of(
+            visible
+                .clone()
+                .map(|it| (it, self.layer_path(&it.diff_id).join(LAYER_FILES))),
+        );
         let mut layers: Vec<_> = visible
             .map(|info| Path::new(layer_id(&info.diff_id)).join(LAYER_FILES))
             .collect();
@@ -284,6 +323,7 @@ impl Store {
             layer_dir: self.root.join(LAYERS),
             layers,
             config: record.config,
+            inherited,
         }))
     }
 
@@ -378,16 +418,29 @@ impl Store {
         disk: &Disk,
     ) -> Result<(), Error> {
         let work = self.work_dir()?;
-        let staged = work.path().join(LAYERS);
-        fs::create_dir(&staged).at(&staged)?;
-        let info = unpack(blob, &staged.join(LAYER_FILES), disk)?;
+        let info = Self::stage_layer(blob, &work, disk)?;
         if info.diff_id != *diff_id {
             return Err(Error::invalid(format_args!(
                 "wrong digest: its content has {}, and the configuration says {diff_id}",
                 info.diff_id
             )));
         }
-        fs::write(staged.join(LAYER_INFO), to_json(&info)).at(&staged)?;
+        self.place_layer(&work, &info)
+    }
+
+    pub(crate) fn stage_layer(
+        blob: impl Read,
+        work: &LockedDir,
+        disk: &Disk,
+    ) -> Result<LayerInfo, Error> {
+        let staged = work.path().join(LAYERS);
+        fs::create_dir(&staged).at(&staged)?;
+        unpack(blob, &staged.join(LAYER_FILES), disk)
+    }
+
+    pub(crate) fn place_layer(&self, work: &LockedDir, info: &LayerInfo) -> Result<(), Error> {
+        let (staged, diff_id) = (work.path().join(LAYERS), &info.diff_id);
+        fs::write(staged.join(LAYER_INFO), to_json(info)).at(&staged)?;
         // One call instead of an fsync per file, which would take minutes on an SD card.
         rustix::fs::syncfs(File::open(&staged).at(&staged)?).at(&staged)?;
         let target = self.layer_path(diff_id);

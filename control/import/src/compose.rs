@@ -1,10 +1,12 @@
 //! Compose files, by the Compose Specification.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{collections::BTreeSet, path::Path};
 
-use control_model::goal::{Condition, Restart, runtime::Egress, size::MAX_LINKS};
+use control_model::goal::{Condition, PolicyName, Restart, runtime::Egress, size::MAX_LINKS};
 
-use self::{load::Loader, variables::Variables};
+use ebpf_common::addr::Policy;
+
+use self::{binds::Bind, load::Loader, variables::Variables};
 use crate::{
     Host, Input, Options,
     draft::{Converted, Draft, link},
@@ -15,8 +17,11 @@ use crate::{
     writer::Calls,
 };
 
+mod binds;
+mod build;
 mod container;
 mod disk;
+mod files;
 mod load;
 mod losses;
 mod mounts;
@@ -25,7 +30,7 @@ mod ports;
 mod variables;
 
 const UNREAD: Unread = Unread {
-    inert: "annotations labels develop attach app_protocol consistency name logging shm_size pull_policy device_cgroup_rules",
+    inert: "annotations labels develop attach app_protocol consistency name cache_from cache_to tags logging shm_size pull_policy device_cgroup_rules",
     reasons: &[
         (
             "dns dns_opt dns_search domainname",
@@ -68,8 +73,11 @@ struct Project<'a> {
     draft: Draft<'a>,
     /// The contents of the secrets' files, which a mounted folder may hold too.
     secret_files: BTreeSet<Vec<u8>>,
-    /// A service that mounts each lasting volume, or each writable folder of a host.
-    volume_users: BTreeMap<String, String>,
+    options: &'a Options,
+    /// Those of all services.
+    binds: Vec<Bind>,
+    /// The folder of its first file.
+    folder: &'a Path,
 }
 
 pub(crate) fn read(
@@ -100,15 +108,21 @@ pub(crate) fn read(
         host,
         variables: &variables,
         draft: Draft::new(name, root),
-        volume_users: BTreeMap::new(),
+        options,
+        binds: Vec::new(),
+        folder: &inputs.first()?.folder,
     };
-    for (name, source) in root.require("services").entries() {
-        if project.is_enabled(source) {
-            let service = project.service(name, source);
-            project.draft.add(service);
-        }
+    let mut services = root.require("services").entries();
+    services.retain(|it| project.is_enabled(it.1));
+    for (name, source) in &services {
+        project.note_binds(name, *source);
+    }
+    for (name, source) in services {
+        let service = project.service(name, source);
+        project.draft.add(service);
     }
     project.dependencies();
+    project.peers();
     project.networks();
     project.losses();
     for section in ["configs", "networks", "secrets", "volumes"] {
@@ -152,6 +166,7 @@ impl<'a> Project<'a> {
                 .extend(field.word().map(|it| (field, it.to_owned())));
         }
         container::read(&mut service);
+        self.image(&mut service);
         source.accept_defaults(&[("network_mode", "host")]);
         service.options.host_network = source.get("network_mode").peek() == Some("host");
         if service.options.host_network {
@@ -257,6 +272,21 @@ impl<'a> Project<'a> {
                         field.changed("another service waits for it to complete, so it is restarted until it succeeds");
                     }
                 }
+            }
+            service.goal.keeps_image_volumes = service.goal.runtime.restart.is_always();
+        }
+    }
+
+    /// Gives the members of a cluster, such as Redis' or Kafka's, what they need to find each other.
+    fn peers(&mut self) {
+        let services = &mut self.draft.services;
+        let images: Vec<_> = services.values().map(|it| it.goal.image.clone()).collect();
+        for goal in services.values_mut().map(|it| &mut it.goal) {
+            if goal.replicas > 1 {
+                goal.policies.insert(PolicyName(Policy::Instance));
+            } else if goal.runtime.readiness.is_some() {
+                // A member is healthy only after it has reached the others, which Docker does not hide until then.
+                goal.publishes_unready = images.iter().filter(|it| **it == goal.image).count() > 1;
             }
         }
     }

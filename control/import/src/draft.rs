@@ -8,7 +8,7 @@ use std::{
 use control_model::{
     goal::{
         self, Application, Link, Protocol, Weights,
-        publish::PublishedPort,
+        publish::{Locality, PublishedPort},
         size::{MAX_FILE_BYTES, MAX_SERVICES},
     },
     name::{AppName, Name, ServiceName},
@@ -16,7 +16,7 @@ use control_model::{
 };
 
 use crate::{
-    Input, Secret, Severity,
+    Build, Input, Secret, Severity,
     field::Field,
     names::{hash, unique},
     report::Report,
@@ -34,6 +34,7 @@ pub(crate) struct Draft<'a> {
     pub(crate) goal: Application,
     pub(crate) calls: Calls,
     pub(crate) services: BTreeMap<Name, ServiceDraft<'a>>,
+    pub(crate) builds: Vec<Build>,
     /// Each with its name in the source.
     secrets: BTreeMap<Name, (String, Value)>,
 }
@@ -56,6 +57,7 @@ impl<'a> Draft<'a> {
             goal,
             calls: Calls::All,
             services: BTreeMap::new(),
+            builds: Vec::new(),
             secrets: BTreeMap::new(),
         }
     }
@@ -152,6 +154,7 @@ impl<'a> Draft<'a> {
         Converted {
             goal,
             calls: self.calls,
+            builds: self.builds,
             secrets,
             origin: self.source.origin.clone(),
             origins,
@@ -222,16 +225,22 @@ impl NodePorts {
             protocol,
             port: mut vip_port,
             node_port,
+            ref reach,
         } = *publication;
         if !source.spend(NODE_PORTS.len()) {
             return;
         }
-        let earlier = service
-            .goal
-            .published
-            .iter()
-            .find(|it| (it.protocol, it.vip_port) == (protocol, vip_port));
-        if earlier.is_some_and(|it| node_port.is_none_or(|port| port == it.port)) {
+        let mut published = service.goal.published.iter_mut();
+        let earlier = published.find(|it| (it.protocol, it.vip_port) == (protocol, vip_port));
+        let is_second = earlier.is_some();
+        if let Some(same) = earlier.filter(|it| node_port.is_none_or(|port| port == it.port)) {
+            match (same.reach.host_ip, reach.host_ip) {
+                (Some(first), Some(second)) if first != second => source.dropped(format!(
+                    "a port is published at one address, here {first}, or at all"
+                )),
+                (Some(_), None) if node_port.is_some() => same.reach.host_ip = None,
+                _ => {}
+            }
             return;
         }
         let is_free = |port: &u16| !self.taken.contains(&(protocol, *port));
@@ -245,7 +254,7 @@ impl NodePorts {
             return source.refuse("no free node port is left: publish fewer ports");
         };
         // A declared port is published once, so a second number needs a declared port of its own.
-        if earlier.is_some() {
+        if is_second {
             let (Some(target), None) = (
                 service.target_of(protocol, vip_port),
                 service.target_of(protocol, port),
@@ -263,7 +272,12 @@ impl NodePorts {
             Some(_) => {}
         }
         self.taken.insert((protocol, port));
+        let mut reach = reach.clone();
+        if !service.goal.runtime.egress.is_host() {
+            reach.local = Locality::Any;
+        }
         service.goal.published.push(PublishedPort {
+            reach,
             protocol,
             vip_port,
             port,
@@ -277,6 +291,7 @@ pub(crate) struct Converted {
     pub(crate) goal: Application,
     calls: Calls,
     pub(crate) secrets: Vec<Secret>,
+    pub(crate) builds: Vec<Build>,
     pub(crate) origin: Origin,
     /// Those of its services, in their order.
     origins: Vec<Origin>,

@@ -70,6 +70,20 @@ pub struct Options {
     pub allow_losses: bool,
     /// The power of the whole infrastructure, of which CODECO's energy limit is a percentage.
     pub total_watts: Option<u32>,
+    pub uploads: Uploads,
+    /// Builds also the images that a registry may have.
+    pub build: bool,
+}
+
+/// The use of uploads for a Compose project's folders and images. The goal then has paths, which the caller must pack.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Uploads {
+    #[default]
+    Never,
+    /// Only for what the text of a goal cannot hold.
+    Needed,
+    /// Also for every writable folder.
+    Preferred,
 }
 
 /// The machine on which a Compose file is read.
@@ -95,8 +109,24 @@ pub struct Conversion {
     pub goal: String,
     /// The secrets that the goal names and the source gives a value.
     pub secrets: Vec<Secret>,
+    pub builds: Vec<Build>,
     /// By file and line.
     pub notes: Vec<Note>,
+}
+
+/// An image that the caller must build and push.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Build {
+    pub application: AppName,
+    pub service: Name,
+    /// Its name in the goal.
+    pub image: String,
+    /// True if the file has that name, so a registry or the nodes may have the image.
+    pub is_named: bool,
+    /// The arguments of `docker build`; the context comes last.
+    pub arguments: Vec<String>,
+    /// The text that replaces the context's Dockerfile.
+    pub dockerfile: Option<String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -116,6 +146,7 @@ pub fn convert(
     let report = Report::new(options.allow_losses);
     let applications = read(format, inputs, options, host, &report);
     let (mut texts, mut secrets, mut names) = (Vec::new(), Vec::new(), BTreeSet::new());
+    let mut builds = Vec::new();
     for application in applications {
         let name = &application.goal.name;
         if !names.insert(name.clone()) {
@@ -127,6 +158,7 @@ pub fn convert(
             texts.push(application.validated(&report));
         }
         secrets.extend(application.secrets);
+        builds.extend(application.builds);
     }
     let goal = texts.join("---\n");
     draft::check_size(&goal, inputs, &report);
@@ -134,6 +166,7 @@ pub fn convert(
         notes: report.finish(options)?,
         goal,
         secrets,
+        builds,
     })
 }
 

@@ -25,6 +25,9 @@ use crate::{
     tree,
 };
 
+/// More than any board has.
+const MAX_TPUS: u32 = 64;
+
 const UNREAD: Unread = Unread {
     inert: "customerID applicationID application_desc description",
     reasons: &[
@@ -240,9 +243,7 @@ fn ports(service: &mut ServiceDraft<'_>) {
 
 fn placement(service: &mut ServiceDraft<'_>) {
     let source = service.source;
-    for field in
-        ["vcpus", "vtpus", "bandwidth_in", "bandwidth_out", "storage"].map(|key| source.get(key))
-    {
+    for field in ["vcpus", "bandwidth_in", "bandwidth_out", "storage"].map(|key| source.get(key)) {
         if field.peek().and_then(number::whole) == Some(0) {
             field.accept();
         }
@@ -251,6 +252,12 @@ fn placement(service: &mut ServiceDraft<'_>) {
         amount(source.get("memory")).map(|mb| number::ceil(mb * number::MI)),
         None,
     );
+    let tpus = source.get("vtpus");
+    for number in 0..tpus.count().unwrap_or(0).min(MAX_TPUS) {
+        tpus.changed("is taken for Coral accelerators on PCIe, /dev/apex_N: name others under devices in the goal file");
+        let path = format!("/dev/apex_{number}");
+        service.options.devices.insert(path.clone(), path);
+    }
     let goal = &mut service.goal;
     goal.requests.gpus = source.get("vgpus").count().unwrap_or(0);
     goal.runtime.arch.extend(source.get("arch").texts());

@@ -6,6 +6,7 @@ use control_model::{
     goal::{
         Bytes, Condition, PolicyName, Port, Protocol, Runtime, Service,
         options::ContainerOptions,
+        publish::Reach,
         runtime::{ConfigFile, SecretUse, StopSignal, Volume},
     },
     name::Name,
@@ -38,6 +39,7 @@ pub(crate) struct Publication<'a> {
     pub(crate) port: u16,
     /// `None` leaves the choice to Weft.
     pub(crate) node_port: Option<u16>,
+    pub(crate) reach: Reach,
 }
 
 pub(crate) struct ServiceDraft<'a> {
@@ -48,8 +50,6 @@ pub(crate) struct ServiceDraft<'a> {
     pub(crate) env: BTreeMap<String, (Field<'a>, Content)>,
     pub(crate) aliases: Vec<(Field<'a>, String)>,
     pub(crate) publications: Vec<Publication<'a>>,
-    /// The ports that the source opens at one address only.
-    pub(crate) private_ports: Vec<Field<'a>>,
     /// False if an instance without a probe is ready once it runs, as in all the formats.
     pub(crate) waits_for_ports: bool,
     files: BTreeMap<String, (Content, u32)>,
@@ -74,7 +74,7 @@ impl<'a> ServiceDraft<'a> {
             env: BTreeMap::new(),
             aliases: Vec::new(),
             publications: Vec::new(),
-            private_ports: Vec::new(),
+
             waits_for_ports: false,
             files: BTreeMap::new(),
         }
@@ -165,6 +165,16 @@ impl<'a> ServiceDraft<'a> {
         port: u16,
         node_port: Option<u16>,
     ) {
+        self.publish_to(Reach::default(), source, protocol, (port, node_port));
+    }
+
+    pub(crate) fn publish_to(
+        &mut self,
+        reach: Reach,
+        source: Field<'a>,
+        protocol: Protocol,
+        (port, node_port): (u16, Option<u16>),
+    ) {
         self.declare(None, protocol, port, port);
         if source.spend(NODE_BYTES * self.publications.len()) {
             self.publications.push(Publication {
@@ -172,6 +182,7 @@ impl<'a> ServiceDraft<'a> {
                 protocol,
                 port,
                 node_port,
+                reach,
             });
         }
     }
@@ -192,6 +203,10 @@ impl<'a> ServiceDraft<'a> {
             empty_dir: false,
             size: None,
             storage_class: None,
+            claim_name: None,
+            sub_path: None,
+            create: false,
+            upload: None,
         })
     }
 
@@ -222,24 +237,22 @@ impl<'a> ServiceDraft<'a> {
         } else if is_system || looks_like_file(host_path) || host_path.starts_with("/dev/") {
             return source.dropped("only directories of a node can be mounted, and not over /proc, /sys or /dev: mount the directory that holds it, or pass it as a file of the application");
         }
-        self.mount_host_as(source, (&name, host_path), path, read_only == Some(true));
+        note_host_path(source, host_path);
+        self.mount_host_as((&name, host_path), path, read_only == Some(true));
     }
 
     /// Mounts whatever the node has at `host_path`, as the volume `name`.
     pub(crate) fn mount_host_as(
         &mut self,
-        source: Field<'a>,
         (name, host_path): (&str, &str),
         path: &str,
         read_only: bool,
-    ) {
-        source.info(format!(
-            "{host_path} must exist on the node that runs the service"
-        ));
+    ) -> &mut Volume {
         let volume = self.mount(name, path);
         volume.host_path = Some(normal_path(host_path));
         volume.read_only = read_only;
         volume.shared = (!volume.read_only).then_some(false);
+        volume
     }
 
     pub(crate) fn set_memory(&mut self, request: Option<u64>, limit: Option<u64>) {
@@ -350,6 +363,12 @@ pub(crate) fn may_hold_data(host_path: &str) -> bool {
     ];
     !SYSTEM.iter().any(|it| host_path.starts_with(it))
         && !matches!(host_path.rsplit('.').next(), Some("sock" | "socket"))
+}
+
+pub(crate) fn note_host_path(mount: Field<'_>, host_path: &str) {
+    mount.info(format!(
+        "{host_path} must exist on the node that runs the service"
+    ));
 }
 
 pub(crate) fn refuse_writable_file(mount: Field<'_>, source: &str) {

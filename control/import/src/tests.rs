@@ -5,6 +5,7 @@ use control_model::goal::{self, Application};
 use super::*;
 
 mod compose;
+mod compose_mounts;
 mod compose_options;
 mod kubernetes;
 mod orchestrators;

@@ -294,6 +294,9 @@ pub async fn serve(options: Options, listeners: Listeners, stop: Stop) -> Result
     running.follow_revocations(revoked.clone());
     running.sign_with(options.credentials, revoked.clone());
     running.clusters.relay_with(credentials.clone());
+    running
+        .clusters
+        .keep_uploads(database.with_file_name("uploads"));
     running.follow_moves(own, options.hosts);
     running.step_down_at(stop.graceful);
     if let Some(listener) = listeners.health {

@@ -30,10 +30,12 @@ use tokio::{
 };
 use weft_lead::dial::{DialError, Lines, dial_by, talk};
 
-pub(crate) use self::port_forward::PortForward;
+pub(super) use self::transfer::upload;
+pub(crate) use self::{port_forward::PortForward, transfer::Cp};
 use crate::client::{ApiRequest, Leads, RESPONSE_TIMEOUT, Refused, RequestAuth, runtime};
 
 mod port_forward;
+mod transfer;
 
 /// Chunks buffered for a slow lead.
 const QUEUE: usize = 8;
@@ -327,46 +329,75 @@ impl Exec {
             true => Some(window().context("standard input is not a terminal: omit --tty")?),
             false => None,
         };
-        let (way, mut found) = self.target.find(&self.leads).await?;
+        let (answer, to) = self
+            .target
+            .exec(&self.leads, self.command, terminal)
+            .await?;
+        let _raw = terminal.map(|_| Raw::new()).transpose()?;
+        if terminal.is_some() {
+            tokio::spawn(follow_size(to.clone()));
+        }
+        thread::spawn(move || pass_input(stdin(), &to));
+        pass_output(answer, &mut stdout(), &mut stderr()).await
+    }
+}
+
+impl Target {
+    /// Starts a command in the best instance. Returns the response, and the sender of the command's input.
+    async fn exec(
+        &self,
+        leads: &Leads,
+        command: Vec<String>,
+        terminal: Option<(u16, u16)>,
+    ) -> anyhow::Result<(Lines, mpsc::Sender<Bytes>)> {
+        let (way, mut found) = self.find(leads).await?;
         found.sort_by_key(|it| (!it.is_active, !it.is_ready, it.number));
         let first = found.first();
-        let number = self.target.instance.or(first.map(|it| it.number));
+        let number = self.instance.or(first.map(|it| it.number));
         let query = ExecQuery {
-            epoch: first.map(|it| it.epoch).or(self.target.epoch),
-            command: self.command,
+            epoch: first.map(|it| it.epoch).or(self.epoch),
+            command,
             terminal,
         };
         let mut head = serde_json::to_vec(&query)?;
         head.push(b'\n');
         let (to, body) = mpsc::channel(QUEUE);
         to.send(head.into()).await?;
-        let path = format!("/v1/exec/{}/{}", self.target.service, number.unwrap_or(0));
+        let path = format!("/v1/exec/{}/{}", self.service, number.unwrap_or(0));
         let ask = ApiRequest {
             method: Method::POST,
             content_type: "application/octet-stream",
             ..ApiRequest::get(&path)
         };
-        let mut answer = way.open(&ask, Some(body)).await?;
-        let _raw = terminal.map(|_| Raw::new()).transpose()?;
-        if terminal.is_some() {
-            tokio::spawn(follow_size(to.clone()));
+        Ok((way.open(&ask, Some(body)).await?, to))
+    }
+}
+
+async fn next_frame(answer: &mut Lines, frames: &mut Frames) -> anyhow::Result<Frame> {
+    loop {
+        match frames.take()? {
+            Some(Frame::Refused(problem)) => bail!("{}", problem.error),
+            Some(frame) => return Ok(frame),
+            None => {}
         }
-        thread::spawn(move || pass_input(&to));
-        let mut frames = Frames::default();
-        loop {
-            while let Some(frame) = frames.take()? {
-                match frame {
-                    Frame::Output(text) => write(&mut stdout(), &text)?,
-                    Frame::Errors(text) => write(&mut stderr(), &text)?,
-                    Frame::Ended(code) => return Ok(code),
-                    Frame::Refused(problem) => bail!("{}", problem.error),
-                    _ => {}
-                }
-            }
-            let part = answer.part().await;
-            let part = part.map_err(broke_off)?;
-            let part = part.context("the lead closed the connection before the command exited")?;
-            frames.push(&part);
+        let part = answer.part().await.map_err(broke_off)?;
+        frames.push(&part.context("the lead closed the connection before the command exited")?);
+    }
+}
+
+/// Returns the command's exit code.
+async fn pass_output(
+    mut answer: Lines,
+    output: &mut impl Write,
+    errors: &mut impl Write,
+) -> anyhow::Result<i32> {
+    let mut frames = Frames::default();
+    loop {
+        match next_frame(&mut answer, &mut frames).await? {
+            Frame::Output(text) => write(output, &text)?,
+            Frame::Errors(text) => write(errors, &text)?,
+            Frame::Ended(code) => return Ok(code),
+            _ => {}
         }
     }
 }
@@ -376,11 +407,11 @@ fn write(out: &mut impl Write, text: &[u8]) -> anyhow::Result<()> {
     written.context("failed to write the output received from the instance")
 }
 
-/// Passes standard input on, until it or the call ends.
-fn pass_input(to: &mpsc::Sender<Bytes>) {
+/// Passes `input` on, until it or the call ends.
+fn pass_input(mut input: impl Read, to: &mpsc::Sender<Bytes>) {
     let mut text = vec![0; CHUNK];
     loop {
-        let frame = match stdin().read(&mut text) {
+        let frame = match input.read(&mut text) {
             Ok(read @ 1..) => Frame::Input(Bytes::copy_from_slice(&text[..read])),
             Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
             Ok(0) | Err(_) => Frame::InputEnds,

@@ -16,11 +16,14 @@ use control_model::{
     name::AppName,
 };
 
+use weft_import::Uploads;
+
 use crate::{
     admin::publish,
     applications::{
         import::{ImportArgs, scratch, secrets},
         rollout::Wait,
+        upload,
     },
     client::{ApiRequest, IdempotencyArgs, is_undone},
     show,
@@ -54,7 +57,7 @@ pub(crate) struct Apply {
 
 impl Apply {
     pub(crate) fn run(self) -> anyhow::Result<()> {
-        let files = self.import.read(&self.files)?;
+        let mut files = self.import.read(&self.files, Uploads::Preferred)?;
         let is_one = files.len() == 1;
         ensure!(
             is_one || self.once.key().is_none(),
@@ -63,9 +66,15 @@ impl Apply {
         if !self.abandon_data {
             scratch::check(&self.common.leads, &files)?;
         }
+        let uploads = upload::pack(&mut files, !self.dry_run).context("nothing was applied")?;
         let secrets = secrets::plan(&self.common.leads, &files)?;
-        if !self.dry_run && (!is_one || !secrets.is_empty()) {
+        if !self.dry_run && (!is_one || !secrets.is_empty() || !uploads.is_empty()) {
             self.check(&files)?;
+            for upload in &uploads {
+                upload
+                    .send(&self.common.leads)
+                    .context("nothing was applied")?;
+            }
             // Before the goals, so that no new instance starts with an old value.
             for secret in secrets {
                 secret.run(&self.common.leads)?;
@@ -157,6 +166,9 @@ pub(crate) struct File {
     pub(crate) is_converted: bool,
     /// The values that a converted file brings along.
     pub(crate) secrets: Vec<weft_import::Secret>,
+    pub(crate) builds: Vec<weft_import::Build>,
+    /// The folder against which the paths of its uploads are resolved.
+    pub(crate) folder: PathBuf,
 }
 
 impl File {
@@ -166,6 +178,8 @@ impl File {
             text,
             is_converted: false,
             secrets: Vec::new(),
+            builds: Vec::new(),
+            folder: PathBuf::new(),
         }
     }
 

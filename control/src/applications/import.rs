@@ -14,7 +14,7 @@ use control_model::{
     goal::{self, Tier},
     name::{AppName, Name},
 };
-use weft_import::{Entry, Format, Host, Input, Options};
+use weft_import::{Entry, Format, Host, Input, Options, Uploads};
 
 use crate::{
     applications::goals::{self, File},
@@ -47,11 +47,12 @@ enum GoalFormat {
 
 impl Convert {
     pub(crate) fn run(self) -> anyhow::Result<()> {
-        let (files, mut documents) = (self.import.read(&self.files)?, Vec::new());
+        let (files, mut documents) = (self.import.read(&self.files, Uploads::Needed)?, Vec::new());
         for File {
             name,
             text,
             secrets,
+            builds,
             ..
         } in &files
         {
@@ -60,6 +61,12 @@ impl Convert {
             for variable in goals.iter().flat_map(plain_passwords) {
                 eprintln!(
                     "warning: {variable} is a plain variable in {name}, so the goal file has its value: move it to secrets before you commit that"
+                );
+            }
+            for build in builds {
+                eprintln!(
+                    "note: the goal file only names the image {}: build it and run weft image push, or apply {name} itself",
+                    build.image
                 );
             }
             for secret in secrets.iter().map(secrets::full_name) {
@@ -119,6 +126,9 @@ pub(crate) struct ImportArgs {
     /// Convert a Compose file even if a loss would stop the application or leave data behind.
     #[arg(long, requires = "files", conflicts_with = "strict")]
     allow_losses: bool,
+    /// Build also the images of a Compose file that a registry may have.
+    #[arg(long, requires = "files")]
+    build: bool,
 }
 
 fn tier(text: &str) -> anyhow::Result<(Tier, PathBuf)> {
@@ -148,7 +158,7 @@ struct Group {
 
 impl ImportArgs {
     /// Reads goal files as they are, and converts the others. It prints the notes of each conversion.
-    pub(crate) fn read(&self, paths: &[PathBuf]) -> anyhow::Result<Vec<File>> {
+    pub(crate) fn read(&self, paths: &[PathBuf], uploads: Uploads) -> anyhow::Result<Vec<File>> {
         let (mut files, groups) = self.sort(paths)?;
         for Group {
             name,
@@ -157,6 +167,7 @@ impl ImportArgs {
             options,
         } in groups
         {
+            let options = Options { uploads, ..options };
             let conversion = weft_import::convert(format, &inputs, &options, &LocalHost);
             let conversion =
                 conversion.map_err(|error| anyhow!("{name} cannot be converted:\n{error}"))?;
@@ -164,10 +175,10 @@ impl ImportArgs {
                 eprintln!("{line}");
             }
             files.push(File {
-                name,
-                text: conversion.goal,
                 is_converted: true,
                 secrets: conversion.secrets,
+                builds: conversion.builds,
+                ..File::goal(name, conversion.goal)
             });
         }
         Ok(files)
@@ -220,7 +231,10 @@ impl ImportArgs {
                 .or(foreign.filter(|_| !source.input.text.contains(goal::API_VERSION)))
             {
                 Some(format) => formats.entry(format).or_default().push(source),
-                None => files.push(File::goal(source.input.name, source.input.text)),
+                None => files.push(File {
+                    folder: source.input.folder,
+                    ..File::goal(source.input.name, source.input.text)
+                }),
             }
         }
         let is_renamed = self.name.is_some() || self.namespace.is_some();
@@ -264,6 +278,8 @@ impl ImportArgs {
                 strict: self.strict,
                 allow_losses: self.allow_losses,
                 total_watts: self.total_watts,
+                build: self.build,
+                uploads: Uploads::Never,
             },
             inputs: sources.into_iter().map(|it| it.input).collect(),
         }
@@ -365,7 +381,7 @@ impl Host for LocalHost {
         }
         // Opening a pipe would block.
         if !metadata.is_file() {
-            return Err(io::Error::other("the bundle's path is not a regular file"));
+            return Err(io::Error::other("it is neither a file nor a folder"));
         }
         let mut bytes = Vec::new();
         fs::File::open(path)?

@@ -8,10 +8,13 @@ use clap::Args;
 use control_api::http::{self, PlanQuery, PlanRequest};
 use control_model::name::{AppName, Name};
 
+use weft_import::Uploads;
+
 use crate::{
     applications::{
         goals::{self, File},
         import::ImportArgs,
+        upload,
     },
     client::{ApiRequest, Refused, is_too_old, lacking},
     show,
@@ -49,7 +52,8 @@ pub(crate) struct Plan {
 
 impl Plan {
     pub(crate) fn run(self) -> anyhow::Result<()> {
-        let files = self.import.read(&self.files)?;
+        let mut files = self.import.read(&self.files, Uploads::Preferred)?;
+        upload::pack(&mut files, false)?;
         let request = PlanRequest {
             goals: joined(&files),
             lose: self.lose.iter().map(ToString::to_string).collect(),
@@ -187,6 +191,8 @@ mod tests {
     #[test]
     fn joined_files_keep_their_applications_however_they_begin_and_end() {
         let file = |begin: &str, name: &str, end: &str| File {
+            builds: Vec::new(),
+            folder: PathBuf::new(),
             name: name.to_owned(),
             is_converted: false,
             secrets: Vec::new(),

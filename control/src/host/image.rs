@@ -14,7 +14,7 @@ use serde::Deserialize;
 use serde_json::json;
 use weft_image::{Listed, Prune, Settings, Store, format_size};
 
-use crate::{show, user::Output};
+use crate::{applications::upload::Push, show, user::Output};
 
 /// The file and the state directory of each of the package's units that runs instances.
 const UNITS: [(&str, &str); 2] = [
@@ -24,6 +24,8 @@ const UNITS: [(&str, &str); 2] = [
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Images {
+    /// Sends an image to the leads, which bring it to the hosts that need it. No registry takes part.
+    Push(Box<Push>),
     /// Stores the images of an OCI archive or of docker save, for a host without a registry.
     Load {
         /// The archive: plain, gzip or zstd; - for standard input.
@@ -76,6 +78,7 @@ pub(crate) struct Location {
 impl Images {
     pub(crate) fn run(self) -> anyhow::Result<()> {
         match self {
+            Self::Push(push) => push.run(),
             Self::Load {
                 file,
                 tag,
@@ -128,7 +131,7 @@ pub(crate) fn serve_pull() -> anyhow::Result<()> {
     process::exit(if is_done { 0 } else { 1 })
 }
 
-fn open_archive(file: &Path) -> anyhow::Result<Box<dyn Read>> {
+pub(crate) fn open_archive(file: &Path) -> anyhow::Result<Box<dyn Read>> {
     if file == Path::new("-") {
         ensure!(
             !stdin().is_terminal(),

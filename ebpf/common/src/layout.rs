@@ -54,6 +54,8 @@ pub const PROTO_ICMP: u8 = 1;
 pub const PROTO_TCP: u8 = 6;
 pub const PROTO_UDP: u8 = 17;
 pub const PROTO_ICMP6: u8 = 58;
+/// In a [`VipKey`]: the address is a backend's own. IANA reserves the number.
+pub const PROTO_BACKEND: u8 = 255;
 
 /// `PROGRAMS` slot of the program for packets that come from an endpoint.
 pub const PROGRAM_POD: u32 = 0;

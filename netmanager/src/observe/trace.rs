@@ -9,9 +9,9 @@ use ebpf_common::{
     addr::{Mesh4, Mesh6, NODE_ENDPOINT, Name4, Name6, Policy},
     layout::{
         self, Addr, BACKEND_LIVE, BACKEND_TARGETS, CallerKey, Config, Endpoint, FLOW_FIN_BACKEND,
-        FLOW_FIN_CLIENT, FLOW_FORWARD, FLOW_RST, Flow, FlowKey, PATH_FLOOR, PROTO_ICMP,
-        PROTO_ICMP6, PROTO_TCP, PROTO_UDP, TargetKey, VIP_CALLERS, VIP_FOLLOW, VIP_ITSELF_PORT,
-        Vip, VipKey,
+        FLOW_FIN_CLIENT, FLOW_FORWARD, FLOW_RST, Flow, FlowKey, PATH_FLOOR, PROTO_BACKEND,
+        PROTO_ICMP, PROTO_ICMP6, PROTO_TCP, PROTO_UDP, TargetKey, VIP_CALLERS, VIP_FOLLOW,
+        VIP_ITSELF_PORT, Vip, VipKey,
     },
     pick,
     reason::Reason,
@@ -169,7 +169,7 @@ impl<M: Maps> Tracer<'_, M> {
     fn outcome(&self, question: &TraceQuery, policy: DestinationKind) -> Result<Outcome, Reason> {
         let policy = match policy {
             DestinationKind::Foreign => return Err(Reason::NotMesh),
-            DestinationKind::Endpoint => return Err(Reason::DirectEndpoint),
+            DestinationKind::Endpoint => return self.direct(&question.key),
             DestinationKind::Vip(policy) => policy,
         };
         let key = &question.key;
@@ -206,6 +206,34 @@ impl<M: Maps> Tracer<'_, M> {
             .flatten()
             .map(|(_, _, backend)| backend);
         Ok(Outcome::Existing { backend, anew })
+    }
+
+    /// A call to a backend's own address.
+    fn direct(&self, key: &FlowKey) -> Result<Outcome, Reason> {
+        let entry = self.maps.vip(&VipKey {
+            addr: key.dst,
+            port_be: VIP_ITSELF_PORT,
+            proto: PROTO_BACKEND,
+            pad: 0,
+        });
+        let is_meant =
+            |it: layout::Backend| it.flags != 0 && [it.addr4, it.addr6].contains(&key.dst);
+        let mut indices = self
+            .asker
+            .names
+            .backends
+            .keys()
+            .filter(|_| entry.is_some_and(|it| self.may_call(key, &it)));
+        let index = indices.find(|it| self.maps.backend(**it).is_some_and(is_meant));
+        let backend = self.backend(
+            key,
+            *index.ok_or(Reason::DirectEndpoint)?,
+            u16::from_be(key.dport_be),
+            1_000,
+        )?;
+        Ok(Outcome::Depends {
+            backends: vec![backend],
+        })
     }
 
     /// A new flow.

@@ -8,7 +8,8 @@ use std::{
 
 use ebpf_common::layout::{
     self, Addr, BACKEND_DRAINING, BACKEND_LIVE, CONFIG_KERNEL_TUNNEL, ENDPOINT_PLAIN_REDIRECT,
-    PROTO_ICMP, PROTO_ICMP6, PROTO_TCP, PROTO_UDP, VIP_FOLLOW, VIP_ITSELF_PORT, VipKey,
+    PROTO_BACKEND, PROTO_ICMP, PROTO_ICMP6, PROTO_TCP, PROTO_UDP, VIP_FOLLOW, VIP_ITSELF_PORT,
+    VipKey,
 };
 use netmanager_api::table::{self, BackendState, Protocol, Table};
 
@@ -218,6 +219,38 @@ pub(super) fn itself(address: Addr) -> VipKey {
         },
         pad: 0,
     }
+}
+
+/// The entries that let a service's callers reach its backends at their own addresses, which programs announce to their peers.
+pub(super) fn backend_entries(
+    service: &table::Service,
+) -> impl Iterator<Item = (VipKey, layout::Vip)> {
+    let is_open = service.any_port && service.members.is_empty();
+    let backends = service.backends.iter().filter(move |_| is_open);
+    let addresses = backends.flat_map(|it| [addr(it.addr6), addr_v4(it.addr4)]);
+    let entry = layout::Vip {
+        slot_base: 0,
+        slot_count: 0,
+        service: service.number,
+        target_port_be: 0,
+        policy: 0,
+        flags: if service.callers.is_some() {
+            layout::VIP_CALLERS
+        } else {
+            0
+        },
+        counter: 0,
+    };
+    let keys = addresses.filter(|it| *it != Addr::default());
+    keys.map(move |it| {
+        (
+            VipKey {
+                proto: PROTO_BACKEND,
+                ..itself(it)
+            },
+            entry,
+        )
+    })
 }
 
 /// The entry of a port that a VIP address declares; `itself` is the address's own.

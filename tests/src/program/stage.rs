@@ -16,8 +16,8 @@ use ebpf_common::{
     addr::{Mesh4, Mesh6, NODE_ENDPOINT, Name4, Name6, Policy},
     layout::{
         ACCOUNT_TCP, BACKEND_DRAINING, BACKEND_LIVE, Backend, CallerKey, Config, Endpoint,
-        PROTO_ICMP, PROTO_ICMP6, PROTO_TCP, PROTO_UDP, TargetKey, VIP_CALLERS, VIP_ITSELF_PORT,
-        Vip, VipKey,
+        PROTO_BACKEND, PROTO_ICMP, PROTO_ICMP6, PROTO_TCP, PROTO_UDP, TargetKey, VIP_CALLERS,
+        VIP_ITSELF_PORT, Vip, VipKey,
     },
 };
 
@@ -250,6 +250,26 @@ impl Stage {
             });
         }
         self.service_with(policy, service, backends, VIP_CALLERS);
+    }
+
+    /// Lets the callers of a service reach a backend's own address.
+    pub fn announce(&mut self, address: IpAddr, service: u32) {
+        let key = VipKey {
+            addr: addr(address),
+            port_be: VIP_ITSELF_PORT,
+            proto: PROTO_BACKEND,
+            pad: 0,
+        };
+        let entry = Vip {
+            slot_base: 0,
+            slot_count: 0,
+            service,
+            target_port_be: 0,
+            policy: 0,
+            flags: VIP_CALLERS,
+            counter: 0,
+        };
+        self.node.declare(&key, &entry);
     }
 
     /// Lets a backend serve a service's [`PORT`] on another port than [`TARGET`].

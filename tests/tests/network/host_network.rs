@@ -114,6 +114,7 @@ impl Site {
         let pod = self.mesh.pod(1, name);
         pod.netns.ip("link del eth0").unwrap();
         let instance = Instance {
+            has_name_server: false,
             netns: pod.netns.path(),
             resolv_conf: self.mesh.node(1).path(name),
             resolv_conf_inside: "/nonexistent".into(),
@@ -155,6 +156,8 @@ impl Site {
 
 fn publication(protocol: Protocol, port: u16) -> Publication {
     Publication {
+        reach: Default::default(),
+        restricted_vips: Vec::new(),
         service: "default/shop/s1".to_owned(),
         protocol,
         port,

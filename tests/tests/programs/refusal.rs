@@ -188,6 +188,24 @@ fn a_pod_reaches_no_endpoint_directly() {
 
 #[test]
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
+fn only_a_linked_caller_reaches_the_address_that_a_backend_announces() {
+    for family in Family::BOTH {
+        for (callers, is_linked) in [([CLIENT], true), ([3], false)] {
+            let mut stage = Stage::default();
+            stage.service_for(&callers, Policy::Balanced, 5, &[13]);
+            let target = endpoint_address(family, NODE, 3);
+            stage.announce(target, 5);
+            let call = syn(family, (target, TARGET));
+            match is_linked {
+                true => assert_eq!(stage.deliver(CLIENT, &call), (3, call.clone())),
+                false => assert_refused(&mut stage, &call, Reason::DirectEndpoint),
+            }
+        }
+    }
+}
+
+#[test]
+#[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
 fn the_node_endpoint_probes_endpoints_and_is_answered() {
     for family in Family::BOTH {
         let mut stage = Stage::default();

@@ -108,6 +108,19 @@ impl Needs {
             ),
         ],
     };
+    /// The programs of `tests/projects/`, and of the example with Caddy.
+    pub(crate) const PROJECTS: Self = Self {
+        programs: &[
+            ("buildah", "buildah"),
+            ("busybox", "busybox-static"),
+            ("caddy", "caddy"),
+            ("mariadb", "mariadb-client-core"),
+            ("mariadbd", "mariadb-server-core"),
+            ("pebble", "pebble"),
+            ("/var/lib/dpkg/info/php-fpm.list", "php-fpm"),
+            ("/var/lib/dpkg/info/php-mysql.list", "php-mysql"),
+        ],
+    };
     /// Building the console.
     pub(crate) const NODE: Self = Self {
         programs: &[("node", "nodejs"), ("npm", "npm")],

@@ -1,6 +1,6 @@
 //! Stories of an operator on a lab: other people's software, and the promises that Weft makes about data and updates.
 //!
-//! `servers`, `console`, `measured` and `stress` each have a lab to themselves, and `imports`, `hosts` and `images` follow each other in one with a registry.
+//! `servers`, `console`, `projects`, `measured` and `stress` each have a lab to themselves, and `imports`, `hosts` and `images` follow each other in one with a registry.
 //! The others share a third, and overlap wherever they do not fail the same cluster:
 //!
 //! ```text
@@ -27,6 +27,7 @@ mod ledger;
 mod measured;
 mod outages;
 mod postgres;
+mod projects;
 mod reaching;
 mod servers;
 mod stage;
@@ -78,6 +79,8 @@ enum Story {
     Hosts,
     /// Compose, Kubernetes, Oakestra, QONNECT and CODECO files run unchanged, also after a move.
     Imports,
+    /// Compose projects with folders, shared volumes, a device and a build keep their data through an edit, an update and a reboot.
+    Projects,
     /// In headless Chromium, a Compose file is deployed, watched and moved, and the leader is lost.
     Console,
     /// Volumes, updates, jobs, spreading, names and latency limits behave as the manual says.
@@ -129,6 +132,9 @@ pub(crate) fn run(args: &SoftwareArgs) -> Result<()> {
             }
             Ok(())
         }));
+    }
+    if args.has(Story::Projects) {
+        result = result.and(image_lab::run(&args.lab, &binaries, projects::show));
     }
     if args.has(Story::Console) {
         result = result.and(image_lab::run(&args.lab, &binaries, console::show));

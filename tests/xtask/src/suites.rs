@@ -28,7 +28,7 @@ const CI: &[&str] = &[
     "network",
     "lab",
     "console check",
-    "software --only console",
+    "software --only console,projects",
     "package --debug --test --page install",
     "kubernetes smoke",
     "lint",

@@ -27,7 +27,7 @@ use std::{
     time::Duration,
 };
 
-use control_api::call::{ExecQuery, Frame, LogsQuery, PortForwardQuery};
+use control_api::call::{ExecQuery, Frame, LogsQuery, PortForwardQuery, UploadOffer};
 pub use control_api::worker::{Families, State, Status};
 use control_model::{
     assignment::{Assignment, Run},
@@ -172,6 +172,11 @@ pub trait InstanceAccess: fmt::Debug + Send + Sync {
 
     /// Runs a command inside an instance.
     fn exec(&self, id: &InstanceId, query: ExecQuery, ends: CallChannels) -> CallFuture;
+
+    /// Takes an upload if an instance waits for it.
+    fn receive(&self, _id: &InstanceId, _offer: UploadOffer, _ends: CallChannels) -> CallFuture {
+        Box::pin(async { Err("only plain hosts take uploads".to_owned()) })
+    }
 
     /// Carries one TCP connection to a port of an instance.
     fn port_forward(

@@ -19,7 +19,7 @@ use std::{
     time::Duration,
 };
 
-use control_api::call::{CHUNK, ExecQuery, Frame, LogsQuery, PortForwardQuery};
+use control_api::call::{CHUNK, ExecQuery, Frame, LogsQuery, PortForwardQuery, UploadOffer};
 use control_model::name::InstanceId;
 use nix::unistd::Pid;
 use rustix::{
@@ -31,6 +31,7 @@ use weft_agent_driver::{CallChannels, CallFuture, InstanceAccess, State};
 
 use super::shared::Shared;
 use crate::{
+    container::copy::Copy,
     instance::{
         logs::LogReader,
         pod::{Pod, PodRecord},
@@ -52,6 +53,10 @@ const END_OF_INPUT: u8 = 4;
 pub(crate) struct LocalAccess(pub(crate) Arc<Shared>);
 
 impl InstanceAccess for LocalAccess {
+    fn receive(&self, _: &InstanceId, offer: UploadOffer, channels: CallChannels) -> CallFuture {
+        Box::pin(self.0.containers.clone().receive(offer, channels))
+    }
+
     fn logs(&self, id: &InstanceId, query: LogsQuery, channels: CallChannels) -> CallFuture {
         let (shared, id) = (self.0.clone(), id.clone());
         Box::pin(async move { stream_logs(&shared, &id, query, channels).await })
@@ -152,6 +157,9 @@ async fn exec_command(
         let reason = shared.status(id).map(|status| status.reason);
         let reason = reason.unwrap_or_default();
         return Err(format!("no process of it runs: {reason}"));
+    }
+    if let Some(copy) = Copy::of(&query.command).filter(|_| record.container.is_some()) {
+        return copy.run(&pod, &record, channels).await;
     }
     let started = spawn_blocking(move || start_command(&shared, &record, &query));
     let (

@@ -1,11 +1,14 @@
 //! The checks that refuse an instance before anything is made for it.
 
+use std::path::Path;
+
 use control_model::{assignment::Run, goal::runtime::ProgramSource, name::InstanceId};
 
 use super::shared::Shared;
 use crate::{
     container::devices,
     instance::{pod::ContainerRecord, program},
+    storage::mounts::host_path_objection,
 };
 
 /// Checks that an instance can run here at all. Returns a record if it runs as a container.
@@ -27,6 +30,20 @@ pub(crate) fn admit(
             "podTemplate: only a Kubernetes cluster runs a service that has one: leave it out, or keep the service there by its constraints"
                 .to_owned(),
         );
+    }
+    if let Some(reason) = run
+        .runtime
+        .volumes
+        .iter()
+        .find_map(|it| host_path_objection(it, run))
+    {
+        return Err(reason);
+    }
+    let mut paths = run.group.iter().flat_map(|it| &it.host_paths);
+    if let Some(path) = paths.find(|it| !Path::new(it).exists()) {
+        return Err(format!(
+            "this node has no {path:?}, which it or a service that shares its volumes needs"
+        ));
     }
     if !program::is_container(&shared.volumes, id, run) {
         return match run.command.is_empty() {

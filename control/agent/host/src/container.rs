@@ -10,7 +10,9 @@
 //! mount points inside the container's root; the launcher opens no path of the image.
 
 mod cdi;
+pub(crate) mod copy;
 pub(crate) mod devices;
+pub(crate) mod dns;
 pub(crate) mod exec;
 pub(crate) mod host;
 pub(crate) mod image_volumes;
@@ -18,6 +20,7 @@ pub(crate) mod lab;
 pub(crate) mod rootfs;
 mod seccomp;
 mod spec;
+pub(crate) mod uploads;
 
 use std::{
     collections::BTreeMap,
@@ -43,7 +46,7 @@ use crate::{
     linux::removal::remove_all,
     storage::{
         mounts::{self, Bind},
-        private_dirs::tmpfs,
+        private_dirs::{MountSource, tmpfs},
     },
 };
 
@@ -103,11 +106,12 @@ impl Container {
         let root = dir.join("rootfs");
         fs::create_dir_all(&root).map_err(with_path("make", &root))?;
         rootfs::mount_writable(&self.image, &self.layer, &root)?;
+        let files = self.files(sandbox)?;
         let config = spec::config(
             self,
             program,
             sandbox,
-            &self.files(sandbox)?,
+            (&self.volumes(sandbox)?, &files),
             bounding_set()?,
         );
         fs::write(self.bundle.config(), serde_json::to_vec(&config)?)?;
@@ -116,6 +120,19 @@ impl Container {
             group.join()?;
         }
         protect_cgroups()
+    }
+
+    /// The instance's volumes. A part of one is mounted here first, since its users could redirect a path.
+    fn volumes(&self, sandbox: &Sandbox) -> io::Result<Vec<Bind>> {
+        let mut binds = sandbox.volumes.clone();
+        for (number, bind) in binds.iter_mut().enumerate() {
+            if let Some(part) = &bind.sub_path {
+                let source = MountSource::beneath(&bind.from, part)?;
+                bind.from = self.bundle.dir.join(format!("files/part.{number}"));
+                source.create_and_bind(&bind.from)?;
+            }
+        }
+        Ok(binds)
     }
 
     /// The instance's files. Those of the goal file are written to memory first.
@@ -149,6 +166,7 @@ impl Container {
                 from,
                 to,
                 read_only,
+                ..Bind::default()
             })
             .collect();
         let staging = self.bundle.dir.join("files");
@@ -161,6 +179,7 @@ impl Container {
                 from,
                 to: PathBuf::from(&file.path),
                 read_only: self.is_read_only,
+                ..Bind::default()
             });
         }
         Ok(binds)

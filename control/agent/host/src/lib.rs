@@ -146,6 +146,8 @@ impl LocalDriver {
             is_in_netns: false,
             probes: Vec::new(),
             pulls: Default::default(),
+            folders: Default::default(),
+            local_ports: Default::default(),
             signalled,
         };
         self.shared.publish(&id, status);

@@ -31,22 +31,28 @@ mod taken;
 mod veth;
 
 use std::{
+    collections::BTreeSet,
     io,
     sync::{Mutex, PoisonError, mpsc::sync_channel},
     thread::{self, JoinHandle},
 };
 
 use control_model::{
-    goal::runtime::Egress,
+    goal::{publish::Locality, runtime::Egress},
     publish::{PortStatus, Publication},
 };
 use tokio::sync::{mpsc, watch};
 
-pub(crate) use self::veth::GATEWAY;
 pub use self::{mount::mount_resolv_conf, node::Settings, state::Instance};
 use self::{
     node::{Node, Order},
     session::Warnings,
+};
+pub(crate) use self::{
+    program::run_nft,
+    resolver::{CONTAINER_RESOLVER, servers as name_servers},
+    state::Server,
+    veth::GATEWAY,
 };
 
 /// The handle of a node's thread.
@@ -56,6 +62,8 @@ pub struct Network {
     orders: mpsc::UnboundedSender<Order>,
     warnings: watch::Receiver<Warnings>,
     thread: Mutex<Option<JoinHandle<()>>>,
+    /// The services that have a port with `local`.
+    local: Mutex<BTreeSet<String>>,
 }
 
 impl Network {
@@ -89,6 +97,7 @@ impl Network {
             orders,
             warnings,
             thread: Mutex::new(Some(thread)),
+            local: Mutex::default(),
         })
     }
 
@@ -103,7 +112,7 @@ impl Network {
                 done,
             });
             let _ = is_done.recv();
-        } else if let Err(error) = resolver::write(&instance.resolv_conf, resolver::NO_EGRESS) {
+        } else if let Err(error) = resolver::write_for(&instance, resolver::NO_EGRESS) {
             tracing::warn!(pod, %error, "failed to write an instance's resolv.conf");
         }
     }
@@ -124,7 +133,22 @@ impl Network {
 
     /// Opens these ports and closes all others. Until the first call, those of the state file stay open.
     pub fn publish(&self, ports: &[Publication]) {
+        let local = ports.iter().filter(|it| it.reach.local != Locality::Any);
+        *self.local.lock().unwrap_or_else(PoisonError::into_inner) =
+            local.map(|it| it.service.clone()).collect();
         let _ = self.orders.send(Order::Publish(ports.to_vec()));
+    }
+
+    pub(crate) fn has_local_port(&self, service: &str) -> bool {
+        self.local
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .contains(service)
+    }
+
+    /// Replaces the ports at which an instance takes visitors directly.
+    pub(crate) fn serve(&self, pod: &str, server: Server) {
+        let _ = self.orders.send(Order::Serve(pod.to_owned(), server));
     }
 
     /// Ends the thread and releases its sockets. The kernel goes on forwarding.

@@ -5,6 +5,7 @@
 //! driver to adopt.
 
 mod image;
+mod local_ports;
 mod probe;
 mod probes;
 mod termination;
@@ -28,7 +29,7 @@ use weft_agent_driver::{
     lifecycle::{Event, Lifecycle, LifecycleAction},
 };
 
-use self::{image::PullState, probe::RunningProbe};
+use self::{image::PullState, local_ports::LocalPorts, probe::RunningProbe};
 use super::{error::SpawnError, shared::Shared};
 use crate::{
     container::image_volumes,
@@ -38,6 +39,7 @@ use crate::{
         orphans::{SignalledSet, kill_exec_sessions},
         process::{self, describe_status, exit_code, is_alive},
     },
+    storage::mounts::Folders,
 };
 
 /// Polling interval for the process.
@@ -64,6 +66,9 @@ pub(crate) struct Supervisor {
     /// The processes that have received the stop signal.
     pub(crate) signalled: SignalledSet,
     pub(crate) pulls: PullState,
+    /// The uploads of its next start.
+    pub(crate) folders: Folders,
+    pub(crate) local_ports: LocalPorts,
 }
 
 impl Supervisor {
@@ -75,6 +80,7 @@ impl Supervisor {
             self.reconcile_image();
             self.collect_probes();
             self.publish();
+            self.offer_local_ports();
             let now = Instant::now();
             let event = match self.lifecycle.next_action(now) {
                 LifecycleAction::End => return,
@@ -175,12 +181,29 @@ impl Supervisor {
             return;
         };
         self.apply_image_order(&run);
-        self.record.run.existing_volumes = run.existing_volumes;
+        let before = self.record.run.clone();
         let ours = &mut self.record.run;
-        if (&run.env, &run.hosts, &run.own_names) == (&ours.env, &ours.hosts, &ours.own_names) {
+        (ours.env, ours.hosts, ours.own_names) = (run.env, run.hosts, run.own_names);
+        (ours.instance_hosts, ours.any_port) = (run.instance_hosts, run.any_port);
+        (ours.existing_volumes, ours.new_folders) = (run.existing_volumes, run.new_folders);
+        (ours.group, ours.publishes_unready) = (run.group, run.publishes_unready);
+        ours.keeps_image_volumes |= run.keeps_image_volumes;
+        if *ours == before {
             return;
         }
-        (ours.env, ours.hosts, ours.own_names) = (run.env, run.hosts, run.own_names);
+        if ours.keeps_image_volumes
+            && !before.keeps_image_volumes
+            && self.lifecycle.has_process()
+            && let Err(error) = spawn::keep_image_volumes(&self.shared, &self.pod, &self.record)
+        {
+            tracing::error!(
+                pod = self.pod.name(),
+                ?error,
+                "failed to keep the volumes of a running container's image"
+            );
+            // Its status goes on to warn of the loss.
+            self.record.run.keeps_image_volumes = false;
+        }
         self.save_record();
         // Without a process, the next start writes the file.
         if self.lifecycle.has_process()
@@ -217,10 +240,13 @@ impl Supervisor {
         {
             status.reason = network.warning(self.pod.name()).unwrap_or_default();
         }
-        if is_serving
-            && let Some(image) = self.record.image()
-            && let Some(warning) = image_volumes::warning(&image.config.volumes, &self.record.run)
-        {
+        let image = self.record.image();
+        let of_image =
+            image.and_then(|it| image_volumes::warning(&it.config.volumes, &self.record.run));
+        let warnings = of_image
+            .into_iter()
+            .chain(self.shared.volumes.warning(&self.record.id));
+        for warning in warnings.filter(|_| is_serving) {
             status.reason = match status.reason.as_str() {
                 "" => warning,
                 other => format!("{warning}; {other}"),
@@ -242,7 +268,11 @@ impl Supervisor {
                 self.save_record();
                 if let Some(network) = self.shared.networks.get(&self.record.node) {
                     let egress = self.record.run.runtime.egress;
-                    network.attach(self.pod.name(), self.pod.network_files(), egress);
+                    network.attach(
+                        self.pod.name(),
+                        self.pod.network_files(&self.record),
+                        egress,
+                    );
                 }
                 Event::Attached
             }
@@ -288,10 +318,17 @@ impl Supervisor {
         if let Err(reason) = self.kill_remaining() {
             return Event::StartFailed(reason);
         }
-        match spawn::start(&self.shared, &self.pod, &self.record) {
+        match spawn::start(&self.shared, &self.pod, &self.record, &self.folders) {
             Ok((child, process)) => {
                 self.child = Some(child);
                 self.record.process = Some(process);
+                // A restart must not bring its upload back over that of a newer instance with the same claim.
+                let volumes = &self.record.run.runtime.volumes;
+                self.folders.retain(|digest, _| {
+                    volumes
+                        .iter()
+                        .any(|it| it.empty_dir && it.upload.as_ref() == Some(digest))
+                });
                 self.record.starts += 1;
                 self.record.is_serving = false;
                 self.save_record();

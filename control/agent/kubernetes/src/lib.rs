@@ -289,7 +289,9 @@ impl Driver for KubernetesDriver {
     }
 
     fn publish(&self, ports: &[Publication]) {
-        weft_agent_driver::update(&self.published, Some(ports.to_vec()));
+        // A restricted port stays closed; the leads say why.
+        let open = ports.iter().filter(|it| it.reach.restriction().is_none());
+        weft_agent_driver::update(&self.published, Some(open.cloned().collect()));
     }
 
     fn terminating_pods(&self) -> BTreeSet<String> {

@@ -259,6 +259,11 @@ impl Manifest {
         } else if let Some(group) = group {
             spec["securityContext"] = json!({ "fsGroup": group });
         }
+        if let Some(field) = run.host_field() {
+            return Err(format!(
+                "{field} needs a plain host: keep the service out of this cluster by its constraints"
+            ));
+        }
         options::apply(&mut spec, runtime.options())?;
         let login = image::login(run)?;
         if login.is_some() {

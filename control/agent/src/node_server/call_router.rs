@@ -18,7 +18,8 @@ use std::{
 
 use control_api::{
     call::{
-        CallOperation, ExecQuery, Frame, LogsQuery, PortForwardQuery, call_door_server::CallDoor,
+        CallOperation, ExecQuery, Frame, LogsQuery, PortForwardQuery, UploadOffer,
+        call_door_server::CallDoor,
     },
     stream::Call,
 };
@@ -106,6 +107,10 @@ impl CallRouter {
 }
 
 impl InstanceAccess for CallRouter {
+    fn receive(&self, id: &InstanceId, offer: UploadOffer, ends: CallChannels) -> CallFuture {
+        self.route(id, CallOperation::Upload(offer), ends)
+    }
+
     fn logs(&self, id: &InstanceId, query: LogsQuery, ends: CallChannels) -> CallFuture {
         self.route(id, CallOperation::Logs(query), ends)
     }

@@ -26,18 +26,36 @@ enum DataHost<'a> {
 }
 
 impl<'a> View<'a> {
-    pub(super) fn eligibility(&self, id: &'a InstanceId, run: &'a Run) -> Eligibility {
+    /// `partner` is the node of an instance that shares its volumes.
+    pub(super) fn eligibility(
+        &self,
+        id: &'a InstanceId,
+        run: &'a Run,
+        partner: Option<&str>,
+    ) -> Eligibility {
         let adapted = self.policy.adapt(run);
         let status = self.statuses.get(id);
         let resolved = status.and_then(|it| it.image.resolved.as_ref());
         let resolved = run.pinned_image.as_ref().or(resolved);
-        let needs = NodeNeeds::of(
+        let mut needs = NodeNeeds::of(
             run.image.as_deref(),
             &run.command,
             &adapted.runtime,
             resolved,
         );
-        let data = self.data_host(id, run);
+        needs.host_field = run.host_field();
+        if let Some(group) = run.group.as_ref().filter(|it| !it.node_selector.is_empty()) {
+            needs.labels = &group.node_selector;
+        }
+        if let Some(group) = run.group.as_ref().filter(|it| !it.arch.is_empty()) {
+            needs.arch = &group.arch;
+        }
+        let host_of = |node| {
+            self.roster
+                .worker_of(node)
+                .map_or(DataHost::Agent, DataHost::Worker)
+        };
+        let data = self.data_host(id, run).or(partner.map(host_of));
         // The agent's own nodes share their data, so one that is not drained can take it.
         let is_own_and_open =
             |name: &String| self.roster.worker_of(name).is_none() && !self.is_drained(name);
@@ -67,12 +85,23 @@ impl<'a> View<'a> {
         eligibility
     }
 
+    /// The node of another instance of the run's group.
+    pub(super) fn partner_node(&self, id: &InstanceId, run: &Run) -> Option<&'a str> {
+        let name = &run.group.as_ref()?.name;
+        self.statuses.iter().find_map(|(other, status)| {
+            let Want::Run(its) = &self.orders?.get(other)?.want else {
+                return None;
+            };
+            let is_placed = other != id && !status.is_over() && !self.is_drained(&status.node);
+            (is_placed && its.group.as_ref()?.name == *name).then_some(status.node.as_str())
+        })
+    }
+
     fn is_drained(&self, node: &str) -> bool {
         self.node_orders.is_some_and(|it| it.contains_key(node))
     }
 
     fn data_host(&self, id: &'a InstanceId, run: &'a Run) -> Option<DataHost<'a>> {
-        run.runtime.local_volumes().next()?;
         let mut homes = self.roster.homes.of(id, run);
         if let Some(node) = run.volume_node.as_deref() {
             return Some(match self.roster.worker_of(node) {
@@ -173,6 +202,8 @@ fn mismatch(needs: &NodeNeeds<'_>, host: &HostFacts) -> Option<String> {
         format!("is {arch}, and the image is for {}", list(platforms))
     } else if needs.needs_options && !host.knows_options {
         "is too old for the container's options: upgrade it".to_owned()
+    } else if let Some(field) = needs.host_field.filter(|_| !host.is_current_host()) {
+        format!("is too old for {field}: upgrade it")
     } else {
         "has no container runtime: install runc or crun".to_owned()
     })

@@ -92,12 +92,6 @@ impl VolumeHomes {
 }
 
 fn keys<'a>(id: &'a InstanceId, run: &'a Run) -> impl Iterator<Item = VolumeKey> + 'a {
-    run.runtime.local_volumes().map(|volume| {
-        let own = VolumeId {
-            service: id.service.clone(),
-            instance: id.instance,
-            name: volume.name.clone(),
-        };
-        (own, volume.host_path.clone())
-    })
+    let volumes = run.runtime.local_volumes();
+    volumes.map(|it| (run.volume_id(id, &it.name), it.host_path.clone()))
 }

@@ -177,6 +177,8 @@ async fn volumes_ports_labels_and_load_pass_through_a_worker() {
     });
     assert_eq!(listed.await.node, "w1");
     let port = Publication {
+        reach: Default::default(),
+        restricted_vips: Vec::new(),
         service: id(1).service,
         protocol: Protocol::Tcp,
         port: 443,

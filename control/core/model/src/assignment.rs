@@ -1,15 +1,25 @@
 //! The leads' orders to a cluster, one for each instance.
 
-use std::{collections::BTreeMap, net::IpAddr};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::IpAddr,
+};
 
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    goal::{Port, Requests, Runtime, Writers, runtime::ProgramSource},
+    goal::{
+        Port, Requests, Runtime, Writers,
+        runtime::{IMAGE_VOLUMES, ProgramSource},
+    },
     image::ResolvedImage,
     name::{InstanceId, Name},
     secret::Value,
+    volume::VolumeId,
 };
+
+pub const SHARED_CLAIM: &str = "a claim that is shared or has changed hands";
+pub const PUSHED_IMAGE: &str = "a pushed image";
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Assignment {
@@ -67,9 +77,79 @@ pub struct Run {
     /// The names in `hosts` that a container resolves to its own addresses instead, so that it can bind to them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub own_names: Vec<String>,
+    /// The host names of its callees' instances, which those may announce. Kubernetes' driver leaves them out.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub instance_hosts: Vec<HostLine>,
+    /// True if its callers also reach it at its own addresses.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub any_port: bool,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub publishes_unready: bool,
+    /// The directories of the volumes that are not the slot's own, by the names in `runtime`.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub borrowed: BTreeMap<Name, VolumeId>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub group: Option<Box<Group>>,
+    /// The volumes whose `hostPath` may be created.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub new_folders: Vec<Name>,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub keeps_image_volumes: bool,
+}
+
+/// The slots that claims tie to one node. Until that node is known, it has the needs of all of them.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Group {
+    /// That of its first service.
+    pub name: String,
+    pub requests: Requests,
+    pub node_selector: BTreeMap<String, String>,
+    pub arch: BTreeSet<String>,
+    /// The devices, files and directories that the host must have.
+    pub host_paths: BTreeSet<String>,
 }
 
 impl Run {
+    /// The directory behind a volume of instance `id`.
+    #[must_use]
+    pub fn volume_id(&self, id: &InstanceId, name: &Name) -> VolumeId {
+        self.borrowed
+            .get(name)
+            .cloned()
+            .unwrap_or_else(|| VolumeId {
+                service: id.service.clone(),
+                instance: id.instance,
+                name: name.clone(),
+            })
+    }
+
+    /// True if an earlier instance of the slot may still write to its data.
+    #[must_use]
+    pub fn has_exclusive_volume(&self) -> bool {
+        self.runtime.has_exclusive_volume()
+            || self
+                .existing_volumes
+                .iter()
+                .any(|it| it.as_str() == IMAGE_VOLUMES)
+    }
+
+    /// The digest of its image's archive, if the leads deliver that.
+    #[must_use]
+    pub fn pushed_image(&self) -> Option<&String> {
+        let pushed = self.pinned_image.as_ref().filter(|it| it.is_pushed);
+        pushed.map(|it| &it.digest)
+    }
+
+    /// Like [`Runtime::host_field`], with those that the leads derive.
+    #[must_use]
+    pub fn host_field(&self) -> Option<&'static str> {
+        let shares = self.group.is_some() || !self.borrowed.is_empty();
+        (self.runtime.host_field())
+            .or(shares.then_some(SHARED_CLAIM))
+            .or(self.pushed_image().map(|_| PUSHED_IMAGE))
+    }
+
     #[must_use]
     pub fn program_source(&self) -> ProgramSource {
         ProgramSource::of(self.image.as_deref(), &self.command, &self.runtime)

@@ -91,6 +91,9 @@ features! {
     13 Estimates "the gain of a move says whether the CPU use behind it was measured",
     13 UndoMoves "a move for a gain that makes calls slower or fail is undone",
     13 ContainerOptions "`hostname`, `hostAliases`, `hostNetwork`, `securityContext`, `ulimits`, `devices`, `hostTimeZone`, `imageHealthcheck` and `mayComplete`; `weft privileges`",
+    13 SharedVolumes "a volume's `claimName`, `subPath` and `create`; `keepImageVolumes`",
+    13 Uploads "a volume's `upload`; `weft image push`",
+    13 PortScopes "`hostIP`, `sourceRanges` and `local` of published ports; `publishNotReadyAddresses`",
 }
 
 #[cfg(test)]

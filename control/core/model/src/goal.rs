@@ -16,9 +16,9 @@ pub use netmanager_table::PolicyName;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-pub(crate) use self::check::image::is_digest;
 pub use self::{
     autoscale::Autoscale,
+    check::image::{is_digest, objection as image_objection},
     errors::{ErrorList, GoalError, GoalErrors, InvalidField},
     graph::{Condition, Implied},
     runtime::{Restart, Runtime},
@@ -46,6 +46,7 @@ pub mod location;
 pub mod options;
 pub mod publish;
 pub mod runtime;
+mod sharing;
 pub mod size;
 #[cfg(test)]
 mod tests;
@@ -112,6 +113,15 @@ impl Application {
             }
             if service.replicas > 0 && !service.backends.is_empty() {
                 return invalid(path, "must be 0 for a service with backends: scale those");
+            }
+            if let Some(path) = service.runtime.uploads().find(|it| !is_digest(it)) {
+                let problem = format!(
+                    "{path:?} is a path on your machine, which the leads cannot read: apply the file with weft apply"
+                );
+                return invalid(format!("spec.services.{name}.volumes.upload"), &problem);
+            }
+            if let Some(problem) = self.sharing_problem(name) {
+                return invalid(format!("spec.services.{name}.volumes.claimName"), &problem);
             }
             if let Some((field, problem)) = service.autoscale_problem() {
                 return invalid(format!("spec.services.{name}.{field}"), &problem);
@@ -253,6 +263,12 @@ pub struct Service {
     /// True with `outlierDetection: false`: nodes eject none of its instances.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub keeps_outliers: bool,
+    /// True if an instance gets calls as soon as it runs, ready or not.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub publishes_unready: bool,
+    /// True if the `VOLUME`s of its image outlast an instance, as a volume of the slot's own.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub keeps_image_volumes: bool,
     /// Further host names, for callers in its application.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub aliases: Vec<String>,
@@ -293,6 +309,17 @@ impl Service {
                 Feature::ResponseTimeTargets,
             ),
             (self.runtime.options.is_some(), Feature::ContainerOptions),
+            (
+                self.keeps_image_volumes
+                    || (self.runtime.volumes.iter())
+                        .any(|it| it.claim_name.is_some() || it.sub_path.is_some() || it.create),
+                Feature::SharedVolumes,
+            ),
+            (self.runtime.uploads().next().is_some(), Feature::Uploads),
+            (
+                self.publishes_unready || self.published.iter().any(|it| !it.reach.is_default()),
+                Feature::PortScopes,
+            ),
             (self.any_port, Feature::OpenCalls),
             (self.keeps_outliers, Feature::OutlierDetection),
             (
@@ -377,6 +404,17 @@ pub struct Requests {
     pub cpu: Cpu,
     pub memory: Bytes,
     pub gpus: u32,
+}
+
+impl Requests {
+    #[must_use]
+    pub fn plus(self, other: Self) -> Self {
+        Self {
+            cpu: Cpu::milli(self.cpu.as_milli().saturating_add(other.cpu.as_milli())),
+            memory: Bytes::new(self.memory.get().saturating_add(other.memory.get())),
+            gpus: self.gpus.saturating_add(other.gpus),
+        }
+    }
 }
 
 /// The number of copies of one slot that may write at a time.

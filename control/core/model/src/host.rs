@@ -51,6 +51,12 @@ impl HostFacts {
         *self == Self::default()
     }
 
+    /// True for a plain host that knows shared volumes, uploads and restricted ports.
+    #[must_use]
+    pub fn is_current_host(&self) -> bool {
+        self.knows_options && self.managed_by.is_some()
+    }
+
     /// True if the node is known to have no container runtime.
     #[must_use]
     pub fn takes_no_images(&self) -> bool {
@@ -86,6 +92,8 @@ pub struct NodeNeeds<'a> {
     pub labels: &'a BTreeMap<String, String>,
     pub needs_runtime: bool,
     pub needs_options: bool,
+    /// A setting that only a host of this version can honour.
+    pub host_field: Option<&'static str>,
     /// The architectures of an image that must run, once they are known.
     pub image_arch: Option<&'a BTreeSet<String>>,
 }
@@ -105,6 +113,7 @@ impl<'a> NodeNeeds<'a> {
             labels: &runtime.node_selector,
             needs_runtime,
             needs_options: runtime.options().are_essential(),
+            host_field: runtime.host_field(),
             image_arch: image_arch.filter(|it| needs_runtime && !it.is_empty()),
         }
     }
@@ -122,6 +131,7 @@ impl<'a> NodeNeeds<'a> {
             && self.has_platform(&host.arch)
             && (!self.needs_runtime || !host.takes_no_images())
             && (!self.needs_options || host.knows_options)
+            && (self.host_field.is_none() || host.is_current_host())
     }
 
     /// An unknown architecture meets no constraint.

@@ -21,6 +21,9 @@ pub struct ResolvedImage {
     /// True if it came from `weft image load`, so that no registry need know the digest.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_loaded: bool,
+    /// True if it came from `weft image push`. The digest is then that of the archive, which the leads deliver.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_pushed: bool,
 }
 
 impl ResolvedImage {
@@ -30,6 +33,17 @@ impl ResolvedImage {
         is_digest(&self.digest)
             && self.architectures.len() <= MAX_ARCHITECTURES
             && self.architectures.iter().all(|it| is_architecture(it))
+    }
+}
+
+/// One spelling for the names by which Docker knows a tag: `docker.io/library/nginx` is `nginx:latest`.
+#[must_use]
+pub fn short_name(reference: &str) -> String {
+    let name = reference.strip_prefix("docker.io/").unwrap_or(reference);
+    let name = name.strip_prefix("library/").unwrap_or(name);
+    match name.rsplit('/').next().is_some_and(|it| it.contains(':')) {
+        true => name.to_owned(),
+        false => format!("{name}:latest"),
     }
 }
 

@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use serde::{Deserialize, Serialize};
 
-use crate::goal::Protocol;
+use crate::goal::{Protocol, publish::Reach};
 
 /// An order to open a port on every node of a cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
@@ -18,6 +18,11 @@ pub struct Publication {
     /// tables let their node endpoints call them.
     pub vips: Vec<IpAddr>,
     pub vip_port: u16,
+    #[serde(default, skip_serializing_if = "Reach::is_default")]
+    pub reach: Reach,
+    /// Stands in for `vips` if `reach` keeps visitors out, so that an agent which does not know that leaves the port closed.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub restricted_vips: Vec<IpAddr>,
 }
 
 /// The outcome of a [`Publication`] on one node.
@@ -41,7 +46,8 @@ impl Publication {
     /// does on IPv6, so a host that can relay between the families sends all clients there.
     #[must_use]
     pub fn with_one_vip(&self) -> Self {
-        let best = self.vips.iter().min_by_key(|vip| vip.is_ipv6());
+        let vips = self.vips.iter().chain(&self.restricted_vips);
+        let best = vips.min_by_key(|vip| vip.is_ipv6());
         Self {
             vips: best.into_iter().copied().collect(),
             ..self.clone()

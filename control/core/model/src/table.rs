@@ -34,6 +34,8 @@ pub struct Health {
     pub keeps_connections: bool,
     /// See `Service::is_called_by_replicas`.
     pub is_called_by_replicas: bool,
+    /// `publishNotReadyAddresses`.
+    pub publishes_unready: bool,
 }
 
 impl Health {
@@ -43,6 +45,11 @@ impl Health {
             (Phase::Ready, BindingState::Active) => return Some(BackendState::Ready),
             (Phase::Ready, BindingState::Probing) => return Some(BackendState::Probing),
             (Phase::Ready, BindingState::Draining { .. }) => return Some(BackendState::Draining),
+            (Phase::Starting | Phase::NotReady, BindingState::Active)
+                if self.publishes_unready && self.node_is_ready =>
+            {
+                return Some(BackendState::Ready);
+            }
             // The members of a quorum get ready only by talking to each other.
             (Phase::Starting | Phase::NotReady, BindingState::Active)
                 if self.is_called_by_replicas =>
@@ -58,7 +65,7 @@ impl Health {
     }
 
     pub fn is_unready(&self) -> bool {
-        self.state == BindingState::Active && self.phase != Phase::Ready
+        self.state == BindingState::Active && self.phase != Phase::Ready && !self.publishes_unready
     }
 }
 

@@ -71,7 +71,13 @@ fn run(kb: &KnowledgeBase, slot: &Slot, epoch: u64, binding: &Binding) -> Run {
     if template.calls_all {
         calls.to_mut().extend(kb.siblings(&slot.service));
     }
-    let Callees { mut env, hosts, .. } = Callees::of(kb, &slot.service, &binding.cluster, &calls);
+    let goal = kb.goal(&slot.service);
+    let Callees {
+        mut env,
+        hosts,
+        instance_hosts,
+        ..
+    } = Callees::of(kb, &slot.service, &binding.cluster, &calls);
     env.extend(template.env.clone());
     env.insert("WEFT_SERVICE".to_owned(), slot.service.to_string());
     env.insert("WEFT_INSTANCE".to_owned(), slot.instance.to_string());
@@ -92,8 +98,15 @@ fn run(kb: &KnowledgeBase, slot: &Slot, epoch: u64, binding: &Binding) -> Run {
         spread: template.one_per_node.then_some(NodeSpread {
             restarts: template.restarts,
         }),
-        pinned_image: kb.pinned_image(&slot.service, binding).cloned(),
+        pinned_image: kb.ordered_image(&slot.service, template),
         volume_node: kb.volume_node(slot, binding),
+        instance_hosts,
+        any_port: goal.is_some_and(|it| it.any_port),
+        publishes_unready: goal.is_some_and(|it| it.publishes_unready),
+        borrowed: template.borrowed.clone(),
+        group: kb.group(slot, binding).map(Box::new),
+        new_folders: kb.new_folders(slot, binding),
+        keeps_image_volumes: goal.is_some_and(|it| it.keeps_image_volumes),
         own_names: callees::own_names(kb, &slot.service),
     }
 }

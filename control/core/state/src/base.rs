@@ -21,6 +21,7 @@ use control_model::{
     placement::Decision,
     report::{EndpointFact, NodeReport, Phase, TerminatingPod},
     table::BindingState,
+    volume::VolumeId,
 };
 use ipnet::{Ipv4Net, Ipv6Net};
 use litemap::LiteMap;
@@ -37,6 +38,7 @@ pub use self::{
     numbers::Numbers,
     preemption::Preemption,
     scalings::{SCALINGS_KEPT, ScaleCause, ScaleReason, Scaling},
+    uploads::PushedImage,
 };
 use crate::{
     backup,
@@ -54,6 +56,7 @@ use crate::{
     volume::VolumeRecord,
 };
 
+mod claims;
 mod cluster;
 mod dependencies;
 mod downtime;
@@ -77,6 +80,7 @@ mod scalings;
 mod services;
 mod slots;
 mod updates;
+mod uploads;
 mod volumes;
 
 /// The longest time that a draining binding keeps its flows.
@@ -147,6 +151,12 @@ pub struct KnowledgeBase {
     /// Exported Services, attached pods, and the clusters that keep goals.
     #[serde(default, skip_serializing_if = "Declared::is_empty")]
     pub declared: Declared,
+    /// The directory of each claim, by application. It stays the same when services come and go.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub claims: BTreeMap<AppName, BTreeMap<Name, VolumeId>>,
+    /// The images of `weft image push`, by namespace and short name.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub pushed: BTreeMap<Name, BTreeMap<String, PushedImage>>,
     /// The copies of each slot's volumes; without empty entries.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub volumes: BTreeMap<Slot, Vec<VolumeRecord>>,
@@ -292,6 +302,12 @@ impl AppState {
 /// The state of a service beyond its specification.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Service {
+    /// True once every cluster that could run it has refused, so that no host has the folders which it may create.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub creates_folders: bool,
+    /// The log time at which it got `keepImageVolumes` while it had instances.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub keeping_since_ms: Option<u64>,
     /// Its number in IPv6 VIPs.
     pub number6: u32,
     /// Its number in IPv4 VIPs, for all policies but `instance`.
@@ -372,6 +388,9 @@ pub struct Template {
     /// Whether its replicas need a node each.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub one_per_node: bool,
+    /// The claims' directories that are not the slot's own, by the names of the volumes in `runtime`.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub borrowed: BTreeMap<Name, VolumeId>,
     /// [`Service::restarts`] when it was made.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub restarts: u64,
@@ -583,6 +602,11 @@ impl KnowledgeBase {
             Command::AllowPublishing { namespace } => self.allow_publishing(namespace),
             Command::DenyPublishing { namespace } => self.deny_publishing(namespace),
             Command::AllowPrivileges { namespace } => self.allow_privileges(namespace),
+            Command::PushImage {
+                namespace,
+                name,
+                digest,
+            } => self.push_image(namespace, name, digest.as_deref()),
             Command::DenyPrivileges { namespace } => self.deny_privileges(namespace),
             Command::PlanMoves(plan) => self.plan_moves(plan),
             Command::DropMoves { slot, .. } => self.drop_moves(slot),

@@ -218,6 +218,12 @@ pub enum Command {
     AllowPrivileges {
         namespace: Name,
     },
+    /// Lets a namespace's image name stand for an upload, or without a digest for the registry's tag again.
+    PushImage {
+        namespace: Name,
+        name: String,
+        digest: Option<String>,
+    },
     DenyPrivileges {
         namespace: Name,
     },
@@ -345,6 +351,7 @@ impl Command {
             | Self::AllowPublishing { .. }
             | Self::DenyPublishing { .. }
             | Self::AllowPrivileges { .. }
+            | Self::PushImage { .. }
             | Self::DenyPrivileges { .. }
             | Self::Restart { .. }
             | Self::Scale { .. } => false,
@@ -468,6 +475,14 @@ impl Command {
             }
             Self::AllowPrivileges { namespace } => {
                 format!("allow privileges in namespace {namespace}")
+            }
+            Self::PushImage {
+                namespace,
+                name,
+                digest,
+            } => {
+                let verb = if digest.is_some() { "push" } else { "remove" };
+                format!("{verb} image {name} in namespace {namespace}")
             }
             Self::DenyPrivileges { namespace } => {
                 format!("forbid privileges in namespace {namespace}")

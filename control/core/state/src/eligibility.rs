@@ -28,7 +28,7 @@ mod view;
 pub fn stay(kb: &KnowledgeBase, slot: &Slot) -> Option<Stay> {
     let goal = kb.goal(&slot.service)?;
     let service = kb.services.get(&slot.service)?;
-    if goal.runtime.local_volumes().next().is_some() {
+    if goal.runtime.local_volumes().next().is_some() || kb.has_image_volumes(slot) {
         Some(Stay::Volume)
     } else if goal.pinned || goal.runtime.options().are_exclusive() {
         Some(Stay::Pinned)

@@ -53,16 +53,31 @@ pub fn project(kb: &KnowledgeBase, cluster: &Name) -> Vec<Publication> {
         let earlier = served
             .first()
             .filter(|_| !served.contains(&published.vip_port));
+        let vips = [vip.addr6.into()].into_iter().chain(addr4).collect();
+        let (vips, restricted_vips) = match published.reach.restriction() {
+            Some(_) => (Vec::new(), vips),
+            None => (vips, Vec::new()),
+        };
         Some(Publication {
+            reach: published.reach.clone(),
+            restricted_vips,
             service: service.to_string(),
             protocol: published.protocol,
             port: published.port,
-            vips: [vip.addr6.into()].into_iter().chain(addr4).collect(),
+            vips,
             vip_port: earlier.copied().unwrap_or(published.vip_port),
         })
     };
     let holders = holders(kb, &index, cluster).into_values();
-    holders.filter_map(publication).collect()
+    // Earlier agents of Kubernetes would open it for all, with the VIP of the service's other ports.
+    let mut nodes = kb
+        .clusters
+        .get(cluster)
+        .into_iter()
+        .flat_map(|it| it.nodes.values());
+    let can_restrict = nodes.any(|it| it.report.host.is_current_host());
+    let open = holders.filter(|it| can_restrict || it.1.reach.restriction().is_none());
+    open.filter_map(publication).collect()
 }
 
 /// The VIP ports of a service that a cluster's node endpoints may call.

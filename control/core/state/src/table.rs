@@ -212,6 +212,7 @@ fn service(
 /// The backends of a service, with the ports of those whose template has others than the goal.
 fn backends(kb: &KnowledgeBase, name: &ServiceName, access: &Access<'_>) -> Vec<Backend> {
     let goal = kb.goal(name).map(|goal| &goal.ports);
+    let publishes_unready = kb.goal(name).is_some_and(|it| it.publishes_unready);
     let is_called_by_replicas = kb.supports(Feature::PeerAddresses)
         && access.services.contains(name)
         && kb.vips(name).iter().any(|vip| vip.instance.is_some());
@@ -232,6 +233,7 @@ fn backends(kb: &KnowledgeBase, name: &ServiceName, access: &Access<'_>) -> Vec<
                 keeps_connections: kb.supports(Feature::KeptConnections)
                     && keeps_connections(&unnamed_ports(ports)),
                 is_called_by_replicas,
+                publishes_unready,
             };
             let state = health.backend_state()?;
             let endpoint = binding.endpoint.as_ref()?;

@@ -177,7 +177,8 @@ impl KnowledgeBase {
         // The fence, the limit of one replica and the ties to data all follow the new version.
         let (old, new) = (&version.template, &self.services.get(name)?.template);
         let is_safe = (old.writers == Writers::Many || new.writers == Writers::One)
-            && (old.runtime.volumes == new.runtime.volumes || self.volumes_of(slot).is_empty());
+            && (old.runtime.volumes == new.runtime.volumes || self.volumes_of(slot).is_empty())
+            && old.borrowed == new.borrowed;
         let mut secrets = old.runtime.secret_names();
         let may_start = self.supports(Feature::FallbackReplicas)
             && is_due

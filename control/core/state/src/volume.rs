@@ -2,23 +2,25 @@
 //!
 //! A slot never starts away from its volumes unless a user abandons them. Placement knows a volume's
 //! cluster; the agent is told its node, once an instance has run on it. The record outlives the instance, the service and
-//! the application.
+//! the application. The records of a claim are those of its holder (`base/claims.rs`).
 //!
 //! ```text
 //!  bound here --> Current --(drain --abandon-data)--> Released --(bound elsewhere)--> Abandoned
 //!  reported ----> Found --(bound here)--> Current          any --(volume delete)--> Deleting --> gone
 //! ```
 
+use std::collections::BTreeSet;
+
 use control_model::{
     feature::Feature,
-    goal::runtime::Volume,
+    goal::runtime::{IMAGE_VOLUMES, Volume},
     host::NodePath,
     name::{Atom, Name, ServiceName, Slot},
     volume::{VolumeId, VolumeReport},
 };
 use serde::{Deserialize, Serialize};
 
-use crate::base::{Binding, KnowledgeBase, Node};
+use crate::base::{Binding, KnowledgeBase, Node, Template};
 
 /// The copy of a slot's volume in one cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -71,6 +73,34 @@ impl VolumeState {
     }
 }
 
+/// A local volume of an instance, as the records name it.
+#[derive(Clone, Debug)]
+pub(crate) struct Mounted {
+    /// The slot that has its records.
+    pub(crate) holder: Slot,
+    pub(crate) name: Name,
+    pub(crate) host_path: Option<String>,
+    /// Its name in the instance's template.
+    own_name: Name,
+    /// True for [`IMAGE_VOLUMES`], which exists only if the image declares any.
+    pub(crate) is_of_image: bool,
+}
+
+impl Mounted {
+    pub(crate) fn of(slot: &Slot, template: &Template, volume: &Volume) -> Self {
+        let held = template.borrowed.get(&volume.name);
+        Self {
+            holder: held
+                .and_then(VolumeId::slot)
+                .unwrap_or_else(|| slot.clone()),
+            name: held.map_or(&volume.name, |it| &it.name).clone(),
+            host_path: volume.host_path.clone(),
+            own_name: volume.name.clone(),
+            is_of_image: false,
+        }
+    }
+}
+
 impl VolumeRecord {
     /// Whether it is the slot's data.
     #[must_use]
@@ -78,15 +108,19 @@ impl VolumeRecord {
         matches!(self.state, VolumeState::Current | VolumeState::Released)
     }
 
-    /// Whether it is a copy of that volume of a goal.
-    pub(crate) fn is_of(&self, volume: &Volume) -> bool {
+    /// Whether it is a copy of that volume, given that it is a record of its holder.
+    pub(crate) fn is_of(&self, volume: &Mounted) -> bool {
         self.name == volume.name && self.host_path == volume.host_path
     }
 
-    pub(crate) fn is_mounted_by(&self, binding: &Binding) -> bool {
-        let mut volumes = binding.template.runtime.local_volumes();
+    /// True if a binding that mounts its volume sees this copy.
+    pub(crate) fn is_seen_by(&self, binding: &Binding) -> bool {
         let is_there = self.is_home() || self.node.is_empty() || self.node == binding.node;
-        self.cluster == binding.cluster && is_there && volumes.any(|it| self.is_of(it))
+        self.cluster == binding.cluster && is_there
+    }
+
+    pub(crate) fn is_of_image(&self) -> bool {
+        self.name.as_str() == IMAGE_VOLUMES && self.host_path.is_none()
     }
 
     /// True if it may hold files that no user has given up.
@@ -131,40 +165,114 @@ impl KnowledgeBase {
         self.volumes.get(slot).map_or(&[], Vec::as_slice)
     }
 
-    /// The reason why the slot's next instance must not start in `cluster`, if its volumes give one.
-    #[must_use]
-    pub fn volume_objection(&self, slot: &Slot, cluster: &Name) -> Option<Objection> {
-        let records = self.volumes.get(slot)?;
-        let template = &self.services.get(&slot.service)?.template;
-        let mut volumes = template.runtime.local_volumes();
-        volumes.find_map(|volume| objection(records, volume, cluster))
-    }
-
-    /// The slot's own volumes that its instance must find in its cluster.
-    pub(crate) fn existing_volumes(&self, slot: &Slot, binding: &Binding) -> Vec<Name> {
-        let records = self.volumes_of(slot).iter();
-        let own = records.filter(|it| it.host_path.is_none() && it.is_mounted_by(binding));
-        own.filter(|it| it.is_used)
-            .map(|it| it.name.clone())
+    /// The local volumes that an instance of `template` mounts in the slot.
+    pub(crate) fn mounted(&self, slot: &Slot, template: &Template) -> Vec<Mounted> {
+        let declared = template.runtime.local_volumes();
+        let of_image = self.image_volumes(slot).next().map(|it| Mounted {
+            holder: slot.clone(),
+            name: it.name.clone(),
+            host_path: None,
+            own_name: it.name.clone(),
+            is_of_image: true,
+        });
+        declared
+            .map(|it| Mounted::of(slot, template, it))
+            .chain(of_image)
             .collect()
     }
 
-    /// The node on which a binding finds the slot's data.
+    /// Those of the slot's next instance.
+    pub(crate) fn wanted_volumes(&self, slot: &Slot) -> Vec<Mounted> {
+        let service = self.services.get(&slot.service);
+        service.map_or_else(Vec::new, |it| self.mounted(slot, &it.template))
+    }
+
+    fn image_volumes<'a>(&'a self, slot: &'a Slot) -> impl Iterator<Item = &'a VolumeRecord> {
+        self.volumes_of(slot).iter().filter(|it| {
+            it.is_of_image()
+                && self
+                    .goal(&slot.service)
+                    .is_some_and(|it| it.keeps_image_volumes)
+        })
+    }
+
+    /// True if the slot has data in the `VOLUME`s of its image.
+    #[must_use]
+    pub fn has_image_volumes(&self, slot: &Slot) -> bool {
+        self.image_volumes(slot).any(VolumeRecord::is_home)
+    }
+
+    /// The copies of these volumes, in the order of their records.
+    fn copies(&self, volumes: &[Mounted]) -> Vec<&VolumeRecord> {
+        let holders: BTreeSet<&Slot> = volumes.iter().map(|it| &it.holder).collect();
+        let records = holders.into_iter().flat_map(|holder| {
+            let records = self.volumes_of(holder).iter();
+            records.filter(move |record| {
+                volumes
+                    .iter()
+                    .any(|it| it.holder == *holder && record.is_of(it))
+            })
+        });
+        records.collect()
+    }
+
+    /// The data that the slot's next instance must run beside and that no user has abandoned: its own, then its partners'.
+    fn current_data(&self, slot: &Slot) -> impl Iterator<Item = &VolumeRecord> + use<'_> {
+        let (own, slot) = (self.copies(&self.wanted_volumes(slot)), slot.clone());
+        let partners = std::iter::once(slot).flat_map(|it| self.partners(&it));
+        let theirs = partners.flat_map(|it| self.copies(&self.wanted_volumes(&it)));
+        own.into_iter()
+            .chain(theirs)
+            .filter(|it| it.state == VolumeState::Current)
+    }
+
+    /// The reason why the slot's next instance must not start in `cluster`, if its volumes give one.
+    #[must_use]
+    pub fn volume_objection(&self, slot: &Slot, cluster: &Name) -> Option<Objection> {
+        let volumes = self.wanted_volumes(slot);
+        volumes.first()?;
+        let own = volumes
+            .iter()
+            .find_map(|it| objection(self.volumes_of(&it.holder), it, cluster));
+        own.or_else(|| {
+            let data = self.data_of(slot).filter(|it| it.cluster != *cluster)?;
+            Some(Objection::Elsewhere {
+                volume: data.name.clone(),
+                cluster: data.cluster.clone(),
+            })
+        })
+    }
+
+    /// The volumes without `hostPath` that an instance must find in its cluster.
+    pub(crate) fn existing_volumes(&self, slot: &Slot, binding: &Binding) -> Vec<Name> {
+        let mut volumes = self.mounted(slot, &binding.template);
+        volumes.retain(|volume| {
+            let mut records = self.volumes_of(&volume.holder).iter();
+            volume.host_path.is_none()
+                && records.any(|it| it.is_of(volume) && it.is_seen_by(binding) && it.is_used)
+        });
+        volumes.into_iter().map(|it| it.own_name).collect()
+    }
+
+    /// The node on which a binding finds the slot's data, or else its partners'.
     pub fn volume_node(&self, slot: &Slot, binding: &Binding) -> Option<String> {
-        let records = self.volumes_of(slot).iter();
-        let mut located = records.filter(|it| it.is_home() && !it.node.is_empty());
-        let record = located.find(|it| it.is_mounted_by(binding))?;
-        Some(record.node.to_string())
+        let is_located =
+            |it: &&VolumeRecord| it.is_home() && !it.node.is_empty() && it.is_seen_by(binding);
+        let own = self
+            .copies(&self.mounted(slot, &binding.template))
+            .into_iter()
+            .find(is_located);
+        let shared = || {
+            self.partners(slot)
+                .first()
+                .and_then(|_| self.current_data(slot).find(is_located))
+        };
+        own.or_else(shared).map(|it| it.node.to_string())
     }
 
     /// Like [`KnowledgeBase::data_of`], but one whose node is known.
     fn located_data(&self, slot: &Slot) -> Option<&VolumeRecord> {
-        let runtime = &self.services.get(&slot.service)?.template.runtime;
-        self.volumes_of(slot).iter().find(|it| {
-            it.state == VolumeState::Current
-                && !it.node.is_empty()
-                && runtime.local_volumes().any(|volume| it.is_of(volume))
-        })
+        self.current_data(slot).find(|it| !it.node.is_empty())
     }
 
     /// True if the slot's data keeps it on a drained node of `cluster`.
@@ -221,11 +329,7 @@ impl KnowledgeBase {
     /// A volume that the slot's next instance needs and that no user has abandoned.
     #[must_use]
     pub fn data_of(&self, slot: &Slot) -> Option<&VolumeRecord> {
-        let records = self.volumes.get(slot)?;
-        let runtime = &self.services.get(&slot.service)?.template.runtime;
-        let is_needed = |it: &VolumeRecord| runtime.local_volumes().any(|volume| it.is_of(volume));
-        let mut records = records.iter();
-        records.find(|it| it.state == VolumeState::Current && is_needed(it))
+        self.current_data(slot).next()
     }
 
     /// The reason why the slot's data keeps it from failing over or from leaving a drained cluster, with the way out.
@@ -250,16 +354,27 @@ impl KnowledgeBase {
 
     /// A warning if the service's running update mounts other storage where the version that worked had its data.
     pub fn storage_change(&self, name: &ServiceName) -> Option<String> {
+        let mut data = self.current_data(&name.slot(0)).filter(|it| it.is_used);
+        if let Some(own) = data.next()
+            && let Some(other) = data.find(|it| !self.are_on_one_host(own, it))
+            && !self.partners(&name.slot(0)).is_empty()
+        {
+            return Some(format!(
+                "spec.services.{}.volumes.{}: is not shared, because its data is on {}/{} and that of a service with the same claim on {}/{}: copy it there, scale {name} to 0, run weft volume delete {name}/0, and scale it back",
+                name.service, own.name, own.cluster, own.node, other.cluster, other.node
+            ));
+        }
         let (update, service) = (self.updates.get(name)?, self.services.get(name)?);
-        let old = &service
-            .versions
-            .get(update.fallback)?
-            .template
-            .runtime
-            .volumes;
+        let before = &service.versions.get(update.fallback)?.template;
+        let old = &before.runtime.volumes;
+        let directory = |template: &Template, volume: &Volume| {
+            let Mounted { holder, name, .. } = Mounted::of(&name.slot(0), template, volume);
+            (holder, name)
+        };
         let is_replaced_by = |old: &Volume, new: &Volume| {
-            let is_same =
-                old.host_path == new.host_path && (old.host_path.is_some() || old.name == new.name);
+            let is_same = old.host_path == new.host_path
+                && (old.host_path.is_some()
+                    || directory(before, old) == directory(&service.template, new));
             old.mount_path == new.mount_path
                 && !old.read_only
                 && !old.empty_dir
@@ -282,15 +397,34 @@ impl KnowledgeBase {
     /// Whether an instance has the copy mounted, or a slot of a goal will.
     #[must_use]
     pub fn is_volume_in_use(&self, slot: &Slot, record: &VolumeRecord) -> bool {
-        let goal = self
-            .goal(&slot.service)
-            .filter(|goal| slot.instance < goal.replicas);
-        let mut wanted = goal
+        let is_it = |it: &Mounted| it.holder == *slot && record.is_of(it);
+        let app = slot.service.app();
+        // Any slot of the application may have borrowed it.
+        let claims = self.claims.get(&app).into_iter().flat_map(|it| it.values());
+        let is_claim = claims
             .into_iter()
-            .flat_map(|goal| goal.runtime.local_volumes());
-        let mut bindings = self.slots.get(slot).into_iter().flat_map(|it| it.values());
-        record.is_home() && wanted.any(|it| record.is_of(it))
-            || bindings.any(|it| record.is_mounted_by(it))
+            .any(|it| *it == VolumeId::of(slot, &record.name));
+        let first = app.service(&Name::least()).slot(0);
+        let bound = self.slots.range(first..).map(|(it, _)| it.clone());
+        let bound = bound.take_while(|it| is_claim && it.service.is_of(&app));
+        let wanted = self
+            .siblings(&slot.service)
+            .take_while(|_| is_claim)
+            .map(|it| it.slot(0));
+        [slot.clone()]
+            .into_iter()
+            .chain(bound)
+            .chain(wanted)
+            .any(|user| {
+                let is_wanted = self
+                    .goal(&user.service)
+                    .is_some_and(|it| user.instance < it.replicas);
+                let mut bindings = self.slots.get(&user).into_iter().flat_map(|it| it.values());
+                is_wanted && record.is_home() && self.wanted_volumes(&user).iter().any(is_it)
+                    || bindings.any(|it| {
+                        record.is_seen_by(it) && self.mounted(&user, &it.template).iter().any(is_it)
+                    })
+            })
     }
 
     /// The volumes that the agent of `cluster` must delete.
@@ -319,7 +453,7 @@ impl KnowledgeBase {
     }
 }
 
-fn objection(records: &[VolumeRecord], wanted: &Volume, cluster: &Name) -> Option<Objection> {
+fn objection(records: &[VolumeRecord], wanted: &Mounted, cluster: &Name) -> Option<Objection> {
     let name = &wanted.name;
     let volume = name.clone();
     let copies = || records.iter().filter(|record| record.is_of(wanted));

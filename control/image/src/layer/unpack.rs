@@ -10,6 +10,7 @@
 //! follows a link in the last component.
 
 use std::{
+    collections::BTreeSet,
     ffi::OsStr,
     fs::{self, File},
     io::{self, Read},
@@ -47,6 +48,8 @@ const META_PREFIX: &[u8] = b".wh..wh.";
 const OPAQUE_MARKER: &str = ".wh..wh..opq";
 /// Deleting a tree takes one file descriptor per level.
 const MAX_DEPTH: usize = 256;
+/// Bounds the work at each start of a container. Further unlisted directories stay root's.
+const MAX_UNLISTED: usize = 1_000;
 const DIRECTORY: OFlags = OFlags::DIRECTORY.union(OFlags::CLOEXEC);
 const DIRECTORY_MODE: Mode = Mode::from_raw_mode(0o755);
 
@@ -57,6 +60,9 @@ pub(crate) struct LayerInfo {
     pub(crate) bytes: u64,
     /// True if it hides all lower layers. Overlayfs ignores that attribute on a layer's root.
     pub(crate) is_opaque: bool,
+    /// The directories that it has only as the parents of its entries.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub(crate) unlisted: BTreeSet<PathBuf>,
 }
 
 /// Creates `dir` and fills it. After an error the caller deletes it.
@@ -71,6 +77,7 @@ pub(crate) fn unpack(blob: impl Read, dir: &Path, disk: &Disk) -> Result<LayerIn
         buffer: vec![0; BUFFER_BYTES],
         bytes: 0,
         is_opaque: false,
+        unlisted: BTreeSet::new(),
     };
     let mut plain = DigestReader::new(decompress(blob).map_err(Error::unreadable)?);
     let mut tar = TarReader::new(&mut plain);
@@ -82,6 +89,7 @@ pub(crate) fn unpack(blob: impl Read, dir: &Path, disk: &Disk) -> Result<LayerIn
         diff_id: plain.finish(MAX_TRAILER_BYTES).map_err(Error::unreadable)?,
         bytes: unpacker.bytes,
         is_opaque: unpacker.is_opaque,
+        unlisted: unpacker.unlisted,
     })
 }
 
@@ -122,6 +130,7 @@ struct Unpacker<'a> {
     buffer: Vec<u8>,
     bytes: u64,
     is_opaque: bool,
+    unlisted: BTreeSet<PathBuf>,
 }
 
 impl Unpacker<'_> {
@@ -141,6 +150,7 @@ impl Unpacker<'_> {
         }
         self.disk.require(entry.size)?;
         let dir = self.create_parents(parent)?;
+        self.unlisted.remove(&path);
         let before = fstat(&dir)?;
         match name.as_bytes().strip_prefix(WHITEOUT_PREFIX) {
             Some(_) if name == OPAQUE_MARKER => make_opaque(&dir)?,
@@ -228,7 +238,7 @@ impl Unpacker<'_> {
     }
 
     /// Opens a directory, and creates those on its path that the layer does not list.
-    fn create_parents(&self, path: &Path) -> Result<OwnedFd, Fault> {
+    fn create_parents(&mut self, path: &Path) -> Result<OwnedFd, Fault> {
         match self.open_dir(path) {
             Err(Errno::NOENT | Errno::NOTDIR) => {}
             opened => return Ok(opened?),
@@ -238,7 +248,13 @@ impl Unpacker<'_> {
         for name in path {
             walked.push(name);
             dir = match file_type(&dir, name)? {
-                None | Some(FileType::CharacterDevice) => self.create_dir(&dir, name)?,
+                None => {
+                    if self.unlisted.len() < MAX_UNLISTED && walked.to_str().is_some() {
+                        self.unlisted.insert(walked.clone());
+                    }
+                    self.create_dir(&dir, name)?
+                }
+                Some(FileType::CharacterDevice) => self.create_dir(&dir, name)?,
                 Some(_) => self.open_dir(&walked)?,
             };
         }

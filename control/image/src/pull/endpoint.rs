@@ -8,7 +8,10 @@ use std::{
     io, iter,
     path::{Path, PathBuf},
     pin::pin,
-    sync::{Mutex, PoisonError},
+    sync::{
+        Mutex, PoisonError,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
     task::Poll,
     time::Duration,
 };
@@ -52,6 +55,8 @@ pub(super) struct Endpoint<'a> {
     pub(super) login: Option<Login>,
     /// The client after its login. Each endpoint has its own, so no token reaches another.
     session: Mutex<Option<Client>>,
+    /// True once a manifest was refused. A registry whose `/v2/` is open names its token server only then.
+    is_challenged: AtomicBool,
 }
 
 impl<'a> Endpoint<'a> {
@@ -77,6 +82,7 @@ impl<'a> Endpoint<'a> {
             mirror,
             login,
             session: Mutex::new(None),
+            is_challenged: AtomicBool::new(false),
         };
         Ok(mirrors.chain(own).chain(anonymous).map(endpoint).collect())
     }
@@ -128,6 +134,12 @@ impl<'a> Endpoint<'a> {
         let (client, target, auth) = (self.session().await?, self.target(digest), self.auth());
         // The client verifies the digest.
         let response = bounded(client.pull_manifest_raw(&target, &auth, &MANIFEST_TYPES)).await;
+        if matches!(response, Err(OciError::UnauthorizedError { .. }))
+            && !self.is_challenged.swap(true, Relaxed)
+        {
+            self.reset();
+            return Box::pin(self.manifest(digest)).await;
+        }
         let (body, _) = response.map_err(|error| self.classify(&error))?;
         if body.len() as u64 > MAX_DOCUMENT_BYTES {
             return Err(oversized("the manifest"));
@@ -190,7 +202,10 @@ impl<'a> Endpoint<'a> {
         let log_in = async |protocol| {
             let client = Client::try_from(self.config(protocol)?).map_err(|it| no_client(&it))?;
             let token = bounded(client.auth(&target, &auth, RegistryOperation::Pull)).await;
-            Ok::<_, Error>(token.map(|_| client))
+            if !matches!(token, Ok(None)) || !self.is_challenged.load(Relaxed) {
+                return Ok::<_, Error>(token.map(|_| client));
+            }
+            Ok(bounded(self.answer_challenge(client)).await)
         };
         let allows_plain = is_loopback(self.host()) || self.settings.is_insecure(self.host());
         if !self.mirror.as_ref().is_some_and(|mirror| mirror.is_plain) {
@@ -201,6 +216,32 @@ impl<'a> Endpoint<'a> {
         }
         let session = log_in(ClientProtocol::Http).await?;
         session.map_err(|error| self.classify(&error))
+    }
+
+    /// Gives the client the token for the challenge of the manifest's URL.
+    async fn answer_challenge(&self, client: Client) -> Result<Client, OciError> {
+        let target = self.target(self.reference.digest.as_ref());
+        let name = target.digest().or(target.tag()).unwrap_or_default();
+        // The client takes its challenge from REGISTRY/v2/ alone, so the rest of that URL becomes a query.
+        let mut asked = target.clone();
+        asked.set_mirror_registry(format!(
+            "{}/v2/{}/manifests/{name}?",
+            self.host(),
+            target.repository()
+        ));
+        if let Some(token) = client
+            .auth(&asked, &self.auth(), RegistryOperation::Pull)
+            .await?
+        {
+            client
+                .auth(
+                    &target,
+                    &RegistryAuth::Bearer(token),
+                    RegistryOperation::Pull,
+                )
+                .await?;
+        }
+        Ok(client)
     }
 
     /// True if the first request, not that for a token, found no TLS server.

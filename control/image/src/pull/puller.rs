@@ -38,7 +38,10 @@ pub(super) fn pull(job: &PullJob) -> Result<Image, Error> {
         return Ok(image);
     }
     let reference = job.request.reference()?;
-    let logins = job.request.logins(&reference)?;
+    let mut logins = job.request.logins(&reference)?;
+    // Without it a stored or public image still starts.
+    let of_helper = super::helper::login(&job.settings, &reference.registry);
+    logins.extend(of_helper.clone().ok().flatten());
     let puller = Puller {
         job,
         reference: &reference,
@@ -53,7 +56,10 @@ pub(super) fn pull(job: &PullJob) -> Result<Image, Error> {
             "{} was loaded on another host: run weft image load on this one too",
             pinned.digest
         )),
-        _ => error,
+        _ => match of_helper {
+            Err(problem) => error.context(problem),
+            Ok(_) => error,
+        },
     })
 }
 
@@ -241,6 +247,7 @@ impl Source for Documents<'_> {
             digest: self.digest.to_string(),
             architectures: architectures.clone(),
             is_loaded: false,
+            is_pushed: false,
         };
         Event::Resolved(resolved).send();
     }

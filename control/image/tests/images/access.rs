@@ -137,3 +137,37 @@ fn a_host_without_authorities_is_told_to_install_them() {
     let outcome = host.pull(&registry.push("1", &[]));
     assert_fails(outcome, ErrorKind::Io, "install ca-certificates");
 }
+
+#[test]
+fn a_registry_may_name_its_token_server_only_for_a_repository() {
+    let (host, registry) = (Host::new(), Mock::start());
+    registry.state().auth = Auth::Token;
+    registry.state().has_open_root = true;
+    let tag = registry.push("1", &[Layer::file("a", "")]);
+    host.pull(&with_secrets(&tag, &[LOGIN])).unwrap();
+}
+
+#[test]
+fn a_credential_helper_is_asked_at_each_pull() {
+    let (mut host, registry) = (Host::new(), Mock::start());
+    registry.state().auth = Auth::Basic;
+    let (dir, tag) = (host.dir.path().to_owned(), registry.push("1", &[]));
+    // A link, because a file that another thread's child still holds open for writing cannot be run.
+    let script = concat!(
+        env!("CARGO_MANIFEST_DIR"),
+        "/tests/images/credential-helper.sh"
+    );
+    std::os::unix::fs::symlink(script, dir.join("docker-credential-test")).unwrap();
+    host.settings
+        .credential_helpers
+        .insert(registry.address.clone(), "test".to_owned());
+    let mut pull = |password: &str| {
+        host.environment = vec![
+            ("PATH", dir.display().to_string()),
+            ("PASSWORD", password.to_owned()),
+        ];
+        host.pull(&tag)
+    };
+    assert_fails(pull("expired"), ErrorKind::Denied, "docker-credential-test");
+    pull("pass:word").unwrap();
+}

@@ -8,6 +8,7 @@ mod load;
 mod mock;
 mod privileged;
 mod pull;
+mod uploads;
 
 use std::{
     fs,

@@ -50,6 +50,8 @@ pub(crate) struct Logged {
 pub(crate) struct State {
     pub(crate) content: Content,
     pub(crate) auth: Auth,
+    /// True if `/v2/` asks for no login, although the repositories do.
+    pub(crate) has_open_root: bool,
     pub(crate) is_down: bool,
     pub(crate) log: Vec<Logged>,
     tags: BTreeMap<String, String>,
@@ -172,6 +174,7 @@ impl Mock {
         let fault = due.map(|at| state.faults.remove(at).1);
         let (mut status, mut body) = state.answer(&request);
         let challenge = match state.auth {
+            _ if status != 401 => String::new(),
             Auth::Open => String::new(),
             Auth::Basic => "WWW-Authenticate: Basic realm=\"mock\"\r\n".to_owned(),
             Auth::Token => {
@@ -232,6 +235,7 @@ impl State {
         let name = path.rsplit('/').next().unwrap();
         let digest = self.tags.get(name).map_or(name, String::as_str);
         match self.content.0.get(digest) {
+            _ if path == "/v2/" && self.has_open_root => (200, Vec::new()),
             _ if !is_allowed => (401, Vec::new()),
             _ if path == "/v2/" => (200, Vec::new()),
             Some(bytes) => (200, bytes.clone()),

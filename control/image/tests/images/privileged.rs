@@ -149,6 +149,14 @@ fn a_layer_that_does_not_fit_fails_and_leaves_nothing() {
     let loaded = host.load(&archive("app", &[large]), None);
     assert_fails(loaded, ErrorKind::DiskFull, "is full");
 
+    let (upload, folder) = crate::uploads::folder(&vec![0; 3 << 20]);
+    assert_fails(
+        host.receive(&upload, &folder),
+        ErrorKind::DiskFull,
+        "is full",
+    );
+    host.assert_empty();
+
     host.settings.reserve_percent = 0;
     assert_fails(host.pull(&many), ErrorKind::DiskFull, "is full");
     host.assert_empty();
@@ -211,4 +219,27 @@ fn a_pull_in_a_namespace_takes_plain_http_off_loopback_only_if_told() {
     assert_fails(host.pull(&tag), ErrorKind::Unreachable, reason);
     host.settings.insecure_registries.push(registry.address);
     host.pull(&tag).unwrap();
+}
+
+#[test]
+#[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
+fn a_directory_that_a_layer_does_not_list_keeps_its_owner() {
+    let mut lower = files(&[("first", "")]);
+    let mut home = header(EntryType::Directory, "home", 0);
+    home.set_uid(999);
+    home.set_mode(0o700);
+    home.set_cksum();
+    lower.append(&home, &[][..]).unwrap();
+    let host = Host::new();
+    host.load(
+        &archive(
+            "app",
+            &[Layer::plain(lower), empty_files("home/file plain/file")],
+        ),
+        None,
+    )
+    .unwrap();
+    let inherited = host.stored("app").inherited;
+    let found = Vec::from_iter(inherited.iter().map(|it| (&*it.path, it.mode, it.owner.0)));
+    assert_eq!(found, [(Path::new("home"), 0o700, 999)]);
 }

@@ -38,13 +38,6 @@ pub(super) fn read(service: &mut ServiceDraft<'_>) {
 
 fn program(service: &mut ServiceDraft<'_>) {
     let (source, goal) = (service.source, &mut service.goal);
-    let build = source.get("build");
-    if build.is_set() && source.get("image").is_empty() {
-        build.refuse("Weft builds no images: add image to the service, then build and push it, or load it with weft image load");
-    } else {
-        goal.image = source.require("image").word().map(str::to_owned);
-        build.dropped("Weft builds no images, and runs the one in image: push it, or load it with weft image load");
-    }
     let (entrypoint, command) = (source.get("entrypoint"), source.get("command"));
     (goal.command, goal.runtime.args) = (words(entrypoint), words(command));
     if entrypoint.is_set() && goal.command.iter().all(String::is_empty) {
@@ -149,6 +142,9 @@ fn healthcheck(service: &mut ServiceDraft<'_>) {
         None if !check.is_set() => return,
         None => {
             service.options.image_healthcheck = true;
+            if check.entries().iter().all(|it| it.0 == "disable") {
+                return;
+            }
             return check.dropped(
                 "the image's HEALTHCHECK runs with its own times: add test to set others",
             );

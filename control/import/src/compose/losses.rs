@@ -2,9 +2,6 @@
 
 use super::Project;
 
-/// Docker's name server.
-const RESOLVER: &str = "127.0.0.11";
-const PRIVATE_PORT: &str = "is not published, because Weft would open it on all addresses of the nodes: use weft port-forward, or leave the address out";
 const FATAL: [(&str, &str); 6] = [
     (
         "network_mode",
@@ -16,7 +13,7 @@ const FATAL: [(&str, &str); 6] = [
     ),
     (
         "volumes_from",
-        "each instance has its own volumes: to share data, mount an absolute path that all nodes have, such as NFS",
+        "a service mounts only the volumes that it lists: name a volume, and list it in both services",
     ),
     (
         "external_links",
@@ -44,8 +41,8 @@ fn mentions(text: &str, address: &str) -> bool {
 impl Project<'_> {
     pub(super) fn losses(&mut self) {
         let services = &mut self.draft.services;
-        let is_closed = services.values().all(|it| it.publications.is_empty());
-        // Such a service calls the others at 127.0.0.1.
+        let mut ports = services.values().flat_map(|it| &it.publications);
+        let is_closed = ports.all(|it| it.reach.host_ip.is_some_and(|it| it.is_loopback()));
         let has_host_network = services.values().any(|it| it.options.host_network);
         let mut addresses = Vec::new();
         for service in services.values() {
@@ -55,12 +52,6 @@ impl Project<'_> {
                 let field = source.get(key);
                 if field.is_unread() && !field.is_empty() {
                     field.breaks(reason);
-                }
-            }
-            for port in &service.private_ports {
-                match is_closed || has_host_network {
-                    true => port.breaks(PRIVATE_PORT),
-                    false => port.changed(PRIVATE_PORT),
                 }
             }
             for (name, network) in source.get("networks").entries() {
@@ -88,9 +79,6 @@ impl Project<'_> {
             );
             texts.extend(servers.into_iter().map(str::to_owned));
             texts.extend(service.texts_mut().map(|it| it.1.clone()));
-            if texts.iter().any(|it| mentions(it, RESOLVER)) {
-                source.get("image").breaks("its settings name Docker's name server 127.0.0.11, and Weft has services' names only in /etc/hosts: let the program resolve them as others do");
-            }
             for field in &addresses {
                 let address = field.peek().unwrap_or_default();
                 if texts

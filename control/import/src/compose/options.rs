@@ -60,7 +60,10 @@ pub(super) fn read(service: &mut ServiceDraft<'_>) {
 }
 
 /// The entries of a mapping, or of a list of names and values with the first of `separators` that they have.
-fn pairs<'a>(field: Field<'a>, separators: &[char]) -> Vec<(Field<'a>, &'a str, &'a str)> {
+pub(super) fn pairs<'a>(
+    field: Field<'a>,
+    separators: &[char],
+) -> Vec<(Field<'a>, &'a str, &'a str)> {
     if field.is_map() {
         let mut pairs = Vec::new();
         for (name, value) in field.entries() {

@@ -1,8 +1,8 @@
 //! A Compose service's `ports` and `expose`.
 
-use std::ops::RangeInclusive;
+use std::{net::IpAddr, ops::RangeInclusive};
 
-use control_model::goal::publish::MAX_PORTS;
+use control_model::goal::publish::{Locality, MAX_PORTS, Reach};
 
 use crate::{
     field::Field,
@@ -22,7 +22,7 @@ struct Mapping<'a> {
 impl<'a> Mapping<'a> {
     fn of(field: Field<'a>) -> Self {
         if field.is_map() {
-            field.accept_defaults(&[("mode", "ingress")]);
+            field.accept_defaults(&[("mode", "ingress"), ("mode", "host")]);
             let [address, published, target] = ["host_ip", "published", "target"]
                 .map(|key| field.get(key).text().unwrap_or_default());
             return Self {
@@ -101,20 +101,35 @@ fn publish<'a>(service: &mut ServiceDraft<'a>, field: Field<'a>) -> Option<()> {
         Some(_) => field.refuse("the two ranges differ in length: make them equal"),
         None => {}
     }
-    let is_public = matches!(mapping.address, "" | "0.0.0.0" | "::" | "[::]");
-    if !is_public {
-        service.private_ports.push(field);
-    }
+    let reach = reach(service, field, mapping.address)?;
     for port in targets {
         service.declare(mapping.name, protocol, port, port);
-        if is_public {
-            service.publish(
-                field,
-                protocol,
-                port,
-                published.as_mut().and_then(Iterator::next),
-            );
-        }
+        let node_port = published.as_mut().and_then(Iterator::next);
+        service.publish_to(reach.clone(), field, protocol, (port, node_port));
     }
     Some(())
+}
+
+fn reach(service: &ServiceDraft<'_>, field: Field<'_>, address: &str) -> Option<Reach> {
+    let host_ip = match address.trim_matches(['[', ']']).parse::<IpAddr>() {
+        Ok(address) => Some(address).filter(|it| !it.is_unspecified()),
+        Err(_) if address.is_empty() => None,
+        Err(_) => {
+            field.refuse(format!(
+                "{address:?} is not an address: write it as in \"127.0.0.1:8080:80\""
+            ));
+            return None;
+        }
+    };
+    let local = match service.goal.replicas {
+        _ if field.is_map() && field.get("mode").peek() == Some("host") => Locality::Only,
+        // As under Docker, it sees its visitors' addresses. Several replicas share the load instead.
+        1 => Locality::Preferred,
+        _ => Locality::Any,
+    };
+    Some(Reach {
+        host_ip,
+        local,
+        ..Reach::default()
+    })
 }

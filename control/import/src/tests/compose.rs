@@ -34,12 +34,13 @@ services:
       image: app
       args: [serve, --title, a b, ""]
       anyPort: true
+      keepImageVolumes: true
       ports:
-        - { name: tcp-80, port: 80, publish: 8080, readiness: false }
-        - { name: udp-53, port: 53, protocol: UDP, publish: 53 }
-        - { name: udp-54, port: 54, protocol: UDP, publish: 54 }
-        - { name: tcp-9, port: 9, readiness: false }
-        - { name: tcp-8081, port: 8081, targetPort: 80, publish: 8081, readiness: false }
+        - { name: tcp-80, port: 80, publish: { port: 8080, local: preferred }, readiness: false }
+        - { name: udp-53, port: 53, protocol: UDP, publish: { port: 53, local: preferred } }
+        - { name: udp-54, port: 54, protocol: UDP, publish: { port: 54, local: preferred } }
+        - { name: tcp-9, port: 9, publish: { hostIP: 127.0.0.1, local: preferred }, readiness: false }
+        - { name: tcp-8081, port: 8081, targetPort: 80, publish: { port: 8081, local: preferred }, readiness: false }
       dependsOn: [{ service: db, condition: ready }, { service: init, condition: completed }]
       requests: { memory: 1536Mi }
       limits: { memory: none }
@@ -48,6 +49,7 @@ services:
       aliases: [store, sql]
       image: db
       anyPort: true
+      keepImageVolumes: true
       ports: [{ name: tcp-5432, port: 5432 }]
       readiness: { exec: { command: [/bin/sh, -c, ping $HOST] }, periodSeconds: 90 }
       startupSeconds: 870
@@ -55,7 +57,7 @@ services:
       limits: { cpu: 500m, memory: 512Mi }
     - { name: init, image: app, entrypoint: [migrate], restart: never, anyPort: true }"#,
     );
-    assert_eq!(result.losses(), "6 changed ports[3], 15 changed timeout");
+    assert_eq!(result.losses(), "15 changed timeout");
 }
 
 #[test]
@@ -75,7 +77,7 @@ fn variables_come_from_the_shell_then_dotenv_and_environment_beats_env_file() {
     environment: ['A=${EMPTY:-${X}=}', 'B=${EMPTY-b}$NO', 'C=${X:+c}${NO+d}', 'D=$$X $1 ${COMPOSE_PROJECT_NAME}', X, NO]", &host).assert_spec(r#"
   links: all
   services:
-    - { name: a, image: "a:shell", anyPort: true, mayComplete: true, env: { A: x=, B: "", C: c, D: $X $1 shop, F: "$X\n#", G: "x\n$", H: "lost#1", X: x } }"#);
+    - { name: a, image: "a:shell", anyPort: true, keepImageVolumes: true, mayComplete: true, env: { A: x=, B: "", C: c, D: $X $1 shop, F: "$X\n#", G: "x\n$", H: "lost#1", X: x } }"#);
 }
 
 #[test]
@@ -99,14 +101,15 @@ services:
         "
   links: all
   services:
-    - { name: b, image: b, anyPort: true, mayComplete: true }
+    - { name: b, image: b, anyPort: true, keepImageVolumes: true, mayComplete: true }
     - name: a
       image: base
       args: [y]
       anyPort: true
+      keepImageVolumes: true
       env: { A: 1, B: 2, E: e }
       ports: [{ name: udp-1, port: 1, protocol: UDP }, { name: udp-2, port: 2, protocol: UDP }]
-      volumes: [{ name: w, mountPath: /d }]",
+      volumes: [{ name: w, mountPath: /d, claimName: w }]",
     );
     assert!(
         summary(&result.notes)
@@ -147,11 +150,12 @@ configs: { motd: { content: hello } }",
     - name: a
       image: a
       anyPort: true
+      keepImageVolumes: true
       mayComplete: true
       volumes:
         - { name: conf, mountPath: /conf, emptyDir: {} }
-        - { name: data, mountPath: /data }
-        - { name: media, mountPath: /media, hostPath: /srv/media, shared: false }
+        - { name: data, mountPath: /data, claimName: dir-data }
+        - { name: media, mountPath: /media, hostPath: /srv/media, shared: false, create: true }
       files: [{ path: /conf/a.sh, content: a, mode: '0755' }, { path: /motd, content: hello, mode: '0440' }]
       secrets:
         - { name: shop-a-conf-pw, path: /conf/pw }
@@ -173,11 +177,11 @@ configs: { motd: { content: hello } }",
 }
 
 #[test]
-fn only_services_that_share_a_network_may_call_each_other_and_none_shares_a_volume() {
+fn only_services_that_share_a_network_may_call_each_other() {
     let result = converted(
         "services:
-  a: { image: a, volumes: ['v:/v'] }
-  b: { image: a, networks: [default, back], volumes: ['v:/v'] }
+  a: { image: a }
+  b: { image: a, networks: [default, back] }
   c: { image: a, networks: [back] }
 networks: { back: { internal: true } }",
         &[],
@@ -195,7 +199,6 @@ networks: { back: { internal: true } }",
         .map(|it| it.runtime.egress.is_host())
         .collect();
     assert_eq!(egress, [true, true, false]);
-    assert_eq!(result.losses(), "3 dropped volumes[0]");
 }
 
 #[test]
@@ -203,7 +206,7 @@ fn a_refusal_names_the_field_and_the_way_out() {
     for (service, cause) in [
         (
             "build: .",
-            "f:2: services.a.build: Weft builds no images: add image",
+            "f:2: services.a.build: only weft apply builds images",
         ),
         (
             "image: '${TAG:?pick one}'",
@@ -250,14 +253,15 @@ fn a_writable_folder_is_persistent_and_takes_no_other_volumes_name() {
     - name: a
       image: a
       anyPort: true
+      keepImageVolumes: true
       mayComplete: true
       volumes:
-        - {{ name: db, mountPath: /d }}
-        - {{ name: host-srv-a-org, mountPath: /f, hostPath: /srv/a.org, shared: false }}
+        - {{ name: db, mountPath: /d, claimName: db }}
+        - {{ name: host-srv-a-org, mountPath: /f, hostPath: /srv/a.org, shared: false, create: true }}
         - {{ name: conf, mountPath: /a }}
         - {{ name: data, mountPath: /b }}
         - {{ name: db-{:08x}, mountPath: /c }}
-        - {{ name: a-org, mountPath: /e }}
+        - {{ name: a-org, mountPath: /e, claimName: dir-a-org-8fa18d90 }}
       files: [{{ path: /a/.weft-nocopy, content: '' }}, {{ path: /a/a, content: a }}]",
         names::hash("/c")
     ));

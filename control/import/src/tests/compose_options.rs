@@ -5,8 +5,8 @@ use super::*;
 const HOST: [(&str, &str); 4] = [
     ("html/index.html", "a"),
     ("html/logo.png", "\0"),
-    ("site.conf", "resolver 127.0.0.11;"),
-    ("plain.conf", "resolver 127.0.0.110;"),
+    ("conf/a", "a"),
+    ("plain.conf", "a"),
 ];
 
 fn by_default(text: &str, host: &[(&str, &str)]) -> Result<Conversion, Refused> {
@@ -48,6 +48,7 @@ fn names_privileges_limits_and_devices_are_carried_over_without_a_loss() {
     - name: a
       image: a
       anyPort: true
+      keepImageVolumes: true
       aliases: [station]
       hostname: station
       hostAliases:
@@ -71,6 +72,7 @@ fn names_privileges_limits_and_devices_are_carried_over_without_a_loss() {
     - name: b
       image: b
       anyPort: true
+      keepImageVolumes: true
       imageHealthcheck: true
       hostNetwork: true
       securityContext: { privileged: true, sysctls: [{ name: kernel.msgmax, value: 9000 }] }",
@@ -83,20 +85,13 @@ fn a_loss_that_stops_the_application_or_leaves_data_behind_is_refused_unless_all
     let large = "x".repeat((1 << 20) + 1);
     let host = [&HOST[..], &[("db/ibdata1", &large)]].concat();
     for (service, rest, cause) in [
-        (
-            "network_mode: host",
-            "  b: { image: b, ports: ['127.0.0.1:1:1', '2:2'] }",
-            "b.ports[0]: ",
-        ),
         ("network_mode: 'service:b'", "", "a.network_mode: "),
         ("pid: host", "", "a.pid: "),
         ("volumes_from: [b]", "", "a.volumes_from: "),
         ("gpus: all", "", "a.gpus: "),
         ("devices: [nvidia.com/gpu=all]", "", "a.devices[0]: "),
-        ("ports: ['127.0.0.1:80:80']", "", "a.ports[0]: "),
         ("volumes: ['./db:/db']", "", "would start without its files"),
         ("volumes: ['./html:/html:ro']", "", "/html/logo.png"),
-        ("volumes: ['./site.conf:/site.conf:ro']", "", "127.0.0.11"),
         (
             "volumes: ['/var/run/docker.sock:/var/run/docker.sock:ro']",
             "",
@@ -104,9 +99,9 @@ fn a_loss_that_stops_the_application_or_leaves_data_behind_is_refused_unless_all
         ),
         ("volumes: ['/sys:/sys:ro']", "", "over /sys"),
         (
-            "volumes: ['v:/v']",
-            "  b: { image: b, volumes: ['v:/v'] }",
-            "is not shared with a",
+            "volumes: ['./conf:/v']",
+            "  b: { image: b, volumes: ['./conf:/v'] }",
+            "is not shared with the other services",
         ),
         (
             "volumes: ['v:/v']",
@@ -150,7 +145,7 @@ fn a_loss_that_stops_the_application_or_leaves_data_behind_is_refused_unless_all
 #[test]
 fn a_loss_that_the_application_survives_is_only_reported() {
     for service in [
-        "ports: ['127.0.0.1:81:81', '80:80']",
+        "ports: ['127.0.0.1:80:80', '192.0.2.1:80:80']",
         "networks: { default: { ipv4_address: 10.5.0.2 } }, command: ping 10.5.0.20",
         "volumes: ['./plain.conf:/site.conf']",
         "ipc: host",

@@ -75,6 +75,16 @@ spec:
     - { name: job, command: [job], restart: onFailure, policies: [], spread: cluster }
     - { name: once, command: [job], restart: never, replicas: 0 }
     - { name: hub, image: hub, hostNetwork: true }
+    - name: site
+      image: site
+      publishNotReadyAddresses: true
+      keepImageVolumes: true
+      ports:
+        - { name: a, port: 1, publish: { hostIP: "::1", sourceRanges: [10.0.0.0/8], local: true } }
+        - { name: b, port: 2, publish: { local: preferred } }
+      volumes:
+        - { name: a, mountPath: /a, claimName: a, upload: ./a, subPath: b/c }
+        - { name: b, mountPath: /b, hostPath: /h, shared: false, create: true }
     - { name: both, backends: [web, db] }
   links:
     - all

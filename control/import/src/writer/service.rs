@@ -44,6 +44,8 @@ pub(super) fn write(name: &Name, service: &Service) -> Yaml {
         aliases,
         backends,
         depends_on,
+        publishes_unready,
+        keeps_image_volumes,
     } = service;
     let Runtime {
         readiness,
@@ -135,6 +137,10 @@ pub(super) fn write(name: &Name, service: &Service) -> Yaml {
         ("writers", word(writers).when(*writers != Writers::Many)),
         ("ports", list(ports, |it| port(it, service))),
         ("anyPort", unless(*any_port, false)),
+        (
+            "publishNotReadyAddresses",
+            unless(*publishes_unready, false),
+        ),
         ("policies", policies),
         ("outlierDetection", unless(!*keeps_outliers, true)),
         ("vips", list(vips, map)),
@@ -160,6 +166,7 @@ pub(super) fn write(name: &Name, service: &Service) -> Yaml {
         ("maxSurge", maybe(max_surge, portion)),
         ("readOnlyRoot", unless(*read_only_root, false)),
         ("volumes", list(volumes, volume)),
+        ("keepImageVolumes", unless(*keeps_image_volumes, false)),
         ("files", list(files, file)),
         ("podTemplate", maybe(pod_template, Yaml::from)),
     ];
@@ -236,12 +243,17 @@ fn port(declared: &Port, service: &Service) -> Yaml {
         .published
         .iter()
         .find(|it| (it.protocol, it.vip_port) == (protocol, port));
-    let publish = maybe(published, |it| match it.clusters.is_empty() {
-        true => bare(it.port),
-        false => map([
-            ("port", bare(it.port)),
-            ("clusters", list(&it.clusters, text)),
-        ]),
+    let publish = maybe(published, |it| {
+        match it.clusters.is_empty() && it.reach.is_default() {
+            true => bare(it.port),
+            false => map([
+                ("port", bare(it.port)),
+                ("clusters", list(&it.clusters, text)),
+                ("hostIP", maybe(it.reach.host_ip, text)),
+                ("sourceRanges", list(&it.reach.source_ranges, text)),
+                ("local", maybe(it.reach.local.word(), bare)),
+            ]),
+        }
     });
     let is_unprobed =
         protocol == Protocol::Tcp && service.runtime.unprobed_ports.contains(&target_port);
@@ -337,12 +349,20 @@ fn volume(volume: &Volume) -> Yaml {
         empty_dir,
         size,
         storage_class,
+        claim_name,
+        sub_path,
+        create,
+        upload,
     } = volume;
     map([
         ("name", text(name)),
         ("mountPath", text(mount_path)),
         ("hostPath", maybe(host_path.as_ref(), text)),
         ("shared", maybe(*shared, bare)),
+        ("create", unless(*create, false)),
+        ("claimName", maybe(claim_name.as_ref(), text)),
+        ("upload", maybe(upload.as_ref(), text)),
+        ("subPath", maybe(sub_path.as_ref(), text)),
         ("emptyDir", bare("{}").when(*empty_dir)),
         ("size", maybe(*size, bare)),
         ("storageClassName", maybe(storage_class.as_ref(), text)),

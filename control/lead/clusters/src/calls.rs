@@ -29,7 +29,7 @@ use tokio::{
     sync::{mpsc, oneshot},
     time::timeout,
 };
-use tokio_stream::wrappers::ReceiverStream;
+use tokio_stream::{StreamExt, wrappers::ReceiverStream};
 use tonic::{Code, Request, Response, Status, Streaming};
 use weft_lead_access::{dial::dial, problem::Refusal};
 use weft_lead_authority as authority;
@@ -251,7 +251,7 @@ impl Clusters {
 }
 
 /// Has another lead call an instance, on a connection of the call's own.
-async fn relay(
+pub(crate) async fn relay(
     credentials: &Credentials,
     lead: &str,
     address: SocketAddr,
@@ -330,6 +330,23 @@ impl RelayDoor for Clusters {
                 "the first frame must open a logs, exec or port-forward session",
             ));
         };
+        // An offer that names no cluster is for this lead.
+        if let (CallOperation::Upload(offer), "") = (opening.wish.clone(), &*opening.cluster) {
+            let body = own.filter_map(|frame| match frame {
+                Ok(Frame::Input(bytes)) => Some(bytes),
+                _ => None,
+            });
+            let ((to, mut frames), (back, passed), this) =
+                (mpsc::channel(QUEUE), mpsc::channel(QUEUE), self.clone());
+            self.tasks
+                .spawn(async move { this.receive_upload(&offer, body, &to).await });
+            self.tasks.spawn(async move {
+                while let Some(frame) = frames.recv().await {
+                    let _ = back.send(Ok(frame)).await;
+                }
+            });
+            return Ok(Response::new(ReceiverStream::new(passed)));
+        }
         let called = self.calls.call_here(&opening).await;
         let called = called
             .ok_or_else(|| Status::not_found("the cluster's agent is connected to another lead"))?;

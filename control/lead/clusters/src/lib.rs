@@ -13,6 +13,7 @@ mod relays;
 pub mod revoked;
 pub mod rollout;
 mod tables;
+mod uploads;
 
 use std::{
     sync::{
@@ -37,7 +38,7 @@ use tokio::sync::Semaphore;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use weft_lead_leader::Lead;
 
-use crate::{calls::Calls, joins::Renewals};
+use crate::{calls::Calls, joins::Renewals, uploads::Uploads};
 
 /// The state that all agents' streams and calls share.
 #[derive(Clone, Debug)]
@@ -50,6 +51,8 @@ pub struct Clusters {
     credentials: Arc<OnceLock<Arc<Credentials>>>,
     /// True if this lead relays nodes' datagrams on its port.
     has_relay: Arc<AtomicBool>,
+    /// Unset if the lead has no data directory.
+    uploads: Arc<OnceLock<Arc<Uploads>>>,
     tasks: TaskTracker,
     shutdown: CancellationToken,
 }
@@ -64,6 +67,7 @@ impl Clusters {
             turns: Arc::new(Semaphore::new(turns)),
             credentials: Arc::default(),
             has_relay: Arc::default(),
+            uploads: Arc::default(),
             tasks,
             shutdown,
         }

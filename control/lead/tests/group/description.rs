@@ -329,6 +329,7 @@ async fn remove_node(api: &Checker<'_>, agent: &TestAgent) -> Result<(), String>
 
 async fn administer(api: &Checker<'_>) {
     let hash = "1".repeat(64);
+    let abc = "sha256:ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad";
     let token = json!({ "name": "ci", "hash": hash, "access": "viewer", "days": 1 }).to_string();
     let invitation = json!({ "hash": hash, "minutes": 1 }).to_string();
     for (request, body) in [
@@ -346,6 +347,11 @@ async fn administer(api: &Checker<'_>) {
         ("POST /v1/privileges/shop", ""),
         ("GET /v1/privileges", ""),
         ("DELETE /v1/privileges/shop", ""),
+        (&format!("POST /v1/uploads/shop/{abc}?bytes=3"), "abc"),
+        (
+            "POST /v1/images/shop",
+            &json!({ "name": "web:1", "digest": abc }).to_string(),
+        ),
         ("POST /v1/secrets/shop/password", "text"),
         ("GET /v1/secrets", ""),
         ("DELETE /v1/secrets/shop/password", ""),

@@ -85,6 +85,7 @@ async fn a_reported_digest_comes_back_pinned_and_users_see_it_with_the_pull() {
         agent.hear("a run", |it| it.to_run().len() == 1).await?;
         let id = agent.to_run().remove(0);
         let image = |digest: &str| ResolvedImage {
+            is_pushed: false,
             digest: digest.to_owned(),
             architectures: ["arm64".to_owned()].into(),
             is_loaded: false,

@@ -33,6 +33,7 @@ mod scope;
 mod secrets;
 mod security;
 pub mod show;
+mod uploads;
 mod volumes;
 mod watch;
 

@@ -51,7 +51,7 @@ pub(crate) fn check(leads: &Leads, files: &[File]) -> anyhow::Result<()> {
     ensure!(
         losses.is_empty(),
         "{}\nnothing was applied: mount the folder with :ro if the service only reads it, or add --abandon-data once the data is saved; \
-         \"Copying data in\" in docs/volumes.md brings it back",
+         weft cp brings it back",
         losses.join("\n")
     );
     Ok(())

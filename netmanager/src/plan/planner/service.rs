@@ -120,6 +120,16 @@ impl Planner {
             }
             planned.chosen = chosen;
         }
+        for (key, entry) in desired::backend_entries(service) {
+            if self.put_vip(key, entry) {
+                wanted.vips.insert(key);
+            } else {
+                shortage.get_or_insert_with(|| Shortage::Vips {
+                    service: service.name.clone(),
+                    capacity: self.capacity.vips,
+                });
+            }
+        }
         let Entries {
             vips, runs, gaps, ..
         } = wanted;

@@ -181,8 +181,8 @@ fn writes_never_overfill_a_map_whose_entries_are_replaced() {
 fn any_port_never_stands_in_for_a_declared_port() {
     let mut table = table(vec![backend(0, BackendState::Ready)]);
     table.services[0].any_port = true;
-    // Each family needs two entries.
-    for (vips, families) in [(4, 2), (3, 1)] {
+    // Each family needs two entries, and then one for the backend.
+    for (vips, families) in [(6, 2), (3, 1)] {
         let mut planner = planner(Capacity { vips, ..CAPACITY });
         let planned = plan_for(&table, &[], &NetworkView::default(), &mut planner, NOW);
         assert_eq!(planned.is_ok(), families == 2);

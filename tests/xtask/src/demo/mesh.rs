@@ -61,6 +61,10 @@ impl Mesh {
         })
     }
 
+    pub(crate) fn program(&self) -> &Path {
+        &self.weft
+    }
+
     pub(crate) fn id(&self) -> &str {
         &self.id
     }

@@ -1,4 +1,4 @@
-//! nginx, redis, PostgreSQL and a Python service as images, from Debian's packages.
+//! Well-known servers as images, from Debian's packages.
 //!
 //! They behave as Docker's official images do: an entrypoint starts as root, prepares the data and changes to a user
 //! whose number the host does not share. The goal files of `examples/images/` run on either.
@@ -59,6 +59,28 @@ if [ ! -s "$PGDATA/PG_VERSION" ]; then
 fi
 exec "$@"
 "#;
+
+const MOSQUITTO_ENTRYPOINT: &str = r#"#!/bin/sh -e
+[ ! -d /mosquitto ] || chown -R mosquitto /mosquitto
+exec "$@"
+"#;
+const PHP_ENTRYPOINT: &str = r#"#!/bin/sh -e
+[ -e /var/www/site/index.php ] || cp /usr/src/index.php /var/www/site/
+exec "$@"
+"#;
+const PHP_CONF: &str = "[global]
+error_log = /proc/self/fd/2
+[www]
+user = www
+listen = 9000
+pm = static
+pm.max_children = 2
+";
+const PHP_PAGE: &str = "<?php
+$db = new mysqli('db', 'app', 'app', 'app');
+$db->query('update visits set n = n + 1');
+echo $db->query('select n from visits')->fetch_column();
+";
 
 #[derive(Clone, Debug)]
 pub(crate) struct Image {
@@ -194,5 +216,71 @@ pub(crate) fn postgres() -> Result<Image> {
         "PGDATA=/var/lib/postgresql/data".to_owned(),
     ];
     let config = json!({ "Env": env, "Cmd": ["postgres"], "StopSignal": "SIGINT" });
+    Image::new(layer.pack("zstd")?, config)
+}
+
+/// MariaDB without a first start: it serves only a database that exists.
+pub(crate) fn mariadb() -> Result<Image> {
+    let layer = server(
+        &["mariadb-server-core", "mariadb-client-core"],
+        "mysql",
+        PLAIN_ENTRYPOINT,
+    )?;
+    let command = [
+        "mariadbd",
+        "--user=mysql",
+        "--datadir=/var/lib/mysql",
+        "--socket=/tmp/mysql.sock",
+        "--skip-name-resolve",
+        "--innodb-log-file-size=8M",
+    ];
+    Image::new(
+        layer.pack("zstd")?,
+        json!({ "Env": [PATH], "Cmd": command }),
+    )
+}
+
+/// PHP-FPM with a page that counts its visits in MariaDB. As WordPress does, it fills `/var/www/site` at its first start.
+pub(crate) fn php() -> Result<Image> {
+    let version = output(Command::new("phpquery").arg("-V"))?;
+    let version = version.lines().next().context("PHP is not installed")?;
+    let packages = ["fpm", "mysql", "common"].map(|it| format!("php{version}-{it}"));
+    let layer = server(
+        &[&packages[0], &packages[1], &packages[2], "tzdata"],
+        "www",
+        PHP_ENTRYPOINT,
+    )?
+    .file("usr/src/index.php", 0o644, PHP_PAGE)
+    .file("etc/fpm.conf", 0o644, PHP_CONF);
+    let command =
+        format!("php-fpm{version} -F -y /etc/fpm.conf -d extension=mysqlnd -d extension=mysqli");
+    let config = json!({ "Env": [PATH], "Cmd": Vec::from_iter(command.split(' ')) });
+    Image::new(layer.pack("zstd")?, config)
+}
+
+pub(crate) fn mosquitto() -> Result<Image> {
+    let layer = server(
+        &["mosquitto", "mosquitto-clients"],
+        "mosquitto",
+        MOSQUITTO_ENTRYPOINT,
+    )?;
+    let command = ["mosquitto", "-c", "/mosquitto/config/mosquitto.conf"];
+    Image::new(
+        layer.pack("zstd")?,
+        json!({ "Env": [PATH], "Cmd": command }),
+    )
+}
+
+pub(crate) fn caddy() -> Result<Image> {
+    let layer = server(&["caddy"], "caddy", PLAIN_ENTRYPOINT)?;
+    let command = [
+        "caddy",
+        "run",
+        "--config",
+        "/etc/caddy/Caddyfile",
+        "--adapter",
+        "caddyfile",
+    ];
+    let config = json!({ "Env": [PATH, "XDG_DATA_HOME=/data"], "Cmd": command });
     Image::new(layer.pack("zstd")?, config)
 }

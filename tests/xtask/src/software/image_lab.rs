@@ -20,8 +20,8 @@ use crate::{
 };
 
 /// The registry shares the first lead's machine, which every site reaches.
-const MACHINE: &str = "lead-a";
-const ADDRESS: &str = "100.64.1.3";
+pub(super) const MACHINE: &str = "lead-a";
+pub(super) const ADDRESS: &str = "100.64.1.3";
 pub(super) const REGISTRY: &str = "100.64.1.3:5000";
 /// The same images without a password, for formats that cannot name a login.
 pub(super) const OPEN_REGISTRY: &str = "100.64.1.3:5001";
@@ -67,14 +67,11 @@ pub(super) fn serve_openly(mesh: &Mesh, registry: &Registry) -> Result<()> {
 /// Starts the registry in the background. It ends with the lab.
 pub(super) fn serve(mesh: &Mesh, registry: &Registry, listen: &str, access: Access) -> Result<()> {
     let command = registry.command(listen, access)?;
-    let words = ["setsid", "--fork"].into_iter();
-    let words: Vec<_> = words.chain(command.iter().map(String::as_str)).collect();
-    let log = File::create(mesh.dir().join(format!("log/registry-{access:?}.out")))?;
-    let mut start = mesh.command(MACHINE, &words);
-    let start = start.stdin(Stdio::null()).stdout(log.try_clone()?);
-    let status = start.stderr(log).status();
-    let status = status.context("failed to start the registry")?;
-    ensure!(status.success(), "the registry's start: {status}");
+    start(
+        mesh,
+        &format!("registry-{access:?}"),
+        &Vec::from_iter(command.iter().map(String::as_str)),
+    )?;
     let (ca, url) = (registry.ca(), format!("https://{listen}/v2/"));
     let ca = ca.display().to_string();
     let ask = ["curl", "-fsS", "--cacert", &ca, "-u", LOGIN, &url];
@@ -92,4 +89,15 @@ pub(super) fn set_secret(mesh: &Mesh, name: &str, value: &str) -> Result<()> {
 pub(super) fn from_the_lab(goal: &str) -> Result<String> {
     let private = format!("      imagePullSecrets: [{PULL_SECRET}]\n      image: {REGISTRY}/");
     replace_once(goal, "      image: ", &private)
+}
+
+/// Starts a server beside the registry. It ends with the lab.
+pub(super) fn start(mesh: &Mesh, name: &str, command: &[&str]) -> Result<()> {
+    let log = File::create(mesh.dir().join(format!("log/{name}.out")))?;
+    let mut start = mesh.command(MACHINE, &[&["setsid", "--fork"], command].concat());
+    let start = start.stdin(Stdio::null()).stdout(log.try_clone()?);
+    let status = start.stderr(log).status();
+    let status = status.with_context(|| format!("failed to start {name}"))?;
+    ensure!(status.success(), "the start of {name}: {status}");
+    Ok(())
 }

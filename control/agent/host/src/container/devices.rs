@@ -21,7 +21,7 @@ pub(crate) fn binds(options: &ContainerOptions) -> Result<Vec<Bind>, String> {
     let bind = |from, to| Bind {
         from,
         to,
-        read_only: false,
+        ..Bind::default()
     };
     let mut binds = Vec::new();
     if options.privileged {

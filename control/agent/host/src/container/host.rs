@@ -16,6 +16,7 @@ use super::{
     cdi::{ContainerEdits, Inventory},
     lab,
     rootfs::check_overlay,
+    uploads::Wishes,
 };
 use crate::{
     config::LocalConfig,
@@ -34,6 +35,7 @@ const CDI_DIRS: [&str; 2] = ["/etc/cdi", "/var/run/cdi"];
 pub(crate) struct ContainerHost {
     pub(crate) store: Store,
     pub(crate) settings: Settings,
+    pub(super) wishes: Wishes,
     data: PathBuf,
     configured_runtime: Option<PathBuf>,
     /// The runtime, or the reason why this machine takes no images.
@@ -59,6 +61,7 @@ impl ContainerHost {
         let host = Arc::new(Self {
             store: lab::open_store(data).map_err(io::Error::other)?,
             settings: config.images.clone(),
+            wishes: Wishes::default(),
             data: data.to_owned(),
             configured_runtime: config.runtime.clone(),
             runtime: Mutex::new(Err(String::new())),

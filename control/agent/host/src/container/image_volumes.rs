@@ -1,6 +1,7 @@
 //! An image's `VOLUME`s at which the goal file has no volume.
 //!
 //! Each gets a directory that outlasts the restarts of its container, as under Docker, and is removed with the instance.
+//! With `keepImageVolumes` those that hold data lie in a volume of the slot instead, by the hashes of their paths.
 
 use std::{
     fs, io,
@@ -43,11 +44,14 @@ fn uncovered<'a>(declared: &'a [String], run: &'a Run) -> impl Iterator<Item = P
     })
 }
 
+fn is_scratch(path: &Path) -> bool {
+    SCRATCH_DIRS.iter().any(|dir| path.starts_with(dir))
+}
+
 /// The warning for an instance whose image keeps data outside its volumes.
 pub(crate) fn warning(declared: &[String], run: &Run) -> Option<String> {
-    let is_scratch = |path: &PathBuf| SCRATCH_DIRS.iter().any(|dir| path.starts_with(dir));
     let paths: Vec<_> = uncovered(declared, run)
-        .filter(|path| !is_scratch(path))
+        .filter(|path| !is_scratch(path) && !run.keeps_image_volumes)
         .map(|path| path.to_string_lossy().into_owned())
         .collect();
     (!paths.is_empty()).then(|| {
@@ -58,12 +62,12 @@ pub(crate) fn warning(declared: &[String], run: &Run) -> Option<String> {
     })
 }
 
-/// Creates the missing directories in `private`, each as a copy of the image's.
+/// Creates the missing directories in `private` or in `lasting`, each as a copy of the image's.
 pub(crate) fn prepare(
     (image, view): (&Image, &ImageView),
     run: &Run,
     user: Owner,
-    private: &Path,
+    (private, lasting): (&Path, impl Fn() -> io::Result<PathBuf>),
 ) -> io::Result<Vec<Bind>> {
     let paths = uncovered(&image.config.volumes, run);
     let mut paths: Vec<_> = paths.filter_map(|path| view.resolve(&path)).collect();
@@ -77,8 +81,18 @@ pub(crate) fn prepare(
             continue;
         }
         // Another digest may declare other paths.
-        let from = private.join(format!("{}.{number}", image.resolved.digest));
-        if !from.is_dir() {
+        let mut from = private.join(format!("{}.{number}", image.resolved.digest));
+        if run.keeps_image_volumes && !is_scratch(&to) {
+            let digest = weft_image::archive::digest(to.as_os_str().as_encoded_bytes())?;
+            let kept = lasting()?.join(digest.trim_start_matches("sha256:"));
+            match (kept.is_dir(), from.is_dir()) {
+                (true, _) => {}
+                // The instance has run without the setting.
+                (false, true) => fs::rename(&from, &kept)?,
+                (false, false) => Seed::new(dir, user).create(&kept)?,
+            }
+            from = kept;
+        } else if !from.is_dir() {
             // It needs no sync, because a reboot removes it.
             let new = from.with_added_extension("new");
             remove_all(&new)?;
@@ -88,7 +102,7 @@ pub(crate) fn prepare(
         binds.push(Bind {
             from,
             to,
-            read_only: false,
+            ..Bind::default()
         });
     }
     Ok(binds)

@@ -56,6 +56,22 @@ pub(crate) fn reset_layer(layer: &Path) -> io::Result<()> {
     Ok(())
 }
 
+/// Gives the directories that the image's upper layers do not list the owners and modes of the lower ones'.
+pub(crate) fn restore_dirs(image: &Image, view: &ImageView, layer: &Path) -> io::Result<()> {
+    for dir in &image.inherited {
+        let (inside, path) = (
+            Path::new("/").join(&dir.path),
+            layer.join("upper").join(&dir.path),
+        );
+        if view.resolve(&inside).as_ref() == Some(&inside) && view.dir(&inside)?.is_some() {
+            fs::create_dir_all(&path)?;
+            std::os::unix::fs::chown(&path, Some(dir.owner.0), Some(dir.owner.1))?;
+            fs::set_permissions(&path, fs::Permissions::from_mode(dir.mode))?;
+        }
+    }
+    Ok(())
+}
+
 /// Mounts an image with its writable layer. The caller must have its own mount namespace.
 pub(crate) fn mount_writable(image: &Image, layer: &Path, target: &Path) -> io::Result<()> {
     env::set_current_dir(&image.layer_dir).map_err(with_path("enter", &image.layer_dir))?;

@@ -41,7 +41,7 @@ pub(super) fn config(
     container: &Container,
     program: &Program<'_>,
     sandbox: &Sandbox,
-    files: &[Bind],
+    (volumes, files): (&[Bind], &[Bind]),
     available: u64,
 ) -> Value {
     let (devices, options) = (&container.devices, &container.options);
@@ -82,8 +82,18 @@ pub(super) fn config(
         });
         added.push((mount.container_path.clone(), value));
     }
-    let mount = |it: &Bind| bind(&it.from, &it.to, if it.read_only { "ro" } else { "rw" });
-    added.extend(sandbox.volumes.iter().map(|it| (it.to.clone(), mount(it))));
+    let mount = |it: &Bind| {
+        let mut mount = bind(&it.from, &it.to, if it.read_only { "ro" } else { "rw" });
+        if let Some(flags) = mount["options"]
+            .as_array_mut()
+            .filter(|_| it.hides_devices && !options.privileged)
+        {
+            // The second covers the mounts below it, such as /dev below /.
+            flags.extend([json!("nodev"), json!("rnodev")]);
+        }
+        mount
+    };
+    added.extend(volumes.iter().map(|it| (it.to.clone(), mount(it))));
     // Parents come before their children. Of two mounts at one path the later one is seen.
     added.sort_by(|a, b| a.0.cmp(&b.0));
     // Symbolic links such as /var/run give a path two names, so the order of names alone would let a mount hide another.

@@ -99,6 +99,10 @@ impl PodRecord {
         self.container.as_ref()?.image.as_ref()
     }
 
+    pub(crate) fn has_name_server(&self) -> bool {
+        self.container.is_some() && !self.run.runtime.options().host_network
+    }
+
     pub(crate) fn image_status(&self) -> ImageStatus {
         ImageStatus {
             resolved: self.image().map(|image| image.resolved.clone()),
@@ -185,8 +189,9 @@ impl Pod {
         self.identity_dir().join(RESOLV_CONF)
     }
 
-    pub(crate) fn network_files(&self) -> network::Instance {
+    pub(crate) fn network_files(&self, record: &PodRecord) -> network::Instance {
         network::Instance {
+            has_name_server: record.has_name_server(),
             netns: self.netns(),
             resolv_conf: self.resolv_conf(),
             resolv_conf_inside: self.dir.with_file_name(RESOLV_CONF),
@@ -487,7 +492,7 @@ pub(crate) fn host_name(record: &PodRecord) -> String {
 }
 
 /// A resolver returns the addresses of all lines with a name, so each name comes from one source: the goal file's aliases,
-/// the container's own names, the linked services, or else the default host name.
+/// the container's own names, the linked services, the default host name, or else those of linked instances.
 fn hosts(record: &PodRecord) -> String {
     let (run, options) = (&record.run, record.run.runtime.options());
     let aliases = options.host_aliases.iter();
@@ -509,12 +514,22 @@ fn hosts(record: &PodRecord) -> String {
         .own_names
         .iter()
         .filter(|it| record.container.is_some() && Some(*it) != options.hostname.as_ref());
+    let mut default = at_own_addresses(vec![host_name(record)]);
+    // Scripts announce the output of `hostname -i`, which under Docker is one address.
+    if run.any_port && record.container.is_some() && default.iter().any(|it| it.0.is_ipv4()) {
+        default.retain(|it| it.0.is_ipv4());
+    }
     let sources = [
         aliases.collect(),
         at_own_addresses(options.hostname.iter().cloned().collect()),
         at_own_addresses(own.cloned().collect()),
         Vec::from_iter(run.hosts.iter().map(|it| (it.address, it.names.clone()))),
-        at_own_addresses(vec![host_name(record)]),
+        default,
+        Vec::from_iter(
+            run.instance_hosts
+                .iter()
+                .map(|it| (it.address, it.names.clone())),
+        ),
     ];
     let (mut texts, mut taken) = (Vec::new(), BTreeSet::new());
     for lines in &sources {
@@ -531,6 +546,6 @@ fn hosts(record: &PodRecord) -> String {
         taken.extend(lines.iter().flat_map(|it| &it.1));
     }
     // The first line with an address gives its name to a reverse look-up.
-    texts[2..].rotate_right(1);
+    texts[2..5].rotate_right(1);
     "127.0.0.1 localhost\n::1 localhost ip6-localhost\n".to_owned() + &texts.concat()
 }

@@ -54,11 +54,11 @@ fn is_provided(volumes: &VolumeStore, id: &InstanceId, run: &Run, path: &Path) -
     let runtime = &run.runtime;
     let in_volumes = runtime.volumes.iter().filter_map(|volume| {
         let below = path.strip_prefix(&volume.mount_path).ok()?;
-        let source = volumes.source(id, volume).join(below);
+        let source = volumes.source((id, run), volume).join(below);
         Some((
             below.iter().count(),
             source,
-            volumes.is_of_image(id, volume),
+            volumes.is_of_image((id, run), volume),
         ))
     });
     let innermost = in_volumes.min();

@@ -43,9 +43,11 @@ use weft_agent_driver::lease::{LeaseRecord, boot, since_boot};
 
 use super::launch::{Launch, helper_command, read_order, send_order};
 use crate::{
+    container::dns,
     error::SpawnError,
     instance::{
         job::Exit,
+        pod::Pod,
         program::signal_number,
         sandbox::{mount_proc, unshare_mounts},
     },
@@ -199,6 +201,14 @@ fn start(
     let mounted = unshare_mounts(&order.launch.sandbox.pods).and_then(|()| mount_proc());
     mounted.map_err(run)?;
     let pod = &order.launch.sandbox.pod;
+    if order
+        .launch
+        .container
+        .as_ref()
+        .is_some_and(|it| !it.options.host_network)
+    {
+        dns::spawn(&Pod::named(&order.launch.sandbox.pods, pod.clone())).map_err(run)?;
+    }
     let (mut command, socket) =
         helper_command(Path::new("/proc/self/exe"), "launch", pod).map_err(run)?;
     let mut child = command.process_group(0).spawn().map_err(run)?;

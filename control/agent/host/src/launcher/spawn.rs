@@ -9,6 +9,7 @@ use std::{
 
 use control_model::goal::{Runtime, Writers};
 use nix::sched::{CloneFlags, unshare};
+use weft_image::Image;
 
 use super::{
     environment::{container_environment, environment, secret_variables},
@@ -17,8 +18,8 @@ use super::{
 };
 use crate::{
     container::{
-        Container, devices, image_volumes,
-        rootfs::{ImageView, reset_layer},
+        Container, devices, dns, image_volumes,
+        rootfs::{ImageView, reset_layer, restore_dirs},
     },
     error::{SpawnError, failed_to},
     instance::{
@@ -34,7 +35,7 @@ use crate::{
     shared::Shared,
     storage::{
         account::Account,
-        mounts::{MountedFile, volumes},
+        mounts::{Bind, Folders, MountedFile, volumes},
         secrets,
         volumes::{Covered, Seed},
     },
@@ -45,6 +46,7 @@ pub(crate) fn start(
     shared: &Shared,
     pod: &Pod,
     record: &PodRecord,
+    folders: &Folders,
 ) -> Result<(Child, Process), SpawnError> {
     // It waits until its secrets are set.
     secret_variables(record).map_err(SpawnError::Transient)?;
@@ -60,7 +62,7 @@ pub(crate) fn start(
     let private = pod.private(&shared.data);
     let private = private.map_err(failed_to("make its private directories"))?;
     let launch = match &record.container {
-        Some(container) => container_launch(shared, pod, record, container, private)?,
+        Some(container) => container_launch(shared, pod, record, container, (private, folders))?,
         None => host_launch(shared, pod, record, private)?,
     };
     let lease = (record.run.writers == Writers::One).then(|| shared.lease.clone());
@@ -72,6 +74,11 @@ pub(crate) fn start(
     command.stdout(output).stderr(errors).process_group(0);
     let spawned = on_thread(|| {
         pod.enter()?;
+        if record.has_name_server()
+            && let Err(error) = dns::redirect()
+        {
+            tracing::warn!(pod = pod.name(), %error, "failed to set up a container's name server");
+        }
         if is_fenced {
             // The next process that this thread makes is the first of a namespace.
             unshare(CloneFlags::CLONE_NEWPID)?;
@@ -141,7 +148,13 @@ fn host_launch(
     let account = account.map_err(SpawnError::Permanent)?;
     let user = account.as_ref().map(Account::owner);
     let covered = |path: &Path| Ok(Covered::Host(path.to_owned()));
-    let volumes = volumes(&shared.volumes, (&record.id, run), user, &private, covered)?;
+    let volumes = volumes(
+        &shared.volumes,
+        (&record.id, run),
+        user,
+        (&private, &Folders::new()),
+        covered,
+    )?;
     Ok(Launch {
         command: command_line(run, None),
         env: environment(&shared.pods, record),
@@ -161,7 +174,7 @@ fn container_launch(
     pod: &Pod,
     record: &PodRecord,
     container: &ContainerRecord,
-    private: PathBuf,
+    (private, folders): (PathBuf, &Folders),
 ) -> Result<Launch, SpawnError> {
     let (run, runtime) = (&record.run, &record.run.runtime);
     let image = container
@@ -187,6 +200,7 @@ fn container_launch(
     }
     let layer = private.join("layer");
     let view = reset_layer(&layer).and_then(|()| ImageView::open(&image, &layer));
+    let view = view.and_then(|view| restore_dirs(&image, &view, &layer).map(|()| view));
     let view = view.map_err(failed_to("mount its image"))?;
     let account = image_account(&view, runtime, &image.config.user)?;
     // Admission has seen them, so one that is missing was unplugged and may return.
@@ -197,9 +211,14 @@ fn container_launch(
     };
     let user = runtime.user.as_ref().map(|_| account.owner());
     let covered = |path: &Path| seed(path).map(Covered::Image);
-    let volumes = volumes(&shared.volumes, (&record.id, run), user, &private, covered)?;
-    let image_volumes = image_volumes::prepare((&image, &view), run, account.owner(), &private);
-    let image_volumes = image_volumes.map_err(failed_to("make a volume of its image"))?;
+    let volumes = volumes(
+        &shared.volumes,
+        (&record.id, run),
+        user,
+        (&private, folders),
+        covered,
+    )?;
+    let image_volumes = image_volumes_of(shared, record, (&image, &view), &private)?;
     let (_, devices) = shared
         .containers
         .assign_gpus(pod.name(), run.requests.gpus)?;
@@ -226,6 +245,37 @@ fn container_launch(
             options: runtime.options().clone(),
         }),
     })
+}
+
+fn image_volumes_of(
+    shared: &Shared,
+    record: &PodRecord,
+    (image, view): (&Image, &ImageView),
+    private: &Path,
+) -> Result<Vec<Bind>, SpawnError> {
+    let run = &record.run;
+    let user = image_account(view, &run.runtime, &image.config.user)?.owner();
+    let lasting = || shared.volumes.prepare_for_image(&record.id, run);
+    let binds = image_volumes::prepare((image, view), run, user, (private, lasting));
+    binds.map_err(failed_to("make a volume of its image"))
+}
+
+/// Moves the `VOLUME`s of a running container into its slot's volume. Its mounts follow them.
+pub(crate) fn keep_image_volumes(
+    shared: &Shared,
+    pod: &Pod,
+    record: &PodRecord,
+) -> Result<(), SpawnError> {
+    let Some(image) = record.image().filter(|it| !it.config.volumes.is_empty()) else {
+        return Ok(());
+    };
+    let private = pod
+        .private(&shared.data)
+        .map_err(failed_to("find its private directories"))?;
+    let view =
+        ImageView::open(image, &private.join("layer")).map_err(failed_to("mount its image"))?;
+    shared.volumes.adopt(&record.id, &record.run);
+    image_volumes_of(shared, record, (image, &view), &private).map(drop)
 }
 
 fn image_account(

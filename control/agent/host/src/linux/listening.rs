@@ -26,6 +26,9 @@ const REQUEST: usize = 56;
 const MESSAGE: usize = 72;
 const TCP: u8 = 6;
 const TCP_LISTEN: u32 = 10;
+const UDP: u8 = 17;
+/// `TCP_CLOSE`, the state of a UDP server.
+const UNCONNECTED: u32 = 7;
 /// The attribute of IPv6 listeners that says whether they leave IPv4 to others.
 const V6ONLY: u16 = 11;
 /// As much as the kernel puts into one datagram of a dump.
@@ -129,15 +132,33 @@ fn check_ports(
     Ok(accepted)
 }
 
+/// True if a port is open, but not on all IPv4 addresses of the calling thread's network namespace.
+pub(crate) fn is_bound_elsewhere(port: &Port) -> bool {
+    let mut all = sockets(port.protocol).unwrap_or_default();
+    all.retain(|it| it.port == port.target_port);
+    !all.is_empty()
+        && !all
+            .iter()
+            .any(|it| it.address.is_unspecified() && !it.is_v6only)
+}
+
 fn listeners() -> io::Result<Vec<Listener>> {
+    sockets(Protocol::Tcp)
+}
+
+fn sockets(protocol: Protocol) -> io::Result<Vec<Listener>> {
     let mut all = Vec::new();
+    let kind = match protocol {
+        Protocol::Tcp => (TCP, TCP_LISTEN),
+        Protocol::Udp => (UDP, UNCONNECTED),
+    };
     for family in [AddressFamily::Inet, AddressFamily::Inet6] {
-        dump(family as u8, &mut all)?;
+        dump(family as u8, kind, &mut all)?;
     }
     Ok(all)
 }
 
-fn dump(family: u8, all: &mut Vec<Listener>) -> io::Result<()> {
+fn dump(family: u8, (protocol, state): (u8, u32), all: &mut Vec<Listener>) -> io::Result<()> {
     let netlink = socket(
         AddressFamily::Netlink,
         SockType::Datagram,
@@ -148,8 +169,8 @@ fn dump(family: u8, all: &mut Vec<Listener>) -> io::Result<()> {
     request[..4].copy_from_slice(&((HEADER + REQUEST) as u32).to_ne_bytes());
     request[4..6].copy_from_slice(&BY_FAMILY.to_ne_bytes());
     request[6..8].copy_from_slice(&DUMP.to_ne_bytes());
-    request[HEADER..HEADER + 2].copy_from_slice(&[family, TCP]);
-    request[HEADER + 4..HEADER + 8].copy_from_slice(&(1_u32 << TCP_LISTEN).to_ne_bytes());
+    request[HEADER..HEADER + 2].copy_from_slice(&[family, protocol]);
+    request[HEADER + 4..HEADER + 8].copy_from_slice(&(1_u32 << state).to_ne_bytes());
     send(netlink.as_raw_fd(), &request, MsgFlags::empty())?;
     let mut datagram = vec![0; DATAGRAM];
     loop {

@@ -4,12 +4,14 @@
 //! or none, for as long as it sends.
 
 use std::{
+    collections::BTreeSet,
     io,
     net::{IpAddr, SocketAddr},
     os::fd::{AsRawFd, OwnedFd},
 };
 
 use control_model::goal::Protocol;
+use ipnet::IpNet;
 use nix::sys::socket::{
     AddressFamily, MsgFlags, SockFlag, SockProtocol, SockType, recv, send, socket,
 };
@@ -69,16 +71,21 @@ impl Change<'_> {
         let Some(protocol) = flow.protocol else {
             return false;
         };
-        let target = |redirects: &[Redirect]| {
+        let targets = |redirects: &[Redirect]| {
             let found = redirects
                 .iter()
-                .find(|it| it.matches(protocol, flow.destination));
-            found.map(|redirect| redirect.target)
+                .filter(|it| it.matches(protocol, flow.destination));
+            Vec::from_iter(found.map(|it| (it.target, it.sources.clone())))
         };
-        match target(self.after) {
+        let is_from = |sources: &BTreeSet<IpNet>| {
+            sources.is_empty() || sources.iter().any(|it| it.contains(&flow.source.ip()))
+        };
+        let mut after = targets(self.after);
+        after.retain(|(_, sources)| is_from(sources));
+        match after.is_empty() {
             // A TCP connection ends by itself, and may go on until then.
-            Some(target) => protocol == Protocol::Udp && destination != target,
-            None => target(self.before) == Some(destination),
+            false => protocol == Protocol::Udp && after.iter().all(|it| it.0 != destination),
+            true => targets(self.before).iter().any(|it| it.0 == destination),
         }
     }
 
@@ -179,6 +186,8 @@ mod tests {
     #[test]
     fn only_flows_that_the_rules_would_now_treat_otherwise_are_outdated() {
         let redirect = |protocol, port| Redirect {
+            is_direct: false,
+            sources: Default::default(),
             protocol,
             address: None,
             port,

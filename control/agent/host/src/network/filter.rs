@@ -5,7 +5,7 @@
 //! | from the instance | IP from its own addresses, unless it is for the mesh, the loopback or a group |
 //! | to the instance | packets with [`REPLY_MARK`] |
 //!
-//! Only the rule set marks, and only replies. Without it the link is therefore dead instead of open.
+//! Only the rule set marks, and only replies and the visitors of ports with `local`. Without it the link is therefore dead instead of open.
 
 use std::{collections::BTreeSet, io, net::IpAddr};
 

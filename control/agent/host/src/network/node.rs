@@ -3,6 +3,7 @@
 use std::{
     fs::{self, File},
     io,
+    net::SocketAddr,
     os::unix::fs::MetadataExt,
     path::PathBuf,
     sync::mpsc::SyncSender,
@@ -20,7 +21,7 @@ use super::{
     forwarding::Forwarding,
     kernel::NetnsGuard,
     session::{Failures, Session, Warnings},
-    state::{Instance, Store},
+    state::{Instance, Server, Store},
 };
 
 /// Bounds the time for which a flushed rule set or a new name server goes unnoticed.
@@ -56,6 +57,7 @@ pub(super) enum Order {
         done: SyncSender<()>,
     },
     Publish(Vec<Publication>),
+    Serve(String, Server),
     Close,
 }
 
@@ -125,6 +127,10 @@ impl Node {
                     }
                     Order::Publish(ports) => {
                         std::mem::replace(&mut state.ports, ports) != state.ports
+                    }
+                    Order::Serve(pod, server) => {
+                        state.instances.contains_key(&pod)
+                            && state.servers.insert(pod, server.clone()) != Some(server)
                     }
                     // An order of the same batch may still be due.
                     Order::Close => return self.step().await,
@@ -265,7 +271,12 @@ impl Node {
                 service: publication.service.clone(),
                 protocol: publication.protocol,
                 port: publication.port,
-                addresses: Vec::new(),
+                addresses: Vec::from_iter(
+                    publication
+                        .reach
+                        .host_ip
+                        .map(|it| SocketAddr::new(it, publication.port).to_string()),
+                ),
                 error: error[..error.floor_char_boundary(MAX_REASON_BYTES)].to_owned(),
             }
         });

@@ -3,7 +3,7 @@
 use std::{
     collections::BTreeMap,
     fs, io,
-    net::{Ipv6Addr, SocketAddr, SocketAddrV6},
+    net::{IpAddr, Ipv6Addr, SocketAddr, SocketAddrV6},
     path::{Path, PathBuf},
     sync::Arc,
     time::Instant,
@@ -51,11 +51,13 @@ impl Ports {
                 continue;
             }
             let relay = match before.remove(&key) {
-                Some(Ok(relay)) => Ok(relay),
+                Some(Ok(relay)) if relay.address == address(publication) => Ok(relay),
+                // Its socket closes when the runtime next runs its task.
+                Some(Ok(_)) => Err("it is moving to another address".to_owned()),
                 _ => self.open(publication),
             };
             if let Ok(relay) = &relay {
-                relay.set_targets(targets(publication));
+                relay.set_route(targets(publication), publication.reach.clone());
             }
             self.relays.insert(key, relay);
         }
@@ -76,7 +78,7 @@ impl Ports {
             ));
         }
         // A trial bind could itself stand in the way of the returning server.
-        if !(self.taken.contains(key) && has_server(key)) {
+        if !(self.taken.contains(key) && has_server(key, publication.reach.host_ip)) {
             self.holders.remove(&key);
             if self.taken.is_kept(key, now) {
                 return Err(format!(
@@ -110,19 +112,44 @@ impl Ports {
         relay.as_ref().err()
     }
 
-    /// The redirects of the ports that are reserved.
-    pub(super) fn redirects(&self, publications: &[Publication]) -> Vec<Redirect> {
-        let reserved = publications.iter().filter(|it| self.error(it).is_none());
-        let redirects = reserved.flat_map(|publication| {
-            targets(publication).into_iter().map(|target| Redirect {
-                protocol: publication.protocol,
-                address: None,
-                port: publication.port,
-                target,
-                is_sticky: relay::is_sticky(&targets(publication)),
-            })
-        });
-        redirects.collect()
+    /// The redirects of the ports that are reserved: to the `direct` target if there is one, then to the VIPs.
+    pub(super) fn redirects(
+        &self,
+        publications: &[Publication],
+        direct: impl Fn(&Publication) -> Option<SocketAddr>,
+    ) -> Vec<Redirect> {
+        let mut redirects = Vec::new();
+        for publication in publications.iter().filter(|it| self.error(it).is_none()) {
+            let (reach, vips) = (&publication.reach, targets(publication));
+            let direct = direct(publication).map(|it| (it, true));
+            for (target, is_direct) in direct.into_iter().chain(vips.iter().map(|it| (*it, false)))
+            {
+                let is_family = |it: IpAddr| it.is_ipv4() == target.is_ipv4();
+                let sources = reach
+                    .source_ranges
+                    .iter()
+                    .copied()
+                    .filter(|it| is_family(it.addr()));
+                let redirect = Redirect {
+                    protocol: publication.protocol,
+                    address: reach.host_ip,
+                    port: publication.port,
+                    target,
+                    is_sticky: !is_direct && relay::is_sticky(&vips),
+                    sources: sources.collect(),
+                    is_direct,
+                };
+                // The relay gets the visitors that no rule takes.
+                if reach
+                    .host_ip
+                    .is_none_or(|it| is_family(it) && it != Ipv6Addr::LOCALHOST)
+                    && redirect.sources.is_empty() == reach.source_ranges.is_empty()
+                {
+                    redirects.push(redirect);
+                }
+            }
+        }
+        redirects
     }
 }
 
@@ -142,8 +169,18 @@ fn bind(publication: &Publication, slots: Arc<Semaphore>) -> io::Result<Relay> {
             "the request to publish a port lacks the port or the VIP",
         ));
     }
-    let any = SocketAddrV6::new(Ipv6Addr::UNSPECIFIED, publication.port, 0, 0);
-    Relay::bind(publication.protocol, any, |_| false, slots)
+    Relay::bind(publication.protocol, address(publication), |_| false, slots)
+}
+
+fn address(publication: &Publication) -> SocketAddrV6 {
+    let address = publication
+        .reach
+        .host_ip
+        .map_or(Ipv6Addr::UNSPECIFIED, |it| match it {
+            IpAddr::V4(address) => address.to_ipv6_mapped(),
+            IpAddr::V6(address) => address,
+        });
+    SocketAddrV6::new(address, publication.port, 0, 0)
 }
 
 /// The namespace's sockets of both families (proc_net(5)).
@@ -156,13 +193,23 @@ fn socket_tables(protocol: Protocol) -> String {
     tables.into_iter().flatten().collect()
 }
 
-/// True if the port has a TCP listener or a UDP socket.
-fn has_server((protocol, port): Key) -> bool {
-    let suffix = format!(":{port:04X}");
+/// True if the port has a TCP listener or a UDP socket that covers `address`; `None` stands for any.
+fn has_server((protocol, port): Key, address: Option<IpAddr>) -> bool {
+    let octets = address.map_or_else(Vec::new, |it| match it {
+        IpAddr::V4(address) => address.octets().into(),
+        IpAddr::V6(address) => address.octets().into(),
+    });
+    let words = octets
+        .as_chunks()
+        .0
+        .iter()
+        .map(|it| format!("{:08X}", u32::from_ne_bytes(*it)));
+    let (own, suffix) = (String::from_iter(words), format!(":{port:04X}"));
+    let covers = |it: &str| it.ends_with(&own) || it.bytes().all(|digit| digit == b'0');
     socket_tables(protocol).lines().any(|line| {
         let columns: Vec<_> = line.split_whitespace().take(4).collect();
         matches!(columns[..], [_, local, _, state]
-            if local.ends_with(&suffix) && (protocol == Protocol::Udp || state == LISTEN))
+            if local.strip_suffix(&suffix).is_some_and(covers) && (protocol == Protocol::Udp || state == LISTEN))
     })
 }
 
@@ -208,6 +255,8 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let server = TcpListener::bind("127.0.0.1:0").unwrap();
         let orders = [22, server.local_addr().unwrap().port()].map(|port| Publication {
+            reach: Default::default(),
+            restricted_vips: Vec::new(),
             service: "default/shop/web".to_owned(),
             protocol: Protocol::Tcp,
             port,
@@ -230,6 +279,6 @@ mod tests {
         let mut ports = Ports::new(&file);
         ports.reserve(&[]);
         ports.reserve(&orders);
-        assert_eq!(ports.redirects(&orders), []);
+        assert_eq!(ports.redirects(&orders, |_| None), []);
     }
 }

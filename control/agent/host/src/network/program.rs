@@ -43,3 +43,11 @@ pub(super) async fn run(name: &str, args: &[&str], input: &str) -> io::Result<St
     }
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }
+
+/// Runs an nftables script, outside any async runtime.
+pub(crate) fn run_nft(script: &str) -> io::Result<()> {
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()?;
+    runtime.block_on(run("nft", &["-f", "-"], script)).map(drop)
+}

@@ -11,7 +11,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use control_model::goal::Protocol;
+use control_model::goal::{Protocol, publish::Reach};
 use netmanager_api::table::{self, VISITOR_MARK};
 use nix::{
     libc::in6_pktinfo,
@@ -46,7 +46,8 @@ const MAX_DATAGRAM_BYTES: usize = 65_535;
 
 /// Turns a datagram that its target refused into an answer for the client; false if there is none.
 pub(super) type Refusal = fn(&mut [u8]) -> bool;
-type Targets = watch::Receiver<Vec<SocketAddr>>;
+/// The targets, and the clients that may reach them.
+type Targets = watch::Receiver<(Vec<SocketAddr>, Reach)>;
 
 /// One slot per connection or UDP client. At two descriptors each, they take at most a quarter of the process's.
 pub(super) fn slots() -> Arc<Semaphore> {
@@ -78,7 +79,8 @@ fn mark(socket: &impl AsFd, targets: &[SocketAddr], visitor: IpAddr) -> io::Resu
 #[derive(Debug)]
 pub(super) struct Relay {
     pub(super) port: u16,
-    targets: watch::Sender<Vec<SocketAddr>>,
+    pub(super) address: SocketAddrV6,
+    targets: watch::Sender<(Vec<SocketAddr>, Reach)>,
     _task: Task,
 }
 
@@ -102,7 +104,7 @@ impl Relay {
         setsockopt(&socket, sockopt::ReuseAddr, &(protocol == Protocol::Tcp))?;
         bind(socket.as_raw_fd(), &SockaddrIn6::from(address))?;
         let port = getsockname::<SockaddrIn6>(socket.as_raw_fd())?.port();
-        let (targets, current) = watch::channel(Vec::new());
+        let (targets, current) = watch::channel(Default::default());
         let task = match protocol {
             Protocol::Tcp => {
                 setsockopt(&socket, sockopt::KeepAlive, &true)?;
@@ -121,6 +123,7 @@ impl Relay {
         };
         Ok(Self {
             port,
+            address,
             targets,
             _task: task,
         })
@@ -128,7 +131,12 @@ impl Relay {
 
     /// TCP tries the targets in order, and UDP uses the first.
     pub(super) fn set_targets(&self, targets: Vec<SocketAddr>) {
-        self.targets.send_replace(targets);
+        self.set_route(targets, Reach::default());
+    }
+
+    /// The same, for only the clients that `reach` admits.
+    pub(super) fn set_route(&self, targets: Vec<SocketAddr>, reach: Reach) {
+        self.targets.send_replace((targets, reach));
     }
 }
 
@@ -138,8 +146,9 @@ async fn serve_tcp(listener: TcpListener, targets: Targets, slots: Arc<Semaphore
         tokio::select! {
             Some(_) = connections.join_next() => {}
             accepted = listener.accept(), if connections.len() < MAX_CONNECTIONS => match accepted {
+                Ok((client, from)) if !targets.borrow().1.admits(from.ip()) => reset(&client),
                 Ok((client, _)) => match slots.clone().try_acquire_owned() {
-                    Ok(slot) => _ = connections.spawn(connect(client, targets.borrow().clone(), slot)),
+                    Ok(slot) => _ = connections.spawn(connect(client, targets.borrow().0.clone(), slot)),
                     Err(_) => reset(&client),
                 },
                 Err(_) => sleep(RETRY_DELAY).await,
@@ -291,7 +300,8 @@ async fn serve_udp(
             sleep(RETRY_DELAY).await;
             continue;
         };
-        let Some(target) = targets.borrow().first().copied() else {
+        let is_admitted = targets.borrow().1.admits((*client.remote.ip()).into());
+        let Some(target) = targets.borrow().0.first().copied().filter(|_| is_admitted) else {
             continue;
         };
         upstreams.retain(|_, it| it.target == target && !it.answers.is_finished());
@@ -305,7 +315,7 @@ async fn serve_udp(
                     // Its task frees the slot when it next runs.
                     tokio::task::yield_now().await;
                 }
-                let targets = targets.borrow().clone();
+                let targets = targets.borrow().0.clone();
                 Upstream::open((target, &targets), client, socket.clone(), slots.clone()).await
             }
         };

@@ -4,6 +4,7 @@
 //! relay ends with the agent, so the servers behind the local one follow it in the list.
 
 use std::{
+    collections::BTreeSet,
     fs::{self, File},
     io,
     net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV6},
@@ -17,11 +18,15 @@ use nix::net::if_::if_nametoindex;
 use super::{
     relay::{self, Relay},
     ruleset::Redirect,
+    state::Instance,
     veth::GATEWAY,
 };
 
 pub(super) const RESOLV_CONF: &str = "/etc/resolv.conf";
-pub(super) const NO_EGRESS: &str = "# This instance has no egress, and so no name server.\n";
+pub(super) const NO_EGRESS: &str =
+    "# This instance has no egress, and so no name server outside it.\n";
+/// Docker's address, which programs' settings name (`container/dns.rs`).
+pub(crate) const CONTAINER_RESOLVER: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 11);
 const HEADER: &str = "# Written by Weft from the host's resolv.conf, and updated with it.\n";
 /// The files in which local resolvers list their own servers.
 const UPSTREAM_FILES: [&str; 4] = [
@@ -116,7 +121,7 @@ impl Resolver {
     }
 }
 
-fn servers(text: &str) -> Vec<SocketAddr> {
+pub(crate) fn servers(text: &str) -> Vec<SocketAddr> {
     let server = |line: &str| {
         let mut words = line.split_whitespace();
         let word = words
@@ -139,6 +144,14 @@ fn needs_relay(server: &SocketAddr) -> bool {
     let address = server.ip();
     let is_link_local = matches!(address, IpAddr::V6(address) if address.is_unicast_link_local());
     address.is_loopback() || address.is_unspecified() || is_link_local
+}
+
+/// Writes an instance's file. A container's own server comes first, and the node's stand in if that fails.
+pub(super) fn write_for(instance: &Instance, text: &str) -> io::Result<()> {
+    let own = instance
+        .has_name_server
+        .then(|| format!("nameserver {CONTAINER_RESOLVER}\n"));
+    write(&instance.resolv_conf, &(own.unwrap_or_default() + text))
 }
 
 /// Replaces a file's text in place, because it is mounted in a running instance. A reader sees no rest of the old text.
@@ -183,6 +196,8 @@ impl DnsRelay {
             port: PORT,
             target: (GATEWAY, relay.port).into(),
             is_sticky: false,
+            sources: BTreeSet::new(),
+            is_direct: false,
         })
     }
 }

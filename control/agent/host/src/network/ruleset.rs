@@ -1,11 +1,13 @@
 //! The nftables table `inet weft`, which is replaced in one transaction.
 
 use std::{
+    collections::BTreeSet,
     io,
     net::{IpAddr, SocketAddr},
 };
 
 use control_model::goal::Protocol;
+use ipnet::IpNet;
 use netmanager_api::table::VISITOR_MARK;
 
 use super::{
@@ -19,7 +21,7 @@ use super::{
 pub(super) const TABLE: &str = "weft";
 
 /// Destination NAT of a local port, within the family of its target.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Redirect {
     pub(super) protocol: Protocol,
     /// `None` stands for all of the node's addresses.
@@ -28,6 +30,10 @@ pub(super) struct Redirect {
     pub(super) target: SocketAddr,
     /// True if the target is a `sticky` VIP, which must tell the visitors apart.
     pub(super) is_sticky: bool,
+    /// The visitors that it takes; empty means all.
+    pub(super) sources: BTreeSet<IpNet>,
+    /// True if the target is an instance's egress address. It takes visitors from other machines, and keeps their addresses.
+    pub(super) is_direct: bool,
 }
 
 impl Redirect {
@@ -55,7 +61,12 @@ impl Redirect {
             Protocol::Tcp => format!("tcp dport {port} tcp flags & (syn | ack) == syn"),
             Protocol::Udp => format!("udp dport {port}"),
         };
-        format!("{to} {port} dnat {family} to {target}")
+        let sources = IpNet::aggregate(&self.sources.iter().copied().collect());
+        let from = match Vec::from_iter(sources.iter().map(IpNet::to_string)).join(", ") {
+            all if all.is_empty() => all,
+            ranges => format!("{family} saddr {{ {ranges} }} "),
+        };
+        format!("{from}{to} {port} dnat {family} to {target}")
     }
 }
 
@@ -78,6 +89,7 @@ pub(super) fn render(
         format!("oifname {own} tcp flags syn tcp option maxseg size set rt mtu"),
         format!("oifname {own} ct direction reply accept"),
         format!("iifname {own} oifname {own} reject with icmpx type admin-prohibited"),
+        format!("oifname {own} ct status dnat accept"),
         format!("oifname {own} drop"),
     ];
     let mut masquerade = Vec::new();
@@ -96,6 +108,11 @@ pub(super) fn render(
     let mut leave = vec![format!(
         "oifname {own} ct direction reply meta mark set {REPLY_MARK:#x}"
     )];
+    let (direct, to_vips): (Vec<_>, Vec<_>) = redirects.iter().partition(|it| it.is_direct);
+    // The visitors of earlier targets stay connected, so this names none.
+    leave.push(format!(
+        "oifname {own} ct status dnat meta mark set {REPLY_MARK:#x}"
+    ));
     let sticky = redirects.iter().filter(|it| it.is_sticky);
     leave.extend(sticky.map(|it| {
         let (family, vip) = (family(it.target.ip()), it.target.ip());
@@ -112,19 +129,35 @@ pub(super) fn render(
         })
     }));
 
-    let to_ports = || vec!["fib daddr type local jump ports".to_owned()];
+    let to_ports = "fib daddr type local jump ports".to_owned();
+    // A neighbour could send to the loopback's address through this node's link.
+    let mut arriving = vec!["ip daddr 127.0.0.0/8 return".to_owned()];
+    arriving.extend(
+        direct
+            .iter()
+            .map(|it| format!("iifname != {own} fib daddr type local {}", it.rule())),
+    );
+    arriving.push(to_ports.clone());
     let input = vec![format!(
         "ip daddr {GATEWAY} iifname != {own} iifname != \"lo\" drop"
     )];
     // NAT comes after that of others (-100), whose ports may have no socket, like Kubernetes' node ports.
     let chains = [
-        ("ports", "", redirects.iter().map(Redirect::rule).collect()),
+        (
+            "ports",
+            "",
+            to_vips.into_iter().map(Redirect::rule).collect(),
+        ),
         (
             "prerouting",
             "type nat hook prerouting priority -50;",
-            to_ports(),
+            arriving,
         ),
-        ("output", "type nat hook output priority -50;", to_ports()),
+        (
+            "output",
+            "type nat hook output priority -50;",
+            vec![to_ports],
+        ),
         ("input", "type filter hook input priority 0;", input),
         ("forward", "type filter hook forward priority 0;", forward),
         (

@@ -118,7 +118,7 @@ impl Session {
             self.firewalls = None;
         }
         let mut reassigned = self.remove_links(state, &host).await?;
-        let redirects = self.bind_sockets(state)?;
+        let redirects = self.bind_sockets(state, &host)?;
         let chains = ruleset::render(&host, &state.mesh, &state.forwarding, &redirects);
         let written = self.table.ensure(chains).await;
         let is_rewritten = matches!(written, Ok(true));
@@ -163,7 +163,16 @@ impl Session {
         let no_mesh = "the node has no route into the mesh: start its NetManager".to_owned();
         let general = host.mesh().link.map_or(Some(no_mesh), |_| blocked.ports);
         for publication in &state.ports {
-            let reason = self.ports.error(publication).or(general.as_ref());
+            let lacking = publication.reach.host_ip.filter(|it| !host.is_local(*it));
+            let lacking = lacking.map(|it| {
+                format!(
+                    "it has no address {it}: correct hostIP, or place the service where that is"
+                )
+            });
+            let reason = lacking
+                .as_ref()
+                .or(self.ports.error(publication))
+                .or(general.as_ref());
             failures
                 .ports
                 .extend(reason.map(|reason| (publication.clone(), reason.clone())));
@@ -205,7 +214,7 @@ impl Session {
     }
 
     /// Opens and closes the relays, and returns the redirects that belong to them.
-    fn bind_sockets(&mut self, state: &State) -> io::Result<Vec<Redirect>> {
+    fn bind_sockets(&mut self, state: &State, host: &Host) -> io::Result<Vec<Redirect>> {
         let servers = self.resolver.local_servers();
         if servers.is_empty() || state.instances.is_empty() {
             self.dns_relay = None;
@@ -217,9 +226,10 @@ impl Session {
             relay.set_servers(&servers);
             redirects.extend(relay.redirects());
         }
-        self.ports.reserve(&state.ports);
+        let ports = state.open_ports(host);
+        self.ports.reserve(&ports);
         if state.mesh.link.is_some() {
-            redirects.extend(self.ports.redirects(&state.ports));
+            redirects.extend(self.ports.redirects(&ports, |it| state.direct_target(it)));
         }
         Ok(redirects)
     }
@@ -251,7 +261,7 @@ impl Session {
             if self.resolv_confs.contains_key(pod) {
                 continue;
             }
-            match resolver::write(&instance.resolv_conf, &text) {
+            match resolver::write_for(instance, &text) {
                 Ok(()) => self.resolv_confs.insert(pod.clone(), text.clone()),
                 Err(error) => {
                     let reason = format!("failed to write its resolv.conf: {error}");

@@ -3,11 +3,14 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     fs, io,
-    net::Ipv4Addr,
+    net::{Ipv4Addr, SocketAddr},
     path::{Path, PathBuf},
 };
 
-use control_model::publish::Publication;
+use control_model::{
+    goal::{Port, publish::Locality},
+    publish::Publication,
+};
 use serde::{Deserialize, Serialize};
 use weft_atomic_file::{AtomicFile, Fsync};
 
@@ -23,6 +26,17 @@ pub struct Instance {
     pub resolv_conf: PathBuf,
     /// The same file in the sandbox of a host program. The host must not have this path.
     pub resolv_conf_inside: PathBuf,
+    #[serde(default)]
+    pub has_name_server: bool,
+}
+
+/// An instance that can take the visitors of its service's published ports without the mesh.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Server {
+    pub(crate) service: String,
+    pub(crate) epoch: u64,
+    /// Empty while it is not ready.
+    pub(crate) ports: Vec<Port>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -32,6 +46,8 @@ pub(super) struct State {
     pub(super) instances: BTreeMap<String, Instance>,
     pub(super) addresses: BTreeMap<String, Ipv4Addr>,
     pub(super) ports: Vec<Publication>,
+    /// By pod name.
+    pub(super) servers: BTreeMap<String, Server>,
     /// The boot and the namespace to which `forwarding` applies.
     pub(super) netns_id: String,
     pub(super) forwarding: Forwarding,
@@ -43,6 +59,50 @@ impl State {
     /// True if nothing is ordered.
     pub(super) fn is_empty(&self) -> bool {
         self.instances.is_empty() && self.ports.is_empty()
+    }
+
+    /// The ports to open: one with `local: true` only beside an instance, and one at an address only where that is.
+    pub(super) fn open_ports(&self, host: &Host) -> Vec<Publication> {
+        let is_open = |it: &&Publication| {
+            let prefix = format!("{}.", it.service.replace('/', "."));
+            (it.reach.local != Locality::Only
+                || self.instances.keys().any(|pod| pod.starts_with(&prefix)))
+                && it
+                    .reach
+                    .host_ip
+                    .is_none_or(|address| host.is_local(address))
+        };
+        self.ports.iter().filter(is_open).cloned().collect()
+    }
+
+    /// The newest ready instance of this node that takes a port's visitors directly.
+    pub(super) fn direct_target(&self, publication: &Publication) -> Option<SocketAddr> {
+        let servers = self
+            .servers
+            .iter()
+            .filter(|(_, it)| it.service == publication.service);
+        let slots = servers
+            .clone()
+            .map(|(pod, _)| pod.rsplit_once('.').map(|it| it.0));
+        // The VIP balances over several replicas.
+        if publication.reach.local == Locality::Preferred && BTreeSet::from_iter(slots).len() > 1 {
+            return None;
+        }
+        let targets = servers.filter_map(|(pod, server)| {
+            let key = (publication.protocol, publication.vip_port);
+            let port = server
+                .ports
+                .iter()
+                .find(|it| (it.protocol, it.port) == key)?;
+            Some((
+                server.epoch,
+                SocketAddr::from((*self.addresses.get(pod)?, port.target_port)),
+            ))
+        });
+        targets
+            .max()
+            .map(|it| it.1)
+            .filter(|_| publication.reach.local != Locality::Any)
     }
 
     /// Notes the node's mesh and gives new instances their addresses.
@@ -66,6 +126,8 @@ impl State {
             .filter_map(|name| super::veth::address_of(name));
         let mut taken: BTreeSet<_> = self.addresses.values().copied().chain(links).collect();
         self.addresses
+            .retain(|pod, _| self.instances.contains_key(pod));
+        self.servers
             .retain(|pod, _| self.instances.contains_key(pod));
         for pod in self.instances.keys() {
             if !self.addresses.contains_key(pod)

@@ -10,12 +10,19 @@
 //! Missing mount points are created on the host, as systemd does.
 
 use std::{
-    fmt, fs, io,
-    os::unix::fs::{FileTypeExt, PermissionsExt},
+    collections::BTreeMap,
+    fmt,
+    fs::{self, DirBuilder},
+    io,
+    os::unix::fs::{DirBuilderExt, FileTypeExt, PermissionsExt, chown},
     path::{Path, PathBuf},
 };
 
-use control_model::{assignment::Run, goal::runtime::NO_COPY_FILE, name::InstanceId};
+use control_model::{
+    assignment::Run,
+    goal::runtime::{NO_COPY_FILE, Volume, holds_devices},
+    name::InstanceId,
+};
 use nix::mount::{MsFlags, mount};
 use serde::{Deserialize, Serialize};
 
@@ -29,12 +36,20 @@ use crate::error::{SpawnError, with_path};
 /// The staging directory for files, in the instance's private `/run`.
 const STAGING_DIR: &str = "/run/.weft-files";
 
+/// The files of uploads, by digest.
+pub(crate) type Folders = BTreeMap<String, PathBuf>;
+
 /// A bind mount.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
 pub(crate) struct Bind {
     pub(crate) from: PathBuf,
     pub(crate) to: PathBuf,
     pub(crate) read_only: bool,
+    /// The part of `from` that a container gets.
+    pub(crate) sub_path: Option<PathBuf>,
+    /// True if a container cannot open the device nodes in it.
+    pub(crate) hides_devices: bool,
 }
 
 /// A file to mount into an instance.
@@ -64,12 +79,12 @@ impl fmt::Debug for MountedFile {
 }
 
 /// Finds the volumes of an instance, and makes those that are its slot's. `user` is the goal file's, and `covered`
-/// finds the directory at a mount path.
+/// finds the directory at a mount path. `folders` has the uploads that have arrived, by digest.
 pub(crate) fn volumes(
     store: &VolumeStore,
     (id, run): (&InstanceId, &Run),
     user: Option<Owner>,
-    private: &Path,
+    (private, folders): (&Path, &Folders),
     covered: impl Fn(&Path) -> io::Result<Covered>,
 ) -> Result<Vec<Bind>, SpawnError> {
     store.claim(id, run)?;
@@ -77,50 +92,86 @@ pub(crate) fn volumes(
     let mut binds = Vec::new();
     for volume in &run.runtime.volumes {
         let to = PathBuf::from(&volume.mount_path);
-        let from = match &volume.host_path {
-            Some(path) if fs::metadata(path).is_ok_and(|it| is_device(it.file_type())) => {
-                return Err(SpawnError::Permanent(format!(
-                    "volumes[{}].hostPath: {path:?} is a device: name it under devices",
-                    volume.name
-                )));
+        if let Some(reason) = host_path_objection(volume, run) {
+            return Err(SpawnError::Permanent(reason));
+        }
+        let upload = volume
+            .upload
+            .as_ref()
+            .and_then(|it| folders.get_key_value(it));
+        let from = match (&volume.host_path, upload) {
+            (Some(path), _) => create_host_path(Path::new(path), user),
+            (None, Some((_, folder))) if volume.empty_dir => Ok(folder.clone()),
+            (None, None) if volume.empty_dir => {
+                empty_dir(private.join(format!("volume.{}", volume.name)))
             }
-            Some(path) if Path::new(path).exists() => PathBuf::from(path),
-            Some(path) => {
-                return Err(SpawnError::Permanent(format!(
-                    "volumes[{}].hostPath: {path:?} does not exist on this machine: make it \
-                     there, or leave hostPath out",
-                    volume.name
-                )));
-            }
-            None => {
-                let dir = match volume.empty_dir {
-                    true => empty_dir(private.join(format!("volume.{}", volume.name))),
-                    false => covered(&to).and_then(|mut covered| {
-                        if let Covered::Image(seed) = &mut covered {
-                            let marker = to.join(NO_COPY_FILE);
-                            seed.is_hidden = run
-                                .runtime
-                                .files
-                                .iter()
-                                .any(|it| Path::new(&it.path) == marker);
-                        }
-                        store.prepare((id, &volume.name), &covered, user)
-                    }),
-                };
-                dir.map_err(|error| {
-                    SpawnError::Transient(format!("volumes[{}]: {error}", volume.name))
-                })?
-            }
+            (None, _) => covered(&to).and_then(|mut covered| {
+                if let Covered::Image(seed) = &mut covered {
+                    let marker = to.join(NO_COPY_FILE);
+                    seed.is_hidden = run
+                        .runtime
+                        .files
+                        .iter()
+                        .any(|it| Path::new(&it.path) == marker);
+                    if volume.upload.is_some() || volume.sub_path.is_some() {
+                        seed.dir = upload
+                            .map(|(_, folder)| fs::File::open(folder))
+                            .transpose()?;
+                    }
+                }
+                store.prepare((id, run, &volume.name), &covered, user, upload)
+            }),
         };
+        let from = from
+            .map_err(|error| SpawnError::Transient(format!("volumes[{}]: {error}", volume.name)))?;
         binds.push(Bind {
             from,
             to,
             read_only: volume.read_only,
+            sub_path: volume.sub_path.as_ref().map(PathBuf::from),
+            hides_devices: volume
+                .host_path
+                .as_deref()
+                .is_some_and(|it| !holds_devices(it)),
         });
     }
     // Mount parents before their children.
     binds.sort_by(|a, b| a.to.cmp(&b.to));
     Ok(binds)
+}
+
+/// The reason why this machine cannot give an instance a `hostPath`.
+pub(crate) fn host_path_objection(volume: &Volume, run: &Run) -> Option<String> {
+    let path = volume.host_path.as_ref()?;
+    let problem = match fs::canonicalize(path).and_then(|it| Ok((fs::metadata(&it)?, it))) {
+        Ok((it, _)) if is_device(it.file_type()) => "is a device: name it under devices",
+        Ok((it, real))
+            if it.is_dir() && holds_devices(&real.to_string_lossy()) && !holds_devices(path) =>
+        {
+            "leads into /dev: name it under devices"
+        }
+        Ok(_) => return None,
+        Err(_) if run.new_folders.contains(&volume.name) => return None,
+        Err(_) => "does not exist on this machine: make it there, or leave hostPath out",
+    };
+    Some(format!(
+        "volumes[{}].hostPath: {path:?} {problem}",
+        volume.name
+    ))
+}
+
+/// Creates a missing `hostPath` as Docker does, but for the service's user.
+fn create_host_path(path: &Path, user: Option<Owner>) -> io::Result<PathBuf> {
+    if !path.exists() {
+        DirBuilder::new()
+            .recursive(true)
+            .mode(0o755)
+            .create(path)
+            .map_err(with_path("make", path))?;
+        chown(path, user.map(|it| it.uid), user.map(|it| it.gid))?;
+        tracing::info!(path = %path.display(), "created a missing hostPath");
+    }
+    Ok(path.to_owned())
 }
 
 pub(crate) fn is_device(kind: fs::FileType) -> bool {

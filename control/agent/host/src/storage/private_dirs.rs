@@ -27,6 +27,7 @@ use nix::{
     mount::{MsFlags, mount},
     unistd::{Group, User},
 };
+use rustix::fs::{AtFlags, Gid, Mode, OFlags, ResolveFlags, Uid, chownat, mkdirat, openat2};
 
 use crate::error::with_path;
 
@@ -140,6 +141,52 @@ impl MountSource {
             .custom_flags(flags.bits())
             .open(path);
         file.map(Self).map_err(with_path("find", path))
+    }
+
+    /// Opens a part of a volume, to which no symbolic link may lead out of it. Missing directories are created.
+    pub(crate) fn beneath(volume: &Path, part: &Path) -> io::Result<Self> {
+        let root = File::open(volume).map_err(with_path("find", volume))?;
+        let open = |path: &Path| {
+            let (flags, resolve) = (
+                OFlags::PATH | OFlags::CLOEXEC,
+                ResolveFlags::BENEATH | ResolveFlags::NO_MAGICLINKS,
+            );
+            openat2(
+                &root,
+                Path::new(".").join(path),
+                flags,
+                Mode::empty(),
+                resolve,
+            )
+            .map(File::from)
+        };
+        let walk = || {
+            let (mut walked, mut entry) = (PathBuf::new(), open(Path::new(""))?);
+            for name in part {
+                walked.push(name);
+                if matches!(open(&walked), Err(rustix::io::Errno::NOENT)) {
+                    let like = entry.metadata()?;
+                    mkdirat(&entry, name, Mode::from_raw_mode(like.mode()))?;
+                    let owner = (
+                        Some(Uid::from_raw(like.uid())),
+                        Some(Gid::from_raw(like.gid())),
+                    );
+                    chownat(&entry, name, owner.0, owner.1, AtFlags::SYMLINK_NOFOLLOW)?;
+                    // The umask has narrowed its mode.
+                    let created = openat2(
+                        &entry,
+                        name,
+                        OFlags::DIRECTORY | OFlags::CLOEXEC,
+                        Mode::empty(),
+                        ResolveFlags::NO_SYMLINKS,
+                    )?;
+                    File::from(created).set_permissions(like.permissions())?;
+                }
+                entry = open(&walked)?;
+            }
+            io::Result::Ok(Self(entry))
+        };
+        walk().map_err(with_path("find the subPath", part))
     }
 
     /// Bind-mounts it recursively at `path`.

@@ -6,6 +6,7 @@
 //!      .NAME.owner    the user that it was given to (owner.rs)
 //!      .NAME.image    exists if the volume was made for a container (owner.rs)
 //!      .NAME.disk     exists if the volume was a mount point (disk.rs)
+//!      .NAME.upload   the files that the last upload had (sync.rs)
 //! ```
 //!
 //! An instance claims its directories before it mounts them, until nothing of it is left. A claimed directory is never
@@ -14,6 +15,7 @@
 mod disk;
 mod owner;
 mod seed;
+mod sync;
 mod tree;
 
 use std::{
@@ -29,10 +31,11 @@ use std::{
 
 use control_model::{
     assignment::Run,
-    goal::runtime::Volume,
+    goal::runtime::{IMAGE_VOLUMES, Volume},
     name::{InstanceId, Name, Slot},
     volume::{VolumeId, VolumeReport},
 };
+use nix::fcntl::{Flock, FlockArg};
 use tokio::sync::watch;
 use weft_agent_driver::{VolumeList, update};
 
@@ -71,6 +74,8 @@ struct Usage {
     unwanted: BTreeSet<VolumeId>,
     /// The volume whose deletion is under way.
     deleting: Option<VolumeId>,
+    /// The changes of uploads that each instance's start has left out.
+    warnings: BTreeMap<InstanceId, String>,
 }
 
 impl VolumeStore {
@@ -115,12 +120,16 @@ impl VolumeStore {
     /// If one of them is to be deleted, or has held data and is missing.
     pub(crate) fn claim(&self, id: &InstanceId, run: &Run) -> Result<(), SpawnError> {
         let mut usage = lock(&self.usage);
-        let volumes = run.runtime.volumes.iter();
-        for name in volumes
-            .filter(|it| it.host_path.is_none() && !it.empty_dir)
-            .map(|it| &it.name)
-        {
-            let volume = volume_id(id, name);
+        let own = run
+            .runtime
+            .local_volumes()
+            .filter(|it| it.host_path.is_none());
+        let of_image = run
+            .existing_volumes
+            .iter()
+            .filter(|it| it.as_str() == IMAGE_VOLUMES);
+        for name in own.map(|it| &it.name).chain(of_image) {
+            let volume = run.volume_id(id, name);
             let is_unwanted = usage.unwanted.contains(&volume) && !usage.claims.contains_key(id);
             if is_unwanted || usage.deleting.as_ref() == Some(&volume) {
                 return Err(SpawnError::Transient(format!(
@@ -150,6 +159,7 @@ impl VolumeStore {
 
     /// Ends an instance's claim, and lists what it has left.
     pub(crate) fn release(&self, id: &InstanceId) {
+        lock(&self.usage).warnings.remove(id);
         let claimed = lock(&self.usage).claims.remove(id);
         if claimed.is_some_and(|dirs| !dirs.is_empty()) {
             self.publish();
@@ -160,7 +170,7 @@ impl VolumeStore {
     /// Refuses a local volume whose disk is not mounted.
     pub(crate) fn check_disks(&self, id: &InstanceId, run: &Run) -> Result<(), SpawnError> {
         run.runtime.local_volumes().try_for_each(|volume| {
-            let own = self.dir(&volume_id(id, &volume.name));
+            let own = self.dir(&run.volume_id(id, &volume.name));
             let dir = volume.host_path.as_ref().map_or(own.as_path(), Path::new);
             disk::check(dir, &own).map_err(|error| {
                 let reason = format!("volumes[{}]: {error}", volume.name);
@@ -172,21 +182,72 @@ impl VolumeStore {
         })
     }
 
-    /// Creates a claimed volume unless it exists, and gives it to `user`.
+    /// Creates a claimed volume unless it exists, brings it the changes of a new upload, and gives it to `user`.
     pub(crate) fn prepare(
         &self,
-        (id, name): (&InstanceId, &Name),
+        (id, run, name): (&InstanceId, &Run, &Name),
         covered: &Covered,
         user: Option<Owner>,
+        upload: Option<(&String, &PathBuf)>,
     ) -> io::Result<PathBuf> {
-        let dir = self.dir(&volume_id(id, name));
-        if dir.is_dir() {
-            owner::reassign(&dir, covered, user)?;
-        } else {
-            owner::create(&dir, covered, user)?;
+        let dir = self.dir(&run.volume_id(id, name));
+        let slot = dir.with_file_name("");
+        fs::create_dir_all(&slot).map_err(with_path("make", &slot))?;
+        // The instances that share a claim start side by side.
+        let _lock = Flock::lock(fs::File::open(&slot)?, FlockArg::LockExclusive)
+            .map_err(|(_, errno)| errno)?;
+        // As under Docker, the files of a shared volume keep their owners.
+        let owner = user.filter(|_| run.group.is_none() || matches!(covered, Covered::Host(_)));
+        if !dir.is_dir() {
+            sync::forget(&dir);
+            owner::create(&dir, covered, owner)?;
+            upload.map_or(Ok(()), |upload| sync::record(&dir, upload))?;
+            self.publish();
+            if run.group.is_none() {
+                return Ok(dir);
+            }
+        }
+        if let Some(upload) = upload
+            && let Some(warning) = sync::update(&dir, upload, owner)?
+        {
+            let warning = format!("volumes[{name}]: {warning}");
+            tracing::warn!(
+                instance = id.service,
+                warning,
+                "an upload was not applied in full"
+            );
+            lock(&self.usage).warnings.insert(id.clone(), warning);
+        }
+        match (&run.group, covered) {
+            (None, _) => owner::reassign(&dir, covered, user)?,
+            (Some(_), Covered::Image(seed)) => seed.fill(&dir, user)?,
+            (Some(_), _) => {}
+        }
+        Ok(dir)
+    }
+
+    /// True if an instance needs the upload of this volume to start: it mounts that, or the volume has not had it.
+    pub(crate) fn needs_upload(&self, instance: (&InstanceId, &Run), volume: &Volume) -> bool {
+        let dir = self.source(instance, volume);
+        volume.empty_dir || !dir.is_dir() || sync::digest(&dir) != volume.upload
+    }
+
+    pub(crate) fn warning(&self, id: &InstanceId) -> Option<String> {
+        lock(&self.usage).warnings.get(id).cloned()
+    }
+
+    /// Creates the volume for the `VOLUME`s of an instance's image, unless it exists.
+    pub(crate) fn prepare_for_image(&self, id: &InstanceId, run: &Run) -> io::Result<PathBuf> {
+        let dir = self.image_dir(id, run);
+        if !dir.is_dir() {
+            fs::create_dir_all(&dir).map_err(with_path("make", &dir))?;
             self.publish();
         }
         Ok(dir)
+    }
+
+    fn image_dir(&self, id: &InstanceId, run: &Run) -> PathBuf {
+        self.dir(&run.volume_id(id, &IMAGE_VOLUMES.parse().expect("the constant is a label")))
     }
 
     fn dir(&self, volume: &VolumeId) -> PathBuf {
@@ -194,22 +255,27 @@ impl VolumeStore {
     }
 
     /// The host's directory of a volume that outlasts its instance.
-    pub(crate) fn source(&self, id: &InstanceId, volume: &Volume) -> PathBuf {
+    pub(crate) fn source(&self, (id, run): (&InstanceId, &Run), volume: &Volume) -> PathBuf {
         match &volume.host_path {
             Some(path) => PathBuf::from(path),
-            None => self.dir(&volume_id(id, &volume.name)),
+            None => self.dir(&run.volume_id(id, &volume.name)),
         }
     }
 
     /// True if the volume was made for a container, so that its programs are an image's.
-    pub(crate) fn is_of_image(&self, id: &InstanceId, volume: &Volume) -> bool {
-        let dir = self.source(id, volume);
+    pub(crate) fn is_of_image(&self, instance: (&InstanceId, &Run), volume: &Volume) -> bool {
+        let dir = self.source(instance, volume);
         volume.host_path.is_none() && dir.is_dir() && owner::image_marker(&dir).exists()
     }
 
     fn mounted(&self, id: &InstanceId, run: &Run) -> Vec<PathBuf> {
         let lasting = run.runtime.volumes.iter().filter(|it| !it.empty_dir);
-        lasting.map(|it| resolve(&self.source(id, it))).collect()
+        let of_image = run.keeps_image_volumes.then(|| self.image_dir(id, run));
+        lasting
+            .map(|it| self.source((id, run), it))
+            .chain(of_image)
+            .map(|it| resolve(&it))
+            .collect()
     }
 
     fn wake(&self) {
@@ -308,6 +374,7 @@ impl VolumeStore {
                     tracing::info!(dir = %dir.display(), "deleted a volume");
                     owner::forget(&dir);
                     disk::forget(&dir);
+                    sync::forget(&dir);
                 }
                 Err(error) => {
                     tracing::warn!(dir = %dir.display(), %error, "failed to delete a volume");
@@ -369,14 +436,6 @@ fn maintain(store: &Weak<VolumeStore>, woken: &Receiver<()>) {
 fn steady(reported: u64, measured: u64) -> u64 {
     let is_noise = reported > 0 && reported.abs_diff(measured) < NOISE_BYTES.max(reported / 16);
     if is_noise { reported } else { measured }
-}
-
-fn volume_id(id: &InstanceId, name: &Name) -> VolumeId {
-    VolumeId {
-        service: id.service.clone(),
-        instance: id.instance,
-        name: name.clone(),
-    }
 }
 
 fn slot_dir(volume: &VolumeId) -> String {

@@ -1,4 +1,4 @@
-//! A supervisor's work before a container starts: it assigns the GPUs and pulls the image.
+//! A supervisor's work before a container starts: it assigns the GPUs, waits for uploads and pulls the image.
 
 use std::{
     os::unix::process::CommandExt,
@@ -11,11 +11,14 @@ use control_model::{
     image::{ImageStatus, ResolvedImage},
 };
 use weft_agent_driver::{State, lifecycle::Event};
-use weft_image::{Error, ErrorKind, Image, Pull, PullJob, Request};
+use weft_image::{Error, ErrorKind, Image, Pull, PullJob, Request, Upload, UploadKind};
 
 use super::Supervisor;
 use crate::{
-    container::lab, error::SpawnError, instance::pod::ContainerRecord, linux::netns::on_thread,
+    container::{lab, uploads::Arrival},
+    error::SpawnError,
+    instance::pod::ContainerRecord,
+    linux::netns::on_thread,
 };
 
 /// The time that a retry runs before it counts as pulling. One that fails sooner changes no status.
@@ -30,6 +33,8 @@ pub(crate) struct PullState {
     /// The result of the last attempt that got as far as the manifest.
     resolved: Option<ResolvedImage>,
     is_advancing: bool,
+    /// True while an upload arrives, or is expected to.
+    is_receiving: bool,
 }
 
 struct RunningPull {
@@ -51,7 +56,8 @@ impl Supervisor {
         let stored = self.record.image_status().resolved;
         ImageStatus {
             resolved: stored.or_else(|| self.pulls.resolved.clone()),
-            is_pulling: self.pulls.running.is_some() && self.pulls.is_advancing,
+            is_pulling: self.pulls.running.is_some() && self.pulls.is_advancing
+                || self.pulls.is_receiving,
         }
     }
 
@@ -76,7 +82,7 @@ impl Supervisor {
     /// A job finishes, because a restart would run it twice.
     pub(super) fn reconcile_image(&mut self) {
         if !matches!(self.lifecycle.state(), State::Starting | State::Restarting) {
-            self.pulls.running = None;
+            (self.pulls.running, self.pulls.is_receiving) = (None, false);
         }
         if let Some(digest) = self.missing_digest()
             && self.record.run.runtime.restart.is_always()
@@ -105,6 +111,9 @@ impl Supervisor {
         {
             return Some(error.into());
         }
+        if let Some(event) = self.await_uploads() {
+            return Some(event);
+        }
         if self.record.image().is_some() {
             return None;
         }
@@ -131,6 +140,55 @@ impl Supervisor {
                 event
             }
         })
+    }
+
+    /// Returns `None` once the folders of its volumes, and its image if that was pushed, are on this machine.
+    fn await_uploads(&mut self) -> Option<Event> {
+        let (id, run) = (&self.record.id, &self.record.run);
+        let is_first = self.record.starts == 0;
+        let volumes = run
+            .runtime
+            .volumes
+            .iter()
+            .filter(|it| it.upload.is_some() && (is_first || it.empty_dir));
+        let volumes = volumes.filter(|it| self.shared.volumes.needs_upload((id, run), it));
+        let folders = volumes.filter_map(|it| Some((it.upload.clone()?, UploadKind::Folder)));
+        let image = run.pushed_image().filter(|_| self.record.image().is_none());
+        let wanted: Vec<_> = folders
+            .chain(image.map(|it| (it.clone(), UploadKind::Image)))
+            .collect();
+        let namespace = id.service.split('/').next().unwrap_or_default().to_owned();
+        let (mut waits, was_receiving) = (Vec::new(), std::mem::take(&mut self.pulls.is_receiving));
+        for (digest, kind) in wanted {
+            let upload = Upload {
+                namespace: namespace.clone(),
+                digest,
+            };
+            match self
+                .shared
+                .containers
+                .await_upload(self.pod.name(), &upload, kind)
+            {
+                Ok(Arrival::Stored(image)) if kind == UploadKind::Image => {
+                    self.pulls = PullState::default();
+                    self.update_container(|container| container.image = Some(*image));
+                }
+                Ok(Arrival::Stored(image)) => {
+                    _ = self.folders.insert(upload.digest, image.folder())
+                }
+                Ok(Arrival::Awaited(reason)) => waits.push((true, reason)),
+                Ok(Arrival::Overdue(reason)) => waits.push((false, reason)),
+                Err(error) if error.is_permanent() => {
+                    return Some(Event::StartRefused(error.message));
+                }
+                Err(error) => return Some(Event::PullFailed(error.message)),
+            }
+        }
+        let Some((is_receiving, reason)) = waits.into_iter().min() else {
+            return was_receiving.then_some(Event::Pulled);
+        };
+        self.pulls.is_receiving = is_receiving;
+        Some(Event::Pulling(reason))
     }
 
     /// Records the runtime and the GPUs for the next start, so that no pull is made for a container that cannot run.

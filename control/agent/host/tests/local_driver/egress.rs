@@ -157,6 +157,8 @@ fn egress_is_closed_by_the_goal_by_the_settings_and_with_a_reason_without_nft() 
     assert_eq!([1, 2].map(has_egress), [true, false]);
 
     driver.publish(&[Publication {
+        reach: Default::default(),
+        restricted_vips: Vec::new(),
         service: id(1).service,
         protocol: Protocol::Tcp,
         port: 80,

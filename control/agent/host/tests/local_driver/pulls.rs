@@ -74,6 +74,7 @@ impl Registry {
         bodies.extend([&config, &layer, &manifest].map(|blob| (digest(blob), blob.clone())));
         bodies.insert("1".to_owned(), text.to_string().into());
         ResolvedImage {
+            is_pushed: false,
             digest: digest(&manifest),
             architectures: [architecture.to_owned()].into(),
             is_loaded: false,

@@ -291,6 +291,10 @@ fn an_instance_has_the_user_the_directory_the_volumes_and_the_files_that_it_asks
     }
     fs::write(path("given/from"), "the host\n").unwrap();
     let volume = |name: &str, at: &str, host: Option<String>| Volume {
+        claim_name: None,
+        sub_path: None,
+        create: false,
+        upload: None,
         name: name.parse().unwrap(),
         mount_path: path(at),
         read_only: host.is_some(),
@@ -354,6 +358,10 @@ fn what_a_machine_has_not_is_refused_with_the_field_and_the_way_out() {
     let driver = site.open();
     lease(&site);
     let volume = Volume {
+        claim_name: None,
+        sub_path: None,
+        create: false,
+        upload: None,
         name: "data".parse().unwrap(),
         mount_path: "/srv/data".into(),
         host_path: Some("/no/such".into()),

@@ -11,6 +11,10 @@ const NOBODY: u32 = 65_534;
 fn with_volume(script: &str) -> Run {
     let mut run = printing(script);
     run.runtime.volumes = vec![Volume {
+        claim_name: None,
+        sub_path: None,
+        create: false,
+        upload: None,
         name: "data".parse().unwrap(),
         mount_path: "/mnt".into(),
         host_path: None,

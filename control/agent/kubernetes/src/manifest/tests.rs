@@ -189,6 +189,10 @@ fn what_a_pod_cannot_be_is_refused_by_its_field() {
         }),
         ("volumes.data", |run| {
             run.runtime.volumes = vec![control_model::goal::runtime::Volume {
+                claim_name: None,
+                sub_path: None,
+                create: false,
+                upload: None,
                 name: "data".parse().unwrap(),
                 mount_path: "/data".to_owned(),
                 host_path: Some("/".to_owned()),
@@ -262,6 +266,7 @@ fn a_digest_is_used_unless_it_would_replace_pods_or_no_registry_knows_it() {
     let mut run = run();
     let before = of(&run).unwrap();
     run.pinned_image = Some(control_model::image::ResolvedImage {
+        is_pushed: false,
         digest: digest.clone(),
         architectures: ["arm64".to_owned()].into(),
         is_loaded: false,
@@ -304,6 +309,10 @@ fn two_services_never_share_a_name() {
 fn an_empty_dir_becomes_the_pods() {
     let mut run = run();
     run.runtime.volumes = vec![control_model::goal::runtime::Volume {
+        claim_name: None,
+        sub_path: None,
+        create: false,
+        upload: None,
         name: "log".parse().unwrap(),
         mount_path: "/var/log".to_owned(),
         host_path: None,

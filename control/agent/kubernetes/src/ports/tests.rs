@@ -8,6 +8,8 @@ use crate::cluster::{hosts::Machine, namespaces::Scope};
 
 fn publication(port: u16) -> Publication {
     Publication {
+        reach: Default::default(),
+        restricted_vips: Vec::new(),
         service: "shop/site/web".to_owned(),
         protocol: Protocol::Tcp,
         port,

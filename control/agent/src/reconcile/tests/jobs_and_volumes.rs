@@ -19,6 +19,10 @@ fn job(restart: Restart, writers: Writers) -> Want {
 
 fn with_volume(host_path: Option<&str>) -> Want {
     let volume = Volume {
+        claim_name: None,
+        sub_path: None,
+        create: false,
+        upload: None,
         name: "data".parse().unwrap(),
         mount_path: "/data".to_owned(),
         host_path: host_path.map(str::to_owned),

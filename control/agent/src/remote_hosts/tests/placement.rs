@@ -59,6 +59,7 @@ fn a_refusal_names_what_each_node_lacks() {
         command: Vec::new(),
         requests: needs(1_500),
         pinned_image: Some(ResolvedImage {
+            is_pushed: false,
             digest: String::new(),
             architectures: [architecture.to_owned()].into(),
             is_loaded: false,

@@ -39,6 +39,7 @@ mod process;
 mod publish;
 mod runtime;
 mod update;
+mod volume;
 
 /// Collects errors; a value that is wrong is left out and the check goes on.
 #[derive(Default)]
@@ -152,6 +153,7 @@ impl Check {
             grants,
         };
         self.graph(spec, &mut application, &declared);
+        self.sharing(spec, &application);
         Some(application)
     }
 
@@ -271,6 +273,8 @@ impl Check {
             autoscale,
             any_port: document.any_port,
             keeps_outliers: document.outlier_detection == Some(false),
+            publishes_unready: document.publish_not_ready_addresses,
+            keeps_image_volumes: document.keep_image_volumes,
             ..Service::default()
         };
         self.autoscale_fits(path, document, &service);

@@ -25,7 +25,7 @@ mod autoscale;
 mod graph;
 mod lists;
 mod options;
-mod publish;
+pub(super) mod publish;
 mod runtime;
 mod variables;
 
@@ -212,6 +212,12 @@ pub(super) struct ServiceDoc {
     /// `false`: an instance whose calls fail or hang keeps its share of new connections; `true` when it is left out.
     #[serde(default)]
     pub(super) outlier_detection: Option<bool>,
+    /// An instance gets calls as soon as it runs, as the members of a quorum must to get ready.
+    #[serde(default)]
+    pub(super) publish_not_ready_addresses: bool,
+    /// The `VOLUME`s of its image outlast an instance. They then keep the slot on its host, like a volume of its own.
+    #[serde(default)]
+    pub(super) keep_image_volumes: bool,
     /// Further host names, for callers in the application.
     #[serde(default)]
     #[schemars(with = "Vec<String>")]

@@ -1,8 +1,9 @@
 //! A port that a service opens on the nodes of its clusters.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, net::IpAddr};
 
 use ebpf_common::addr::Policy;
+use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
 use super::{PolicyName, Protocol};
@@ -11,6 +12,8 @@ use crate::{goal, name::Name};
 /// The most ports that one application publishes.
 pub const MAX_PORTS: usize = 256;
 
+/// The most `sourceRanges` of one port.
+pub const MAX_SOURCE_RANGES: usize = 256;
 /// The policies that a published port may use, best first. `sticky` comes last: it hashes the source, which is the node.
 const POLICIES: [Policy; 5] = [
     Policy::Closest,
@@ -31,6 +34,71 @@ pub struct PublishedPort {
     /// Empty means the clusters in which the service runs.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub clusters: BTreeSet<Name>,
+    #[serde(default, skip_serializing_if = "Reach::is_default")]
+    pub reach: Reach,
+}
+
+/// The addresses, visitors and nodes of a published port; by default all.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Reach {
+    pub host_ip: Option<IpAddr>,
+    /// Empty admits every visitor.
+    pub source_ranges: BTreeSet<IpNet>,
+    pub local: Locality,
+}
+
+/// The use of an instance on the node at which a visitor arrives. Only such an instance sees the visitor's address.
+#[derive(
+    Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize,
+)]
+#[serde(rename_all = "snake_case")]
+pub enum Locality {
+    /// The VIP's policy chooses the instance.
+    #[default]
+    Any,
+    /// The node's own instance serves, if it has one.
+    Preferred,
+    /// Also, only such nodes open the port.
+    Only,
+}
+
+impl Locality {
+    /// Its value in a goal file, unless it is the default.
+    #[must_use]
+    pub fn word(self) -> Option<&'static str> {
+        match self {
+            Self::Any => None,
+            Self::Preferred => Some("preferred"),
+            Self::Only => Some("true"),
+        }
+    }
+}
+
+impl Reach {
+    #[must_use]
+    pub fn is_default(&self) -> bool {
+        *self == Self::default()
+    }
+
+    /// The first field that keeps visitors out. A node that does not know it must not open the port.
+    #[must_use]
+    pub fn restriction(&self) -> Option<&'static str> {
+        let fields = [
+            ("publish.hostIP", self.host_ip.is_some()),
+            ("publish.sourceRanges", !self.source_ranges.is_empty()),
+            ("publish.local", self.local == Locality::Only),
+        ];
+        fields
+            .into_iter()
+            .find_map(|(field, is_set)| is_set.then_some(field))
+    }
+
+    #[must_use]
+    pub fn admits(&self, visitor: IpAddr) -> bool {
+        let (visitor, ranges) = (visitor.to_canonical(), &self.source_ranges);
+        ranges.is_empty() || ranges.iter().any(|it| it.contains(&visitor))
+    }
 }
 
 impl PublishedPort {

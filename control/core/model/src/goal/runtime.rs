@@ -15,6 +15,8 @@ use crate::name::Name;
 pub const MAX_FILES: usize = 1 << 20;
 /// A new volume with this entry of `files` at its top hides the image's directory instead of copying it.
 pub const NO_COPY_FILE: &str = ".weft-nocopy";
+/// The slot's volume that holds the `VOLUME`s of its image, with `keepImageVolumes`.
+pub const IMAGE_VOLUMES: &str = "image-volumes";
 /// The default termination grace, as in Kubernetes.
 const STOP_MS: u64 = 30_000;
 
@@ -206,6 +208,29 @@ impl Runtime {
         self.volumes.iter().filter(|volume| volume.is_local())
     }
 
+    /// The digests or paths of the folders that fill its volumes.
+    pub fn uploads(&self) -> impl Iterator<Item = &String> {
+        self.volumes.iter().filter_map(|it| it.upload.as_ref())
+    }
+
+    /// The first field that is set and that Kubernetes' driver lacks.
+    #[must_use]
+    pub fn host_field(&self) -> Option<&'static str> {
+        self.volumes.iter().find_map(|it| {
+            let upload = it.upload.as_ref().map(|_| "volumes[].upload");
+            upload.or(it.sub_path.as_ref().map(|_| "volumes[].subPath"))
+        })
+    }
+
+    /// The first field that gives an instance power over its host, with its value.
+    #[must_use]
+    pub fn privilege(&self) -> Option<String> {
+        let mut paths = self.volumes.iter().filter_map(|it| it.host_path.as_deref());
+        let devices = paths.find(|it| holds_devices(it));
+        let devices = devices.map(|it| format!("volumes[].hostPath ({it})"));
+        self.options().privilege().or(devices)
+    }
+
     /// Whether two copies of a slot would write to the same local directory.
     #[must_use]
     pub fn has_exclusive_volume(&self) -> bool {
@@ -346,6 +371,18 @@ pub struct Volume {
     /// The storage class of that claim; without it, the cluster's default.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub storage_class: Option<String>,
+    /// The application's mounts with one claim run on one node. Without `host_path` they are one directory.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub claim_name: Option<Name>,
+    /// The relative path of the part that is mounted.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub sub_path: Option<String>,
+    /// True if a missing `host_path` is created as a directory, unless the slot had data there.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub create: bool,
+    /// The digest of the folder that fills it. In a client it may still be that folder's path.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub upload: Option<String>,
 }
 
 impl Volume {
@@ -354,6 +391,13 @@ impl Volume {
     pub fn is_local(&self) -> bool {
         !self.empty_dir && (self.host_path.is_none() || self.shared == Some(false))
     }
+}
+
+/// True for `/dev` and the paths below it, except shared memory and the log's socket.
+#[must_use]
+pub fn holds_devices(host_path: &str) -> bool {
+    let mut parts = host_path.split('/').skip(1);
+    parts.next() == Some("dev") && !matches!(parts.next(), Some("shm" | "log"))
 }
 
 /// A file that Weft writes before the instance starts.

@@ -140,3 +140,6 @@ pub(super) fn too_many(what: &str, most: usize) -> String {
         "the file has more {what} in all than the limit of {most}: split it into several applications, in files of their own"
     )
 }
+
+/// Replicas that claims tie to one node. A node runs about a hundred instances.
+pub const MAX_SHARING: u32 = 100;

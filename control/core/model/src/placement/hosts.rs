@@ -19,6 +19,8 @@ pub struct HostGroup {
     /// Empty if it is not known.
     pub arch: String,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_current_host: bool,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub knows_options: bool,
     /// Only those that some node selector names.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
@@ -76,24 +78,25 @@ pub fn groups<'a>(
             labels.collect::<Vec<_>>(),
             host.takes_no_images(),
             host.knows_options,
+            host.is_current_host(),
         );
         let sum: &mut GroupRoom = rooms.entry(key).or_default();
         *sum = sum.plus(room);
     }
     let is_mixed = rooms.len() > 1;
-    let groups =
-        rooms.into_iter().map(
-            |((arch, labels, takes_no_images, knows_options), room)| HostGroup {
-                knows_options,
-                arch: arch.clone(),
-                labels: labels
-                    .into_iter()
-                    .map(|(key, value)| (key.clone(), value.clone()))
-                    .collect(),
-                room: is_mixed.then_some(room),
-                takes_no_images,
-            },
-        );
+    let groups = rooms.into_iter().map(
+        |((arch, labels, takes_no_images, knows_options, is_current_host), room)| HostGroup {
+            is_current_host,
+            knows_options,
+            arch: arch.clone(),
+            labels: labels
+                .into_iter()
+                .map(|(key, value)| (key.clone(), value.clone()))
+                .collect(),
+            room: is_mixed.then_some(room),
+            takes_no_images,
+        },
+    );
     groups.filter(|it| *it != HostGroup::default()).collect()
 }
 
@@ -124,6 +127,7 @@ impl HostGroup {
             && needs.has_labels(&self.labels)
             && self.has_runtime(needs)
             && (!needs.needs_options || self.knows_options)
+            && (needs.host_field.is_none() || self.is_current_host)
             && needs.has_platform(&self.arch)
     }
 }
@@ -199,6 +203,12 @@ impl Site {
         left.retain(|it| !needs.needs_options || it.knows_options);
         if left.is_empty() {
             return Some("node: hostname, hostAliases, hostNetwork, securityContext, ulimits and devices need 0.3.0 (upgrade the agent and its workers)".to_owned());
+        }
+        left.retain(|it| needs.host_field.is_none() || it.is_current_host);
+        if let Some(field) = needs.host_field.filter(|_| left.is_empty()) {
+            return Some(format!(
+                "node: {field} needs a plain host of 0.3.0, not Kubernetes"
+            ));
         }
         left.retain(|it| it.has_runtime(needs));
         Some(match needs.image_arch.filter(|_| !left.is_empty()) {

@@ -339,6 +339,8 @@ impl<'a> LocalCluster<'a> {
             node_is_ready: self.state.nodes.get(&instance.node)?.is_ready,
             keeps_connections: keeps_connections(ports.as_ref().unwrap_or(&service.ports)),
             is_called_by_replicas: service.is_called_by_replicas(),
+            publishes_unready: assignment
+                .is_some_and(|it| matches!(&it.want, Want::Run(run) if run.publishes_unready)),
         };
         let endpoint = instance.endpoint.as_ref()?;
         Some(Backend {

@@ -166,6 +166,7 @@ impl<'p> Layout<'p> {
         let homes = self.problem.homes(slot);
         fits && homes.is_none_or(|homes| homes.binary_search(&cluster).is_ok())
             && self.is_apart(slot.service, cluster, held)
+            && self.is_with_partners(slot.service, cluster)
             && self.is_near(slot, cluster)
             && self.is_connected(slot, cluster)
             && self.has_bandwidth(slot.service, cluster)
@@ -222,6 +223,15 @@ impl<'p> Layout<'p> {
             callers: there(call.from, 0),
             callees: there(call.to, call.pods.len()),
         }
+    }
+
+    /// True unless a slot that shares the service's volumes is placed in another cluster and can stay there.
+    fn is_with_partners(&self, service: usize, cluster: usize) -> bool {
+        let is_here = |partner: &usize| {
+            let mut places = self.spread[*partner].iter();
+            places.all(|(at, _)| *at == cluster || self.problem.fit(*partner, *at) < Fit::Takes)
+        };
+        self.problem.services[service].partners.iter().all(is_here)
     }
 
     /// Whether a demanded spread allows one more of the service's slots in the cluster.

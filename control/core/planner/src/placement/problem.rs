@@ -88,6 +88,8 @@ pub(super) struct Service<'v> {
     drained: BTreeMap<u32, usize>,
     /// The clusters that a slot's volumes allow, sorted, by instance; only for slots that have a record of some.
     homes: BTreeMap<u32, Vec<usize>>,
+    /// The services that claims tie to its node, itself included, while none of them has data.
+    pub(super) partners: Vec<usize>,
     /// An instance's own cost per cluster, without crowding.
     pub(super) alone: Vec<Parts>,
 }
@@ -150,6 +152,15 @@ impl<'v> Problem<'v> {
         for (name, goal) in &state.spec.services {
             let service = problem.own(app.service(name), goal);
             problem.services.push(service);
+        }
+        for (at, name) in state.spec.services.keys().enumerate() {
+            let sharing = state.spec.sharing(name).into_iter();
+            let partners: Vec<_> = sharing
+                .filter_map(|it| problem.own_number(&app.service(it)))
+                .collect();
+            if !partners.is_empty() && view.kb.data_of(&app.service(name).slot(0)).is_none() {
+                problem.services[at].partners = partners;
+            }
         }
         let has_uplinks = problem.sites.iter().any(|it| it.uplink_bps.is_some());
         for link in &state.spec.links {
@@ -291,8 +302,17 @@ impl<'v> Problem<'v> {
         let view = self.view;
         let demand = Demand::of(goal, &name.service, view.measured(&name.app()));
         let needs = Load::of(&goal.requests);
-        let homes = |(slot, _): (&Slot, _)| {
-            let is_home = |at: &usize| kb.volume_objection(slot, self.names[*at]).is_none();
+        let recorded = kb.volumes.range(name.slots()).map(|(slot, _)| slot.clone());
+        let has_claim = goal
+            .runtime
+            .volumes
+            .iter()
+            .any(|it| it.claim_name.is_some());
+        let claiming = (0..goal.replicas)
+            .take_while(|_| has_claim)
+            .map(|it| name.slot(it));
+        let homes = |slot: Slot| {
+            let is_home = |at: &usize| kb.volume_objection(&slot, self.names[*at]).is_none();
             let homes = (0..self.sites.len()).filter(is_home);
             (slot.instance, homes.collect())
         };
@@ -313,7 +333,8 @@ impl<'v> Problem<'v> {
                 .map(|it| it.usable(node_needs.as_ref()))
                 .collect(),
             drained: drained.collect(),
-            homes: kb.volumes.range(name.slots()).map(homes).collect(),
+            homes: recorded.chain(claiming).map(homes).collect(),
+            partners: Vec::new(),
             needs,
             move_price: move_price(kb, needs),
             doubted_until_ms: doubted_until_ms(kb, &name, view.now_ms),
@@ -366,6 +387,7 @@ impl<'v> Problem<'v> {
                 usable: Vec::new(),
                 drained: BTreeMap::new(),
                 homes: BTreeMap::new(),
+                partners: Vec::new(),
                 alone: Vec::new(),
             });
             self.services.len() - 1

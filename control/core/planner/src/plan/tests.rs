@@ -15,6 +15,7 @@ use super::*;
 use crate::{explain, world::World};
 
 mod calm;
+mod claims;
 mod data;
 mod drains;
 mod footprint;

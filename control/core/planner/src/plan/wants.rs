@@ -275,7 +275,8 @@ fn broken(
     if binding.is_withheld
         && (!kb.is_current(&slot.service, binding)
             || kb.dependency_wait(&slot.service).is_none()
-            || must_leave())
+            || must_leave()
+            || kb.has_refused_partner(slot, &binding.cluster, now_ms))
     {
         return Some(RebindScope::Anywhere);
     }

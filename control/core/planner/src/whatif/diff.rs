@@ -240,6 +240,8 @@ fn service(mut fields: Fields<'_>, goal: &Service) {
         autoscale,
         any_port,
         keeps_outliers,
+        publishes_unready,
+        keeps_image_volumes,
         aliases,
         backends,
         depends_on,
@@ -284,6 +286,8 @@ fn service(mut fields: Fields<'_>, goal: &Service) {
         users.option("maxLatency", max_latency.map(exact));
     }
     fields.unless_default("anyPort", any_port);
+    fields.unless_default("publishNotReadyAddresses", publishes_unready);
+    fields.unless_default("keepImageVolumes", keeps_image_volumes);
     fields.option("outlierDetection", keeps_outliers.then_some(false));
     fields.flow("aliases", aliases);
     fields.flow("backends", backends);
@@ -344,6 +348,9 @@ fn ports(fields: &mut Fields<'_>, goal: &Service) {
         for own in own.filter(|own| (own.protocol, own.vip_port) == (protocol, number)) {
             port.put("publish.port", own.port);
             port.flow("publish.clusters", &own.clusters);
+            port.option("publish.hostIP", own.reach.host_ip);
+            port.flow("publish.sourceRanges", &own.reach.source_ranges);
+            port.option("publish.local", own.reach.local.word());
         }
     }
 }
@@ -465,7 +472,15 @@ fn volume(mut fields: Fields<'_>, volume: &Volume) {
         empty_dir,
         size,
         storage_class,
+        claim_name,
+        sub_path,
+        create,
+        upload,
     } = volume;
+    fields.option("claimName", claim_name.as_ref());
+    fields.option("subPath", sub_path.as_ref());
+    fields.unless_default("create", create);
+    fields.option("upload", upload.as_ref());
     fields.put("mountPath", mount_path);
     fields.option("hostPath", host_path.as_ref());
     fields.unless_default("readOnly", read_only);

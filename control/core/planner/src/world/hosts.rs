@@ -36,6 +36,7 @@ impl Registry {
     /// Points a tag at the digest that consists of `digit`.
     pub fn push(&mut self, image: &str, digit: char, architectures: &[&str]) {
         let resolved = ResolvedImage {
+            is_pushed: false,
             digest: format!("sha256:{}", digit.to_string().repeat(64)),
             architectures: architectures.iter().map(|it| (*it).to_owned()).collect(),
             is_loaded: false,

@@ -31,6 +31,8 @@ const LOOPBACK: [&str; 2] = ["localhost", "ip6-localhost"];
 pub struct Callees {
     pub env: BTreeMap<String, String>,
     pub hosts: Vec<HostLine>,
+    /// The default host names of the instances of callees with `anyPort`.
+    pub instance_hosts: Vec<HostLine>,
     names: BTreeSet<String>,
 }
 
@@ -45,6 +47,7 @@ impl Callees {
         let mut told = Self {
             env: BTreeMap::new(),
             hosts: Vec::new(),
+            instance_hosts: Vec::new(),
             names: LOOPBACK.map(str::to_owned).into(),
         };
         let mut callees: Vec<&ServiceName> = callees.iter().collect();
@@ -67,6 +70,19 @@ impl Callees {
                 let (is_plain, first) = (i == plain.unwrap_or(0), told.hosts.len());
                 told.name(callee, &short, (vip, by4), is_plain);
                 if let Some(spec) = own.filter(|it| callee.is_of(&it.name)) {
+                    let goal = spec.services.get(&callee.service).filter(|it| it.any_port);
+                    let is_alone = goal.is_some_and(|it| it.most_replicas() == 1);
+                    let number = match is_alone {
+                        true => is_plain.then_some(0),
+                        false => goal.and(vip.instance),
+                    };
+                    for line in told.hosts[first..].iter().filter(|_| number.is_some()) {
+                        let names = Vec::from_iter(number.map(|it| format!("{short}-{it}")));
+                        told.instance_hosts.push(HostLine {
+                            address: line.address,
+                            names,
+                        });
+                    }
                     let replica = vip.instance.filter(|_| spec.domain.is_some());
                     let replica = replica.map(|it| format!("{short}-{it}."));
                     for prefix in is_plain.then(String::new).into_iter().chain(replica) {

@@ -112,6 +112,11 @@ impl KnowledgeBase {
                 (binding.is_withheld, binding.reason) = (false, Atom::default());
                 // Its time to start begins now.
                 (binding.since_ms, binding.phase_since_ms) = (self.log_time_ms, self.log_time_ms);
+                // A partner's refusal may have dropped its records.
+                let cluster = binding.cluster.clone();
+                if !self.partners(&slot).is_empty() && !self.is_tied(&slot, &cluster) {
+                    self.record_volumes(&slot, &cluster, &template);
+                }
                 self.mark(ObjectKey::Binding(slot, epoch));
             }
         }

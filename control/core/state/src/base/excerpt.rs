@@ -36,6 +36,8 @@ impl KnowledgeBase {
             secrets: self.secrets.names(),
             declared: self.declared.clone(),
             volumes: self.volumes.clone(),
+            claims: self.claims.clone(),
+            pushed: self.pushed.clone(),
             updates: self.updates.clone(),
             paths: self.paths.clone(),
             recent_paths: self.recent_paths.clone(),
@@ -71,6 +73,15 @@ impl KnowledgeBase {
             if let Some(quota) = self.quotas.get(&app.namespace) {
                 excerpt.quotas.insert(app.namespace.clone(), *quota);
             }
+            if let Some(pushed) = self.pushed.get(&app.namespace) {
+                excerpt
+                    .pushed
+                    .entry(app.namespace.clone())
+                    .or_insert_with(|| pushed.clone());
+            }
+            excerpt
+                .claims
+                .extend(self.claims.get(app).map(|it| (app.clone(), it.clone())));
             let first = app.service(&Name::least());
             let services = self.services.range(first.clone()..);
             let services = services.take_while(|(name, _)| name.is_of(app));

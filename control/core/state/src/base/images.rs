@@ -179,7 +179,10 @@ impl KnowledgeBase {
         };
         let reference = binding.template.image.as_deref();
         let named = reference.and_then(|it| it.split_once('@'));
-        if reference.is_none() || named.is_some_and(|(_, digest)| digest != resolved.digest) {
+        if reference.is_none()
+            || resolved.is_pushed && self.level < Feature::Uploads.level()
+            || named.is_some_and(|(_, digest)| digest != resolved.digest)
+        {
             return;
         }
         let is_wanted = binding.state != BindingState::Stopping;

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use control_model::{
+    feature::Feature,
     goal::{Application, Runtime},
     name::{Name, ServiceName},
     text::listed,
@@ -17,8 +18,16 @@ impl KnowledgeBase {
     pub(super) fn check_privileges(&self, spec: &Application) -> Result<(), Refusal> {
         let namespace = &spec.name.namespace;
         let mut services = spec.services.iter();
-        let asked =
-            services.find_map(|(name, it)| Some((name, it.runtime.options.as_ref()?.privilege()?)));
+        let asked = services.find_map(|(name, it)| {
+            let field = it.runtime.privilege()?;
+            // Earlier releases mounted /dev for anybody, and such a service stays as it is.
+            let known = self
+                .goal(&spec.name.service(name))
+                .and_then(|it| it.runtime.privilege());
+            let is_old = it.runtime.options().privilege().is_none()
+                && (known.as_ref() == Some(&field) || !self.supports(Feature::ContainerOptions));
+            (!is_old).then_some((name, field))
+        });
         match asked.filter(|_| !self.privileged.contains(namespace)) {
             Some((service, field)) => Err(Refusal::MayNotBePrivileged {
                 path: format!("spec.services.{service}.{field}"),
@@ -63,7 +72,7 @@ impl KnowledgeBase {
     /// The services with privileges in their goal, in an instance, or in the version to which their update may go back.
     #[must_use]
     pub fn privileged_services(&self, namespace: &Name) -> BTreeSet<ServiceName> {
-        let asks = |runtime: &Runtime| runtime.options().privilege().is_some();
+        let asks = |runtime: &Runtime| runtime.privilege().is_some();
         let services = self
             .services
             .iter()

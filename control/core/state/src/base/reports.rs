@@ -431,6 +431,9 @@ impl KnowledgeBase {
         }
         if let Some(before) = before {
             self.note_volume_use(&slot, &before, report.phase);
+            if is_refused && !is_obsolete {
+                self.note_missing_folders(&slot);
+            }
             self.note_job_end(&slot, &before, report);
             self.judge_version(&slot, &before, report);
         }

@@ -17,6 +17,7 @@ use ebpf_common::addr::{Mesh4, Mesh6, Name4, Name6, Policy};
 
 use super::{
     AppState, DRAIN_MS, KnowledgeBase, Mesh, Numbers, REST_MS, ScaleCause, Service, Template,
+    claims::{Claims, borrowed},
     numbers::{NumberStatus, Owner, Pool, Quarantine},
 };
 use crate::{
@@ -37,7 +38,9 @@ impl KnowledgeBase {
         self.check_published(spec)?;
         self.check_privileges(spec)?;
         self.check_bandwidths(spec)?;
-        self.numbered_all(&self.scaled(spec)).map(|_| ())
+        self.check_claims(spec)?;
+        self.numbered_all(&self.scaled(spec), &self.claims_for(spec))
+            .map(|_| ())
     }
 
     /// Refuses an excessive bandwidth, unless the link has it already.
@@ -75,6 +78,7 @@ impl KnowledgeBase {
         self.check_published(spec)?;
         self.check_privileges(spec)?;
         self.check_bandwidths(spec)?;
+        self.check_claims(spec)?;
         self.respecify(spec, cause)
     }
 
@@ -85,7 +89,8 @@ impl KnowledgeBase {
         let spec: &Application = &scaled;
         let known = self.applications.get(&spec.name);
         let generation = known.map_or(1, |known| known.generation.saturating_add(1));
-        let (numbers, services) = self.numbered_all(spec)?;
+        let claims = self.claims_for(spec);
+        let (numbers, services) = self.numbered_all(spec, &claims)?;
         let gone: Vec<ServiceName> = known
             .into_iter()
             .flat_map(|known| services_of(known))
@@ -94,6 +99,7 @@ impl KnowledgeBase {
         if let Cow::Owned(numbers) = numbers {
             self.numbers = numbers;
         }
+        self.put_claims(&spec.name, claims);
         for service in gone {
             self.end_service(&service);
         }
@@ -130,6 +136,7 @@ impl KnowledgeBase {
         };
         self.forget_moves(name);
         self.history.remove(name);
+        self.prune_claims(name);
         for service in services_of(&state) {
             self.end_service(&service);
         }
@@ -139,7 +146,11 @@ impl KnowledgeBase {
     }
 
     /// Numbers the services of `spec`. The pools are copied on write, so that a refusal half-way leaves nothing behind.
-    fn numbered_all(&self, spec: &Application) -> Result<(Cow<'_, Numbers>, Services), Refusal> {
+    fn numbered_all(
+        &self,
+        spec: &Application,
+        claims: &Claims,
+    ) -> Result<(Cow<'_, Numbers>, Services), Refusal> {
         let mut numbers = Cow::Borrowed(&self.numbers);
         let mut services = Services::new();
         for (i, (name, goal)) in spec.services.iter().enumerate() {
@@ -149,7 +160,7 @@ impl KnowledgeBase {
                 &mut numbers,
                 &path,
                 (&name, spec),
-                (goal, template(spec, &name, goal)),
+                (goal, template(spec, &name, goal, claims)),
             )?;
             services.insert(name, Arc::new(service));
         }
@@ -245,6 +256,13 @@ impl KnowledgeBase {
         Ok(Service {
             awaits_dependencies: self.must_await(name, goal, &template),
             restarts: template.restarts,
+            keeping_since_ms: match self.goal(name) {
+                Some(before) if goal.keeps_image_volumes && !before.keeps_image_volumes => {
+                    Some(self.log_time_ms)
+                }
+                _ => known.and_then(|it| it.keeping_since_ms),
+            },
+            creates_folders: known.is_some_and(|it| it.creates_folders && *it.template == template),
             number6,
             number4,
             instance4,
@@ -521,11 +539,20 @@ fn address6(space: Mesh6, policy: Policy, service: u32, instance: u32) -> std::n
         .into()
 }
 
-fn template(spec: &Application, name: &ServiceName, goal: &goal::Service) -> Template {
-    let mut runtime = goal.runtime.clone();
-    // Stating the default replaces no instance.
+fn template(
+    spec: &Application,
+    name: &ServiceName,
+    goal: &goal::Service,
+    claims: &Claims,
+) -> Template {
+    let (mut runtime, borrowed) = (goal.runtime.clone(), borrowed(name, goal, claims));
+    // Settings that do not change what an instance sees replace none.
     for volume in &mut runtime.volumes {
         volume.shared.take_if(|shared| *shared);
+        volume
+            .claim_name
+            .take_if(|_| !borrowed.contains_key(&volume.name));
+        volume.create = false;
     }
     let links = || spec.links.iter().filter(|link| link.from == name.service);
     Template {
@@ -542,6 +569,7 @@ fn template(spec: &Application, name: &ServiceName, goal: &goal::Service) -> Tem
         calls_all: links().any(|link| link.implied == Some(goal::Implied::All)),
         one_per_node: goal.spread == Some(goal::Spread::Node),
         runtime,
+        borrowed,
         restarts: 0,
     }
 }

@@ -67,7 +67,9 @@ impl KnowledgeBase {
         }
         // An instance that was scaled away or deleted may still drain on the slot's volumes.
         let runtime = self.goal(&slot.service).map(|goal| &goal.runtime);
-        if self.supports(Feature::Volumes) && runtime.is_some_and(|it| it.has_exclusive_volume()) {
+        if self.supports(Feature::Volumes)
+            && (runtime.is_some_and(|it| it.has_exclusive_volume()) || self.has_image_volumes(slot))
+        {
             for (slot, epoch) in self.bindings_at(slot.clone()..=slot.clone()) {
                 self.stop_binding(&slot, epoch);
             }
@@ -523,6 +525,7 @@ impl KnowledgeBase {
             && next.is_some_and(|it| it.runtime.has_exclusive_volume());
         let mut templates = live.into_iter().chain(next);
         shares_volume
+            || self.has_image_volumes(slot)
             || templates.any(|it| {
                 it.writers == Writers::One
                     || !it.runtime.restart.is_always()

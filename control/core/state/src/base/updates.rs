@@ -7,10 +7,11 @@ use std::{
 
 use control_model::{
     feature::Feature,
-    goal::{Application, Implied, Spread, Writers},
+    goal::{Application, Implied, Spread, Writers, runtime::Volume},
     name::{AppName, ServiceName, Slot},
     report::{InstanceReport, Phase},
     table::BindingState,
+    volume::VolumeId,
 };
 
 use super::{AppState, Binding, KnowledgeBase, ScaleCause, Template};
@@ -320,7 +321,7 @@ impl KnowledgeBase {
             },
         })?;
         let state = self.applications.get(&name.app()).ok_or_else(unknown)?;
-        let spec = with_version(state, name, &version);
+        let spec = with_version(state, name, &version, &service.template);
         self.check_quota(&spec)?;
         self.check_published(&spec)?;
         self.check_privileges(&spec)?;
@@ -339,7 +340,8 @@ impl KnowledgeBase {
                         .to_owned(),
             });
         }
-        let mut spec = with_version(state, name, version);
+        let present = &self.services.get(name).ok_or_else(unknown)?.template;
+        let mut spec = with_version(state, name, version, present);
         self.drop_lost_ports(&mut spec, name);
         let service = self.services.get_mut(name).ok_or_else(unknown)?;
         let before = service.clone();
@@ -361,7 +363,12 @@ impl KnowledgeBase {
 
 /// The written goal with a service's template and links as in `version`. Replicas, constraints and addresses stay as
 /// they are. So does `autoscale` if it can work with that template; otherwise the present count becomes the goal.
-fn with_version(state: &AppState, name: &ServiceName, version: &Version) -> Application {
+fn with_version(
+    state: &AppState,
+    name: &ServiceName,
+    version: &Version,
+    current: &Template,
+) -> Application {
     let mut spec = state.written().clone();
     let template = (*version.template).clone();
     spec.links.retain(|link| {
@@ -388,7 +395,25 @@ fn with_version(state: &AppState, name: &ServiceName, version: &Version) -> Appl
         goal.ports = template.ports;
         goal.requests = template.requests;
         goal.writers = template.writers;
-        goal.runtime = template.runtime;
+        let present = std::mem::replace(&mut goal.runtime, template.runtime).volumes;
+        for volume in &mut goal.runtime.volumes {
+            // A template lacks these.
+            let is_same =
+                |it: &&Volume| (&it.name, &it.host_path) == (&volume.name, &volume.host_path);
+            if let Some(present) = present.iter().find(is_same).filter(|_| volume.is_local()) {
+                volume.create = present.create;
+                // The version had a directory of its own, which may since have become the claim's.
+                let own = VolumeId::of(&name.slot(0), &volume.name);
+                let is_holder = current
+                    .borrowed
+                    .get(&volume.name)
+                    .is_none_or(|it| *it == own);
+                volume.claim_name = volume
+                    .claim_name
+                    .take()
+                    .or(present.claim_name.clone().filter(|_| is_holder));
+            }
+        }
         goal.spread = match template.one_per_node {
             true => Some(Spread::Node),
             false => goal.spread.filter(|spread| *spread != Spread::Node),

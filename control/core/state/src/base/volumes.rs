@@ -20,7 +20,7 @@ use crate::{
     eligibility::Unfit,
     index::ObjectKey,
     migration::State,
-    volume::{VolumeRecord, VolumeState},
+    volume::{Mounted, VolumeRecord, VolumeState},
 };
 
 mod records;
@@ -28,15 +28,33 @@ mod records;
 impl KnowledgeBase {
     /// Makes `cluster` the place of the volumes that an instance with `template` mounts.
     pub(super) fn record_volumes(&mut self, slot: &Slot, cluster: &Name, template: &Template) {
-        if !self.supports(Feature::Volumes) || template.runtime.volumes.is_empty() {
+        if !self.supports(Feature::Volumes) {
             return;
         }
-        let mut records = self.volumes_of(slot).to_vec();
-        for volume in template.runtime.local_volumes() {
-            leave_node(&mut records, volume, cluster);
-            settle_in(&mut records, volume, cluster);
+        self.edit_records(self.mounted(slot, template), |records, volumes| {
+            for volume in volumes {
+                leave_node(records, volume, cluster);
+                settle_in(records, volume, cluster);
+            }
+        });
+    }
+
+    /// Lets `edit` change the records of each slot that holds some of `volumes`, and passes it those.
+    fn edit_records(
+        &mut self,
+        mut volumes: Vec<Mounted>,
+        edit: impl Fn(&mut Vec<VolumeRecord>, &[Mounted]),
+    ) {
+        volumes.sort_by(|a, b| a.holder.cmp(&b.holder));
+        for held in volumes.chunk_by(|a, b| a.holder == b.holder) {
+            let mut records = self.volumes_of(&held[0].holder).to_vec();
+            edit(&mut records, held);
+            // Only a report tells that an image has volumes.
+            let has_image = held.iter().any(|it| it.is_of_image);
+            records
+                .retain(|it| !(has_image && it.is_of_image()) || it.is_used || it.bytes.is_some());
+            self.put_volumes(&held[0].holder, records);
         }
-        self.put_volumes(slot, records);
     }
 
     /// Gives new volumes to the bindings that wait for a node whose data is abandoned. They are on no node, so no drain
@@ -47,7 +65,16 @@ impl KnowledgeBase {
                 && it.cluster == path.cluster
                 && it.node.is_empty()
         };
-        let waiting = self.volumes_on(path).filter_map(|(slot, _)| {
+        let is_there = |slot: &&Slot| {
+            let own = self.volumes_of(slot).iter();
+            let borrowed = self
+                .wanted_volumes(slot)
+                .into_iter()
+                .flat_map(|it| self.volumes_of(&it.holder));
+            own.chain(borrowed)
+                .any(|it| it.cluster == path.cluster && it.node == path.node)
+        };
+        let waiting = self.slots.keys().filter(is_there).filter_map(|slot| {
             let binding = self.slots.get(slot)?.values().find(waits)?;
             Some((slot.clone(), binding.clone()))
         });
@@ -62,30 +89,31 @@ impl KnowledgeBase {
         let binding = binding.filter(|it| {
             matches!(it.state, BindingState::Active | BindingState::Probing) && !it.node.is_empty()
         });
-        let (Some(binding), Some(before)) = (binding, self.volumes.get(slot)) else {
+        let Some(binding) = binding.cloned() else {
             return;
         };
-        let is_left = |it: &VolumeRecord| {
-            !it.is_home() && it.node == binding.node && it.is_mounted_by(binding)
-        };
-        // Its replacement has begun with new volumes.
-        if self.is_on_drained_node(binding) && before.iter().any(is_left) {
-            return;
-        }
+        let is_drained = self.is_on_drained_node(&binding);
         let has_run =
             binding.endpoint.is_some() || matches!(binding.phase, Phase::Ready | Phase::Completed);
-        let mut records = before.clone();
-        for record in records
-            .iter_mut()
-            .filter(|it| it.is_home() && it.is_mounted_by(binding))
-        {
-            if has_run || record.is_used && record.node.is_empty() {
-                record.node = binding.node.clone();
+        self.edit_records(self.mounted(slot, &binding.template), |records, volumes| {
+            let is_mounted = |it: &VolumeRecord| is_among(it, volumes, &binding);
+            let is_left =
+                |it: &VolumeRecord| !it.is_home() && it.node == binding.node && is_mounted(it);
+            // Its replacement has begun with new volumes.
+            if is_drained && records.iter().any(is_left) {
+                return;
             }
-        }
-        // A node has one directory for each volume.
-        records.retain(|it| !has_run || !is_left(it));
-        self.put_volumes(slot, records);
+            for record in records
+                .iter_mut()
+                .filter(|it| it.is_home() && is_mounted(it))
+            {
+                if has_run || record.is_used && record.node.is_empty() {
+                    record.node = binding.node.clone();
+                }
+            }
+            // A node has one directory for each volume.
+            records.retain(|it| !has_run || !is_left(it));
+        });
     }
 
     /// Takes the slots that have no record yet to be with their data: after an upgrade or a restore.
@@ -93,7 +121,14 @@ impl KnowledgeBase {
         if !self.supports(Feature::Volumes) {
             return;
         }
-        let is_unknown = |slot: &&Slot| !self.volumes_of(slot).iter().any(VolumeRecord::is_home);
+        let has_home = |slot: &Slot| self.volumes_of(slot).iter().any(VolumeRecord::is_home);
+        let is_unknown = |slot: &&Slot| {
+            !has_home(slot)
+                && !self
+                    .wanted_volumes(slot)
+                    .iter()
+                    .any(|it| has_home(&it.holder))
+        };
         let mut places = Vec::new();
         for slot in self.slots.keys().filter(is_unknown) {
             // The oldest copy has the data while a slot stops before it moves.
@@ -131,7 +166,8 @@ impl KnowledgeBase {
         let Some(template) = self.services.get(name).map(|it| it.template.clone()) else {
             return;
         };
-        for volume in template.runtime.local_volumes() {
+        let own = template.runtime.local_volumes();
+        for volume in own.filter(|it| !template.borrowed.contains_key(&it.name)) {
             let slots = self.slots.range(name.slots()).map(|(slot, _)| slot.clone());
             for slot in slots.collect::<Vec<_>>() {
                 let mut records = self.volumes_of(&slot).to_vec();
@@ -140,9 +176,11 @@ impl KnowledgeBase {
                 if let Some((_, binding)) = self.live(&slot)
                     && binding.phase != Phase::Refused
                     && binding.template.runtime.volumes.iter().any(is_same)
-                    && !records.iter().any(|it| it.is_of(volume) && it.is_home())
+                    && binding.template.borrowed.is_empty()
+                    && let mounted = Mounted::of(&slot, &template, volume)
+                    && !records.iter().any(|it| it.is_of(&mounted) && it.is_home())
                 {
-                    let record = settle_in(&mut records, volume, &binding.cluster);
+                    let record = settle_in(&mut records, &mounted, &binding.cluster);
                     record.is_used |= volume.host_path.is_some();
                     record.node = binding.node.clone();
                     self.put_volumes(&slot, records);
@@ -159,27 +197,45 @@ impl KnowledgeBase {
 
     /// Notes that an instance has run on its volumes, or frees a slot that its first cluster refused.
     pub(super) fn note_volume_use(&mut self, slot: &Slot, binding: &Binding, phase: Phase) {
-        let Some(mut records) = self.volumes.get(slot).cloned() else {
-            return;
-        };
-        let is_mounted = |it: &VolumeRecord| it.is_mounted_by(binding);
-        match phase {
-            Phase::Ready | Phase::Completed => {
-                for record in records.iter_mut().filter(|it| is_mounted(it)) {
-                    record.is_used = true;
+        let mut volumes = self.mounted(slot, &binding.template);
+        if phase == Phase::Refused {
+            // The partners that have not started go with it. One that has keeps them all here.
+            for partner in self.partners(slot) {
+                let live = self.live(&partner);
+                if live.is_some_and(|(_, it)| !it.is_withheld && it.phase != Phase::Refused) {
+                    return;
                 }
+                volumes.extend(self.wanted_volumes(&partner));
             }
-            // With copies elsewhere, a user chose this cluster.
-            Phase::Refused if records.iter().all(|it| it.cluster == binding.cluster) => {
-                records.retain(|it| it.is_used || !is_mounted(it));
-            }
-            _ => return,
         }
-        self.put_volumes(slot, records);
+        self.edit_records(volumes, |records, volumes| {
+            let is_mounted = |it: &VolumeRecord| is_among(it, volumes, binding);
+            match phase {
+                Phase::Ready | Phase::Completed => {
+                    for record in records.iter_mut().filter(|it| is_mounted(it)) {
+                        record.is_used = true;
+                    }
+                }
+                // With copies elsewhere, a user chose this cluster.
+                Phase::Refused if records.iter().all(|it| it.cluster == binding.cluster) => {
+                    records.retain(|it| it.is_used || !is_mounted(it));
+                }
+                _ => {}
+            }
+        });
     }
 
     /// Takes the present's records into a restored state: they are newer than the backup's.
     pub(super) fn merge_volumes(&mut self, present: &Self) {
+        for (app, claims) in &present.claims {
+            // The restored templates name the backup's directories.
+            let restored = self.claims.entry(app.clone()).or_default();
+            *restored = claims
+                .clone()
+                .into_iter()
+                .chain(std::mem::take(restored))
+                .collect();
+        }
         for (slot, records) in &present.volumes {
             if records.iter().any(VolumeRecord::is_home) || !self.volumes.contains_key(slot) {
                 self.volumes.insert(slot.clone(), records.clone());
@@ -250,14 +306,75 @@ impl KnowledgeBase {
         !slots.is_empty()
     }
 
+    /// Moves the slot, and with it the slots that share its volumes and run where it does.
     pub(super) fn move_without_data(&mut self, slot: &Slot, to: &Name) -> Outcome {
         self.settle();
+        let mut slots = self.partners(slot);
+        let place = |it: &Slot| self.data_of(it).map(|it| it.cluster.clone());
+        slots.retain(|it| place(it) == place(slot));
+        slots.push(slot.clone());
+        let mut services = BTreeMap::new();
+        let mut records = BTreeMap::new();
+        let mut starts = Vec::new();
+        for slot in &slots {
+            // A job that has run is not repeated for its partner's sake.
+            match self.check_move(slot, to) {
+                Err(_) if self.completion(slot).is_some() && Some(slot) != slots.last() => {}
+                start => starts.push(start?),
+            }
+            services.extend(
+                self.services
+                    .get(&slot.service)
+                    .map(|it| (slot.service.clone(), it.clone())),
+            );
+            for volume in self.wanted_volumes(slot) {
+                records.insert(
+                    volume.holder.clone(),
+                    self.volumes_of(&volume.holder).to_vec(),
+                );
+            }
+        }
+        for slot in &slots {
+            self.edit_records(self.wanted_volumes(slot), |records, volumes| {
+                for volume in volumes {
+                    let record = settle_in(records, volume, to);
+                    // A directory that has gone missing is made anew.
+                    record.is_used &= record.bytes.is_some();
+                    if record.bytes.is_none() && record.host_path.is_none() {
+                        record.node = Atom::default();
+                    }
+                }
+            });
+            if let Some(service) = self.services.get_mut(&slot.service) {
+                Arc::make_mut(service).refused_by.remove(to);
+            }
+        }
+        for (start, _) in &starts {
+            let held = match self.live(&start.slot) {
+                Some((_, it)) if it.cluster == *to && !it.has_ended() => Reservation::Already,
+                _ => Reservation::New,
+            };
+            if let Err(refusal) = self.eligible(&start.slot, to, held) {
+                self.services.extend(services);
+                for (holder, before) in records {
+                    self.put_volumes(&holder, before);
+                }
+                return Err(refusal);
+            }
+        }
+        let begun = starts
+            .into_iter()
+            .map(|(start, from)| self.begin_migration(&start, from));
+        Ok(begun.fold(Applied::Unchanged, |_, last| last))
+    }
+
+    /// The migration that starts a slot in `to` without its data, and the cluster that it leaves.
+    fn check_move(&self, slot: &Slot, to: &Name) -> Result<(StartMigration, Name), Refusal> {
         let app = self.applications.get(&slot.service.app());
         let generation = app.map_or(0, |app| app.generation);
-        let service = self.wanted(slot, generation)?.clone();
+        self.wanted(slot, generation)?;
         let cluster = self.clusters.get(to);
         let cluster = cluster.ok_or_else(|| Refusal::UnknownCluster(to.clone()))?;
-        let session = cluster.session;
         if cluster.drained_since_ms.is_some() && !self.is_tied(slot, to) {
             return Err(Refusal::Ineligible {
                 slot: slot.clone(),
@@ -270,8 +387,8 @@ impl KnowledgeBase {
         if self.migrating(slot).is_some() {
             return Err(Refusal::Migrating(slot.clone()));
         }
-        let before = self.volumes_of(slot).to_vec();
-        if let Some(it) = before
+        let records = self.volumes_of(slot);
+        if let Some(it) = records
             .iter()
             .find(|it| it.cluster == *to && it.state == VolumeState::Deleting)
         {
@@ -283,50 +400,25 @@ impl KnowledgeBase {
                 ),
             });
         }
-        let mut records = before.clone();
-        for volume in service.template.runtime.local_volumes() {
-            let record = settle_in(&mut records, volume, to);
-            // A directory that has gone missing is made anew.
-            record.is_used &= record.bytes.is_some();
-            if record.bytes.is_none() && record.host_path.is_none() {
-                record.node = Atom::default();
-            }
-        }
-        let mut retried = service.clone();
-        retried.refused_by.remove(to);
-        self.services
-            .insert(slot.service.clone(), Arc::new(retried));
-        self.put_volumes(slot, records);
-        let live = self
-            .live(slot)
-            .map(|(epoch, it)| (epoch, it.cluster.clone(), it.has_ended()));
-        let held = match &live {
-            Some((_, from, false)) if from == to => Reservation::Already,
-            _ => Reservation::New,
-        };
-        if let Err(refusal) = self.eligible(slot, to, held) {
-            self.services
-                .insert(slot.service.clone(), Arc::new(service));
-            self.put_volumes(slot, before);
-            return Err(refusal);
-        }
-        let home = before
+        let home = records
             .iter()
             .find(|it| it.is_home())
             .map_or(to, |it| &it.cluster);
         // No binding has epoch 0.
-        let (source, from, _) = live.unwrap_or((0, home.clone(), true));
+        let (source, from) = self
+            .live(slot)
+            .map_or((0, home), |(epoch, it)| (epoch, &it.cluster));
         let start = StartMigration {
             slot: slot.clone(),
             source,
             to: to.clone(),
-            session,
+            session: cluster.session,
             generation,
             reason: Reason::User,
             decision: None,
             stops_first: true,
         };
-        Ok(self.begin_migration(&start, from))
+        Ok((start, from.clone()))
     }
 
     pub(super) fn delete_volume(
@@ -402,7 +494,24 @@ impl KnowledgeBase {
         let changed = sizes.into_iter().filter_map(|(slot, sizes)| {
             let before = self.volumes_of(&slot);
             let is_worker = |node: &str| self.worker(cluster, node).is_some();
-            let after = measured(before.to_vec(), cluster, sizes, is_worker);
+            let mut after = measured(before.to_vec(), cluster, sizes, is_worker);
+            // The instance has made it for the volumes of its image.
+            if self
+                .goal(&slot.service)
+                .is_some_and(|it| it.keeps_image_volumes)
+                && !after.iter().any(|it| it.is_of_image() && it.is_home())
+                && let Some((_, live)) = self.live(&slot).filter(|(_, it)| it.cluster == *cluster)
+                && let Some(found) = after.iter_mut().find(|it| {
+                    it.is_of_image()
+                        && (&it.cluster, it.state) == (cluster, VolumeState::Found)
+                        && (it.node.is_empty() || live.node.is_empty() || it.node == live.node)
+                })
+            {
+                found.state = VolumeState::Current;
+                if found.node.is_empty() {
+                    found.node = live.node.clone();
+                }
+            }
             (after != before).then_some((slot, after))
         });
         changed.collect()
@@ -420,7 +529,13 @@ impl KnowledgeBase {
         if !records.is_empty() {
             self.volumes.insert(slot.clone(), records);
         }
+        self.prune_claims(&slot.service.app());
         self.lookup.touch_facts(self.index);
         self.mark(ObjectKey::Application(slot.service.app()));
     }
+}
+
+/// True if the record is the copy of one of `volumes` that the binding sees.
+fn is_among(record: &VolumeRecord, volumes: &[Mounted], binding: &Binding) -> bool {
+    record.is_seen_by(binding) && volumes.iter().any(|it| record.is_of(it))
 }

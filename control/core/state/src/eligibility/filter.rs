@@ -1,9 +1,11 @@
 //! Hard constraints: why a slot cannot run in a cluster, each reason with its numbers.
 
 use control_model::{
+    assignment::{PUSHED_IMAGE, SHARED_CLAIM},
     feature::Feature,
     goal::{
         self, Bandwidth, Bytes, Cpu, Distance, Latency, PolicyName, Spread, Tier, location::Area,
+        publish::Locality,
     },
     host::NodeNeeds,
     name::{Atom, Name, ServiceName, Slot},
@@ -49,6 +51,9 @@ pub enum Unfit {
     },
     #[error("data: {0}")]
     Volume(Objection),
+    /// A service that shares its volumes cannot run there.
+    #[error("{service} shares its volumes: {reason}")]
+    Partner { service: Name, reason: Box<Unfit> },
     #[error("cluster: needs {0}")]
     Cluster(String),
     /// No ready and undrained node has the architecture, the labels or a container runtime.
@@ -251,9 +256,30 @@ impl View<'_> {
             reasons.extend(self.missing_secrets(slot));
             if site.report != ReportAge::Never {
                 reasons.extend(self.missing_node(&slot.service, site));
+                reasons.extend(self.unfit_partner(slot, name, site));
             }
         }
         reasons
+    }
+
+    /// Keeps the first of the slots that share volumes out of a cluster to which the others cannot follow.
+    fn unfit_partner(&self, slot: &Slot, name: &Name, site: &Site) -> Option<Unfit> {
+        let partners = self.kb.partners(slot);
+        if partners.is_empty() || self.kb.data_of(slot).is_some_and(|it| it.is_used) {
+            return None;
+        }
+        partners.iter().find_map(|partner| {
+            let mut reasons = Vec::new();
+            self.constraints(self.goal(partner)?, name, &mut reasons);
+            reasons.extend(self.missing_node(&partner.service, site));
+            let refused = self.kb.services.get(&partner.service)?.refused_by.get(name);
+            let refused = refused.filter(|it| it.counts(self.now_ms));
+            reasons.extend(refused.map(|it| Unfit::Refused(it.reason.clone())));
+            Some(Unfit::Partner {
+                service: partner.service.service.clone(),
+                reason: Box::new(reasons.into_iter().next()?),
+            })
+        })
     }
 
     /// The secrets that a new instance would lack; one that runs has had them.
@@ -379,12 +405,26 @@ impl<'a> View<'a> {
             .get(name)
             .filter(|_| self.kb.supports(Feature::Hosts))?;
         let (template, pinned) = (&service.template, service.versions.image.as_deref());
-        Some(NodeNeeds::of(
+        let mut needs = NodeNeeds::of(
             template.image.as_deref(),
             &template.command,
             &template.runtime,
             pinned,
-        ))
+        );
+        let shares = !template.borrowed.is_empty() || !self.kb.partners(&name.slot(0)).is_empty();
+        let is_pushed = || {
+            self.kb
+                .ordered_image(name, template)
+                .is_some_and(|it| it.is_pushed)
+        };
+        let ports = self.kb.goal(name).into_iter().flat_map(|it| &it.published);
+        let mut own_ports =
+            ports.filter(|it| it.clusters.is_empty() || it.reach.local == Locality::Only);
+        needs.host_field = (needs.host_field)
+            .or(shares.then_some(SHARED_CLAIM))
+            .or((!self.kb.pushed.is_empty() && is_pushed()).then_some(PUSHED_IMAGE))
+            .or_else(|| own_ports.find_map(|it| it.reach.restriction()));
+        Some(needs)
     }
 
     /// True if a node of the cluster can take an instance of an earlier version.

@@ -6,7 +6,7 @@ use std::{
 };
 
 use control_model::{
-    goal::publish::PublishedPort,
+    goal::publish::{Locality, PublishedPort},
     name::{Atom, Name, ServiceName},
 };
 
@@ -40,14 +40,18 @@ impl PortState<'_> {
         errors.map(move |error| format!("port {port} is not open in {cluster}: {error}"))
     }
 
-    fn add(&mut self, service: &str, nodes: &BTreeMap<Atom, Node>) {
+    fn add<'n>(&mut self, service: &str, nodes: impl Iterator<Item = (&'n Atom, &'n Node)>) {
+        let reach = &self.port.reach;
         let mut errors: BTreeMap<&str, Vec<&Atom>> = BTreeMap::new();
-        for (name, node) in nodes.iter().filter(|(_, node)| node.report.ready) {
+        for (name, node) in nodes.filter(|(_, node)| node.report.ready) {
             let report = &node.report;
             let mut ports = report.host.ports.iter();
             let key = self.port.key();
             let error =
                 match ports.find(|it| it.service == service && (it.protocol, it.port) == key) {
+                    _ if reach.restriction().is_some() && !report.host.is_current_host() => {
+                        "hostIP, sourceRanges and local need a plain host of 0.3.0, not Kubernetes"
+                    }
                     Some(status) if status.error.is_empty() => {
                         self.is_open = true;
                         self.addresses.extend(status.addresses.iter().cloned());
@@ -70,6 +74,10 @@ impl PortState<'_> {
                     }
                 };
             errors.entry(error).or_default().push(name);
+        }
+        // One node has such an address.
+        if self.is_open && reach.host_ip.is_some_and(|it| !it.is_loopback()) {
+            errors.clear();
         }
         for (error, nodes) in errors {
             self.errors.push(match nodes.len() - 1 {
@@ -118,7 +126,19 @@ fn state<'a>(
         // This text reaches MeshApplications, so it names nobody.
         (_, Some((holder, _))) if holder != service => "another service has it there".to_owned(),
         (Some(known), _) if known.nodes.values().any(|it| it.report.ready) => {
-            state.add(&service.to_string(), &known.nodes);
+            let bindings = kb
+                .slots
+                .range(service.slots())
+                .flat_map(|(_, it)| it.values());
+            let has_instance = |node: &Atom| {
+                bindings
+                    .clone()
+                    .any(|it| it.cluster == *cluster && it.node == *node)
+            };
+            let nodes = known.nodes.iter();
+            let nodes =
+                nodes.filter(|(node, _)| port.reach.local != Locality::Only || has_instance(node));
+            state.add(&service.to_string(), nodes);
             return state;
         }
         _ => "the cluster has no ready node: see weft get nodes".to_owned(),

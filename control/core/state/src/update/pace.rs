@@ -24,6 +24,10 @@ use crate::{
 /// The surge of a service that only sets `maxUnavailable`, as in Kubernetes.
 const DEFAULT_SURGE: Portion = Portion::Percent(25);
 
+/// The time in which a host reports the `VOLUME`s of a running instance that gets `keepImageVolumes`. Without any it
+/// reports nothing.
+const ADOPTION_MS: u64 = 15_000;
+
 /// The order in which a slot's two instances start and stop.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Way {
@@ -47,6 +51,8 @@ pub enum Hold {
     Unavailable { slot: Slot, limit: u32 },
     #[error("there is no room for a second copy, and maxUnavailable is 0: raise it, or make room")]
     NoRoom,
+    #[error("its host is making persistent volumes of those that its image declares")]
+    ImageVolumes,
     #[error("{0}")]
     Dependencies(String),
 }
@@ -66,6 +72,7 @@ pub struct Pace<'a> {
     fallback: Option<(&'a Template, u64)>,
     soak_ms: u64,
     is_explicit: bool,
+    awaits_image_volumes: bool,
 }
 
 impl<'a> Pace<'a> {
@@ -82,11 +89,15 @@ impl<'a> Pace<'a> {
             fallback: None,
             soak_ms: 0,
             is_explicit: false,
+            awaits_image_volumes: false,
         };
         let known = kb.goal(name).zip(kb.services.get(name));
         let Some((goal, service)) = known.filter(|_| kb.supports(Feature::Rollouts)) else {
             return pace;
         };
+        pace.awaits_image_volumes = service
+            .keeping_since_ms
+            .is_some_and(|it| now_ms < it + ADOPTION_MS);
         let (update, replicas) = (goal.update, goal.replicas);
         let is_stateful = goal.runtime.volumes.iter().any(|it| !it.empty_dir)
             || service.template.calls.contains(name)
@@ -152,6 +163,9 @@ impl<'a> Pace<'a> {
     pub fn way(&self, slot: &Slot) -> Result<Way, Hold> {
         if let Some(reason) = self.kb.dependency_wait(&slot.service) {
             return Err(Hold::Dependencies(reason));
+        }
+        if self.awaits_image_volumes && !self.kb.has_image_volumes(slot) {
+            return Err(Hold::ImageVolumes);
         }
         let must_stop = self.kb.must_stop_first(slot) || self.max_surge == Some(0);
         let live = self.kb.live(slot);

@@ -136,6 +136,7 @@ mod tests {
         ] {
             let mut image = ImageStatus {
                 resolved: Some(ResolvedImage {
+                    is_pushed: false,
                     digest: digest.to_owned(),
                     architectures: [arch.to_owned()].into(),
                     is_loaded: false,

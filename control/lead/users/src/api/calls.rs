@@ -164,7 +164,7 @@ pub(super) async fn exec(
     Ok(Call::new(lead, standing, line, place).exchange(frames, body))
 }
 
-fn take_place(
+pub(super) fn take_place(
     limits: Option<Extension<Arc<Limits>>>,
     asking: &Authorisation,
 ) -> Result<Option<KeyedPermit<String>>, Refusal> {
@@ -181,7 +181,7 @@ fn opening(base: &KnowledgeBase, slot: &Slot, wish: CallOperation) -> Result<Ope
     let epoch = match &wish {
         CallOperation::Logs(query) => query.epoch,
         CallOperation::Exec(query) => query.epoch,
-        CallOperation::PortForward(_) => None,
+        CallOperation::PortForward(_) | CallOperation::Upload(_) => None,
     };
     let lives = base.slots.get(slot);
     let found = match epoch {

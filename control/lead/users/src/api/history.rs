@@ -108,6 +108,7 @@ fn changes(a: &Template, b: &Template) -> Vec<String> {
         calls_all,
         one_per_node,
         restarts,
+        borrowed,
     } = a;
     let Runtime {
         in_image,
@@ -168,7 +169,7 @@ fn changes(a: &Template, b: &Template) -> Vec<String> {
         ("stopSignal", *stop_signal != y.stop_signal),
         ("workingDir", *working_dir != y.working_dir),
         ("user", *user != y.user),
-        ("volumes", *volumes != y.volumes),
+        ("volumes", *volumes != y.volumes || *borrowed != b.borrowed),
         ("files", *files != y.files),
         ("secrets", *secrets != y.secrets),
         (

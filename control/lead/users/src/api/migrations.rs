@@ -99,6 +99,7 @@ pub(super) async fn migrate(
             .goal(&slot.service)
             .filter(|_| base.supports(Feature::Volumes));
         goal.is_some_and(|goal| goal.runtime.local_volumes().next().is_some())
+            || base.has_image_volumes(&slot)
     });
     if wish.abandon_data && has_data {
         return change(&lead, &request, Command::MoveWithoutData { slot, to }).await;

@@ -22,7 +22,8 @@ use weft_lead_access::{
 use super::{
     Users, application_status, applications, backup, calls, clusters, convert, description,
     diagnosis, explain, history, leads, lists, measured, migrations, nodes, overview, partitions,
-    plan, privileges, publish, quotas, report, rollouts, scope, secrets, security, volumes, watch,
+    plan, privileges, publish, quotas, report, rollouts, scope, secrets, security, uploads,
+    volumes, watch,
 };
 
 #[rustfmt::skip]
@@ -75,6 +76,8 @@ pub(super) fn all() -> Vec<(Permission, UtoipaMethodRouter<Users>)> {
         (Deploying, routes!(history::roll_back)),
         (Reading, routes!(volumes::list_all)),
         (Deploying, routes!(volumes::remove)),
+        (Deploying, routes!(uploads::upload)),
+        (Deploying, routes!(uploads::push_image)),
         (Reading, routes!(calls::instances)),
         (Reading, routes!(calls::logs)),
         (Deploying, routes!(calls::exec)),

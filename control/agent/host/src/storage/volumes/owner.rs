@@ -25,7 +25,7 @@ pub(crate) struct Owner {
 impl Owner {
     const ROOT: Self = Self { uid: 0, gid: 0 };
 
-    fn of(metadata: &Metadata) -> Self {
+    pub(super) fn of(metadata: &Metadata) -> Self {
         Self {
             uid: metadata.uid(),
             gid: metadata.gid(),

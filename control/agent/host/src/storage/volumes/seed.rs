@@ -11,8 +11,8 @@ use std::{
 };
 
 use rustix::fs::{
-    AtFlags, Dir, FileType, Gid, Mode, OFlags, Uid, chownat, mkdirat, openat, readlinkat, statat,
-    symlinkat, syncfs,
+    AtFlags, CWD, Dir, FileType, Gid, Mode, OFlags, RenameFlags, Uid, chownat, mkdirat, openat,
+    readlinkat, renameat_with, statat, symlinkat, syncfs,
 };
 
 use super::Owner;
@@ -39,7 +39,7 @@ impl Seed {
     }
 
     /// Creates the directory `path`, which appears only when it is complete and on disk.
-    pub(super) fn create(&self, path: &Path) -> io::Result<()> {
+    pub(crate) fn create(&self, path: &Path) -> io::Result<()> {
         let name = path.file_name().unwrap_or_default().to_string_lossy();
         let new = path.with_file_name(format!(".{name}.new"));
         remove_all(&new)?;
@@ -53,6 +53,50 @@ impl Seed {
             File::open(path.with_file_name(""))?.sync_all()
         });
         created.inspect_err(|_| _ = remove_all(&new))
+    }
+
+    /// Moves a copy of the image's content into an empty directory, which others may have mounted. It finishes an
+    /// interrupted move, and replaces nothing.
+    pub(super) fn fill(&self, path: &Path, user: Option<Owner>) -> io::Result<()> {
+        let name = path.file_name().unwrap_or_default().to_string_lossy();
+        let (new, target) = (
+            path.with_file_name(format!(".{name}.fill")),
+            File::open(path)?,
+        );
+        if !new.is_dir() {
+            if fs::read_dir(path)?.next().is_some() {
+                return Ok(());
+            }
+            if self.dir.is_some() {
+                self.create(&new)?;
+            }
+        }
+        if new.is_dir() {
+            for entry in fs::read_dir(&new)? {
+                let entry = entry?;
+                match renameat_with(
+                    CWD,
+                    entry.path(),
+                    &target,
+                    entry.file_name(),
+                    RenameFlags::NOREPLACE,
+                ) {
+                    Err(rustix::io::Errno::EXIST) => {}
+                    moved => moved?,
+                }
+            }
+            copy_metadata(&fs::metadata(&new)?, &target)?;
+            remove_all(&new)?;
+        }
+        match user
+            .or(Some(self.user))
+            .filter(|it| it.uid != 0 && (self.dir.is_none() || user.is_some()))
+        {
+            Some(owner) if target.metadata()?.uid() == 0 => {
+                fchown(&target, Some(owner.uid), Some(owner.gid))
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Creates the directory `path` with the image's content.
@@ -82,7 +126,7 @@ fn copy_tree(source: File, target: File) -> io::Result<()> {
         };
         let name = entry.file_name();
         if ![c".", c".."].contains(&name)
-            && let Some((source, target)) = copy_entry(source, target, name)?
+            && let Some((source, target)) = copy_entry((source, name), (target, name))?
         {
             stack.push((Dir::read_from(&source)?, source, target));
         }
@@ -91,8 +135,11 @@ fn copy_tree(source: File, target: File) -> io::Result<()> {
 }
 
 /// Copies one entry. For a directory it returns both sides, whose content is still to copy.
-fn copy_entry(source: &File, target: &File, name: &CStr) -> io::Result<Option<(File, File)>> {
-    let open = |dir: &File, flags: OFlags| {
+pub(super) fn copy_entry(
+    (source, name): (&File, &CStr),
+    (target, new): (&File, &CStr),
+) -> io::Result<Option<(File, File)>> {
+    let open = |dir: &File, name, flags: OFlags| {
         let flags = flags | OFlags::NOFOLLOW | OFlags::CLOEXEC;
         openat(dir, name, flags, Mode::RUSR).map(File::from)
     };
@@ -103,35 +150,29 @@ fn copy_entry(source: &File, target: &File, name: &CStr) -> io::Result<Option<(F
     };
     match FileType::from_raw_mode(stat.st_mode) {
         FileType::Directory => {
-            mkdirat(target, name, Mode::RWXU)?;
+            mkdirat(target, new, Mode::RWXU)?;
             return Ok(Some((
-                open(source, OFlags::DIRECTORY)?,
-                open(target, OFlags::DIRECTORY)?,
+                open(source, name, OFlags::DIRECTORY)?,
+                open(target, new, OFlags::DIRECTORY)?,
             )));
         }
         FileType::RegularFile => {
-            let mut from = open(source, OFlags::RDONLY)?;
-            let mut to = open(target, OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL)?;
+            let mut from = open(source, name, OFlags::RDONLY)?;
+            let mut to = open(target, new, OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL)?;
             io::copy(&mut from, &mut to)?;
             copy_metadata(&from.metadata()?, &to)?;
         }
         FileType::Symlink => {
-            symlinkat(readlinkat(source, name, Vec::new())?, target, name)?;
+            symlinkat(readlinkat(source, name, Vec::new())?, target, new)?;
             let (uid, gid) = (Uid::from_raw(stat.st_uid), Gid::from_raw(stat.st_gid));
-            chownat(
-                target,
-                name,
-                Some(uid),
-                Some(gid),
-                AtFlags::SYMLINK_NOFOLLOW,
-            )?;
+            chownat(target, new, Some(uid), Some(gid), AtFlags::SYMLINK_NOFOLLOW)?;
         }
         _ => {}
     }
     Ok(None)
 }
 
-fn copy_metadata(from: &Metadata, to: &File) -> io::Result<()> {
+pub(super) fn copy_metadata(from: &Metadata, to: &File) -> io::Result<()> {
     // The owner comes first, because a change of it clears the setuid bit.
     fchown(to, Some(from.uid()), Some(from.gid()))?;
     to.set_permissions(from.permissions())?;

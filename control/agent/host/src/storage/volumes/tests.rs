@@ -20,7 +20,11 @@ fn store(files: &[&str]) -> (TempDir, VolumeStore) {
 }
 
 fn volume(name: &str) -> VolumeId {
-    volume_id(&id(DB, 1), &name.parse().unwrap())
+    VolumeId {
+        service: DB.to_owned(),
+        instance: 0,
+        name: name.parse().unwrap(),
+    }
 }
 
 fn id(service: &str, epoch: u64) -> InstanceId {
@@ -35,6 +39,10 @@ fn id(service: &str, epoch: u64) -> InstanceId {
 fn mounting(name: &str, host_path: Option<&Path>) -> Run {
     let mut run = Run::default();
     run.runtime.volumes = vec![Volume {
+        claim_name: None,
+        sub_path: None,
+        create: false,
+        upload: None,
         name: name.parse().unwrap(),
         mount_path: "/data".to_owned(),
         host_path: host_path.map(|path| path.display().to_string()),

@@ -11,7 +11,8 @@ const MAX_PATH: usize = 255;
 const MAX_TAG: usize = 128;
 
 /// The way out for a text that is not a reference.
-pub(super) fn objection(reference: &str) -> Option<&'static str> {
+#[must_use]
+pub fn objection(reference: &str) -> Option<&'static str> {
     if reference.contains("://") {
         return Some("leave the scheme out, as in registry.example/shop/web:1.2");
     }
@@ -75,7 +76,8 @@ fn is_tag(tag: &str) -> bool {
 }
 
 /// The algorithms are those that container runtimes know.
-pub(crate) fn is_digest(digest: &str) -> bool {
+#[must_use]
+pub fn is_digest(digest: &str) -> bool {
     let Some((algorithm, hex)) = digest.split_once(':') else {
         return false;
     };

@@ -3,14 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Check, probe::unprobed_ports};
-use crate::{
-    goal::{
-        Port, Requests, Restart, Runtime,
-        document::{FileDoc, LimitsDoc, ProbeDoc, SecretDoc, ServiceDoc, Text, Time, VolumeDoc},
-        runtime::{ConfigFile, Limits, MAX_FILES, SecretUse, StopSignal, Volume},
-        size::{MAX_FILE_NAME_BYTES, MAX_PATH_BYTES},
-    },
-    name::Name,
+use crate::goal::{
+    Port, Requests, Restart, Runtime,
+    document::{FileDoc, LimitsDoc, ProbeDoc, SecretDoc, ServiceDoc, Text, Time},
+    runtime::{ConfigFile, Limits, MAX_FILES, SecretUse, StopSignal},
+    size::{MAX_FILE_NAME_BYTES, MAX_PATH_BYTES},
 };
 
 /// A day.
@@ -75,7 +72,7 @@ impl Check {
                 .user
                 .as_ref()
                 .and_then(|text| self.user(&format!("{path}.user"), text)),
-            volumes: self.volumes(path, &document.volumes, &mut taken),
+            volumes: self.volumes(path, document, &mut taken),
             files: self.files(path, &document.files, &mut taken),
             secrets: self.secrets(path, document, &mut taken),
             limits: self.limits(&format!("{path}.limits"), &document.limits, requests),
@@ -90,7 +87,7 @@ impl Check {
         };
         runtime.options = self.options(path, document, &mut taken);
         // A program of the host would run without them.
-        runtime.in_image |= runtime.options.is_some();
+        runtime.in_image |= runtime.options.is_some() || runtime.host_field().is_some();
         runtime
     }
 
@@ -157,53 +154,6 @@ impl Check {
             self.error(path, text.referenced.line(), message);
         }
         is_user.then(|| text.value.clone())
-    }
-
-    fn volumes(
-        &mut self,
-        path: &str,
-        documents: &[VolumeDoc],
-        taken: &mut BTreeMap<String, String>,
-    ) -> Vec<Volume> {
-        let (mut volumes, mut names) = (Vec::new(), BTreeSet::new());
-        for (i, document) in documents.iter().enumerate() {
-            let path = format!("{path}.volumes[{i}]");
-            let name: Option<Name> = self.parse(&format!("{path}.name"), &document.name);
-            let mount_path = self.place(&format!("{path}.mountPath"), &document.mount_path, taken);
-            let host_path = document.host_path.as_ref();
-            let host_path = host_path.map(|text| self.absolute(&format!("{path}.hostPath"), text));
-            let (Some(name), Some(mount_path)) = (name, mount_path) else {
-                continue;
-            };
-            if !names.insert(name.clone()) {
-                let message = format!("{:?} names two volumes: give each its own", name.as_str());
-                let line = document.name.referenced.line();
-                self.error(&format!("{path}.name"), line, message);
-            }
-            if let (None, Some(shared)) = (&host_path, &document.shared)
-                && shared.value
-            {
-                let message = "a volume without hostPath belongs to one replica: name the shared directory in hostPath, or leave shared out";
-                self.error(&format!("{path}.shared"), shared.referenced.line(), message);
-            }
-            let shared = document.shared.as_ref().filter(|_| host_path.is_some());
-            if let (Some(_), Some(text)) = (&document.empty_dir, &document.host_path) {
-                let message = "hostPath and emptyDir exclude each other: keep one";
-                self.error(&format!("{path}.hostPath"), text.referenced.line(), message);
-            }
-            let (size, storage_class) = self.claim(&path, document);
-            volumes.push(Volume {
-                size,
-                storage_class,
-                empty_dir: document.empty_dir.is_some(),
-                shared: shared.map(|it| it.value),
-                name,
-                mount_path,
-                host_path: host_path.flatten(),
-                read_only: document.read_only,
-            });
-        }
-        volumes
     }
 
     fn files(

@@ -17,6 +17,12 @@ pub(crate) struct Publish(pub(crate) Option<PublishDoc>);
 pub(crate) struct PublishDoc {
     pub(crate) port: Option<i64>,
     pub(crate) clusters: Vec<String>,
+    #[serde(rename = "hostIP")]
+    pub(crate) host_ip: Option<String>,
+    #[serde(rename = "sourceRanges")]
+    pub(crate) source_ranges: Vec<String>,
+    /// A boolean, or `preferred`.
+    pub(crate) local: Option<serde_json::Value>,
 }
 
 struct PublishVisitor;
@@ -35,7 +41,7 @@ impl<'de> Visitor<'de> for PublishVisitor {
     fn visit_i64<E>(self, port: i64) -> Result<Publish, E> {
         Ok(Publish(Some(PublishDoc {
             port: Some(port),
-            clusters: Vec::new(),
+            ..PublishDoc::default()
         })))
     }
 
@@ -70,7 +76,11 @@ impl JsonSchema for Publish {
             port,
             {
                 "type": "object", "additionalProperties": false,
-                "properties": { "port": port, "clusters": clusters },
+                "properties": {
+                    "port": port, "clusters": clusters, "hostIP": { "type": "string" },
+                    "sourceRanges": { "type": "array", "items": { "type": "string" } },
+                    "local": { "enum": [true, false, "preferred"] },
+                },
             },
         ]})
     }

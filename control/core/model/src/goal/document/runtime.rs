@@ -133,6 +133,21 @@ pub(crate) struct VolumeDoc {
     #[serde(default)]
     #[schemars(with = "Option<String>")]
     pub(crate) storage_class_name: Option<Text>,
+    /// A volume of the application. All that name it run on one node, and without `hostPath` share one directory.
+    #[serde(default)]
+    #[schemars(with = "Option<String>")]
+    pub(crate) claim_name: Option<Text>,
+    /// The file or directory inside the volume to mount instead of its root.
+    #[serde(default)]
+    #[schemars(with = "Option<String>")]
+    pub(crate) sub_path: Option<Text>,
+    /// With `hostPath` and `shared: false`: the directory is created if no host has it and the slot never had data there.
+    #[serde(default)]
+    pub(crate) create: bool,
+    /// A folder or file that `weft apply` uploads to fill the volume, relative to the goal file; or the digest of an upload.
+    #[serde(default)]
+    #[schemars(with = "Option<String>")]
+    pub(crate) upload: Option<Text>,
 }
 
 /// The settings of an `emptyDir`: there are none.

@@ -59,6 +59,24 @@ fn privileges_need_an_admins_word_which_cannot_be_taken_back_while_they_are_in_u
 }
 
 #[test]
+fn no_field_hands_over_the_host_without_an_admins_word() {
+    for fields in [
+        "hostNetwork: true",
+        "securityContext: { privileged: true }",
+        "securityContext: { capabilities: { add: [SYS_ADMIN] } }",
+        "volumes: [{ name: a, mountPath: /a, hostPath: /dev }]",
+        "volumes: [{ name: a, mountPath: /a, hostPath: /dev/bus/usb }]",
+    ] {
+        let refusal =
+            attempt(&mut partly_upgraded(), &format!("image: web:1, {fields}")).unwrap_err();
+        assert!(
+            refusal.contains("weft privileges allow"),
+            "{fields}: {refusal}"
+        );
+    }
+}
+
+#[test]
 fn options_keep_a_service_off_the_nodes_that_would_ignore_them() {
     let mut world = partly_upgraded();
     deploy(

@@ -2,12 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use control_model::{
-    goal::runtime::Volume,
-    name::{Atom, Name},
-};
+use control_model::name::{Atom, Name};
 
-use crate::volume::{VolumeRecord, VolumeState};
+use crate::volume::{Mounted, VolumeRecord, VolumeState};
 
 /// The bytes of a slot's volumes, by name and worker; the empty one stands for the agent's own data directory.
 pub(super) type Sizes<'a> = BTreeMap<(&'a Name, &'a str), u64>;
@@ -15,7 +12,7 @@ pub(super) type Sizes<'a> = BTreeMap<(&'a Name, &'a str), u64>;
 /// Makes the copy of `volume` in `cluster` the slot's data, and abandons the others. Returns its record.
 pub(super) fn settle_in<'a>(
     records: &'a mut Vec<VolumeRecord>,
-    volume: &Volume,
+    volume: &Mounted,
     cluster: &Name,
 ) -> &'a mut VolumeRecord {
     records.retain_mut(|it| {
@@ -39,7 +36,7 @@ pub(super) fn settle_in<'a>(
     record
 }
 
-fn unused(volume: &Volume, cluster: &Name) -> VolumeRecord {
+fn unused(volume: &Mounted, cluster: &Name) -> VolumeRecord {
     VolumeRecord {
         name: volume.name.clone(),
         cluster: cluster.clone(),
@@ -52,7 +49,7 @@ fn unused(volume: &Volume, cluster: &Name) -> VolumeRecord {
 }
 
 /// Begins `volume` anew in `cluster` if its copy there was given up with its node.
-pub(super) fn leave_node(records: &mut Vec<VolumeRecord>, volume: &Volume, cluster: &Name) {
+pub(super) fn leave_node(records: &mut Vec<VolumeRecord>, volume: &Mounted, cluster: &Name) {
     let is_here = |it: &VolumeRecord| it.is_of(volume) && it.cluster == *cluster;
     let is_given_up = |it: &VolumeRecord| {
         matches!(it.state, VolumeState::Released | VolumeState::Abandoned) && !it.node.is_empty()

@@ -89,6 +89,7 @@ impl View<'_> {
             anchors.extend(self.clusters_of(&service));
             let slots = self.kb.slots.range(service.slots());
             anchors.extend(slots.flat_map(|(_, all)| all.values().map(|it| &it.cluster)));
+            anchors.extend(self.kb.data_of(&service.slot(0)).map(|it| &it.cluster));
             let volumes = self.kb.volumes.range(service.slots());
             anchors.extend(volumes.flat_map(|(_, all)| all.iter().map(|it| &it.cluster)));
             anchors.extend(self.users(&service).clusters);

@@ -1,0 +1,125 @@
+//! `weft cp` for a container, whose image may have no tar.
+//!
+//! A thread takes the container's root for its own, so no path or symbolic link leads to the host's files.
+
+use std::{
+    fs::{self, File},
+    io::{self, BufWriter, Write},
+    path::{Path, PathBuf},
+};
+
+use bytes::Bytes;
+use control_api::call::{CHUNK, COPY_IN, COPY_OUT, Frame};
+use nix::{
+    sched::{CloneFlags, unshare},
+    unistd::{chroot, fchdir},
+};
+use tokio::{runtime::Handle, sync::mpsc, task::spawn_blocking};
+use weft_agent_driver::CallChannels;
+use weft_image::archive;
+
+use super::uploads::Input;
+use crate::{
+    instance::pod::{Pod, PodRecord},
+    linux::netns::on_thread,
+};
+
+pub(crate) enum Copy {
+    /// Into this directory.
+    In(PathBuf),
+    /// This entry of that directory.
+    Out(PathBuf, PathBuf),
+}
+
+impl Copy {
+    /// `None` for any command but those of `weft cp`.
+    pub(crate) fn of(command: &[String]) -> Option<Self> {
+        match command.split_at_checked(COPY_IN.len())? {
+            (tar, [dir]) if tar == COPY_IN => Some(Self::In(dir.into())),
+            (tar, [dir, name]) if tar == COPY_OUT => Some(Self::Out(dir.into(), name.into())),
+            _ => None,
+        }
+    }
+
+    /// Returns tar's exit code.
+    pub(crate) async fn run(
+        self,
+        pod: &Pod,
+        record: &PodRecord,
+        channels: CallChannels,
+    ) -> Result<i32, String> {
+        let root =
+            open_root(pod, record).map_err(|error| format!("failed to open its files: {error}"))?;
+        let (CallChannels { from, to }, runtime) = (channels, Handle::current());
+        let _ = to.send(Frame::Taken).await;
+        let output = Output(to.clone());
+        let copy = move || {
+            unshare(CloneFlags::CLONE_FS)?;
+            fchdir(&root).and_then(|()| chroot("."))?;
+            match self {
+                Self::In(dir) => archive::unpack(
+                    Input {
+                        from,
+                        runtime,
+                        rest: Bytes::new(),
+                    },
+                    &dir,
+                    None,
+                )
+                .map(|()| None),
+                Self::Out(dir, name) => archive::pack(
+                    &dir.join(&name),
+                    &name,
+                    false,
+                    BufWriter::with_capacity(CHUNK, output),
+                ),
+            }
+        };
+        let (code, message) = match spawn_blocking(|| on_thread(copy))
+            .await
+            .map_err(|error| error.to_string())?
+        {
+            Ok(None) => return Ok(0),
+            Ok(Some(path)) => (1, format!("{} changed while it was read\n", path.display())),
+            Err(error) => (2, format!("{error}\n")),
+        };
+        let _ = to.send(Frame::Errors(message.into())).await;
+        Ok(code)
+    }
+}
+
+fn open_root(pod: &Pod, record: &PodRecord) -> io::Result<File> {
+    let (container, fence) = record
+        .container
+        .as_ref()
+        .zip(record.process)
+        .ok_or(io::ErrorKind::NotFound)?;
+    // The runtime's number is one of the fence's PID namespace, which only the fence's /proc shows.
+    let pid = fs::read_to_string(pod.bundle(container).dir.join("pid"))?;
+    let root = File::open(Path::new(&format!(
+        "/proc/{}/root/proc/{}/root",
+        fence.pid,
+        pid.trim()
+    )))?;
+    match crate::linux::process::is_alive(fence) {
+        true => Ok(root),
+        false => Err(io::Error::other("it has just ended")),
+    }
+}
+
+struct Output(mpsc::Sender<Frame>);
+
+impl Write for Output {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let chunk = Bytes::copy_from_slice(&bytes[..bytes.len().min(CHUNK)]);
+        let count = chunk.len();
+        self.0
+            .blocking_send(Frame::Output(chunk))
+            .map_err(|_| io::ErrorKind::BrokenPipe)?;
+        Ok(count)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}

@@ -1,0 +1,300 @@
+//! Services that share a volume, and the uploads that fill one.
+
+use control_model::{
+    assignment::{Run, Want},
+    volume::{VolumeId, VolumeReport},
+};
+use control_state::assignment;
+
+use super::*;
+
+const CLAIM: &str = "volumes: [{ name: data, mountPath: /data, claimName: site }]";
+const B: &str = "default/app/b";
+
+fn goal(services: &[(&str, &str)]) -> String {
+    let service =
+        |(name, fields): &(&str, &str)| format!("{{ name: {name}, image: web:1, {fields} }}");
+    let services = Vec::from_iter(services.iter().map(service)).join(", ");
+    format!(
+        "apiVersion: weft.dev/v1alpha1\nkind: MeshApplication\nmetadata: {{ name: app }}\nspec: {{ weights: {{ cost: 1 }}, services: [{services}] }}"
+    )
+}
+
+fn upgraded() -> World {
+    let mut world = on_workers();
+    let nodes = world
+        .agents
+        .values_mut()
+        .flat_map(|it| it.cluster.nodes.values_mut());
+    nodes.for_each(|it| it.report.host.knows_options = true);
+    world.step();
+    world
+}
+
+fn apply(world: &mut World, services: &[(&str, &str)]) {
+    world.apply(&goal(services)).unwrap();
+    world.run(40);
+}
+
+/// The cluster and the directory of `data` of each running instance.
+fn mounts(world: &World) -> Vec<(String, VolumeId)> {
+    runs(world, |id, run| run.volume_id(id, &name("data")))
+}
+
+fn runs<T>(
+    world: &World,
+    read: impl Fn(&control_model::name::InstanceId, &Run) -> T,
+) -> Vec<(String, T)> {
+    let mut found = Vec::new();
+    for cluster in world.kb.clusters.keys() {
+        for order in assignment::project(&world.kb, cluster) {
+            if let Want::Run(run) = &order.want {
+                found.push((cluster.to_string(), read(&order.id, run)));
+            }
+        }
+    }
+    found
+}
+
+fn directory(cluster: &str, service: &str) -> (String, VolumeId) {
+    (
+        cluster.to_owned(),
+        VolumeId::of(&super::service(service).slot(0), &name("data")),
+    )
+}
+
+#[test]
+fn partners_go_where_all_of_them_may_run_and_mount_one_directory() {
+    let mut world = upgraded();
+    apply(
+        &mut world,
+        &[
+            ("a", CLAIM),
+            ("b", &format!("{CLAIM}, constraints: {{ tier: [edge] }}")),
+        ],
+    );
+    assert_eq!(mounts(&world), vec![directory("edge", A); 2]);
+}
+
+#[test]
+fn a_partner_that_has_not_started_follows_one_that_a_cluster_refuses() {
+    let mut world = upgraded();
+    world.agent("cloud").refuses.insert(B.to_owned());
+    apply(
+        &mut world,
+        &[("a", &format!("{CLAIM}, dependsOn: [b]")), ("b", CLAIM)],
+    );
+    assert_eq!(mounts(&world), vec![directory("fog", A); 2]);
+}
+
+#[test]
+fn a_claim_keeps_its_directory_through_a_rename_a_second_replica_and_a_deletion() {
+    let mut world = upgraded();
+    apply(
+        &mut world,
+        &[("a", &format!("{CLAIM}, constraints: {{ tier: [edge] }}"))],
+    );
+    apply(&mut world, &[("b", CLAIM)]);
+    assert_eq!(mounts(&world), [directory("edge", A)]);
+    world
+        .one(Command::Scale {
+            service: service(B),
+            replicas: 2,
+        })
+        .unwrap();
+    world.run(40);
+    assert_eq!(mounts(&world), vec![directory("edge", A); 2]);
+    world
+        .one(Command::Delete {
+            application: service(B).app(),
+        })
+        .unwrap();
+    world.settle();
+    apply(&mut world, &[("c", CLAIM)]);
+    assert_eq!(mounts(&world), [directory("edge", A)]);
+}
+
+#[test]
+fn a_second_replica_of_the_first_service_shares_its_directory() {
+    let mut world = upgraded();
+    apply(&mut world, &[("a", CLAIM)]);
+    world
+        .one(Command::Scale {
+            service: service(A),
+            replicas: 2,
+        })
+        .unwrap();
+    world.run(40);
+    assert_eq!(mounts(&world), vec![directory("cloud", A); 2]);
+}
+
+#[test]
+fn a_volume_that_becomes_a_claim_stays_and_its_reader_comes() {
+    let own = CLAIM.replace(", claimName: site", "");
+    let read = |fields: &str| fields.replace("/data", "/data, readOnly: true");
+    let mut world = upgraded();
+    apply(
+        &mut world,
+        &[
+            ("a", &read(&own)),
+            ("b", &format!("{own}, constraints: {{ tier: [edge] }}")),
+        ],
+    );
+    assert_eq!(
+        mounts(&world),
+        [directory("cloud", A), directory("edge", B)]
+    );
+    apply(&mut world, &[("a", &read(CLAIM)), ("b", CLAIM)]);
+    assert_eq!(mounts(&world), vec![directory("edge", B); 2]);
+}
+
+#[test]
+fn abandoning_the_data_moves_all_partners() {
+    let mut world = upgraded();
+    apply(&mut world, &[("a", CLAIM), ("b", CLAIM)]);
+    let slot = service(B).slot(0);
+    assert!(request_move(&world.kb, &slot, &name("fog"), world.now_ms).is_err());
+    world
+        .one(Command::MoveWithoutData {
+            slot,
+            to: name("fog"),
+        })
+        .unwrap();
+    world.run(40);
+    assert_eq!(mounts(&world), vec![directory("fog", A); 2]);
+}
+
+#[test]
+fn a_missing_host_folder_is_created_only_after_every_cluster_has_lacked_it() {
+    let mut world = upgraded();
+    world
+        .agents
+        .values_mut()
+        .for_each(|it| _ = it.refuses.insert(A.to_owned()));
+    let fields = "volumes: [{ name: data, mountPath: /data, hostPath: /srv/new, shared: false, create: true }]";
+    world.apply(&goal(&[("a", fields)])).unwrap();
+    let mut tries = Vec::new();
+    for _ in 0..20 {
+        world.step();
+        tries.extend(runs(&world, |_, run| run.new_folders.len()));
+    }
+    tries.dedup();
+    let tries = Vec::from_iter(
+        tries
+            .iter()
+            .take(4)
+            .map(|(cluster, count)| (&**cluster, *count)),
+    );
+    assert_eq!(tries, [("cloud", 0), ("edge", 0), ("fog", 0), ("cloud", 1)]);
+}
+
+#[test]
+fn an_upload_needs_its_digest_and_an_upgraded_host() {
+    let fields =
+        |upload: &str| format!("volumes: [{{ name: data, mountPath: /data, upload: '{upload}' }}]");
+    let mut world = on_workers();
+    world.host("fog/n2").knows_options = true;
+    world.step();
+    let refusal = world
+        .apply(&goal(&[("a", &fields("./site"))]))
+        .unwrap_err()
+        .to_string();
+    assert!(refusal.contains("weft apply"), "{refusal}");
+    apply(
+        &mut world,
+        &[("a", &fields(&format!("sha256:{}", "1".repeat(64))))],
+    );
+    assert_eq!(mounts(&world), [directory("fog", A)]);
+}
+
+fn report(world: &mut World, cluster: &str, volumes: &[(&str, &str)]) {
+    let volume = |(slot, volume): &(&str, &str)| VolumeReport {
+        id: VolumeId::of(&super::slot(slot), &name(volume)),
+        bytes: 4096,
+        node: world
+            .kb
+            .live(&super::slot(slot))
+            .unwrap()
+            .1
+            .node
+            .to_string(),
+    };
+    let volumes = volumes.iter().map(volume).collect();
+    let session = world.agent(cluster).session;
+    world
+        .one(Command::ReportVolumes {
+            cluster: name(cluster),
+            session,
+            volumes,
+        })
+        .unwrap();
+}
+
+#[test]
+fn a_claim_hides_no_replicas_files_and_shares_its_directory_with_no_plain_volume() {
+    let own = CLAIM.replace(", claimName: site", "");
+    let mut world = upgraded();
+    apply(&mut world, &[("a", &format!("{own}, replicas: 2"))]);
+    report(
+        &mut world,
+        "cloud",
+        &[("default/app/a#0", "data"), ("default/app/a#1", "data")],
+    );
+    let refusal = world
+        .apply(&goal(&[("a", &format!("{CLAIM}, replicas: 2"))]))
+        .unwrap_err()
+        .to_string();
+    assert!(
+        refusal.contains("weft volume delete default/app/a/1"),
+        "{refusal}"
+    );
+
+    let mut world = upgraded();
+    apply(&mut world, &[("a", CLAIM)]);
+    let refusal = world
+        .apply(&goal(&[("a", &own), ("b", CLAIM)]))
+        .unwrap_err()
+        .to_string();
+    assert!(refusal.contains("a claim has taken over"), "{refusal}");
+}
+
+#[test]
+fn a_rollback_leaves_a_claim_for_the_earlier_directory() {
+    let own = CLAIM.replace(", claimName: site", "");
+    let mut world = upgraded();
+    apply(&mut world, &[("a", &own), ("b", &own)]);
+    report(&mut world, "cloud", &[("default/app/a#0", "data")]);
+    apply(&mut world, &[("a", CLAIM), ("b", CLAIM)]);
+    assert_eq!(mounts(&world), vec![directory("cloud", A); 2]);
+    world
+        .one(Command::RollBack {
+            service: service(B),
+            version: None,
+        })
+        .unwrap();
+    world.run(40);
+    assert_eq!(
+        mounts(&world),
+        [directory("cloud", A), directory("cloud", B)]
+    );
+}
+
+#[test]
+fn an_update_that_begins_to_keep_image_volumes_waits_for_their_report() {
+    for has_volumes in [true, false] {
+        let mut world = upgraded();
+        apply(&mut world, &[("a", "args: [old]")]);
+        world
+            .apply(&goal(&[("a", "args: [new], keepImageVolumes: true")]))
+            .unwrap();
+        world.run(3);
+        if has_volumes {
+            report(&mut world, "cloud", &[("default/app/a#0", "image-volumes")]);
+        }
+        for _ in 0..40 {
+            assert!(!has_volumes || runs(&world, |_, _| ()).len() < 2);
+            world.step();
+        }
+        assert_eq!(runs(&world, |_, run| run.runtime.args.concat())[0].1, "new");
+    }
+}

@@ -1,0 +1,160 @@
+//! Pushed images, and the uploads that goals need. Their content is in the leads' files, outside the log.
+
+use std::collections::BTreeSet;
+
+use control_model::{
+    goal::{image_objection, is_digest},
+    image::{ResolvedImage, short_name},
+    name::{Name, ServiceName},
+};
+use serde::{Deserialize, Serialize};
+
+use super::{KnowledgeBase, Service, Template};
+use crate::{
+    command::{Applied, Outcome, Refusal},
+    index::Touch,
+};
+
+const MAX_PUSHED: usize = 1_000;
+/// The time for which an image is kept although no version of a service names it.
+const UNUSED_MS: u64 = 24 * 3_600_000;
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PushedImage {
+    /// That of its archive.
+    pub digest: String,
+    pub since_ms: u64,
+}
+
+impl Service {
+    fn templates(&self) -> impl Iterator<Item = &Template> {
+        let earlier = self.versions.earlier.iter().map(|it| &*it.template);
+        earlier.chain([&*self.template])
+    }
+}
+
+impl KnowledgeBase {
+    /// The services of a namespace.
+    pub fn services_of_namespace<'a>(
+        &'a self,
+        namespace: &'a Name,
+    ) -> impl Iterator<Item = (&'a ServiceName, &'a Service)> {
+        let first = ServiceName {
+            namespace: namespace.clone(),
+            application: Name::least(),
+            service: Name::least(),
+        };
+        let services = self.services.range(first..).map(|(name, it)| (name, &**it));
+        services.take_while(move |(name, _)| name.namespace == *namespace)
+    }
+
+    pub(super) fn push_image(
+        &mut self,
+        namespace: &Name,
+        name: &str,
+        digest: Option<&str>,
+    ) -> Outcome {
+        let refuse = |problem: String| {
+            Err(Refusal::Invalid {
+                path: "image".to_owned(),
+                problem,
+            })
+        };
+        let objection =
+            image_objection(name).or(name.contains('@').then_some("leave the digest out"));
+        if let Some(way_out) = objection {
+            return refuse(format!("{name:?} is not the name of an image: {way_out}"));
+        }
+        let (name, now) = (short_name(name), self.log_time_ms);
+        let templates = self
+            .services_of_namespace(namespace)
+            .flat_map(|(_, it)| it.templates());
+        let used: BTreeSet<_> = templates
+            .filter_map(|it| it.image.as_deref().map(short_name))
+            .collect();
+        let mut images = self.pushed.get(namespace).cloned().unwrap_or_default();
+        let before = images.remove(&name).map(|it| it.digest);
+        images
+            .retain(|name, it| used.contains(name) || now < it.since_ms.saturating_add(UNUSED_MS));
+        match digest {
+            None if before.is_none() => {
+                return refuse(format!("{name} was not pushed to namespace {namespace}"));
+            }
+            None => {}
+            Some(digest) if !is_digest(digest) => {
+                return refuse(format!("{digest:?} is not the digest of an upload"));
+            }
+            Some(_) if images.len() >= MAX_PUSHED => {
+                return Err(Refusal::Exhausted {
+                    what: "pushed images of a namespace".to_owned(),
+                    size: MAX_PUSHED as u64,
+                });
+            }
+            Some(digest) => {
+                _ = images.insert(
+                    name,
+                    PushedImage {
+                        digest: digest.to_owned(),
+                        since_ms: now,
+                    },
+                )
+            }
+        }
+        match images.is_empty() {
+            true => self.pushed.remove(namespace),
+            false => self.pushed.insert(namespace.clone(), images),
+        };
+        // These wait for an image, perhaps for this one.
+        let waiting = self
+            .services_of_namespace(namespace)
+            .filter(|(_, it)| it.versions.image.is_none());
+        for service in waiting.map(|(name, _)| name.clone()).collect::<Vec<_>>() {
+            self.touch_service(&service, Touch::Bindings);
+        }
+        Ok(if before.as_deref() == digest {
+            Applied::Unchanged
+        } else {
+            Applied::Changed
+        })
+    }
+
+    /// The image that instances of `template` must run: the version's, or else the last one pushed under its name.
+    #[must_use]
+    pub fn ordered_image(
+        &self,
+        name: &ServiceName,
+        template: &std::sync::Arc<Template>,
+    ) -> Option<ResolvedImage> {
+        let pinned = self.services.get(name)?.pinned_image(template);
+        pinned.map(|it| ResolvedImage::clone(it)).or_else(|| {
+            let pushed = self
+                .pushed
+                .get(&name.namespace)?
+                .get(&short_name(template.image.as_ref()?))?;
+            Some(ResolvedImage {
+                digest: pushed.digest.clone(),
+                architectures: BTreeSet::new(),
+                is_loaded: false,
+                is_pushed: true,
+            })
+        })
+    }
+
+    /// The digests of the uploads that a namespace may need, also for a rollback.
+    #[must_use]
+    pub fn uploads_in<'a>(&'a self, namespace: &'a Name) -> BTreeSet<&'a String> {
+        let pushed = self
+            .pushed
+            .get(namespace)
+            .into_iter()
+            .flat_map(|it| it.values());
+        let mut digests: BTreeSet<_> = pushed.map(|it| &it.digest).collect();
+        for (_, service) in self.services_of_namespace(namespace) {
+            digests.extend(service.templates().flat_map(|it| it.runtime.uploads()));
+            let earlier = service.versions.earlier.iter().map(|it| &it.image);
+            let images = earlier.chain([&service.versions.image]).flatten();
+            digests.extend(images.filter(|it| it.is_pushed).map(|it| &it.digest));
+        }
+        digests
+    }
+}

@@ -1,0 +1,3 @@
+#!/bin/sh
+# A credential helper of Docker's, whose password is $PASSWORD.
+printf '{"Username": "ada", "Secret": "%s"}' "$PASSWORD"

@@ -1,0 +1,326 @@
+//! A Compose service's bind mounts: the project's folders, which nodes lack, and the node's own paths.
+
+use std::{
+    io,
+    path::{Path, PathBuf},
+};
+
+use super::{
+    Project, disk,
+    files::{is_ignored, text},
+    mounts::{Mount, Storage, claim},
+};
+use crate::{
+    Entry, Uploads,
+    field::Field,
+    service::{
+        Content, DEFAULT_MODE, ServiceDraft, looks_like_file, may_hold_data, note_host_path,
+        refuse_writable_file,
+    },
+};
+
+/// A folder that is missing below these is not one for data.
+const SYSTEM: [&str; 5] = ["/dev/", "/lib/", "/proc/", "/sys/", "/usr/"];
+const RESOLV_CONF: &str = "/etc/resolv.conf";
+
+/// A bind mount, as other services must know it.
+#[derive(Clone)]
+pub(super) struct Bind {
+    service: String,
+    path: PathBuf,
+    is_writable: bool,
+    is_replicated: bool,
+    /// `None` for a path of the node.
+    found: Option<Found>,
+}
+
+/// What the project has at a path.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Found {
+    Nothing,
+    EmptyFolder,
+    Folder,
+    File,
+}
+
+/// The mounts that are added after the others, in this order.
+#[derive(Default)]
+pub(super) struct Later<'a> {
+    pub(super) folders: Vec<Mount<'a>>,
+    pub(super) new: Vec<Mount<'a>>,
+    /// The folders within mounted ones that are volumes of their own.
+    pub(super) inner: Vec<Mount<'a>>,
+}
+
+impl Bind {
+    /// True for a folder of the project that a service writes to.
+    fn is_volume(&self) -> bool {
+        self.is_writable && self.found.is_some_and(|it| it != Found::File)
+    }
+}
+
+fn string(path: &Path) -> String {
+    path.to_string_lossy().into_owned()
+}
+
+impl<'a> Project<'a> {
+    pub(super) fn note_binds(&mut self, name: &str, service: Field<'a>) {
+        let replicas = service.at("deploy.replicas").or(service.get("scale"));
+        for mount in Mount::all(service).iter().filter(|it| it.kind == "bind") {
+            let bind = Bind {
+                service: crate::names::label(name).to_string(),
+                is_replicated: replicas.count() > Some(1),
+                ..self.locate(mount)
+            };
+            self.binds.push(bind);
+        }
+    }
+
+    fn locate(&self, mount: &Mount<'a>) -> Bind {
+        let origin = mount.field.origin;
+        let (path, folder) = (
+            disk::resolve(origin, mount.source, self.host),
+            &origin.file.folder,
+        );
+        let is_in_project = path.starts_with(folder) && folder.parent().is_some();
+        let found = || match self.host.read(&path, 0) {
+            Ok(Entry::File { .. }) => Found::File,
+            Ok(Entry::Folder(names)) if names.iter().all(|it| is_ignored(it)) => Found::EmptyFolder,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Found::Nothing,
+            // Packing it reports the error.
+            Ok(Entry::Folder(_)) | Err(_) => Found::Folder,
+        };
+        let is_ours = is_in_project || !mount.source.starts_with(['/', '~']);
+        let found = (is_ours && mount.field.spend(disk::ACCESS_BYTES)).then(found);
+        Bind {
+            service: String::new(),
+            is_writable: !mount.read_only,
+            is_replicated: false,
+            found,
+            path,
+        }
+    }
+
+    /// The binds for which `is_meant` holds.
+    fn binds_with(&self, field: Field<'a>, is_meant: impl Fn(&Bind) -> bool) -> Vec<Bind> {
+        let is_within = field.spend(self.binds.len() * size_of::<Bind>());
+        self.binds
+            .iter()
+            .take_while(|_| is_within)
+            .filter(|it| is_meant(it))
+            .cloned()
+            .collect()
+    }
+
+    /// The volume that a folder or a file of the project becomes.
+    fn storage(&self, bind: &Bind) -> Storage {
+        let is_file = bind.found == Some(Found::File);
+        let mut outer = self.folder.ancestors().enumerate();
+        let relative = outer.find_map(|(up, it)| {
+            Some("../".repeat(up) + &string(bind.path.strip_prefix(it).ok()?))
+        });
+        let identity = format!("dir/{}", relative.unwrap_or_default());
+        Storage {
+            claim_name: bind.is_writable.then(|| claim(&identity)),
+            upload: (is_file || bind.found == Some(Found::Folder)).then(|| string(&bind.path)),
+            sub_path: bind
+                .path
+                .file_name()
+                .filter(|_| is_file)
+                .map(|it| string(it.as_ref())),
+            empty_dir: !bind.is_writable,
+        }
+    }
+
+    pub(super) fn bind(
+        &mut self,
+        service: &mut ServiceDraft<'a>,
+        mut mount: Mount<'a>,
+        later: &mut Later<'a>,
+    ) {
+        let (bind, field, source) = (self.locate(&mount), mount.field, mount.source);
+        let Some(found) = bind.found else {
+            return self.bind_host(service, &mount, &bind.path.to_string_lossy());
+        };
+        let mut files = Vec::new();
+        let collected = self.collect(field, &bind.path, &mount.target, &mut files);
+        let is_text = collected.is_ok() && files.iter().all(|it| text(&it.bytes).is_some());
+        let own = service.name.to_string();
+        let is_other = |it: &Bind| it.service != own;
+        let related = self.binds_with(field, |it| {
+            it.found.is_some()
+                && (it.path.starts_with(&bind.path) || bind.path.starts_with(&it.path))
+        });
+        let is_shared = related
+            .iter()
+            .any(|it| (is_other(it) || it.is_replicated) && (it.is_volume() || bind.is_volume()));
+        let can_upload = self.options.uploads != Uploads::Never;
+        let is_usable =
+            |it: &&Bind| it.is_volume() && (can_upload || it.found != Some(Found::Folder));
+        let written = related.iter().filter(is_usable).filter(|it| is_other(it));
+        let outer = written
+            .clone()
+            .filter_map(|it| Some((it, bind.path.strip_prefix(&it.path).ok()?)));
+        let outer = outer
+            .max_by_key(|it| &it.0.path)
+            .filter(|_| !bind.is_volume());
+        for inner in written.filter(|it| it.path != bind.path) {
+            let Ok(rest) = inner.path.strip_prefix(&bind.path) else {
+                continue;
+            };
+            // Nothing can make its mount point in a read-only volume.
+            if mount.read_only && inner.found == Some(Found::Nothing) {
+                field.breaks(format!(
+                    "{} writes to {} in it, which does not exist: create that folder",
+                    inner.service,
+                    rest.display()
+                ));
+                continue;
+            }
+            let (target, storage) = (
+                string(&Path::new(&mount.target).join(rest)),
+                self.storage(inner),
+            );
+            later.inner.push(Mount {
+                target,
+                storage,
+                source: "",
+                ..mount.clone()
+            });
+        }
+        let is_copied = collected.is_ok() && !files.is_empty();
+        if is_copied && found == Found::Folder {
+            // It holds its name until the volume replaces it.
+            service.mount_empty(&mount.target);
+        }
+        if let Some((outer, rest)) = outer {
+            mount.storage = Storage {
+                sub_path: (rest != "").then(|| string(rest)),
+                ..self.storage(outer)
+            };
+            return later.new.push(mount);
+        }
+        // An empty file is there to be written to.
+        let is_data = !is_text || bind.is_writable && files.iter().all(|it| it.bytes.is_empty());
+        let is_uploaded = can_upload
+            && match found {
+                Found::File => is_data,
+                Found::Folder => {
+                    is_data
+                        || is_shared
+                        || files.is_empty()
+                        || bind.is_writable && self.options.uploads == Uploads::Preferred
+                }
+                Found::Nothing | Found::EmptyFolder => false,
+            };
+        mount.storage = self.storage(&bind);
+        if is_uploaded {
+            field.info(match bind.is_writable {
+                true => "is uploaded into a persistent volume: a later apply brings your edits, and keeps what the service has written",
+                false => "is uploaded: apply again after you edit it",
+            });
+        } else {
+            mount.storage.upload = None;
+            if found == Found::File && bind.is_writable && is_data {
+                return refuse_writable_file(field, source);
+            }
+            match collected {
+                Ok(()) if is_copied => {
+                    self.copy(service, &mount, files);
+                    if is_shared && found == Found::Folder {
+                        field.breaks("is not shared with the other services or replicas: run weft apply in the project's folder");
+                    }
+                    mount.storage.claim_name = None;
+                }
+                Err(error) if found != Found::Nothing => field.breaks(format!("{source} is not copied ({error}), so the service would start without its files: run weft apply in the project's folder, which uploads it")),
+                Err(_) if looks_like_file(source) && (mount.read_only || looks_like_file(&mount.target)) => {
+                    return field.breaks(format!("{source} does not exist: provide it beside the Compose file"));
+                }
+                _ if mount.read_only => {
+                    field.changed(format!("{source} holds no files, so the service gets an empty directory"));
+                    return later.new.push(mount);
+                }
+                _ => field.info(format!("{source} holds no files, so the service gets a new persistent volume there")),
+            }
+        }
+        match bind.is_volume() {
+            true if is_copied || looks_like_file(source) => later.folders.push(mount),
+            true => mount.add_to(service),
+            false => later.new.extend(is_uploaded.then_some(mount)),
+        }
+    }
+
+    /// Mounts a path of the node, whatever it is.
+    fn bind_host(&mut self, service: &mut ServiceDraft<'a>, mount: &Mount<'a>, path: &str) {
+        let (field, target) = (mount.field, mount.target.as_str());
+        if matches!(path, "/etc/localtime" | "/etc/timezone") && path == target {
+            service.options.host_time_zone = true;
+        } else if path.ends_with("/docker.sock") || path.ends_with("/podman.sock") {
+            field.breaks("Weft does not run containers through Docker, so the service would find none of them: remove the service, or configure it without the socket");
+        } else if (path, target) == ("/dev", "/dev") && service.source.get("privileged").is_true() {
+            field.info("a privileged container has the devices that the node has at its start");
+        } else if matches!(target, "/" | "/proc" | "/sys" | "/dev") {
+            field.breaks(format!("nothing can be mounted over {target}: mount it at another path, or name single devices"));
+        } else if path == "/dev/null" {
+            service.set_file(target, Content::Text(String::new()), DEFAULT_MODE);
+        } else if matches!(path, "/dev/urandom" | "/dev/random")
+            || (path, target) == (RESOLV_CONF, RESOLV_CONF)
+        {
+            field.info("left out; the container has its own");
+        } else if matches!(target, "/etc/hosts" | "/etc/hostname" | RESOLV_CONF) {
+            field.dropped("Weft writes this file: use extra_hosts or hostname");
+        } else if Path::new(path).starts_with("/dev")
+            && !path.starts_with("/dev/shm")
+            && path != "/dev/log"
+        {
+            service
+                .options
+                .devices
+                .insert(target.to_owned(), path.to_owned());
+        } else {
+            self.mount_host(service, mount, path);
+        }
+    }
+
+    fn mount_host(&mut self, service: &mut ServiceDraft<'a>, mount: &Mount<'a>, path: &str) {
+        let field = mount.field;
+        let is_new = |path: &str| looks_like_file(path) || path.starts_with("/dev/");
+        // A socket or a setting of the host ties the service to no node.
+        let is_local = |path: &str| !is_new(path) || may_hold_data(path);
+        let is_folder = |it: &Bind| {
+            it.found.is_none() && it.path.parent().is_some() && is_local(&string(&it.path))
+        };
+        let outer = self.binds_with(field, |it| {
+            is_folder(it) && Path::new(path).starts_with(&it.path)
+        });
+        let root = outer.into_iter().map(|it| it.path).min();
+        let family = self.binds_with(field, |it| {
+            is_folder(it) && root.as_ref().is_some_and(|root| it.path.starts_with(root))
+        });
+        let is_shared = is_local(path)
+            && family.iter().any(|it| it.is_writable)
+            && family
+                .iter()
+                .any(|it| it.is_replicated || it.service != service.name.as_str());
+        // Earlier releases mounted no such path, or under this name.
+        let name = match is_new(path) {
+            true => format!("host{path}"),
+            false => mount.target.clone(),
+        };
+        let volume = service.mount_host_as((&name, path), &mount.target, mount.read_only);
+        if let Some(root) = root.filter(|_| is_shared).map(|it| string(&it)) {
+            field.info(format!("all that mount {root} run on one host; if every host has the same there, write shared: true in a goal file"));
+            volume.claim_name = Some(claim(&format!("host{root}")));
+            volume.shared = Some(false);
+        } else if !is_local(path) {
+            volume.shared = volume.shared.and(Some(true));
+        }
+        let may_create = !field.is_map() || field.at("bind.create_host_path").is_true();
+        volume.create = may_create
+            && volume.shared == Some(false)
+            && !SYSTEM.iter().any(|it| path.starts_with(it));
+        if !volume.create {
+            note_host_path(field, path);
+        }
+    }
+}

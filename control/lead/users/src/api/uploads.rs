@@ -1,0 +1,87 @@
+//! Routes that take the archives of folders and images, and name pushed images.
+
+use std::{convert::Infallible, future::ready, sync::Arc};
+
+use axum::{
+    Extension, Json,
+    body::Body,
+    extract::{
+        Path, Query, State,
+        rejection::{JsonRejection, QueryRejection},
+    },
+    http::header::CONTENT_TYPE,
+    response::{IntoResponse, Response},
+};
+use control_api::{
+    call::{ImagePush, UploadOffer, UploadQuery},
+    http::Changed,
+};
+use control_model::feature::Feature;
+use control_state::command::Command;
+use futures::{StreamExt, stream};
+use tokio::sync::mpsc;
+use weft_lead_access::{caller::Authorisation, limits::Limits, problem::Refusal};
+
+use super::{Answer, Shared, Users, bad_query, calls::take_place, change, check_level, quotas};
+use crate::idempotency::Key;
+
+/// Stores the archive of a folder or an image, for a volume's `upload` or `POST /v1/images`. The answer is frames: see the
+/// page about the API.
+#[utoipa::path(post, path = "/v1/uploads/{namespace}/{digest}",
+    params(("namespace" = String, Path), ("digest" = String, Path), UploadQuery),
+    request_body(content = Vec<u8>, content_type = "application/octet-stream"),
+    responses((status = 200, body = Vec<u8>, content_type = "application/octet-stream")))]
+pub(super) async fn upload(
+    State(Users { lead, clusters, .. }): State<Users>,
+    asking: Authorisation,
+    limits: Option<Extension<Arc<Limits>>>,
+    Path((namespace, digest)): Path<(String, String)>,
+    query: Result<Query<UploadQuery>, QueryRejection>,
+    body: Body,
+) -> Result<Response, Refusal> {
+    let Query(UploadQuery { bytes }) = query.map_err(|error| bad_query(&error))?;
+    let offer = UploadOffer {
+        namespace: quotas::namespace(&namespace)?,
+        digest,
+        bytes,
+    };
+    let place = take_place(limits, &asking)?;
+    check_level(&lead, "uploads", Feature::Uploads.level())?;
+    let body = body
+        .into_data_stream()
+        .scan((), |(), part| ready(part.ok()));
+    let (to, mut frames) = mpsc::channel(1);
+    tokio::spawn(async move {
+        clusters.receive_upload(&offer, body, &to).await;
+        drop(place);
+    });
+    let frames = stream::poll_fn(move |context| frames.poll_recv(context));
+    let body = Body::from_stream(frames.map(|it| Ok::<_, Infallible>(it.to_bytes())));
+    Ok(([(CONTENT_TYPE, "application/octet-stream")], body).into_response())
+}
+
+/// Lets an image's name stand for an upload in one namespace. Versions that have resolved the name keep their image.
+#[utoipa::path(post, path = "/v1/images/{namespace}", params(("namespace" = String, Path)), request_body = ImagePush,
+    responses((status = 200, body = Changed)))]
+pub(super) async fn push_image(
+    State(lead): Shared,
+    key: Key,
+    Path(namespace): Path<String>,
+    body: Result<Json<ImagePush>, JsonRejection>,
+) -> Answer<Changed> {
+    let Json(push) = body.map_err(|error| Refusal::field("body", "", error.body_text()))?;
+    let namespace = quotas::namespace(&namespace)?;
+    check_level(&lead, "pushed images", Feature::Uploads.level())?;
+    let request = key.request(format!("{push:?}").as_bytes());
+    let ImagePush { name, digest } = push;
+    change(
+        &lead,
+        &request,
+        Command::PushImage {
+            namespace,
+            name,
+            digest,
+        },
+    )
+    .await
+}

@@ -1,0 +1,101 @@
+//! The user's own docker, podman or buildah.
+
+use std::{
+    fs, io,
+    path::Path,
+    process::{Command, Stdio},
+};
+
+use anyhow::{Context, ensure};
+use weft_import::Build;
+
+use super::upload::{Archive, scratch_dir};
+
+const PROGRAMS: [&str; 3] = ["docker", "podman", "buildah"];
+
+pub(super) struct Builder(&'static str);
+
+impl Builder {
+    /// The first that works. A docker without its daemon does not.
+    pub(super) fn find() -> Option<Self> {
+        PROGRAMS
+            .map(Self)
+            .into_iter()
+            .find(|it| it.succeeds(&["info"]))
+    }
+
+    /// The first that has an image.
+    pub(super) fn with_image(name: &str) -> Option<Self> {
+        PROGRAMS
+            .map(Self)
+            .into_iter()
+            .find(|it| it.succeeds(&["inspect", "--type=image", "--", name]))
+    }
+
+    fn succeeds(&self, arguments: &[&str]) -> bool {
+        let output = Command::new(self.0).args(arguments).output();
+        output.is_ok_and(|it| it.status.success())
+    }
+
+    /// Standard output is kept for the result of `weft`.
+    fn run(&self, command: &mut Command) -> anyhow::Result<()> {
+        let status = command.stdin(Stdio::null()).stdout(io::stderr()).status();
+        let status = status.with_context(|| format!("failed to start {}", self.0))?;
+        ensure!(
+            status.success(),
+            "{} failed with {status}: its output is above",
+            self.0
+        );
+        Ok(())
+    }
+
+    pub(super) fn build(&self, build: &Build) -> anyhow::Result<Archive> {
+        let (dir, mut command) = (scratch_dir()?, Command::new(self.0));
+        let tag = format!("localhost/weft/{}/{}", build.application, build.service);
+        // An attestation has the time of the build, so an unchanged image would restart its service.
+        command
+            .env("BUILDX_NO_DEFAULT_ATTESTATIONS", "1")
+            .args(["build", "--tag", &tag]);
+        if self.0 != "docker" {
+            // OCI's format has no HEALTHCHECK.
+            command.args(["--layers", "--format=docker"]);
+            // The cache of buildah 1.28 keeps an ENV whose build argument has changed. This variable comes before all steps.
+            let values: String = build
+                .arguments
+                .iter()
+                .filter(|it| it.starts_with("--build-arg"))
+                .cloned()
+                .collect();
+            if !values.is_empty() {
+                command.arg(format!(
+                    "--env=BUILD_ARGS_DIGEST={}",
+                    weft_image::archive::digest(values.as_bytes())?
+                ));
+            }
+        }
+        if let Some(text) = &build.dockerfile {
+            let path = dir.path().join("Dockerfile");
+            fs::write(&path, text)?;
+            command.arg("--file").arg(path);
+        }
+        eprintln!("building the image of {} with {}", build.service, self.0);
+        self.run(command.args(&build.arguments))?;
+        self.save(&tag, dir.path())
+    }
+
+    /// `dir` is for a temporary file.
+    pub(super) fn save(&self, image: &str, dir: &Path) -> anyhow::Result<Archive> {
+        let (path, mut command) = (dir.join("image.tar"), Command::new(self.0));
+        match self.0 {
+            "buildah" => command
+                .args(["push", "--quiet", "--", image])
+                .arg(format!("docker-archive:{}", path.display())),
+            _ => command
+                .args(["save", "--output"])
+                .arg(&path)
+                .args(["--", image]),
+        };
+        self.run(&mut command)?;
+        Archive::of_image(fs::File::open(path)?)
+    }
+}

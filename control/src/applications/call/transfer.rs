@@ -1,0 +1,200 @@
+//! `weft cp`, and the transfer of an upload to a lead.
+
+use std::{
+    fs::File,
+    io::{self, Read},
+    path::{Path, PathBuf},
+    sync::Arc,
+    thread,
+};
+
+use ::http::Method;
+use anyhow::{Context, anyhow, bail, ensure};
+use bytes::Bytes;
+use clap::Args;
+use control_api::call::{CHUNK, COPY_IN, COPY_OUT, Frame, Frames};
+use control_model::text::{printable, shortened};
+use tokio::sync::mpsc;
+use weft_image::archive;
+
+use super::{CallRoute, QUEUE, Target, next_frame, pass_input, pass_output};
+use crate::{
+    applications::upload::Spool,
+    client::{ApiRequest, Leads, Refused, runtime},
+};
+
+const MAX_ERROR_BYTES: usize = 2_000;
+
+/// Offers an upload to the leads in turn. `start` opens it, if the lead lacks it.
+pub(crate) fn upload(
+    leads: &Leads,
+    path: &str,
+    start: impl Fn() -> io::Result<File>,
+) -> anyhow::Result<()> {
+    let (proof, mut failures) = (Arc::new(leads.proof()?), Vec::new());
+    for lead in &leads.leads {
+        let way = CallRoute {
+            lead: lead.clone(),
+            proof: proof.clone(),
+        };
+        // The runtime's end stops the sender of a failed attempt, which reads the same file as the next.
+        match runtime()?.block_on(offer(&way, path, &start)) {
+            Err(error) if !error.is::<Refused>() => failures.push(format!("{error:#}")),
+            result => return result,
+        }
+    }
+    bail!("{}", failures.join("; "))
+}
+
+async fn offer(
+    way: &CallRoute,
+    path: &str,
+    start: impl Fn() -> io::Result<File>,
+) -> anyhow::Result<()> {
+    let ask = ApiRequest {
+        method: Method::POST,
+        content_type: "application/octet-stream",
+        ..ApiRequest::get(path)
+    };
+    let (to, body) = mpsc::channel(QUEUE);
+    let (mut answer, mut frames, mut to) = (
+        way.open(&ask, Some(body)).await?,
+        Frames::default(),
+        Some(to),
+    );
+    loop {
+        match next_frame(&mut answer, &mut frames).await? {
+            Frame::Ended(_) => return Ok(()),
+            Frame::Output(_) if let Some(to) = to.take() => {
+                let (mut file, mut chunk) = (start()?, vec![0; CHUNK]);
+                // The lead notices an archive that ends early.
+                tokio::spawn(async move {
+                    while let Ok(count @ 1..) = file.read(&mut chunk)
+                        && to
+                            .send(Bytes::copy_from_slice(&chunk[..count]))
+                            .await
+                            .is_ok()
+                    {}
+                });
+            }
+            _ => {}
+        }
+    }
+}
+
+/// Copies as docker cp does: into DESTINATION if that is a folder, or else under that name.
+#[derive(Debug, Args)]
+pub(crate) struct Cp {
+    /// A local path, or namespace/application/service[#INSTANCE]:/PATH. With /. at its end, the content of the folder.
+    source: String,
+    /// A path in an instance if the source is local, and the other way round.
+    destination: String,
+    #[command(flatten)]
+    leads: Leads,
+}
+
+fn remote(text: &str) -> anyhow::Result<Option<(Target, &str)>> {
+    let Some((target, path)) = text
+        .split_once(':')
+        .filter(|_| !text.starts_with(['/', '.']))
+    else {
+        return Ok(None);
+    };
+    ensure!(
+        path.starts_with('/'),
+        "{path:?} is not an absolute path: write it as in {target}:/data, or begin a local path with ./"
+    );
+    Ok(Some((target.parse()?, path)))
+}
+
+/// The folder and the name of a path; `.` stands for the folder's content.
+fn split(text: &str) -> (&Path, &Path) {
+    let path = Path::new(text);
+    match path
+        .parent()
+        .zip(path.file_name())
+        .filter(|_| !text.ends_with("/."))
+    {
+        Some((parent, name)) => (
+            if parent == "" { Path::new(".") } else { parent },
+            name.as_ref(),
+        ),
+        None => (path, Path::new(".")),
+    }
+}
+
+impl Cp {
+    pub(crate) fn run(self) -> anyhow::Result<()> {
+        let copied = match (remote(&self.source)?, remote(&self.destination)?) {
+            (None, Some((target, path))) => self.copy_in(&target, path),
+            (Some((target, path)), None) => self.copy_out(&target, path),
+            _ => bail!("exactly one path must be in an instance, as in default/shop/db:/data"),
+        };
+        copied.with_context(|| format!("failed to copy {} to {}", self.source, self.destination))
+    }
+
+    /// Returns the output of tar, or its complaint.
+    fn tar(
+        &self,
+        target: &Target,
+        (tar, paths): (&[&str], &[&Path]),
+        input: &Spool,
+    ) -> anyhow::Result<anyhow::Result<Spool>> {
+        let paths = paths.iter().map(|it| it.to_string_lossy().into_owned());
+        let command = tar.iter().map(|it| (*it).to_owned()).chain(paths).collect();
+        let (input, mut output, mut errors) = (input.reader()?, Spool::new()?, Spool::new()?);
+        let code = runtime()?.block_on(async {
+            let (answer, to) = target.exec(&self.leads, command, None).await?;
+            thread::spawn(move || pass_input(input, &to));
+            pass_output(answer, &mut output, &mut errors).await
+        })?;
+        let mut text = Vec::new();
+        errors
+            .reader()?
+            .take(2 * MAX_ERROR_BYTES as u64)
+            .read_to_end(&mut text)?;
+        let text = String::from_utf8_lossy(&text);
+        Ok(match code {
+            0 => Ok(output),
+            _ => Err(anyhow!(
+                "{}",
+                printable(&shortened(text.trim(), MAX_ERROR_BYTES))
+            )),
+        })
+    }
+
+    fn copy_in(&self, target: &Target, path: &str) -> anyhow::Result<()> {
+        let mut nothing = Spool::new()?;
+        archive::pack_nothing(&mut nothing)?;
+        let (dir, name) = match self.tar(target, (&COPY_IN, &[path.as_ref()]), &nothing)? {
+            Ok(_) => (Path::new(path), split(&self.source).1),
+            Err(error) if path.ends_with('/') => return Err(error),
+            Err(_) => split(path),
+        };
+        let files = Spool::of_files(self.source.as_ref(), name, false)?;
+        self.tar(target, (&COPY_IN, &[dir]), &files)?.map(drop)
+    }
+
+    fn copy_out(&self, target: &Target, path: &str) -> anyhow::Result<()> {
+        let ((from, name), destination) = (split(path), PathBuf::from(&self.destination));
+        let files = self.tar(
+            target,
+            (&COPY_OUT, &[from, &Path::new(".").join(name)]),
+            &Spool::new()?,
+        )??;
+        let is_content = name == ".";
+        if is_content {
+            std::fs::create_dir_all(&destination)?;
+        }
+        let (dir, name) = match destination.is_dir() || self.destination.ends_with('/') {
+            true => (&*destination, name),
+            false => split(&self.destination),
+        };
+        // The instance does not choose which of the folder's files are replaced.
+        Ok(archive::unpack(
+            files.reader()?,
+            dir,
+            (!is_content).then_some(name),
+        )?)
+    }
+}
