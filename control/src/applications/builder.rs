@@ -58,20 +58,13 @@ impl Builder {
             .args(["build", "--tag", &tag]);
         if self.0 != "docker" {
             // OCI's format has no HEALTHCHECK.
-            command.args(["--layers", "--format=docker"]);
-            // The cache of buildah 1.28 keeps an ENV whose build argument has changed. This variable comes before all steps.
-            let values: String = build
+            command.arg("--format=docker");
+            // The cache gives an unchanged image the same digest. That of buildah 1.28 misses a changed argument in an ENV.
+            let has_values = build
                 .arguments
                 .iter()
-                .filter(|it| it.starts_with("--build-arg"))
-                .cloned()
-                .collect();
-            if !values.is_empty() {
-                command.arg(format!(
-                    "--env=BUILD_ARGS_DIGEST={}",
-                    weft_image::archive::digest(values.as_bytes())?
-                ));
-            }
+                .any(|it| it.starts_with("--build-arg"));
+            command.arg(format!("--layers={}", !has_values));
         }
         if let Some(text) = &build.dockerfile {
             let path = dir.path().join("Dockerfile");

@@ -1,7 +1,7 @@
 # An image that no registry has. The test adds BusyBox to ./app.
 services:
   store:
-    build: { context: app, args: { RELEASE: "${RELEASE:-1}" } }
+    build: { context: app, target: "release${RELEASE:-1}" }
     image: notes
     restart: always
     volumes: [kept:/kept, "${HOST_DIR}/new:/media", ./app.conf:/etc/app.conf:ro]

@@ -1,6 +1,8 @@
-FROM scratch
+FROM scratch AS release1
 COPY bin /bin
-ARG RELEASE
-ENV RELEASE=$RELEASE PATH=/bin
+ENV RELEASE=1 PATH=/bin
 STOPSIGNAL SIGKILL
 CMD ["busybox", "httpd", "-f", "-h", "/bin"]
+
+FROM release1 AS release2
+ENV RELEASE=2

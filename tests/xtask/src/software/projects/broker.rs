@@ -57,8 +57,10 @@ impl<'a> Broker<'a> {
                 .exited(1)?
                 .says("weft privileges allow default")
         });
-        mesh.attempt(&["privileges", "allow", "default"])?
-            .succeeded()?;
+        stage.claim("broker: an admin gives it", || {
+            mesh.attempt(&["privileges", "allow", "default"])?
+                .succeeded()
+        });
         Ok(broker)
     }
 

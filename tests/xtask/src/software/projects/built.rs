@@ -41,7 +41,7 @@ impl<'a> Built<'a> {
     /// A pushed image reaches a host that never ran it, after the lead that took it is gone.
     pub(super) fn fails_over(&self, stage: Stage<'_>) -> Result<()> {
         self.0
-            .script("buildah build --build-arg=RELEASE=3 -t own:1 app; weft image push own:1")?;
+            .script("buildah build -t own:1 app; weft image push own:1")?;
         let app = App::new(
             stage.mesh,
             "pushed",
@@ -60,7 +60,7 @@ impl<'a> Built<'a> {
                 eventually("it serves on the other host", || {
                     let now = nodes()?;
                     ensure!(!now.is_empty() && now != before, "it serves on {now:?}");
-                    app.shell(&app.slot("web"), "[ $RELEASE = 3 ]").map(drop)
+                    app.shell(&app.slot("web"), "[ $RELEASE = 2 ]").map(drop)
                 })
             },
         );

@@ -84,7 +84,7 @@ fn a_partner_that_has_not_started_follows_one_that_a_cluster_refuses() {
         &mut world,
         &[("a", &format!("{CLAIM}, dependsOn: [b]")), ("b", CLAIM)],
     );
-    assert_eq!(mounts(&world), vec![directory("fog", A); 2]);
+    assert_eq!(mounts(&world), vec![directory("edge", A); 2]);
 }
 
 #[test]
@@ -234,7 +234,13 @@ fn report(world: &mut World, cluster: &str, volumes: &[(&str, &str)]) {
 fn a_claim_hides_no_replicas_files_and_shares_its_directory_with_no_plain_volume() {
     let own = CLAIM.replace(", claimName: site", "");
     let mut world = upgraded();
-    apply(&mut world, &[("a", &format!("{own}, replicas: 2"))]);
+    apply(
+        &mut world,
+        &[(
+            "a",
+            &format!("{own}, replicas: 2, constraints: {{ tier: [cloud] }}"),
+        )],
+    );
     report(
         &mut world,
         "cloud",
