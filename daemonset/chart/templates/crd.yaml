@@ -302,6 +302,11 @@ spec:
                         - rate
                         type: object
                       type: array
+                    keepImageVolumes:
+                      description: >-
+                        The `VOLUME`s of its image outlast an instance. They then keep the slot on its
+                        host, like a volume of its own.
+                      type: boolean
                     limits:
                       description: Resource limits of one instance.
                       properties:
@@ -620,6 +625,11 @@ spec:
                         - port
                         type: object
                       type: array
+                    publishNotReadyAddresses:
+                      description: >-
+                        An instance gets calls as soon as it runs, as the members of a quorum must to
+                        get ready.
+                      type: boolean
                     readOnlyRoot:
                       description: The container may write only to its volumes.
                       type: boolean
@@ -1017,6 +1027,14 @@ spec:
                       items:
                         description: A directory that outlives an instance.
                         properties:
+                          claimName:
+                            description: >-
+                              A volume of the application. All that name it run on one node, and without
+                              `hostPath` share one directory.
+                            x-kubernetes-int-or-string: true
+                          create:
+                            description: "With `hostPath` and `shared: false`: the directory is created if no host has it and the slot never had data there."
+                            type: boolean
                           emptyDir:
                             description: "`{}`: each instance gets an empty directory that ends with it, as for logs or caches. It keeps the slot nowhere."
                             type: object
@@ -1046,6 +1064,14 @@ spec:
                             description: >-
                               The storage class of a slot's claim on Kubernetes; the cluster's default when
                               it is left out.
+                            x-kubernetes-int-or-string: true
+                          subPath:
+                            description: The file or directory inside the volume to mount instead of its root.
+                            x-kubernetes-int-or-string: true
+                          upload:
+                            description: >-
+                              A folder or file that `weft apply` uploads to fill the volume, relative to the
+                              goal file; or the digest of an upload.
                             x-kubernetes-int-or-string: true
                         required:
                         - name

@@ -154,12 +154,15 @@ impl Cp {
             .take(2 * MAX_ERROR_BYTES as u64)
             .read_to_end(&mut text)?;
         let text = String::from_utf8_lossy(&text);
+        let text = printable(&shortened(text.trim(), MAX_ERROR_BYTES)).into_owned();
         Ok(match code {
             0 => Ok(output),
-            _ => Err(anyhow!(
-                "{}",
-                printable(&shortened(text.trim(), MAX_ERROR_BYTES))
-            )),
+            // The archive is complete all the same, as for a log that grows.
+            1 if tar == COPY_OUT && text.contains(" changed ") => {
+                eprintln!("warning: {text}, so its copy may be inconsistent");
+                Ok(output)
+            }
+            _ => Err(anyhow!(text)),
         })
     }
 

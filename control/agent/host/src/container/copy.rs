@@ -68,7 +68,7 @@ impl Copy {
                 )
                 .map(|()| None),
                 Self::Out(dir, name) => archive::pack(
-                    &dir.join(&name),
+                    &PathBuf::from_iter(dir.join(&name).components()),
                     &name,
                     false,
                     BufWriter::with_capacity(CHUNK, output),

@@ -117,6 +117,11 @@ impl Case for Built<'_> {
             project.script(&format!(
                 "weft cp app {store}:/kept; weft cp {store}:/kept/app back; diff -r app back"
             ))?;
+            // The volume is another mount than the directory that is named.
+            project.script(&format!(
+                "mkdir -p top/kept/d; echo x >top/kept/d/f; weft cp top/. {store}:/"
+            ))?;
+            project.shell("store", "test -s /kept/d/f")?;
             project
                 .try_script(&format!("weft cp {store}:/absent here"))?
                 .exited(1)?

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | the folder's file is unchanged | stays |
 //! | it is new or changed, and the service has left the volume's alone | is replaced |
+//! | its owner or mode is new, and the service has left the volume's alone | gets it |
 //! | both have changed | stays, with a warning |
 //! | it is gone | goes only if the service has written nothing to the volume |
 //!
@@ -17,14 +18,17 @@ use std::{
     ffi::{CString, OsString},
     fs::{self, File},
     io::{self, Read},
-    os::unix::{ffi::OsStrExt, fs::MetadataExt},
+    os::unix::{
+        ffi::OsStrExt,
+        fs::{MetadataExt, PermissionsExt},
+    },
     path::{Path, PathBuf},
 };
 
 use control_model::text::{listed, printable};
 use rustix::fs::{
-    AtFlags, Dir, Gid, Mode, OFlags, ResolveFlags, Uid, chownat, mkdirat, openat2, readlinkat,
-    renameat, syncfs, unlinkat,
+    AtFlags, Dir, FileType, Gid, Mode, OFlags, ResolveFlags, Uid, chownat, mkdirat, openat2,
+    readlinkat, renameat, syncfs, unlinkat,
 };
 use serde::{Deserialize, Serialize};
 
@@ -48,8 +52,8 @@ enum Content {
     Other,
 }
 
-/// A folder's entries with their modes; parents come first.
-type Listing = BTreeMap<PathBuf, (Content, u32)>;
+/// A folder and its entries, with their modes and owners; parents come first.
+type Listing = BTreeMap<PathBuf, (Content, u32, Owner)>;
 
 fn record_path(dir: &Path, kind: &str) -> PathBuf {
     let name = dir.file_name().unwrap_or_default().to_string_lossy();
@@ -128,6 +132,11 @@ fn content(root: &File, path: &Path) -> io::Result<Option<(Content, fs::Metadata
 
 fn list(folder: &Path) -> io::Result<Listing> {
     let (root, mut listing, mut dirs) = (File::open(folder)?, Listing::new(), vec![PathBuf::new()]);
+    let top = root.metadata()?;
+    listing.insert(
+        PathBuf::new(),
+        (Content::Directory, top.mode(), Owner::of(&top)),
+    );
     while let Some(dir) = dirs.pop() {
         for entry in fs::read_dir(folder.join(&dir))? {
             let path = dir.join(entry?.file_name());
@@ -135,7 +144,7 @@ fn list(folder: &Path) -> io::Result<Listing> {
                 content(&root, &path)?.filter(|it| it.0 != Content::Other)
             {
                 dirs.extend((content == Content::Directory).then(|| path.clone()));
-                listing.insert(path, (content, metadata.mode()));
+                listing.insert(path, (content, metadata.mode(), Owner::of(&metadata)));
             }
         }
     }
@@ -153,10 +162,11 @@ struct Plan<'a> {
 
 fn plan<'a>(volume: &File, before: &'a Listing, new: &'a Listing) -> io::Result<Plan<'a>> {
     let (mut plan, mut is_database) = (Plan::default(), false);
-    for (path, entry) in new
-        .iter()
-        .filter(|(path, entry)| before.get(*path) != Some(entry))
-    {
+    for (path, entry) in new.iter().filter(|(path, entry)| {
+        before
+            .get(*path)
+            .is_none_or(|it| (&it.0, it.1) != (&entry.0, entry.1))
+    }) {
         // An error means that the service has put a link or a file in the way.
         let found = content(volume, path)
             .unwrap_or_else(|_| Some(Content::Other).zip(volume.metadata().ok()));
@@ -244,18 +254,51 @@ fn has_diverged(
 
 /// True if the volume holds exactly what an upload had.
 fn is_unwritten(volume: &File, listing: &Listing) -> io::Result<bool> {
-    let mut count = 0;
+    let mut count = 1;
     tree::walk(volume, |_, _| {
         count += 1;
         Ok(())
     })?;
-    let is_same = |(path, entry): (&PathBuf, &(Content, u32))| {
+    let is_same = |(path, entry): (&PathBuf, &(Content, u32, Owner))| {
         content(volume, path)
             .ok()
             .flatten()
             .is_some_and(|it| it.0 == entry.0)
     };
     Ok(count == listing.len() && listing.iter().all(is_same))
+}
+
+/// Brings the changed owners, unless the volume has a `user`, and the changed modes of directories. Those that the service has set stay.
+fn update_attributes(
+    volume: &File,
+    (before, new): (&Listing, &Listing),
+    user: Option<Owner>,
+) -> io::Result<()> {
+    for (path, (_, mode, owner)) in new {
+        let changed = before
+            .get(path)
+            .filter(|it| (it.1, it.2) != (*mode, *owner));
+        let Some(((_, old_mode, old_owner), entry)) =
+            changed.and_then(|it| Some((it, open(volume, path, OFlags::PATH).ok()?)))
+        else {
+            continue;
+        };
+        let has = entry.metadata()?;
+        if user.is_none() && Owner::of(&has) == *old_owner {
+            chownat(
+                &entry,
+                "",
+                Some(Uid::from_raw(owner.uid)),
+                Some(Gid::from_raw(owner.gid)),
+                AtFlags::EMPTY_PATH,
+            )?;
+        }
+        if has.is_dir() && has.mode() == *old_mode && FileType::from_raw_mode(*mode).is_dir() {
+            open(volume, path, OFlags::DIRECTORY)?
+                .set_permissions(fs::Permissions::from_mode(*mode))?;
+        }
+    }
+    Ok(())
 }
 
 /// Applies an upload unless the volume has had it. Returns a warning that names the changes which it left out.
@@ -285,6 +328,8 @@ pub(super) fn update(
     applied
         .and(clear())
         .map_err(with_path("bring the folder's changes to", dir))?;
+    update_attributes(&volume, (&before, &new), user)
+        .map_err(with_path("change owners and modes in", dir))?;
     syncfs(&volume)?;
     write_record(dir, digest, &new)?;
     let names: Vec<_> = plan
@@ -294,7 +339,7 @@ pub(super) fn update(
         .collect();
     Ok((!names.is_empty()).then(|| {
         format!(
-            "the service has changed the volume too, so it keeps its own state of {}: weft cp replaces a file",
+            "the service has written to the volume, so the changes to {} were left out: make them with weft cp or weft exec",
             listed(names.iter().map(String::as_str))
         )
     }))
@@ -373,6 +418,26 @@ mod tests {
     }
 
     #[test]
+    fn a_new_mode_or_owner_arrives() {
+        let root = TempDir::new().unwrap();
+        let [folder, volume] = ["folder", "volume"].map(|it| root.path().join(it));
+        for dir in [&folder, &volume] {
+            fill(dir, "d/ d/f=1");
+        }
+        record(&volume, (&"1".to_owned(), &folder)).unwrap();
+        for path in ["", "d", "d/f"].map(|it| folder.join(it)) {
+            fs::set_permissions(&path, fs::Permissions::from_mode(0o710)).unwrap();
+            // Only root can give a file away.
+            let _ = std::os::unix::fs::chown(path, Some(101), None);
+        }
+        assert_eq!(
+            update(&volume, (&"2".to_owned(), &folder), None).unwrap(),
+            None
+        );
+        assert_eq!(list(&volume).unwrap(), list(&folder).unwrap());
+    }
+
+    #[test]
     fn an_edit_arrives_and_nothing_that_the_service_wrote_is_overwritten() {
         // The first upload, the volume since, the second upload, the volume after it, and the files left out.
         for (first, written, second, expected, left_out) in [
@@ -437,10 +502,10 @@ mod tests {
             fill(&wanted, expected);
             assert_eq!(list(&volume).unwrap(), list(&wanted).unwrap(), "{second}");
             let named = warning.as_ref().map_or("", |it| {
-                it.split_once("state of ")
+                it.split_once("changes to ")
                     .unwrap()
                     .1
-                    .split_once(':')
+                    .split_once(" were")
                     .unwrap()
                     .0
             });
