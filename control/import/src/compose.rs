@@ -123,6 +123,7 @@ pub(crate) fn read(
     }
     project.dependencies();
     project.peers();
+    project.container_names();
     project.networks();
     project.losses();
     for section in ["configs", "networks", "secrets", "volumes"] {
@@ -287,6 +288,27 @@ impl<'a> Project<'a> {
             } else if goal.runtime.readiness.is_some() {
                 // A member is healthy only after it has reached the others, which Docker does not hide until then.
                 goal.publishes_unready = images.iter().filter(|it| **it == goal.image).count() > 1;
+            }
+        }
+    }
+
+    /// Makes an alias of a name that Compose gives a container, such as `shop-db-1`, if a setting has it.
+    fn container_names(&mut self) {
+        let project = self
+            .variables
+            .get(load::PROJECT_NAME)
+            .unwrap_or_else(|| self.draft.goal.name.name.to_string());
+        let services = &mut self.draft.services;
+        let mut words = BTreeSet::new();
+        for (_, text) in services.values_mut().flat_map(ServiceDraft::texts_mut) {
+            let all = text.split(|c: char| !c.is_ascii_alphanumeric() && !"-_".contains(c));
+            words.extend(all.filter(|it| it.starts_with(&project)).map(str::to_owned));
+        }
+        for (name, source) in self.root.get("services").entries() {
+            let names = ['-', '_'].map(|it| format!("{project}{it}{name}{it}1"));
+            if let Some(service) = services.get_mut(&label(name)) {
+                let used = names.into_iter().filter(|it| words.contains(it));
+                service.aliases.extend(used.map(|it| (source, it)));
             }
         }
     }

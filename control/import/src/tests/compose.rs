@@ -279,3 +279,12 @@ fn a_single_file_for_data_is_refused_unless_it_is_read_only() {
         }
     }
 }
+
+#[test]
+fn a_containers_default_name_is_an_alias_if_a_setting_has_it() {
+    let file =
+        "services: { a: { image: a, environment: ['DB=tcp://shop-db-1:5432'] }, db: { image: a } }";
+    let services = converted(file, &[]).application().services;
+    let aliases = Vec::from_iter(services.values().flat_map(|it| &it.aliases));
+    assert_eq!(aliases, ["shop-db-1"]);
+}
