@@ -98,6 +98,15 @@ impl Store {
         }
     }
 
+    /// Like [`Store::load`], for a value that the daemon gets again. A power cut may leave its file empty.
+    pub fn load_cached<T: DeserializeOwned>(&self, name: &str) -> Option<T> {
+        self.load(name).unwrap_or_else(|error| {
+            let cause = std::error::Error::source(&error).map(ToString::to_string);
+            tracing::warn!(path = %self.directory.join(name).display(), cause, "failed to read a saved file: starting without it");
+            None
+        })
+    }
+
     /// Whether any of these was ever saved.
     #[must_use]
     pub fn has_any(&self, names: &[&str]) -> bool {

@@ -188,7 +188,7 @@ impl Node {
         }
         let has_numbers = !is_new;
         let planner = Planner::adopt(parts.datapath.capacity()?, have, monotonic());
-        let received = saved_table(&parts.store, planner.have().config.is_some())?;
+        let received = saved_table(&parts.store, planner.have().config.is_some());
         let accounts = parts.datapath.flow_accounts()?;
         let mut node = Self {
             attachments,
@@ -201,7 +201,7 @@ impl Node {
             planner,
             endpoint: None,
             guarded: guard::kept(&parts.store)?,
-            sight: parts.store.load(SIGHT_FILE)?.unwrap_or_default(),
+            sight: parts.store.load_cached(SIGHT_FILE).unwrap_or_default(),
             reached: BTreeSet::new(),
             lost: BTreeSet::new(),
             coordinate: None,
@@ -564,22 +564,19 @@ impl Node {
 
 /// The saved table, or `None` if the kernel has a newer one that was never fully saved. Rolling back would revive dead
 /// backends, and the agent has the newer table.
-fn saved_table(store: &Store, is_forwarding: bool) -> Result<Option<Table>, StoreError> {
-    let table: Option<Table> = store.load(TABLE_FILE)?;
-    let applied: Option<Revision> = store.load(APPLIED_FILE)?;
-    let Some(table) = table else {
-        return Ok(None);
-    };
+fn saved_table(store: &Store, is_forwarding: bool) -> Option<Table> {
+    let table: Table = store.load_cached(TABLE_FILE)?;
+    let applied: Option<Revision> = store.load_cached(APPLIED_FILE);
     if is_forwarding && applied.is_some_and(|applied| applied > table.revision) {
         tracing::warn!(
             ?applied,
             on_disk = ?table.revision,
             "the service table on disk is older than the one in the kernel: keeping the kernel's until an update arrives"
         );
-        return Ok(None);
+        return None;
     }
     tracing::info!(revision = ?table.revision, "resuming with the last saved service table");
-    Ok(Some(table))
+    Some(table)
 }
 
 /// Persists incoming tables, skipping superseded ones, until the channel closes.

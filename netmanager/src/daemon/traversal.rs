@@ -91,13 +91,7 @@ impl Traversal {
             tasks.spawn(supervisor.run());
             let _ = timeout(START_TIMEOUT, status.wait_for(Option::is_some)).await;
         }
-        let hints = store.load(HINTS_FILE).unwrap_or_else(|error| {
-            tracing::warn!(
-                error = chain(&error),
-                "failed to load the saved relay and peer addresses for NAT traversal: starting without them"
-            );
-            None
-        });
+        let hints = store.load_cached(HINTS_FILE);
         Self {
             config,
             status,

@@ -45,11 +45,7 @@ impl Chainer {
     /// # Errors
     /// When the thread cannot be started.
     pub fn start(install: Install, socket: PathBuf, store: Arc<Store>) -> io::Result<Self> {
-        let mut namespaces: Option<BTreeSet<String>> =
-            store.load(NAMESPACES_FILE).unwrap_or_else(|error| {
-                tracing::warn!(error = chain(&error), "failed to read the saved list of Kubernetes namespaces whose pods join the mesh");
-                None
-            });
+        let mut namespaces: Option<BTreeSet<String>> = store.load_cached(NAMESPACES_FILE);
         let (report, error) = watch::channel(None);
         let attempt = move |namespaces: Option<&BTreeSet<String>>| {
             let result = install.chain(&socket, namespaces);

@@ -296,6 +296,8 @@ fn a_node_that_rebooted_without_its_agent_is_back_on_its_last_table() {
     node.netns.ip("link delete weft-node").unwrap();
     umount2(&node.path("bpf"), MntFlags::MNT_DETACH).unwrap();
     fs::remove_file(node.path("table.json")).unwrap();
+    // A power cut leaves a file empty that was not synced.
+    fs::write(node.path("state/applied.json"), "").unwrap();
     node.run();
     node.wait_ready();
     let (client, server) = {
