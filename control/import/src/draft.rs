@@ -235,9 +235,15 @@ impl NodePorts {
         let is_second = earlier.is_some();
         if let Some(same) = earlier.filter(|it| node_port.is_none_or(|port| port == it.port)) {
             match (same.reach.host_ip, reach.host_ip) {
-                (Some(first), Some(second)) if first != second => source.dropped(format!(
-                    "a port is published at one address, here {first}, or at all"
-                )),
+                (Some(first), Some(second)) if first != second => {
+                    let reason = format!(
+                        "a port is published at one address, here {first}, or at all: keep one, or leave the addresses out"
+                    );
+                    match second.is_loopback() && second.is_ipv6() {
+                        true => source.dropped(reason),
+                        false => source.breaks(reason),
+                    }
+                }
                 (Some(_), None) if node_port.is_some() => same.reach.host_ip = None,
                 _ => {}
             }
@@ -266,6 +272,7 @@ impl NodePorts {
         }
         match node_port {
             None => source.info(format!("is published at port {port} of the nodes")),
+            Some(wanted) if wanted != port && reach.host_ip.is_some() => source.breaks(format!("another service has port {wanted}, and a port leads to one service at all addresses: choose another")),
             Some(wanted) if wanted != port => source.changed(format!(
                 "is published at port {port} of the nodes, because {wanted} is already in use"
             )),

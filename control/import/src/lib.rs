@@ -98,6 +98,8 @@ pub enum Entry {
     File {
         bytes: Vec<u8>,
         is_executable: bool,
+        /// True if only its owner may read it.
+        is_private: bool,
     },
     /// The names in it, in any order.
     Folder(Vec<String>),

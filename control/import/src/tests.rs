@@ -34,6 +34,7 @@ impl Host for FakeHost<'_> {
                     return Ok(Entry::File {
                         bytes: text.as_bytes().to_vec(),
                         is_executable: name.ends_with(".sh"),
+                        is_private: name.starts_with("key"),
                     });
                 }
                 Ok(Some(first)) => drop(names.insert(first.to_string_lossy().into_owned())),

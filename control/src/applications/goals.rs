@@ -42,7 +42,7 @@ pub(crate) struct Apply {
     /// Only show what would happen.
     #[arg(long)]
     dry_run: bool,
-    /// Apply a converted file although that replaces an emptyDir, and what was written to it, by a new volume.
+    /// Apply a converted file although that replaces an emptyDir, or a part of a volume, by other storage.
     #[arg(long)]
     abandon_data: bool,
     #[command(flatten)]

@@ -390,6 +390,7 @@ impl Host for LocalHost {
         Ok(Entry::File {
             bytes,
             is_executable: metadata.permissions().mode() & 0o100 != 0,
+            is_private: metadata.permissions().mode().trailing_zeros() >= 6,
         })
     }
 }

@@ -18,6 +18,7 @@ impl Host for FakeHost<'_> {
             true => Entry::File {
                 bytes: self.0.into(),
                 is_executable: false,
+                is_private: false,
             },
             false => Entry::Folder(vec!["a.conf".to_owned()]),
         })

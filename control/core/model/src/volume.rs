@@ -1,9 +1,11 @@
 //! The names of slots' volumes, and agents' reports of them.
 
+use std::path::Path;
+
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    goal::Application,
+    goal::{Application, Runtime, runtime::Volume},
     name::{Name, ServiceName, Slot},
 };
 
@@ -28,12 +30,22 @@ pub struct VolumeReport {
 }
 
 impl Application {
-    /// One warning for each `emptyDir` of `before` that becomes persistent, which suggests that it holds data.
+    /// One warning for each `emptyDir` of `before` that becomes persistent, which suggests that it holds data, and
+    /// for each persistent path that another mount hides.
     #[must_use]
     pub fn scratch_losses(&self, before: &Self) -> Vec<String> {
         let mut losses = Vec::new();
         for (name, service) in &self.services {
             let old = before.services.get(name).filter(|it| it.replicas > 0);
+            for path in old
+                .into_iter()
+                .flat_map(|it| hidden_paths(&it.runtime, &service.runtime))
+            {
+                losses.push(format!(
+                    "spec.services.{name}.volumes: {path} gets other storage, which hides what was written there: save that first, with weft cp {}:{path} FOLDER",
+                    self.name.service(name)
+                ));
+            }
             let old = old.into_iter().flat_map(|it| &it.runtime.volumes);
             for path in old.filter(|it| it.empty_dir).map(|it| &it.mount_path) {
                 let mut new = service.runtime.volumes.iter();
@@ -48,6 +60,34 @@ impl Application {
         }
         losses
     }
+}
+
+/// The paths at which `new` shows another part of a volume than `old`, a file for a volume, or a claim within one or no longer.
+fn hidden_paths<'a>(old: &'a Runtime, new: &'a Runtime) -> Vec<&'a str> {
+    let written = |runtime: &'a Runtime| {
+        runtime
+            .local_volumes()
+            .filter(|it| it.host_path.is_none() && !it.read_only)
+    };
+    let is_replaced = |had: &&Volume| {
+        new.files.iter().any(|it| it.path == had.mount_path)
+            || written(new).any(|it| it.mount_path == had.mount_path && it.sub_path != had.sub_path)
+    };
+    let only_in = |one: &'a Runtime, other: &'a Runtime| {
+        written(one).filter(move |inner| {
+            inner.claim_name.is_some()
+                && other
+                    .volumes
+                    .iter()
+                    .all(|it| it.mount_path != inner.mount_path)
+                && written(other).any(|it| Path::new(&inner.mount_path).starts_with(&it.mount_path))
+        })
+    };
+    let hidden = written(old)
+        .filter(is_replaced)
+        .chain(only_in(old, new))
+        .chain(only_in(new, old));
+    hidden.map(|it| it.mount_path.as_str()).collect()
 }
 
 impl VolumeId {
@@ -65,5 +105,46 @@ impl VolumeId {
     pub fn slot(&self) -> Option<Slot> {
         let service: ServiceName = self.service.parse().ok()?;
         Some(service.slot(self.instance))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn a_mount_that_hides_written_files_is_a_loss() {
+        let goal = |fields: &str| {
+            let head =
+                "apiVersion: weft.dev/v1alpha1\nkind: MeshApplication\nmetadata: { name: a }";
+            crate::goal::parse(&format!(
+                "{head}\nspec: {{ services: [{{ name: a, image: a, {fields} }}] }}"
+            ))
+            .unwrap()
+            .remove(0)
+        };
+        let plain = "volumes: [{ name: d, mountPath: /d }]";
+        let nested =
+            "volumes: [{ name: d, mountPath: /d }, { name: e, mountPath: /d/e, claimName: e }]";
+        for (old, new, count) in [
+            (plain, nested, 1),
+            (nested, plain, 1),
+            (nested, nested, 0),
+            (
+                plain,
+                "volumes: [{ name: d, mountPath: /d, subPath: e }]",
+                1,
+            ),
+            (plain, "files: [{ path: /d, content: a }]", 1),
+            (
+                plain,
+                "volumes: [{ name: d, mountPath: /d, claimName: d }]",
+                0,
+            ),
+        ] {
+            assert_eq!(
+                goal(new).scratch_losses(&goal(old)).len(),
+                count,
+                "{old} {new}"
+            );
+        }
     }
 }

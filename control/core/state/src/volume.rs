@@ -108,7 +108,7 @@ impl VolumeRecord {
         matches!(self.state, VolumeState::Current | VolumeState::Released)
     }
 
-    /// Whether it is a copy of that volume, given that it is a record of its holder.
+    /// True if it is a copy of that volume, given that it is a record of its holder.
     pub(crate) fn is_of(&self, volume: &Mounted) -> bool {
         self.name == volume.name && self.host_path == volume.host_path
     }

@@ -5,6 +5,8 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use control_model::goal::runtime::MAX_FILES;
+
 use super::{
     Project, disk,
     files::{is_ignored, text},
@@ -27,6 +29,7 @@ const RESOLV_CONF: &str = "/etc/resolv.conf";
 #[derive(Clone)]
 pub(super) struct Bind {
     service: String,
+    target: String,
     path: PathBuf,
     is_writable: bool,
     is_replicated: bool,
@@ -34,12 +37,14 @@ pub(super) struct Bind {
     found: Option<Found>,
 }
 
-/// What the project has at a path.
+/// The kind of entry that the project has at a path.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Found {
     Nothing,
     EmptyFolder,
     Folder,
+    /// A file that `files` can stand for.
+    Text,
     File,
 }
 
@@ -53,9 +58,9 @@ pub(super) struct Later<'a> {
 }
 
 impl Bind {
-    /// True for a folder of the project that a service writes to.
+    /// True for a folder or a data file of the project that a service writes to.
     fn is_volume(&self) -> bool {
-        self.is_writable && self.found.is_some_and(|it| it != Found::File)
+        self.is_writable && self.found.is_some_and(|it| it != Found::Text)
     }
 }
 
@@ -83,17 +88,33 @@ impl<'a> Project<'a> {
             &origin.file.folder,
         );
         let is_in_project = path.starts_with(folder) && folder.parent().is_some();
-        let found = || match self.host.read(&path, 0) {
-            Ok(Entry::File { .. }) => Found::File,
+        let found = || match disk::entry(origin, &path, self.host, mount.field.report) {
+            Ok(Entry::File {
+                bytes, is_private, ..
+            }) => match text(&bytes).filter(|it| it.len() <= MAX_FILES) {
+                // An empty file is there to be written to.
+                Some("") if !mount.read_only => Found::File,
+                // Programs check the owner and the mode of such a file.
+                Some(it)
+                    if is_private
+                        && self.options.uploads != Uploads::Never
+                        && !self.is_secret(&mount.target, it) =>
+                {
+                    Found::File
+                }
+                Some(_) => Found::Text,
+                None => Found::File,
+            },
             Ok(Entry::Folder(names)) if names.iter().all(|it| is_ignored(it)) => Found::EmptyFolder,
             Err(error) if error.kind() == io::ErrorKind::NotFound => Found::Nothing,
             // Packing it reports the error.
             Ok(Entry::Folder(_)) | Err(_) => Found::Folder,
         };
         let is_ours = is_in_project || !mount.source.starts_with(['/', '~']);
-        let found = (is_ours && mount.field.spend(disk::ACCESS_BYTES)).then(found);
+        let found = is_ours.then(found);
         Bind {
             service: String::new(),
+            target: mount.target.clone(),
             is_writable: !mount.read_only,
             is_replicated: false,
             found,
@@ -146,7 +167,8 @@ impl<'a> Project<'a> {
         let collected = self.collect(field, &bind.path, &mount.target, &mut files);
         let is_text = collected.is_ok() && files.iter().all(|it| text(&it.bytes).is_some());
         let own = service.name.to_string();
-        let is_other = |it: &Bind| it.service != own;
+        let can_upload = self.options.uploads != Uploads::Never;
+        let is_other = |it: &Bind| it.service != own || can_upload && it.target != bind.target;
         let related = self.binds_with(field, |it| {
             it.found.is_some()
                 && (it.path.starts_with(&bind.path) || bind.path.starts_with(&it.path))
@@ -154,9 +176,9 @@ impl<'a> Project<'a> {
         let is_shared = related
             .iter()
             .any(|it| (is_other(it) || it.is_replicated) && (it.is_volume() || bind.is_volume()));
-        let can_upload = self.options.uploads != Uploads::Never;
-        let is_usable =
-            |it: &&Bind| it.is_volume() && (can_upload || it.found != Some(Found::Folder));
+        let is_usable = |it: &&Bind| {
+            it.is_volume() && (can_upload || !matches!(it.found, Some(Found::Folder | Found::File)))
+        };
         let written = related.iter().filter(is_usable).filter(|it| is_other(it));
         let outer = written
             .clone()
@@ -194,24 +216,22 @@ impl<'a> Project<'a> {
             service.mount_empty(&mount.target);
         }
         if let Some((outer, rest)) = outer {
-            mount.storage = Storage {
-                sub_path: (rest != "").then(|| string(rest)),
-                ..self.storage(outer)
-            };
+            mount.storage = self.storage(outer);
+            if rest != "" {
+                mount.storage.sub_path = Some(string(rest));
+            }
             return later.new.push(mount);
         }
-        // An empty file is there to be written to.
-        let is_data = !is_text || bind.is_writable && files.iter().all(|it| it.bytes.is_empty());
         let is_uploaded = can_upload
             && match found {
-                Found::File => is_data,
+                Found::File => true,
                 Found::Folder => {
-                    is_data
+                    !is_text
                         || is_shared
                         || files.is_empty()
                         || bind.is_writable && self.options.uploads == Uploads::Preferred
                 }
-                Found::Nothing | Found::EmptyFolder => false,
+                Found::Nothing | Found::EmptyFolder | Found::Text => false,
             };
         mount.storage = self.storage(&bind);
         if is_uploaded {
@@ -221,7 +241,7 @@ impl<'a> Project<'a> {
             });
         } else {
             mount.storage.upload = None;
-            if found == Found::File && bind.is_writable && is_data {
+            if found == Found::File && bind.is_writable {
                 return refuse_writable_file(field, source);
             }
             match collected {
@@ -243,7 +263,7 @@ impl<'a> Project<'a> {
                 _ => field.info(format!("{source} holds no files, so the service gets a new persistent volume there")),
             }
         }
-        match bind.is_volume() {
+        match bind.is_volume() && found != Found::File {
             true if is_copied || looks_like_file(source) => later.folders.push(mount),
             true => mount.add_to(service),
             false => later.new.extend(is_uploaded.then_some(mount)),

@@ -10,7 +10,7 @@ use control_model::goal::{decode, size::MAX_FILE_BYTES};
 use crate::{Entry, Host, Input, report::Report, service::normal_path, tree::Origin};
 
 /// The work that one access counts for, which bounds a walk through folders.
-pub(super) const ACCESS_BYTES: usize = 4 << 10;
+const ACCESS_BYTES: usize = 4 << 10;
 
 /// `path` as the file of `origin` means it.
 pub(super) fn resolve(origin: &Origin, path: &str, host: &dyn Host) -> PathBuf {

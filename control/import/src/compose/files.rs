@@ -55,6 +55,7 @@ impl<'a> Project<'a> {
             Entry::File {
                 bytes,
                 is_executable,
+                ..
             } => {
                 files.push(Copied {
                     path: target.to_owned(),
@@ -120,7 +121,15 @@ impl<'a> Project<'a> {
         }
     }
 
-    /// `None` for a binary file. Private keys, `.env` files and the values of the project's secrets become secrets.
+    /// True for private keys, `.env` files and the values of the project's secrets. `path` is in the container.
+    pub(super) fn is_secret(&self, path: &str, text: &str) -> bool {
+        text.contains("PRIVATE KEY-----")
+            || path.ends_with(".env")
+            || path.starts_with("/run/secrets/")
+            || self.secret_files.contains(text.as_bytes())
+    }
+
+    /// `None` for a binary file.
     fn content(
         &mut self,
         service: &ServiceDraft<'a>,
@@ -129,11 +138,7 @@ impl<'a> Project<'a> {
         bytes: &[u8],
     ) -> Option<Content> {
         let text = text(bytes)?;
-        if text.contains("PRIVATE KEY-----")
-            || path.ends_with(".env")
-            || path.starts_with("/run/secrets/")
-            || self.secret_files.contains(text.as_bytes())
-        {
+        if self.is_secret(path, text) {
             field.info(format!(
                 "{path} is a secret, which only the container's user can read"
             ));

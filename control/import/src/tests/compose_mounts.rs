@@ -2,13 +2,14 @@
 
 use super::*;
 
-const HOST: [(&str, &str); 8] = [
+const HOST: [(&str, &str); 9] = [
     ("conf/a.conf", "a"),
     ("db/ibdata1", "\0"),
     ("html/logo.png", "\0"),
     ("site/index.php", "a"),
     ("site/media/a.txt", "a"),
     ("acme.json", ""),
+    ("keyfile", "k"),
     ("geo.mmdb", "\0"),
     ("$TOKEN", "t"),
 ];
@@ -204,4 +205,31 @@ fn a_folder_within_anothers_is_shared_before_it_exists() {
             ),
         ),
     ]);
+}
+
+#[test]
+fn a_reader_sees_the_writes_to_a_file_and_a_service_its_own_through_another_mount() {
+    let file = "claimName: dir-acme-json-7edf90ad, upload: /shop/acme.json, subPath: acme.json";
+    assert_volumes(&[
+        (
+            "./acme.json:/a",
+            &format!("{{ name: acme-json, mountPath: /a, {file} }}"),
+        ),
+        (
+            "'./acme.json:/a:ro'",
+            &format!("{{ name: acme-json, mountPath: /a, readOnly: true, {file} }}"),
+        ),
+        (
+            "./d:/d, './d/out:/o:ro'",
+            "{ name: d, mountPath: /d, claimName: dir-d }, { name: d-out, mountPath: /o, claimName: dir-d, subPath: out, readOnly: true }",
+        ),
+    ]);
+}
+
+#[test]
+fn a_file_that_only_its_owner_may_read_keeps_that_owner() {
+    assert_volumes(&[(
+        "'./keyfile:/k:ro'",
+        "{ name: keyfile, mountPath: /k, emptyDir: {}, readOnly: true, upload: /shop/keyfile, subPath: keyfile }",
+    )]);
 }

@@ -89,6 +89,16 @@ fn a_loss_that_stops_the_application_or_leaves_data_behind_is_refused_unless_all
         ("pid: host", "", "a.pid: "),
         ("volumes_from: [b]", "", "a.volumes_from: "),
         ("gpus: all", "", "a.gpus: "),
+        (
+            "ports: ['127.0.0.1:1:1', '192.0.2.1:1:1']",
+            "",
+            "at one address",
+        ),
+        (
+            "ports: ['127.0.0.1:1:1']",
+            "  b: { image: b, ports: ['192.0.2.1:1:1'] }",
+            "another service has port 1",
+        ),
         ("devices: [nvidia.com/gpu=all]", "", "a.devices[0]: "),
         ("volumes: ['./db:/db']", "", "would start without its files"),
         ("volumes: ['./html:/html:ro']", "", "/html/logo.png"),
@@ -145,7 +155,7 @@ fn a_loss_that_stops_the_application_or_leaves_data_behind_is_refused_unless_all
 #[test]
 fn a_loss_that_the_application_survives_is_only_reported() {
     for service in [
-        "ports: ['127.0.0.1:80:80', '192.0.2.1:80:80']",
+        "ports: ['127.0.0.1:80:80', '[::1]:80:80']",
         "networks: { default: { ipv4_address: 10.5.0.2 } }, command: ping 10.5.0.20",
         "volumes: ['./plain.conf:/site.conf']",
         "ipc: host",

@@ -1,6 +1,7 @@
 //! Protects the data of applications whose writable folders version 0.2.0 converted to an `emptyDir`.
 //!
 //! The same file now converts to a persistent volume, and applying it replaces the instances that hold the only copy.
+//! The same goes for a mount that would hide a part of a persistent volume.
 
 use anyhow::{Context, ensure};
 use control_api::http::{Application, List, StoredGoal};
@@ -20,11 +21,9 @@ pub(crate) fn check(leads: &Leads, files: &[File]) -> anyhow::Result<()> {
     {
         goals.extend(goal::parse(&file.text).unwrap_or_default());
     }
-    goals.retain(|goal| {
-        goal.services
-            .values()
-            .any(|it| it.runtime.has_exclusive_volume())
-    });
+    let may_hide =
+        |it: &goal::Service| it.runtime.has_exclusive_volume() || !it.runtime.files.is_empty();
+    goals.retain(|goal| goal.services.values().any(may_hide));
     if goals.is_empty() {
         return Ok(());
     }

@@ -160,7 +160,12 @@ struct Plan<'a> {
     left_out: Vec<&'a Path>,
 }
 
-fn plan<'a>(volume: &File, before: &'a Listing, new: &'a Listing) -> io::Result<Plan<'a>> {
+/// `created` is the time at which the volume was made, in seconds since 1970.
+fn plan<'a>(
+    (volume, created): (&File, i64),
+    before: &'a Listing,
+    new: &'a Listing,
+) -> io::Result<Plan<'a>> {
     let (mut plan, mut is_database) = (Plan::default(), false);
     for (path, entry) in new.iter().filter(|(path, entry)| {
         before
@@ -180,7 +185,10 @@ fn plan<'a>(volume: &File, before: &'a Listing, new: &'a Listing) -> io::Result<
             plan.puts.contains_key(parent) || open(volume, parent, OFlags::DIRECTORY).is_ok()
         };
         // Releases before 0.3.0 mounted the folder's text files over empty ones.
-        let is_untouched = has == had || before.is_empty() && has == Some(&Content::Empty);
+        let is_mount_point = has == Some(&Content::Empty);
+        // A volume that no upload filled began as a copy of the image's directory, with its times.
+        let is_of_image = matches!(&found, Some((Content::Text(_), it)) if it.mtime() < created);
+        let is_untouched = has == had || before.is_empty() && (is_mount_point || is_of_image);
         if has == Some(&entry.0) && (is_dir || has != had) {
             continue;
         }
@@ -322,7 +330,8 @@ pub(super) fn update(
         removed => removed,
     };
     clear()?;
-    let planned = || plan(&volume, &before, &new);
+    let created = fs::metadata(super::owner::image_marker(dir)).map_or(i64::MIN, |it| it.mtime());
+    let planned = || plan((&volume, created), &before, &new);
     let plan = planned()?;
     let applied = apply((&plan, planned), (&volume, &File::open(folder)?), user);
     applied
@@ -418,6 +427,22 @@ mod tests {
     }
 
     #[test]
+    fn the_first_upload_replaces_the_images_file_and_not_the_services() {
+        let root = TempDir::new().unwrap();
+        let [folder, volume] = ["folder", "volume"].map(|it| root.path().join(it));
+        fs::write(super::super::owner::image_marker(&volume), "").unwrap();
+        fill(&volume, "index=image own=service");
+        File::open(volume.join("index"))
+            .unwrap()
+            .set_modified(std::time::UNIX_EPOCH)
+            .unwrap();
+        fill(&folder, "index=user own=user");
+        update(&volume, (&"1".to_owned(), &folder), None).unwrap();
+        let read = |name| fs::read_to_string(volume.join(name)).unwrap();
+        assert_eq!(["index", "own"].map(read), ["user", "service"]);
+    }
+
+    #[test]
     fn a_new_mode_or_owner_arrives() {
         let root = TempDir::new().unwrap();
         let [folder, volume] = ["folder", "volume"].map(|it| root.path().join(it));
@@ -494,8 +519,10 @@ mod tests {
             let [folder, volume, wanted, outside] =
                 ["folder", "volume", "wanted", "outside"].map(|it| root.path().join(it));
             fill(&outside, "f=1");
-            fill(&folder, first);
-            record(&volume, (&"1".to_owned(), &folder)).unwrap();
+            if !first.is_empty() {
+                fill(&folder, first);
+                record(&volume, (&"1".to_owned(), &folder)).unwrap();
+            }
             fill(&volume, written);
             fill(&folder, second);
             let warning = update(&volume, (&"2".to_owned(), &folder), None).unwrap();

@@ -74,6 +74,7 @@ impl Host for Upload<'_> {
                 bytes: text.as_bytes()[..limit.min(text.len())].to_vec(),
                 // A request carries no file modes.
                 is_executable: text.starts_with("#!"),
+                is_private: false,
             });
         }
         let inside = self
