@@ -76,7 +76,9 @@ listen = 9000
 pm = static
 pm.max_children = 2
 ";
+/// Without `display_errors` it answers 500 while the database starts. After a reboot PHP does not wait for that, as under Docker.
 const PHP_PAGE: &str = "<?php
+ini_set('display_errors', '0');
 $db = new mysqli('db', 'app', 'app', 'app');
 $db->query('update visits set n = n + 1');
 echo $db->query('select n from visits')->fetch_column();
