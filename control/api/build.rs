@@ -59,6 +59,7 @@ fn main() {
         .comment("A lead's service for nodes on hosts.")
         .method(unary("renew", "Renew", "RenewRequest", "Certificate"))
         .method(unary("status", "Status", "StatusRequest", "NodeStatus"))
+        .method(unary("locate", "Locate", "LocateRequest", "AgentLocation"))
         .build();
     tonic_build::manual::Builder::new().compile(&[membership]);
     let joins = tonic_build::manual::Service::builder()
@@ -67,6 +68,7 @@ fn main() {
         .comment("A lead's service for clusters and hosts that join by a token.")
         .method(join)
         .method(unary("join_node", "JoinNode", "NodeJoinRequest", "Joined"))
+        .method(unary("unseal", "Unseal", "UnsealRequest", "Sealed"))
         .build();
     let call = |name: &str, route: &str| {
         tonic_build::manual::Method::builder()

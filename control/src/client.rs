@@ -11,10 +11,10 @@ use anyhow::{Context, anyhow, bail};
 use bytes::Bytes;
 use clap::Args;
 use control_api::{
-    http::{KEY, LENIENT, Problem},
+    http::{KEY, LEADS, LENIENT, Problem},
     line::change_time,
 };
-use http::{Method, Request, StatusCode, header::AUTHORIZATION};
+use http::{HeaderMap, Method, Request, StatusCode, header::AUTHORIZATION};
 use netmanager_api::dial::HostPort;
 use serde::de::DeserializeOwned;
 use tokio::time::timeout;
@@ -24,6 +24,7 @@ use weft_lead::dial::{dial_for, follow};
 pub(crate) use self::target::{Leads, RequestAuth};
 
 pub(crate) mod context;
+mod notices;
 mod target;
 pub(crate) mod watch;
 
@@ -143,8 +144,14 @@ impl Leads {
         let mut failures = String::new();
         // Whether a failed attempt may have taken effect.
         let mut may_be_done = false;
-        for lead in &self.leads {
-            match one(lead, proof, ask).await {
+        let guesses = self.book.iter().flat_map(|it| it.guesses());
+        for lead in &Vec::from_iter(self.leads.iter().cloned().chain(guesses)) {
+            let answer = one(lead, proof, ask).await.map(|(status, headers, body)| {
+                self.take_notices(lead, proof, &headers);
+                (status, body)
+            });
+            match answer {
+                Err(error) if error.is::<NoLeadReached>() && !self.leads.contains(lead) => {}
                 Ok((status, body)) if status.is_success() => return Ok((lead.clone(), body)),
                 Ok((
                     status @ (StatusCode::SERVICE_UNAVAILABLE | StatusCode::TOO_MANY_REQUESTS),
@@ -177,6 +184,7 @@ impl RequestAuth {
         let mut request = Request::builder()
             .method(&ask.method)
             .uri(ask.path)
+            .header(LEADS, "?")
             .header("content-type", ask.content_type);
         if let Some(key) = &ask.key {
             request = request.header(KEY, key);
@@ -201,12 +209,17 @@ async fn one(
     lead: &HostPort,
     proof: &RequestAuth,
     ask: &ApiRequest<'_>,
-) -> anyhow::Result<(StatusCode, Bytes)> {
+) -> anyhow::Result<(StatusCode, HeaderMap, Bytes)> {
     let channel = dial_for(proof.tls.clone(), lead, ask.body.len());
     let request = proof.request(ask)?;
     let limit = RESPONSE_TIMEOUT + Duration::from_secs(change_time(ask.body.len()).as_secs());
     let answer = match timeout(limit, follow(channel, request)).await {
-        Ok(Ok((status, body))) => body.rest(RESPONSE_TIMEOUT).await.map(|body| (status, body)),
+        Ok(Ok((status, mut body))) => {
+            let headers = std::mem::take(&mut body.headers);
+            body.rest(RESPONSE_TIMEOUT)
+                .await
+                .map(|body| (status, headers, body))
+        }
         Ok(Err(error)) => Err(error),
         Err(_) => bail!("no answer within {limit:?} from the lead"),
     };
@@ -217,7 +230,7 @@ async fn one(
             let cause = error.root_cause();
             let text = match proof.lasts.filter(|_| is_by_time(cause)) {
                 Some([from, until]) => format!(
-                    "by the lead's clock your certificate {}: it is valid from {} to {} (UTC)",
+                    "by the lead's clock your certificate {}: it is valid from {} to {} (UTC); weft cert renew makes a new one",
                     verdict(from, until),
                     moment(from),
                     moment(until)

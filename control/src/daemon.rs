@@ -110,6 +110,10 @@ pub(crate) struct Daemon {
         value_delimiter = ','
     )]
     shares: Vec<weft_lead::Share>,
+    /// The time after its expiry for which an agent or a node that was not removed may renew its certificate, as in 30d; 0s
+    /// allows none.
+    #[arg(long, value_name = "TIME", default_value = "365d", value_parser = time::duration)]
+    renew_expired_for: Duration,
     /// Do not relay between nodes that have no direct path. Use the same setting on all leads.
     #[arg(long)]
     no_relay: bool,
@@ -181,6 +185,7 @@ impl Daemon {
             reserve: self.disk_reserve.map(Bytes::get),
             requests_per_second: self.requests_per_second,
             shares: self.shares,
+            renew_expired_for: self.renew_expired_for,
             relay: (!self.no_relay).then(|| weft_relay::Limits {
                 rate_bps: Some(self.relay_rate),
                 node_rate_bps: Some(self.relay_node_rate),

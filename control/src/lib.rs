@@ -202,6 +202,7 @@ pub fn start_tracing(cli: &Cli) {
         .with_ansi(has_colours())
         .fmt_fields(terminal::PrintableFields)
         .with_writer(io::stderr)
+        .event_format(netmanager_api::log::LimitRepeats::default())
         .init();
 }
 

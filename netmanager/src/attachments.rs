@@ -1,6 +1,8 @@
 //! This node's attachments and their addresses.
 //!
-//! Endpoint numbers are never reused, so an IPv6 address identifies one endpoint for good. A released IPv4 address is
+//! Endpoint numbers are never reused, so an IPv6 address identifies one endpoint for good. An instance that returns after a
+//! reboot is the same endpoint, and gets its addresses back: the tables lead to them even if no agent is there to change those.
+//! A released IPv4 address is
 //! quarantined for [`REST4_MS`] while others are free. The state is a single value, persisted before any reply
 //! ([`store`](crate::store)). This module does no I/O and takes the time as an argument.
 
@@ -29,6 +31,9 @@ pub const REST4_MS: u64 = 10 * 60 * 1_000;
 
 /// The wait for another block once all are full, ms. After it the mesh counts as out of IPv4, and pods get IPv6 alone.
 pub const BLOCK_WAIT_MS: u64 = 30_000;
+
+/// Limit of the vanished instances that keep their addresses; above what a host runs.
+const MAX_VANISHED: usize = 2_048;
 
 /// 2026-01-01, seconds since 1970.
 const EPOCH_S: u64 = 1_767_225_600;
@@ -69,6 +74,9 @@ pub struct Attachments {
     attached: Vec<Attachment>,
     /// Released IPv4 addresses and when, ms since the epoch.
     resting4: BTreeMap<Ipv4Addr, u64>,
+    /// The instances that vanished while no daemon ran, oldest first.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    vanished: Vec<Endpoint>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -153,22 +161,35 @@ impl Attachments {
                 container,
             });
         }
-        let number = self.last_number.max(NODE_ENDPOINT).checked_add(1);
+        let earlier = self
+            .vanished
+            .iter()
+            .find(|it| it.instance == wish.instance)
+            .cloned();
+        let number = earlier.as_ref().map(|it| it.number);
+        let number = number.or(self.last_number.max(NODE_ENDPOINT).checked_add(1));
         let number = number.ok_or(AttachError::NoNumber)?;
         let mac = match &wish.mac {
             Some(text) => text.parse()?,
             None => Mac::derived(table.node.number, number, mac::Side::Pod),
         };
-        let addr4 = self.free4(table, now_ms).or_else(|error| {
-            let with4 = self.attached.iter().filter(|it| it.addr4.is_some());
-            let full_since_ms = with4.map(|it| it.since_ms).max().unwrap_or(0);
-            match now_ms.abs_diff(full_since_ms) < BLOCK_WAIT_MS {
-                true => Err(error),
-                false => Ok(None),
-            }
-        })?;
+        let held4 = earlier
+            .and_then(|it| it.addr4)
+            .filter(|it| blocks(table).iter().any(|block| block.contains(it)));
+        let addr4 = held4
+            .map_or_else(|| self.free4(table, now_ms), |it| Ok(Some(it)))
+            .or_else(|error| {
+                let with4 = self.attached.iter().filter(|it| it.addr4.is_some());
+                let full_since_ms = with4.map(|it| it.since_ms).max().unwrap_or(0);
+                match now_ms.abs_diff(full_since_ms) < BLOCK_WAIT_MS {
+                    true => Err(error),
+                    false => Ok(None),
+                }
+            })?;
         let node = table.node.number;
-        self.last_number = number;
+        self.raise_numbers(number);
+        self.vanished
+            .retain(|it| it.number != number && (it.addr4.is_none() || it.addr4 != addr4));
         if let Some(address) = addr4 {
             self.resting4.remove(&address);
         }
@@ -227,6 +248,28 @@ impl Attachments {
         Some(attachment)
     }
 
+    /// Holds the addresses of the instances that were attached `before` and are not now. Returns true if there are any.
+    pub fn hold_vanished(&mut self, before: &Self) -> bool {
+        let mut gone = before.endpoints();
+        gone.retain(|it| {
+            it.instance.is_some()
+                && it.pod.is_empty()
+                && !self.attached.iter().any(|own| own.number == it.number)
+        });
+        let slot = |it: &Endpoint| {
+            it.instance
+                .as_ref()
+                .map(|of| (of.service.clone(), of.instance))
+        };
+        self.vanished
+            .retain(|old| !gone.iter().any(|it| slot(it) == slot(old)));
+        let has_any = !gone.is_empty();
+        self.vanished.append(&mut gone);
+        self.vanished
+            .drain(..self.vanished.len().saturating_sub(MAX_VANISHED));
+        has_any
+    }
+
     /// The keys in `network` that are not in `keep`.
     #[must_use]
     pub fn not_kept(&self, network: &str, keep: &[AttachmentKey]) -> Vec<AttachmentKey> {
@@ -262,6 +305,8 @@ impl Attachments {
         if self.node4.is_none() {
             // A node whose pods took every address still answers by IPv6.
             self.node4 = self.free4(table, now_ms).unwrap_or(None);
+            self.vanished
+                .retain(|it| it.addr4.is_none() || it.addr4 != self.node4);
         }
         Ok((addr6, self.node4))
     }
@@ -345,9 +390,15 @@ impl Attachments {
             // Some stacks take an address ending in .0 or .255 for a network's or a broadcast's.
             .filter(|address| !matches!(address.octets()[3], 0 | 255))
             .filter(|address| !is_taken(address))
-            .min_by_key(|address| match self.resting4.get(address) {
-                Some(since) if now_ms.saturating_sub(*since) < REST4_MS => *since,
-                _ => 0,
+            .min_by_key(|address| {
+                let resting = self
+                    .resting4
+                    .get(address)
+                    .filter(|since| now_ms.abs_diff(**since) < REST4_MS);
+                (
+                    resting.copied(),
+                    self.vanished.iter().any(|it| it.addr4 == Some(*address)),
+                )
             })
             .map(Some)
             .ok_or(AttachError::NoAddress4 {

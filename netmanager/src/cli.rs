@@ -388,6 +388,7 @@ impl Run {
             .zip(self.credentials)
             .map(|(address, credentials)| Agent {
                 address,
+                redirect: netmanager_api::cni::agent_file(&self.socket),
                 node: self.node.clone(),
                 credentials,
             });

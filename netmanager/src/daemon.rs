@@ -38,6 +38,7 @@ use crate::{
     tunnel::mtu_over,
 };
 
+mod activity;
 mod attach;
 mod conditions;
 mod departed;
@@ -301,6 +302,7 @@ pub async fn run(settings: Settings) -> Result<(), DaemonError> {
     shutdown.cancel();
     watching.abort();
     tasks.shutdown().await;
+    node.save_sight();
     // The last table may still be on its way to the disk.
     drop(node);
     if let Err(error) = keeping.await {

@@ -47,6 +47,8 @@ const KNOCK: Duration = Duration::from_secs(5);
 const KEEP_ALIVE: Duration = Duration::from_secs(5);
 /// Unchanged measurements are resent as a heartbeat: the agent considers a silent node dead.
 const REPEAT: Duration = Duration::from_secs(1);
+/// Polling interval of [`Agent::redirect`].
+const REDIRECT_INTERVAL: Duration = Duration::from_millis(500);
 /// The largest table, bytes; 10,000 services with ten backends each stay below.
 const MAX_MESSAGE: usize = 256 << 20;
 
@@ -78,10 +80,28 @@ pub struct Inbox {
 pub struct Agent {
     /// `HOST:PORT` on which the agent listens for nodes.
     pub address: String,
+    /// The file in which this host's worker names another address: [`agent_file`](netmanager_api::cni::agent_file).
+    pub redirect: PathBuf,
     /// The node's name, which must be the certificate's.
     pub node: String,
     /// Folder of `tls.crt`, `tls.key` and `ca.crt`.
     pub credentials: PathBuf,
+}
+
+impl Agent {
+    fn current_address(&self) -> String {
+        let named = std::fs::read_to_string(&self.redirect)
+            .ok()
+            .filter(|it| !it.is_empty());
+        named.unwrap_or_else(|| self.address.clone())
+    }
+
+    /// Returns once the agent has another address than `address`.
+    async fn moves_from(&self, address: &str) {
+        while self.current_address() == address {
+            sleep(REDIRECT_INTERVAL).await;
+        }
+    }
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -143,9 +163,27 @@ fn wrong_node(credentials: &Credentials, agent: &Agent) -> FollowError {
 }
 
 /// Follows the agent until the receiver of its tables is gone.
-pub async fn follow(agent: Agent, mut outbox: watch::Receiver<Outbox>, inbox: Inbox) {
-    let mut pause = FIRST_PAUSE;
+pub async fn follow(configured: Agent, mut outbox: watch::Receiver<Outbox>, inbox: Inbox) {
     let mut revoked = Revoked::default();
+    loop {
+        let agent = Agent {
+            address: configured.current_address(),
+            ..configured.clone()
+        };
+        tokio::select! {
+            () = follow_at(&agent, &mut outbox, &inbox, &mut revoked) => return,
+            () = configured.moves_from(&agent.address) => {}
+        }
+    }
+}
+
+async fn follow_at(
+    agent: &Agent,
+    outbox: &mut watch::Receiver<Outbox>,
+    inbox: &Inbox,
+    revoked: &mut Revoked,
+) {
+    let mut pause = FIRST_PAUSE;
     let mut hand_over_ends = Instant::now();
     while !inbox.tables.is_closed() {
         let is_known = outbox
@@ -160,7 +198,7 @@ pub async fn follow(agent: Agent, mut outbox: watch::Receiver<Outbox>, inbox: In
             true => HAND_OVER_CONNECT,
             false => CONNECT,
         };
-        let ended = session(&agent, connect_timeout, &mut outbox, &inbox, &mut revoked).await;
+        let ended = session(agent, connect_timeout, outbox, inbox, revoked).await;
         if matches!(ended, Err(FollowError::Ended(_))) && started.elapsed() >= ACCEPTED {
             hand_over_ends = Instant::now() + HAND_OVER;
         }

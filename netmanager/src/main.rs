@@ -8,7 +8,7 @@ use std::{
 };
 
 use clap::Parser;
-use netmanager_api::causes::chain;
+use netmanager_api::{causes::chain, log::LimitRepeats};
 use tracing_subscriber::EnvFilter;
 use weft_netmanager::cli::Cli;
 
@@ -22,6 +22,7 @@ fn main() -> ExitCode {
         .with_env_filter(filter)
         .with_writer(io::stderr)
         .with_ansi(io::stderr().is_terminal() && !is_plain)
+        .event_format(LimitRepeats::default())
         .init();
     match cli.execute() {
         Ok(()) => ExitCode::SUCCESS,

@@ -267,6 +267,7 @@ impl Prober {
         };
         match echo.kind {
             Kind::Ask => {
+                self.rtts.asked(node, self.now());
                 let answer = Echo {
                     kind: Kind::Answer,
                     from: self.place.coordinate(),

@@ -30,8 +30,7 @@ pub enum StoreError {
         #[source]
         source: io::Error,
     },
-    /// A file does not hold what it should.
-    #[error("{path} has invalid content: move it away to start without it")]
+    #[error("failed to encode the content of {path}")]
     Content {
         path: PathBuf,
         #[source]
@@ -79,16 +78,19 @@ impl Store {
         }
     }
 
-    /// The value of `name`; `None` where none was ever saved.
+    /// The value of `name`; `None` where none was ever saved. A damaged file is renamed to `NAME.damaged`, and counts as missing.
     ///
     /// # Errors
-    /// When the file cannot be read or is not such a value.
+    /// When the file cannot be read.
     pub fn load<T: DeserializeOwned>(&self, name: &str) -> Result<Option<T>, StoreError> {
         let path = self.directory.join(name);
         match fs::read(&path) {
-            Ok(bytes) => serde_json::from_slice(&bytes)
-                .map(Some)
-                .map_err(|source| StoreError::Content { path, source }),
+            Ok(bytes) => Ok(serde_json::from_slice(&bytes)
+                .inspect_err(|error| {
+                    let is_set_aside = fs::rename(&path, path.with_added_extension("damaged")).is_ok();
+                    tracing::warn!(path = %path.display(), %error, is_set_aside, "a state file is damaged: starting without it");
+                })
+                .ok()),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
             Err(source) => Err(StoreError::File {
                 what: "read",
@@ -98,7 +100,7 @@ impl Store {
         }
     }
 
-    /// Like [`Store::load`], for a value that the daemon gets again. A power cut may leave its file empty.
+    /// Like [`Store::load`], for a value that the daemon gets again, so that even a failed read does not matter.
     pub fn load_cached<T: DeserializeOwned>(&self, name: &str) -> Option<T> {
         self.load(name).unwrap_or_else(|error| {
             let cause = std::error::Error::source(&error).map(ToString::to_string);
@@ -219,9 +221,6 @@ mod tests {
         fs::write(directory.path().join(".x.json.new"), "{").unwrap();
         assert_eq!(store.load::<u32>("x.json").unwrap(), Some(1));
         fs::write(directory.path().join("x.json"), "{").unwrap();
-        assert!(matches!(
-            store.load::<u32>("x.json"),
-            Err(StoreError::Content { .. })
-        ));
+        assert_eq!(store.load::<u32>("x.json").unwrap(), None);
     }
 }

@@ -2,9 +2,10 @@
 
 use std::{path::PathBuf, sync::Arc};
 
+use control_api::worker::StandbySettings;
 use netmanager_api::{
     conditions::Conditions,
-    dial::HostPort,
+    dial::AddressBook,
     identity::{Credentials, Identity, IdentityError, Role},
 };
 use tokio::{
@@ -67,7 +68,9 @@ pub struct Agent<D> {
     /// The file to reload the cluster's facts from; `None` disables reloading.
     pub config_file: Option<PathBuf>,
     pub credentials: Credentials,
-    pub leads: Vec<HostPort>,
+    pub leads: AddressBook,
+    /// Set if a worker may take over from it.
+    pub standby: Option<StandbySettings>,
     /// The listener for NetManagers.
     pub listener: TcpListener,
     /// The listener for Prometheus scrapes.
@@ -77,19 +80,28 @@ pub struct Agent<D> {
     pub driver: D,
 }
 
+/// The circumstances in which an agent follows another.
+#[derive(Debug, Default)]
+pub(crate) struct Succession {
+    /// Set on a worker that the leads have appointed.
+    pub(crate) term: Option<u64>,
+    /// The node that may have fallen silent together with the other agent.
+    pub(crate) silent_node: Option<String>,
+}
+
 impl<D: Driver> Agent<D> {
     /// Works until `shutdown`.
     ///
     /// # Errors
     /// If the credentials are not this cluster's, the state cannot be read, or the node server fails.
     pub async fn serve(self, shutdown: CancellationToken) -> Result<(), AgentError> {
-        self.take_over(None, shutdown).await
+        self.take_over(Succession::default(), shutdown).await
     }
 
-    /// Serves after another agent, which may have fallen silent together with its node.
+    /// Serves after another agent.
     pub(crate) async fn take_over(
         self,
-        silent_node: Option<String>,
+        succession: Succession,
         shutdown: CancellationToken,
     ) -> Result<(), AgentError> {
         let identity = self.credentials.identity.clone();
@@ -165,7 +177,6 @@ impl<D: Driver> Agent<D> {
             secret: self.config.driver.credentials_secret(),
             credentials: credentials.clone(),
             leads: self.leads.clone(),
-            lines: lines.clone(),
         };
         #[cfg(feature = "kubernetes")]
         let enrolment = match self.config.driver.enrolment() {
@@ -189,6 +200,7 @@ impl<D: Driver> Agent<D> {
         let resolving = relays::follow_leads(self.leads.clone(), event.clone());
         let leads = LeadClient {
             leads: self.leads,
+            term: succession.term,
             lines,
             cluster: cluster.clone(),
             facts: known_facts,
@@ -199,7 +211,8 @@ impl<D: Driver> Agent<D> {
             declared,
         };
         let mut state = Cluster::new(capacity, kept, now);
-        state.silent_node = silent_node;
+        state.silent_node = succession.silent_node;
+        state.is_successor = succession.term.is_some();
         state.policy = self.config.accepts;
         state.strategy = self.config.placement;
         let own = self.config.driver.nodes().iter();
@@ -208,6 +221,7 @@ impl<D: Driver> Agent<D> {
         state.own_host = OwnHost {
             labels: own.map(|it| (it.name.clone(), it.labels.clone())).collect(),
             agent_port: listens.map(|it| it.port()),
+            standby: self.standby,
         };
         // Workers' NetManagers may connect before the engine's first turn.
         members.send_replace(state.capacity());

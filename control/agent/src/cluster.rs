@@ -19,12 +19,8 @@ use control_model::{
     goal::Requests,
     name::InstanceId,
     report::{EndpointFact, Phase, Report},
-    usage::Usage,
 };
-use netmanager_api::{
-    conditions::{BackendLoad, Conditions, NodeCandidates, NodeCoordinate, STALE},
-    table::Table,
-};
+use netmanager_api::{conditions::Conditions, table::Table};
 use serde::{Deserialize, Serialize};
 use weft_agent_driver::{
     AttachedPods, Capacity, Driver, ExternalIps, NodePods, Orders, State, Statuses, lease::Lease,
@@ -33,14 +29,14 @@ use weft_agent_driver::{
 pub use self::hosts::OwnHost;
 use self::{
     admission::Admissions,
-    load::{CpuSample, Loads},
+    load::Loads,
     tables::{NodeTables, known_state},
     terminating::Terminations,
-    usage::{CpuMeter, usage},
+    usage::CpuMeter,
 };
 use crate::{
     node_allocator::NodeStrategy,
-    nodes::{LastNodeState, Node, NodeAvailability, Nodes},
+    nodes::{EXPECTATION, LastNodeState, Node, NodeAvailability, Nodes},
     policy::Policy,
     reconcile::{Action, Contact, Ledger, Verdict, View, may_start, reconcile},
     relays::Relays,
@@ -49,6 +45,7 @@ use crate::{
 };
 
 mod admission;
+mod conditions;
 mod hosts;
 pub mod load;
 pub mod tables;
@@ -98,6 +95,10 @@ pub struct Cluster {
     pub has_scheduler: bool,
     /// The node on which the previous agent fell silent. The first report does not wait for it.
     pub silent_node: Option<String>,
+    /// True if this agent has taken over from another host's, and has no nodes of its own.
+    pub is_successor: bool,
+    /// True if the lead does not repeat its conditions.
+    is_quiet: bool,
     pub external_ips: ExternalIps,
     pub relays: Relays,
     charge: LeadSession,
@@ -175,6 +176,8 @@ impl Cluster {
             first_orders: None,
             has_scheduler: false,
             silent_node: None,
+            is_successor: false,
+            is_quiet: false,
             external_ips: ExternalIps::new(),
             relays: Relays::default(),
             orders,
@@ -198,14 +201,17 @@ impl Cluster {
         }
     }
 
-    /// True if the state is complete enough for a report. With a scheduler and no stored state, the agent waits for its
-    /// nodes: only they know the endpoints, and an instance without an endpoint gets no traffic.
+    /// True if the state is complete enough for a report. With a scheduler and no stored state, and as a successor, the agent
+    /// waits for its nodes: only they know the endpoints, and an instance without an endpoint gets no traffic.
     #[must_use]
     pub fn knows_enough(&self, now: Instant) -> bool {
         let mut nodes = self.nodes.iter();
-        !self.has_scheduler
-            || now >= self.started + NODE_STARTUP_WAIT
-            || nodes.all(|(name, node)| node.has_listed || self.silent_node.as_ref() == Some(name))
+        let has_all =
+            nodes.all(|(name, node)| node.has_listed || self.silent_node.as_ref() == Some(name));
+        if self.is_successor {
+            return self.orders.is_some() && (has_all || now >= self.started + EXPECTATION);
+        }
+        !self.has_scheduler || now >= self.started + NODE_STARTUP_WAIT || has_all
     }
 
     /// The endpoints of Kubernetes pods; the newest one if a pod's sandbox was recreated.
@@ -246,6 +252,7 @@ impl Cluster {
         self.charge.cut_off |= before.is_some_and(|before| before != welcome.session);
         self.hurried.clear();
         self.relays.welcomed(welcome.relays);
+        self.is_quiet = welcome.is_quiet;
         self.charge.lease = Some(welcome.lease());
         self.lease_ends = self.lease_ends.max(Some(sent + welcome.lease()));
         self.charge.contact = match welcome.orders_stand {
@@ -257,6 +264,10 @@ impl Cluster {
     /// The leader acknowledged the renewal sent at `sent`.
     pub fn renewed(&mut self, lease: Duration, sent: Instant) {
         self.lease_ends = self.lease_ends.max(Some(sent + lease));
+        if let Some((_, at)) = self.heard.as_mut().filter(|_| self.is_quiet) {
+            // Under a long lease the renewals are further apart than conditions last.
+            *at = sent + lease / 3;
+        }
     }
 
     /// Refreshes node availability; call before any decision. `slept` is the time spent suspended since the last call.
@@ -335,105 +346,6 @@ impl Cluster {
         gone
     }
 
-    /// Stores the mesh-wide conditions from a lead; returns `true` if they have other candidates than the last.
-    pub fn heard(&mut self, mut conditions: Conditions, now: Instant) -> bool {
-        self.relays.heard(conditions.relays.take());
-        let before = self.fresh_conditions(now).map(|it| &it.candidates[..]);
-        let is_new = before.unwrap_or_default() != conditions.candidates;
-        self.heard = Some((conditions, now));
-        is_new
-    }
-
-    fn fresh_conditions(&self, now: Instant) -> Option<&Conditions> {
-        let (conditions, at) = self.heard.as_ref()?;
-        (now.saturating_duration_since(*at) < STALE).then_some(conditions)
-    }
-
-    /// The candidates of the nodes that the leads have numbered.
-    #[must_use]
-    pub fn own_candidates(&self) -> Vec<NodeCandidates> {
-        let of = |(name, node): (&String, &Node)| {
-            let external = self.external_ips.get(name).map_or(&[][..], Vec::as_slice);
-            node.candidates(self.tables.get(name)?.node.number, external)
-        };
-        self.nodes.iter().filter_map(of).collect()
-    }
-
-    /// Samples the instances' CPU time.
-    pub fn measure(&mut self, driver: &impl Driver, now: Instant) {
-        let orders = self.orders.as_ref();
-        let asked = |id: &InstanceId| match &orders?.get(id)?.want {
-            Want::Run(run) => Some(run.requests.cpu.as_milli()),
-            Want::Stop => None,
-        };
-        let mut times = driver.used();
-        times.extend(self.workers.used(now));
-        times.retain(|id, _| asked(id).is_some());
-        self.cpu.record(&times, now);
-        let used: BTreeMap<InstanceId, CpuSample> = times
-            .into_iter()
-            .filter_map(|(id, time)| {
-                let cpu_milli = asked(&id)?;
-                Some((id, CpuSample { time, cpu_milli }))
-            })
-            .collect();
-        self.loads.measure(&used, now);
-    }
-
-    /// The traffic of the cluster's callers and the CPU use of its instances.
-    #[must_use]
-    pub fn usage(&self, now: Instant) -> Usage {
-        let nodes = self.nodes.iter();
-        let nodes = nodes.map(|(name, node)| (node, self.tables.get(name).map(|it| &**it)));
-        usage(nodes, &self.cpu, now)
-    }
-
-    /// The coordinates and candidates of this cluster's nodes, and the load of its instances.
-    #[must_use]
-    pub fn own_conditions(&self, now: Instant) -> Conditions {
-        let ready = self
-            .nodes
-            .iter()
-            .filter(|(_, node)| node.standing(now) == NodeAvailability::Ready);
-        let nodes = ready
-            .filter_map(|(name, node)| {
-                Some(NodeCoordinate {
-                    node: self.tables.get(name)?.node.number,
-                    coordinate: node.measured.coordinate?,
-                })
-            })
-            .collect();
-        let loads = self
-            .loads
-            .told()
-            .filter_map(|(id, percent)| {
-                let endpoint = self.nodes.values().find_map(|node| node.endpoint(id))?;
-                let addr6 = endpoint.addr6;
-                Some(BackendLoad { addr6, percent })
-            })
-            .collect();
-        Conditions {
-            nodes,
-            loads,
-            candidates: self.own_candidates(),
-            relays: None,
-        }
-    }
-
-    /// The conditions to send to `node`: `own` for this cluster, a lead's for other clusters unless they are stale,
-    /// and the relays.
-    #[must_use]
-    pub fn conditions(&self, node: &str, own: &Conditions, now: Instant) -> Conditions {
-        let concerning = self.tables.filter(node).map(|concern| {
-            let others = self.fresh_conditions(now).map(|it| it.clone().of(concern));
-            others.unwrap_or_default().joined(own.clone().of(concern))
-        });
-        Conditions {
-            relays: self.relays.list(),
-            ..concerning.unwrap_or_default()
-        }
-    }
-
     #[must_use]
     pub fn charge(&self) -> &LeadSession {
         &self.charge
@@ -466,6 +378,7 @@ impl Cluster {
             roster: self.workers.roster(),
             node_orders: self.charge.orders.as_ref().map(|orders| &orders.nodes),
             has_scheduler: self.has_scheduler,
+            silent_node: self.silent_node.as_deref(),
             ledger: &self.ledger,
             seen: &self.seen,
             started: self.started,
@@ -511,6 +424,7 @@ impl Cluster {
                     self.terminations.add_to(&mut report, &pods, cluster, now);
                 }
                 self.await_links(&mut report, now);
+                self.confirm_standbys(&mut report);
                 let state = known_state(&report, &statuses, &self.nodes);
                 self.tables.update(self.charge.orders.as_ref(), state);
                 return report;
@@ -702,6 +616,7 @@ mod tests {
                 goes_on: false,
                 orders_stand: false,
                 relays: false,
+                is_quiet: false,
             },
             after(1),
         );
@@ -741,6 +656,7 @@ mod tests {
                 goes_on: false,
                 orders_stand: true,
                 relays: false,
+                is_quiet: false,
             };
             cluster.welcomed(welcome, now);
             (before, cluster.view(&Statuses::new(), now).cut_off, cluster)

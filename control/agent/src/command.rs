@@ -1,12 +1,13 @@
 //! The `weft agent` command: its arguments and startup.
 
+mod first_host;
 #[cfg(feature = "kubernetes")]
 mod kubernetes;
 
-use std::{io, net::SocketAddr, path::PathBuf};
+use std::{io, net::SocketAddr, path::PathBuf, sync::Arc};
 
 use netmanager_api::{
-    dial::HostPort,
+    dial::{AddressBook, HostPort},
     identity::{Credentials, IdentityError},
 };
 use tokio::{
@@ -23,6 +24,7 @@ use weft_agent_host::{AgentPaths, LocalDriver, LocalError};
 #[cfg(feature = "kubernetes")]
 use weft_agent_kubernetes::{ElectionError, KubernetesError};
 
+use self::first_host::FirstHost;
 use crate::{
     agent::{Agent, AgentError},
     config::{Config, ConfigError, DriverConfig},
@@ -40,7 +42,7 @@ pub struct Args {
     /// The credentials of this host's NetManager, which the agent then renews if they are from a join.
     #[arg(long, value_name = "DIR")]
     pub node_credentials: Option<PathBuf>,
-    /// A lead's address; name all leads, by addresses that the nodes reach too: they use them as relays.
+    /// A lead's address; the nodes use it as a relay. The agent learns the other leads if this is the address that the lead advertises.
     #[arg(
         long = "lead",
         value_name = "HOST:PORT",
@@ -91,6 +93,10 @@ pub enum CommandError {
     Signals(#[source] io::Error),
     #[error(transparent)]
     Agent(#[from] AgentError),
+    #[error(transparent)]
+    Worker(#[from] crate::worker::WorkerError),
+    #[error("failed to use the state directory")]
+    Store(#[from] crate::store::StoreError),
 }
 
 /// Runs the agent until SIGTERM or SIGINT; the instances go on without it.
@@ -105,8 +111,12 @@ pub async fn run(args: Args) -> Result<(), CommandError> {
                 state: args.state.clone(),
             };
             let driver = LocalDriver::open(local, own)?;
-            let (agent, _node_renewal) = prepare(args, config, credentials, driver).await?;
-            let shutdown = CancellationToken::new();
+            let (leads, shutdown) = (lead_book(&args, &config), CancellationToken::new());
+            let (node, _node_renewal) = renew_node(&args, &leads)?;
+            if let Some(host) = FirstHost::of(&args, local, node, &leads) {
+                return until_signal(&shutdown, host.run(driver, &shutdown)).await;
+            }
+            let agent = prepare(&args, (config, credentials, leads), driver).await?;
             let serving = async { Ok(agent.serve(shutdown.clone()).await?) };
             until_signal(&shutdown, serving).await
         }
@@ -126,34 +136,51 @@ fn load_credentials(args: &Args) -> Result<Credentials, CommandError> {
     })
 }
 
-/// Binds the agent's ports. The node's certificate is renewed until the returned set is dropped.
+fn lead_book(args: &Args, config: &Config) -> AddressBook {
+    let DriverConfig::Local(local) = &config.driver else {
+        return args.leads.clone().into();
+    };
+    crate::worker::lead_book(args.leads.clone(), args.state.as_deref(), local)
+}
+
+/// Loads the credentials of this host's node, if the agent has them. They are renewed until the returned set is dropped.
+fn renew_node(
+    args: &Args,
+    leads: &AddressBook,
+) -> Result<(Option<Arc<Credentials>>, JoinSet<()>), CommandError> {
+    let mut tasks = JoinSet::new();
+    let Some(path) = args.node_credentials.clone() else {
+        return Ok((None, tasks));
+    };
+    let loaded = crate::certificates::node_renewal::for_directory(&path, leads.clone());
+    let (credentials, renewal) =
+        loaded.map_err(|source| CommandError::Credentials { path, source })?;
+    tasks.spawn(renewal);
+    Ok((Some(credentials), tasks))
+}
+
+/// Binds the agent's ports.
 async fn prepare<D: Driver>(
-    args: Args,
-    config: Config,
-    credentials: Credentials,
+    args: &Args,
+    (config, credentials, leads): (Config, Credentials, AddressBook),
     driver: D,
-) -> Result<(Agent<D>, JoinSet<()>), CommandError> {
+) -> Result<Agent<D>, CommandError> {
     let listener = bind(args.listen).await?;
-    let mut node_renewal = JoinSet::new();
-    if let Some(path) = args.node_credentials.clone() {
-        let renewal = crate::certificates::node_renewal::for_directory(&path, args.leads.clone());
-        node_renewal.spawn(renewal.map_err(|source| CommandError::Credentials { path, source })?);
-    }
     let metrics = match args.metrics {
         Some(address) => Some(bind(address).await?),
         None => None,
     };
-    let agent = Agent {
+    Ok(Agent {
         config,
-        config_file: Some(args.config),
+        standby: None,
+        config_file: Some(args.config.clone()),
         credentials,
-        leads: args.leads,
+        leads,
         listener,
         metrics,
-        state: args.state,
+        state: args.state.clone(),
         driver,
-    };
-    Ok((agent, node_renewal))
+    })
 }
 
 /// Runs `work` to its end, and cancels `shutdown` on SIGTERM or SIGINT.

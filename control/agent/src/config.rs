@@ -60,6 +60,9 @@ pub struct Config {
     /// The choice among the nodes that fit an instance.
     #[serde(default)]
     pub placement: NodeStrategy,
+    /// `false` keeps the cluster's workers from taking over when this agent is gone.
+    #[serde(default)]
+    pub takeover: Option<bool>,
     pub driver: DriverConfig,
 }
 
@@ -67,11 +70,30 @@ pub struct Config {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WorkerConfig {
     pub local: LocalConfig,
+    pub as_agent: AgentOverrides,
 }
+
+/// The settings that a worker uses in place of its predecessor's when it takes over as the agent.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct AgentOverrides {
+    pub facts: Option<ClusterFacts>,
+    pub sources: SourcesConfig,
+    pub accepts: Option<Policy>,
+    pub placement: Option<NodeStrategy>,
+}
+
+#[derive(Deserialize)]
+#[serde(transparent)]
+struct OwnFacts(#[serde(with = "facts::WrittenFacts")] ClusterFacts);
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct WorkerFile {
+    facts: Option<OwnFacts>,
+    #[serde(default)]
+    sources: SourcesConfig,
+    accepts: Option<Policy>,
+    placement: Option<NodeStrategy>,
     driver: WorkerDriver,
 }
 
@@ -174,13 +196,7 @@ impl Config {
     fn check(&self, text: &str) -> Result<(), GoalErrors> {
         collect_problems(text, |report| {
             report("cluster", label_problem(&self.cluster));
-            report(
-                "facts.uplink",
-                self.facts.uplink_bps.and_then(uplink_problem),
-            );
-            for (field, problem) in self.sources.problems() {
-                report(&field, Some(problem));
-            }
+            check_facts(Some(&self.facts), &self.sources, report);
             if let DriverConfig::Local(local) = &self.driver {
                 check_local(local, report);
             }
@@ -195,19 +211,40 @@ impl WorkerConfig {
 
     pub fn parse(text: &str, path: &Path) -> Result<Self, ConfigError> {
         let config = yaml::document::<WorkerFile>(text).and_then(|file| {
-            let local = file.driver.local;
+            let (local, facts) = (file.driver.local, file.facts.map(|it| it.0));
             collect_problems(text, |report| {
                 check_local(&local, report);
+                check_facts(facts.as_ref(), &file.sources, report);
                 let count = local.nodes.len();
                 let problem = format!("there are {count}: a worker has exactly one node");
                 report("driver.local.nodes", (count != 1).then_some(problem));
             })?;
-            Ok(Self { local })
+            let as_agent = AgentOverrides {
+                facts,
+                sources: file.sources,
+                accepts: file.accepts,
+                placement: file.placement,
+            };
+            Ok(Self { local, as_agent })
         });
         config.map_err(|errors| ConfigError::Invalid {
             path: path.to_owned(),
             errors,
         })
+    }
+}
+
+fn check_facts(
+    facts: Option<&ClusterFacts>,
+    sources: &SourcesConfig,
+    report: &mut ProblemSink<'_>,
+) {
+    report(
+        "facts.uplink",
+        facts.and_then(|it| it.uplink_bps).and_then(uplink_problem),
+    );
+    for (field, problem) in sources.problems() {
+        report(&field, Some(problem));
     }
 }
 

@@ -49,9 +49,13 @@ pub struct TlsLeadConnector {
 
 impl TlsLeadConnector {
     pub(crate) fn of(credentials: &Credentials) -> Result<Self, IdentityError> {
+        Self::speaking(b"h2", credentials)
+    }
+
+    pub(crate) fn speaking(alpn: &[u8], credentials: &Credentials) -> Result<Self, IdentityError> {
         let is_lead = |role: &Role| matches!(role, Role::Lead { .. });
         Ok(Self {
-            tls: credentials.client(&[b"h2"], is_lead)?,
+            tls: credentials.client(&[alpn], is_lead)?,
             revoked: credentials.revoked(),
         })
     }

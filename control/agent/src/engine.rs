@@ -217,7 +217,8 @@ impl<D: Driver> Engine<D> {
             });
             if let Some(volumes) = &mut volumes {
                 let own = volumes.borrow_and_update().clone();
-                self.publish_volumes(self.cluster.volumes(own));
+                let is_complete = !self.cluster.is_successor || self.cluster.knows_enough(now);
+                self.publish_volumes(self.cluster.volumes(own).filter(|_| is_complete));
             }
             if self.cluster.knows_enough(now) {
                 self.publish(report, &mut reported);
@@ -373,7 +374,10 @@ impl<D: Driver> Engine<D> {
                     urgent.schedule();
                 }
             }
-            Event::LeadAddresses(leads) => self.cluster.relays.set_leads(leads),
+            Event::LeadAddresses(leads) => {
+                self.cluster.relays.set_leads(leads);
+                workers.invalidate();
+            }
             Event::Parted => self.cluster.parted(),
             Event::Connected {
                 node,

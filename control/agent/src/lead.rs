@@ -18,7 +18,7 @@ use netmanager_api::{
     backoff::{doubled, jittered, part_of, random},
     causes::chain,
     conditions::Conditions,
-    dial::HostPort,
+    dial::{AddressBook, HostPort},
 };
 use tokio::{
     sync::{mpsc, watch},
@@ -58,14 +58,16 @@ pub struct Outbox {
     /// The session that the agent has.
     pub session: Option<u64>,
     pub volumes: VolumeList,
-    /// The newest usage. Each allocation is sent once on a stream, even if it equals the one before.
+    /// The newest usage. A stream that is not quiet sends each allocation, even if it equals the one before.
     pub usage: Option<Arc<Usage>>,
 }
 
 /// Keeps a stream to one lead, and fails over to the next.
 #[derive(Debug)]
 pub struct LeadClient {
-    pub leads: Vec<HostPort>,
+    pub leads: AddressBook,
+    /// Set if this agent has taken over from another.
+    pub term: Option<u64>,
     pub lines: Arc<dyn LeadConnector>,
     pub cluster: String,
     pub facts: watch::Receiver<ClusterFacts>,
@@ -105,10 +107,16 @@ impl LeadClient {
         let mut pause = SHORTEST_PAUSE;
         let mut longest = LONGEST_PAUSE;
         let mut failures = 0;
-        let mut next = random() as usize;
+        let known = self.leads.known();
+        let answered = self
+            .leads
+            .last_answered()
+            .and_then(|lead| known.iter().position(|it| *it == lead));
+        let mut next = answered.unwrap_or(random() as usize % known.len());
         let mut reached = None;
         loop {
-            let lead = self.leads[next % self.leads.len()].clone();
+            let leads = self.leads.all();
+            let lead = leads[next % leads.len()].clone();
             let mut followed = None;
             let parting = tokio::select! {
                 () = shutdown.cancelled() => return,
@@ -119,7 +127,7 @@ impl LeadClient {
             }
             let cause = std::error::Error::source(&parting).map(chain);
             // While all leads are down, log once per lead and then stay quiet.
-            if followed.is_some() || failures < self.leads.len() {
+            if followed.is_some() || failures < self.leads.known().len() {
                 tracing::warn!(%lead, reason = %parting, cause, "the agent failed to connect to or was disconnected from a lead");
             } else {
                 tracing::debug!(%lead, reason = %parting, cause, "the agent failed to connect to or was disconnected from a lead");
@@ -135,7 +143,13 @@ impl LeadClient {
                 }
             }
             wait += jittered(pause, random());
-            next = next.wrapping_add(1);
+            // The list may have changed meanwhile.
+            let leads = self.leads.all();
+            next = leads.iter().position(|it| *it == lead).unwrap_or(next) + 1;
+            // A guess costs no pause, since the known addresses have a lease to keep.
+            if (self.leads.known().len()..leads.len()).contains(&next) {
+                continue;
+            }
             tokio::select! {
                 () = shutdown.cancelled() => return,
                 () = tokio::time::sleep(wait) => {}
@@ -207,6 +221,8 @@ impl LeadClient {
             version: env!("CARGO_PKG_VERSION").to_owned(),
             takes_calls: self.calls.is_some(),
             takes_jobs: true,
+            is_quiet: true,
+            term: self.term,
             takes_port_forwards: self.calls.is_some(),
         });
         let greeted = now();
@@ -262,6 +278,8 @@ impl LeadClient {
         let mut has_new_conditions = false;
         let mut usage: Option<Arc<Usage>> = None;
         let mut has_new_usage = false;
+        let is_quiet = stream.welcome.is_quiet;
+        let (mut sent_conditions, mut sent_usage) = (None, None::<Arc<Usage>>);
         self.outbox.mark_changed();
         // The lead's answer lists the relays.
         self.conditions.mark_changed();
@@ -273,7 +291,8 @@ impl LeadClient {
                     };
                     let event = match message {
                         ToAgent::Welcome(_) => return Err(DisconnectReason::Form),
-                        ToAgent::Renewed { sequence, reached: newer } => {
+                        ToAgent::Renewed { sequence, reached: newer, leads } => {
+                            self.leads.learn(lead, leads);
                             // All earlier messages have already gone to the engine.
                             if newer.is_some() {
                                 *reached = newer;
@@ -317,7 +336,7 @@ impl LeadClient {
                     }
                 }
                 _ = remind.tick() => {
-                    is_due = true;
+                    is_due = !is_quiet;
                     self.outbox.mark_changed();
                 }
                 // Without a watched configuration file the facts never change.
@@ -353,13 +372,18 @@ impl LeadClient {
                 }
                 permit = stream.sender.reserve(), if has_new_conditions => {
                     let permit = permit.map_err(|_| DisconnectReason::Ended)?;
-                    permit.send(FromAgent::Conditions(self.conditions.borrow_and_update().clone()));
+                    let conditions = self.conditions.borrow_and_update().clone();
+                    if sent_conditions.replace(conditions.clone()).as_ref() != Some(&conditions) || !is_quiet {
+                        permit.send(FromAgent::Conditions(conditions));
+                    }
                     has_new_conditions = false;
                 }
                 permit = stream.sender.reserve(), if stream.welcome.takes_usage && has_new_usage => {
                     let permit = permit.map_err(|_| DisconnectReason::Ended)?;
-                    if let Some(usage) = usage.as_deref() {
-                        permit.send(FromAgent::Usage(usage.clone()));
+                    let is_known = |usage: &Usage| is_quiet && sent_usage.as_ref().is_some_and(|it| it.is_near(usage));
+                    if let Some(usage) = usage.as_ref().filter(|it| !is_known(it)) {
+                        permit.send(FromAgent::Usage((**usage).clone()));
+                        sent_usage = Some(usage.clone());
                     }
                     has_new_usage = false;
                 }
@@ -512,6 +536,7 @@ mod tests {
                 goes_on: false,
                 orders_stand: false,
                 relays: false,
+                is_quiet: false,
             },
             counted: start,
         };

@@ -45,7 +45,6 @@ impl Exporter {
 }
 
 /// Serves scrapers of an agent on standby; runs until it is dropped.
-#[cfg(feature = "kubernetes")]
 pub(crate) async fn serve_standby(listener: TcpListener, cluster: &str) {
     let scrape = || {
         let mut text = Text::of("cluster", cluster);

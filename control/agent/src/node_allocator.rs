@@ -14,10 +14,10 @@ use control_model::{
     goal::{Bytes, Cpu, Requests},
     name::InstanceId,
 };
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 
 /// The operator's choice among the nodes that fit.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum NodeStrategy {
     /// The fewest other replicas of the service, then the most free CPU.

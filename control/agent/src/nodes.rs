@@ -24,7 +24,7 @@ use control_model::{
     volume::VolumeReport,
 };
 use netmanager_api::{
-    conditions::{MAX_CANDIDATES, NodeCandidates},
+    conditions::{MAX_CANDIDATES, MAX_SILENT_PEERS, NodeCandidates},
     identity::RevocationKey,
     stream::{Endpoint, FromNode, Hello, InstanceRef, Measured, NodeTraffic},
     table::Revision,
@@ -231,6 +231,13 @@ impl Node {
             node: number,
             public_key: hello.public_key.clone(),
             addresses,
+            silent_peers: self
+                .measured
+                .unreachable
+                .iter()
+                .copied()
+                .take(MAX_SILENT_PEERS)
+                .collect(),
         })
     }
 
@@ -487,6 +494,7 @@ mod tests {
             node: 7,
             public_key: "next".to_owned(),
             addresses: vec![SocketAddr::new(external[0], 51_901)],
+            silent_peers: Vec::new(),
         };
         assert_eq!(node.candidates(7, &external), Some(want));
         node.shut_out(now);

@@ -96,6 +96,8 @@ pub struct View<'a> {
     pub node_orders: Option<&'a BTreeMap<String, NodeOrder>>,
     /// An external scheduler chooses nodes and evicts instances from unavailable ones.
     pub has_scheduler: bool,
+    /// The node on which the previous agent fell silent.
+    pub silent_node: Option<&'a str>,
     pub ledger: &'a Ledger,
     /// The process generation in which each instance last served on a ready node.
     pub seen: &'a BTreeMap<InstanceId, u64>,

@@ -6,7 +6,7 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use futures::future::join_all;
-use netmanager_api::dial::HostPort;
+use netmanager_api::dial::{AddressBook, HostPort};
 use tokio::{sync::mpsc, time::sleep};
 
 use crate::event::Event;
@@ -51,6 +51,18 @@ impl Relays {
         self.leads = Some(leads);
     }
 
+    /// The leads' addresses for other hosts.
+    pub(crate) fn leads(&self) -> Vec<HostPort> {
+        let leads = self
+            .leads
+            .iter()
+            .flatten()
+            .filter_map(|it| it.parse::<HostPort>().ok());
+        leads
+            .filter(|it| it.socket_addr().is_none_or(|it| !it.ip().is_loopback()))
+            .collect()
+    }
+
     pub(crate) fn list(&self) -> Option<Vec<String>> {
         let offer = self.offer.as_ref()?;
         let leads = match offer.includes_leads {
@@ -66,10 +78,13 @@ impl Relays {
 /// Sends the leads' addresses for nodes to the engine, and again whenever they change; ends only with the engine.
 ///
 /// Nodes run in the host's network, where a cluster's DNS is unknown, so local names are resolved here.
-pub(crate) async fn follow_leads(leads: Vec<HostPort>, events: mpsc::Sender<Event>) {
-    let mut addresses: Vec<_> = leads.iter().map(|it| vec![it.to_string()]).collect();
+pub(crate) async fn follow_leads(book: AddressBook, events: mpsc::Sender<Event>) {
+    let (mut leads, mut addresses) = (Vec::new(), Vec::new());
     let mut sent = None;
     loop {
+        if std::mem::replace(&mut leads, book.known()) != leads {
+            addresses = leads.iter().map(|it| vec![it.to_string()]).collect();
+        }
         let lookups = leads.iter().zip(&mut addresses);
         let lookups = lookups.filter(|(lead, _)| lead.is_local_name());
         join_all(lookups.map(|(lead, known)| refresh(lead, known))).await;
@@ -141,7 +156,7 @@ mod tests {
     async fn nodes_get_a_local_name_resolved_and_a_public_one_as_it_is() {
         let leads = ["lead.example.com:1", "localhost:2"].map(|it| it.parse().unwrap());
         let (sender, mut events) = mpsc::channel(1);
-        tokio::spawn(follow_leads(leads.into(), sender));
+        tokio::spawn(follow_leads(leads.to_vec().into(), sender));
         let Some(Event::LeadAddresses(all)) = events.recv().await else {
             panic!("the addresses come first");
         };

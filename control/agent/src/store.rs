@@ -1,8 +1,8 @@
 //! The agent's persistent state: one JSON file per subject in the state directory.
 //!
 //! One task replaces files atomically and in order (write, sync, rename, sync the directory), so the engine never waits
-//! for the disk. Without storage nothing persists. An unreadable file fails startup, because the ledger lists instances
-//! that must *not* run. The lease is rewritten several times per period: it lives in the run directory, is not synced,
+//! for the disk. Without storage nothing persists. A damaged file is set aside. Orders, ledger and roster are dropped
+//! together, because the last two say what must *not* run. The lease is rewritten several times per period: it lives in the run directory, is not synced,
 //! waits for no other file and needs no new disk space. The roster of workers is acknowledged once it is on disk.
 
 use std::{
@@ -14,6 +14,7 @@ use std::{
 };
 
 use control_api::worker::WorkerOrders;
+use control_model::assignment::{Assignment, Want};
 use futures::future::BoxFuture;
 use netmanager_api::table::Table;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
@@ -32,7 +33,11 @@ use crate::{
 pub(crate) mod config_map;
 
 const ROSTER: &str = "workers.json";
-const WORKER: &str = "worker.json";
+const CHARGE: &str = "charge.json";
+const LEDGER: &str = "ledger.json";
+/// The content of a file that counts as missing.
+const NOTHING: &[u8] = b"null";
+pub(crate) const WORKER: &str = "worker.json";
 /// The pause before the roster is written again after a failure.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
@@ -43,14 +48,6 @@ pub enum StoreError {
         path: PathBuf,
         #[source]
         source: io::Error,
-    },
-    #[error(
-        "{path} cannot be read: move only this file away to start without it; the state directory also holds the volumes"
-    )]
-    Corrupt {
-        path: PathBuf,
-        #[source]
-        source: serde_json::Error,
     },
     /// The run directory changed since the last start.
     #[error(
@@ -259,9 +256,24 @@ impl Store {
             // The lease is not synced, so a power cut may corrupt it; a reboot invalidates it anyway.
             let lease = lease.and_then(|bytes| serde_json::from_slice::<LeaseRecord>(&bytes).ok());
             let lease = lease.zip(shelf.boot_clock());
-            let charge: LeadSession = load(shelf, "charge.json")?.unwrap_or_default();
+            let is_damaged = [
+                is_damaged::<LeadSession>(shelf, CHARGE),
+                is_damaged::<Ledger>(shelf, LEDGER),
+                is_damaged::<Roster>(shelf, ROSTER),
+            ];
+            if is_damaged.contains(&true) {
+                // First, or a crash would leave the orders without the others.
+                if !is_damaged[0] {
+                    save(shelf, CHARGE, &())?;
+                }
+                load::<LeadSession>(shelf, CHARGE)?;
+                load::<Ledger>(shelf, LEDGER)?;
+                load::<Roster>(shelf, ROSTER)?;
+                forget_orders(shelf)?;
+            }
+            let charge: LeadSession = load(shelf, CHARGE)?.unwrap_or_default();
             kept = RestoredState {
-                ledger: load(shelf, "ledger.json")?.unwrap_or_default(),
+                ledger: load(shelf, LEDGER)?.unwrap_or_default(),
                 roster: load(shelf, ROSTER)?.unwrap_or_default(),
                 tables,
                 known,
@@ -308,9 +320,7 @@ impl Store {
             id: new_id(),
             ..WorkerState::default()
         };
-        let written = shelf.replace(WORKER, &encode(&state));
-        let synced = written.and_then(|()| shelf.sync());
-        synced.map_err(|source| at(shelf, WORKER, source))?;
+        save(shelf, WORKER, &state)?;
         Ok(state)
     }
 
@@ -332,11 +342,11 @@ impl Store {
     }
 
     pub fn keep_charge(&self, charge: &LeadSession) {
-        self.put("charge.json", charge);
+        self.put(CHARGE, charge);
     }
 
     pub fn keep_ledger(&self, ledger: &Ledger) {
-        self.put("ledger.json", ledger);
+        self.put(LEDGER, ledger);
     }
 
     pub fn keep_table(&self, node: &str, table: &Table) {
@@ -462,16 +472,74 @@ fn encode(value: &impl Serialize) -> Vec<u8> {
     serde_json::to_vec(value).expect("state types have string keys and no failing serializer")
 }
 
-fn load<T: DeserializeOwned>(
+/// A damaged file is set aside, and counts as missing.
+pub(crate) fn load<T: DeserializeOwned>(
     shelf: &dyn StateStorage,
     name: &str,
 ) -> Result<Option<T>, StoreError> {
-    let bytes = shelf.read(name).map_err(|source| at(shelf, name, source))?;
-    let value = bytes.map(|bytes| serde_json::from_slice(&bytes));
-    value.transpose().map_err(|source| StoreError::Corrupt {
-        path: path(shelf, name),
-        source,
+    let Some(bytes) = shelf.read(name).map_err(|source| at(shelf, name, source))? else {
+        return Ok(None);
+    };
+    serde_json::from_slice(&bytes).or_else(|error| {
+        let (path, aside) = (path(shelf, name), format!("{name}.damaged"));
+        tracing::warn!(path = %path.display(), %error, aside, "a state file is damaged: it is set aside and rebuilt");
+        // The copy is for people, and a full disk must not stop the start.
+        let _ = shelf.replace(&aside, &bytes);
+        let _ = shelf.replace(name, NOTHING);
+        Ok(None)
     })
+}
+
+/// Writes a file, and waits until it is on disk.
+pub(crate) fn save(
+    shelf: &dyn StateStorage,
+    name: &str,
+    value: &impl Serialize,
+) -> Result<(), StoreError> {
+    let written = shelf.replace(name, &encode(value));
+    written
+        .and_then(|()| shelf.sync())
+        .map_err(|source| at(shelf, name, source))
+}
+
+/// Makes the agent start without its orders and records, as one that waits until it knows what runs.
+pub(crate) fn forget_orders(shelf: &dyn StateStorage) -> Result<(), StoreError> {
+    [CHARGE, LEDGER, ROSTER]
+        .iter()
+        .try_for_each(|name| save(shelf, name, &()))
+}
+
+/// True if the stored lease has not ended.
+pub(crate) fn holds_lease(shelf: &dyn StateStorage) -> bool {
+    let bytes = shelf.read(lease::FILE).ok().flatten().unwrap_or_default();
+    let lease = serde_json::from_slice::<LeaseRecord>(&bytes)
+        .ok()
+        .zip(shelf.boot_clock());
+    lease.is_some_and(|(lease, clock)| lease.still_to_come(now(), &clock).is_some())
+}
+
+/// The stored orders. Those that the agent has given up are stops.
+pub(crate) fn standing_orders(shelf: &dyn StateStorage) -> Result<Vec<Assignment>, StoreError> {
+    let charge: LeadSession = load(shelf, CHARGE)?.unwrap_or_default();
+    let ledger: Ledger = load(shelf, LEDGER)?.unwrap_or_default();
+    let orders = charge.orders.into_iter().flat_map(|it| it.list);
+    let stand = |order: Assignment| match ledger.verdicts.contains_key(&order.id) {
+        true => Assignment {
+            want: Want::Stop,
+            ..order
+        },
+        false => order,
+    };
+    Ok(orders.map(stand).collect())
+}
+
+/// True if the file is there and cannot be parsed.
+fn is_damaged<T: DeserializeOwned>(shelf: &dyn StateStorage, name: &str) -> bool {
+    shelf
+        .read(name)
+        .ok()
+        .flatten()
+        .is_some_and(|bytes| serde_json::from_slice::<Option<T>>(&bytes).is_err())
 }
 
 fn load_all<T: DeserializeOwned>(

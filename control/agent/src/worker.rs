@@ -2,6 +2,7 @@
 //!
 //! ```text
 //!  agent <== client.rs ==> Worker --> reconciler.rs --> driver
+//!  leads <== failover.rs ==>  |
 //!                            '--> store.rs: STATE/worker.json, and RUN_DIR/lease.json for the fences
 //! ```
 //!
@@ -14,8 +15,8 @@ use std::{
     time::{Duration, Instant},
 };
 
-use control_api::worker::{Hello, WorkerReport};
-use control_model::{goal::Requests, name::InstanceId};
+use control_api::worker::{Hello, StandbySettings, WorkerReport};
+use control_model::{goal::Requests, host::HostFacts, name::InstanceId};
 use netmanager_api::{backoff::random, dial::HostPort, identity::RevokedList};
 use tokio::{
     sync::{mpsc, watch},
@@ -28,11 +29,17 @@ use weft_agent_driver::{
     update,
 };
 
-use self::client::{AgentClient, AgentEvent};
+pub(crate) use self::command::{Host, lead_book};
 pub use self::{
     client::TlsAgentConnector,
     command::{WorkerArgs, WorkerError, run},
+    failover::{AgentRecord, Appointment, Failover, StandbyAgent, step_down},
+    locator::Locator,
     reconciler::{RESTORE_DELAY, Reconciler},
+};
+use self::{
+    client::{AgentClient, AgentContact, AgentEvent},
+    failover::Watch,
 };
 use crate::{
     calls::CallHandler,
@@ -44,6 +51,8 @@ use crate::{
 
 mod client;
 mod command;
+mod failover;
+mod locator;
 mod reconciler;
 
 /// Interval for sampling the instances' CPU time.
@@ -62,8 +71,10 @@ pub struct Worker<D> {
     pub node: WorkerNode,
     /// The identity that the storage belongs to.
     pub owner: String,
-    /// The agent's addresses; not empty.
+    /// The addresses of the agent that has joined. Empty on that agent's own host, where the worker ends when that is due again.
     pub agents: Vec<HostPort>,
+    /// `None` stays with that agent.
+    pub failover: Option<Failover>,
     pub connector: Arc<dyn LeadConnector>,
     pub storage: Arc<dyn StateStorage>,
     pub revoked: RevokedList,
@@ -74,6 +85,7 @@ pub struct Worker<D> {
 struct Uplink {
     hello: watch::Sender<Option<Hello>>,
     usage: watch::Sender<Vec<(InstanceId, u32)>>,
+    standby: watch::Sender<Option<StandbySettings>>,
     events: mpsc::Receiver<AgentEvent>,
 }
 
@@ -85,13 +97,32 @@ impl<D: Driver> Worker<D> {
     pub async fn serve(self, shutdown: CancellationToken) -> Result<(), StoreError> {
         let now = now();
         let (store, writer, kept) = Store::open(Some(self.storage.clone()), &self.owner, now)?;
-        let new_id = || format!("{:016x}{:016x}", random(), random());
         let state = Store::worker_state(&*self.storage, new_id)?;
         let reconciler = Reconciler::new(&self.node.name, state, kept.lease_ends, now);
         let (hello, usage) = (watch::Sender::default(), watch::Sender::default());
         let (event, events) = mpsc::channel(16);
+        let record = watch::Sender::new(AgentRecord::load(&*self.storage)?);
+        let (contact, standby) = (
+            watch::Sender::new(AgentContact {
+                answered: now,
+                leased: now,
+            }),
+            watch::Sender::default(),
+        );
+        let failover = self.failover.as_ref();
+        let watch = Watch {
+            storage: &*self.storage,
+            node: &self.node.name,
+            contact: &contact,
+            settings: standby.subscribe(),
+            record: &record,
+        };
         let client = AgentClient {
             agents: self.agents.clone(),
+            record: record.subscribe(),
+            contact: contact.clone(),
+            redirect: failover.and_then(|it| it.redirect.clone()),
+            roamed: failover.and_then(|it| it.roamed.clone()),
             connector: self.connector.clone(),
             hello: hello.subscribe(),
             usage: usage.subscribe(),
@@ -101,17 +132,34 @@ impl<D: Driver> Worker<D> {
         let uplink = Uplink {
             hello,
             usage,
+            standby,
             events,
         };
+        let end = shutdown.child_token();
+        let watching = async {
+            if let Some(failover) = failover {
+                failover.watch(watch).await;
+            }
+            std::future::pending().await
+        };
+        let mut first_agent = record.subscribe();
         let working = async {
             tokio::select! {
                 () = shutdown.cancelled() => {}
                 () = client.run() => {}
                 () = self.work(reconciler, store, uplink) => {}
+                () = watching => {}
+                _ = first_agent.wait_for(|it| it.term == 0), if self.agents.is_empty() => {}
+            }
+            end.cancel();
+        };
+        let standing_by = async {
+            if let Some(failover) = failover {
+                failover.serve_appointments(record.subscribe(), &end).await;
             }
         };
         // The writer runs until the store is dropped, so no queued write is lost.
-        tokio::join!(working, writer.run());
+        tokio::join!(working, standing_by, writer.run());
         Ok(())
     }
 
@@ -155,13 +203,17 @@ impl<D: Driver> Worker<D> {
                 last_attempt: kept.last_attempt,
                 report: WorkerReport {
                     capacity: self.node.capacity,
-                    host: host_facts(name, facts.and_then(|mut it| it.remove(name)), Some(labels)),
+                    host: HostFacts {
+                        is_standby: self.failover.is_some(),
+                        ..host_facts(name, facts.and_then(|mut it| it.remove(name)), Some(labels))
+                    },
                     instances,
                     has_stale,
                     volumes: listed.flatten().map(|it| it.to_vec()),
                 },
             };
             update(&uplink.hello, Some(hello));
+            update(&uplink.standby, kept.orders.standby.as_deref().cloned());
             let wait = reconciler.wakes(now).map_or(USAGE_INTERVAL, |at| at - now);
             tokio::select! {
                 () = sleep(wait) => {}
@@ -186,12 +238,19 @@ impl<D: Driver> Worker<D> {
             AgentEvent::Granted(ends) => return reconciler.granted(ends, now()),
             AgentEvent::Ordered(orders) => {
                 self.driver.delete_volumes(&orders.delete_volumes);
+                if let Some(failover) = &self.failover {
+                    failover.leads.replace(orders.leads.clone());
+                }
                 reconciler.ordered(*orders);
             }
             AgentEvent::Refused(refusal) => reconciler.refused(&refusal),
         }
         self.driver.publish(&reconciler.state().orders.published);
     }
+}
+
+fn new_id() -> String {
+    format!("{:016x}{:016x}", random(), random())
 }
 
 /// The instances' CPU time at an instant.

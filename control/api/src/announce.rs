@@ -5,7 +5,7 @@
 //!  lead -> relay   Revocations    first, then whenever they changed
 //! ```
 
-use netmanager_api::identity::Revoked;
+use netmanager_api::{dial::HostPort, identity::Revoked};
 use serde::{Deserialize, Serialize};
 
 /// Limit of a relay's addresses: each node may dial every one.
@@ -23,6 +23,9 @@ pub struct Announcement {
 pub struct Revocations {
     /// Revoked certificates of nodes and leads.
     pub revoked: Revoked,
+    /// The leads' addresses.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub leads: Vec<HostPort>,
 }
 
 netmanager_api::include_services!("weft.relay.v1.Registry");

@@ -66,6 +66,12 @@ pub const KEY: &str = "idempotency-key";
 /// yet (RFC 7240, section 4.4).
 pub const LENIENT: &str = "handling=lenient";
 
+/// A request with this header gets it back with the leads' addresses, separated by commas, and gets [`EXPIRES`].
+pub const LEADS: &str = "weft-leads";
+
+/// The end of the answering lead's certificate or issuer, whichever is first; milliseconds since the Unix epoch.
+pub const EXPIRES: &str = "weft-expires";
+
 /// The key in [`PlacedSlot::pending`] of a slot for which no cluster was evaluated.
 pub const NOT_EVALUATED: &str = "*";
 
@@ -492,6 +498,9 @@ pub struct Restored {
     pub incarnation: u64,
     /// The last log entry in the backup.
     pub backup_index: u64,
+    /// The backup's secrets that have no value now, as `NAMESPACE/NAME`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub missing_secrets: Vec<String>,
     /// Index of the log entry.
     pub index: u64,
 }
@@ -641,6 +650,9 @@ pub struct InvitationRequest {
     pub hash: String,
     /// The token's lifetime, minutes.
     pub minutes: u64,
+    /// For a host that is to become a lead, the CA, encrypted by the client.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub sealed: Option<String>,
 }
 
 /// The result of a leadership transfer.

@@ -5,7 +5,8 @@
 //!                  RenewRequest   with its current certificate
 //!                  NodeRequest    likewise, for a node of its cluster
 //!  host -> lead    NodeJoinRequest               without a certificate (ALPN), once
-//!                  RenewRequest, StatusRequest   with the node's current certificate
+//!                  UnsealRequest                 likewise, if it is to become a lead
+//!                  RenewRequest, StatusRequest, LocateRequest   with the node's current certificate
 //!  lead -> both    Joined, Certificate           the certificate, then its issuer
 //! ```
 //!
@@ -25,6 +26,9 @@ use utoipa::ToSchema;
 
 /// The ALPN protocol by which a client without a certificate reaches the join service.
 pub const ALPN: &[u8] = b"weft-join/1";
+
+/// The ALPN protocol by which a member whose certificate has expired reaches the renewal, and nothing else.
+pub const RENEW_ALPN: &[u8] = b"weft-renew/1";
 
 /// The largest message of the join service, bytes.
 pub const MESSAGE_LIMIT: usize = 32 * 1024;
@@ -82,6 +86,60 @@ pub struct AgentListener {
 pub struct RenewRequest {
     /// A certificate signing request, PEM.
     pub request: String,
+    /// Dates the new certificate like the shown one, so that it stays valid if the lead's clock is ahead and then corrected.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub keeps_issue_time: bool,
+}
+
+/// A host that has no lease asks for its cluster's agent.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct LocateRequest {
+    pub candidacy: Option<Candidacy>,
+}
+
+/// A host's offer to take over as the agent.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Candidacy {
+    /// The term of the agent that it gets no lease from.
+    pub term: u64,
+    /// True if that agent's host does not even refuse connections.
+    pub is_host_silent: bool,
+    /// A signing request for its certificate as the agent, PEM.
+    pub request: String,
+    /// Its port for nodes.
+    pub port: u16,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct AgentLocation {
+    /// Identifies a take-over; 0 while the agent that has joined serves the cluster.
+    pub term: u64,
+    /// The node on the agent's host.
+    pub node: Option<String>,
+    pub addresses: Vec<SocketAddr>,
+    pub leads: Vec<HostPort>,
+    /// The caller's certificate as the agent, if this request has made it that.
+    pub chain: Option<String>,
+}
+
+/// A host asks for the encrypted CA that its invitation holds.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct UnsealRequest {
+    /// The token's secret.
+    pub secret: String,
+}
+
+impl fmt::Debug for UnsealRequest {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("UnsealRequest").finish_non_exhaustive()
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Sealed {
+    pub sealed: String,
 }
 
 /// A node for which its cluster's agent vouches.
@@ -151,13 +209,24 @@ pub enum NoJoinString {
 /// Everything that a further host needs to join a cluster.
 ///
 /// ```text
-///  weft-node-join://edge:SECRET@LEAD:7000[,...]/AGENT:7001[,...]/SHA256[+SHA256]
+///  weft-node-join://edge:SECRET@LEAD:7000[,...]/AGENT:7001[,...]/SHA256[+SHA256][/CA_KEY]
 /// ```
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq)]
 pub struct NodeJoinString {
     pub join: JoinString,
     /// The addresses at which the cluster's agent may be reachable, best first.
     pub agents: Vec<HostPort>,
+    /// For a host that is to become a lead, the key that decrypts the CA.
+    pub ca_key: Option<String>,
+}
+
+impl fmt::Debug for NodeJoinString {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("NodeJoinString")
+            .field("join", &self.join)
+            .field("agents", &self.agents)
+            .finish_non_exhaustive()
+    }
 }
 
 const SCHEME: &str = "weft-join://";
@@ -250,7 +319,8 @@ impl FromStr for JoinString {
 impl fmt::Display for NodeJoinString {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (first, agents) = (self.join.token_and_leads(), address_list(&self.agents));
-        write!(f, "{NODE_SCHEME}{first}/{agents}/{}", self.join.pins())
+        write!(f, "{NODE_SCHEME}{first}/{agents}/{}", self.join.pins())?;
+        self.ca_key.iter().try_for_each(|key| write!(f, "/{key}"))
     }
 }
 
@@ -271,7 +341,14 @@ impl FromStr for NodeJoinString {
             let (agents, pins) = rest
                 .split_once('/')
                 .ok_or("the CA fingerprint is missing")?;
+            let (pins, ca_key) = pins
+                .split_once('/')
+                .map_or((pins, None), |(pins, key)| (pins, Some(key)));
+            if ca_key.is_some_and(|it| it.len() != DIGITS) {
+                return Err("the key for the CA is incomplete");
+            }
             Ok(Self {
+                ca_key: ca_key.map(str::to_owned),
                 join: JoinString::from_parts(first, pins)?,
                 agents: parse_addresses(agents)?,
             })

@@ -15,6 +15,8 @@
 //!                  Conditions                 of the mesh: the answer to the agent's, and when candidates or relays changed
 //! ```
 //!
+//! A stream that is [quiet](Welcome::is_quiet) leaves out what repeats the message before.
+//!
 //! The agent dials any lead. Reports and assignments are complete and every message may be repeated, so a stream needs
 //! no history. A lead resumes from [`Hello::reached`] if it can, because hundreds of agents reconnect at once when a
 //! lead fails. Revisions order the messages of leads that lag differently; the agent never goes back to an older one.
@@ -32,7 +34,7 @@ use control_model::{
     volume::{VolumeId, VolumeReport},
 };
 pub use generated::{lead_door_client::LeadDoorClient, lead_door_server};
-use netmanager_api::{conditions::Conditions, identity::Revoked, table::Table};
+use netmanager_api::{conditions::Conditions, dial::HostPort, identity::Revoked, table::Table};
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -100,6 +102,12 @@ pub struct Hello {
     /// True if the agent takes [`CallOperation::PortForward`].
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub takes_port_forwards: bool,
+    /// True if the agent understands [`Welcome::is_quiet`].
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_quiet: bool,
+    /// Set if it has taken over from another agent: [`AgentLocation::term`](crate::join::AgentLocation::term).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub term: Option<u64>,
 }
 
 /// The point up to which an agent has received all its updates.
@@ -126,6 +134,9 @@ pub enum ToAgent {
         /// All updates up to this point precede this message.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         reached: Option<ResumePoint>,
+        /// The leads' addresses, if they are new to this stream.
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        leads: Vec<HostPort>,
     },
     /// The complete list of instances that the cluster must run or stop.
     Assignments(Assignments),
@@ -210,6 +221,9 @@ pub struct Welcome {
     /// True if the leads relay on their port, so that the agent may list their addresses as relays.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub relays: bool,
+    /// True if neither side repeats reports, conditions or usage: they hold for as long as the lease does.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_quiet: bool,
 }
 
 impl Welcome {

@@ -15,6 +15,7 @@
 
 use control_model::{
     assignment::Run,
+    facts::ClusterFacts,
     goal::Requests,
     host::HostFacts,
     name::InstanceId,
@@ -22,7 +23,7 @@ use control_model::{
     volume::{VolumeId, VolumeReport},
 };
 pub use generated::{workers_client::WorkersClient, workers_server};
-use netmanager_api::identity::Revoked;
+use netmanager_api::{dial::HostPort, identity::Revoked};
 use serde::{Deserialize, Serialize};
 
 pub use self::status::{Families, State, Status};
@@ -103,6 +104,22 @@ pub struct WorkerOrders {
     /// Revoked certificates of the agent and the leads.
     #[serde(skip_serializing_if = "Revoked::is_empty")]
     pub revoked: Revoked,
+    /// The leads, as the agent reaches them.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub leads: Vec<HostPort>,
+    /// Set if the worker may take over as the agent.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub standby: Option<Box<StandbySettings>>,
+}
+
+/// The settings that an agent passes on to its successor.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StandbySettings {
+    /// The port for nodes.
+    pub port: u16,
+    pub facts: ClusterFacts,
+    /// The admission policy and the placement strategy, in the agent's own form.
+    pub rules: serde_json::Value,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -107,6 +107,8 @@ fn what_an_agent_says_has_a_golden_file() {
             takes_calls: true,
             takes_jobs: true,
             takes_port_forwards: false,
+            is_quiet: false,
+            term: None,
         }),
     );
     golden(
@@ -196,6 +198,7 @@ fn what_a_lead_says_has_a_golden_file() {
         goes_on: true,
         orders_stand: true,
         relays: true,
+        is_quiet: false,
     };
     golden("to_agent_welcome", &ToAgent::Welcome(welcome));
     golden("to_agent_conditions", &ToAgent::Conditions(conditions()));
@@ -222,6 +225,7 @@ fn what_a_lead_says_has_a_golden_file() {
     let renewed = ToAgent::Renewed {
         sequence: 3,
         reached: Some(reached()),
+        leads: Vec::new(),
     };
     golden("to_agent_renewed", &renewed);
     let run = Run {
@@ -326,7 +330,13 @@ fn what_is_said_to_join_and_to_renew_has_a_golden_file() {
             is_renewable: false,
         },
     );
-    golden("renew_request", &RenewRequest { request });
+    golden(
+        "renew_request",
+        &RenewRequest {
+            request,
+            keeps_issue_time: false,
+        },
+    );
     golden("certificate", &Certificate { chain });
 }
 

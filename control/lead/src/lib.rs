@@ -19,6 +19,7 @@ mod descriptors;
 pub mod fuzzed;
 mod health;
 mod listener;
+mod own_address;
 mod replacement;
 mod running;
 
@@ -50,6 +51,7 @@ use weft_relay::{Relay, RelayThread};
 use crate::{
     console::CertificateResolver,
     listener::{Listener, joins::JoinListener},
+    own_address::OwnAddress,
 };
 pub use crate::{
     console::{CertificateFiles, ConsoleOptions},
@@ -96,6 +98,8 @@ pub struct Options {
     pub requests_per_second: NonZeroU32,
     /// The namespaces in which clusters may export Services and keep goals.
     pub shares: Vec<Share>,
+    /// The time after its expiry for which an agent or a node may renew its certificate.
+    pub renew_expired_for: Duration,
     /// `None` turns the relay on its port off.
     pub relay: Option<weft_relay::Limits>,
 }
@@ -253,6 +257,9 @@ pub async fn serve(options: Options, listeners: Listeners, stop: Stop) -> Result
     let install = |files| CertificateResolver::install(files, Arc::make_mut(&mut tls_for_tokens));
     let resolver = options.console.certificate.map(install).transpose()?;
     let tls_for_joins = listener::joins::tls(&credentials).map_err(bad_credentials)?;
+    let tls_for_renewals = credentials
+        .server_for_renewals(&[control_api::join::RENEW_ALPN], options.renew_expired_for);
+    let tls_for_renewals = tls_for_renewals.map_err(bad_credentials)?;
     let mut relay = None;
     if let Some(mut limits) = options.relay {
         limits.connections = connections.relay;
@@ -297,6 +304,12 @@ pub async fn serve(options: Options, listeners: Listeners, stop: Stop) -> Result
     running
         .clusters
         .keep_uploads(database.with_file_name("uploads"));
+    running.keep_backups(database.with_file_name("backups"));
+    let own = OwnAddress {
+        advertised: own,
+        listen: options.listen,
+        marker: database.with_file_name("local-address"),
+    };
     running.follow_moves(own, options.hosts);
     running.step_down_at(stop.graceful);
     if let Some(listener) = listeners.health {
@@ -323,6 +336,7 @@ pub async fn serve(options: Options, listeners: Listeners, stop: Stop) -> Result
             tls_for_joins,
             running.clusters.join_routes(),
         )),
+        renewals: Some(tls_for_renewals),
         relay: relay.map(|thread| running.offer_relay(thread)),
         connections: connections.main,
         strangers: limits::STRANGERS,
@@ -336,6 +350,7 @@ pub async fn serve(options: Options, listeners: Listeners, stop: Stop) -> Result
             revoked: None,
             routes: running.token_routes(oidc, site, options.console.assets),
             joins: None,
+            renewals: None,
             relay: None,
             connections: listener::CONNECTIONS_BY_TOKEN,
             strangers: limits::STRANGERS_BY_TOKEN,

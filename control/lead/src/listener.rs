@@ -7,11 +7,13 @@
 //! ```
 //!
 //! A client that selects the join protocol by ALPN presents no certificate and reaches only the routes of [`joins`].
+//! One that selects the renewal protocol may present an expired certificate, and reaches only those of [`renewals`].
 //! One that selects the relay protocol moves to the relay's thread before the handshake, and counts against its limits.
 //!
 //! Every request is checked against the connection's certificate. A connection closes when that expires or is revoked.
 
 pub(crate) mod joins;
+mod renewals;
 
 use std::{
     convert::Infallible,
@@ -30,6 +32,7 @@ use axum::{
     response::Response,
 };
 use control_api::{
+    join::RENEW_ALPN,
     line,
     permits::{KeyedPermit, KeyedSemaphore, host},
     preface::PrefaceTimeout,
@@ -90,6 +93,8 @@ pub(crate) struct Listener {
     pub(crate) routes: Router,
     /// The join service on the same port.
     pub(crate) joins: Option<JoinListener>,
+    /// TLS for members whose certificate has expired.
+    pub(crate) renewals: Option<Arc<ServerConfig>>,
     pub(crate) relay: Option<LeadRelay>,
     /// Maximum concurrent connections; further clients wait.
     pub(crate) connections: usize,
@@ -156,6 +161,7 @@ impl Listener {
             revoked: self.revoked,
             routes: self.routes,
             joins: self.joins,
+            renewals: self.renewals,
             relay: self.relay,
             strangers: KeyedSemaphore::new(self.strangers),
             limits: self.limits,
@@ -214,6 +220,7 @@ struct ListenerState {
     revoked: Option<RevokedList>,
     routes: Router,
     joins: Option<JoinListener>,
+    renewals: Option<Arc<ServerConfig>>,
     relay: Option<LeadRelay>,
     strangers: Arc<KeyedSemaphore<IpAddr>>,
     limits: Arc<Limits>,
@@ -240,6 +247,9 @@ impl ListenerState {
         };
         if let Some(joins) = joins {
             return joins.serve(stream, peer).await;
+        }
+        if stream.get_ref().1.alpn_protocol() == Some(RENEW_ALPN) {
+            return renewals::serve(stream, peer, self.routes.clone()).await;
         }
         let Some(revoked) = self.revoked.clone() else {
             let welcome = AuthDeadline::default();
@@ -288,7 +298,15 @@ impl ListenerState {
             .joins
             .as_ref()
             .filter(|_| joins::is_asked_for(&start.client_hello()));
-        let tls = joins.map_or(&self.tls, |joins| &joins.tls);
+        let is_renewal = start
+            .client_hello()
+            .alpn()
+            .is_some_and(|mut names| names.all(|name| name == RENEW_ALPN));
+        let renewals = self.renewals.as_ref().filter(|_| is_renewal);
+        let tls = joins
+            .map(|joins| &joins.tls)
+            .or(renewals)
+            .unwrap_or(&self.tls);
         Ok(Some((start.into_stream(tls.clone()).await?, joins)))
     }
 }

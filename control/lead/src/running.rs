@@ -2,7 +2,16 @@
 
 use std::{collections::BTreeMap, net::SocketAddr, path::PathBuf, sync::Arc, time::Duration};
 
-use axum::{Extension, Router};
+use axum::{
+    Extension, Router,
+    extract::{Request, State},
+    middleware::{Next, from_fn_with_state},
+    response::Response,
+};
+use control_api::{
+    http::{EXPIRES, LEADS},
+    join::address_list,
+};
 use control_raft::{Cause, FailureSignal, Replica, World};
 use control_state::base::KnowledgeBase;
 use netmanager_api::{
@@ -20,7 +29,7 @@ use weft_lead_access::{oidc::Provider, tokens};
 use weft_lead_authority::issuer::Issuer;
 use weft_lead_clusters::{Clusters, revoked};
 use weft_lead_leader::{
-    Lead, addresses, contact,
+    Lead, addresses, backups, contact,
     lifecycle::{self, Settings, stopped, until},
     metrics::Exporter,
     peers,
@@ -31,6 +40,7 @@ use weft_relay::RelayThread;
 use crate::{
     LeadError, StartError, health,
     listener::{self, LeadRelay},
+    own_address::OwnAddress,
 };
 
 /// Timeout for the tasks to stop.
@@ -77,7 +87,11 @@ impl Running {
 
     /// The routes of the main listener. Requests must carry an [`Identity`] extension.
     pub fn routes(&self) -> Router {
-        let services = self.users.routes().merge(self.clusters.routes());
+        let users = self
+            .users
+            .routes()
+            .layer(from_fn_with_state(self.lead.clone(), tell_client));
+        let services = users.merge(self.clusters.routes());
         listener::guard(&self.lead, services.merge(peers::routes(self.lead.clone())))
     }
 
@@ -179,9 +193,18 @@ impl Running {
     }
 
     /// Announces this lead's address `own`, and looks for silent peers at the hosts in `told`.
-    pub(crate) fn follow_moves(&self, own: SocketAddr, told: BTreeMap<String, String>) {
-        let finding = addresses::run(self.lead.clone(), own, told);
+    pub(crate) fn follow_moves(&self, own: OwnAddress, told: BTreeMap<String, String>) {
+        let finding = addresses::run(self.lead.clone(), own.advertised, told, move |current| {
+            own.replacement(current)
+        });
         self.tasks.spawn(until(self.shutdown.clone(), finding));
+    }
+
+    pub(crate) fn keep_backups(&self, folder: PathBuf) {
+        self.tasks.spawn(until(
+            self.shutdown.clone(),
+            backups::keep(self.lead.clone(), folder),
+        ));
     }
 
     /// Reads its Knowledge Base as far as it has applied the log.
@@ -216,6 +239,27 @@ impl Running {
         end(&self.lead, &self.tasks).await;
         fatal.map_or(Ok(()), Err)
     }
+}
+
+/// Adds the leads' addresses and this lead's expiry for a client that asks for them.
+async fn tell_client(State(lead): State<Arc<Lead>>, request: Request, next: Next) -> Response {
+    let is_asked = request.headers().contains_key(LEADS);
+    let mut response = next.run(request).await;
+    if is_asked {
+        let headers = response.headers_mut();
+        if let Ok(leads) = address_list(&lead.addresses()).try_into() {
+            headers.insert(LEADS, leads);
+        }
+        let ends = lead
+            .issuer
+            .get()
+            .into_iter()
+            .flat_map(|it| [it.ends_ms(), it.holder_ends_ms()]);
+        if let Some(ends_ms) = ends.flatten().min() {
+            headers.insert(EXPIRES, ends_ms.into());
+        }
+    }
+    response
 }
 
 impl From<Cause> for LeadError {

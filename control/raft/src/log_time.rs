@@ -1,7 +1,7 @@
 //! Log time: the clock that stamps entries. It tolerates wall clocks that disagree or jump.
 //!
-//! Log time is ahead of the wall clock if an earlier leader's clock was ahead, or if the clock was set back. It never
-//! goes backwards. Pausing it until the clocks catch up would stall everything that waits on it: a fence, the back-off
+//! Log time is ahead of the wall clock if an earlier leader's clock was ahead, or if the clock was set back. Only
+//! a large offset is undone by a command. Pausing it until the clocks catch up would stall everything that waits on it: a fence, the back-off
 //! after a cluster's refusal, a drain. So it advances more slowly than real time: nothing expires early, and the two
 //! converge.
 //!
@@ -24,6 +24,8 @@ pub struct LogTime(Mutex<Option<Bounds>>);
 struct Bounds {
     least: LogTimeSample,
     most: LogTimeSample,
+    /// The timestamp of the last entry.
+    last_ms: u64,
 }
 
 /// A time in the log, and when this lead saw it.
@@ -64,10 +66,14 @@ impl LogTime {
             at: Instant::now(),
         };
         let mut bounds = self.bounds();
+        // The log has been rewound.
+        bounds.take_if(|it| log_time_ms < it.last_ms);
         let known = bounds.get_or_insert(Bounds {
             least: seen,
             most: seen,
+            last_ms: 0,
         });
+        known.last_ms = log_time_ms;
         if log_time_ms > known.least_ms() {
             known.least = seen;
         }

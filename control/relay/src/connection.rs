@@ -2,12 +2,12 @@
 
 use std::{
     io,
-    sync::Arc,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::{Duration, Instant},
 };
 
 use bytes::{Bytes, BytesMut};
-use netmanager_api::relay::{Frame, FrameCodec, PING_INTERVAL, Welcome};
+use netmanager_api::relay::{Frame, FrameCodec, PING_INTERVAL, Pings, Welcome};
 use tokio::{
     io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt},
     sync::Notify,
@@ -18,7 +18,7 @@ use tokio_util::codec::{Decoder, Encoder};
 
 use crate::{Relay, outbox::BATCH, router::ConnectionId};
 
-/// A connection is closed after this time without a byte from the node.
+/// A connection is closed once its node has owed a frame for this long.
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Average interval between a node's lists. Beyond it, its frames wait.
 const LIST_INTERVAL: Duration = Duration::from_millis(200);
@@ -36,6 +36,7 @@ struct Connection<'a> {
     relay: &'a Relay,
     id: ConnectionId,
     wake: Arc<Notify>,
+    pings: Mutex<Pings>,
 }
 
 impl Drop for Connection<'_> {
@@ -53,7 +54,13 @@ pub(crate) async fn serve(
 ) -> io::Result<()> {
     let wake = Arc::<Notify>::default();
     let id = relay.router().open(name, wake.clone(), Instant::now());
-    let connection = Connection { relay, id, wake };
+    let pings = Mutex::new(Pings::new(false, time::Instant::now()));
+    let connection = Connection {
+        relay,
+        id,
+        wake,
+        pings,
+    };
     let (reader, writer) = tokio::io::split(stream);
     tokio::select! {
         ended = connection.read(Box::pin(reader)) => ended,
@@ -62,17 +69,29 @@ pub(crate) async fn serve(
 }
 
 impl Connection<'_> {
+    fn pings(&self) -> MutexGuard<'_, Pings> {
+        self.pings.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     async fn read(&self, mut reader: impl AsyncRead + Unpin) -> io::Result<()> {
         let mut input = BytesMut::new();
         let mut lists_due = time::Instant::now();
         let mut unyielded = 0;
         loop {
             input.reserve(READ_BYTES);
-            let read = timeout(SILENCE_TIMEOUT, reader.read_buf(&mut input)).await??;
+            let Ok(read) = timeout(PING_INTERVAL, reader.read_buf(&mut input)).await else {
+                if self.pings().silence(time::Instant::now()) >= SILENCE_TIMEOUT {
+                    return Err(io::ErrorKind::TimedOut.into());
+                }
+                continue;
+            };
+            let (read, heard) = (read?, time::Instant::now());
+            self.pings().heard(None, heard);
             if read == 0 {
                 return Ok(());
             }
             while let Some(frame) = FrameCodec.decode(&mut input)? {
+                self.pings().heard(Some(&frame), heard);
                 match frame {
                     Frame::Packet { peer, mut payload } => {
                         if payload.len() < COPY_BYTES {
@@ -89,6 +108,7 @@ impl Connection<'_> {
                         return Err(io::Error::new(io::ErrorKind::InvalidData, error));
                     }
                     Frame::Peers(peers) => {
+                        self.pings().rests = peers.rests;
                         self.relay.router().list(self.id, peers);
                         let now = time::Instant::now();
                         lists_due = lists_due.max(now) + LIST_INTERVAL;
@@ -112,7 +132,9 @@ impl Connection<'_> {
         let mut frames = vec![Frame::Welcome(welcome)];
         let mut output = BytesMut::new();
         loop {
+            let now = time::Instant::now();
             for frame in frames {
+                self.pings().sent(&frame, now);
                 FrameCodec.encode(frame, &mut output)?;
             }
             writer.write_all(&output).await?;
@@ -124,7 +146,7 @@ impl Connection<'_> {
                 Err(_) => {
                     // An idle connection gives its buffer back.
                     output = BytesMut::new();
-                    vec![Frame::Ping]
+                    Vec::from_iter(self.pings().is_due(ping_at).then_some(Frame::Ping))
                 }
             };
         }
@@ -161,6 +183,7 @@ mod tests {
         let welcome = Welcome {
             observed: ([192, 0, 2, 1], 1).into(),
             group_size: 1,
+            rests: false,
         };
         let serving = async { serve(&relay(), own, "edge/a".to_owned(), welcome).await };
         (Framed::new(node, FrameCodec), tokio::spawn(serving))
@@ -191,6 +214,7 @@ mod tests {
         let peers = Peers {
             rtt_us: 0,
             names: names.collect(),
+            rests: false,
         };
         node.send(Frame::Peers(peers)).await.unwrap();
         let error = ended.await.unwrap().unwrap_err().to_string();

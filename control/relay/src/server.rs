@@ -188,6 +188,7 @@ impl Relay {
         let welcome = Welcome {
             observed: peer,
             group_size,
+            rests: true,
         };
         let stream = VerifiedStream::new(stream, shown, self.0.revoked.clone());
         match connection::serve(&self, stream, node.clone(), welcome).await {

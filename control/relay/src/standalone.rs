@@ -3,6 +3,7 @@
 //! It stores nothing, so it serves only once a lead has sent the revocations. From then on it needs no lead.
 
 use std::{
+    collections::{BTreeMap, btree_map::Entry},
     convert::Infallible,
     error::Error,
     io,
@@ -19,7 +20,7 @@ use control_api::{
 use hyper_util::rt::TokioIo;
 use netmanager_api::{
     conditions::REPEAT,
-    dial::{self, HostPort},
+    dial::{self, AddressBook, HostPort},
     identity::{CertificateInfo, Credentials, RevokedList, Role, SERVER_NAME, VerifiedStream},
     metrics,
 };
@@ -119,7 +120,7 @@ pub async fn run(mut options: Options, listeners: Listeners) -> Result<Infallibl
             metrics::serve(listener, || std::future::ready(relay.metrics(name).end())).await;
         }
     };
-    let announcing = announcer.run(&options.leads);
+    let announcing = announcer.run(options.leads.clone().into());
     Ok(tokio::join!(serving, announcing, exporting, credentials.follow()).0)
 }
 
@@ -152,12 +153,13 @@ struct Announcer {
 }
 
 impl Announcer {
-    async fn run(&self, leads: &[HostPort]) {
-        let mut warned: Vec<Option<Instant>> = vec![None; leads.len()];
-        for (index, lead) in leads.iter().enumerate().cycle() {
-            let Err(error) = self.follow(lead).await;
-            if warned[index].is_none_or(|at| at.elapsed() >= WARN_INTERVAL) {
-                warned[index] = Some(Instant::now());
+    async fn run(&self, leads: AddressBook) {
+        let mut warned: BTreeMap<String, Instant> = BTreeMap::new();
+        for lead in std::iter::repeat_with(|| leads.known()).flatten() {
+            let Err(error) = self.follow(&lead, &leads).await;
+            warned.retain(|_, at| at.elapsed() < WARN_INTERVAL);
+            if let Entry::Vacant(entry) = warned.entry(lead.to_string()) {
+                entry.insert(Instant::now());
                 let status = error.downcast_ref::<Status>();
                 let error = status.map_or_else(|| error.to_string(), |it| it.message().to_owned());
                 tracing::warn!(%lead, error, "the relay failed to register with a lead, or lost its connection to it; retrying");
@@ -167,7 +169,11 @@ impl Announcer {
         }
     }
 
-    async fn follow(&self, lead: &HostPort) -> Result<Infallible, Box<dyn Error + Send + Sync>> {
+    async fn follow(
+        &self,
+        lead: &HostPort,
+        leads: &AddressBook,
+    ) -> Result<Infallible, Box<dyn Error + Send + Sync>> {
         let (tls, revoked, address) = (self.tls.clone(), self.revoked.clone(), lead.clone());
         let connector =
             tower::service_fn(move |_| connect(tls.clone(), revoked.clone(), address.clone()));
@@ -193,6 +199,7 @@ impl Announcer {
             message.revoked.join(self.revoked.watch().borrow().clone());
             self.revoked.set(message.revoked);
             self.has_list.notify_one();
+            leads.learn(lead, message.leads);
         }
         Err("the lead ended the stream".into())
     }

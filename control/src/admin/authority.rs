@@ -7,7 +7,7 @@ use clap::{Args, Subcommand, ValueEnum};
 use ipnet::{Ipv4Net, Ipv6Net};
 use netmanager_api::identity::{Access, Identity, Role};
 use serde_json::json;
-use weft_lead::authority::{self, DEFAULT_PREFIX4, MeshOptions, rotation};
+use weft_lead::authority::{self, DEFAULT_PREFIX4, Lifetime, MeshOptions, rotation};
 
 use crate::{
     admin::security::{List, RevokeCertificate},
@@ -218,6 +218,9 @@ pub(crate) struct Renew {
     /// within seconds.
     #[arg(required = true, value_name = "DIR")]
     folders: Vec<PathBuf>,
+    /// Make them last ten years, like a CA, instead of one; later renewals keep that. For folders on a host that has the CA's key.
+    #[arg(long)]
+    long_lived: bool,
     #[command(flatten)]
     output: Output,
 }
@@ -226,7 +229,11 @@ impl Renew {
     pub(crate) fn run(self) -> anyhow::Result<()> {
         let (format, mut items) = (self.output.format, Vec::new());
         let outcome = self.folders.iter().try_for_each(|folder| {
-            let identity = rotation::renew(&self.ca, folder)?.to_string();
+            let identity = match self.long_lived {
+                true => rotation::renew_for(&self.ca, folder, Lifetime::Long),
+                false => rotation::renew(&self.ca, folder),
+            };
+            let identity = identity?.to_string();
             let dir = folder.display().to_string();
             if format.is_text() {
                 println!("renewed the certificate of {identity} in {dir}");

@@ -1,11 +1,15 @@
 //! `weft backup`, `weft restore` and `weft lead recover`.
 
-use std::{fs, path::PathBuf};
+use std::{
+    fs,
+    path::{Path, PathBuf},
+};
 
 use ::http::Method;
 use anyhow::{Context, bail};
 use clap::{Args, ValueEnum, error::ErrorKind};
 use control_api::http::Restored;
+use control_model::text::listed;
 use serde_json::json;
 use weft_lead::Recovery;
 
@@ -60,10 +64,18 @@ impl Backup {
             "wrote a backup of mesh {} up to log entry {} to {out}",
             header.mesh, header.index
         );
-        let secrets = base.secrets.iter().count();
+        let is_sealed = control_state::backup::split_secrets(text).1.is_some();
+        if is_sealed {
+            summary += "\nits secrets are encrypted: only a lead with a certificate of this CA can restore them, so keep the CA's folder";
+        }
+        let secrets = if is_sealed {
+            0
+        } else {
+            base.secrets.iter().count()
+        };
         if secrets > 0 {
             summary += &format!(
-                "\nthe backup omits the values of {secrets} secrets: a restore keeps those that the leads still have; set the others with weft secret set"
+                "\nthe backup omits the values of {secrets} secrets: a restore keeps those that the leads still have; set the others with weft secret set\nfor backups with secrets, upgrade the leads and run weft cert renew for their credentials"
             );
         }
         let fields = json!({
@@ -89,26 +101,44 @@ pub(crate) struct Restore {
 impl Restore {
     pub(crate) fn run(self) -> anyhow::Result<()> {
         let file = self.file.display();
-        let body = fs::read(&self.file).with_context(|| format!("failed to read {file}"))?;
-        let ask = ApiRequest {
-            method: Method::POST,
-            content_type: "application/x-weft-backup",
-            body: body.into(),
-            ..ApiRequest::get("/v1/restore")
-        };
+        let ask = restore_request(&self.file)?;
         let text = |restored: &Restored| {
             format!(
                 "restored the mesh to log entry {}, as incarnation {}: agents resynchronise, and running instances that are not in the backup keep running",
                 restored.backup_index, restored.incarnation
             )
         };
-        let answer = self.common.answer(&ask, text);
+        let answer = self
+            .common
+            .leads
+            .ask(&ask)
+            .inspect(warn_of_missing_secrets)
+            .and_then(|it| self.common.write(&it, text));
         answer.map_err(|error| match is_undone(&error) {
             true => error.context(format!("backup {file} was not restored")),
             false => error.context(format!(
                 "backup {file} may or may not have been restored: check with weft audit"
             )),
         })
+    }
+}
+
+pub(crate) fn restore_request(file: &Path) -> anyhow::Result<ApiRequest<'static>> {
+    let body = fs::read(file).with_context(|| format!("failed to read {}", file.display()))?;
+    Ok(ApiRequest {
+        method: Method::POST,
+        content_type: "application/x-weft-backup",
+        body: body.into(),
+        ..ApiRequest::get("/v1/restore")
+    })
+}
+
+pub(crate) fn warn_of_missing_secrets(restored: &Restored) {
+    if !restored.missing_secrets.is_empty() {
+        eprintln!(
+            "warning: the backup has no values for these secrets, or they are encrypted for another CA: {}\nservices that use them do not run until you set them with weft secret set",
+            listed(restored.missing_secrets.iter().map(String::as_str))
+        );
     }
 }
 

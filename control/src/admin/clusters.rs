@@ -117,7 +117,7 @@ impl Invite {
         }
         let string = self.new_string()?;
         let usage = "on the new cluster's host, run weft join STRING, or pipe it into weft agent join --out DIR";
-        self.hand_out(&path, string.hash(), &string.to_string(), usage)
+        self.hand_out(&path, (string.hash(), None), &string.to_string(), usage)
     }
 
     pub(crate) fn withdraw_at(&self, path: &str) -> anyhow::Result<()> {
@@ -165,12 +165,13 @@ impl Invite {
     pub(crate) fn hand_out(
         &self,
         path: &str,
-        hash: String,
+        (hash, sealed): (String, Option<String>),
         string: &str,
         usage: &str,
     ) -> anyhow::Result<()> {
         let request = InvitationRequest {
             hash,
+            sealed,
             minutes: self.minutes.unwrap_or(self.ttl_minutes),
         };
         let ask = ApiRequest {

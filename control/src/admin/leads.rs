@@ -159,7 +159,7 @@ fn admit(common: &Common, request: &LeadRequest, wait: Option<Duration>) -> anyh
 }
 
 /// Whether member `id` votes, and whoever it replaces is gone.
-fn settled(leads: &[Shown], id: u64) -> bool {
+pub(crate) fn settled(leads: &[Shown], id: u64) -> bool {
     let new = leads.iter().find(|lead| lead.id == id);
     new.is_some_and(|new| {
         let gone = |old: u64| leads.iter().all(|lead| lead.id != old);

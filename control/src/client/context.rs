@@ -19,7 +19,11 @@ use std::{
 use anyhow::{Context as _, bail, ensure};
 use clap::{Args, Subcommand};
 use control_model::goal::decode;
-use netmanager_api::dial::HostPort;
+use netmanager_api::{
+    cni::roamed_file,
+    dial::{AddressBook, BookSources, HostPort},
+    identity::fingerprint,
+};
 use serde::{Deserialize, Serialize};
 use weft_atomic_file::{AtomicFile, Fsync, Mode};
 
@@ -156,6 +160,18 @@ impl Contexts {
         let file = AtomicFile::new(path, Fsync::Content).mode(Mode::Masked(0o600));
         file.write(text.as_bytes()).with_context(failed)
     }
+}
+
+/// The addresses of a context's leads, with those that it has learned. They are kept beside the configuration file.
+pub(crate) fn address_book(context: &Context) -> AddressBook {
+    let name = fingerprint(format!("{:?}{:?}", context.credentials, context.leads).as_bytes());
+    let file = path().map(|it| it.with_file_name("leads").join(format!("{name:.16}.json")));
+    let sources = BookSources {
+        file,
+        roamed: Some(roamed_file(Path::new("/run/weft/cni.sock"))),
+        may_be_local: Path::new("/etc/weft/lead/tls.crt").exists(),
+    };
+    AddressBook::open(context.leads.clone(), sources)
 }
 
 fn path() -> Option<PathBuf> {

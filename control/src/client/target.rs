@@ -12,7 +12,7 @@ use anyhow::{Context as _, bail};
 use clap::{ArgMatches, Args, Command, FromArgMatches, error::ErrorKind, parser::ValueSource};
 use http::HeaderValue;
 use netmanager_api::{
-    dial::HostPort,
+    dial::{AddressBook, HostPort},
     identity::{
         BACKDATED, CertificateInfo, Credentials, Role, check_secret_mode,
         client_without_certificate, fingerprints_of_file,
@@ -21,12 +21,14 @@ use netmanager_api::{
 use rustls::ClientConfig;
 use weft_lab::HostAccess;
 
-use crate::client::context::{Context, Contexts};
+use crate::client::context::{Context, Contexts, address_book};
 
 /// Lead addresses and credentials.
 #[derive(Clone, Debug)]
 pub(crate) struct Leads {
     pub(crate) leads: Vec<HostPort>,
+    /// Set if the addresses are a context's, which follows the leads.
+    pub(super) book: Option<AddressBook>,
     asker: CredentialSource,
     /// The lab that `leads` lead into. The addresses that its leads advertise mean other machines on the host.
     pub(crate) lab: Option<Box<HostAccess>>,
@@ -135,9 +137,13 @@ impl Flags {
             None => (None, None),
         };
         let known = named.as_ref().or(current.as_ref());
+        let mut book = None;
         let leads = match known {
             Some(context) if !is_typed("leads") && (named.is_some() || self.leads.is_empty()) => {
-                context.leads.clone()
+                // The leads advertise their addresses for certificates, not those for tokens.
+                book = (lab.is_none() && context.token.is_none()).then(|| address_book(context));
+                book.as_ref()
+                    .map_or_else(|| context.leads.clone(), AddressBook::known)
             }
             _ => self.leads.clone(),
         };
@@ -149,6 +155,7 @@ impl Flags {
         let asker = self.asker(is_typed, named.as_ref(), current.as_ref())?;
         Ok(Leads {
             leads,
+            book,
             asker,
             lab: lab.map(Box::new),
         })
@@ -248,6 +255,7 @@ impl Leads {
         Self {
             leads,
             asker,
+            book: None,
             lab: None,
         }
     }
@@ -353,6 +361,7 @@ pub(crate) mod tests {
         fs::set_permissions(&token, fs::Permissions::from_mode(0o600)).unwrap();
         let leads = Leads {
             leads: Vec::new(),
+            book: None,
             lab: None,
             asker: CredentialSource::Token {
                 token: Token::File(token.clone()),

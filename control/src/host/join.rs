@@ -8,12 +8,14 @@
 
 pub(crate) mod cluster;
 pub(crate) mod host;
+pub(crate) mod lead;
 pub(crate) mod network;
 pub(crate) mod node;
 pub(crate) mod settings;
 
 use std::{
     io::{BufRead, IsTerminal, Read, stdin},
+    path::PathBuf,
     str::FromStr,
 };
 
@@ -29,6 +31,7 @@ use weft_agent::certificates::join::{JoinError, certify_node, node_status, redee
 use self::{
     cluster::ClusterOptions,
     host::{AGENT, Host, NETMANAGER, NODE, Start, WORKER},
+    lead::LeadOptions,
     node::NodeOptions,
     settings::{Settings, WORKER_ENV, WORKER_YAML},
 };
@@ -52,11 +55,22 @@ pub(crate) struct InviteNode {
         conflicts_with = "withdraw"
     )]
     agent: Vec<HostPort>,
+    /// Make the host a lead too. It gets the CA's key, and with it control of the mesh.
+    #[arg(long = "as-lead", conflicts_with = "withdraw")]
+    as_lead: bool,
+    /// The CA directory, for --as-lead; defaults to /etc/weft/ca, which weft setup and every such host have.
+    #[arg(long, value_name = "DIR", requires = "as_lead")]
+    ca_dir: Option<PathBuf>,
 }
 
 impl InviteNode {
     pub(crate) fn run(self) -> anyhow::Result<()> {
-        let Self { invite, mut agent } = self;
+        let Self {
+            invite,
+            mut agent,
+            as_lead,
+            ca_dir,
+        } = self;
         let cluster = &invite.name;
         let path = format!("/v1/clusters/{cluster}/node-invitations");
         if invite.withdraw {
@@ -76,12 +90,24 @@ impl InviteNode {
             "the agent of cluster {cluster} listens only on loopback, or has no connected node on its host: set LISTEN=0.0.0.0:7001 in \
              its /etc/weft/agent.env and restart it, or name its address with --agent HOST:PORT"
         );
+        let join = invite.new_string()?;
+        let ca_dir = ca_dir.unwrap_or_else(|| "/etc/weft/ca".into());
+        let (ca_key, sealed) = as_lead
+            .then(|| lead::seal_ca(&ca_dir, &join, &invite.common.leads))
+            .transpose()?
+            .unzip();
         let string = NodeJoinString {
-            join: invite.new_string()?,
+            join,
             agents: agent,
+            ca_key,
         };
         let usage = "on the new host, run as root: weft node join STRING";
-        invite.hand_out(&path, string.join.hash(), &string.to_string(), usage)
+        invite.hand_out(
+            &path,
+            (string.join.hash(), sealed),
+            &string.to_string(),
+            usage,
+        )
     }
 }
 
@@ -123,14 +149,30 @@ pub(crate) struct JoinNode {
     #[command(flatten)]
     node: NodeOptions,
     #[command(flatten)]
+    lead: LeadOptions,
+    #[command(flatten)]
     host: Host,
 }
 
 impl JoinNode {
     pub(crate) fn run(self) -> anyhow::Result<()> {
-        let NodeJoinString { join, agents } = read_string(self.string.as_deref())?;
+        let NodeJoinString {
+            join,
+            agents,
+            ca_key,
+        } = read_string(self.string.as_deref())?;
         let (host, runtime) = (&self.host, runtime()?);
         host.check()?;
+        self.lead.check_string(ca_key.is_some())?;
+        // A host that runs an agent is a node already, perhaps of another cluster.
+        if let Some(key) = &ca_key
+            && host.holder(AGENT, &join.authorities, |_| true)?.is_some()
+            && let Some(Role::Node { cluster, node }) =
+                host.holder(NODE, &join.authorities, |_| true)?
+        {
+            self.lead.plan(host, &join, &node)?.start(key)?;
+            return host.print_result(serde_json::json!({ "cluster": cluster, "node": node }));
+        }
         host.refuse_credentials(AGENT)?;
         let held = host.node_name(&join.authorities, &join.cluster)?;
         let name = self.node.name(held.as_deref())?;
@@ -151,6 +193,9 @@ impl JoinNode {
         self.node
             .netmanager_env(&mut settings, &name, &agent, Some(source))?;
         settings.check()?;
+        let lead = ca_key
+            .map(|key| anyhow::Ok((self.lead.plan(host, &join, &name)?, key)))
+            .transpose()?;
 
         let dir = host.path(NODE);
         let current = held.map(|_| runtime.block_on(node_status(&dir, &join.leads)).map(drop));
@@ -160,6 +205,9 @@ impl JoinNode {
         let start = settings.write()?.max(joined);
         let node = format!("{}/{name}", join.cluster);
         host.start_node(&node, &[WORKER, NETMANAGER], &join.leads, start)?;
+        if let Some((lead, key)) = lead {
+            lead.start(&key)?;
+        }
         host.print_result(serde_json::json!({ "cluster": join.cluster, "node": name }))
     }
 }

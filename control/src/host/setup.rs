@@ -6,9 +6,9 @@
 use std::{
     collections::BTreeSet,
     fs::{self, DirBuilder},
-    net::{IpAddr, SocketAddr},
+    net::SocketAddr,
     os::unix::fs::DirBuilderExt,
-    path::Path,
+    path::{Path, PathBuf},
     time::UNIX_EPOCH,
 };
 
@@ -17,10 +17,8 @@ use clap::Args;
 use control_api::http::Status;
 use control_model::{feature::LEVEL, name::Name};
 use netmanager_api::{
-    dial::{HostPort, HostPortError},
-    identity::{
-        Access, Credentials, Identity, KeyRequest, Role, files::Files, fingerprints_of_file,
-    },
+    dial::HostPort,
+    identity::{Credentials, Identity, KeyRequest, Role, files::Files, fingerprints_of_file},
 };
 use weft_lead::{
     DATABASE,
@@ -28,7 +26,7 @@ use weft_lead::{
 };
 
 use crate::{
-    admin::authority::Prefixes,
+    admin::{authority::Prefixes, backup},
     client::{
         ApiRequest, Leads,
         context::{Context, Contexts},
@@ -37,17 +35,14 @@ use crate::{
     host::join::{
         cluster::ClusterOptions,
         host::{AGENT, Host, LEAD, NETMANAGER, NODE},
+        lead::{self, ADMIN, CA, LEAD_PORT, admin_role, lead_address},
         network,
         settings::{LEAD_ENV, Settings},
     },
 };
 
-const LEAD_PORT: u16 = 7000;
 /// The name in the packaged lead.env.
 const LEAD_NAME: &str = "a";
-/// Directories in `/etc/weft`.
-const CA: &str = "ca";
-const ADMIN: &str = "admin";
 
 #[derive(Debug, Args)]
 pub(crate) struct Setup {
@@ -61,21 +56,15 @@ pub(crate) struct Setup {
     /// The name of the first cluster.
     #[arg(long = "cluster", value_name = "NAME", default_value = "main")]
     cluster_name: Name,
+    /// Start the mesh from this backup. The CA's directory must be back in /etc/weft/ca.
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["no_start", "root"])]
+    restore: Option<PathBuf>,
     #[command(flatten)]
     prefixes: Prefixes,
     #[command(flatten)]
     cluster: ClusterOptions,
     #[command(flatten)]
     host: Host,
-}
-
-fn lead_address(text: &str) -> Result<HostPort, HostPortError> {
-    match text.parse::<IpAddr>() {
-        Ok(ip) => Ok(SocketAddr::new(ip, LEAD_PORT).into()),
-        Err(_) => text
-            .parse()
-            .or_else(|_| format!("{text}:{LEAD_PORT}").parse()),
-    }
 }
 
 impl Setup {
@@ -85,6 +74,16 @@ impl Setup {
         let address = self.checked_address()?;
         let options = self.prefixes.of_mesh(self.mesh.to_string());
         let authorities = self.existing_authorities(&options)?;
+        let restore = self
+            .restore
+            .as_deref()
+            .map(backup::restore_request)
+            .transpose()?;
+        ensure!(
+            restore.is_none() || !authorities.is_empty(),
+            "--restore needs the CA of the backup's mesh: copy its directory to {}",
+            host.path(CA).display()
+        );
         let held = host.node_name(&authorities, &self.cluster_name)?;
         let node = self.cluster.node.name(held.as_deref())?;
         // On a later run the routes are the mesh's own.
@@ -124,10 +123,18 @@ impl Setup {
                 );
                 Ok(())
             })?;
-            // A lead that loses its disk must not found the group again.
-            let mut settings = Settings::new(host);
-            settings.clear(LEAD_ENV, "FIRST_START")?;
-            settings.write()?;
+            lead::end_first_start(host)?;
+            let status: Status = client.ask(&ApiRequest::get("/v1/status"))?;
+            // Before the node starts, which then gets its number and addresses back. A repeated command restores nothing.
+            if let Some(restore) =
+                restore.filter(|_| status.mesh.is_some_and(|it| it.incarnation == 0))
+            {
+                backup::warn_of_missing_secrets(
+                    &client
+                        .ask(&restore)
+                        .context("failed to restore the backup")?,
+                );
+            }
         } else {
             host.progress("start weft-lead first, and empty FIRST_START in lead.env once it runs");
         }
@@ -144,6 +151,11 @@ impl Setup {
              to add a host: weft node join-string {cluster}",
             host.path(CA).join("ca.key").display()
         ));
+        if reached_at.is_some_and(|it| host.is_this_machine() && network::is_leased(it)) {
+            eprintln!(
+                "warning: {address} is from DHCP. Hosts follow a change only while they are connected to this one: reserve the address, or repeat this command with --force and --address NAME"
+            );
+        }
         if !contexts.is_current(mesh.as_str()) {
             eprintln!(
                 "warning: the new mesh's context is not the current one: weft context use {mesh}"
@@ -212,13 +224,7 @@ impl Setup {
     }
 
     fn plan_lead(&self, settings: &mut Settings<'_>, address: &HostPort) -> anyhow::Result<()> {
-        // The address may be a public one that no interface has.
-        let everywhere = match address.socket_addr() {
-            Some(SocketAddr::V4(_)) => IpAddr::from([0; 4]),
-            _ => network::wildcard(),
-        };
-        let listen = SocketAddr::new(everywhere, address.port());
-        self.host.check_port(LEAD, listen, "--address")?;
+        let listen = lead::listen_address(&self.host, address)?;
         let mut values = vec![
             ("NAME", LEAD_NAME.to_owned()),
             ("LISTEN", listen.to_string()),
@@ -235,7 +241,7 @@ impl Setup {
 
     /// Makes the authority and the certificates that are missing.
     fn make_credentials(&self, options: &MeshOptions, node: &str) -> anyhow::Result<()> {
-        let [ca, admin, lead] = [CA, ADMIN, LEAD].map(|it| self.host.path(it));
+        let [ca, lead] = [CA, LEAD].map(|it| self.host.path(it));
         let failed = |path: &Path| format!("failed to create {}", path.display());
         let etc = self.host.path("");
         fs::create_dir_all(&etc).with_context(|| failed(&etc))?;
@@ -244,14 +250,7 @@ impl Setup {
             made.with_context(|| failed(&ca))?;
             authority::init(&ca, options)?;
         }
-        if !admin.join("tls.crt").exists() {
-            authority::issue(&ca, admin_role(), &admin)?;
-        }
-        if !lead.join("issuer.crt").exists() {
-            authority::delegate(&ca, LEAD_NAME, &lead)?;
-        }
-        let mesh_file = lead.join("mesh.json");
-        fs::copy(ca.join("mesh.json"), &mesh_file).with_context(|| failed(&mesh_file))?;
+        lead::certify(&self.host, LEAD_NAME)?;
         let node = Role::Node {
             cluster: self.cluster_name.to_string(),
             node: node.to_owned(),
@@ -270,13 +269,6 @@ impl Setup {
 fn lead_role() -> Role {
     let name = LEAD_NAME.to_owned();
     Role::Lead { name }
-}
-
-fn admin_role() -> Role {
-    Role::User {
-        name: ADMIN.to_owned(),
-        access: Access::Admin,
-    }
 }
 
 /// Credentials from the lead's issuer, so that they are renewed like those of a host that joins.

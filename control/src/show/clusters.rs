@@ -127,12 +127,12 @@ impl Rows for Node {
             or_dash(paths::cell(&self.paths)),
             or_dash(self.arch.as_ref()),
             or_dash(self.runtime.as_ref()),
-            match (self.is_leaving, self.drained_since_ms) {
-                (true, _) => "leaving",
-                (false, Some(_)) => "drained",
-                (false, None) => "active",
-            }
-            .to_owned(),
+            match (self.is_leaving, self.drained_since_ms, &self.pressure) {
+                (true, ..) => "leaving".to_owned(),
+                (false, Some(_), _) => "drained".to_owned(),
+                (false, None, Some(resource)) => format!("{resource}-pressure"),
+                (false, None, None) => "active".to_owned(),
+            },
         ]
     }
 
@@ -150,7 +150,14 @@ impl Rows for Node {
     }
 
     fn summary(all: &[Self]) -> Vec<String> {
-        paths::faults(all)
+        let successors = all.iter().filter(|it| it.is_successor);
+        let successors = successors.map(|it| {
+            format!(
+                "{}/{} has taken over as its cluster's agent",
+                it.cluster, it.name
+            )
+        });
+        successors.chain(paths::faults(all)).collect()
     }
 }
 

@@ -175,6 +175,18 @@ pub struct Refused {
     pub message: String,
 }
 
+/// The file beside the node's `socket` in which its worker names the agent, as `HOST:PORT`, if that is not the configured one.
+#[must_use]
+pub fn agent_file(socket: &Path) -> PathBuf {
+    socket.with_added_extension("agent")
+}
+
+/// The file beside it in which the NetManager maps the addresses of peers in its table to those that they now send from.
+#[must_use]
+pub fn roamed_file(socket: &Path) -> PathBuf {
+    socket.with_added_extension("roamed")
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -9,7 +9,8 @@
 //!
 //! A table derives from the log and has a revision. Conditions change constantly and go stale quickly, so they are not
 //! logged, stored, versioned or acknowledged. Each value is quantised with hysteresis at its source, so noise causes no
-//! messages. A message is a full snapshot for its receiver, is repeated every [`REPEAT`] and expires after [`STALE`]. A
+//! messages. A message is a full snapshot for its receiver, is repeated every [`REPEAT`] and expires after [`STALE`].
+//! Between an agent and a lead, whose link may be metered, the cluster's lease stands in for the repeats. A
 //! load that is no longer reported thus disappears everywhere within [`FORGOTTEN`].
 
 use std::{
@@ -30,6 +31,8 @@ pub const FORGOTTEN: Duration = Duration::from_secs(3 * STALE.as_secs());
 
 /// Limit of a node's candidates: a trial sends a copy of each datagram to every one.
 pub const MAX_CANDIDATES: usize = 12;
+/// Limit of [`NodeCandidates::silent_peers`].
+pub const MAX_SILENT_PEERS: usize = 256;
 
 /// A node's network coordinate (Vivaldi with a height: Dabek et al., SIGCOMM 2004).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -63,6 +66,9 @@ pub struct NodeCandidates {
     pub public_key: String,
     /// At most [`MAX_CANDIDATES`].
     pub addresses: Vec<SocketAddr>,
+    /// The peers that do not answer this node. An idle peer would not notice that by itself, and both ends must look for a path.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub silent_peers: Vec<u32>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -9,6 +9,7 @@
 //! Each dial resolves the name again. A proxy that does not serve never cuts off a machine that has a direct way.
 
 mod address;
+mod book;
 mod proxy;
 #[cfg(test)]
 mod tests;
@@ -21,10 +22,13 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-pub use self::address::{HostPort, HostPortError};
 use self::{
     address::RESOLVE_TIMEOUT,
     proxy::{Proxy, ProxySettings, RESPONSE_TIMEOUT},
+};
+pub use self::{
+    address::{HostPort, HostPortError},
+    book::{AddressBook, BookSources},
 };
 
 /// Pause before the next address is tried (RFC 8305, section 5).

@@ -21,7 +21,9 @@ mod revoked;
 mod twin;
 mod verify;
 
-use std::{collections::BTreeSet, fmt, fs, io, path::Path, str::FromStr, sync::Arc};
+use std::{
+    collections::BTreeSet, fmt, fs, io, path::Path, str::FromStr, sync::Arc, time::Duration,
+};
 
 use rustls::{
     ClientConfig, RootCertStore, ServerConfig,
@@ -325,8 +327,21 @@ impl Credentials {
     /// # Errors
     /// When the key and the certificates do not belong together.
     pub fn server(&self, alpn: &[&[u8]]) -> Result<Arc<ServerConfig>, IdentityError> {
+        self.server_for_renewals(alpn, Duration::ZERO)
+    }
+
+    /// Like [`Credentials::server`], but also accepts a renewable certificate that expired at most `grace` ago.
+    ///
+    /// # Errors
+    /// When the key and the certificates do not belong together.
+    pub fn server_for_renewals(
+        &self,
+        alpn: &[&[u8]],
+        grace: Duration,
+    ) -> Result<Arc<ServerConfig>, IdentityError> {
         let mesh = self.identity.mesh.clone();
-        let verifier = ClientCheck::new(self.held.clone(), mesh, self.revoked.clone());
+        let mut verifier = ClientCheck::new(self.held.clone(), mesh, self.revoked.clone());
+        verifier.grace = grace;
         let mut config = ServerConfig::builder_with_provider(provider())
             .with_safe_default_protocol_versions()
             .map_err(IdentityError::Tls)?

@@ -27,6 +27,8 @@ pub mod enrol;
 #[cfg(feature = "stream")]
 pub mod identity;
 #[cfg(feature = "stream")]
+pub mod log;
+#[cfg(feature = "stream")]
 pub mod metrics;
 pub mod observe;
 #[cfg(feature = "stream")]

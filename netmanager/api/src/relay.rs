@@ -7,7 +7,7 @@
 //!  node  -> relay  Peers              registers the node; again whenever its peers change
 //!  relay -> node   Present, Absent    a peer that lists this node, and is listed by it, came or left
 //!  both            Packet             peer (u32) | payload, which the relay does not read
-//!  both            Ping               after PING_INTERVAL without another frame
+//!  both            Ping               after PING_INTERVAL without another frame, if one is due (`Pings`)
 //! ```
 //!
 //! The certificate names the node. A relay forwards only between two nodes that list each other, so it needs no table.
@@ -17,11 +17,14 @@ use std::{collections::BTreeMap, io, net::SocketAddr, time::Duration};
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
 use tokio_util::codec::{Decoder, Encoder};
 
 pub const ALPN: &[u8] = b"weft-relay/1";
-/// Each side sends a frame at least this often.
+/// Each side sends a frame within this time after it has received a packet.
 pub const PING_INTERVAL: Duration = Duration::from_secs(1);
+/// Each side sends a frame at least this often. NATs keep TCP mappings for minutes.
+const IDLE_PING_INTERVAL: Duration = Duration::from_secs(45);
 /// Largest payload of a packet, bytes: a train of datagrams and its header.
 pub const MAX_PAYLOAD: usize = 65_536 + 64;
 /// Largest frame, bytes: a list of 10,000 peers with names of 100 characters.
@@ -61,6 +64,9 @@ pub struct Welcome {
     pub observed: SocketAddr,
     /// Number of relays that may answer at this address: all leads, since they may share a load balancer.
     pub group_size: u32,
+    /// True if the relay pings rarely while no packets flow, and expects no more.
+    #[serde(default)]
+    pub rests: bool,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -69,6 +75,60 @@ pub struct Peers {
     pub rtt_us: u32,
     /// `cluster/node`, by node number.
     pub names: BTreeMap<u32, String>,
+    /// As [`Welcome::rests`].
+    #[serde(default)]
+    pub rests: bool,
+}
+
+/// Decides on one end's pings, and judges the other end's silence.
+#[derive(Clone, Copy, Debug)]
+pub struct Pings {
+    /// False if the other end is of a release that sends and expects a frame every [`PING_INTERVAL`].
+    pub rests: bool,
+    sent: Instant,
+    heard: Instant,
+    owes_answer: bool,
+    /// The first packet that was sent since the last frame arrived.
+    unanswered: Option<Instant>,
+}
+
+impl Pings {
+    #[must_use]
+    pub fn new(rests: bool, now: Instant) -> Self {
+        Self {
+            rests,
+            sent: now,
+            heard: now,
+            owes_answer: false,
+            unanswered: None,
+        }
+    }
+
+    pub fn sent(&mut self, frame: &Frame, now: Instant) {
+        (self.sent, self.owes_answer) = (now, false);
+        if matches!(frame, Frame::Packet { .. }) {
+            self.unanswered.get_or_insert(now);
+        }
+    }
+
+    /// `None` is a part of a frame.
+    pub fn heard(&mut self, frame: Option<&Frame>, now: Instant) {
+        (self.heard, self.unanswered) = (now, None);
+        self.owes_answer |= matches!(frame, Some(Frame::Packet { .. }));
+    }
+
+    /// Asked after [`PING_INTERVAL`] without a frame to send.
+    #[must_use]
+    pub fn is_due(&self, now: Instant) -> bool {
+        !self.rests || self.owes_answer || now >= self.sent + IDLE_PING_INTERVAL
+    }
+
+    /// The time for which the other end has owed a frame.
+    #[must_use]
+    pub fn silence(&self, now: Instant) -> Duration {
+        let idle = self.heard + 2 * IDLE_PING_INTERVAL * u32::from(self.rests);
+        now.saturating_duration_since(self.unanswered.map_or(idle, |it| it.min(idle)))
+    }
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -178,6 +238,31 @@ impl Encoder<Frame> for FrameCodec {
 mod tests {
     use super::*;
 
+    #[test]
+    fn an_idle_connection_is_pinged_rarely_and_a_packet_is_answered_at_once() {
+        let start = Instant::now();
+        let at = |seconds| start + Duration::from_secs(seconds);
+        let packet = Frame::Packet {
+            peer: 1,
+            payload: Bytes::new(),
+        };
+        let mut pings = Pings::new(true, start);
+        assert!(!pings.is_due(at(44)) && pings.is_due(at(45)));
+        assert_eq!(
+            [pings.silence(at(90)), pings.silence(at(95))].map(|it| it.as_secs()),
+            [0, 5]
+        );
+        pings.sent(&packet, at(10));
+        pings.sent(&packet, at(12));
+        assert_eq!(pings.silence(at(13)).as_secs(), 3);
+        pings.heard(Some(&packet), at(13));
+        assert!(pings.is_due(at(14)) && pings.silence(at(20)).is_zero());
+
+        let with_older_end = Pings::new(false, start);
+        assert!(with_older_end.is_due(at(1)));
+        assert_eq!(with_older_end.silence(at(3)).as_secs(), 3);
+    }
+
     fn frames() -> Vec<Frame> {
         vec![
             Frame::Ping,
@@ -188,10 +273,12 @@ mod tests {
             Frame::Welcome(Welcome {
                 observed: "192.0.2.1:4000".parse().unwrap(),
                 group_size: 3,
+                rests: false,
             }),
             Frame::Peers(Peers {
                 rtt_us: 900,
                 names: [(7, "edge/n1".to_owned())].into(),
+                rests: false,
             }),
             Frame::Present {
                 peer: 7,

@@ -20,6 +20,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::{
     DaemonError, Settings,
+    activity::Activity,
     conditions::ConditionsCache,
     departed::{without_departed, without_lost},
     feedback::Balancer,
@@ -62,6 +63,8 @@ const APPLIED_FILE: &str = "applied.json";
 pub(super) const ATTACHMENTS_FILE: &str = "attachments.json";
 /// Ticks between full resyncs.
 const RESYNC_TICKS: u64 = 30;
+/// Ticks between saves of the round-trip times, which spares flash memory. They only seed the next start.
+const SAVE_TICKS: u64 = 3_600;
 
 pub(super) struct Parts {
     pub(super) datapath: BpfDatapath,
@@ -113,6 +116,7 @@ pub(super) struct Node {
     pub(super) told: ConditionsCache,
     pub(super) probes: Option<(Probes, watch::Receiver<ProbeResults>)>,
     pub(super) paths: Paths,
+    pub(super) activity: Activity,
     pub(super) listeners: Listeners,
     pub(super) janitor: Janitor<FlowTable>,
     pub(super) accounts: FlowAccounts,
@@ -207,6 +211,7 @@ impl Node {
             coordinate: None,
             told: ConditionsCache::default(),
             probes: None,
+            activity: Activity::default(),
             paths: Paths::new(parts.datapath.peers()?)?,
             listeners: Listeners::start(parts.outbox.subscribe()),
             books: QuotaLedger::new(accounts.settled()?),
@@ -228,7 +233,16 @@ impl Node {
             parts,
         };
         node.table.clone_from(&node.received);
+        let before = node.attachments.clone();
         node.collect_garbage().await;
+        if node.attachments.hold_vanished(&before)
+            && let Err(error) = node.parts.store.save(ATTACHMENTS_FILE, &node.attachments)
+        {
+            tracing::warn!(
+                error = chain(&error),
+                "failed to save the addresses of the instances that ran before the reboot"
+            );
+        }
         node.reconcile().await;
         Ok(node)
     }
@@ -351,6 +365,7 @@ impl Node {
             Ok(found) => {
                 tracing::info!(underlay = ?found, "this node's underlay IP addresses changed");
                 self.parts.underlay = found;
+                self.activity.search_all(monotonic());
             }
             Err(error) => tracing::warn!(
                 error = chain(&error),
@@ -383,6 +398,8 @@ impl Node {
                 tracing::warn!(node, percent, "the path to a peer node loses packets");
             }
         }
+        self.activity
+            .compare(&self.sight.rtt_us, &observed.rtt_us, monotonic());
         self.lost = observed.lost;
         self.sight.loss = observed.loss;
         self.sight.rtt_us = observed.rtt_us;
@@ -405,18 +422,29 @@ impl Node {
         if is_resync {
             self.endpoint = None;
             self.collect_garbage().await;
-            if let Err(error) = self.parts.store.save(SIGHT_FILE, &self.sight) {
-                tracing::warn!(
-                    error = chain(&error),
-                    "failed to save the round-trip times to peer nodes on disk"
-                );
-            }
         }
-        if is_resync || has_advice || self.trouble.is_some() || self.planner.is_resting() {
+        if self.ticks % SAVE_TICKS == RESYNC_TICKS {
+            self.save_sight();
+        }
+        if self.follow_activity()
+            || is_resync
+            || has_advice
+            || self.trouble.is_some()
+            || self.planner.is_resting()
+        {
             self.reconcile().await;
         } else {
             self.configure_paths();
             self.publish();
+        }
+    }
+
+    pub(super) fn save_sight(&self) {
+        if let Err(error) = self.parts.store.save(SIGHT_FILE, &self.sight) {
+            tracing::warn!(
+                error = chain(&error),
+                "failed to save the round-trip times to peer nodes on disk"
+            );
         }
     }
 

@@ -11,10 +11,10 @@ use ebpf_common::{
 use netmanager_api::table::Table;
 use tokio::sync::watch;
 
-use super::node::Node;
+use super::{activity::Attention, node::Node};
 use crate::{
     datapath::{DatapathError, Peers},
-    probe::mtu::PathProbes,
+    probe::mtu::{MtuTargets, PathProbes},
 };
 
 /// The path probes, what they found, and the kernel's map.
@@ -58,9 +58,19 @@ impl Node {
             }
         }
         if let Some(probes) = &self.paths.probes {
-            let nodes = table.peers.iter().map(|peer| peer.number).collect();
-            let lossy = self.sight.loss.keys().copied().collect();
-            probes.set(nodes, lossy, tunnel.mtu);
+            let nodes = || table.peers.iter().map(|peer| peer.number);
+            let attention = |node: &u32| self.activity.of(*node);
+            probes.set(MtuTargets {
+                nodes: nodes().collect(),
+                most: tunnel.mtu,
+                lossy: self.sight.loss.keys().copied().collect(),
+                unused: nodes()
+                    .filter(|it| attention(it) < Some(Attention::PathMtu))
+                    .collect(),
+                called: nodes()
+                    .filter(|it| attention(it) == Some(Attention::Called))
+                    .collect(),
+            });
         }
         let want = entries(mesh, table, &self.paths.narrow.borrow());
         let left_out = self.paths.map.write(&want)?;

@@ -5,17 +5,33 @@ use std::collections::{BTreeMap, BTreeSet};
 use ebpf_common::{addr::Mesh6, layout::Addr};
 use netmanager_api::{
     causes::chain,
+    identity::{CertificateInfo, Role},
     stream::{DrainingFlows, Hello, InstanceRef, Measured},
-    table::{Backend, BackendState, Service, Table},
+    table::{Backend, BackendState, Peer, Service, Table},
 };
 
-use super::node::Node;
+use super::{monotonic, node::Node};
 use crate::{
     follow::Outbox,
     probe::{Probes, Targets, rtt::Interest},
 };
 
 impl Node {
+    /// The cluster in this node's certificate; `None` without an agent.
+    fn cluster_name(&self) -> Option<String> {
+        let certificate = self
+            .parts
+            .settings
+            .agent
+            .as_ref()?
+            .credentials
+            .join("tls.crt");
+        match CertificateInfo::of_file(&certificate).ok()?.identity.role {
+            Role::Node { cluster, .. } => Some(cluster),
+            _ => None,
+        }
+    }
+
     /// Probes what the table names, from the endpoint that it gives this node. Without probes the node goes on
     /// and takes every peer for reachable.
     pub(super) async fn probe(&mut self, table: &Table) {
@@ -51,18 +67,19 @@ impl Node {
         let services = table.services.iter();
         let backends = services.flat_map(|service| &service.backends);
         let in_use: BTreeSet<u32> = backends.map(|backend| backend.node).collect();
-        let interest = |number: u32| {
-            if in_use.contains(&number) {
-                Interest::InUse
-            } else {
-                Interest::Known
+        let cluster = self.cluster_name();
+        self.activity.set_peers(&table.peers, monotonic());
+        let interest = |peer: &Peer| match self.activity.of(peer.number) {
+            Some(_) if in_use.contains(&peer.number) => Interest::InUse,
+            Some(_) => Interest::Known,
+            None if cluster.is_none() || peer.name.split('/').next() == cluster.as_deref() => {
+                Interest::Sibling
             }
+            None => Interest::Idle,
         };
         let peers = table.peers.iter();
         probes.set(Targets {
-            nodes: peers
-                .map(|peer| (peer.number, interest(peer.number)))
-                .collect(),
+            nodes: peers.map(|peer| (peer.number, interest(peer))).collect(),
             reach,
         });
     }

@@ -2,13 +2,14 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    net::SocketAddr,
+    net::{IpAddr, SocketAddr},
     path::PathBuf,
     time::Duration,
 };
 
 use netmanager_api::{
     causes::chain,
+    cni::roamed_file,
     conditions::{Conditions, NodeCandidates},
     identity::Revoked,
     table::{PathCause, PathState, PeerPath, Table},
@@ -16,7 +17,9 @@ use netmanager_api::{
 use serde::{Deserialize, Serialize};
 use tokio::{sync::watch, task::JoinSet, time::timeout};
 
-use super::{Settings, node::Node};
+use weft_atomic_file::{AtomicFile, Fsync};
+
+use super::{Settings, monotonic, node::Node};
 use crate::{
     paths::{
         candidates::Advertised,
@@ -56,7 +59,16 @@ impl Hints {
             let peers: BTreeSet<u32> = table.peers.iter().map(|it| it.number).collect();
             candidates.retain(|node, _| peers.contains(node));
         }
-        candidates.extend(conditions.candidates.iter().map(|it| (it.node, it.clone())));
+        let lasting = |it: &NodeCandidates| {
+            (
+                it.node,
+                NodeCandidates {
+                    silent_peers: Vec::new(),
+                    ..it.clone()
+                },
+            )
+        };
+        candidates.extend(conditions.candidates.iter().map(lasting));
         let relays = conditions.relays.as_ref().unwrap_or(&self.relays).clone();
         Self { relays, candidates }
     }
@@ -70,6 +82,8 @@ pub(super) struct Traversal {
     hints: Hints,
     /// The peers on the shim, at the last status.
     on_shim: BTreeSet<u32>,
+    /// The content of the [`roamed_file`]; `None` before it is first written.
+    roamed: Option<BTreeMap<IpAddr, IpAddr>>,
 }
 
 impl Traversal {
@@ -97,6 +111,7 @@ impl Traversal {
             status,
             revoked,
             on_shim: BTreeSet::new(),
+            roamed: None,
             hints: hints.unwrap_or_default(),
         }
     }
@@ -104,11 +119,24 @@ impl Traversal {
 
 impl Node {
     pub(super) fn take_hints(&mut self, conditions: &Conditions) {
+        let own = self.table.as_ref().map(|it| it.node.number);
+        let seekers = conditions
+            .candidates
+            .iter()
+            .filter(|it| own.is_some_and(|own| it.silent_peers.contains(&own)));
+        self.activity
+            .set_seekers(seekers.map(|it| it.node).collect(), monotonic());
         let known = &self.parts.traversal.hints;
         let hints = known.updated(conditions, self.table.as_deref());
         if hints == *known {
             return;
         }
+        let moved = hints
+            .candidates
+            .iter()
+            .filter(|(node, it)| known.candidates.get(node) != Some(it));
+        self.activity
+            .search(moved.map(|(node, _)| *node), monotonic());
         // Not synced: candidates change often, and the agent has them too.
         if let Err(error) = self.parts.store.note(HINTS_FILE, &hints) {
             tracing::warn!(
@@ -130,6 +158,19 @@ impl Node {
             rerouted.for_each(|node| probes.search_again(*node));
         }
         traversal.on_shim = on_shim;
+        if traversal.roamed.as_ref() != Some(&status.roamed) {
+            let bytes = serde_json::to_vec(&status.roamed).expect("addresses are plain data");
+            if let Err(error) =
+                AtomicFile::new(roamed_file(&self.parts.settings.socket), Fsync::Nothing)
+                    .write(&bytes)
+            {
+                tracing::warn!(%error, "failed to list the peers' new addresses for this host's agent or worker");
+            }
+            traversal.roamed = Some(status.roamed);
+        }
+        if self.candidates() != self.parts.outbox.borrow().measured.candidates {
+            self.activity.search_all(monotonic());
+        }
         self.publish();
     }
 
@@ -265,6 +306,7 @@ mod tests {
                 node: 7,
                 public_key: String::new(),
                 addresses: Vec::new(),
+                silent_peers: Vec::new(),
             }],
             ..Conditions::default()
         };

@@ -6,7 +6,7 @@ use std::{
     collections::BTreeMap,
     fs::{self, File},
     io,
-    net::SocketAddr,
+    net::{IpAddr, SocketAddr},
     os::fd::AsRawFd,
     path::{Path, PathBuf},
 };
@@ -85,6 +85,8 @@ pub struct Status {
     pub candidates: Option<(PublicKey, Vec<SocketAddr>)>,
     /// The sending device's peers that are on the shim. Only probes tell if a path really works.
     pub paths: BTreeMap<u32, PeerPath>,
+    /// The source address of each direct peer that has another one in the table, by that.
+    pub roamed: BTreeMap<IpAddr, IpAddr>,
 }
 
 impl Status {

@@ -27,8 +27,8 @@ const MIN_BACKOFF: Duration = Duration::from_secs(1);
 const MAX_BACKOFF: Duration = Duration::from_secs(120);
 /// A direct path that lasted this long resets the back-off.
 const STABLE: Duration = Duration::from_secs(10);
-/// An idle direct path gets a datagram this often, which keeps NAT mappings alive.
-const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(15);
+/// An idle direct path gets a datagram this often, which keeps NAT mappings alive. WireGuard recommends this interval.
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(25);
 /// First delay before a handshake initiation is repeated. WireGuard itself waits 5 s.
 const HANDSHAKE_RETRY: Duration = Duration::from_millis(250);
 /// The node with the higher number holds its initiation this long: two that cross both fail.

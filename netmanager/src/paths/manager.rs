@@ -428,7 +428,12 @@ impl Manager {
             on_shim.filter(|(id, it)| Some(id.port) == sending && it.link.direct().is_none());
         let paths = on_shim.filter_map(|(id, peer)| Some((id.node, self.path(*id, peer, now)?)));
         let newest = self.config.devices.last();
+        let roamed = self.peers.iter().filter_map(|(id, peer)| {
+            let listed = self.config.peers.get(&id.node)?.endpoint?.ip();
+            Some((listed, peer.link.direct()?.ip())).filter(|(listed, seen)| listed != seen)
+        });
         Status {
+            roamed: roamed.collect(),
             candidates: newest
                 .and_then(|it| Some((it.public_key, self.candidates.get(&it.port)?.clone()))),
             paths: paths.collect(),
@@ -439,7 +444,7 @@ impl Manager {
     /// `None` while it is open whether the relay or a direct copy reaches the peer.
     fn path(&self, id: LinkId, peer: &Peer, now: Duration) -> Option<PeerPath> {
         let Some((relay, _)) = self.relays.best(id.node, now) else {
-            return Some(PeerPath::broken(self.relays.cause(now)));
+            return Some(PeerPath::broken(self.relays.cause()));
         };
         let cause = match lack_a_common_family(&self.own_candidates(id), &self.published(id, peer))
         {

@@ -4,7 +4,7 @@ use std::{
     io,
     path::PathBuf,
     sync::{
-        Arc,
+        Arc, Mutex, MutexGuard, PoisonError,
         atomic::{AtomicUsize, Ordering::Relaxed},
     },
     time::Duration,
@@ -16,7 +16,7 @@ use netmanager_api::{
     identity::{
         CertificateInfo, Credentials, Revoked, RevokedList, Role, SERVER_NAME, VerifiedStream,
     },
-    relay::{ALPN, Frame, FrameCodec, PING_INTERVAL, Welcome},
+    relay::{ALPN, Frame, FrameCodec, PING_INTERVAL, Pings, Welcome},
 };
 use rustls_pki_types::ServerName;
 use socket2::SockRef;
@@ -103,7 +103,12 @@ pub(super) type Received = (u64, io::Result<Frame>);
 pub(super) struct Sender {
     frames: mpsc::UnboundedSender<(Frame, Instant)>,
     queued_bytes: Arc<AtomicUsize>,
+    pings: Arc<Mutex<Pings>>,
     _task: AbortOnDropHandle<()>,
+}
+
+fn lock(pings: &Mutex<Pings>) -> MutexGuard<'_, Pings> {
+    pings.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 fn packet_bytes(frame: &Frame) -> usize {
@@ -118,11 +123,18 @@ impl Sender {
         let (frames, queue) = mpsc::unbounded_channel();
         let queued_bytes = Arc::new(AtomicUsize::new(0));
         let (sink, mut stream) = dialled.stream.split();
-        let writing = write(sink, queue, queued_bytes.clone());
+        let pings = Arc::new(Mutex::new(Pings::new(
+            dialled.welcome.rests,
+            Instant::now(),
+        )));
+        let writing = write(sink, queue, queued_bytes.clone(), pings.clone());
+        let heard = pings.clone();
         let task = tokio::spawn(async move {
             let reading = async {
                 while let Some(frame) = stream.next().await {
-                    let _ = received.send((number, Ok(frame?))).await;
+                    let frame = frame?;
+                    lock(&heard).heard(Some(&frame), Instant::now());
+                    let _ = received.send((number, Ok(frame))).await;
                 }
                 Ok(())
             };
@@ -136,8 +148,14 @@ impl Sender {
         Self {
             frames,
             queued_bytes,
+            pings,
             _task: AbortOnDropHandle::new(task),
         }
+    }
+
+    /// The time for which the relay has owed a frame.
+    pub(super) fn silence(&self) -> Duration {
+        lock(&self.pings).silence(Instant::now())
     }
 
     /// Queues a frame. A packet is dropped if the queue is full.
@@ -159,18 +177,21 @@ async fn write(
     mut sink: impl SinkExt<Frame, Error = io::Error> + Unpin,
     mut queue: mpsc::UnboundedReceiver<(Frame, Instant)>,
     queued_bytes: Arc<AtomicUsize>,
+    pings: Arc<Mutex<Pings>>,
 ) -> io::Result<()> {
     loop {
         let (frame, queued) = match timeout(PING_INTERVAL, queue.recv()).await {
             Ok(Some(next)) => next,
             Ok(None) => return Ok(()),
-            Err(_) => (Frame::Ping, Instant::now()),
+            Err(_) if lock(&pings).is_due(Instant::now()) => (Frame::Ping, Instant::now()),
+            Err(_) => continue,
         };
         let bytes = packet_bytes(&frame);
         let backlog = queued_bytes.fetch_sub(bytes, Relaxed) - bytes;
         // Without a backlog the packet was late because this process was, and dropping it would shorten nothing.
         let is_stale = backlog >= UNSENT_BYTES as usize && queued.elapsed() >= MAX_QUEUE_DELAY;
         if bytes <= SMALL_PACKET_BYTES || !is_stale {
+            lock(&pings).sent(&frame, Instant::now());
             sink.feed(frame).await?;
         }
         if queue.is_empty() {

@@ -26,7 +26,7 @@ use super::{
 
 /// Connections stay this long after the last peer has left the shim.
 const LINGER: Duration = Duration::from_secs(60);
-/// A connection without a frame for this long is replaced: two pings are missing.
+/// A connection whose relay has owed a frame for this long is replaced: two pings are missing.
 const SUSPECT_AFTER: Duration = Duration::from_millis(2_250);
 const CLOSE_AFTER: Duration = Duration::from_secs(10);
 const MIN_RETRY_DELAY: Duration = Duration::from_millis(100);
@@ -61,14 +61,13 @@ struct Connection {
     since: Duration,
     /// The end of its [`WARM_UP`].
     warm_at: Duration,
-    heard: Duration,
     /// The peers at this relay, with their round trips to it.
     present: BTreeMap<u32, u32>,
 }
 
 impl Connection {
-    fn is_healthy(&self, now: Duration) -> bool {
-        now - self.heard < SUSPECT_AFTER
+    fn is_healthy(&self) -> bool {
+        self.sender.silence() < SUSPECT_AFTER
     }
 }
 
@@ -155,7 +154,7 @@ impl Relays {
     pub(super) fn tick(&mut self, config: &Config, now: Duration) {
         let is_needed = now < self.needed_until && !self.names.is_empty();
         self.connections.retain(|relay, connection| {
-            let stays = is_needed && now - connection.heard < CLOSE_AFTER;
+            let stays = is_needed && connection.sender.silence() < CLOSE_AFTER;
             if !stays {
                 tracing::info!(
                     relay,
@@ -168,7 +167,7 @@ impl Relays {
         if !is_needed {
             return self.retry();
         }
-        let healthy = |it: &&Connection| it.is_healthy(now);
+        let healthy = |it: &&Connection| it.is_healthy();
         let leads = self.connections.values().filter(healthy);
         let leads = leads.filter(|it| it.is_lead).count();
         for (text, address) in &mut self.addresses {
@@ -207,7 +206,6 @@ impl Relays {
         };
         let mut connections = self.connections.iter_mut();
         let (relay, connection) = connections.find(|(_, it)| it.number == number)?;
-        connection.heard = now;
         match frame {
             Ok(Frame::Packet { peer, payload }) => return Some(Event::Packet(peer, payload)),
             Ok(Frame::Present { peer, rtt_us }) if self.names.contains_key(&peer) => {
@@ -241,7 +239,7 @@ impl Relays {
         address.reached = reached;
         let known = address.reached.as_ref();
         let known = known.and_then(|name| self.connections.get(name));
-        let is_repeat = known.is_some_and(|it| it.is_healthy(now));
+        let is_repeat = known.is_some_and(|it| it.is_healthy());
         let (delay, limit) = match (&dialled, is_repeat) {
             (Err(_), _) => (address.delay * 2, MAX_RETRY_DELAY),
             // The missing lead is probably down and behind the failing address. The others are spared the handshakes.
@@ -279,7 +277,6 @@ impl Relays {
             revoked: dialled.revoked.clone(),
             since: now,
             warm_at: if is_late { now + WARM_UP } else { now },
-            heard: now,
             present: BTreeMap::new(),
             sender: Sender::start(dialled, self.last_number, self.frames.0.clone()),
         };
@@ -293,17 +290,17 @@ impl Relays {
         let ranked = self.connections.iter().filter_map(|(name, it)| {
             let rtt_us = it.rtt_us.saturating_add(*it.present.get(&peer)?);
             let is_cold = now < it.warm_at;
-            Some(((!it.is_healthy(now), it.is_lead, is_cold, rtt_us, name), it))
+            Some(((!it.is_healthy(), it.is_lead, is_cold, rtt_us, name), it))
         });
         let ((.., name), connection) = ranked.min_by_key(|(rank, _)| *rank)?;
         Some((name, &connection.sender))
     }
 
     /// The reason that [`Relays::best`] finds none.
-    pub(super) fn cause(&self, now: Duration) -> PathCause {
+    pub(super) fn cause(&self) -> PathCause {
         if self.addresses.is_empty() {
             PathCause::NoRelay
-        } else if self.connections.values().any(|it| it.is_healthy(now)) {
+        } else if self.connections.values().any(|it| it.is_healthy()) {
             PathCause::PeerNotAtRelay
         } else {
             PathCause::RelayUnreachable
@@ -321,5 +318,6 @@ fn register(connection: &Connection, names: &BTreeMap<u32, String>) {
     connection.sender.send(Frame::Peers(Peers {
         rtt_us: connection.rtt_us,
         names: names.clone(),
+        rests: true,
     }));
 }

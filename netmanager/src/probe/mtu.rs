@@ -9,8 +9,8 @@
 //!
 //! The search relies only on probes (RFC 8899, datagram packetization layer path MTU discovery), because the underlay's
 //! ICMP errors may never arrive. Sizes are those of whole inner packets. The device MTU is probed first and assumed
-//! until disproved, so a path without a bottleneck costs one probe. A settled path is confirmed every [`INTERVAL`] and
-//! probed for a larger size after [`RAISE`]. While a peer answers nothing at all, its last known MTU stays.
+//! until disproved, so a path without a bottleneck costs one probe. While a settled path is in use, it is confirmed
+//! every [`INTERVAL`] and probed for a larger size after [`RAISE`]. While a peer answers nothing at all, its last known MTU stays.
 //!
 //! Times count from the prober's start. Each peer has at most one probe outstanding, and all settled paths together get
 //! at most [`PER_SECOND`] probes a second.
@@ -24,7 +24,7 @@ use ebpf_common::layout::PATH_FLOOR;
 
 mod prober;
 
-pub use prober::PathProbes;
+pub use prober::{MtuTargets, PathProbes};
 
 /// Interval at which the current MTU is confirmed, with few peers.
 pub const INTERVAL: Duration = Duration::from_secs(1);
@@ -100,6 +100,7 @@ pub struct Paths {
     /// Path MTUs known before the first probe.
     known: BTreeMap<u32, u32>,
     lossy: BTreeSet<u32>,
+    unused: BTreeSet<u32>,
 }
 
 impl Paths {
@@ -144,12 +145,18 @@ impl Paths {
         self.lossy = lossy;
     }
 
+    /// Names the paths that get no probes once they are settled.
+    pub fn set_unused(&mut self, unused: BTreeSet<u32>) {
+        self.unused = unused;
+    }
+
     /// The next deadline for [`Paths::tick`].
     #[must_use]
     pub fn next(&self) -> Option<Duration> {
         self.peers
-            .values()
-            .map(|path| path.open.map_or(path.due, |open| open.expires))
+            .iter()
+            .filter(|(node, path)| !(self.unused.contains(node) && path.is_settled()))
+            .map(|(_, path)| path.open.map_or(path.due, |open| open.expires))
             .min()
     }
 
@@ -162,7 +169,10 @@ impl Paths {
                 let tries = self.lossy.contains(node).then_some(LOSSY_TRIES);
                 path.missed(now, rest, tries);
             }
-            if path.open.is_some() || now < path.due {
+            if path.open.is_some()
+                || now < path.due
+                || self.unused.contains(node) && path.is_settled()
+            {
                 continue;
             }
             self.sequence += 1;
@@ -237,6 +247,10 @@ impl Path {
             open: None,
             lost: 0,
         }
+    }
+
+    fn is_settled(&self) -> bool {
+        matches!(self.phase, Phase::Settled { .. }) && self.open.is_none() && self.lost == 0
     }
 
     /// The size of the next probe.

@@ -11,6 +11,8 @@
 //! rest at up to one probe a second each. A lost probe is retried at once, so a silent peer in use is unreachable
 //! within [`SILENT`]. Each peer has at most one probe outstanding.
 //!
+//! Peers without traffic are probed rarely, and more rarely the more there are, so an idle node's cost is constant.
+//!
 //! After a miss, a peer in use gets quick probes, which tell loss from a blip.
 //!
 //! A new peer's round-trip time is the minimum of a few quick probes, because peers appear during startup, when busy
@@ -59,6 +61,16 @@ const STICKY_US: u32 = 100;
 /// ... or within one in this many of it: `closest` must not follow noise.
 const STICKY_RATIO: u32 = 8;
 
+/// The interval for [`Interest::Idle`] peers is this times their number. A round costs 1 KB with its handshake, so a node's own
+/// probes and its peers' take 3 MB a day.
+const IDLE_INTERVAL_PER_PEER: Duration = Duration::from_secs(60);
+const MAX_IDLE_INTERVAL: Duration = Duration::from_secs(3_600);
+/// The same for [`Interest::Sibling`], whose link is not metered.
+const SIBLING_INTERVAL_PER_PEER: Duration = Duration::from_millis(500);
+const MIN_SIBLING_INTERVAL: Duration = Duration::from_secs(5);
+/// After this pause a probe may have to wait for a WireGuard handshake, and its round trip says nothing of the path.
+const COLD_AFTER: Duration = Duration::from_secs(55);
+
 /// The reason for probing a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Interest {
@@ -66,6 +78,10 @@ pub enum Interest {
     InUse,
     /// It is probed only to compute this node's coordinate.
     Known,
+    /// It is in this node's cluster, and has no traffic.
+    Sibling,
+    /// It is in another cluster, and has no traffic.
+    Idle,
 }
 
 /// A probe to send.
@@ -79,7 +95,7 @@ pub struct RttProbe {
 /// The effect of a reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReplyEffect {
-    /// The probe had timed out or was never sent.
+    /// The probe had timed out or was never sent, or its round trip does not count.
     Late,
     /// The reported time and loss stay.
     Same,
@@ -94,6 +110,7 @@ struct PeerProbe {
     due: Duration,
     open: Option<(u64, Duration)>,
     misses: u32,
+    answered: Option<Duration>,
     loss: Loss,
     /// Answers since it was new or unreachable.
     samples: u32,
@@ -145,19 +162,20 @@ pub struct Rtts {
 struct Pace {
     in_use: Duration,
     known: Duration,
+    sibling: Duration,
+    idle: Duration,
 }
 
 impl Pace {
     fn of(peers: &BTreeMap<u32, Interest>) -> Self {
-        let in_use = peers
-            .values()
-            .filter(|interest| **interest == Interest::InUse)
-            .count() as u32;
-        let known = peers.len() as u32 - in_use;
+        let count = |interest| peers.values().filter(|it| **it == interest).count() as u32;
+        let (in_use, known) = (count(Interest::InUse), count(Interest::Known));
         let left = BUDGET - in_use.min(IN_USE);
         Self {
             in_use: INTERVAL.max(INTERVAL * in_use / IN_USE),
             known: INTERVAL.max(INTERVAL * known / left),
+            sibling: MIN_SIBLING_INTERVAL.max(SIBLING_INTERVAL_PER_PEER * count(Interest::Sibling)),
+            idle: MAX_IDLE_INTERVAL.min(IDLE_INTERVAL_PER_PEER * count(Interest::Idle)),
         }
     }
 
@@ -173,6 +191,18 @@ impl Pace {
         match interest {
             Interest::InUse => self.in_use,
             Interest::Known => self.known,
+            Interest::Sibling => self.sibling,
+            Interest::Idle => self.idle,
+        }
+    }
+
+    /// The pause after a miss. It grows for a silent peer without traffic: a minute after ten minutes, half an hour after a day.
+    fn retry_delay(&self, interest: Interest, misses: u32) -> Duration {
+        let backoff = INTERVAL.saturating_mul(misses.saturating_mul(misses) / 16);
+        match interest {
+            Interest::InUse | Interest::Known => Duration::ZERO,
+            Interest::Sibling => backoff.min(self.sibling),
+            Interest::Idle => backoff.min(MAX_IDLE_INTERVAL),
         }
     }
 }
@@ -219,13 +249,20 @@ impl Rtts {
                 due: now + share(FIRST, mix(seed ^ u64::from(*node))),
                 open: None,
                 misses: 0,
+                answered: None,
                 loss: Loss::default(),
                 samples: 0,
                 smoothed_us: None,
                 strays: Vec::new(),
                 reported_us: None,
             });
-            peer.interest = *interest;
+            if *interest >= Interest::Sibling {
+                peer.loss = Loss::default();
+            }
+            let is_same = std::mem::replace(&mut peer.interest, *interest) == *interest;
+            if is_same && *interest == Interest::Idle {
+                continue;
+            }
             let latest = now + self.pace.interval(*interest);
             if peer.open.is_none() && peer.due > latest {
                 peer.due = now + share(latest - now, mix(seed ^ u64::from(*node)));
@@ -251,9 +288,9 @@ impl Rtts {
         for (node, peer) in &mut self.peers {
             if peer.open.is_some_and(|(_, sent)| now >= sent + TIMEOUT) {
                 peer.open = None;
-                peer.due = now;
                 peer.misses = peer.misses.saturating_add(1);
-                if peer.misses <= MISSES {
+                peer.due = now + self.pace.retry_delay(peer.interest, peer.misses);
+                if peer.misses <= MISSES && peer.interest < Interest::Sibling {
                     peer.loss.missed();
                 }
                 if peer.misses >= MISSES {
@@ -293,6 +330,20 @@ impl Rtts {
         asks
     }
 
+    /// Notes a probe from `node`. If that was silent, it is probed at once.
+    pub fn asked(&mut self, node: u32, now: Duration) {
+        if let Some(peer) = self
+            .peers
+            .get_mut(&node)
+            .filter(|it| it.misses >= MISSES && it.open.is_none())
+        {
+            // One direction may work alone, and two such peers must not hurry each other for ever.
+            peer.due = peer
+                .due
+                .min(now + INTERVAL * (peer.misses.saturating_sub(MISSES) / 64));
+        }
+    }
+
     /// Notes an answer of `node`.
     pub fn answered(&mut self, node: u32, sequence: u64, now: Duration) -> ReplyEffect {
         let Some(peer) = self.peers.get_mut(&node) else {
@@ -304,7 +355,20 @@ impl Rtts {
         else {
             return ReplyEffect::Late;
         };
-        peer.misses = 0;
+        let was_silent = std::mem::take(&mut peer.misses) >= MISSES;
+        if peer
+            .answered
+            .replace(now)
+            .is_some_and(|it| now - it >= COLD_AFTER)
+            && peer.interest == Interest::Idle
+        {
+            peer.due = now;
+            return if was_silent {
+                ReplyEffect::Changed
+            } else {
+                ReplyEffect::Late
+            };
+        }
         let loss = peer.loss.percent();
         peer.loss.answered();
         let unchanged = match peer.loss.percent() == loss {
@@ -315,6 +379,9 @@ impl Rtts {
             .expect("an answer in time takes less than a second");
         let smoothed = peer.smooth(sample);
         peer.smoothed_us = Some(smoothed);
+        if !peer.strays.is_empty() && peer.interest >= Interest::Sibling {
+            peer.due = now + QUICK;
+        }
         if peer.samples < self.pace.samples(peer.interest) {
             return unchanged;
         }
@@ -372,7 +439,7 @@ impl Rtts {
 
 /// A part of `whole` chosen by `random`.
 fn share(whole: Duration, random: u64) -> Duration {
-    let nanos = u64::try_from(whole.as_nanos()).expect("a jitter is less than a second");
+    let nanos = u64::try_from(whole.as_nanos()).expect("a jitter is less than a day");
     Duration::from_nanos(random % nanos)
 }
 

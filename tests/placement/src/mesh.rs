@@ -104,6 +104,7 @@ impl Mesh {
             cluster: cluster.clone(),
             session: SESSION,
             facts: Box::new(facts),
+            term: 0,
         })
     }
 

@@ -68,6 +68,7 @@ fn start(authority: &Authority, address: SocketAddr) -> Follower {
         address: address.to_string(),
         node: "n1".into(),
         credentials: authority.issue_files("node/edge/n1"),
+        redirect: Default::default(),
     };
     let hello = Hello {
         node: "n1".into(),
@@ -236,6 +237,7 @@ async fn credentials_of_another_node_or_role_are_refused_by_name() {
             address: ANYWHERE.into(),
             node: "n1".into(),
             credentials: authority.issue_files(role),
+            redirect: Default::default(),
         };
         let error = way_to(&agent).unwrap_err();
         assert!(

@@ -153,6 +153,61 @@ pub trait Driver: Send + Sync + 'static {
     }
 }
 
+/// Lets a host keep its driver when it changes between agent and worker.
+impl<D: Driver> Driver for Arc<D> {
+    fn run(&self, id: &InstanceId, node: &str, run: &Run) {
+        (**self).run(id, node, run);
+    }
+
+    fn stop(&self, id: &InstanceId, grace: Duration) {
+        (**self).stop(id, grace);
+    }
+
+    fn forget(&self, id: &InstanceId) {
+        (**self).forget(id);
+    }
+
+    fn used(&self) -> BTreeMap<InstanceId, Duration> {
+        (**self).used()
+    }
+
+    fn statuses(&self) -> watch::Receiver<Statuses> {
+        (**self).statuses()
+    }
+
+    fn inside(&self) -> Option<Arc<dyn InstanceAccess>> {
+        (**self).inside()
+    }
+
+    fn volumes(&self) -> Option<watch::Receiver<VolumeList>> {
+        (**self).volumes()
+    }
+
+    fn delete_volumes(&self, volumes: &[VolumeId]) {
+        (**self).delete_volumes(volumes);
+    }
+
+    fn external_ips(&self) -> Option<watch::Receiver<ExternalIps>> {
+        (**self).external_ips()
+    }
+
+    fn hosts(&self) -> Option<watch::Receiver<Hosts>> {
+        (**self).hosts()
+    }
+
+    fn publish(&self, ports: &[Publication]) {
+        (**self).publish(ports);
+    }
+
+    fn terminating_pods(&self) -> BTreeSet<String> {
+        (**self).terminating_pods()
+    }
+
+    fn scheduler(&self) -> Option<Scheduler> {
+        (**self).scheduler()
+    }
+}
+
 /// Both directions of a call to an instance.
 #[derive(Debug)]
 pub struct CallChannels {

@@ -25,6 +25,7 @@ mod launcher;
 mod linux;
 pub mod network;
 mod oci;
+mod pressure;
 mod setup;
 mod shared;
 mod storage;

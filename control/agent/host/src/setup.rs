@@ -135,6 +135,7 @@ pub(crate) fn open(config: &LocalConfig, paths: AgentPaths) -> Result<Opened, Lo
         data: data.clone(),
         pods,
     });
+    crate::pressure::watch(Arc::downgrade(&shared)).map_err(data_dir)?;
     adopt::adopt_jobs(&shared).map_err(data_dir)?;
     let pods = Pod::list(&shared.pods).map_err(run_dir)?;
     adopt::adopt_containers(&shared, &pods);

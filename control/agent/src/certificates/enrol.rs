@@ -13,7 +13,7 @@ use k8s_openapi::api::authentication::v1::{TokenReview, TokenReviewSpec, TokenRe
 use kube::{Api, Client, api::PostParams};
 use netmanager_api::{
     causes::chain,
-    dial::HostPort,
+    dial::AddressBook,
     enrol::{
         AUDIENCE, EnrolRequest, Enrolled,
         enrol_door_server::{EnrolDoor, EnrolDoorServer},
@@ -48,7 +48,7 @@ pub(crate) struct Enrolment {
     pub(crate) client: Client,
     /// `NAMESPACE/NAME` of the ServiceAccount whose pods are NetManagers.
     pub(crate) account: String,
-    pub(crate) leads: Vec<HostPort>,
+    pub(crate) leads: AddressBook,
     pub(crate) lines: Arc<dyn LeadConnector>,
 }
 
@@ -113,7 +113,7 @@ impl Enrolment {
 
     async fn sign(&self, node: &str, request: &str) -> Result<String, Status> {
         let mut failures = Vec::new();
-        for lead in &self.leads {
+        for lead in &self.leads.known() {
             let asked = async {
                 let channel = connect(lead, self.lines.clone()).await;
                 let channel = channel.map_err(|error| Status::unavailable(chain(&error)))?;

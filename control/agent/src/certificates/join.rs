@@ -17,7 +17,7 @@ use std::{
 
 use control_api::join::{
     ALPN, JoinDoorClient, JoinRequest, JoinString, Joined, MESSAGE_LIMIT, NoJoinString,
-    NodeJoinRequest,
+    NodeJoinRequest, UnsealRequest,
 };
 use netmanager_api::{
     causes::chain,
@@ -149,6 +149,24 @@ pub async fn redeem(
     files.replace(out)?;
     pending.forget();
     Ok(identity)
+}
+
+/// Fetches the encrypted CA that the token's invitation holds. The leads hand it out once.
+pub async fn fetch_sealed_ca(string: &JoinString) -> Result<String, JoinError> {
+    let is_lead = |role: &Role| matches!(role, Role::Lead { .. });
+    let tls = client_by_fingerprints(string.authorities.clone(), &[ALPN], is_lead)?;
+    let connector = TlsLeadConnector {
+        tls,
+        revoked: RevokedList::default(),
+    };
+    let ask = async |channel| {
+        JoinDoorClient::new(channel)
+            .unseal(UnsealRequest {
+                secret: string.secret.clone(),
+            })
+            .await
+    };
+    Ok(member::ask_any(connector, &string.leads, ask).await?.sealed)
 }
 
 fn file_error(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> JoinError + use<> {

@@ -6,37 +6,29 @@
 use std::{path::Path, sync::Arc};
 
 use netmanager_api::{
-    dial::HostPort,
+    dial::AddressBook,
     identity::{Credentials, IdentityError, Role},
 };
 
-use crate::{certificates::renewal::Renewal, connector::TlsLeadConnector};
+use crate::certificates::renewal::Renewal;
 
 /// Replaces the files of `credentials` whenever renewal is due; [`Credentials::follow`] loads them. Runs until it is
 /// dropped.
-pub async fn run(credentials: Arc<Credentials>, leads: Vec<HostPort>) {
-    let connector = match TlsLeadConnector::of(&credentials) {
-        Ok(connector) => connector,
-        Err(error) => {
-            tracing::error!(%error, "failed to set up TLS to the leads: the node's certificate will not be renewed");
-            return std::future::pending().await;
-        }
-    };
+pub async fn run(credentials: Arc<Credentials>, leads: AddressBook) {
     let renewal = Renewal {
         credentials,
         leads,
-        lines: Arc::new(connector),
         #[cfg(feature = "kubernetes")]
         secret: None,
     };
     renewal.run().await;
 }
 
-/// Loads a node's credentials, and returns the task that keeps them current.
+/// Loads a node's credentials, and returns them with the task that keeps them current.
 pub(crate) fn for_directory(
     dir: &Path,
-    leads: Vec<HostPort>,
-) -> Result<impl Future<Output = ()> + use<>, IdentityError> {
+    leads: AddressBook,
+) -> Result<(Arc<Credentials>, impl Future<Output = ()> + use<>), IdentityError> {
     let credentials = Arc::new(Credentials::load(dir)?);
     if !matches!(credentials.identity.role, Role::Node { .. }) {
         let found = &credentials.identity;
@@ -44,7 +36,7 @@ pub(crate) fn for_directory(
             "{found} is not a node identity"
         )));
     }
-    Ok(async move {
+    Ok((credentials.clone(), async move {
         tokio::join!(credentials.follow(), run(credentials.clone(), leads));
-    })
+    }))
 }

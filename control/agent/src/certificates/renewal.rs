@@ -1,7 +1,7 @@
 //! The certificate of an agent or a node, renewed while it runs.
 //!
-//! A certificate signed by a lead lasts for weeks. A lead renews it with a new key when a third of its lifetime
-//! remains, or as soon as the signing authority changes. The operator renews certificates that the authority signed
+//! A certificate signed by a lead lasts for weeks. A lead renews it with a new key when ten days remain,
+//! as soon as the signing authority changes, and for a while after its expiry. The operator renews certificates that the authority signed
 //! directly (`weft cert renew`). No lead can replace the agent's trusted authorities.
 
 use std::{
@@ -9,19 +9,24 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use control_api::join::{MembershipClient, RenewDoorClient, RenewRequest};
+use control_api::join::{MembershipClient, RENEW_ALPN, RenewDoorClient, RenewRequest};
 use netmanager_api::{
     causes::chain,
-    dial::HostPort,
+    dial::{AddressBook, HostPort},
     identity::{CertificateInfo, Credentials, IdentityError, KeyRequest, Role},
 };
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use tonic::Status;
 
-use crate::connector::{LeadConnector, connect};
+use crate::connector::{TlsLeadConnector, connect};
 
-/// Interval between certificate checks.
-const POLL_INTERVAL: Duration = Duration::from_secs(60);
+/// Interval between certificate checks, and after a first failure. A lead takes one request in this time.
+const POLL_INTERVAL: Duration = Duration::from_secs(10);
+/// Further failures double it up to this.
+const MAX_RETRY_DELAY: Duration = Duration::from_secs(60);
+const DAY_MS: u64 = 86_400_000;
+/// The remaining lifetimes that need no renewal. A longer one comes from a clock that was ahead.
+const REMAINING_MS: std::ops::RangeInclusive<u64> = 10 * DAY_MS..=31 * DAY_MS;
 /// Pause after a renewal, even if the lead still signed under the previous authority.
 const RENEWED: Duration = Duration::from_secs(600);
 /// Request timeout; includes the lead's log write.
@@ -31,8 +36,7 @@ const WARN_INTERVAL: Duration = Duration::from_secs(3_600);
 
 pub(crate) struct Renewal {
     pub(crate) credentials: Arc<Credentials>,
-    pub(crate) leads: Vec<HostPort>,
-    pub(crate) lines: Arc<dyn LeadConnector>,
+    pub(crate) leads: AddressBook,
     /// The Secret of which the credentials are a read-only mount.
     #[cfg(feature = "kubernetes")]
     pub(crate) secret: Option<String>,
@@ -57,8 +61,7 @@ enum RenewalError {
 
 /// Whether renewal is due. `is_of_who_signs` is true if the certificate chains to the current signing authority.
 fn is_due(shown: &CertificateInfo, is_of_who_signs: bool, now_ms: u64) -> bool {
-    let lasts = shown.expires_ms.saturating_sub(shown.issued_ms);
-    let is_late = now_ms >= shown.expires_ms.saturating_sub(lasts / 3);
+    let is_late = !REMAINING_MS.contains(&shown.expires_ms.saturating_sub(now_ms));
     shown.is_signed_by_a_lead() && (is_late || !is_of_who_signs)
 }
 
@@ -66,30 +69,32 @@ impl Renewal {
     /// Runs until it is dropped.
     pub(crate) async fn run(self) {
         let holder = &self.credentials.identity;
-        let mut silent_for = Duration::ZERO;
+        let (mut delay, mut warned) = (POLL_INTERVAL, None::<Instant>);
+        let mut renewed = None::<Instant>;
         loop {
-            let is_of_who_signs = self.credentials.is_of_who_signs();
-            if is_due(&self.credentials.shown(), is_of_who_signs, now_ms()) {
+            let shown = self.credentials.shown();
+            let rests =
+                renewed.is_some_and(|at| at.elapsed() < RENEWED) && !shown.expires_in().is_zero();
+            if !rests && is_due(&shown, self.credentials.is_of_who_signs(), now_ms()) {
                 match self.renew().await {
                     Ok(()) => {
-                        silent_for = Duration::ZERO;
-                        sleep(RENEWED).await;
+                        (delay, warned, renewed) = (POLL_INTERVAL, None, Some(Instant::now()))
                     }
-                    Err(failures) if silent_for.is_zero() => {
-                        silent_for = WARN_INTERVAL;
+                    Err(failures) if warned.is_none_or(|at| at.elapsed() >= WARN_INTERVAL) => {
+                        warned = Some(Instant::now());
                         tracing::warn!(%holder, failures, "failed to renew this process's certificate at any lead");
                     }
-                    Err(_) => silent_for = silent_for.saturating_sub(POLL_INTERVAL),
+                    Err(_) => delay = (2 * delay).min(MAX_RETRY_DELAY),
                 }
             }
-            sleep(POLL_INTERVAL).await;
+            sleep(delay).await;
         }
     }
 
     /// Tries each lead in turn; the error explains why all failed.
     async fn renew(&self) -> Result<(), String> {
         let mut failures = Vec::new();
-        for lead in &self.leads {
+        for lead in &self.leads.all() {
             match self.ask(lead).await {
                 Ok(()) => {
                     let holder = &self.credentials.identity;
@@ -104,9 +109,19 @@ impl Renewal {
 
     async fn ask(&self, lead: &HostPort) -> Result<(), RenewalError> {
         let wish = KeyRequest::new(&self.credentials.identity.to_string())?;
-        let channel = connect(lead, self.lines.clone()).await?;
+        let alpn = if self.credentials.shown().expires_in().is_zero() {
+            RENEW_ALPN
+        } else {
+            b"h2"
+        };
+        let channel = connect(
+            lead,
+            Arc::new(TlsLeadConnector::speaking(alpn, &self.credentials)?),
+        )
+        .await?;
         let request = RenewRequest {
             request: wish.request,
+            keeps_issue_time: true,
         };
         let asked = async {
             match self.credentials.identity.role {

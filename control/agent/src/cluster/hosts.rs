@@ -5,8 +5,11 @@ use std::{
     time::{Duration, Instant},
 };
 
-use control_api::worker::{FromWorker, Grant, Hello, Order, Refusal};
-use control_model::host::{HostFacts, ManagedBy, NodeOrder};
+use control_api::worker::{FromWorker, Grant, Hello, Order, Refusal, StandbySettings};
+use control_model::{
+    host::{HostFacts, ManagedBy, NodeOrder},
+    report::Report,
+};
 use weft_agent_driver::{Capacity, Hosts, VolumeList};
 
 use super::Cluster;
@@ -25,6 +28,8 @@ pub struct OwnHost {
     pub labels: BTreeMap<String, BTreeMap<String, String>>,
     /// The port for nodes, if other hosts can reach it.
     pub agent_port: Option<u16>,
+    /// Set if a worker may take over from this agent.
+    pub standby: Option<StandbySettings>,
 }
 
 impl Cluster {
@@ -46,9 +51,26 @@ impl Cluster {
                 false => HostFacts {
                     agent_port: self.own_host.agent_port,
                     managed_by: Some(ManagedBy::Agent),
+                    is_standby: true,
                     ..host_facts(name, facts, self.own_host.labels.get(name))
                 },
             };
+        }
+    }
+
+    /// Offers no host as a standby unless this agent may be replaced, and every worker would find its successor.
+    pub(super) fn confirm_standbys(&self, report: &mut Report) {
+        let mut heard = self
+            .workers
+            .roster()
+            .workers
+            .values()
+            .filter(|it| !it.id.is_empty());
+        if self.own_host.standby.is_none() || !heard.all(|it| it.host.is_standby) {
+            report
+                .nodes
+                .values_mut()
+                .for_each(|it| it.host.is_standby = false);
         }
     }
 

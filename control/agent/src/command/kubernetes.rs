@@ -13,8 +13,10 @@ use weft_agent_kubernetes::{
     Acquired, Election, Informers, KubernetesDriver, KubernetesError, TermFiles,
 };
 
-use super::{Args, CommandError, bind, load_credentials, prepare, until_signal};
-use crate::{config::Config, metrics};
+use super::{
+    Args, CommandError, bind, lead_book, load_credentials, prepare, renew_node, until_signal,
+};
+use crate::{agent::Succession, config::Config, metrics};
 
 /// The folder, in the state directory, that is emptied whenever another agent has been active.
 const TERM_STATE: &str = "active";
@@ -121,7 +123,17 @@ async fn serve(
         return Ok(());
     };
     config.facts.prefixes.extend(driver.prefixes());
-    let (agent, _node_renewal) = prepare(args, config, credentials, driver).await?;
+    let leads = lead_book(&args, &config);
+    let (_, _node_renewal) = renew_node(&args, &leads)?;
+    let agent = prepare(&args, (config, credentials, leads), driver).await?;
     serving.send_replace(true);
-    Ok(agent.take_over(silent_node, shutdown.clone()).await?)
+    Ok(agent
+        .take_over(
+            Succession {
+                term: None,
+                silent_node,
+            },
+            shutdown.clone(),
+        )
+        .await?)
 }

@@ -120,6 +120,8 @@ impl WorkerStreams {
             delete_volumes: self.unwanted.clone(),
             published: assignments.published.clone(),
             revoked: for_nodes(&assignments.revoked),
+            leads: cluster.relays.leads(),
+            standby: cluster.own_host.standby.clone().map(Box::new),
         })
     }
 

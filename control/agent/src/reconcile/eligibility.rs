@@ -12,7 +12,7 @@ use control_model::{
 use super::View;
 use crate::{
     node_allocator::Eligibility,
-    nodes::{EXPECTATION, NodeAvailability},
+    nodes::{EXPECTATION, NodeAvailability, WorkerRecord},
     remote_hosts::fenced_at,
 };
 
@@ -72,7 +72,14 @@ impl<'a> View<'a> {
                     Some("does not have its volumes".to_owned())
                 }
                 _ if self.is_drained(name) && !is_tied => Some("is drained".to_owned()),
-                _ => mismatch(&needs, &node.host),
+                // An instance that has run here, or whose data is here, is not new.
+                _ => mismatch(&needs, &node.host).or_else(|| {
+                    let short_of = node
+                        .host
+                        .pressure
+                        .filter(|_| data.is_none() && !self.ledger.booked.contains_key(id))?;
+                    Some(format!("is short of {short_of}"))
+                }),
             };
             if let Some(objection) = objection {
                 eligibility.barred.insert(name.clone(), objection);
@@ -151,7 +158,7 @@ impl<'a> View<'a> {
             None => {
                 let node = self.roster.unheard().filter(|_| self.is_doubted(order))?;
                 Some(format!(
-                    "it waits for node {node}, which may have it: the agent has lost its state; weft node remove gives the node up"
+                    "it waits for node {node}, which may have it: the agent is new and has not heard from it; weft node remove gives the node up"
                 ))
             }
         }
@@ -170,12 +177,16 @@ impl<'a> View<'a> {
             return is_old && may_write(order.grace_ms);
         };
         let runtime = &run.runtime;
+        let is_expected = |(name, it): (&String, &WorkerRecord)| {
+            it.id.is_empty() && self.silent_node != Some(name)
+        };
         !run.existing_volumes.is_empty()
             || is_old
                 && (runtime.local_volumes().next().is_some()
                     || runtime.restart == Restart::Never
                     || run.writers == Writers::One && may_write(runtime.fence_grace_ms())
-                    || self.now < self.started + EXPECTATION)
+                    || self.now < self.started + EXPECTATION
+                        && self.roster.workers.iter().any(is_expected))
     }
 }
 

@@ -74,6 +74,7 @@ impl Scene {
             hurried: &self.hurried,
             started: self.start,
             now: self.now,
+            silent_node: None,
         }
     }
 

@@ -115,11 +115,22 @@ impl Workers {
         };
         let is_other = !known.id.is_empty() && known.id != hello.id;
         let session = self.sessions.get(name);
-        if is_other
-            && (session.is_some()
-                || self.roster.homes.has_data_on(name)
-                || self.roster.placed_on(name).any(|(_, it)| it.is_live()))
-        {
+        // A worker that has lost its state file has a new ID, and still the volumes.
+        let mut data = known
+            .volumes
+            .iter()
+            .filter(|it| it.bytes > 0 && is_other && self.roster.homes.has_data_on(name))
+            .peekable();
+        let lacks_data = match &hello.report.volumes {
+            None if session.is_none() && data.peek().is_some() => {
+                return refuse(
+                    "the worker has not listed its volumes yet".to_owned(),
+                    false,
+                );
+            }
+            listed => data.any(|known| !listed.iter().flatten().any(|it| it.id == known.id)),
+        };
+        if is_other && (session.is_some() || lacks_data) {
             let reason = format!(
                 "another host is node {name}: join this one under another name, or run weft node remove for the other one first"
             );

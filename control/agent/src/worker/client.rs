@@ -2,6 +2,7 @@
 
 use std::{
     io,
+    path::PathBuf,
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -16,7 +17,7 @@ use futures::{FutureExt, future::BoxFuture};
 use netmanager_api::{
     backoff::{doubled, jittered, random},
     causes::chain,
-    dial::HostPort,
+    dial::{AddressBook, BookSources, HostPort},
     identity::{CertificateInfo, RevokedList, SERVER_NAME, VerifiedStream},
 };
 use rustls::{AlertDescription, ClientConfig};
@@ -31,6 +32,9 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::{Channel, Endpoint};
 use weft_agent_driver::lease::now;
 
+use weft_atomic_file::{AtomicFile, Fsync};
+
+use super::AgentRecord;
 use crate::{
     calls::{CALL_WINDOW, CALLS_WINDOW, CallHandler},
     connector::{LeadConnection, LeadConnector, connect, connector},
@@ -67,9 +71,9 @@ impl CertificateRevoked {
     }
 
     fn is_cause_of(error: &(dyn std::error::Error + 'static)) -> bool {
-        let causes = std::iter::successors(Some(error), |it| it.source());
-        let mut causes = causes.filter_map(|it| it.downcast_ref::<io::Error>()?.get_ref());
-        causes.any(|it| it.is::<Self>())
+        io_errors(error)
+            .filter_map(io::Error::get_ref)
+            .any(|it| it.is::<Self>())
     }
 }
 
@@ -109,10 +113,29 @@ impl LeadConnector for TlsAgentConnector {
     }
 }
 
+/// The last signs of the agent.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct AgentContact {
+    /// Its host has answered, if only by refusing a connection.
+    pub(super) answered: Instant,
+    pub(super) leased: Instant,
+}
+
+fn io_errors<'a>(
+    error: &'a (dyn std::error::Error + 'static),
+) -> impl Iterator<Item = &'a io::Error> {
+    std::iter::successors(Some(error), |it| it.source()).filter_map(|it| it.downcast_ref())
+}
+
 #[derive(Debug)]
 pub(super) struct AgentClient {
-    /// The agent's addresses; not empty.
+    /// The configured addresses.
     pub(super) agents: Vec<HostPort>,
+    pub(super) record: watch::Receiver<AgentRecord>,
+    pub(super) contact: watch::Sender<AgentContact>,
+    /// See [`Failover`](super::Failover).
+    pub(super) redirect: Option<PathBuf>,
+    pub(super) roamed: Option<PathBuf>,
     pub(super) connector: Arc<dyn LeadConnector>,
     /// The hello with the newest report; `None` before the first.
     pub(super) hello: watch::Receiver<Option<Hello>>,
@@ -154,7 +177,16 @@ impl AgentClient {
         let mut logged = String::new();
         while self.hello.wait_for(Option::is_some).await.is_ok() {
             let mut was_admitted = false;
-            let Err(disconnect) = self.follow(&mut was_admitted).await;
+            let mut record = self.record.clone();
+            let term = record.borrow().term;
+            let Err(disconnect) = tokio::select! {
+                biased;
+                Ok(()) = async { record.wait_for(|it| it.term != term).await.map(drop) } => {
+                    delay = MIN_RETRY_DELAY;
+                    continue;
+                }
+                ended = self.follow(&mut was_admitted) => ended,
+            };
             let reason = disconnect.to_string();
             if was_admitted || reason != logged {
                 tracing::warn!(
@@ -174,13 +206,33 @@ impl AgentClient {
 
     /// Dials all addresses at once, so that a dead one costs no time.
     async fn dial(&self) -> Result<(HostPort, Channel), Disconnect> {
-        let dials = self.agents.iter().map(|agent| {
-            let (agent, lines) = (agent.clone(), self.connector.clone());
+        let sources = BookSources {
+            roamed: self.roamed.clone(),
+            ..BookSources::default()
+        };
+        let agents = AddressBook::open(self.record.borrow().addresses(&self.agents), sources).all();
+        if agents.is_empty() {
+            return Err(Disconnect::Connect(
+                "the leads know no address of it".to_owned(),
+            ));
+        }
+        let dials = agents.into_iter().map(|agent| {
+            let (lines, contact) = (self.connector.clone(), self.contact.clone());
             let dial = async move {
                 match connect(&agent, lines).await {
                     Ok(channel) => Ok(Some((agent, channel))),
                     Err(error) if CertificateRevoked::is_cause_of(&error) => Ok(None),
-                    Err(error) => Err(format!("{agent}: {}", chain(&error))),
+                    Err(error) => {
+                        if io_errors(&error).any(|it| {
+                            matches!(
+                                it.kind(),
+                                io::ErrorKind::ConnectionRefused | io::ErrorKind::InvalidData
+                            )
+                        }) {
+                            contact.send_modify(|it| it.answered = now());
+                        }
+                        Err(format!("{agent}: {}", chain(&error)))
+                    }
                 }
             };
             dial.boxed()
@@ -200,6 +252,23 @@ impl AgentClient {
         Err(Disconnect::Refused(reason))
     }
 
+    /// The NetManager keeps its own setting for the configured agent.
+    fn redirect_netmanager(&self, agent: &HostPort) {
+        let Some(path) = &self.redirect else { return };
+        if self.agents.contains(agent) {
+            // Mostly there is none.
+            let _ = std::fs::remove_file(path);
+        } else if let Err(error) = path
+            .parent()
+            .map_or(Ok(()), std::fs::create_dir_all)
+            .and_then(|()| {
+                AtomicFile::new(path, Fsync::Nothing).write(agent.to_string().as_bytes())
+            })
+        {
+            tracing::error!(path = %path.display(), %error, "failed to tell the NetManager the agent's address");
+        }
+    }
+
     /// A second connection, made at the first call, so that no output queues before a renewal.
     fn call_channel(&self, agent: &HostPort) -> Channel {
         Endpoint::from_static("http://weft.internal")
@@ -216,6 +285,8 @@ impl AgentClient {
         was_admitted: &mut bool,
     ) -> Result<std::convert::Infallible, Disconnect> {
         let (agent, channel) = self.dial().await?;
+        self.contact.send_modify(|it| it.answered = now());
+        self.redirect_netmanager(&agent);
         let mut client = WorkersClient::new(channel).max_decoding_message_size(4 * MESSAGE_LIMIT);
         let (sender, receiver) = mpsc::channel(4);
         let hello = self.hello.borrow_and_update().clone().unwrap_or_default();
@@ -243,6 +314,10 @@ impl AgentClient {
                         let sent = renewals.counted(grant.sequence);
                         let left = Duration::from_millis(grant.left_ms);
                         let ends = sent.and_then(|sent| sent.checked_add(left));
+                        self.contact.send_modify(|it| {
+                            it.answered = now();
+                            it.leased = if left.is_zero() { it.leased } else { it.answered };
+                        });
                         let Some(ends) = ends.filter(|_| !left.is_zero()) else { continue };
                         interval = (left / 8).clamp(MIN_RENEW_INTERVAL, RENEW_INTERVAL);
                         renew_at = renew_at.min(time::Instant::now() + interval);

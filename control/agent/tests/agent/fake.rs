@@ -89,6 +89,7 @@ pub(crate) fn welcome(session: u64, lease: Duration) -> Welcome {
         goes_on: false,
         orders_stand: false,
         relays: false,
+        is_quiet: false,
     }
 }
 
@@ -167,6 +168,7 @@ impl AgentStream {
                 says.try_send(Ok(ToAgent::Renewed {
                     sequence,
                     reached: None,
+                    leads: Vec::new(),
                 }))
                 .ok();
                 None

@@ -50,6 +50,13 @@ impl JoinDoor for FakeJoinService {
         }))
     }
 
+    async fn unseal(
+        &self,
+        _: Request<control_api::join::UnsealRequest>,
+    ) -> Result<Response<control_api::join::Sealed>, Status> {
+        Err(Status::unimplemented("it makes no leads"))
+    }
+
     async fn join_node(
         &self,
         request: Request<NodeJoinRequest>,

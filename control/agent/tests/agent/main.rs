@@ -128,6 +128,7 @@ impl Running {
             metrics: Some(scrapers),
             state,
             driver: driver.clone(),
+            standby: None,
         };
         let serving = tokio::spawn(agent.serve(shutdown.clone()));
         Self {
@@ -563,12 +564,13 @@ async fn an_agent_with_the_certificate_of_another_cluster_does_not_start() {
     let agent = Agent {
         config: Config::parse(CONFIG, Path::new("agent.yaml")).unwrap(),
         credentials: authority.issue("agent/fog"),
-        leads: vec!["127.0.0.1:1".parse().unwrap()],
+        leads: vec!["127.0.0.1:1".parse().unwrap()].into(),
         listener: TcpListener::bind("127.0.0.1:0").await.unwrap(),
         metrics: None,
         state: None,
         config_file: None,
         driver: FakeDriver::new(),
+        standby: None,
     };
     let error = agent.serve(CancellationToken::new()).await.unwrap_err();
     assert!(matches!(error, AgentError::Role { .. }), "{error}");

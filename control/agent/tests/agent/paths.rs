@@ -39,6 +39,7 @@ fn candidates(node: u32, addresses: &[SocketAddr]) -> NodeCandidates {
         node,
         public_key: "a2V5".to_owned(),
         addresses: addresses.to_vec(),
+        silent_peers: Vec::new(),
     }
 }
 

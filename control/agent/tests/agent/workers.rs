@@ -65,6 +65,7 @@ impl RunningWorker {
             }),
             revoked: credentials.revoked(),
             driver: driver.clone(),
+            failover: None,
         };
         let shutdown = CancellationToken::new();
         let serving = tokio::spawn(worker.serve(shutdown.clone()));

@@ -67,6 +67,15 @@ pub struct Node {
     /// True while it is being removed.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_leaving: bool,
+    /// True if its host has taken over as the cluster's agent.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_successor: bool,
+    /// True if its host may take over as the cluster's agent.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_standby: bool,
+    /// `disk` or `memory` while it is short of that, and takes no new instances.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pressure: Option<String>,
 }
 
 /// The progress of a node's drain.

@@ -94,6 +94,10 @@ features! {
     13 SharedVolumes "a volume's `claimName`, `subPath` and `create`; `keepImageVolumes`",
     13 Uploads "a volume's `upload`; `weft image push`",
     13 PortScopes "`hostIP`, `sourceRanges` and `local` of published ports; `publishNotReadyAddresses`",
+    13 Pressure "nodes that are short of disk or memory say so",
+    13 TakeOver "a worker takes over from a dead agent; `weft node join-string --as-lead`",
+    13 QuietLog "unchanged reports are not logged",
+    13 Rewind "log time goes back when a clock that was ahead is corrected",
 }
 
 #[cfg(test)]

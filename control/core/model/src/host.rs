@@ -43,6 +43,29 @@ pub struct HostFacts {
     /// True if its driver knows [`ContainerOptions`](crate::goal::options::ContainerOptions).
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub knows_options: bool,
+    /// True if it may take over as its cluster's agent.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_standby: bool,
+    /// Set while it takes no new instances for want of a resource.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub pressure: Option<Pressure>,
+}
+
+/// The resource that a host is short of.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Pressure {
+    Disk,
+    Memory,
+}
+
+impl fmt::Display for Pressure {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Disk => "disk",
+            Self::Memory => "memory",
+        })
+    }
 }
 
 impl HostFacts {

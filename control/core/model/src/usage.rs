@@ -219,6 +219,20 @@ impl fmt::Display for RefusalCause {
 }
 
 impl Usage {
+    /// True if the two differ only by the noise in the CPU use of idle instances.
+    #[must_use]
+    pub fn is_near(&self, other: &Self) -> bool {
+        const NOISE_MILLI: u64 = 10;
+        let traffic = |it: &Self| Self {
+            instances: Vec::new(),
+            ..it.clone()
+        };
+        let mut pairs = self.instances.iter().zip(&other.instances);
+        self.instances.len() == other.instances.len()
+            && pairs.all(|(a, b)| a.id == b.id && a.cpu_milli.abs_diff(b.cpu_milli) <= NOISE_MILLI)
+            && traffic(self) == traffic(other)
+    }
+
     /// The number of entries in all lists; a long histogram counts as several.
     #[must_use]
     pub fn rows(&self) -> usize {

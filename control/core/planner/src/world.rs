@@ -272,6 +272,7 @@ impl World {
             cluster: name(cluster),
             session,
             facts: Box::new(agent.facts.clone()),
+            term: 0,
         };
         self.one(command).unwrap();
     }

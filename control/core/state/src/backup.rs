@@ -3,6 +3,7 @@
 //! ```text
 //!  {"format":"weft-backup","version":2,"mesh":"demo",...,"checksum":"<FNV-1a 128 of the next line>"}
 //!  BCJNGGBA...  the Knowledge Base: JSON, in an LZ4 frame, in base64
+//!  secrets:q83v...  the values of the secrets, encrypted by the lead; older versions ignore the line
 //! ```
 //!
 //! The checksum covers the raw bytes of the second line, so fields added by later versions do not break it. Idempotency
@@ -118,6 +119,21 @@ pub fn read(text: &str) -> Result<(Header, KnowledgeBase), BackupError> {
     let base = unpack(body).and_then(|json| Ok(serde_json::from_slice(&json)?));
     let base = base.map_err(|error| other(&error))?;
     Ok((header, base))
+}
+
+/// The start of the line with the encrypted secrets.
+pub const SECRETS_LINE: &str = "secrets:";
+
+/// Splits a backup into the lines that [`read`] takes, and its encrypted secrets.
+#[must_use]
+pub fn split_secrets(text: &str) -> (&str, Option<&str>) {
+    match text.rfind(&format!("\n{SECRETS_LINE}")) {
+        Some(at) => (
+            &text[..=at],
+            Some(text[at + 1 + SECRETS_LINE.len()..].trim()),
+        ),
+        None => (text, None),
+    }
 }
 
 fn unpack(body: &str) -> Result<Vec<u8>, Box<dyn std::error::Error>> {

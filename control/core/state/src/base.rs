@@ -46,6 +46,7 @@ use crate::{
     declared::Declared,
     idempotency::{KEY_LIMIT, Memory, Once},
     index::{Index, Touch},
+    invitation::Successor,
     migration::Migration,
     publish::Publishers,
     quota::Quota,
@@ -76,6 +77,7 @@ mod replicas;
 mod reports;
 mod restarts;
 mod restore;
+mod rewind;
 mod scalings;
 mod services;
 mod slots;
@@ -108,7 +110,7 @@ pub struct KnowledgeBase {
     pub index: u64,
     /// Index of the last entry that changed what a node's table may show.
     pub tables_index: u64,
-    /// Log time, milliseconds since the Unix epoch; never goes back.
+    /// Log time, milliseconds since the Unix epoch; goes back only by [`Command::Rewind`].
     pub log_time_ms: u64,
     /// The epoch that the next binding gets; epochs are unique in the mesh, and for ever.
     pub next_epoch: u64,
@@ -236,10 +238,13 @@ pub struct Cluster {
     /// The instances that it may keep when it returns; empty unless it is lost.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub replaced: Vec<ReplacedInstance>,
+    /// `None` while the agent that has joined serves it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub successor: Option<Successor>,
     pub nodes: BTreeMap<Atom, Node>,
 }
 
-fn is_zero(number: &u64) -> bool {
+pub(crate) fn is_zero(number: &u64) -> bool {
     *number == 0
 }
 
@@ -477,7 +482,15 @@ impl KnowledgeBase {
                 cluster,
                 session,
                 facts,
-            } => self.register_cluster(cluster, *session, facts),
+                term,
+            } => {
+                self.check_term(cluster, *session, *term)?;
+                self.register_cluster(cluster, *session, facts)
+            }
+            Command::TakeOver(it) => self.take_over(it),
+            Command::Rewind { to_ms } => self.rewind(*to_ms),
+
+            Command::Unseal { hash } => self.unseal(hash),
             Command::Report {
                 cluster,
                 session,
@@ -588,7 +601,8 @@ impl KnowledgeBase {
                 cluster,
                 hash,
                 lasts_ms,
-            } => self.invite_node(cluster, hash, *lasts_ms),
+                sealed,
+            } => self.invite_node(cluster, hash, *lasts_ms, sealed.as_deref()),
             Command::WithdrawNodes { cluster } => self.withdraw_nodes(cluster),
             Command::JoinNode { node, join } => self.join_node(node, join),
             Command::RenewNode(renewal) => self.renew_node(renewal),

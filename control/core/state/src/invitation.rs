@@ -17,6 +17,7 @@ use serde::{Deserialize, Serialize};
 pub use self::{
     agent_nodes::{AgentNodes, NodeSigning},
     nodes::{NodeInvitation, NodeInvitations, NodeRenewal},
+    takeover::{Successor, TakeOver},
 };
 use crate::{
     base::{ClusterState, KnowledgeBase},
@@ -27,6 +28,7 @@ use crate::{
 
 mod agent_nodes;
 mod nodes;
+mod takeover;
 
 /// The limit on open invitations.
 const INVITATIONS: usize = 1_000;
@@ -196,6 +198,10 @@ impl KnowledgeBase {
         }
         let used = self.supersede(self.agent(cluster), join)?;
         self.revoke_nodes_of(&self.agent(cluster));
+        if let Some(known) = self.clusters.get_mut(cluster) {
+            known.successor = None;
+            self.dismiss_standbys(cluster);
+        }
         if let Some(invitation) = self.security.invitations.get_mut(cluster) {
             invitation.used = Some(used);
         }
@@ -266,6 +272,7 @@ impl KnowledgeBase {
     pub(crate) fn withdraw_of(&mut self, holder: &str) {
         self.revoke_nodes_of(holder);
         self.withdraw_nodes_of(holder);
+        self.end_succession(holder);
         let invited: Vec<Name> = self.security.invitations.keys().cloned().collect();
         for cluster in invited {
             if self.agent(&cluster) == holder {

@@ -5,8 +5,8 @@
 //! ```
 //!
 //! A value is stored in three places: the leads' log and state, the assignments of the instances that use it, and their
-//! agents' state. Copies of the Knowledge Base, and so backups, have names without values. A restore keeps the present
-//! values.
+//! agents' state. Copies of the Knowledge Base have names without values; a backup has the values beside its copy,
+//! encrypted. A restore keeps the present values, and adds the missing ones.
 
 use std::collections::BTreeMap;
 

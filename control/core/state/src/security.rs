@@ -58,6 +58,9 @@ pub struct Security {
     /// The nodes that are revoked with their agent.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub agent_nodes: AgentNodes,
+    /// Log time before a short rewind. Revocations reach up to it, since the clock may be wrong now instead.
+    #[serde(default, skip_serializing_if = "crate::base::is_zero")]
+    pub rewound_from_ms: u64,
     /// The last changes, oldest first.
     #[serde(default)]
     pub audit: VecDeque<AuditRecord>,
@@ -306,7 +309,9 @@ impl KnowledgeBase {
                 Some(known) if self.level >= Feature::Base.level() && known >= self.log_time_ms => {
                     known.saturating_add(1)
                 }
-                _ => self.log_time_ms,
+                // Their certificates keep the issue time of the join, which the arm above covers.
+                _ if holder.contains("/node/") || holder.contains("/agent/") => self.log_time_ms,
+                _ => self.log_time_ms.max(security.rewound_from_ms),
             };
             Arc::make_mut(&mut security.holders).insert(holder.to_owned(), until_ms);
             known != Some(until_ms)

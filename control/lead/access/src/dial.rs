@@ -19,7 +19,7 @@ use control_api::line;
 pub use control_raft::DialError;
 use control_raft::{Boxed, Wire};
 use futures::StreamExt;
-use http::{Request, Response, StatusCode};
+use http::{HeaderMap, Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
 use netmanager_api::{
     dial::{HostPort, TIMEOUT, connect_with},
@@ -129,9 +129,7 @@ pub async fn follow(
     channel: Channel,
     request: Request<Bytes>,
 ) -> Result<(StatusCode, Lines), DialError> {
-    let (status, body) = send(channel, request).await?;
-    let (body, read) = (body.into_data_stream(), BytesMut::new());
-    Ok((status, Lines { body, read }))
+    Ok(Lines::of(stream(channel, request).await?))
 }
 
 /// Streams the request body while reading the response.
@@ -143,9 +141,7 @@ pub async fn talk(
     request: Request<mpsc::Receiver<Bytes>>,
 ) -> Result<(StatusCode, Lines), DialError> {
     let body = |parts| Body::from_stream(ReceiverStream::new(parts).map(Ok::<_, Infallible>));
-    let (status, body) = send(channel, request.map(body)).await?;
-    let (body, read) = (body.into_data_stream(), BytesMut::new());
-    Ok((status, Lines { body, read }))
+    Ok(Lines::of(stream(channel, request.map(body)).await?))
 }
 
 async fn send(
@@ -172,12 +168,25 @@ pub async fn stream(
 /// An answer that comes line by line.
 #[derive(Debug)]
 pub struct Lines {
+    pub headers: HeaderMap,
     body: BodyDataStream,
     /// Buffered bytes.
     read: BytesMut,
 }
 
 impl Lines {
+    fn of(response: Response<Body>) -> (StatusCode, Self) {
+        let (head, body) = response.into_parts();
+        (
+            head.status,
+            Self {
+                headers: head.headers,
+                body: body.into_data_stream(),
+                read: BytesMut::new(),
+            },
+        )
+    }
+
     /// The next chunk, regardless of line ends.
     ///
     /// # Errors

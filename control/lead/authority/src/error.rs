@@ -5,6 +5,10 @@ use netmanager_api::identity::IdentityError;
 #[derive(Debug, thiserror::Error)]
 pub enum AuthorityError {
     #[error(
+        "the join string does not decrypt the CA: make a new one with weft node join-string --as-lead, and copy the whole line"
+    )]
+    Sealed,
+    #[error(
         "{field}: {value:?} is not a name: use 1 to 63 of a-z, 0-9 and '-', first and last a letter or digit"
     )]
     Name { field: &'static str, value: String },

@@ -27,7 +27,7 @@ use rustls_pki_types::{CertificateDer, pem::PemObject};
 use time::OffsetDateTime;
 
 use super::{
-    AuthorityError, LEAF_DAYS, Validity, check_label, issue, leaf_params, named, read,
+    AuthorityError, Lifetime, Validity, check_label, issue_for, leaf_params, named, read,
     refuse_existing, rotation, sign_as, write_new,
 };
 
@@ -44,6 +44,19 @@ const LONGEST: usize = 4_096;
 /// # Errors
 /// When it may sign already, `out` is of somebody else, or a file cannot be written.
 pub fn delegate(ca: &Path, name: &str, out: &Path) -> Result<Identity, AuthorityError> {
+    delegate_for(ca, name, out, Lifetime::Year)
+}
+
+/// Like [`delegate`], with a choice of the lifetime.
+///
+/// # Errors
+/// As [`delegate`].
+pub fn delegate_for(
+    ca: &Path,
+    name: &str,
+    out: &Path,
+    lifetime: Lifetime,
+) -> Result<Identity, AuthorityError> {
     check_label("name", name)?;
     let paths = [CERTIFICATE, KEY].map(|file| out.join(file));
     refuse_existing(&paths)?;
@@ -53,7 +66,7 @@ pub fn delegate(ca: &Path, name: &str, out: &Path) -> Result<Identity, Authority
     let identity = if files::existing(out).is_some() {
         rotation::holder(ca, out)?
     } else {
-        issue(ca, role.clone(), out)?
+        issue_for(ca, role.clone(), out, lifetime)?
     };
     if identity.role != role {
         return Err(AuthorityError::OtherHolder {
@@ -62,7 +75,7 @@ pub fn delegate(ca: &Path, name: &str, out: &Path) -> Result<Identity, Authority
             name: name.to_owned(),
         });
     }
-    let (certificate, key) = sign_as(ca, params(&identity))?;
+    let (certificate, key) = sign_as(ca, params(&identity, lifetime))?;
     let [certificate_path, key_path] = &paths;
     write_new(key_path, key.as_bytes(), 0o600)?;
     write_new(certificate_path, certificate.as_bytes(), 0o644)?;
@@ -74,12 +87,13 @@ pub(super) fn renewed(
     ca: &Path,
     identity: &Identity,
     dir: &Path,
+    lifetime: Lifetime,
 ) -> Result<Vec<StagedFile>, AuthorityError> {
     let (certificate_path, key_path) = (dir.join(CERTIFICATE), dir.join(KEY));
     if !certificate_path.exists() || !matches!(identity.role, Role::Lead { .. }) {
         return Ok(Vec::new());
     }
-    let (certificate, key) = sign_as(ca, params(identity))?;
+    let (certificate, key) = sign_as(ca, params(identity, lifetime))?;
     let write = |path: PathBuf, text: String, mode| {
         files::write_beside(path.clone(), text.as_bytes(), mode)
             .map_err(|source| rotation::not_replaced(&path, source))
@@ -90,14 +104,14 @@ pub(super) fn renewed(
     ])
 }
 
-fn params(identity: &Identity) -> Result<CertificateParams, rcgen::Error> {
+fn params(identity: &Identity, lifetime: Lifetime) -> Result<CertificateParams, rcgen::Error> {
     let mut params = CertificateParams::default();
     params.distinguished_name = named(&format!("{identity} signs"));
     params.subject_alt_names = vec![SanType::URI(identity.to_string().try_into()?)];
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign];
     params.use_authority_key_identifier_extension = true;
-    Validity::days(LEAF_DAYS).put_into(&mut params);
+    lifetime.validity().put_into(&mut params);
     Ok(params)
 }
 
@@ -475,14 +489,14 @@ mod tests {
         let role = Role::Lead {
             name: "b".to_owned(),
         };
-        issue(ca, role, &mesh.path("b")).unwrap();
+        crate::issue(ca, role, &mesh.path("b")).unwrap();
         let own = fs::read(mesh.path("b/tls.crt")).unwrap();
         delegate(ca, "b", &mesh.path("b")).unwrap();
         assert_eq!(fs::read(mesh.path("b/tls.crt")).unwrap(), own);
         let role = Role::Lead {
             name: "c".to_owned(),
         };
-        issue(ca, role, &mesh.path("c")).unwrap();
+        crate::issue(ca, role, &mesh.path("c")).unwrap();
         let error = delegate(ca, "d", &mesh.path("c")).unwrap_err();
         assert!(
             matches!(error, AuthorityError::OtherHolder { .. }),

@@ -4,14 +4,16 @@
 //!  DIR/ca.crt  DIR/ca.key (0600)  DIR/mesh.json          by init
 //!  OUT/ca.crt  OUT/tls.crt  OUT/tls.key (0600)           by cert; replaced by renew
 //!  OUT/issuer.crt  OUT/issuer.key (0600)                 by cert --issuer; replaced by renew
+//!  OUT/backup.key (0600)                                 for a lead
 //! ```
 //!
-//! The CA key is never sent and never enters the log. Only [`rotation`] overwrites files.
+//! The CA key leaves its folder only [encrypted](seal), for a new lead. Only [`rotation`] replaces certificates.
 #![forbid(unsafe_code)]
 
 mod error;
 pub mod issuer;
 pub mod rotation;
+pub mod seal;
 
 use std::{
     fs, io,
@@ -32,10 +34,30 @@ use rcgen::{
 use serde::{Deserialize, Serialize};
 use time::{Duration, OffsetDateTime};
 
-pub use self::{error::AuthorityError, issuer::delegate};
+pub use self::{
+    error::AuthorityError,
+    issuer::{delegate, delegate_for},
+};
 
 const CA_DAYS: i64 = 3650;
 const LEAF_DAYS: i64 = 365;
+
+/// The lifetime of a certificate that the CA signs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Lifetime {
+    Year,
+    /// As long as a CA's. It is for holders on a host that has the CA's key anyway.
+    Long,
+}
+
+impl Lifetime {
+    fn validity(self) -> Validity {
+        Validity::days(match self {
+            Self::Year => LEAF_DAYS,
+            Self::Long => CA_DAYS,
+        })
+    }
+}
 /// The IPv4 space of a mesh unless its operator says otherwise.
 pub const DEFAULT_PREFIX4: Ipv4Net = Ipv4Net::new_assert(Ipv4Addr::new(10, 16, 0, 0), 12);
 
@@ -118,19 +140,35 @@ pub fn init(dir: &Path, wish: &MeshOptions) -> Result<MeshFile, AuthorityError> 
 /// # Errors
 /// When the role's names are no labels, the authority cannot be read, or a file exists or cannot be written.
 pub fn issue(ca: &Path, role: Role, out: &Path) -> Result<Identity, AuthorityError> {
+    issue_for(ca, role, out, Lifetime::Year)
+}
+
+/// Like [`issue`], with a choice of the lifetime.
+///
+/// # Errors
+/// As [`issue`].
+pub fn issue_for(
+    ca: &Path,
+    role: Role,
+    out: &Path,
+    lifetime: Lifetime,
+) -> Result<Identity, AuthorityError> {
     check_role(&role)?;
     let mesh = MeshFile::load(&ca.join("mesh.json"))?.name;
     let identity = Identity { mesh, role };
     if let Some(path) = files::existing(out) {
         return Err(AuthorityError::Exists { path });
     }
-    sign(ca, &identity)?.create(out)?;
+    sign(ca, &identity, lifetime)?.create(out)?;
+    if matches!(identity.role, Role::Lead { .. }) {
+        seal::add_backup_key(ca, out)?;
+    }
     Ok(identity)
 }
 
 /// A new key and certificate for `identity`, with the trust bundle.
-fn sign(ca: &Path, identity: &Identity) -> Result<Files, AuthorityError> {
-    let params = leaf_params(identity, Validity::days(LEAF_DAYS));
+fn sign(ca: &Path, identity: &Identity, lifetime: Lifetime) -> Result<Files, AuthorityError> {
+    let params = leaf_params(identity, lifetime.validity());
     let (certificate, key) = sign_as(ca, params)?;
     Ok(Files {
         chain: certificate.into(),

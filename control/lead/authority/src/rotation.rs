@@ -13,15 +13,20 @@
 //!
 //! Each step may be repeated, and goes on where a crash has ended it. The first certificate in `ca.crt` is the signer's.
 
-use std::{fs, io, path::Path};
+use std::{
+    fs, io,
+    os::unix::fs::{MetadataExt, lchown},
+    path::Path,
+};
 
-use netmanager_api::identity::{CertificateInfo, Identity, files};
+use netmanager_api::identity::{CertificateInfo, Identity, Role, files};
 use rcgen::KeyPair;
 use rustls::{crypto::ring, sign::CertifiedKey};
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject};
 
 use super::{
-    AuthorityError, MeshFile, authority_params, check_role, issuer, read, sign, write_new,
+    AuthorityError, LEAF_DAYS, Lifetime, MeshFile, authority_params, check_role, issuer, read,
+    seal, sign, write_new,
 };
 
 const END: &str = "-----END CERTIFICATE-----\n";
@@ -119,23 +124,60 @@ pub fn retire(ca: &Path) -> Result<(), AuthorityError> {
     }
 }
 
-/// Replaces the certificate and key in `dir`, and the intermediate CA if there is one.
+/// Replaces the certificate and key in `dir`, and the intermediate CA if there is one. A long lifetime stays.
 ///
 /// # Errors
 /// When there is none of this mesh, or a file cannot be read or written.
 pub fn renew(ca: &Path, dir: &Path) -> Result<Identity, AuthorityError> {
+    let shown = CertificateInfo::of_file(&dir.join("tls.crt"))
+        .ok()
+        .filter(|it| !it.is_signed_by_a_lead());
+    let days = shown.map_or(0, |it| {
+        it.expires_ms.saturating_sub(it.issued_ms) / 86_400_000
+    });
+    renew_for(
+        ca,
+        dir,
+        if days > 2 * LEAF_DAYS.unsigned_abs() {
+            Lifetime::Long
+        } else {
+            Lifetime::Year
+        },
+    )
+}
+
+/// Like [`renew`], with a choice of the lifetime.
+///
+/// # Errors
+/// As [`renew`].
+pub fn renew_for(ca: &Path, dir: &Path, lifetime: Lifetime) -> Result<Identity, AuthorityError> {
     let identity = holder(ca, dir)?;
     check_role(&identity.role)?;
-    let signed = sign(ca, &identity)?;
+    let signed = sign(ca, &identity, lifetime)?;
     // All are written before the first takes its place: a full disk leaves the old ones.
-    let issuer = issuer::renewed(ca, &identity, dir)?;
+    let issuer = issuer::renewed(ca, &identity, dir, lifetime)?;
     signed.replace(dir)?;
     issuer.into_iter().try_for_each(|fresh| {
         fresh
             .put()
             .map_err(|source| not_replaced(&dir.join("issuer.crt"), source))
     })?;
+    if matches!(identity.role, Role::Lead { .. }) {
+        seal::add_backup_key(ca, dir)?;
+    }
+    keep_owner(dir);
     Ok(identity)
+}
+
+/// Gives the keys that root has written to the owner of their folder, whose daemon must read them.
+fn keep_owner(dir: &Path) {
+    let Ok(folder) = fs::metadata(dir) else {
+        return;
+    };
+    for name in ["tls.key", "issuer.key", "backup.key"] {
+        // Anybody but root is the owner already.
+        let _ = lchown(dir.join(name), Some(folder.uid()), Some(folder.gid()));
+    }
 }
 
 /// The identity of the certificate in `dir`, which must belong to this mesh.
@@ -206,7 +248,7 @@ fn order(ca: &Path, problem: &'static str, first: &'static str) -> AuthorityErro
 }
 
 /// Replaces a file atomically.
-fn replace(path: &Path, content: &str, mode: u32) -> Result<(), AuthorityError> {
+pub(super) fn replace(path: &Path, content: &str, mode: u32) -> Result<(), AuthorityError> {
     files::write_beside(path.to_owned(), content.as_bytes(), mode)
         .and_then(|staged| staged.put())
         .map_err(|source| not_replaced(path, source))

@@ -17,6 +17,7 @@
 //! and nothing is withdrawn.
 
 use std::{
+    convert::Infallible,
     hash::{BuildHasher, RandomState},
     sync::{Arc, atomic::Ordering},
     time::Duration,
@@ -30,6 +31,7 @@ use control_model::{
     feature::Feature,
     name::Name,
     report::{Changes, Report},
+    usage::Usage,
     volume::VolumeReport,
 };
 use control_raft::ProposeError;
@@ -38,7 +40,7 @@ use control_state::{
     command::{Command, Outcome, Refusal},
 };
 use netmanager_api::{
-    conditions::Conditions,
+    conditions::{Conditions, REPEAT},
     identity::{CertificateInfo, Identity, Role},
 };
 use tokio::{
@@ -172,6 +174,8 @@ async fn session(
     let knows = crate::calls::Abilities::of(&hello);
     let takes_jobs = hello.takes_jobs;
     let is_blank = hello.revision.is_none();
+    // The take-over has begun its first session.
+    hello.session = hello.session.or(hello.term);
     hello.facts.set_details(std::mem::take(&mut hello.details));
     facts::check(&hello.facts)?;
     let (mut welcome, mut sent, withheld_facts) = register(lead, cluster, hello).await?;
@@ -208,19 +212,22 @@ async fn session(
         conditions,
         facts,
         volumes,
+        usage: watch::Sender::default(),
     };
-    let exchange = conditions::Exchange::new(lead, cluster, session);
+    let exchange = conditions::Exchange::new(lead, cluster, session)
+        .quiet_if(welcome.is_quiet, heard.usage.subscribe());
     tokio::select! {
+        never = repeat(lead, cluster, &heard), if welcome.is_quiet => match never {},
         ended = noting => ended,
-        ended = listen(lead, limits, cluster, inbound, heard) => ended,
+        ended = listen(lead, limits, cluster, inbound, &heard) => ended,
         ended = exchange.run(newest_conditions, &outbound) => ended,
         ended = report::keep(lead, limits, (cluster, session), newest_report) => ended,
         ended = facts::keep(lead, limits, (cluster, session), newest_facts) => ended,
         ended = volumes::keep(lead, limits, (cluster, session), newest_volumes) => ended,
         () = withheld::refuse(lead, cluster, said, amended), if !takes_jobs => Ok(()),
         ended = declared::keep(lead, limits, (cluster, session), newest_declared, &outbound) => ended,
-        ended = renew(lead, (cluster, session), newest_alive, &outbound, &told) => ended,
-        ended = push(clusters, cluster, &outbound, sent, &reached) => ended,
+        ended = renew(lead, (cluster, welcome), newest_alive, &outbound, &told) => ended,
+        ended = push(clusters, (cluster, session), &outbound, sent, &reached) => ended,
     }
 }
 
@@ -237,6 +244,21 @@ async fn register(
     mut hello: Hello,
 ) -> Result<(Welcome, SentState, Option<ClusterFacts>), Status> {
     lead.catch_up().await.map_err(unavailable)?;
+    let term = hello.term.unwrap_or(0);
+    let successor = |base: &KnowledgeBase| {
+        base.clusters
+            .get(cluster)
+            .filter(|it| it.term() != term)
+            .map(|it| it.successor.clone())
+    };
+    if let Some(successor) = lead.replica.read(successor) {
+        let other = successor.map_or("the host that has joined".to_owned(), |it| {
+            format!("node {}", it.node)
+        });
+        return Err(Status::aborted(format!(
+            "{other} is the agent of cluster {cluster} now"
+        )));
+    }
     let now_ms = lead.log_now_ms();
     let admits = |base: &KnowledgeBase| base.admits(cluster, hello.session, now_ms);
     if !lead.replica.read(admits) {
@@ -264,6 +286,7 @@ async fn register(
                 cluster: cluster.clone(),
                 session,
                 facts: Box::new(hello.facts),
+                term,
             };
             // A new cluster is audited; a returning agent is not.
             let command = match is_known {
@@ -300,6 +323,7 @@ async fn register(
         goes_on: sent.reached().is_some(),
         orders_stand: sent.orders_stand(),
         relays: false,
+        is_quiet: hello.is_quiet,
     };
     Ok((welcome, sent, withheld_facts))
 }
@@ -336,7 +360,7 @@ async fn note_certificate(lead: &Lead, cluster: &Name, ends_ms: u64) {
 }
 
 /// A random session number. It is no secret: the agent also presents a certificate.
-fn new_session() -> u64 {
+pub(crate) fn new_session() -> u64 {
     RandomState::new().hash_one(0) >> (u64::BITS - SESSION_BITS)
 }
 
@@ -373,6 +397,19 @@ struct LatestMessages {
     conditions: watch::Sender<Conditions>,
     facts: watch::Sender<Option<ClusterFacts>>,
     volumes: watch::Sender<Option<Arc<[VolumeReport]>>>,
+    usage: watch::Sender<Option<Usage>>,
+}
+
+/// Repeats a quiet agent's last messages in its place.
+async fn repeat(lead: &Lead, cluster: &Name, heard: &LatestMessages) -> Infallible {
+    loop {
+        tokio::time::sleep(REPEAT).await;
+        heard.reports.send_modify(|_| {});
+        heard.conditions.send_modify(|_| {});
+        if let Some(usage) = heard.usage.borrow().clone() {
+            lead.note_usage(cluster.clone(), usage);
+        }
+    }
 }
 
 /// Reads the agent's messages; the newest of each kind counts.
@@ -381,7 +418,7 @@ async fn listen(
     limits: Option<&Limits>,
     cluster: &Name,
     mut inbound: Streaming<FromAgent>,
-    heard: LatestMessages,
+    heard: &LatestMessages,
 ) -> Result<(), Status> {
     // Nodes and instances changed since the last full report.
     let mut changed = 0;
@@ -432,7 +469,11 @@ async fn listen(
                 facts::check(&facts)?;
                 heard.facts.send_replace(Some(facts));
             }
-            FromAgent::Usage(usage) => lead.note_usage(cluster.clone(), usage),
+            FromAgent::Usage(usage) => {
+                let usage = usage.bounded();
+                heard.usage.send_replace(Some(usage.clone()));
+                lead.note_usage(cluster.clone(), usage);
+            }
         }
     }
     Ok(())
@@ -469,11 +510,17 @@ fn take(
 /// Forwards the latest heartbeat to the leader.
 async fn renew(
     lead: &Lead,
-    (cluster, session): (&Name, u64),
+    (
+        cluster,
+        Welcome {
+            session, is_quiet, ..
+        },
+    ): (&Name, Welcome),
     mut newest: watch::Receiver<Option<u64>>,
     outbound: &Sender,
     told: &watch::Receiver<Option<ResumePoint>>,
 ) -> Result<(), Status> {
+    let (mut sent_point, mut sent_leads) = (None, Vec::new());
     while newest.changed().await.is_ok() {
         let Some(sequence) = *newest.borrow_and_update() else {
             continue;
@@ -484,8 +531,22 @@ async fn renew(
         };
         match lead.ask(ask).await {
             Ok(Answer::Renewed) => {
-                let reached = told.borrow().clone();
-                send(outbound, ToAgent::Renewed { sequence, reached }).await?;
+                let (mut reached, mut leads) = (told.borrow().clone(), lead.addresses());
+                if std::mem::replace(&mut sent_point, reached.clone()) == reached && is_quiet {
+                    reached = None;
+                }
+                if std::mem::replace(&mut sent_leads, leads.clone()) == leads {
+                    leads.clear();
+                }
+                send(
+                    outbound,
+                    ToAgent::Renewed {
+                        sequence,
+                        reached,
+                        leads,
+                    },
+                )
+                .await?;
             }
             Err(error @ AskError::SessionOver { .. }) => return Err(unavailable(error)),
             // The agent sees that nobody answers; its next Alive is tried again.
@@ -501,7 +562,7 @@ async fn renew(
 /// Sends updates whenever the replica changes, and publishes the resume point in `reached`.
 async fn push(
     clusters: &Clusters,
-    cluster: &Name,
+    (cluster, session): (&Name, u64),
     outbound: &Sender,
     mut sent: SentState,
     reached: &watch::Sender<Option<ResumePoint>>,
@@ -515,6 +576,20 @@ async fn push(
             let known = base.clusters.get(cluster);
             base.is_lost(cluster) && known.is_some_and(|it| !it.replaced.is_empty())
         };
+        // An agent that has been replaced must not carry out its successor's orders.
+        let current = |base: &KnowledgeBase| {
+            base.clusters
+                .get(cluster)
+                .filter(|it| it.successor.is_some())
+                .map(|it| it.session)
+        };
+        if let Some(current) = lead.replica.read(current).filter(|it| *it != session) {
+            return Err(Refusal::StaleSession {
+                cluster: cluster.clone(),
+                current,
+                named: session,
+            });
+        }
         match is_order && lead.replica.read(may_keep) {
             true => Err(Refusal::ClusterLost(cluster.clone())),
             false => Ok(message),

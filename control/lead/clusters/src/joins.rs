@@ -15,8 +15,8 @@ use std::{
 };
 
 use control_api::join::{
-    Certificate, JoinRequest, Joined, NodeJoinRequest, NodeRequest, RenewRequest,
-    join_door_server::JoinDoor, renew_door_server::RenewDoor,
+    Certificate, JoinRequest, Joined, NodeJoinRequest, NodeRequest, RenewRequest, Sealed,
+    UnsealRequest, join_door_server::JoinDoor, renew_door_server::RenewDoor,
 };
 use control_model::{
     feature::Feature,
@@ -24,7 +24,7 @@ use control_model::{
 };
 use control_state::{
     base::KnowledgeBase,
-    command::{Command, Outcome, Refusal},
+    command::{Applied, Command, Outcome, Refusal},
     invitation::{Join, NodeRenewal, NodeSigning, Renewal},
 };
 use netmanager_api::identity::{CertificateInfo, Identity, Role, fingerprint, is_node_name};
@@ -40,6 +40,7 @@ pub(crate) use self::nodes::MembershipService;
 use crate::agents::{cluster_of, unavailable};
 
 mod nodes;
+mod takeover;
 
 /// Maximum wait for the local replica after a commit.
 const FOLLOW: Duration = Duration::from_secs(5);
@@ -63,6 +64,32 @@ impl JoinDoor for JoinService {
             }
         }
         joined.map(Response::new)
+    }
+
+    async fn unseal(&self, request: Request<UnsealRequest>) -> Result<Response<Sealed>, Status> {
+        let (lead, hash) = (&self.0, fingerprint(request.into_inner().secret.as_bytes()));
+        lead.catch_up().await.map_err(unavailable)?;
+        let gone = || {
+            Status::permission_denied(
+                "the join string has expired, or has made a lead already; an admin makes a new one with weft node join-string --as-lead",
+            )
+        };
+        let invitation = lead
+            .replica
+            .read(|base| base.security.node_invitations.get(&hash).cloned());
+        let (cluster, sealed) = invitation
+            .and_then(|it| Some((it.cluster, it.sealed?)))
+            .ok_or_else(gone)?;
+        let command = lead.sign(&format!("cluster:{cluster}"), Command::Unseal { hash });
+        match lead
+            .propose(vec![command])
+            .await
+            .map_err(unavailable)?
+            .outcomes[..]
+        {
+            [Ok(Applied::Changed)] => Ok(Response::new(Sealed { sealed })),
+            _ => Err(gone()),
+        }
     }
 
     async fn join_node(
@@ -259,7 +286,7 @@ async fn renew(
     said: &RenewRequest,
 ) -> Result<Certificate, Status> {
     check_level(lead, Feature::Base)?;
-    let issued = issue(lead, agent(cluster), &said.request, Renewable::Yes)?;
+    let issued = reissue(lead, shown, said)?;
     let renewal = Renewal {
         cluster: cluster.clone(),
         shown: shown.fingerprint.clone(),
@@ -307,6 +334,30 @@ fn issue(
     request: &str,
     renewable: Renewable,
 ) -> Result<IssuedCertificate, Status> {
+    issue_dated(lead, role, (request, renewable), None)
+}
+
+/// The certificate that follows `shown`.
+fn reissue(
+    lead: &Lead,
+    shown: &CertificateInfo,
+    said: &RenewRequest,
+) -> Result<IssuedCertificate, Status> {
+    let issued_ms = said.keeps_issue_time.then_some(shown.issued_ms);
+    issue_dated(
+        lead,
+        shown.identity.role.clone(),
+        (&said.request, Renewable::Yes),
+        issued_ms,
+    )
+}
+
+fn issue_dated(
+    lead: &Lead,
+    role: Role,
+    (request, renewable): (&str, Renewable),
+    at_most_ms: Option<u64>,
+) -> Result<IssuedCertificate, Status> {
     // Not ahead of both the other leads and the log.
     let now_ms = lead.time_of_day.now_ms().min(lead.clock.now_ms());
     let mesh = lead
@@ -318,7 +369,11 @@ fn issue(
     };
     let issued_ms = lead.replica.read(|base| {
         let revoked_until_ms = base.revoked_until(&identity.holder());
-        issued_at(now_ms, base.log_time_ms, revoked_until_ms)
+        issued_at(
+            now_ms.min(at_most_ms.unwrap_or(now_ms)),
+            base.log_time_ms,
+            revoked_until_ms,
+        )
     });
     issuer(lead)?
         .sign_with(&identity, request, (now_ms, issued_ms), renewable)

@@ -119,21 +119,24 @@ pub async fn follow(lead: Arc<Lead>, list: RevokedList) {
     }
 }
 
-/// Sends the revocations of nodes and leads, at once and whenever they may have changed, until the relay is gone.
+/// Sends the leads' addresses and the revocations of nodes and leads, at once and whenever they may have changed, until the relay is gone.
 pub(crate) async fn send_to_relay(
     lead: &Lead,
     outbound: &mpsc::Sender<Result<announce::Revocations, Status>>,
 ) {
     let mut applied = lead.replica.watch();
-    let mut sent: Option<Revocations> = None;
+    let mut sent: Option<(Revocations, _)> = None;
     loop {
-        let known = lead.replica.read(Revocations::of);
-        if sent.replace(known.clone()).is_none_or(|it| !it.is(&known)) {
+        let (known, leads) = (lead.replica.read(Revocations::of), lead.addresses());
+        if sent
+            .replace((known.clone(), leads.clone()))
+            .is_none_or(|it| !it.0.is(&known) || it.1 != leads)
+        {
             let role = |holder: &str| holder.parse().map(|it: Identity| it.role);
             let revoked = known.where_holder(|holder| {
                 matches!(role(holder), Ok(Role::Node { .. } | Role::Lead { .. }))
             });
-            let message = Ok(announce::Revocations { revoked });
+            let message = Ok(announce::Revocations { revoked, leads });
             if outbound.send(message).await.is_err() {
                 return;
             }

@@ -28,8 +28,14 @@ const LIMIT: Duration = Duration::from_secs(2);
 const NAME_ROUNDS: u64 = 5;
 
 /// Announces `own` if the membership has another address for this lead, and looks for silent peers at the hosts in
-/// `told`. This lead's entry in `told` is the host that it advertises; `own` follows it.
-pub async fn run(lead: Arc<Lead>, mut own: SocketAddr, told: BTreeMap<String, String>) {
+/// `told`. This lead's entry in `told` is the host that it advertises; `own` follows it. `renumbered` returns this
+/// machine's address in place of a former one that it has lost.
+pub async fn run(
+    lead: Arc<Lead>,
+    mut own: SocketAddr,
+    told: BTreeMap<String, String>,
+    renumbered: impl Fn(SocketAddr) -> Option<SocketAddr>,
+) {
     let told: BTreeMap<_, HostPort> = told
         .into_iter()
         .filter_map(|(name, host)| Some((name, host.parse().ok()?)))
@@ -53,7 +59,16 @@ pub async fn run(lead: Arc<Lead>, mut own: SocketAddr, told: BTreeMap<String, St
         {
             own = current;
         }
+        if advertised.is_some_and(|it| it.name().is_none())
+            && let Some(current) = renumbered(own)
+        {
+            own = current;
+            hosts.set(&lead.name, Some(own.to_string()));
+        }
         let moved = was.filter(|was| is_address(own) && *was != own);
+        if let Some(was) = moved.filter(|_| members.len() == 1) {
+            lead.network.moves.note(&lead.name, was, own);
+        }
         let others = members.iter().filter(|(id, _)| *id != lead.id);
         let asked = others.clone().filter(|_| follows_names);
         let learnt = join_all(asked.map(|(id, other)| learn(&lead, *id, other)));
@@ -129,6 +144,15 @@ impl Lead {
     /// A member's host name, or else its address.
     pub fn host_of(&self, member: &Member) -> HostPort {
         self.name_of(member).unwrap_or(member.address.into())
+    }
+
+    /// The addresses of all members, for their clients.
+    pub fn addresses(&self) -> Vec<HostPort> {
+        let members = self
+            .members()
+            .into_iter()
+            .filter(|it| !it.address.ip().is_unspecified());
+        members.map(|it| self.host_of(&it)).collect()
     }
 
     /// The address for the membership of a new lead at `host`, in the family of the group if it has one.

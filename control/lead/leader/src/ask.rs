@@ -48,6 +48,8 @@ pub enum Ask {
     ReadIndex,
     /// A cluster's agent is alive.
     Renew { cluster: Name, session: u64 },
+    /// Get the time since a session's last renewal. Needs [`Feature::TakeOver`](control_model::feature::Feature::TakeOver).
+    Silence { cluster: Name, session: u64 },
     /// Report a cluster's conditions and get those of the mesh.
     Exchange {
         cluster: Name,
@@ -120,6 +122,7 @@ pub enum Answer {
     Settled(Done, Option<CommitNotice>),
     Index(u64),
     Renewed,
+    Silence(Duration),
     Conditions(Conditions),
     Seats(Vec<Seat>),
     Seat(Option<(u64, Member)>),
@@ -256,6 +259,14 @@ impl Lead {
             Ask::ReadIndex => self.read_index().await.map(Answer::Index),
             Ask::Renew { cluster, session } => {
                 self.renew(cluster, session).map(|()| Answer::Renewed)
+            }
+            Ask::Silence { cluster, session } => {
+                let term = self.group.see(|standing| standing.term());
+                Ok(Answer::Silence(self.leases().silence(
+                    term,
+                    &(cluster, session),
+                    Instant::now(),
+                )))
             }
             Ask::Exchange {
                 cluster,

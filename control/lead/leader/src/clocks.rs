@@ -1,7 +1,7 @@
 //! Wall-clock time, checked against the other leads' clocks.
 //!
-//! Log time never goes back, so one leader whose clock is months ahead would expire every token, invitation and
-//! quarantined number for good. The log therefore follows no clock that is far ahead of most reachable leads, and
+//! One leader whose clock is months ahead would expire every token, invitation and quarantined number.
+//! The log therefore follows no clock that is far ahead of most reachable leads, and
 //! tokens are judged by theirs. Fences never use another lead's clock. A lone lead has only its own.
 
 use std::{
@@ -62,6 +62,18 @@ impl Clocks {
         self.now_ms();
         let others = self.others();
         !others.is_ahead && others.checked.is_some_and(|at| at.elapsed() < FRESH)
+    }
+
+    /// The latest time that any reachable lead's clock shows.
+    pub(crate) fn latest_ms(&self) -> u64 {
+        let others = self.others();
+        let fresh = others
+            .by_lead
+            .values()
+            .filter(|(_, at)| at.elapsed() < FRESH);
+        fresh
+            .map(|(time_ms, _)| *time_ms)
+            .fold(self.own.now_ms(), u64::max)
     }
 
     /// Milliseconds since the Unix epoch.

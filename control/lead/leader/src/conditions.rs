@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use control_model::name::Name;
 use control_state::base::KnowledgeBase;
-use netmanager_api::conditions::{Conditions, MAX_CANDIDATES, STALE};
+use netmanager_api::conditions::{Conditions, MAX_CANDIDATES, MAX_SILENT_PEERS, STALE};
 use tokio::time::Instant;
 
 /// Length of a WireGuard key in base64.
@@ -53,6 +53,8 @@ pub(crate) fn own(base: &KnowledgeBase, cluster: &Name, mut conditions: Conditio
     conditions.candidates.retain_mut(|it| {
         it.addresses.truncate(MAX_CANDIDATES);
         it.addresses.shrink_to_fit();
+        it.silent_peers.truncate(MAX_SILENT_PEERS);
+        it.silent_peers.shrink_to_fit();
         it.public_key.len() <= KEY_LENGTH && unnamed.remove(&it.node)
     });
     // Relays announce themselves, with their own certificates.
@@ -121,6 +123,7 @@ mod tests {
             node,
             public_key: "k".repeat(key_length),
             addresses: vec![([192, 0, 2, 1], 1).into(); count],
+            silent_peers: Vec::new(),
         };
         let said = Conditions {
             candidates: vec![

@@ -74,8 +74,14 @@ pub(crate) async fn run(lead: Arc<Lead>, mesh: Option<Mesh>) {
     let mut alarm = Failover::Run;
     let mut begun: Option<Pass> = None;
     let mut planner = Planner::default();
+    let mut log_time_ms = 0;
     loop {
         applied.mark_unchanged();
+        // The planner's waits began before the log was rewound.
+        if mem::replace(&mut log_time_ms, lead.replica.read(|base| base.log_time_ms)) > log_time_ms
+        {
+            (planner, begun) = (Planner::default(), None);
+        }
         let seen = lead.replica.applied();
         if begun.is_none() {
             planner.abandon_pass();

@@ -73,6 +73,7 @@ pub(crate) fn base() -> KnowledgeBase {
         cluster: edge(),
         session: 1,
         facts: Box::new(facts),
+        term: 0,
     };
     apply(&mut base, command);
     base

@@ -25,6 +25,14 @@ impl Leases {
         self.renewed.insert((cluster, session), now);
     }
 
+    /// The time for which this lead has heard nothing of a session as the leader of `term`.
+    pub(crate) fn silence(&self, term: u64, session: &(Name, u64), now: Instant) -> Duration {
+        let renewed = self.renewed.get(session).filter(|_| term == self.term);
+        // Up to the last check: a leader that has stalled since then has listened to nobody.
+        let listened = self.checked.unwrap_or(now).min(now);
+        renewed.map_or(Duration::ZERO, |at| listened.saturating_duration_since(*at))
+    }
+
     /// The clusters of `ready` that were silent for a whole lease, as the leader of `term`.
     pub(crate) fn expired(
         &mut self,
@@ -166,6 +174,7 @@ pub(crate) mod tests {
                 first_epoch: 0,
                 owed_grace_ms: 0,
                 replaced: Vec::new(),
+                successor: None,
                 downtime: control_state::base::Downtime::default(),
                 drained_nodes: BTreeMap::new(),
                 nodes: BTreeMap::new(),

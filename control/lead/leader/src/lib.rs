@@ -3,6 +3,7 @@
 
 pub mod addresses;
 pub mod ask;
+pub mod backups;
 mod clocks;
 mod conditions;
 mod consistency;
@@ -23,6 +24,7 @@ pub mod metrics;
 pub mod peers;
 mod probe;
 mod rendezvous;
+mod timekeeper;
 mod usage;
 
 pub use crate::{lead::Lead, rendezvous::Rendezvous, usage::Live};

@@ -28,7 +28,7 @@ use crate::{
     leases::Leases,
     members,
     metrics::{CountedLog, Counters, TimedStorage},
-    probe, rendezvous,
+    probe, rendezvous, timekeeper,
     usage::{self, UsageState},
 };
 
@@ -158,6 +158,7 @@ pub async fn start(
         decision_inputs::run(lead.clone(), unkept),
     ));
     tasks.spawn(until(shutdown.clone(), rendezvous::run(lead.clone())));
+    tasks.spawn(until(shutdown.clone(), timekeeper::run(lead.clone())));
     let control = control::run(lead.clone(), settings.mesh);
     tasks.spawn(until(shutdown.clone(), control));
     Ok((lead, trouble))

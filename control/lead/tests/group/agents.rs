@@ -175,8 +175,7 @@ impl TestAgent {
             // The agent of cluster fog is of an older version.
             takes_calls: cluster != "fog",
             takes_jobs: cluster != "fog",
-            takes_port_forwards: cluster != "fog",
-        };
+            takes_port_forwards: cluster != "fog",is_quiet: false,term: None,};
         outbound.send(FromAgent::Hello(hello)).await.unwrap();
         let credentials = match cluster {
             "fog" => "agent-fog",

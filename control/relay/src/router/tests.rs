@@ -19,6 +19,7 @@ fn peers(rtt_us: u32, names: &[(u32, &str)]) -> Peers {
     Peers {
         rtt_us,
         names: names.collect(),
+        rests: false,
     }
 }
 

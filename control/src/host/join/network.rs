@@ -66,6 +66,9 @@ struct Address {
     local: Option<IpAddr>,
     #[serde(default)]
     scope: String,
+    /// Set if it has a lifetime, as one from DHCP has.
+    #[serde(default)]
+    dynamic: bool,
 }
 
 fn ip<T: DeserializeOwned>(arguments: &[&str]) -> anyhow::Result<Vec<T>> {
@@ -102,6 +105,15 @@ pub(crate) fn default_address() -> anyhow::Result<IpAddr> {
 /// True if a link other than the default route's has this address. The NetManager would not find it by itself.
 pub(crate) fn is_on_another_link(address: IpAddr) -> bool {
     addresses().is_ok_and(|(_, other)| other.contains(&address))
+}
+
+/// True if this host has the address on a lease.
+pub(crate) fn is_leased(address: IpAddr) -> bool {
+    let links = ip::<Link>(&["address"]).unwrap_or_default();
+    links
+        .iter()
+        .flat_map(|it| &it.addr_info)
+        .any(|it| it.local == Some(address) && it.dynamic)
 }
 
 /// Refuses a prefix in which this host has a route already. A route that only covers it does no harm.

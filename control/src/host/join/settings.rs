@@ -181,9 +181,9 @@ impl<'a> Settings<'a> {
         self.plan(file, text, conflicts)
     }
 
-    /// Plans to empty a value that this command has set.
-    pub(crate) fn clear(&mut self, file: Packaged, key: &str) -> anyhow::Result<()> {
-        self.plan(file, with_value(&self.read(file)?, key, ""), Vec::new())
+    /// Plans a value that only these commands set.
+    pub(crate) fn set(&mut self, file: Packaged, key: &str, value: &str) -> anyhow::Result<()> {
+        self.plan(file, with_value(&self.read(file)?, key, value), Vec::new())
     }
 
     /// Plans `text` for a YAML file, unless it was edited and has the `expected` fields.

@@ -10,7 +10,7 @@
 //!
 //! Rejections are logged with the certificate's identity, which is only a claim if the CA is foreign.
 
-use std::{collections::BTreeSet, fmt, sync::Arc};
+use std::{collections::BTreeSet, fmt, sync::Arc, time::Duration};
 
 use rustls::{
     CertificateError, DigitallySignedStruct, DistinguishedName, Error, RootCertStore,
@@ -115,6 +115,8 @@ fn refused(certificate: &CertificateDer<'_>, error: &Error) {
 pub(super) struct ClientCheck {
     held: Arc<ReloadingCredentials>,
     check: Check,
+    /// The time after its expiry for which a certificate that its holder may renew is accepted.
+    pub(super) grace: Duration,
 }
 
 impl ClientCheck {
@@ -123,7 +125,35 @@ impl ClientCheck {
         Self {
             held,
             check: Check { mesh, revoked },
+            grace: Duration::ZERO,
         }
+    }
+
+    /// The time at which to verify a chain: its last second, if it has expired within the grace.
+    fn time_for(
+        &self,
+        certificate: &CertificateDer<'_>,
+        others: &[CertificateDer<'_>],
+        now: UnixTime,
+    ) -> UnixTime {
+        if self.grace.is_zero() {
+            return now;
+        }
+        let shown = self.check.shown(certificate, others).ok();
+        let is_member = |it: &CertificateInfo| {
+            matches!(it.identity.role, Role::Agent { .. } | Role::Node { .. })
+        };
+        let ends = shown
+            .filter(|it| is_member(it) && it.is_renewable())
+            .map(|it| it.expires_ms / 1_000);
+        let ends = ends.filter(|ends| {
+            now.as_secs()
+                .checked_sub(*ends)
+                .is_some_and(|late| late <= self.grace.as_secs())
+        });
+        ends.map_or(now, |ends| {
+            UnixTime::since_unix_epoch(Duration::from_secs(ends))
+        })
     }
 }
 
@@ -148,6 +178,7 @@ impl ClientCertVerifier for ClientCheck {
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
         let clients = self.held.current().clients.clone();
+        let now = self.time_for(end_entity, intermediates, now);
         let by =
             |others: &[CertificateDer<'_>]| clients.verify_client_cert(end_entity, others, now);
         let verified = vouched(end_entity, intermediates, by).and_then(|verified| {

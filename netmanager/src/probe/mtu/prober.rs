@@ -1,17 +1,20 @@
 //! Sends and answers path MTU probes: a padded request and a short reply.
 //!
 //! ```text
-//! | 4: "WEFT" | 1: version | 1: 1 question, 2 answer | 2: zero | 8: sequence | zeroes up to the size asked for |
+//! | 4: "WEFT" | 1: version | 1: 1 question, 2 answer | 2: zero | 8: sequence | 1: no calls | zeroes up to the size asked for |
 //! ```
 //!
 //! Probes use UDP between node endpoints. They have their own port, so the programs can exempt them from the known path
 //! MTU. A reply has 16 bytes, so only the forward path is measured and nothing is amplified. The socket ignores the
 //! kernel's path MTU (`IPV6_PMTUDISC_PROBE`).
+//!
+//! A node does not count the calls that it answers. It learns from a request with "no calls" 0 that its path back is in use.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
     io,
     net::SocketAddr,
+    sync::{Arc, Mutex, PoisonError},
     time::{Duration, Instant},
 };
 
@@ -41,13 +44,23 @@ const FAR: Duration = Duration::from_secs(1 << 32);
 /// The largest packet.
 const MOST: usize = 65_536;
 
-/// The peers to probe, the maximum size in bytes, and the peers behind a lossy path.
-type Targets = (BTreeSet<u32>, u32, BTreeSet<u32>);
+/// The paths to measure, by node number.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct MtuTargets {
+    pub nodes: BTreeSet<u32>,
+    /// The largest size, bytes.
+    pub most: u32,
+    pub lossy: BTreeSet<u32>,
+    pub unused: BTreeSet<u32>,
+    /// The peers that this node calls.
+    pub called: BTreeSet<u32>,
+}
 
 /// Running path probes.
 #[derive(Debug)]
 pub struct PathProbes {
-    targets: watch::Sender<Targets>,
+    targets: watch::Sender<MtuTargets>,
+    callers: Arc<Mutex<BTreeSet<u32>>>,
     rerouted: mpsc::UnboundedSender<u32>,
     task: JoinHandle<()>,
 }
@@ -66,9 +79,12 @@ impl PathProbes {
     ) -> io::Result<Self> {
         let socket = UdpSocket::bind((endpoint(mesh, node), PATH_PORT)).await?;
         set_ipv6_mtu_discover(&socket, Ipv6PathMtuDiscovery::PROBE)?;
-        let (targets, wanted) = watch::channel(Targets::default());
+        let (targets, wanted) = watch::channel(MtuTargets::default());
+        let callers = Arc::<Mutex<_>>::default();
         let (rerouted, reroutes) = mpsc::unbounded_channel();
         let prober = Prober {
+            called: BTreeSet::new(),
+            callers: callers.clone(),
             reroutes,
             mesh,
             socket,
@@ -79,6 +95,7 @@ impl PathProbes {
         let task = tokio::spawn(prober.run(wanted, narrow, shutdown));
         Ok(Self {
             targets,
+            callers,
             rerouted,
             task,
         })
@@ -89,10 +106,15 @@ impl PathProbes {
         let _ = self.rerouted.send(node);
     }
 
-    /// Measures the paths to exactly `nodes` from now on, up to `most` bytes.
-    pub fn set(&self, nodes: BTreeSet<u32>, lossy: BTreeSet<u32>, most: u32) {
+    /// The peers that have said since the last time that they call this node.
+    #[must_use]
+    pub fn take_callers(&self) -> BTreeSet<u32> {
+        std::mem::take(&mut self.callers.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    /// Measures exactly these paths from now on.
+    pub fn set(&self, new: MtuTargets) {
         self.targets.send_if_modified(|old| {
-            let new = (nodes, most, lossy);
             let changed = *old != new;
             *old = new;
             changed
@@ -130,6 +152,8 @@ fn decode(bytes: &[u8]) -> Option<(u8, u64)> {
 }
 
 struct Prober {
+    called: BTreeSet<u32>,
+    callers: Arc<Mutex<BTreeSet<u32>>>,
     reroutes: mpsc::UnboundedReceiver<u32>,
     mesh: Mesh6,
     socket: UdpSocket,
@@ -141,7 +165,7 @@ struct Prober {
 impl Prober {
     async fn run(
         mut self,
-        mut targets: watch::Receiver<Targets>,
+        mut targets: watch::Receiver<MtuTargets>,
         narrow: watch::Sender<BTreeMap<u32, u32>>,
         shutdown: CancellationToken,
     ) {
@@ -149,7 +173,7 @@ impl Prober {
             if self.paths.next().is_some_and(|next| next <= self.now()) {
                 self.tick().await;
             }
-            if targets.borrow().1 != 0 {
+            if targets.borrow().most != 0 {
                 self.publish(&narrow);
             }
             let wake = self.began + self.paths.next().unwrap_or(FAR);
@@ -159,10 +183,12 @@ impl Prober {
                     if changed.is_err() {
                         return;
                     }
-                    let (nodes, most, lossy) = targets.borrow_and_update().clone();
+                    let MtuTargets { nodes, most, lossy, unused, called } = targets.borrow_and_update().clone();
                     let now = self.now();
                     self.paths.set(nodes, most, now);
                     self.paths.set_lossy(lossy, now);
+                    self.paths.set_unused(unused);
+                    self.called = called;
                 }
                 Some(node) = self.reroutes.recv() => self.paths.search_again(node, self.now()),
                 received = self.socket.recv_from(&mut self.message) => match received {
@@ -194,6 +220,7 @@ impl Prober {
         for probe in self.paths.tick(now) {
             let to = SocketAddr::from((endpoint(self.mesh, probe.node), PATH_PORT));
             let mut question = encode(ASK, probe.sequence).to_vec();
+            question.push(u8::from(!self.called.contains(&probe.node)));
             question.resize(probe.size.saturating_sub(HEADERS) as usize, 0);
             if let Err(error) = self.socket.send_to(&question, to).await {
                 tracing::trace!(%to, %error, "failed to send a path probe");
@@ -208,6 +235,12 @@ impl Prober {
         };
         match decode(&self.message[..len]) {
             Some((ASK, sequence)) => {
+                if self.message[..len].get(LEN) == Some(&0) {
+                    self.callers
+                        .lock()
+                        .unwrap_or_else(PoisonError::into_inner)
+                        .insert(node);
+                }
                 let answer = encode(ANSWER, sequence);
                 if let Err(error) = self.socket.send_to(&answer, from).await {
                     tracing::trace!(%from, %error, "failed to answer a path probe");

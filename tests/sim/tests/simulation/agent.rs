@@ -244,8 +244,7 @@ fn live(
         outbox: outgoing,
         conditions: telling,
         events: said,
-        calls: None,
-    };
+        calls: None,term: None,};
     let engine = Engine {
         cluster: Cluster::new(capacity(machine.id).collect(), kept, now),
         driver: machine.plant.clone(),

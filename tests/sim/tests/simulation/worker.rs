@@ -58,6 +58,7 @@ impl WorkerHost {
                     ..WorkerNode::default()
                 },
                 agents: vec![address(agent).into()],
+                failover: None,
                 connector: Arc::new(SimConnector(machine.lines.clone())),
                 storage: Arc::new(machine.shelf.clone()),
                 revoked: RevokedList::default(),

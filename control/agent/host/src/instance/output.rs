@@ -105,7 +105,7 @@ impl Recorder {
     /// The pipe that an instance is to print into; the recorder reads it already, so that nothing gets lost.
     pub(crate) fn pipe(&self, pod: &Pod) -> io::Result<File> {
         // The log exists even if the instance prints nothing.
-        File::options().create(true).append(true).open(pod.log())?;
+        pod.create_log()?;
         let path = pod.output();
         match mkfifo(&path, Mode::S_IRUSR | Mode::S_IWUSR) {
             Ok(()) | Err(Errno::EEXIST) => {}

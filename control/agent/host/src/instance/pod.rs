@@ -4,10 +4,12 @@
 //!  RUN_DIR/pods/NAMESPACE.APPLICATION.SERVICE.INSTANCE.EPOCH/
 //!      state.json   what it is, and its process       hosts, hostname   bound over those of /etc
 //!      netns        its network namespace             output            the pipe that it prints into
-//!      private      link to its private directories   log, log.1        what came out of that
+//!      private      link to its private directories   log, log.1        only where DATA_DIR has no room
 //!      bundle/      a container's configuration and its runtime's state (oci.rs)
 //!      about/       bound read-only over RUN_DIR/pods: the instance sees who it is, and nothing of the others
-//!  RUN_DIR/pods/.ended/NAMESPACE.APPLICATION.SERVICE.INSTANCE, .older    what the last instance of a slot wrote
+//!  RUN_DIR/pods/.logs --> DATA_DIR/logs, which outlasts a reboot
+//!  DATA_DIR/logs/NAME/log, log.1    what came out of the pipe
+//!  DATA_DIR/logs/.ended/NAMESPACE.APPLICATION.SERVICE.INSTANCE, .older    what the last instance of a slot wrote
 //! ```
 
 use std::{
@@ -46,11 +48,13 @@ use crate::{
 
 /// The folder for logs of ended instances.
 const ENDED: &str = ".ended";
+/// The link to the folder of all logs.
+const LOGS: &str = ".logs";
 /// Lies in `about/`, so that it can be mounted again from inside the sandbox.
 const RESOLV_CONF: &str = ".resolv.conf";
 /// Limit of slots whose last logs are kept.
 const MAX_ARCHIVED_SLOTS: usize = 256;
-/// Size limit of those logs, because the run directory may be small.
+/// Size limit of those logs, because the disk may be small.
 const MAX_ARCHIVED_BYTES: u64 = 32 << 20;
 /// The folder below the data directory that holds private directories, by pod name.
 const PRIVATE: &str = "pods";
@@ -148,7 +152,7 @@ impl Pod {
         let mut list = Vec::new();
         for entry in fs::read_dir(pods)? {
             let name = entry?.file_name().to_string_lossy().into_owned();
-            if name == ENDED {
+            if name == ENDED || name == LOGS {
                 continue;
             }
             list.push(Self::named(pods, name));
@@ -209,18 +213,55 @@ impl Pod {
         }
     }
 
+    fn lasting_log_dir(&self) -> PathBuf {
+        self.dir.with_file_name(LOGS).join(&self.name)
+    }
+
+    fn log_dir(&self) -> PathBuf {
+        Some(self.lasting_log_dir())
+            .filter(|it| it.is_dir())
+            .unwrap_or_else(|| self.dir.clone())
+    }
+
+    /// Creates its log, on disk if there is room. One that an earlier version has begun in the run directory goes on.
+    pub(crate) fn create_log(&self) -> io::Result<()> {
+        let create = || {
+            File::options()
+                .create(true)
+                .append(true)
+                .open(self.log())
+                .map(drop)
+        };
+        if !self.log().exists()
+            && fs::create_dir(self.lasting_log_dir()).is_ok()
+            && create().is_err()
+        {
+            fs::remove_dir(self.lasting_log_dir())?;
+        }
+        create()
+    }
+
     pub(crate) fn log(&self) -> PathBuf {
-        self.dir.join("log")
+        self.log_dir().join("log")
+    }
+
+    fn archive_dir(&self) -> PathBuf {
+        let logs = self.dir.with_file_name(LOGS);
+        if logs.is_dir() {
+            logs.join(ENDED)
+        } else {
+            self.dir.with_file_name(ENDED)
+        }
     }
 
     /// The current and the rotated log file.
     pub(crate) fn logs(&self) -> [PathBuf; 2] {
-        [self.log(), self.dir.join("log.1")]
+        [self.log(), self.log_dir().join("log.1")]
     }
 
     /// The log files of the slot's previous instance.
     pub(crate) fn previous_logs(&self) -> [PathBuf; 2] {
-        let ended = self.dir.with_file_name(ENDED);
+        let ended = self.archive_dir();
         let slot = self.name.rsplit_once('.').map_or("", |(slot, _)| slot);
         ["", ".older"].map(|end| ended.join(format!("{slot}{end}")))
     }
@@ -234,7 +275,7 @@ impl Pod {
             return Ok(());
         };
         // The recorder may have read something that it has not written yet.
-        let folder = File::open(&self.dir)?;
+        let folder = File::open(self.log_dir())?;
         let _ = flock(&folder, FlockOperation::LockExclusive);
         let mut last = Vec::new();
         // An error means that the pipe is empty; the bytes read so far are in `last`.
@@ -251,10 +292,14 @@ impl Pod {
         if !self.log().exists() {
             return Ok(());
         }
-        let ended = self.dir.with_file_name(ENDED);
+        let ended = self.archive_dir();
         fs::create_dir_all(&ended)?;
         for (from, to) in self.logs().iter().zip(self.previous_logs()) {
-            match fs::rename(from, &to) {
+            let copy = |error: io::Error| match error.kind() {
+                io::ErrorKind::CrossesDevices => fs::copy(from, &to).map(drop),
+                _ => Err(error),
+            };
+            match fs::rename(from, &to).or_else(copy) {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => _ = fs::remove_file(to),
                 renamed => renamed?,
             }
@@ -455,12 +500,34 @@ impl Pod {
         if let Ok(private) = fs::read_link(self.dir.join("private")) {
             remove_all(&private)?;
         }
+        remove_all(&self.lasting_log_dir())?;
         remove_all(&self.dir)
     }
 }
 
+/// Links the folder of logs, and archives those of pods that a reboot has ended.
+fn sweep_logs(pods: &Path, data: &Path) -> io::Result<()> {
+    let (link, logs) = (pods.join(LOGS), data.join("logs"));
+    fs::create_dir_all(&logs)?;
+    if !link.is_symlink() {
+        symlink(&logs, &link)?;
+    }
+    for pod in Pod::list(&logs)?
+        .into_iter()
+        .map(|it| Pod::named(pods, it.name))
+        .filter(|it| !it.dir.exists())
+    {
+        pod.archive_logs()?;
+        remove_all(&pod.lasting_log_dir())?;
+    }
+    Ok(())
+}
+
 /// Removes private directories without a pod; a reboot may have cleared the run directory.
 pub(crate) fn sweep(pods: &Path, data: &Path) -> io::Result<()> {
+    if let Err(error) = sweep_logs(pods, data) {
+        tracing::warn!(%error, "failed to prepare the folder for logs: they may not outlast a reboot");
+    }
     let Ok(entries) = fs::read_dir(data.join(PRIVATE)) else {
         return Ok(());
     };

@@ -22,7 +22,7 @@ pub async fn node_status(dir: &Path, leads: &[HostPort]) -> Result<NodeStatus, J
         let mut client = MembershipClient::new(channel);
         client.status(StatusRequest::default()).await
     };
-    ask_any(&Credentials::load(dir)?, leads, ask).await
+    ask_any(TlsLeadConnector::of(&Credentials::load(dir)?)?, leads, ask).await
 }
 
 /// Gets a certificate for the node on an agent's host with the agent's credentials, and writes it to `out`.
@@ -41,7 +41,12 @@ pub async fn certify_node(
         };
         RenewDoorClient::new(channel).sign_node(request).await
     };
-    let signed = ask_any(&Credentials::load(agent)?, leads, ask).await?;
+    let signed = ask_any(
+        TlsLeadConnector::of(&Credentials::load(agent)?)?,
+        leads,
+        ask,
+    )
+    .await?;
     let authorities = agent.join("ca.crt");
     let files = Files {
         chain: signed.chain.into(),
@@ -54,12 +59,12 @@ pub async fn certify_node(
 }
 
 /// Tries each lead once.
-async fn ask_any<T>(
-    credentials: &Credentials,
+pub(super) async fn ask_any<T>(
+    connector: TlsLeadConnector,
     leads: &[HostPort],
     ask: impl AsyncFn(Channel) -> Result<Response<T>, Status>,
 ) -> Result<T, JoinError> {
-    let connector = Arc::new(TlsLeadConnector::of(credentials)?);
+    let connector = Arc::new(connector);
     let mut failures = String::new();
     for lead in leads {
         let why = match connect(lead, connector.clone()).await {

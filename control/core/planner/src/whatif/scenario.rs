@@ -201,6 +201,7 @@ impl Scenario {
                 cluster: name.clone(),
                 session: cluster.session,
                 facts: Box::new(facts),
+                term: 0,
             });
         }
         for name in &self.lost {

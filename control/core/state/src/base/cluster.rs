@@ -111,7 +111,7 @@ impl KnowledgeBase {
         Ok(Applied::Changed)
     }
 
-    pub(super) fn register_cluster(
+    pub(crate) fn register_cluster(
         &mut self,
         name: &Name,
         session: u64,
@@ -172,6 +172,7 @@ impl KnowledgeBase {
             drained_nodes,
             downtime: self.downtime_on_return(name),
             replaced: Vec::new(),
+            successor: self.clusters.get(name).and_then(|it| it.successor.clone()),
             nodes,
         };
         let before = self.clusters.insert(name.clone(), cluster);
@@ -436,6 +437,7 @@ impl KnowledgeBase {
     /// Frees numbers whose quarantine is over, and forgets nodes that are removed or long absent.
     pub(super) fn rest(&mut self) {
         let now = self.log_time_ms;
+        self.drop_expired_seals();
         let mut gone = Vec::new();
         for (name, cluster) in &mut self.clusters {
             let over = |name: &Atom, node: &mut Node| {
@@ -492,4 +494,19 @@ impl KnowledgeBase {
 
 fn overlap(a: IpNet, b: IpNet) -> bool {
     a.contains(&b) || b.contains(&a)
+}
+
+impl KnowledgeBase {
+    /// The time up to which the cluster's last report is known to hold. Its lease vouches for one that is not repeated.
+    #[must_use]
+    pub fn heard_ms(&self, cluster: &Cluster, now_ms: u64) -> u64 {
+        let holds = self.supports(Feature::QuietLog)
+            && cluster.state == ClusterState::Ready
+            && cluster.reported_ms > 0;
+        if holds {
+            now_ms.max(cluster.reported_ms)
+        } else {
+            cluster.reported_ms
+        }
+    }
 }

@@ -135,6 +135,7 @@ fn bare((name, cluster): (&Name, &Cluster)) -> (Name, Cluster) {
         without_ipv4: cluster.without_ipv4.clone(),
         drained_nodes: cluster.drained_nodes.clone(),
         replaced: Vec::new(),
+        successor: None,
         nodes: BTreeMap::new(),
         ..*cluster
     };

@@ -27,8 +27,8 @@ enum Verdict {
 }
 
 impl KnowledgeBase {
-    /// Judges the pairs that `cluster` has faults with, or had. Each cluster reports every few seconds, so a fault that
-    /// only the other one names is judged in that one's turn.
+    /// Judges the pairs that `cluster` has faults with, or had. Below [`Feature::QuietLog`] each cluster reports every few seconds,
+    /// so a fault that only the other one names is judged in that one's turn.
     pub(super) fn update_paths(&mut self, cluster: &Name) {
         let nodes = self.ready_nodes(cluster);
         let peers = nodes.flat_map(|it| it.node.report.paths.keys());
@@ -41,6 +41,17 @@ impl KnowledgeBase {
             .map(|it| it.cluster)
             .chain(self.paths.relayed.partners(cluster))
             .chain(self.paths.unreachable.partners(cluster));
+        let own = self
+            .ready_nodes(cluster)
+            .map(|it| it.node.number)
+            .filter(|_| self.supports(Feature::QuietLog));
+        let own: BTreeSet<u32> = own.collect();
+        let misses = |it: &Node| it.report.paths.keys().any(|peer| own.contains(peer));
+        let missing = self
+            .clusters
+            .iter()
+            .filter(|(_, it)| !own.is_empty() && it.nodes.values().any(misses));
+        let others = others.chain(missing.map(|(name, _)| name));
         let others: BTreeSet<Name> = others.filter(|it| *it != cluster).cloned().collect();
         for other in &others {
             self.update_pair(cluster, other);

@@ -105,6 +105,34 @@ impl KnowledgeBase {
         unsettled.map(|it| it.id.clone()).collect()
     }
 
+    /// True if a report that says nothing new still has an effect, because something waits for time to pass.
+    #[must_use]
+    pub fn awaits_report(&self, name: &Name) -> bool {
+        let Some(cluster) = self
+            .clusters
+            .get(name)
+            .filter(|_| self.supports(Feature::QuietLog))
+        else {
+            return true;
+        };
+        let has_spare_blocks = |node: &Node| node.blocks4.values().flatten().count() > 1;
+        let mut faults = self
+            .paths
+            .relayed
+            .partners(name)
+            .chain(self.paths.unreachable.partners(name));
+        self.recent_paths
+            .partners(name)
+            .any(|other| !self.is_lost(other))
+            || self.owed_stops.contains_key(name)
+            || cluster
+                .drained_nodes
+                .values()
+                .any(|it| it.removal.is_some())
+            || cluster.nodes.values().any(has_spare_blocks)
+            || !cluster.nodes.values().any(|it| it.report.ready) && faults.next().is_some()
+    }
+
     pub(super) fn report_changes(
         &mut self,
         name: &Name,
@@ -172,6 +200,15 @@ impl KnowledgeBase {
             self.touch_differing(name, &before, &nodes);
             self.mark_paths(name, &before);
             self.mark_changed_ports(name, &before);
+            let has_recovered = |(node, was): (&Atom, &Node)| {
+                was.report.host.pressure.is_some()
+                    && nodes
+                        .get(node)
+                        .is_some_and(|it| it.report.host.pressure.is_none())
+            };
+            if before.iter().any(has_recovered) {
+                self.retry_refused(name);
+            }
         }
         self.update_paths(name);
         self.mark(ObjectKey::Cluster(name.clone()));
@@ -187,12 +224,22 @@ impl KnowledgeBase {
             facts.host = HostFacts::default();
         }
         facts.host.spreads &= self.supports(Feature::Respread);
+        facts.host.is_standby &= self.supports(Feature::TakeOver);
+        facts.host.pressure = facts
+            .host
+            .pressure
+            .filter(|_| self.supports(Feature::Pressure));
         facts.host.knows_options &= self.supports(Feature::ContainerOptions);
         match nodes.get_mut(name) {
             Some(node) => {
                 // A restarted agent may know nothing of a dead host, which must stay removable.
                 if !facts.ready && facts.host.managed_by.is_none() {
                     facts.host.managed_by = node.report.host.managed_by;
+                }
+                // Nor of one that has yet to find it, and may have to take over.
+                if !facts.ready && facts.cpu_milli == 0 && node.report.host.is_standby {
+                    facts.host.is_standby = true;
+                    facts.underlay.clone_from(&node.report.underlay);
                 }
                 let shown = |it: &NodeReport| (it.public_key.clone(), it.tunnel);
                 if shown(&node.report) != shown(&facts) {
@@ -469,6 +516,21 @@ impl KnowledgeBase {
             },
         };
         service.refused_by.insert(cluster.clone(), refused);
+    }
+
+    /// Ends the back-off of every service that the cluster has refused.
+    fn retry_refused(&mut self, cluster: &Name) {
+        let now = self.log_time_ms;
+        for service in self.services.values_mut().filter(|it| {
+            it.refused_by
+                .get(cluster)
+                .is_some_and(|it| it.until_ms.is_some() && it.counts(now))
+        }) {
+            if let Some(refused) = Arc::make_mut(service).refused_by.get_mut(cluster) {
+                refused.until_ms = Some(now);
+            }
+        }
+        self.lookup.touch_everything();
     }
 
     /// Gives the permanent refusals of level `before` an expiry, if the new level retries clusters.

@@ -117,8 +117,12 @@ impl KnowledgeBase {
             }
         }
         let has_downtime = self.supports(Feature::Availability);
+        let has_take_over = self.supports(Feature::TakeOver);
         let has_fail_back = self.supports(Feature::FailBack);
         for cluster in self.clusters.values_mut() {
+            if !has_take_over {
+                cluster.successor = None;
+            }
             if !has_fail_back {
                 cluster.replaced.clear();
             }

@@ -49,7 +49,7 @@ fn site<'a>(
         drained: cluster.drained_nodes.len(),
         ready: usable.len(),
     };
-    let age_ms = now_ms.saturating_sub(cluster.reported_ms);
+    let age_ms = now_ms.saturating_sub(kb.heard_ms(cluster, now_ms));
     Site {
         is_lost: cluster.state != ClusterState::Ready,
         is_drained: cluster.drained_since_ms.is_some(),

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{CHAIN, INVITATIONS, Join, KNOWN_MS, TokenUse};
 use crate::{
-    base::KnowledgeBase,
+    base::{ClusterState, KnowledgeBase},
     command::{Applied, Outcome, Refusal},
     security::{check_hash, check_length},
 };
@@ -30,6 +30,9 @@ pub struct NodeInvitation {
     /// The node that it was used for, with the request.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub used: Option<(Name, TokenUse)>,
+    /// The CA for a host that is to become a lead, encrypted with a key that only the join string has.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub sealed: Option<String>,
 }
 
 /// A certificate that a lead signed for a node that has one.
@@ -107,6 +110,14 @@ impl KnowledgeBase {
             Some(report) if report.host.managed_by == Some(ManagedBy::Agent) => {
                 "is the agent's host"
             }
+            Some(_)
+                if known
+                    .agent_nodes()
+                    .any(|(name, ..)| **name == *node.as_str())
+                    && known.state == ClusterState::Ready =>
+            {
+                "is the agent's host"
+            }
             Some(report) if report.ready => "is ready",
             _ if uses.any(|(name, used)| {
                 name == node && now_ms < used.at_ms.saturating_add(RESERVED_MS)
@@ -122,8 +133,15 @@ impl KnowledgeBase {
         Err(refused(cluster, why))
     }
 
-    pub(crate) fn invite_node(&mut self, cluster: &Name, hash: &str, lasts_ms: u64) -> Outcome {
+    pub(crate) fn invite_node(
+        &mut self,
+        cluster: &Name,
+        hash: &str,
+        lasts_ms: u64,
+        sealed: Option<&str>,
+    ) -> Outcome {
         check_hash("hash", hash)?;
+        check_length("sealed", sealed.unwrap_or_default(), CHAIN)?;
         if !self.clusters.contains_key(cluster) {
             return Err(Refusal::UnknownCluster(cluster.clone()));
         }
@@ -152,16 +170,33 @@ impl KnowledgeBase {
             cluster: cluster.clone(),
             expires_ms: now.saturating_add(lasts_ms),
             used: None,
+            sealed: sealed.map(str::to_owned),
         };
         invitations.insert(hash.to_owned(), invitation);
         Ok(Applied::Changed)
+    }
+
+    pub(crate) fn unseal(&mut self, hash: &str) -> Outcome {
+        self.drop_expired_seals();
+        let invitation = self.security.node_invitations.get_mut(hash);
+        Ok(invitation
+            .and_then(|it| it.sealed.take())
+            .map_or(Applied::Unchanged, |_| Applied::Changed))
+    }
+
+    pub(crate) fn drop_expired_seals(&mut self) {
+        let invitations = self.security.node_invitations.values_mut();
+        invitations
+            .filter(|it| it.expires_ms <= self.log_time_ms)
+            .for_each(|it| it.sealed = None);
     }
 
     /// Withdraws the unused invitations of a cluster's hosts.
     pub(crate) fn withdraw_nodes(&mut self, cluster: &Name) -> Outcome {
         let invitations = &mut self.security.node_invitations;
         let before = invitations.len();
-        invitations.retain(|_, it| it.cluster != *cluster || it.used.is_some());
+        invitations
+            .retain(|_, it| it.cluster != *cluster || it.used.is_some() && it.sealed.is_none());
         match invitations.len() == before {
             true => Ok(Applied::Unchanged),
             false => Ok(Applied::Changed),

@@ -39,6 +39,7 @@ fn register(session: u64) -> Command {
         cluster: edge(),
         session,
         facts: Box::new(facts(Tier::Edge, 0)),
+        term: 0,
     }
 }
 

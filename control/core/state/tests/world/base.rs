@@ -308,6 +308,7 @@ fn a_cluster_that_collides_in_ipv6_cannot_join() {
         cluster: name("new"),
         session: 1,
         facts: Box::new(facts),
+        term: 0,
     });
     assert_eq!(
         refusal.to_string(),
@@ -480,6 +481,7 @@ fn a_node_has_its_blocks_and_one_spare_and_gives_empty_ones_back() {
             cluster: name("c"),
             session: 1,
             facts: Box::new(facts(Tier::Edge, 1)),
+            term: 0,
         })
         .unwrap();
     let report = |world: &mut World, used4: Vec<Ipv4Addr>| {

@@ -3,6 +3,9 @@
 
 use std::collections::BTreeMap;
 
+use control_api::http::Node;
+use control_model::{feature::Feature, host::ManagedBy};
+
 use super::{Findings, Inventory, is_lost, names, node_name};
 use crate::{
     diagnose::{
@@ -61,6 +64,7 @@ pub(super) fn check(mesh: &Inventory<'_>, found: &mut Findings) {
             );
         }
     }
+    check_hosts(mesh, found);
     check_sources(mesh, found);
     check_runtimes(mesh, found);
     check_published_ports(mesh, found);
@@ -69,6 +73,39 @@ pub(super) fn check(mesh: &Inventory<'_>, found: &mut Findings) {
         let clusters = counted(mesh.clusters.len(), "cluster");
         let nodes = counted(mesh.nodes.len(), "node");
         mesh.ok(format!("{clusters} and {nodes} are ready"), found);
+    }
+}
+
+/// Hosts that are short of a resource, and clusters of several hosts that fail with one.
+fn check_hosts(mesh: &Inventory<'_>, found: &mut Findings) {
+    for node in &mesh.live {
+        if let Some(resource) = &node.pressure {
+            found.fault(
+                format!(
+                    "node {} is short of {resource}, and takes no new instances",
+                    node_name(node)
+                ),
+                "free some on that host, or move services off it",
+            );
+        }
+    }
+    for cluster in mesh
+        .clusters
+        .iter()
+        .filter(|_| mesh.status.level >= Feature::TakeOver.level())
+    {
+        let is_worker = |it: &&&Node| {
+            it.cluster == cluster.name
+                && it.managed_by == Some(ManagedBy::Worker)
+                && !it.is_successor
+        };
+        let workers: Vec<_> = mesh.live.iter().filter(is_worker).collect();
+        if !workers.is_empty() && !workers.iter().any(|it| it.is_standby) {
+            found.warning(
+                format!("the agent of cluster {} is a single point of failure: no worker can take over", cluster.name),
+                "upgrade and restart the agent and all workers; the agent needs one node, --state and --node-credentials, and no takeover: false",
+            );
+        }
     }
 }
 

@@ -37,6 +37,7 @@ pub(super) fn check(snapshot: &Snapshot, found: &mut Findings) {
     if !mesh.members().is_empty() {
         members(snapshot, mesh, found);
         disks(mesh.members(), found);
+        single_points(mesh, found);
     }
 }
 
@@ -160,6 +161,30 @@ fn members(snapshot: &Snapshot, mesh: &MeshView, found: &mut Findings) {
             format!("{voters} leads tolerate no more failures than {fewer}"),
             "aim for an odd number: weft lead add, or weft lead remove",
         );
+    }
+}
+
+/// A mesh of one machine fails with it in any case.
+fn single_points(mesh: &MeshView, found: &mut Findings) {
+    const REMEDY: &str = "make more hosts leads: weft node join-string CLUSTER --as-lead";
+    let nodes = mesh.nodes.as_ref().map_or(&[][..], |it| &it.items);
+    let signers: Vec<_> = mesh
+        .members()
+        .iter()
+        .filter(|it| it.issuer_ends_ms.is_some())
+        .collect();
+    match (mesh.members(), &signers[..]) {
+        ([only], _) if nodes.iter().any(|it| it.is_standby) && nodes.len() > 1 => {
+            found.warning(format!("lead {} is a single point of failure: without it nothing changes or fails over", only.name), REMEDY);
+        }
+        ([_, _, ..], [only]) if mesh.members().iter().all(|it| it.answers) => found.warning(
+            format!(
+                "lead {} is a single point of failure: no other lead can renew certificates",
+                only.name
+            ),
+            "give every lead an issuer: weft cert issue --role lead --issuer",
+        ),
+        _ => {}
     }
 }
 

@@ -1,10 +1,13 @@
 //! Sends an agent's conditions to the leader, and the mesh's conditions back.
 //!
 //! Each message of the agent is answered. In between, the last answer is sent again as soon as the relays or the
-//! candidates of the cluster's peers differ, also because the cluster has a new peer.
+//! candidates of the cluster's peers differ, also because the cluster has a new peer. A quiet agent gets only
+//! changes, and those of coordinates and loads rarely while its cluster calls nobody.
+
+use std::collections::BTreeSet;
 
 use control_api::stream::ToAgent;
-use control_model::name::Name;
+use control_model::{name::Name, usage::Usage};
 use control_state::{base::KnowledgeBase, index::DirtyTables, table::RemoteRefs};
 use netmanager_api::conditions::{Conditions, ConditionsFilter};
 use tokio::{
@@ -26,6 +29,9 @@ const FILTER_INTERVAL: Duration = Duration::from_millis(500);
 /// The same per cluster of the mesh, so that all streams together do so at most 100 times a second.
 const FILTER_INTERVAL_PER_CLUSTER: Duration = Duration::from_millis(10);
 
+/// Least interval between updates of an idle cluster's coordinates and loads, per entry in them.
+const IDLE_INTERVAL_PER_ENTRY: Duration = Duration::from_secs(10);
+
 pub(super) struct Exchange<'a> {
     lead: &'a Lead,
     cluster: &'a Name,
@@ -34,6 +40,8 @@ pub(super) struct Exchange<'a> {
     filter: ConditionsFilter,
     /// The log index at which `filter` was computed.
     seen: Option<u64>,
+    /// The cluster's traffic, if its agent is quiet.
+    usage: Option<watch::Receiver<Option<Usage>>>,
 }
 
 impl<'a> Exchange<'a> {
@@ -44,6 +52,58 @@ impl<'a> Exchange<'a> {
             session,
             filter: ConditionsFilter::default(),
             seen: None,
+            usage: None,
+        }
+    }
+
+    pub(super) fn quiet_if(self, is_quiet: bool, usage: watch::Receiver<Option<Usage>>) -> Self {
+        Self {
+            usage: is_quiet.then_some(usage),
+            ..self
+        }
+    }
+
+    /// True if the agent needs `next`, having got `sent` so long ago.
+    fn is_due(
+        &self,
+        next: &Conditions,
+        (sent, age): (&Conditions, Duration),
+        is_answer: bool,
+    ) -> bool {
+        let Some(usage) = &self.usage else {
+            return is_answer || next != sent;
+        };
+        let is_idle = usage
+            .borrow()
+            .as_ref()
+            .is_some_and(|it| it.links.is_empty() && it.entering.is_empty());
+        let entries = (next.nodes.len() + next.loads.len()) as u32;
+        let is_first_answer = sent.nodes.is_empty();
+        (&next.candidates, &next.relays) != (&sent.candidates, &sent.relays)
+            || next != sent
+                && (!is_idle || is_first_answer || age >= entries * IDLE_INTERVAL_PER_ENTRY)
+    }
+
+    /// Leaves out the silent peers that are other clusters' nodes.
+    fn confine_silent_peers(&self, conditions: &mut Conditions) {
+        let mut naming = conditions
+            .candidates
+            .iter_mut()
+            .filter(|it| !it.silent_peers.is_empty())
+            .peekable();
+        if naming.peek().is_some() {
+            let own = |base: &KnowledgeBase| {
+                Some(
+                    base.clusters
+                        .get(self.cluster)?
+                        .nodes
+                        .values()
+                        .map(|it| it.number)
+                        .collect(),
+                )
+            };
+            let own: BTreeSet<u32> = self.lead.replica.read(own).unwrap_or_default();
+            naming.for_each(|it| it.silent_peers.retain(|peer| own.contains(peer)));
         }
     }
 
@@ -54,7 +114,7 @@ impl<'a> Exchange<'a> {
     ) -> Result<(), Status> {
         let (mut rendezvous, mut applied) = (self.lead.rendezvous(), self.lead.replica.watch());
         let mut sent: Option<Conditions> = None;
-        let mut filter_at = Instant::now();
+        let (mut filter_at, mut sent_at) = (Instant::now(), Instant::now());
         loop {
             let pushed = async {
                 sleep(PUSH_INTERVAL).await;
@@ -90,8 +150,12 @@ impl<'a> Exchange<'a> {
                 conditions.candidates = rendezvous.candidates_of(&self.filter.nodes);
                 conditions.relays = rendezvous.relays();
             }
-            if is_answer || sent.as_ref() != Some(&conditions) {
-                sent = Some(conditions.clone());
+            self.confine_silent_peers(&mut conditions);
+            if sent
+                .as_ref()
+                .is_none_or(|sent| self.is_due(&conditions, (sent, sent_at.elapsed()), is_answer))
+            {
+                (sent, sent_at) = (Some(conditions.clone()), Instant::now());
                 send(outbound, ToAgent::Conditions(conditions)).await?;
             }
         }

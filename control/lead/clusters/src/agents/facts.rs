@@ -66,6 +66,7 @@ pub(super) async fn keep(
             cluster: cluster.clone(),
             session,
             facts: Box::new(facts),
+            term: 0,
         };
         match commit(lead, command).await {
             Ok(_) => {}

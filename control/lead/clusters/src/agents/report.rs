@@ -1,4 +1,4 @@
-//! Commits an agent's reports: usually as deltas, periodically in full.
+//! Commits an agent's reports: usually as deltas, periodically in full, and not at all while nothing changes.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -16,7 +16,7 @@ use weft_lead_leader::Lead;
 use super::commit;
 use crate::confinement;
 
-/// A report that says the same is logged again after this, so that it does not look stale.
+/// A report that says the same is looked at again after this, and logged if something [waits](KnowledgeBase::awaits_report).
 const REFRESH: Duration = Duration::from_secs(8);
 /// A full report is logged after one to two times this interval, which repairs any drift.
 const RESYNC: Duration = Duration::from_secs(300);
@@ -32,6 +32,8 @@ struct LoggedReport {
     /// Instances that every delta repeats ([`KnowledgeBase::unsettled`]).
     unsettled: BTreeSet<InstanceId>,
     incarnation: u64,
+    /// The feature level, which decides what is kept of a report.
+    level: u32,
 }
 
 impl LoggedReport {
@@ -43,12 +45,33 @@ impl LoggedReport {
             report: Arc::new(report),
             unsettled: BTreeSet::new(),
             incarnation: base.revision().incarnation,
+            level: base.level,
         })
     }
 
     /// Whether a delta against this report may be committed.
     fn stands(&self, base: &KnowledgeBase) -> bool {
-        base.supports(Feature::Base) && base.revision().incarnation == self.incarnation
+        base.supports(Feature::Base)
+            && base.revision().incarnation == self.incarnation
+            && base.level == self.level
+    }
+
+    /// True if committing `report` would have no effect.
+    fn covers(
+        &self,
+        base: &KnowledgeBase,
+        (cluster, session): (&Name, u64),
+        report: &Report,
+    ) -> bool {
+        let is_last = base
+            .clusters
+            .get(cluster)
+            .is_some_and(|it| (it.session, it.reported_index) == (session, self.index));
+        is_last
+            && self.stands(base)
+            && !base.awaits_report(cluster)
+            && self.unsettled.is_empty()
+            && *self.report == *report
     }
 }
 
@@ -79,7 +102,16 @@ pub(super) async fn keep(
             continue;
         }
         let report = confined(lead, cluster, &said)?;
-        let incarnation = lead.replica.read(|base| base.revision().incarnation);
+        if logged.as_ref().is_some_and(|it| {
+            lead.replica
+                .read(|base| it.covers(base, (cluster, session), &report))
+        }) {
+            last = Some((said, Instant::now()));
+            continue;
+        }
+        let (incarnation, level) = lead
+            .replica
+            .read(|base| (base.revision().incarnation, base.level));
         says_all |= whole_at.elapsed() >= resync;
         let known = lead.replica.read(|base| {
             let known = logged.take().filter(|_| !says_all);
@@ -117,6 +149,7 @@ pub(super) async fn keep(
                     unsettled: lead.replica.read(unsettled),
                     report,
                     incarnation,
+                    level,
                 });
             }
             // It may be in the log all the same.

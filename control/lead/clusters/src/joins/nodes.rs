@@ -1,9 +1,11 @@
-//! The lead's service for nodes on hosts: a node renews its own certificate and reads its own status, nothing else.
+//! The lead's service for nodes on hosts: a node renews its own certificate, reads its own status and looks for its
+//! agent.
 
 use std::sync::Arc;
 
 use control_api::join::{
-    Certificate, NodeStatus, RenewRequest, StatusRequest, membership_server::Membership,
+    AgentLocation, Certificate, LocateRequest, NodeStatus, RenewRequest, StatusRequest,
+    membership_server::Membership,
 };
 use control_model::{feature::Feature, name::Name};
 use control_state::{
@@ -13,9 +15,8 @@ use control_state::{
 };
 use netmanager_api::identity::{CertificateInfo, Role};
 use tonic::{Request, Response, Status};
-use weft_lead_authority::issuer::Renewable;
 
-use super::{Renewals, check_level, commit, issue, parse_name, shown_in};
+use super::{Renewals, check_level, commit, parse_name, reissue, shown_in, takeover};
 use crate::agents::unavailable;
 
 #[derive(Clone, Debug)]
@@ -45,7 +46,11 @@ impl CallingNode {
 }
 
 impl MembershipService {
-    async fn renewed(&self, caller: &CallingNode, request: &str) -> Result<Certificate, Status> {
+    async fn renewed(
+        &self,
+        caller: &CallingNode,
+        request: &RenewRequest,
+    ) -> Result<Certificate, Status> {
         let (lead, shown) = (&self.0.lead, &caller.shown);
         if !shown.is_renewable() {
             return Err(Status::permission_denied(
@@ -58,7 +63,7 @@ impl MembershipService {
                 "this node requests certificates too often: retry later",
             ));
         }
-        let issued = issue(lead, shown.identity.role.clone(), request, Renewable::Yes)?;
+        let issued = reissue(lead, shown, request)?;
         let renewal = Box::new(NodeRenewal {
             cluster: caller.cluster.clone(),
             node: caller.node.clone(),
@@ -76,7 +81,7 @@ impl MembershipService {
 impl Membership for MembershipService {
     async fn renew(&self, request: Request<RenewRequest>) -> Result<Response<Certificate>, Status> {
         let caller = CallingNode::of(&request)?;
-        let renewed = self.renewed(&caller, &request.into_inner().request).await;
+        let renewed = self.renewed(&caller, request.get_ref()).await;
         let CallingNode { cluster, node, .. } = &caller;
         match &renewed {
             Ok(_) => tracing::info!(%cluster, %node, "renewed a node's certificate"),
@@ -86,6 +91,15 @@ impl Membership for MembershipService {
             }
         }
         renewed.map(Response::new)
+    }
+
+    async fn locate(
+        &self,
+        request: Request<LocateRequest>,
+    ) -> Result<Response<AgentLocation>, Status> {
+        takeover::locate(&self.0.lead, request)
+            .await
+            .map(Response::new)
     }
 
     async fn status(

@@ -49,6 +49,7 @@ impl Mesh {
             cluster: "cloud".parse().unwrap(),
             session: 1,
             facts: Box::new(ClusterFacts::new(Tier::Cloud, "de")),
+            term: 0,
         }]);
         mesh.report(&[]);
         let goals = goals.iter().flat_map(|it| goal::parse(it).unwrap());

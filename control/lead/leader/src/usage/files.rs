@@ -23,8 +23,10 @@ const HOUR: &str = "hour-";
 const TEMPORARY: &str = "new";
 /// Shorter than the lag of [`Lead::planning_measurements`].
 const CHECK_INTERVAL: Duration = Duration::from_secs(3);
-/// The interval of writes while only the ledger changes, and of retries.
+/// The first interval of writes while only the ledger changes, and that of retries.
 const SAVE_INTERVAL: Duration = Duration::from_secs(30);
+/// The interval doubles up to this while no measurement changes, which spares an idle lead's SD card.
+const IDLE_SAVE_INTERVAL: Duration = Duration::from_secs(600);
 
 /// Runs `work` on the folder, on a storage thread; `None` without a data directory.
 async fn in_folder<R: Send + 'static>(
@@ -50,7 +52,7 @@ pub(super) async fn keep(lead: &Lead, storage: &Arc<dyn Storage>, mut saved: Rec
     if storage.folder().is_none() {
         return std::future::pending().await;
     }
-    let mut due = Instant::now();
+    let (mut due, mut pause) = (Instant::now(), SAVE_INTERVAL);
     loop {
         sleep(CHECK_INTERVAL).await;
         let records = lock(&lead.usage.records).clone();
@@ -59,7 +61,11 @@ pub(super) async fn keep(lead: &Lead, storage: &Arc<dyn Storage>, mut saved: Rec
         if is_short || !has_learnt && (Instant::now() < due || records.ledger == saved.ledger) {
             continue;
         }
-        due = Instant::now() + SAVE_INTERVAL;
+        if has_learnt {
+            pause = SAVE_INTERVAL;
+        }
+        due = Instant::now() + pause;
+        pause = (2 * pause).min(IDLE_SAVE_INTERVAL);
         let (old, new) = (saved.clone(), records.clone());
         let written = in_folder(storage, move |folder| write_changes(folder, &old, &new)).await;
         if let Some(Err(error)) = written {

@@ -55,8 +55,7 @@ fn joins(number: usize) -> [Command; 2] {
         Command::RegisterCluster {
             cluster: cluster(number),
             session: 1,
-            facts: facts.into(),
-        },
+            facts: facts.into(),term: 0,},
         Command::Report {
             cluster: cluster(number),
             session: 1,

@@ -8,10 +8,9 @@ use axum::{
 };
 use control_api::http::{Problem, Restored};
 use control_model::feature::Feature;
-use control_raft::ProposeError;
+use control_raft::{ProposeError, pieces};
 use control_state::{
     backup,
-    base::KnowledgeBase,
     command::{Command, Outcome},
 };
 use weft_lead_access::{limits::BACKUP, problem::Refusal};
@@ -25,10 +24,7 @@ use crate::idempotency::Key;
     responses((status = 200, body = String, content_type = "application/x-weft-backup")))]
 pub(super) async fn backup(State(lead): Shared) -> Result<Response, Refusal> {
     lead.catch_up().await?;
-    let base = lead.replica.read(KnowledgeBase::sketch);
-    // It takes long in a large mesh.
-    let text = lead.workers.work(move || backup::write(&base)).await;
-    let text = text.ok_or(AskError::Propose(ProposeError::Stopped))?;
+    let text = lead.backup().await;
     let text = text.ok_or_else(|| Refusal::from(control_state::command::Refusal::NoMesh))?;
     let kind = [(header::CONTENT_TYPE, "application/x-weft-backup")];
     Ok((StatusCode::OK, kind, text).into_response())
@@ -50,7 +46,7 @@ pub(super) async fn restore(
     let request = key.request(body.as_bytes());
     let read = lead.workers.work(move || (backup::read(&body), body)).await;
     let (read, body) = read.ok_or(AskError::Propose(ProposeError::Stopped))?;
-    let (header, _) = read.map_err(|error| Refusal::field("backup", "", error))?;
+    let (header, base) = read.map_err(|error| Refusal::field("backup", "", error))?;
     lead.catch_up().await?;
     // An older lead would drop the fields that it does not know, and diverge.
     let needed = Feature::Base.level().max(header.level);
@@ -59,7 +55,27 @@ pub(super) async fn restore(
         index = header.index,
         "restoring a backup of the mesh's replicated state"
     );
-    let command = Command::RestoreText(body);
+    let (text, sealed) = backup::split_secrets(&body);
+    // First, or the restored services would stop for want of them. Present values stay.
+    let secrets = sealed
+        .and_then(|it| lead.open_secrets(it))
+        .unwrap_or_default();
+    let is_missing = |namespace, name| {
+        lead.replica
+            .read(|base| base.secrets.get(namespace, name).is_none())
+    };
+    let missing = secrets
+        .iter()
+        .filter(|(namespace, name, _)| is_missing(*namespace, *name));
+    let commands = missing.map(|(namespace, name, it)| Command::SetSecret {
+        namespace: namespace.clone(),
+        name: name.clone(),
+        value: it.value.clone(),
+    });
+    for commands in pieces(commands.collect()) {
+        lead.propose(commands).await?;
+    }
+    let command = Command::RestoreText(text.to_owned());
     let done = lead.propose(request.once(&lead, vec![command])?).await?;
     let refused = done.outcomes.into_iter().find_map(Outcome::err);
     if let Some(refusal) = refused {
@@ -72,7 +88,14 @@ pub(super) async fn restore(
     let incarnation = lead
         .replica
         .read(|base| base.mesh.as_ref().map_or(0, |mesh| mesh.incarnation));
+    let missing = base
+        .secrets
+        .iter()
+        .filter(|(namespace, name, _)| is_missing(*namespace, *name));
     Ok(Json(Restored {
+        missing_secrets: missing
+            .map(|(namespace, name, _)| format!("{namespace}/{name}"))
+            .collect(),
         incarnation,
         backup_index: header.index,
         index: done.index,

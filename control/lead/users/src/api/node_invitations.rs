@@ -1,7 +1,5 @@
 //! Invitations of further hosts into a cluster.
 
-use std::net::SocketAddr;
-
 use axum::{
     Json,
     extract::{Path, State, rejection::JsonRejection},
@@ -43,14 +41,10 @@ fn listener(cluster: &Cluster) -> AgentListener {
     let nodes = cluster.nodes.values();
     let nodes = nodes.filter(|it| it.absent_since_ms.is_none());
     let reports: Vec<_> = nodes.map(|it| &it.report).collect();
-    let addresses = reports.iter().flat_map(|report| {
-        let on_port = |ip: &_| Some(SocketAddr::new(*ip, report.host.agent_port?));
-        report.underlay.iter().filter_map(on_port)
-    });
     AgentListener {
         // Older agents have at least one node.
         takes_hosts: reports.is_empty() || reports.iter().any(|it| it.host.managed_by.is_some()),
-        addresses: addresses.collect(),
+        addresses: cluster.agent_addresses(),
     }
 }
 
@@ -68,10 +62,14 @@ pub(super) async fn invite(
 ) -> Answer<Changed> {
     let invitation = checked_invitation(body)?;
     let request = key.request(format!("{invitation:?}").as_bytes());
+    if invitation.sealed.is_some() {
+        check_level(&lead, "joining as a lead", Feature::TakeOver.level())?;
+    }
     let command = Command::InviteNode {
         cluster: checked_cluster(&lead, &cluster)?,
         hash: invitation.hash,
         lasts_ms: invitation.minutes * 60_000,
+        sealed: invitation.sealed,
     };
     change(&lead, &request, command).await
 }

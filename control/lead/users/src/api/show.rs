@@ -379,6 +379,7 @@ pub(super) fn binding(
 pub(super) fn clusters(base: &KnowledgeBase, now_ms: u64) -> Vec<Cluster> {
     let at_now = |(name, it): (&Name, &base::Cluster)| {
         let mut shown = cluster(base, name, it);
+        shown.reported_ms = base.heard_ms(it, now_ms);
         let is_learnt = base.supports(Feature::Availability);
         shown.downtime_ppm = is_learnt.then(|| it.downtime_ppm(now_ms));
         for figure in &mut shown.figures {
@@ -478,6 +479,13 @@ pub(super) fn node(base: &KnowledgeBase, cluster: &Name, name: &str, node: &base
         managed_by: host.managed_by,
         drained_since_ms: drain.map(|it| it.since_ms),
         is_leaving: drain.is_some_and(|it| it.removal.is_some()),
+        is_successor: base
+            .clusters
+            .get(cluster)
+            .and_then(|it| it.successor.as_ref())
+            .is_some_and(|it| *it.node == *name),
+        is_standby: host.is_standby,
+        pressure: host.pressure.map(|it| it.to_string()),
     }
 }
 

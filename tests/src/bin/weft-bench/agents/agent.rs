@@ -121,6 +121,7 @@ impl Agent {
             conditions,
             events,
             calls: None,
+            term: None,
         };
         let agent = Self {
             cluster: Arc::new(Mutex::new(Cluster::new(number, nodes, common.profile))),

@@ -69,6 +69,7 @@ fn mesh(clusters: u64, random: &mut Random) -> KnowledgeBase {
             cluster: cluster(number),
             session: 1,
             facts: Box::new(facts),
+            term: 0,
         };
         apply(&mut kb, NOW_MS, command).unwrap();
         report(&mut kb, number, BTreeMap::new());

@@ -130,6 +130,7 @@ impl Mesh {
                 cluster: site.name.clone(),
                 session: site.session,
                 facts: Box::new(facts),
+                term: 0,
             }]);
             mesh.sites.push(site);
         }

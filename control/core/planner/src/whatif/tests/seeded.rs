@@ -69,6 +69,7 @@ fn announce(world: &mut World, cluster: &str, (carbon_g_kwh, cpu_price_ueur_h): 
         cluster: name(cluster),
         session: agent.session,
         facts: Box::new(agent.facts.clone()),
+        term: 0,
     };
     world.one(command).unwrap();
 }

@@ -27,6 +27,7 @@ fn invited() -> KnowledgeBase {
             cluster: name(cluster),
             session: 7,
             facts: Box::new(facts(Tier::Edge, 0)),
+            term: 0,
         };
         apply(&mut base, 1_000, register).unwrap();
     }
@@ -63,6 +64,7 @@ fn invite(cluster: &str, digit: char) -> Command {
         cluster: name(cluster),
         hash: hash(digit),
         lasts_ms: LASTS_MS,
+        sealed: None,
     }
 }
 
@@ -251,6 +253,7 @@ fn invitations_of_hosts_are_bounded_and_expired_ones_make_room() {
         cluster: name("edge"),
         hash: format!("{number:064}"),
         lasts_ms: 1_000,
+        sealed: None,
     };
     for number in 2..INVITATIONS {
         apply(&mut base, 1_000, invite(number)).unwrap();

@@ -84,7 +84,7 @@ fn command() -> impl Strategy<Value = Command> {
                     facts.cpu_power_mw = u64::MAX;
                     facts.carbon_g_kwh = u64::MAX;
                 }
-                Command::RegisterCluster { cluster, session, facts: Box::new(facts) }
+                Command::RegisterCluster { cluster, session, facts: Box::new(facts),term: 0,}
             }),
             8 => report.prop_map(|(cluster, session, instances, used4, two)| {
                 let mut nodes = BTreeMap::from([("n1".to_owned(), node(used4))]);
@@ -176,6 +176,7 @@ fn history() -> impl Strategy<Value = Vec<(u64, Command)>> {
             cluster: name(cluster),
             session: 1,
             facts: Box::new(facts(Tier::Edge, 1)),
+            term: 0,
         };
         let report = |cluster: &str| Command::Report {
             cluster: name(cluster),

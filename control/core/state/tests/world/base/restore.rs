@@ -154,6 +154,7 @@ impl RestoredMesh {
             cluster: cluster.clone(),
             session: 77,
             facts: Box::new(self.kb.clusters[cluster].facts.clone()),
+            term: 0,
         });
         self.one(Command::Report {
             cluster: cluster.clone(),

@@ -1,0 +1,118 @@
+//! Commands in words, for the audit log.
+
+use super::{Command, NodeData};
+use crate::invitation::NodeRenewal;
+
+impl Command {
+    /// A short description for the audit log.
+    #[must_use]
+    pub fn what(&self) -> String {
+        match self {
+            Self::RegisterCluster { cluster, .. } => format!("add cluster {cluster}"),
+            Self::ForgetCluster { cluster, .. } => format!("forget cluster {cluster}"),
+            Self::DrainCluster { cluster } => format!("drain cluster {cluster}"),
+            Self::UndrainCluster { cluster } => format!("use cluster {cluster} again"),
+            Self::DrainNode { node, data } => format!("drain node {node}{}", data.suffix()),
+            Self::UndrainNode { node } => format!("use node {node} again"),
+            Self::RemoveNode { node, data } => format!("remove node {node}{}", data.suffix()),
+            Self::Apply(application) => format!("apply {}", application.name),
+            Self::Delete { application } => format!("delete {application}"),
+            Self::StartMigration(start) => format!("move {} to {}", start.slot, start.to),
+            Self::Restore(_) | Self::RestoreText(_) => "restore a backup".to_owned(),
+            Self::CreateToken { name, access, .. } => format!("create token {name} ({access})"),
+            Self::RevokeToken { name } => format!("revoke token {name}"),
+            Self::RevokeCertificate {
+                holder,
+                certificate: Some(certificate),
+            } => format!("revoke certificate {certificate} of {holder}"),
+            Self::RevokeCertificate { holder, .. } => {
+                format!("revoke the certificates of {holder}")
+            }
+            Self::Invite { cluster, .. } => format!("invite cluster {cluster} to join"),
+            Self::Withdraw { cluster } => format!("withdraw the invitation of cluster {cluster}"),
+            Self::Join(join) => format!("issue a certificate to cluster {}", join.cluster),
+            Self::Renew(renewal) => format!("renew the certificate of cluster {}", renewal.cluster),
+            Self::InviteNode {
+                cluster,
+                sealed: Some(_),
+                ..
+            } => format!("invite a host to join cluster {cluster} as a lead"),
+            Self::InviteNode { cluster, .. } => format!("invite a host to join cluster {cluster}"),
+            Self::WithdrawNodes { cluster } => {
+                format!("withdraw the invitations of hosts to cluster {cluster}")
+            }
+            Self::JoinNode { node, join } => {
+                format!("issue a certificate to node {}/{node}", join.cluster)
+            }
+            Self::RenewNode(it) => {
+                format!("renew the certificate of node {}/{}", it.cluster, it.node)
+            }
+            Self::SignNode(it) => {
+                let NodeRenewal { cluster, node, .. } = &it.request;
+                format!("issue a certificate to node {cluster}/{node} on the agent's host")
+            }
+            Self::TakeOver(it) => {
+                let NodeRenewal { cluster, node, .. } = &it.signing.request;
+                format!("make node {cluster}/{node} the agent of its cluster")
+            }
+            Self::Unseal { .. } => "hand the sealed CA to a new lead".to_owned(),
+            Self::Rewind { .. } => "set log time back to the corrected clock".to_owned(),
+            Self::LeaveCluster { cluster } => format!("let cluster {cluster} leave"),
+            Self::SetQuota { namespace, quota } => {
+                format!("set the quota of namespace {namespace} to {quota}")
+            }
+            Self::RemoveQuota { namespace } => format!("remove the quota of namespace {namespace}"),
+            Self::AllowPublishing { namespace } => {
+                format!("allow namespace {namespace} to publish ports")
+            }
+            Self::DenyPublishing { namespace } => {
+                format!("forbid namespace {namespace} to publish ports")
+            }
+            Self::AllowPrivileges { namespace } => {
+                format!("allow privileges in namespace {namespace}")
+            }
+            Self::PushImage {
+                namespace,
+                name,
+                digest,
+            } => {
+                let verb = if digest.is_some() { "push" } else { "remove" };
+                format!("{verb} image {name} in namespace {namespace}")
+            }
+            Self::DenyPrivileges { namespace } => {
+                format!("forbid privileges in namespace {namespace}")
+            }
+            Self::Restart { service } => format!("restart {service}"),
+            Self::Scale { service, replicas } => format!("scale {service} to {replicas}"),
+            Self::SetSecret {
+                namespace, name, ..
+            } => format!("set secret {namespace}/{name}"),
+            Self::DeleteSecret { namespace, name } => format!("delete secret {namespace}/{name}"),
+            Self::AbandonVolumes { cluster } => {
+                format!("drain cluster {cluster}, abandoning its data")
+            }
+            Self::MoveWithoutData { slot, to } => {
+                format!("move {slot} to {to}, abandoning its data")
+            }
+            Self::DeleteVolume { slot, .. } => format!("delete a volume of {slot}"),
+            Self::RollBack { service, .. } => format!("roll back {service}"),
+            Self::Declare { declaration, .. } => declaration.what(),
+            Self::Once(once) => once.command.what(),
+            Self::Signed(signed) => signed.what.clone(),
+            other => {
+                let form = format!("{other:?}");
+                let name = form.split(|c: char| !c.is_alphanumeric()).next();
+                name.unwrap_or_default().to_owned()
+            }
+        }
+    }
+}
+
+impl NodeData {
+    fn suffix(self) -> &'static str {
+        match self {
+            Self::Keep => "",
+            Self::Abandon => ", abandoning its data",
+        }
+    }
+}

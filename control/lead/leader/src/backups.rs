@@ -1,0 +1,148 @@
+//! Backups with their secrets, on request and on a schedule.
+//!
+//! ```text
+//!  DATA/backups/latest.backup       a minute after a user's change, and hourly
+//!  DATA/backups/monday.backup ...   the first of each of the last seven days (UTC)
+//! ```
+
+use std::{
+    fs, io,
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::{Duration, UNIX_EPOCH},
+};
+
+use control_state::{
+    backup::{self, SECRETS_LINE},
+    secret::Secrets,
+};
+use tokio::time::{Instant, sleep};
+use weft_atomic_file::{AtomicFile, Fsync, Mode};
+use weft_lead_authority::seal;
+
+use crate::Lead;
+
+const CHECK_INTERVAL: Duration = Duration::from_secs(5);
+const AFTER_CHANGE: Duration = Duration::from_secs(60);
+const AT_LEAST: Duration = Duration::from_secs(3_600);
+const DAY_S: u64 = 86_400;
+/// From the first day of the Unix epoch on.
+const WEEKDAYS: [&str; 7] = [
+    "thursday",
+    "friday",
+    "saturday",
+    "sunday",
+    "monday",
+    "tuesday",
+    "wednesday",
+];
+
+impl Lead {
+    fn backup_keys(&self) -> Vec<String> {
+        self.issuer
+            .get()
+            .map(|it| seal::backup_keys(&it.dir))
+            .unwrap_or_default()
+    }
+
+    /// A backup of this lead's replica; `None` without a mesh. It has the secrets if the lead has a key for them.
+    pub async fn backup(&self) -> Option<String> {
+        let (base, secrets) = self
+            .replica
+            .read(|base| (base.sketch(), base.secrets.clone()));
+        let key = self
+            .backup_keys()
+            .into_iter()
+            .next()
+            .filter(|_| !secrets.is_empty());
+        // It takes long in a large mesh.
+        let written = self.workers.work(move || {
+            let sealed =
+                key.and_then(|key| seal::seal(&key, serde_json::to_vec(&secrets).ok()?).ok());
+            Some(
+                backup::write(&base)?
+                    + &sealed
+                        .map(|it| format!("{SECRETS_LINE}{it}\n"))
+                        .unwrap_or_default(),
+            )
+        });
+        written.await?
+    }
+
+    /// The secrets of a backup; `None` if none of this lead's keys fits.
+    pub fn open_secrets(&self, sealed: &str) -> Option<Secrets> {
+        let json = self
+            .backup_keys()
+            .iter()
+            .find_map(|key| seal::open(key, sealed))?;
+        serde_json::from_slice(&json).ok()
+    }
+}
+
+/// Keeps backups in `folder` until the task is dropped.
+pub async fn keep(lead: Arc<Lead>, folder: PathBuf) {
+    let mut last: Option<(Instant, Option<u64>)> = None;
+    loop {
+        sleep(CHECK_INTERVAL).await;
+        let (is_empty, change) = lead.replica.read(|base| {
+            (
+                base.clusters.is_empty(),
+                base.security.audit.back().map(|it| it.index),
+            )
+        });
+        let is_due = last.is_none_or(|(at, saved)| {
+            at.elapsed()
+                >= if saved == change {
+                    AT_LEAST
+                } else {
+                    AFTER_CHANGE
+                }
+        });
+        // A lead that has started anew must not overwrite the backups that it is to be restored from.
+        if !is_due || is_empty || lead.rooms.borrow().own.is_some_and(|it| it.is_short) {
+            continue;
+        }
+        last = Some((Instant::now(), change));
+        let (Some(text), path) = (lead.backup().await, folder.clone()) else {
+            continue;
+        };
+        if let Some(Err(error)) = lead.workers.work(move || save(&path, &text)).await {
+            tracing::warn!(%error, folder = %folder.display(), "failed to write the scheduled backup");
+        }
+    }
+}
+
+fn save(folder: &Path, text: &str) -> io::Result<()> {
+    // The data directory itself is never created here: an operator may have moved it away.
+    if !folder.is_dir() {
+        fs::create_dir(folder)?;
+    }
+    let write = |path: PathBuf| {
+        AtomicFile::new(path, Fsync::All)
+            .mode(Mode::Exact(0o600))
+            .write(text.as_bytes())
+    };
+    write(folder.join("latest.backup"))?;
+    let day_of = |path: &Path| {
+        Some(
+            fs::metadata(path)
+                .ok()?
+                .modified()
+                .ok()?
+                .duration_since(UNIX_EPOCH)
+                .ok()?
+                .as_secs()
+                / DAY_S,
+        )
+    };
+    let today = day_of(&folder.join("latest.backup"));
+    let daily = folder.join(format!(
+        "{}.backup",
+        WEEKDAYS[(today.unwrap_or(0) % 7) as usize]
+    ));
+    if day_of(&daily) == today {
+        Ok(())
+    } else {
+        write(daily)
+    }
+}
