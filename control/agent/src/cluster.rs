@@ -97,6 +97,8 @@ pub struct Cluster {
     pub silent_node: Option<String>,
     /// True if this agent has taken over from another host's, and has no nodes of its own.
     pub is_successor: bool,
+    /// See [`Conditions::lead_connections`].
+    pub lead_connections: u32,
     /// True if the lead does not repeat its conditions.
     is_quiet: bool,
     pub external_ips: ExternalIps,
@@ -177,6 +179,7 @@ impl Cluster {
             has_scheduler: false,
             silent_node: None,
             is_successor: false,
+            lead_connections: 0,
             is_quiet: false,
             external_ips: ExternalIps::new(),
             relays: Relays::default(),

@@ -21,7 +21,10 @@ use tonic::transport::{Channel, Endpoint, Uri};
 /// Connect timeout.
 const CONNECT: Duration = Duration::from_secs(3);
 
-/// Keepalive interval and timeout.
+/// Just above the interval of renewals at the default lease, whose answers then make pings needless.
+const PING_INTERVAL: Duration = Duration::from_millis(3_500);
+
+/// Timeout of a ping.
 const KEEPALIVE: Duration = Duration::from_secs(2);
 
 pub trait LeadConnection: AsyncRead + AsyncWrite + Send + Unpin {}
@@ -94,7 +97,7 @@ pub(crate) async fn connect(
     let limit = lines.timeout();
     Endpoint::from_static("http://weft.internal")
         .connect_timeout(limit)
-        .http2_keep_alive_interval(KEEPALIVE)
+        .http2_keep_alive_interval(PING_INTERVAL)
         .keep_alive_timeout(KEEPALIVE)
         .keep_alive_while_idle(true)
         .connect_with_connector(connector(lead, lines))

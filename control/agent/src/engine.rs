@@ -339,6 +339,7 @@ impl<D: Driver> Engine<D> {
             Event::Welcomed { welcome, sent } => {
                 self.gauges.send_modify(|gauges| gauges.streams += 1);
                 self.cluster.welcomed(welcome, sent);
+                self.cluster.lead_connections = self.cluster.lead_connections.wrapping_add(1);
                 self.store.keep_charge(self.cluster.charge());
             }
             Event::Renewed { lease, sent } => {

@@ -13,6 +13,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use control_api::stream::Assignments;
 use control_api::worker::WorkerOrders;
 use control_model::assignment::{Assignment, Want};
 use futures::future::BoxFuture;
@@ -519,10 +520,9 @@ pub(crate) fn holds_lease(shelf: &dyn StateStorage) -> bool {
 }
 
 /// The stored orders. Those that the agent has given up are stops.
-pub(crate) fn standing_orders(shelf: &dyn StateStorage) -> Result<Vec<Assignment>, StoreError> {
+pub(crate) fn standing_orders(shelf: &dyn StateStorage) -> Result<Option<Assignments>, StoreError> {
     let charge: LeadSession = load(shelf, CHARGE)?.unwrap_or_default();
     let ledger: Ledger = load(shelf, LEDGER)?.unwrap_or_default();
-    let orders = charge.orders.into_iter().flat_map(|it| it.list);
     let stand = |order: Assignment| match ledger.verdicts.contains_key(&order.id) {
         true => Assignment {
             want: Want::Stop,
@@ -530,7 +530,10 @@ pub(crate) fn standing_orders(shelf: &dyn StateStorage) -> Result<Vec<Assignment
         },
         false => order,
     };
-    Ok(orders.map(stand).collect())
+    Ok(charge.orders.map(|it| Assignments {
+        list: it.list.into_iter().map(stand).collect(),
+        ..it
+    }))
 }
 
 /// True if the file is there and cannot be parsed.

@@ -135,7 +135,9 @@ mod tests {
             reserve: None,
             requests_per_second: crate::REQUESTS,
             shares: Vec::new(),
-            relay: None,renew_expired_for: Duration::from_secs(365 * 86_400),};
+            relay: None,
+            renew_expired_for: std::time::Duration::ZERO,
+        };
         let members = [("a", 1), ("b", 2), ("c", 3)];
         let members = members.map(|(name, number)| (name.to_owned(), address(number)));
         let text = Replacement::new(&options, members.into()).to_string();

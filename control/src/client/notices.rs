@@ -1,11 +1,13 @@
 //! Acts on the headers that come with a lead's answer: the leads' addresses, and certificates that end soon.
 
-use std::{sync::Once, time::UNIX_EPOCH};
+use std::{path::Path, sync::Once, time::UNIX_EPOCH};
 
 use control_api::http::{EXPIRES, LEADS};
 use http::HeaderMap;
 use netmanager_api::dial::HostPort;
+use rustls::pki_types::{CertificateDer, pem::PemObject};
 use weft_explain::show::units::moment;
+use x509_parser::parse_x509_certificate;
 
 use super::{Leads, RequestAuth};
 
@@ -43,6 +45,15 @@ impl Leads {
             )
         });
         WARNED.call_once(|| {
+            let ca_ends_ms = self
+                .certificate_file()
+                .and_then(|it| ends_ms(&it.with_file_name("ca.crt")));
+            if let Some(ends_ms) = ca_ends_ms.filter(|it| *it < now_ms + WARNING_MS) {
+                eprintln!(
+                    "warning: the mesh's CA expires at {} UTC: replace it with weft cert rotate-ca",
+                    moment(ends_ms)
+                );
+            }
             for (ends_ms, what, folder) in own
                 .into_iter()
                 .chain(its)
@@ -55,4 +66,11 @@ impl Leads {
             }
         });
     }
+}
+
+/// The expiry of the first certificate in a file. In `ca.crt` that is the CA that signs.
+fn ends_ms(file: &Path) -> Option<u64> {
+    let der = CertificateDer::from_pem_file(file).ok()?;
+    let (_, parsed) = parse_x509_certificate(&der).ok()?;
+    Some(u64::try_from(parsed.validity().not_after.timestamp()).ok()? * 1_000)
 }

@@ -245,6 +245,8 @@ impl JoinCluster {
         let current = has_agent.then(certify);
         let joined = join_unless_member(current, || runtime.block_on(redeem(&join, None, &agent)))?;
         if joined == Start::Restart {
+            // Without it the host is the agent again, whichever had taken over. Mostly there is none.
+            let _ = std::fs::remove_file(host.below("var/lib/weft/agent/worker/agent.json"));
             certify().context(
                 "the cluster has joined, but its node has no certificate yet: repeat this command",
             )?;

@@ -125,10 +125,13 @@ impl Setup {
             })?;
             lead::end_first_start(host)?;
             let status: Status = client.ask(&ApiRequest::get("/v1/status"))?;
-            // Before the node starts, which then gets its number and addresses back. A repeated command restores nothing.
-            if let Some(restore) =
-                restore.filter(|_| status.mesh.is_some_and(|it| it.incarnation == 0))
-            {
+            // Before the node starts, which then gets its number and addresses back.
+            let is_restored = status.mesh.is_some_and(|it| it.incarnation > 0);
+            if restore.is_some() && is_restored {
+                eprintln!(
+                    "warning: the file was not restored, because this mesh has been restored before: weft restore FILE does it again"
+                );
+            } else if let Some(restore) = restore {
                 backup::warn_of_missing_secrets(
                     &client
                         .ask(&restore)

@@ -56,6 +56,9 @@ pub struct Conditions {
     /// that run alone; an agent adds its own addresses of the leads.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub relays: Option<Vec<String>>,
+    /// From an agent to its nodes: counts its connections to a lead. After a new one the site may have another public address.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub lead_connections: u32,
 }
 
 /// Addresses at which a node's tunnel may be reachable.
@@ -85,6 +88,10 @@ pub struct BackendLoad {
     pub percent: u16,
 }
 
+fn is_zero(count: &u32) -> bool {
+    *count == 0
+}
+
 impl Conditions {
     /// Merges both; `other` wins conflicts.
     #[must_use]
@@ -109,6 +116,7 @@ impl Conditions {
             loads: loads.into_values().collect(),
             candidates: candidates.into_values().collect(),
             relays: other.relays.or(self.relays),
+            lead_connections: other.lead_connections,
         }
     }
 

@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use netmanager_api::table::Peer;
+use netmanager_api::table::{BackendState, Peer};
 
 use super::{monotonic, node::Node};
 
@@ -39,6 +39,9 @@ pub(super) struct Activity {
     surveyed: Option<Duration>,
     /// The peers that report no answer from this node.
     seekers: BTreeSet<u32>,
+    /// The peers with backends to which this node has open flows.
+    holders: BTreeSet<u32>,
+    lead_connections: u32,
     /// True if the probes' targets are out of date.
     has_changed: bool,
 }
@@ -84,6 +87,32 @@ impl Activity {
         self.search(Vec::from_iter(self.tunnels.keys().copied()), now);
     }
 
+    /// A NAT that has lost its mappings has broken the agent's connection too. Peers follow this node once they hear it.
+    pub(super) fn set_lead_connections(&mut self, count: u32, now: Duration) {
+        if std::mem::replace(&mut self.lead_connections, count) != count {
+            self.survey(now);
+        }
+    }
+
+    fn survey(&mut self, now: Duration) {
+        self.raise(
+            Vec::from_iter(self.tunnels.keys().copied()),
+            Attention::RoundTrips,
+            now + SURVEY,
+        );
+    }
+
+    pub(super) fn has_flows(&self, node: u32) -> bool {
+        self.holders.contains(&node)
+    }
+
+    /// Quiet flows to a silent peer are reset once it counts as lost, which takes probes.
+    fn set_holders(&mut self, holders: BTreeSet<u32>, unreachable: &BTreeSet<u32>, now: Duration) {
+        self.search(&holders & unreachable, now);
+        self.has_changed |= self.holders != holders;
+        self.holders = holders;
+    }
+
     pub(super) fn set_seekers(&mut self, seekers: BTreeSet<u32>, now: Duration) {
         self.search(&seekers - &self.seekers, now);
         self.seekers = seekers;
@@ -105,11 +134,7 @@ impl Activity {
         let interval = SURVEY_INTERVAL_PER_PEER * self.tunnels.len() as u32;
         if self.surveyed.is_none_or(|at| now >= at + interval) && before.iter().any(has_changed) {
             self.surveyed = Some(now);
-            self.raise(
-                Vec::from_iter(self.tunnels.keys().copied()),
-                Attention::RoundTrips,
-                now + SURVEY,
-            );
+            self.survey(now);
         }
     }
 
@@ -135,10 +160,35 @@ impl Node {
         let is_partial = self.traffic.as_ref().is_some_and(|it| it.is_partial);
         let services = self.table.iter().flat_map(|it| &it.services);
         let called = services.filter(|it| is_partial || numbers.contains(&it.number));
+        // A service with a backend here may be called without any peer.
+        let own = self.table.as_ref().map(|it| it.node.number);
+        let leaves = self.traffic.as_ref().is_some_and(|it| !it.peers.is_empty());
+        let called = called.filter(|it| {
+            leaves
+                || is_partial
+                || it
+                    .backends
+                    .iter()
+                    .all(|it| Some(it.node) != own || it.state != BackendState::Ready)
+        });
         let called = called
             .flat_map(|it| &it.backends)
             .map(|it| it.node)
             .collect();
+        if let Some(census) = &self.census {
+            let backends = &self.planner.have().backends;
+            let holders = census
+                .by_backend
+                .iter()
+                .filter(|(_, flows)| **flows > 0)
+                .filter_map(|(index, _)| Some(backends.get(index)?.node));
+            self.activity
+                .set_holders(holders.collect(), &self.sight.unreachable, monotonic());
+        }
+        // A renewal of the tunnel tells living peers from dead ones by their sessions.
+        if self.parts.tunnel.devices().len() > 1 {
+            self.activity.search_all(monotonic());
+        }
         let callers = self.paths.probes.as_ref().map(|it| it.take_callers());
         self.activity
             .tick(called, callers.unwrap_or_default(), monotonic())

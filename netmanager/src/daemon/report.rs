@@ -72,7 +72,10 @@ impl Node {
         let interest = |peer: &Peer| match self.activity.of(peer.number) {
             Some(_) if in_use.contains(&peer.number) => Interest::InUse,
             Some(_) => Interest::Known,
-            None if cluster.is_none() || peer.name.split('/').next() == cluster.as_deref() => {
+            None if cluster.is_none()
+                || self.activity.has_flows(peer.number)
+                || peer.name.split('/').next() == cluster.as_deref() =>
+            {
                 Interest::Sibling
             }
             None => Interest::Idle,

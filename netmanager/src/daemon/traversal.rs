@@ -126,6 +126,8 @@ impl Node {
             .filter(|it| own.is_some_and(|own| it.silent_peers.contains(&own)));
         self.activity
             .set_seekers(seekers.map(|it| it.node).collect(), monotonic());
+        self.activity
+            .set_lead_connections(conditions.lead_connections, monotonic());
         let known = &self.parts.traversal.hints;
         let hints = known.updated(conditions, self.table.as_deref());
         if hints == *known {
@@ -157,6 +159,9 @@ impl Node {
             let rerouted = on_shim.symmetric_difference(&traversal.on_shim);
             rerouted.for_each(|node| probes.search_again(*node));
         }
+        // The counters of VIPs miss some traffic, such as calls of announced addresses.
+        self.activity
+            .search(&on_shim - &traversal.on_shim, monotonic());
         traversal.on_shim = on_shim;
         if traversal.roamed.as_ref() != Some(&status.roamed) {
             let bytes = serde_json::to_vec(&status.roamed).expect("addresses are plain data");

@@ -71,6 +71,9 @@ const MIN_SIBLING_INTERVAL: Duration = Duration::from_secs(5);
 /// After this pause a probe may have to wait for a WireGuard handshake, and its round trip says nothing of the path.
 const COLD_AFTER: Duration = Duration::from_secs(55);
 
+/// With this pause the third probe comes after WireGuard has repeated a lost handshake.
+const COLD_RETRY: Duration = Duration::from_secs(2);
+
 /// The reason for probing a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Interest {
@@ -78,7 +81,7 @@ pub enum Interest {
     InUse,
     /// It is probed only to compute this node's coordinate.
     Known,
-    /// It is in this node's cluster, and has no traffic.
+    /// It has no traffic, but is in this node's cluster or has open flows.
     Sibling,
     /// It is in another cluster, and has no traffic.
     Idle,
@@ -196,13 +199,14 @@ impl Pace {
         }
     }
 
-    /// The pause after a miss. It grows for a silent peer without traffic: a minute after ten minutes, half an hour after a day.
+    /// The pause after a miss. It grows fast for an idle peer, since each probe of a silent one starts 90 s of handshakes.
     fn retry_delay(&self, interest: Interest, misses: u32) -> Duration {
         let backoff = INTERVAL.saturating_mul(misses.saturating_mul(misses) / 16);
         match interest {
             Interest::InUse | Interest::Known => Duration::ZERO,
             Interest::Sibling => backoff.min(self.sibling),
-            Interest::Idle => backoff.min(MAX_IDLE_INTERVAL),
+            Interest::Idle => (COLD_RETRY * 2_u32.pow(misses.saturating_sub(MISSES).min(16)))
+                .min(MAX_IDLE_INTERVAL),
         }
     }
 }

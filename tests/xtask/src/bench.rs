@@ -52,10 +52,10 @@ pub(crate) struct BenchArgs {
     /// Endpoints per agent, a multiple of 100; 1,000 by default.
     #[arg(long)]
     endpoints: Option<u32>,
-    /// Duration of `soak`, minutes; 60 by default.
+    /// Duration of `soak` (60 by default) or `idle` (10), minutes.
     #[arg(long)]
-    minutes: Option<u32>,
-    /// Programs for `containers` or `console` to measure, instead of a release build.
+    pub(crate) minutes: Option<u32>,
+    /// Programs for `containers`, `console` or `idle` to measure, instead of a release build.
     #[arg(long, value_name = "DIR")]
     pub(crate) binaries: Option<PathBuf>,
     /// Recorded series for `placement` to replay; docs/benchmarks.md names the files.
@@ -91,6 +91,8 @@ enum Bench {
     Placement,
     /// The console with 250 clusters and 10,000 services: first view, memory of the tab, time until a change shows.
     Console,
+    /// Traffic, disk writes and CPU of idle hosts, with 2 peers and with 50; the first call afterwards.
+    Idle,
 }
 
 fn console(args: &BenchArgs) -> Result<()> {
@@ -132,6 +134,7 @@ pub(crate) fn run(args: &BenchArgs) -> Result<()> {
         Bench::Containers => return crate::software::footprint::bench(args),
         Bench::Placement => return placement(args),
         Bench::Console => return console(args),
+        Bench::Idle => return crate::year::bench(args),
     };
     host::check(match args.name {
         Bench::Control | Bench::Agents | Bench::Loss | Bench::Soak => host::Needs::NETWORK,

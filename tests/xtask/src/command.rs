@@ -7,7 +7,7 @@ use clap::{Parser, Subcommand};
 
 use crate::{
     bench, build, check, console, demo, ebpf, faults, fuzz, host, imports, kubernetes, lab, lint,
-    mixed, network, package, sim, software, stories, suites, tally::Tally, upgrade, vm,
+    mixed, network, package, sim, software, stories, suites, tally::Tally, upgrade, vm, year,
 };
 
 /// Builds, tests, measures and shows Weft.
@@ -62,6 +62,8 @@ enum Command {
     Software(software::SoftwareArgs),
     /// Installs the package on a fresh host and runs the scenarios of `examples/scenarios` from it.
     Stories(stories::StoriesArgs),
+    /// Leaves three fresh hosts unattended: dead hosts, damaged files, full disks, and three years on moved clocks.
+    Year(year::YearArgs),
     /// Uses a lab from its host: commands, images, published ports and `--internet`.
     Lab(stories::Binaries),
     /// Checks `weft lab run` itself with a small scenario: events, a false claim, the report and the cleanup.
@@ -116,6 +118,7 @@ impl Xtask {
             Command::Demo(args) => demo::run(&args),
             Command::Software(args) => software::run(&args),
             Command::Stories(args) => stories::run(&args),
+            Command::Year(args) => year::run(&args),
             Command::Lab(args) => lab::run(&args),
             Command::Scenario(args) => stories::check_runner(&args),
             Command::Imports(args) => imports::run(&args),

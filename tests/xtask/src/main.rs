@@ -34,6 +34,7 @@ mod suites;
 mod tally;
 mod upgrade;
 mod vm;
+mod year;
 
 use std::process::ExitCode;
 

@@ -30,6 +30,7 @@ const CI: &[&str] = &[
     "console check",
     "software --only console,projects",
     "package --debug --test --page install",
+    "year --only takeover",
     "kubernetes smoke",
     "lint",
 ];
@@ -43,6 +44,7 @@ const LONG: &[&str] = &[
     "kubernetes stories",
     "kubernetes conformance",
     "package --debug --test --page install-manual",
+    "year --only replace,wear,clocks",
     "stories --rounds 3",
     "network --gate",
     "network --long",

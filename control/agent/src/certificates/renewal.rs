@@ -29,6 +29,7 @@ const DAY_MS: u64 = 86_400_000;
 const REMAINING_MS: std::ops::RangeInclusive<u64> = 10 * DAY_MS..=31 * DAY_MS;
 /// Pause after a renewal, even if the lead still signed under the previous authority.
 const RENEWED: Duration = Duration::from_secs(600);
+const MAX_PAUSE: Duration = Duration::from_secs(6 * 3_600);
 /// Request timeout; includes the lead's log write.
 const ANSWER: Duration = Duration::from_secs(20);
 /// Interval between warnings that the certificate is not being renewed.
@@ -52,7 +53,9 @@ enum RenewalError {
     Refused(Box<Status>),
     #[error("the lead did not answer within {} s", ANSWER.as_secs())]
     Late,
-    #[error("failed to request, verify or save the renewed certificate")]
+    #[error("the renewed certificate is not valid by this host's clock or its ca.crt")]
+    Unusable(#[source] IdentityError),
+    #[error("failed to request or save the renewed certificate")]
     Files(#[from] IdentityError),
     #[cfg(feature = "kubernetes")]
     #[error("failed to write the new certificate into its Secret")]
@@ -70,15 +73,26 @@ impl Renewal {
     pub(crate) async fn run(self) {
         let holder = &self.credentials.identity;
         let (mut delay, mut warned) = (POLL_INTERVAL, None::<Instant>);
-        let mut renewed = None::<Instant>;
+        // The end of the pause after a renewal, and whether that gave a certificate that is valid by this clock.
+        let mut pause = None::<(Instant, bool)>;
         loop {
             let shown = self.credentials.shown();
-            let rests =
-                renewed.is_some_and(|at| at.elapsed() < RENEWED) && !shown.expires_in().is_zero();
+            let rests = pause.is_some_and(|(until, was_valid)| {
+                Instant::now() < until && !(was_valid && shown.expires_in().is_zero())
+            });
             if !rests && is_due(&shown, self.credentials.is_of_who_signs(), now_ms()) {
                 match self.renew().await {
                     Ok(()) => {
-                        (delay, warned, renewed) = (POLL_INTERVAL, None, Some(Instant::now()))
+                        let fresh = self.credentials.shown();
+                        // It cannot outlast its issuer, and each renewal is an entry in the audit log.
+                        let is_short = is_due(&fresh, true, now_ms());
+                        let length = if is_short {
+                            (fresh.expires_in() / 3).clamp(RENEWED, MAX_PAUSE)
+                        } else {
+                            RENEWED
+                        };
+                        (delay, warned) = (POLL_INTERVAL, None);
+                        pause = Some((Instant::now() + length, !fresh.expires_in().is_zero()));
                     }
                     Err(failures) if warned.is_none_or(|at| at.elapsed() >= WARN_INTERVAL) => {
                         warned = Some(Instant::now());
@@ -99,6 +113,11 @@ impl Renewal {
                 Ok(()) => {
                     let holder = &self.credentials.identity;
                     tracing::info!(%holder, %lead, "renewed this process's certificate");
+                    return Ok(());
+                }
+                // The lead has signed, and another would do no better.
+                Err(error @ RenewalError::Unusable(_)) => {
+                    tracing::warn!(%lead, error = chain(&error), "failed to renew this process's certificate");
                     return Ok(());
                 }
                 Err(error) => failures.push(format!("{lead}: {}", chain(&error))),
@@ -133,10 +152,11 @@ impl Renewal {
         let answer = answer.map_err(|_| RenewalError::Late)?;
         let answer = answer.map_err(|status| RenewalError::Refused(Box::new(status)))?;
         let chain = answer.into_inner().chain;
+        self.credentials
+            .check_next(chain.clone().into(), wish.key.clone().into())
+            .map_err(RenewalError::Unusable)?;
         #[cfg(feature = "kubernetes")]
         if let Some(secret) = &self.secret {
-            self.credentials
-                .check_next(chain.clone().into(), wish.key.clone().into())?;
             return Ok(weft_agent_kubernetes::keep_credentials(secret, &chain, &wish.key).await?);
         }
         Ok(self.credentials.replace(chain.into(), wish.key.into())?)

@@ -88,6 +88,7 @@ impl Cluster {
             })
             .collect();
         Conditions {
+            lead_connections: 0,
             nodes,
             loads,
             candidates: self.own_candidates(),
@@ -105,6 +106,7 @@ impl Cluster {
         });
         Conditions {
             relays: self.relays.list(),
+            lead_connections: self.lead_connections,
             ..concerning.unwrap_or_default()
         }
     }

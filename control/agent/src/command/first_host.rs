@@ -97,7 +97,11 @@ impl<'a> FirstHost<'a> {
                 let dir = self.state.join(WORKER_STATE);
                 fs::create_dir_all(&dir).map_err(|source| StoreError::Io { path: dir, source })?;
                 let statuses = driver.statuses().borrow().clone();
-                step_down((&own, &as_worker), (&statuses, &config.accepts), &location)?;
+                step_down(
+                    (&own, &as_worker),
+                    (&statuses, &config.accepts, self.standby(&config)),
+                    &location,
+                )?;
             }
         }
         Ok(())

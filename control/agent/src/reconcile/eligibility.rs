@@ -183,6 +183,11 @@ impl<'a> View<'a> {
         !run.existing_volumes.is_empty()
             || is_old
                 && (runtime.local_volumes().next().is_some()
+                    && self
+                        .roster
+                        .workers
+                        .iter()
+                        .any(|(name, it)| it.id.is_empty() && !self.is_drained(name))
                     || runtime.restart == Restart::Never
                     || run.writers == Writers::One && may_write(runtime.fence_grace_ms())
                     || self.now < self.started + EXPECTATION

@@ -154,7 +154,7 @@ impl AgentRecord {
 /// If a file cannot be read or written.
 pub fn step_down(
     (agent, worker): (&dyn StateStorage, &dyn StateStorage),
-    (statuses, policy): (&Statuses, &Policy),
+    (statuses, policy, standby): (&Statuses, &Policy, Option<StandbySettings>),
     successor: &AgentLocation,
 ) -> Result<(), StoreError> {
     let orders = store::standing_orders(agent)?;
@@ -162,8 +162,16 @@ pub fn step_down(
         id: new_id(),
         ..WorkerState::default()
     };
+    state.orders.standby = standby.map(Box::new);
+    if let Some(orders) = &orders {
+        state.orders.published.clone_from(&orders.published);
+        state.orders.revoked.clone_from(&orders.revoked);
+    }
     for (id, status) in statuses.iter().filter(|(_, it)| !it.is_over()) {
-        let order = orders.iter().find(|it| it.id == *id);
+        let order = orders
+            .iter()
+            .flat_map(|it| &it.list)
+            .find(|it| it.id == *id);
         let (want, fence_grace_ms) = match order.map(|it| (&it.want, it.grace_ms)) {
             Some((assignment::Want::Run(run), _)) => {
                 let want = match status.state {
@@ -218,8 +226,8 @@ impl Failover {
             let known = watch.record.borrow().clone();
             let was_appointment_lost = known.term != 0 && known.node.as_deref() == Some(watch.node);
             let is_host_silent = now() >= contact.answered + HOST_SILENCE || was_appointment_lost;
-            let stands = known.appointment.is_none()
-                && (is_host_silent || reachable.is_some_and(|at| now() >= at + PATIENCE));
+            let is_host_silent = is_host_silent && known.appointment.is_none();
+            let stands = is_host_silent || reachable.is_some_and(|at| now() >= at + PATIENCE);
             let settings = watch.settings.borrow().clone().filter(|_| stands);
             if let Some(settings) = settings.as_ref().filter(|_| offer.is_none()) {
                 let prepared = self.agent.prepare(settings);

@@ -25,8 +25,8 @@ pub struct Locator {
 }
 
 impl Locator {
-    /// The interval between requests once a host has been without a lease for long.
-    pub const SLOW_INTERVAL: Duration = Duration::from_secs(10);
+    /// The interval between requests once a host has been without a lease for long. A successor waits 5 s for its workers.
+    pub const SLOW_INTERVAL: Duration = Duration::from_secs(3);
 
     #[must_use]
     pub fn new(leads: AddressBook, connector: Arc<dyn LeadConnector>) -> Self {

@@ -296,6 +296,8 @@ impl KnowledgeBase {
         }
         if certificate.is_none() {
             self.withdraw_of(holder);
+        } else if !known {
+            self.end_succession(holder);
         }
         let known = self.security.holders.get(holder).copied();
         let security = &mut self.security;

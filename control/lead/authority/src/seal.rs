@@ -96,3 +96,19 @@ pub fn unseal_ca(sealed: &str, key: &str, ca: &Path) -> Result<(), AuthorityErro
     }
     Ok(())
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_its_key_opens_an_undamaged_text() {
+        let sealed = seal("key", b"secret".to_vec()).unwrap();
+        assert_eq!(open("key", &sealed).unwrap(), b"secret");
+        assert_ne!(seal("key", b"secret".to_vec()).unwrap(), sealed);
+        assert_eq!(open("other", &sealed), None);
+        for length in 0..sealed.len() {
+            assert_eq!(open("key", &sealed[..length]), None);
+        }
+    }
+}

@@ -259,6 +259,15 @@ async fn register(
             "{other} is the agent of cluster {cluster} now"
         )));
     }
+    if term != 0
+        && !lead
+            .replica
+            .read(|base| base.clusters.contains_key(cluster))
+    {
+        return Err(Status::aborted(format!(
+            "cluster {cluster} is unknown here, and this agent has only taken over from another: restore a backup, or run weft join on the first host"
+        )));
+    }
     let now_ms = lead.log_now_ms();
     let admits = |base: &KnowledgeBase| base.admits(cluster, hello.session, now_ms);
     if !lead.replica.read(admits) {

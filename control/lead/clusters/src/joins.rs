@@ -375,6 +375,13 @@ fn issue_dated(
             revoked_until_ms,
         )
     });
+    let ahead_s = issued_ms.saturating_sub(now_ms) / 1_000;
+    if ahead_s > 3_600 {
+        return Err(Status::failed_precondition(format!(
+            "{identity} was revoked while the leads' time was wrong, and stays so for {} more hours: use another name",
+            ahead_s / 3_600
+        )));
+    }
     issuer(lead)?
         .sign_with(&identity, request, (now_ms, issued_ms), renewable)
         .map_err(unsigned)

@@ -98,17 +98,39 @@ pub async fn keep(lead: Arc<Lead>, folder: PathBuf) {
                     AFTER_CHANGE
                 }
         });
-        // A lead that has started anew must not overwrite the backups that it is to be restored from.
         if !is_due || is_empty || lead.rooms.borrow().own.is_some_and(|it| it.is_short) {
             continue;
         }
-        last = Some((Instant::now(), change));
+        let is_first = last.replace((Instant::now(), change)).is_none();
         let (Some(text), path) = (lead.backup().await, folder.clone()) else {
             continue;
         };
-        if let Some(Err(error)) = lead.workers.work(move || save(&path, &text)).await {
+        if let Some(Err(error)) = lead
+            .workers
+            .work(move || {
+                if is_first {
+                    set_newer_aside(&path, &text)?;
+                }
+                save(&path, &text)
+            })
+            .await
+        {
             tracing::warn!(%error, folder = %folder.display(), "failed to write the scheduled backup");
         }
+    }
+}
+
+/// A lead that has started anew must not overwrite the backups that it is to be restored from.
+fn set_newer_aside(folder: &Path, text: &str) -> io::Result<()> {
+    let header = |text: &str| serde_json::from_str::<backup::Header>(text.lines().next()?).ok();
+    let saved = fs::read_to_string(folder.join("latest.backup")).unwrap_or_default();
+    match header(&saved).zip(header(text)) {
+        Some((saved, own)) if (saved.incarnation, saved.index) > (own.incarnation, own.index) => {
+            let aside = folder.with_extension(saved.taken_ms.to_string());
+            tracing::warn!(folder = %aside.display(), "the backups are newer than this lead's data: moved them aside");
+            fs::rename(folder, aside)
+        }
+        _ => Ok(()),
     }
 }
 
@@ -144,5 +166,31 @@ fn save(folder: &Path, text: &str) -> io::Result<()> {
         Ok(())
     } else {
         write(daily)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_lead_that_starts_anew_keeps_the_earlier_backups() {
+        let text = |index| {
+            format!(
+                r#"{{"format":"","version":3,"mesh":"m","incarnation":0,"index":{index},"level":1,"taken_ms":7,"checksum":""}}"#
+            )
+        };
+        let dir = tempfile::tempdir().unwrap();
+        let folder = dir.path().join("backups");
+        for index in [90, 100, 5] {
+            set_newer_aside(&folder, &text(index)).unwrap();
+            save(&folder, &text(index)).unwrap();
+        }
+        let latest =
+            |name| fs::read_to_string(dir.path().join(name).join("latest.backup")).unwrap();
+        assert_eq!(
+            [latest("backups"), latest("backups.7")],
+            [text(5), text(100)]
+        );
     }
 }

@@ -175,7 +175,10 @@ impl TestAgent {
             // The agent of cluster fog is of an older version.
             takes_calls: cluster != "fog",
             takes_jobs: cluster != "fog",
-            takes_port_forwards: cluster != "fog",is_quiet: false,term: None,};
+            takes_port_forwards: cluster != "fog",
+            is_quiet: false,
+            term: None,
+        };
         outbound.send(FromAgent::Hello(hello)).await.unwrap();
         let credentials = match cluster {
             "fog" => "agent-fog",
@@ -245,7 +248,9 @@ impl TestAgent {
             let message = message.map_err(|status| format!("before {what}: {status}"))?;
             match message.ok_or_else(|| format!("before {what} the stream ended"))? {
                 ToAgent::Welcome(_) => panic!("welcome twice"),
-                ToAgent::Renewed { sequence, reached } => {
+                ToAgent::Renewed {
+                    sequence, reached, ..
+                } => {
                     self.renewed = sequence;
                     self.reached = reached;
                 }

@@ -59,7 +59,9 @@ fn secret(digit: char) -> String {
 async fn invite(mesh: &TestMesh, lead: &str, cluster: &str, digit: char) -> (StatusCode, String) {
     let wish = InvitationRequest {
         hash: fingerprint(secret(digit).as_bytes()),
-        minutes: 15,sealed: None,};
+        minutes: 15,
+        sealed: None,
+    };
     let body = serde_json::to_string(&wish).unwrap();
     let path = format!("/v1/clusters/{cluster}/invitation");
     mesh.ask(lead, "POST", &path, &body).await
@@ -180,7 +182,12 @@ async fn who_joined_is_that_cluster_s_agent_and_is_renewed_until_it_is_revoked()
     let renew = async |who: &str| -> Result<Certificate, tonic::Status> {
         let (_, request) = new_key();
         let mut door = RenewDoorClient::new(mesh.channel(who, "a"));
-        let answer = door.renew(RenewRequest { request,keeps_issue_time: false,}).await;
+        let answer = door
+            .renew(RenewRequest {
+                request,
+                keeps_issue_time: false,
+            })
+            .await;
         answer.map(tonic::Response::into_inner)
     };
     let renewed = renew("agent-dune").await.unwrap();
@@ -255,7 +262,12 @@ async fn a_host_s_node_renews_its_own_certificate_until_its_agent_is_revoked() {
     let renew = async |who: &str| {
         let (key, request) = new_key();
         let mut client = MembershipClient::new(mesh.channel(who, "a"));
-        let answer = client.renew(RenewRequest { request,keeps_issue_time: false,}).await;
+        let answer = client
+            .renew(RenewRequest {
+                request,
+                keeps_issue_time: false,
+            })
+            .await;
         answer.map(|answer| (key, answer.into_inner().chain))
     };
     let refused = renew("pod").await.unwrap_err();
@@ -479,7 +491,13 @@ async fn wait_for_renewal(mesh: &TestMesh, who: &str) -> (String, Certificate) {
     wait_until("a certificate of the new authority", LIMIT, async || {
         let (key, request) = new_key();
         let mut door = RenewDoorClient::new(mesh.channel(who, "a"));
-        match door.renew(RenewRequest { request,keeps_issue_time: false,}).await {
+        match door
+            .renew(RenewRequest {
+                request,
+                keeps_issue_time: false,
+            })
+            .await
+        {
             Ok(answer) => {
                 renewed = Some((key, answer.into_inner()));
                 true

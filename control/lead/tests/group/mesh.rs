@@ -246,7 +246,9 @@ impl TestMesh {
             requests_per_second: self.requests_per_second,
             shares: ["shop", "bank@cloud"]
                 .map(|it| it.parse().expect("it is a share"))
-                .into(),renew_expired_for: Duration::from_secs(365 * 86_400),};
+                .into(),
+            renew_expired_for: Duration::from_secs(365 * 86_400),
+        };
         let listen = |addresses: &mut BTreeMap<String, SocketAddr>| {
             let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
             listener.set_nonblocking(true).unwrap();

@@ -80,7 +80,9 @@ impl Node {
         let names = peers.iter().map(|(at, name)| (*at, format!("edge/{name}")));
         let peers = Peers {
             rtt_us: 7,
-            names: names.collect(),rests: false,};
+            names: names.collect(),
+            rests: false,
+        };
         self.frames.send(Frame::Peers(peers)).await.unwrap();
     }
 
@@ -330,7 +332,9 @@ async fn candidates_and_relays_are_pushed_to_agents_and_outlast_the_leader() {
             let candidates = vec![NodeCandidates {
                 node: edge.tables["n1"].node.number,
                 public_key: "a2V5".to_owned(),
-                addresses: vec![([192, 0, 2, 1], port).into()],silent_peers: Vec::new(),}];
+                addresses: vec![([192, 0, 2, 1], port).into()],
+                silent_peers: Vec::new(),
+            }];
             let conditions = Conditions {
                 candidates: candidates.clone(),
                 ..Conditions::default()

@@ -39,6 +39,8 @@ use crate::{
 };
 
 pub(crate) const LEAD_PORT: u16 = 7000;
+/// Flags of `weft lead` that protect nothing unless all leads have them.
+const SHARED_FLAGS: [&str; 3] = ["--renew-expired-for", "--no-relay", "--share"];
 /// Directories in `/etc/weft`.
 pub(crate) const CA: &str = "ca";
 pub(crate) const ADMIN: &str = "admin";
@@ -112,6 +114,17 @@ pub(super) fn seal_ca(
         "{} holds the CA of another mesh: give --ca-dir",
         dir.display()
     );
+    let own = fs::read_to_string(dir.with_file_name(LEAD_ENV.name)).unwrap_or_default();
+    for flag in SHARED_FLAGS {
+        if own
+            .lines()
+            .any(|it| it.starts_with("OPTIONS=") && it.contains(flag))
+        {
+            eprintln!(
+                "warning: this lead runs with {flag}, which the string does not carry: add it to lead.env on the new lead too"
+            );
+        }
+    }
     Ok((key, sealed))
 }
 
@@ -121,8 +134,8 @@ pub(super) struct LeadOptions {
     /// it is not 7000; defaults to this host's address on the way to the leads.
     #[arg(long, value_name = "HOST[:PORT]", value_parser = lead_address)]
     address: Option<HostPort>,
-    /// For such a string: a lead that is gone for good, and leaves once this one votes. One of this host's name is replaced
-    /// anyway.
+    /// For such a string: a lead that is gone for good, and leaves once this one votes. One with this host's name or address is
+    /// replaced anyway.
     #[arg(long, value_name = "LEAD")]
     replaces: Option<Name>,
 }
@@ -204,8 +217,10 @@ impl NewLead<'_> {
         } = self;
         let (host, name) = (settings.host, request.name.clone());
         let ca = host.path(CA);
+        // Fetched in any case, which spends the string.
+        let sealed = runtime()?.block_on(fetch_sealed_ca(join));
         if !ca.join("mesh.json").exists() {
-            seal::unseal_ca(&runtime()?.block_on(fetch_sealed_ca(join))?, ca_key, &ca)?;
+            seal::unseal_ca(&sealed?, ca_key, &ca)?;
         }
         certify(host, &name)?;
         let admin = std::path::absolute(host.path(ADMIN))?;
@@ -237,7 +252,12 @@ impl NewLead<'_> {
                 || it.advertised == Some(request.address.to_string())
         };
         let id = match namesake {
-            Some(own) if has_data || own.role == "learner" && is_here(own) => own.id,
+            Some(own)
+                if has_data && (is_here(own) || !own.answers)
+                    || own.role == "learner" && is_here(own) =>
+            {
+                own.id
+            }
             Some(other) if other.answers => bail!(
                 "lead {name} runs at {}: stop it first, or join this host under another --name",
                 other.address
@@ -246,10 +266,8 @@ impl NewLead<'_> {
                 "/var/lib/weft/lead holds the data of a lead that is no member: rename that directory, and repeat this command"
             ),
             _ => {
-                request.replaces = request
-                    .replaces
-                    .take()
-                    .or(namesake.map(|it| it.name.clone()));
+                let dead = namesake.or(members.iter().find(|it| is_here(it) && !it.answers));
+                request.replaces = request.replaces.take().or(dead.map(|it| it.name.clone()));
                 let ask = ApiRequest {
                     method: Method::POST,
                     body: serde_json::to_vec(&request)?.into(),
@@ -287,7 +305,7 @@ impl NewLead<'_> {
         let count = host.start(&[LEAD], start, || {
             let members = list()?;
             ensure!(
-                settled(&members, id),
+                settled(&members, id) && members.iter().any(|it| it.id == id && it.answers),
                 "lead {name} does not vote yet: the other leads must reach {}",
                 request.address
             );

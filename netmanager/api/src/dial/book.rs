@@ -94,7 +94,7 @@ impl AddressBook {
     pub fn guesses(&self) -> Vec<HostPort> {
         let roamed: BTreeMap<IpAddr, IpAddr> =
             read(self.sources.roamed.as_ref()).unwrap_or_default();
-        let (known, mut guesses) = (self.known(), Vec::new());
+        let (known, mut guesses) = (self.known(), self.entries().retired.clone());
         for address in known.iter().filter_map(HostPort::socket_addr) {
             let local = self
                 .sources

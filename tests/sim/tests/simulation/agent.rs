@@ -7,10 +7,10 @@ use control_model::{
     facts::ClusterFacts,
     goal::{Bytes, Cpu, Requests, Tier},
 };
-use futures::future::BoxFuture;
+use futures::{FutureExt, future::BoxFuture};
 use netmanager_api::{
     conditions::Conditions,
-    dial::HostPort,
+    dial::{AddressBook, HostPort},
     identity::{Identity, RevokedList, Role},
 };
 use tokio::{
@@ -20,22 +20,25 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 use weft_agent::{
     cluster::Cluster,
-    connector::LeadConnection,
+    connector::{LeadConnection, LeadConnector},
     engine::Engine,
     event::Event,
     lead::{LeadClient, Outbox},
     node_server::{Connection, NodeServer},
     store::{StateStorage, Store},
 };
+use weft_agent_driver::Driver;
 
 use crate::{
     faults::WorkerEvent,
     host::{MESH, cluster_name},
     line::{End, Lines},
-    machine::Machine,
-    network::{HostId, Network, address, host_at},
+    machine::{AgentPort, Machine},
+    network::{AGENT_PORT, HostId, Network, address, host_from},
     plant::{Plant, Serving},
     random::Random,
+    state_dir::SimStateDir,
+    takeover,
     time::HostClock,
     trace::Trace,
     worker::{WorkerHost, node_name},
@@ -51,23 +54,29 @@ pub(crate) struct AgentHost {
     pub(crate) cluster: usize,
     pub(crate) workers: Vec<WorkerHost>,
     network: Network,
-    leads: usize,
-    events: Option<mpsc::Sender<Event>>,
+    pub(crate) position: AgentPosition,
     trace: Trace,
 }
 
 #[derive(Clone, Debug)]
-pub(crate) struct SimConnector(pub(crate) Lines);
+struct SimConnector {
+    host: HostId,
+    lines: Lines,
+    as_node: bool,
+}
 
-impl weft_agent::connector::LeadConnector for SimConnector {
+impl LeadConnector for SimConnector {
     fn dial(&self, to: HostPort) -> BoxFuture<'static, std::io::Result<Box<dyn LeadConnection>>> {
         let to = to.socket_addr().expect("simulated hosts have no names");
-        let dialling = self.0.clone().dial(host_at(to));
+        let dialling = self
+            .lines
+            .clone()
+            .dial(host_from(self.host, to), self.as_node);
         Box::pin(async { Ok(Box::new(dialling.await?) as Box<dyn LeadConnection>) })
     }
 }
 
-fn facts() -> ClusterFacts {
+pub(crate) fn facts() -> ClusterFacts {
     ClusterFacts {
         cpu_price_ueur_h: 20_000,
         memory_price_ueur_h: 2_000,
@@ -78,18 +87,22 @@ fn facts() -> ClusterFacts {
     }
 }
 
-fn node_names(host: HostId) -> impl Iterator<Item = String> {
+fn node_names(
+    AgentPosition {
+        host, has_standbys, ..
+    }: AgentPosition,
+) -> impl Iterator<Item = String> {
     // A second agent by the same name has machines of its own, which call themselves alike.
-    (0..NODES).map(move |node| format!("n{node}-{host}"))
+    (0..if has_standbys { 1 } else { NODES }).map(move |node| format!("n{node}-{host}"))
 }
 
-fn capacity(host: HostId) -> impl Iterator<Item = (String, Requests)> {
-    let requests = Requests {
+/// The capacity of each node of a first host.
+pub(crate) fn capacity() -> Requests {
+    Requests {
         cpu: Cpu::milli(4_000),
         memory: Bytes::new(8 << 30),
         gpus: 0,
-    };
-    node_names(host).map(move |name| (name, requests))
+    }
 }
 
 /// An agent's host and cluster.
@@ -99,6 +112,8 @@ pub(crate) struct AgentPosition {
     pub(crate) cluster: usize,
     pub(crate) leads: usize,
     pub(crate) workers: usize,
+    /// True if workers may take over. The first host then has one node.
+    pub(crate) has_standbys: bool,
 }
 
 impl AgentHost {
@@ -108,8 +123,9 @@ impl AgentHost {
         mut random: Random,
         trace: Trace,
     ) -> Self {
-        let nodes = node_names(seat.host).collect();
+        let nodes = node_names(seat).collect();
         let machine = Machine::new(seat.host, nodes, network.clone(), &mut random);
+
         if seat.workers > 0 {
             machine.plant.list_volumes();
         }
@@ -118,8 +134,7 @@ impl AgentHost {
             machine,
             cluster: seat.cluster,
             workers: (0..seat.workers).map(worker).collect(),
-            leads: seat.leads,
-            events: None,
+            position: seat,
             network,
             trace,
         }
@@ -140,8 +155,11 @@ impl AgentHost {
     }
 
     fn reaches(&self, host: HostId) -> bool {
-        let own = self.machine.id;
-        !self.network.is_cut(own, host) && !self.network.is_cut(host, own)
+        self.are_linked(self.machine.id, host)
+    }
+
+    fn are_linked(&self, a: HostId, b: HostId) -> bool {
+        !self.network.is_cut(a, b) && !self.network.is_cut(b, a)
     }
 
     /// True if the agent and all its workers run and reach each other.
@@ -151,20 +169,18 @@ impl AgentHost {
 
     /// Starts the agent from its state directory.
     pub(crate) fn start(&mut self, now: u64) {
-        if self.is_on() {
-            return;
-        }
-        let (events, heard) = mpsc::channel(EVENTS);
-        self.events = Some(events.clone());
-        let (seat, trace) = ((self.cluster, self.leads), self.trace.clone());
-        let main = |machine: &mut Machine| live(machine, seat, (events, heard), trace);
-        self.machine.start(now, main);
+        self.machine.start(now, |machine| {
+            let seat = Seat::of(machine, self.position, &self.trace);
+            match self.position.has_standbys {
+                true => takeover::first_host(seat).boxed(),
+                false => seat.first_agent().boxed(),
+            }
+        });
     }
 
     /// Kills the agent; its instances keep running.
     pub(crate) fn crash(&mut self, now: u64) {
         self.machine.crash(now);
-        self.events = None;
     }
 
     /// Kills the agent, and deletes its state directory.
@@ -177,7 +193,6 @@ impl AgentHost {
     /// Cuts the power of the whole machine.
     pub(crate) fn cut_power(&mut self, now: u64) {
         self.machine.cut_power(now);
-        self.events = None;
     }
 
     /// Disconnects a node from the agent for a while.
@@ -196,7 +211,7 @@ impl AgentHost {
         let (own, worker) = (self.machine.id, &mut self.workers[worker]);
         let (up, down) = ((worker.machine.id, own), (own, worker.machine.id));
         match event {
-            WorkerEvent::Start => worker.start(now),
+            WorkerEvent::Start => worker.start(now, self.position, &self.trace),
             WorkerEvent::Crash => worker.machine.crash(now),
             WorkerEvent::CutPower => worker.machine.cut_power(now),
             WorkerEvent::CutUplink => self.network.cut([up].into()),
@@ -207,71 +222,141 @@ impl AgentHost {
 
     /// Runs the cluster's machines from `now` for a hop.
     pub(crate) fn step(&mut self, now: u64, serving: &Serving) {
-        self.machine.step(now, self.events.as_ref(), serving);
-        for worker in 0..self.workers.len() {
-            let machine = &self.workers[worker].machine;
-            let is_heard = machine.has_power && self.reaches(machine.id);
-            let events = self.events.as_ref().filter(|_| is_heard);
-            self.workers[worker].machine.step(now, events, serving);
+        for place in 0..=self.workers.len() {
+            let machine = self.machines().nth(place).expect("it has been counted");
+            let agent = match self.position.has_standbys {
+                true => takeover::agent_of(machine),
+                false => machine.agent,
+            };
+            // A step without an agent ends the streams to the last one.
+            let is_heard =
+                machine.has_power && agent == machine.agent && self.are_linked(machine.id, agent);
+            let events = self
+                .machines()
+                .find(|it| is_heard && it.id == agent)
+                .and_then(|it| it.port.events());
+            let machine = place
+                .checked_sub(1)
+                .map_or(&mut self.machine, |it| &mut self.workers[it].machine);
+            machine.agent = agent;
+            machine.step(now, events.as_ref(), serving);
         }
     }
 }
 
-/// The agent's main task; mirrors `Agent::serve`.
-fn live(
-    machine: &mut Machine,
-    (cluster, leads): (usize, usize),
-    (events, heard): (mpsc::Sender<Event>, mpsc::Receiver<Event>),
+/// The parts of a machine that its process uses.
+#[derive(Clone)]
+pub(crate) struct Seat {
+    pub(crate) host: HostId,
+    pub(crate) position: AgentPosition,
+    pub(crate) shelf: SimStateDir,
+    pub(crate) plant: Plant,
+    lines: Lines,
+    clock: HostClock,
+    port: AgentPort,
     trace: Trace,
-) -> impl Future<Output = ()> + Send + use<> {
-    let now = Instant::now().into_std();
-    let shelf: Arc<dyn StateStorage> = Arc::new(machine.shelf.clone());
-    let name = cluster_name(cluster);
-    let opened = Store::open(Some(shelf), &name, now);
-    let (store, writer, kept) = opened.expect("nothing damages what is replaced whole");
-    let (outbox, outgoing) = watch::channel(Outbox::default());
-    let (conditions, telling) = watch::channel(Conditions::default());
-    let (said, tapped) = mpsc::channel(EVENTS);
-    let (listener, accepted) = mpsc::unbounded_channel();
-    machine.listener = Some(listener);
-    let serving = serve_workers(name.clone(), accepted, events.clone());
-    let leads = LeadClient {
-        declared: None,
-        leads: (0..leads).map(|it| address(it).into()).collect(),
-        lines: Arc::new(SimConnector(machine.lines.clone())),
-        cluster: name,
-        facts: watch::channel(facts()).1,
-        outbox: outgoing,
-        conditions: telling,
-        events: said,
-        calls: None,term: None,};
-    let engine = Engine {
-        cluster: Cluster::new(capacity(machine.id).collect(), kept, now),
-        driver: machine.plant.clone(),
-        store,
-        events: heard,
-        outbox,
-        conditions,
-        revoked: RevokedList::default(),
-        gauges: watch::Sender::default(),
-        members: watch::Sender::default(),
-        routes: watch::Sender::default(),
-    };
-    let tap = Tap {
-        host: machine.id,
-        clock: machine.clock.clone(),
-        plant: machine.plant.clone(),
-        trace,
-    };
-    async move {
-        let end = CancellationToken::new();
-        tokio::join!(
-            leads.run(end.clone()),
-            engine.run(end),
-            writer.run(),
-            tap.run(tapped, events),
-            serving,
-        );
+}
+
+impl Seat {
+    pub(crate) fn of(machine: &Machine, position: AgentPosition, trace: &Trace) -> Self {
+        Self {
+            host: machine.id,
+            position,
+            shelf: machine.shelf.clone(),
+            plant: machine.plant.clone(),
+            lines: machine.lines.clone(),
+            clock: machine.clock.clone(),
+            port: machine.port.clone(),
+            trace: trace.clone(),
+        }
+    }
+
+    pub(crate) fn connector(&self, as_node: bool) -> Arc<dyn LeadConnector> {
+        Arc::new(SimConnector {
+            host: self.host,
+            lines: self.lines.clone(),
+            as_node,
+        })
+    }
+
+    pub(crate) fn leads(&self) -> AddressBook {
+        (0..self.position.leads)
+            .map(|it| address(it).into())
+            .collect()
+    }
+
+    /// The agent that has joined.
+    pub(crate) fn first_agent(&self) -> impl Future<Output = ()> + Send + use<> {
+        self.agent(self.shelf.clone(), self.plant.clone(), None)
+    }
+
+    /// The agent's main task; mirrors `Agent::take_over`. A successor has its term, and the node that it replaces.
+    pub(crate) fn agent<D: Driver>(
+        &self,
+        shelf: SimStateDir,
+        driver: D,
+        succession: Option<(u64, Option<String>)>,
+    ) -> impl Future<Output = ()> + Send + use<D> {
+        let now = Instant::now().into_std();
+        let shelf: Arc<dyn StateStorage> = Arc::new(shelf);
+        let name = cluster_name(self.position.cluster);
+        let opened = Store::open(Some(shelf), &name, now);
+        let (store, writer, kept) = opened.expect("nothing damages what is replaced whole");
+        let (events, heard) = mpsc::channel(EVENTS);
+        let (outbox, outgoing) = watch::channel(Outbox::default());
+        let (conditions, telling) = watch::channel(Conditions::default());
+        let (said, tapped) = mpsc::channel(EVENTS);
+        let (listener, accepted) = mpsc::unbounded_channel();
+        self.port.open(listener, events.clone());
+        let serving = serve_workers(name.clone(), accepted, events.clone());
+        let leads = LeadClient {
+            declared: None,
+            leads: self.leads(),
+            term: succession.as_ref().map(|(term, _)| *term),
+            lines: self.connector(false),
+            cluster: name,
+            facts: watch::channel(facts()).1,
+            outbox: outgoing,
+            conditions: telling,
+            events: said,
+            calls: None,
+        };
+        let nodes = node_names(self.position).filter(|_| succession.is_none());
+        let mut cluster = Cluster::new(nodes.map(|it| (it, capacity())).collect(), kept, now);
+        cluster.is_successor = succession.is_some();
+        cluster.silent_node = succession.and_then(|(_, node)| node);
+        if self.position.has_standbys {
+            cluster.own_host.standby = Some(takeover::settings());
+            cluster.own_host.agent_port = Some(AGENT_PORT);
+        }
+        let engine = Engine {
+            cluster,
+            driver,
+            store,
+            events: heard,
+            outbox,
+            conditions,
+            revoked: RevokedList::default(),
+            gauges: watch::Sender::default(),
+            members: watch::Sender::default(),
+            routes: watch::Sender::default(),
+        };
+        let tap = Tap {
+            host: self.host,
+            clock: self.clock.clone(),
+            plant: Some(self.plant.clone()).filter(|_| !self.position.has_standbys),
+            trace: self.trace.clone(),
+        };
+        async move {
+            let end = CancellationToken::new();
+            tokio::join!(
+                leads.run(end.clone()),
+                engine.run(end),
+                writer.run(),
+                tap.run(tapped, events),
+                serving
+            );
+        }
     }
 }
 
@@ -308,7 +393,8 @@ async fn serve_workers(
 struct Tap {
     host: HostId,
     clock: HostClock,
-    plant: Plant,
+    /// `None` where the agent may change.
+    plant: Option<Plant>,
     trace: Trace,
 }
 
@@ -321,7 +407,7 @@ impl Tap {
                     let session = welcome.session;
                     self.trace
                         .note(now, format_args!("agent {host} is welcome in {session:x}"));
-                    self.plant.welcomed(welcome);
+                    self.plant.iter().for_each(|it| it.welcomed(welcome));
                 }
                 Event::Ordered(orders) => {
                     let (revision, count) = (orders.revision.1, orders.list.len());
@@ -329,11 +415,11 @@ impl Tap {
                         now,
                         format_args!("agent {host} has {count} orders of {revision}"),
                     );
-                    self.plant.ordered(orders);
+                    self.plant.iter().for_each(|it| it.ordered(orders));
                 }
                 Event::Parted => {
                     self.trace.note(now, format_args!("agent {host} parted"));
-                    self.plant.parted();
+                    self.plant.iter().for_each(Plant::parted);
                 }
                 _ => {}
             }

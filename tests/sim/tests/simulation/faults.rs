@@ -34,6 +34,8 @@ pub(crate) enum Event {
     Sleep(HostId, u64),
     /// Sets the wall clock's offset, milliseconds.
     Jump(HostId, i64),
+    /// By now another host must be the first cluster's agent.
+    ExpectSuccessor,
     /// An event at the agent with this index.
     Agent(usize, AgentEvent),
 }

@@ -31,10 +31,11 @@ use weft_lead::{Clock, Join, Running, Settings, WorkerPool, World};
 
 use crate::{
     disk::Disk,
-    line::{Lines, SimSegment},
+    line::{Lines, NODE_LINE, SimSegment},
     network::{Answer, HOP, HostId, HostWire, Network, ReplySlot, SimMessage, address},
     random::Random,
     time::HostClock,
+    worker::{first_host, node_name},
 };
 
 /// The time of day when a simulation begins, milliseconds.
@@ -304,7 +305,9 @@ impl InboundHandler {
                 };
                 let end = self.lines.take(from, line, piece, up.is_some());
                 if let Some((up, end)) = up.zip(end) {
-                    up.running.serve(end, self.identity(from)).await;
+                    up.running
+                        .serve(end, self.identity(from, line & NODE_LINE != 0))
+                        .await;
                 }
             }
             SimMessage::Answer { answer, waiting } => give(waiting, answer),
@@ -328,7 +331,7 @@ impl InboundHandler {
     }
 
     /// The identity in a host's certificate.
-    fn identity(&self, from: HostId) -> Identity {
+    fn identity(&self, from: HostId, is_node: bool) -> Identity {
         let role = if from < self.leads {
             Role::Lead { name: name(from) }
         } else if from == self.leads {
@@ -337,9 +340,13 @@ impl InboundHandler {
                 access: Access::Admin,
             }
         } else {
-            let cluster = (from - agent_host(self.leads, 0)) % CLUSTERS;
-            Role::Agent {
-                cluster: cluster_name(cluster),
+            let cluster = cluster_name((first_host(from) - agent_host(self.leads, 0)) % CLUSTERS);
+            match is_node {
+                true => Role::Node {
+                    cluster,
+                    node: node_name(from),
+                },
+                false => Role::Agent { cluster },
             }
         };
         Identity {
@@ -354,7 +361,7 @@ impl InboundHandler {
             _ => return Err(io::Error::from(io::ErrorKind::ConnectionRefused).into()),
         };
         let mut request = request.map(Body::from);
-        request.extensions_mut().insert(self.identity(from));
+        request.extensions_mut().insert(self.identity(from, false));
         let answer = up.routes.oneshot(request).await?;
         let status = answer.status();
         let body = axum::body::to_bytes(answer.into_body(), LIMIT).await?;

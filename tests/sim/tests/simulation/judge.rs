@@ -68,6 +68,8 @@ pub(crate) struct ClusterChecker {
     tables: TableChecker,
     /// Number of times that a lost cluster returned.
     pub(crate) returns: u64,
+    /// The terms of the hosts that have taken over as an agent.
+    pub(crate) terms: BTreeSet<u64>,
 }
 
 impl ClusterChecker {
@@ -100,6 +102,18 @@ impl ClusterChecker {
                 self.make_before_break(now, agents, base)?;
                 self.tables.note(base);
             }
+            self.terms.extend(
+                base.clusters
+                    .values()
+                    .map(|it| it.term())
+                    .filter(|it| *it != 0),
+            );
+        }
+        // The deadlines below are measured from the first host.
+        if agents.iter().any(|it| it.position.has_standbys) {
+            return Ok(());
+        }
+        if let Some(base) = base {
             self.bound_elsewhere(now, base, calm)?;
         }
         self.failovers.look(now, agents)?;

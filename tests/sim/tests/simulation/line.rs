@@ -32,6 +32,9 @@ use crate::{
 
 pub(crate) type LineId = u64;
 
+/// Set in a line whose caller shows its node's certificate.
+pub(crate) const NODE_LINE: LineId = 1 << 63;
+
 /// A segment of a connection.
 #[derive(Clone, Debug)]
 pub(crate) enum SimSegment {
@@ -149,8 +152,8 @@ impl Lines {
     }
 
     /// Connects to `to`; hangs if there is no reply.
-    pub(crate) async fn dial(self, to: HostId) -> io::Result<End> {
-        let line = self.network.next_line();
+    pub(crate) async fn dial(self, to: HostId, as_node: bool) -> io::Result<End> {
+        let line = self.network.next_line() | if as_node { NODE_LINE } else { 0 };
         let (sender, opened) = oneshot::channel();
         let end = self.end(to, line);
         lock(&self.ends).opening.insert(line, sender);

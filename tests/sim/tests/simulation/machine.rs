@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tokio::{
     runtime::Runtime,
-    sync::mpsc,
+    sync::{mpsc, watch},
     time::{Instant, advance, sleep_until},
 };
 use weft_agent::event::Event;
@@ -25,6 +25,26 @@ const DRIFTS: [i64; 5] = [0, -20, 20, -45, 45];
 /// Delay until the machine notices an expired lease, milliseconds of its clock.
 const FENCE: u64 = 100;
 
+type Listener = mpsc::UnboundedSender<(HostId, End)>;
+
+/// The ways into the agent that runs on a machine: for connections, and for its nodes' events.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct AgentPort(watch::Sender<Option<(Listener, mpsc::Sender<Event>)>>);
+
+impl AgentPort {
+    pub(crate) fn open(&self, listener: Listener, events: mpsc::Sender<Event>) {
+        self.0.send_replace(Some((listener, events)));
+    }
+
+    fn listener(&self) -> Option<Listener> {
+        Some(self.0.borrow().as_ref()?.0.clone()).filter(|it| !it.is_closed())
+    }
+
+    pub(crate) fn events(&self) -> Option<mpsc::Sender<Event>> {
+        Some(self.0.borrow().as_ref()?.1.clone()).filter(|it| !it.is_closed())
+    }
+}
+
 pub(crate) struct Machine {
     pub(crate) id: HostId,
     network: Network,
@@ -42,8 +62,9 @@ pub(crate) struct Machine {
     pub(crate) shelf: SimStateDir,
     pub(crate) plant: Plant,
     pub(crate) lines: Lines,
-    /// Takes accepted connections, if the process listens.
-    pub(crate) listener: Option<mpsc::UnboundedSender<(HostId, End)>>,
+    pub(crate) port: AgentPort,
+    /// The host whose agent its nodes follow.
+    pub(crate) agent: HostId,
     asleep: Option<u64>,
     pub(crate) has_power: bool,
 }
@@ -68,7 +89,8 @@ impl Machine {
             nodes,
             fence_grace: 0,
             lines: Lines::new(id, HostClock::default(), network.clone()),
-            listener: None,
+            port: AgentPort::default(),
+            agent: id,
             network,
             asleep: None,
             has_power: true,
@@ -115,6 +137,7 @@ impl Machine {
         self.clock.stop(now);
         self.own.stop(self.own_time(now));
         self.runtime = None;
+        self.port = AgentPort::default();
         self.plant.leave();
     }
 
@@ -178,7 +201,7 @@ impl Machine {
                 let SimMessage::Line { from, line, piece } = parcel else {
                     continue;
                 };
-                let (lines, listener) = (self.lines.clone(), self.listener.clone());
+                let (lines, listener) = (self.lines.clone(), self.port.listener());
                 tokio::spawn(async move {
                     sleep_until(due).await;
                     let accepted = lines.take(from, line, piece, listener.is_some());

@@ -301,6 +301,22 @@ pub(crate) fn address(host: HostId) -> SocketAddr {
     SocketAddr::from(([127, 0, 0, 1], port))
 }
 
+/// The port of every agent that may be replaced. Such addresses name their host by its IP address.
+pub(crate) const AGENT_PORT: u16 = PORT - 1;
+
+pub(crate) fn underlay(host: HostId) -> std::net::IpAddr {
+    [192, 0, 2, u8::try_from(host).expect("there are few hosts")].into()
+}
+
+/// The host that `from` reaches at an address.
+pub(crate) fn host_from(from: HostId, address: SocketAddr) -> HostId {
+    match address {
+        _ if address.port() != AGENT_PORT => host_at(address),
+        SocketAddr::V4(it) if !it.ip().is_loopback() => it.ip().octets()[3].into(),
+        _ => from,
+    }
+}
+
 /// The inverse of `address`.
 pub(crate) fn host_at(address: SocketAddr) -> HostId {
     HostId::from(address.port() - PORT)

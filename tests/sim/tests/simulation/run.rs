@@ -18,6 +18,7 @@ use crate::{
     judge::{ClusterChecker, LeadStability},
     network::{HOP, Network},
     random::Random,
+    takeover,
     trace::Trace,
     watch::Watch,
     worker::WORKERS,
@@ -53,6 +54,8 @@ pub(crate) enum Profile {
     Twins,
     /// Two clusters with workers: hosts die, are cut off from their agent, and restart, and so do the agents.
     Workers,
+    /// The same clusters, whose workers take over from an agent that is dead or cut off.
+    Takeover,
 }
 
 impl Profile {
@@ -61,6 +64,7 @@ impl Profile {
         match seed % 10 {
             0 => Self::Mesh,
             3 if seed % 20 == 3 => Self::Workers,
+            3 => Self::Takeover,
             5 => Self::Returns,
             7 => Self::Rot,
             _ => Self::Leads,
@@ -72,7 +76,7 @@ impl Profile {
         match self {
             Self::Leads | Self::Rot => 1_500..7_500,
             Self::Mesh | Self::Twins => 8_000..40_000,
-            Self::Returns | Self::Workers => 8_000..55_000,
+            Self::Returns | Self::Workers | Self::Takeover => 8_000..55_000,
         }
     }
 
@@ -80,13 +84,17 @@ impl Profile {
         match self {
             Self::Leads | Self::Rot => 0,
             Self::Mesh | Self::Returns | Self::Twins => CLUSTERS,
-            Self::Workers => 2,
+            Self::Workers | Self::Takeover => 2,
         }
     }
 
     /// Number of workers per cluster.
     fn workers(self) -> usize {
-        if self == Self::Workers { WORKERS } else { 0 }
+        if matches!(self, Self::Workers | Self::Takeover) {
+            WORKERS
+        } else {
+            0
+        }
     }
 
     /// Number of agents, including duplicates.
@@ -113,6 +121,7 @@ impl Profile {
                 plan
             }
             Self::Workers => faults::at_workers(random, hosts, &span),
+            Self::Takeover => takeover::faults(random, LEADS, &span),
             Self::Twins => faults::twins(random, CLUSTERS, &span),
             Self::Returns => {
                 // Now and then a lead falls meanwhile.
@@ -139,8 +148,9 @@ impl std::str::FromStr for Profile {
             "returns" => Ok(Self::Returns),
             "twins" => Ok(Self::Twins),
             "workers" => Ok(Self::Workers),
+            "takeover" => Ok(Self::Takeover),
             other => Err(format!(
-                "{other:?} is no profile: leads, rot, mesh, returns, twins or workers"
+                "{other:?} is no profile: leads, rot, mesh, returns, twins, workers or takeover"
             )),
         }
     }
@@ -162,6 +172,7 @@ pub(crate) struct Report {
     pub(crate) replaced: u64,
     /// Instances of dead hosts that served elsewhere in time, and those of them without leads.
     pub(crate) failovers: (u64, u64),
+    pub(crate) takeovers: u64,
 }
 
 /// Prefix of a report line.
@@ -176,12 +187,13 @@ impl fmt::Display for Report {
             returns,
             replaced,
             failovers: (moved, offline),
+            takeovers,
             ..
         } = self;
         let broken = self.broken.as_deref().unwrap_or_default();
         write!(
             f,
-            "{REPORT}{hash:016x} {answered} {unanswered} {returns} {replaced} {moved} {offline} {broken}"
+            "{REPORT}{hash:016x} {answered} {unanswered} {returns} {replaced} {moved} {offline} {takeovers} {broken}"
         )
     }
 }
@@ -189,7 +201,7 @@ impl fmt::Display for Report {
 impl Report {
     /// Parses the `Display` form.
     pub(crate) fn parse(line: &str) -> Option<Self> {
-        let mut parts = line.strip_prefix(REPORT)?.splitn(8, ' ');
+        let mut parts = line.strip_prefix(REPORT)?.splitn(9, ' ');
         Some(Self {
             hash: u64::from_str_radix(parts.next()?, 16).ok()?,
             answered: parts.next()?.parse().ok()?,
@@ -197,6 +209,7 @@ impl Report {
             returns: parts.next()?.parse().ok()?,
             replaced: parts.next()?.parse().ok()?,
             failovers: (parts.next()?.parse().ok()?, parts.next()?.parse().ok()?),
+            takeovers: parts.next()?.parse().ok()?,
             broken: Some(parts.next()?.to_owned()).filter(|it| !it.is_empty()),
         })
     }
@@ -245,6 +258,7 @@ pub(crate) fn run(seed: u64, profile: Profile, trace: Trace) -> Report {
         returns: simulation.judge.returns,
         replaced: simulation.replaced,
         failovers: simulation.judge.failovers.counts,
+        takeovers: simulation.judge.terms.len() as u64,
     }
 }
 
@@ -289,6 +303,7 @@ impl Simulation {
                     cluster: agent % CLUSTERS,
                     leads: LEADS,
                     workers: profile.workers(),
+                    has_standbys: profile == Profile::Takeover,
                 };
                 AgentHost::new(seat, network.clone(), random.fork(), trace.clone())
             })
@@ -343,7 +358,7 @@ impl Simulation {
         let (operations, pause) = match self.profile {
             Profile::Leads | Profile::Rot => (36, 320),
             Profile::Mesh | Profile::Twins => (15, end / 10),
-            Profile::Returns | Profile::Workers => (5, end / 5),
+            Profile::Returns | Profile::Workers | Profile::Takeover => (5, end / 5),
         };
         for number in 0..4 {
             let client = self.client(number);
@@ -464,6 +479,11 @@ impl Simulation {
             self.network.set_turn(self.now);
             while let Some(due) = self.plan.first_entry().filter(|it| *it.key() <= self.now) {
                 for event in due.remove() {
+                    if matches!(event, Event::ExpectSuccessor) && self.judge.terms.is_empty() {
+                        return Err(
+                            "no worker has taken over from the dead agent in time".to_owned()
+                        );
+                    }
                     self.happen(event);
                 }
             }
@@ -567,6 +587,7 @@ impl Simulation {
     fn happen(&mut self, event: Event) {
         self.trace.note(self.now, format_args!("event {event:?}"));
         match event {
+            Event::ExpectSuccessor => {}
             Event::Cut(ways) => self.network.cut(ways),
             Event::Mend(ways) => self.network.mend(Some(&ways)),
             Event::Agent(agent, event) => self.happen_at(agent, &event),

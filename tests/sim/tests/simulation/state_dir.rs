@@ -42,6 +42,10 @@ pub(crate) struct SimStateDir {
     inner: Arc<Mutex<Inner>>,
     /// The machine's own clock since its first boot.
     clock: HostClock,
+    /// The folder within it, with its slash.
+    prefix: String,
+    /// False if the folder has a lease of its own, which no fence reads.
+    shares_lease: bool,
 }
 
 impl SimStateDir {
@@ -56,7 +60,37 @@ impl SimStateDir {
         Self {
             inner: Arc::new(Mutex::new(inner)),
             clock,
+            prefix: String::new(),
+            shares_lease: true,
         }
+    }
+
+    pub(crate) fn folder(&self, name: &str, shares_lease: bool) -> Self {
+        Self {
+            prefix: format!("{name}/"),
+            shares_lease,
+            ..self.clone()
+        }
+    }
+
+    fn path(&self, name: &str) -> String {
+        match name == "lease.json" && self.shares_lease {
+            true => name.to_owned(),
+            false => format!("{}{name}", self.prefix),
+        }
+    }
+
+    /// True until the lease of the machine's `node` ends.
+    pub(crate) fn holds_lease(&self, node: &str) -> bool {
+        self.fence_at(node)
+            .is_some_and(|ends| self.clock.now() < ends)
+    }
+
+    /// Deletes the files whose paths `is_gone` picks.
+    pub(crate) fn remove(&self, is_gone: impl Fn(&str) -> bool) {
+        self.inner()
+            .files
+            .retain(|name, _| name == "lease.json" || !is_gone(name));
     }
 
     fn inner(&self) -> MutexGuard<'_, Inner> {
@@ -103,18 +137,22 @@ impl fmt::Display for SimStateDir {
 
 impl StateStorage for SimStateDir {
     fn read(&self, name: &str) -> io::Result<Option<Vec<u8>>> {
-        Ok(self.inner().files.get(name).map(|file| file.bytes.clone()))
+        Ok(self
+            .inner()
+            .files
+            .get(&self.path(name))
+            .map(|file| file.bytes.clone()))
     }
 
     fn list(&self, folder: &str) -> io::Result<Vec<String>> {
         let inner = self.inner();
-        let names = inner.files.keys();
+        let (names, folder) = (inner.files.keys(), &*self.path(folder));
         let within = names.filter_map(|name| name.strip_prefix(folder)?.strip_prefix('/'));
         Ok(within.map(str::to_owned).collect())
     }
 
     fn replace(&self, name: &str, bytes: &[u8]) -> io::Result<()> {
-        let replaced = self.clock.now();
+        let (replaced, name) = (self.clock.now(), &*self.path(name));
         let mut inner = self.inner();
         if name == "lease.json" {
             inner.lease = serde_json::from_slice(bytes).ok();
@@ -134,7 +172,7 @@ impl StateStorage for SimStateDir {
         let kept = inner
             .files
             .iter_mut()
-            .filter(|(name, _)| *name != "lease.json");
+            .filter(|(name, _)| !name.ends_with("lease.json"));
         for (_, file) in kept {
             file.replaced = None;
         }

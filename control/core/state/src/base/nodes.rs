@@ -171,11 +171,21 @@ impl KnowledgeBase {
         Ok(Applied::Changed)
     }
 
-    pub(super) fn remove_node(&mut self, path: &NodePath, data: NodeData) -> Outcome {
+    pub(crate) fn remove_node(&mut self, path: &NodePath, data: NodeData) -> Outcome {
         let node = self.reported_node(path)?;
         if let Some(problem) = node.and_then(|it| path.removal_objection(it.report.host.managed_by))
         {
             return Err(in_use(path, problem));
+        }
+        let successor = self
+            .clusters
+            .get(&path.cluster)
+            .and_then(|it| it.successor.as_ref());
+        if successor.is_some_and(|it| it.node == path.node) && !self.is_lost(&path.cluster) {
+            return Err(in_use(
+                path,
+                "it is its cluster's agent: drain it and stop Weft there, and another host takes over",
+            ));
         }
         let drain = self.node_drain(&path.cluster, &path.node).copied();
         if drain.is_some_and(|it| it.removal.is_some()) {
@@ -298,6 +308,19 @@ impl KnowledgeBase {
         self.settle();
         if removal == Some(Removal::Stopping) && self.is_quiet(path) {
             self.revoke_node(path);
+        }
+    }
+
+    /// Ends the jobs that have begun on a node whose host is replaced, so that they do not run again.
+    pub(crate) fn interrupt_jobs(&mut self, path: &NodePath) {
+        self.settle();
+        for (slot, epoch) in self.keys_on(path, |_, it| {
+            it.state == BindingState::Active && it.runs_once() && !it.has_ended()
+        }) {
+            if let Some(job) = self.live(&slot).map(|(_, it)| it.clone()) {
+                self.complete(&slot, &job, None);
+            }
+            self.stop_binding(&slot, epoch);
         }
     }
 

@@ -115,7 +115,17 @@ impl KnowledgeBase {
         else {
             return true;
         };
-        let has_spare_blocks = |node: &Node| node.blocks4.values().flatten().count() > 1;
+        let mesh4 = self
+            .mesh
+            .as_ref()
+            .filter(|it| it.space4().is_some() && cluster.without_ipv4.is_none());
+        let awaits_blocks = |node: &Node| {
+            mesh4.is_some_and(|mesh| {
+                let mut used = node.report.used4.iter().filter_map(|it| mesh.block_of(*it));
+                node.blocks4.values().flatten().count() != 1
+                    || used.any(|it| !node.blocks4.contains_key(&it))
+            })
+        };
         let mut faults = self
             .paths
             .relayed
@@ -129,7 +139,7 @@ impl KnowledgeBase {
                 .drained_nodes
                 .values()
                 .any(|it| it.removal.is_some())
-            || cluster.nodes.values().any(has_spare_blocks)
+            || cluster.nodes.values().any(awaits_blocks)
             || !cluster.nodes.values().any(|it| it.report.ready) && faults.next().is_some()
     }
 
@@ -432,6 +442,7 @@ impl KnowledgeBase {
             true => &report.terminating[..],
             false => &[],
         };
+        let keeps_jobs = self.supports(Feature::TakeOver);
         let binding = self
             .slots
             .get_mut(&slot)
@@ -448,8 +459,15 @@ impl KnowledgeBase {
             self.remove_binding(&slot, id.epoch);
             return;
         }
-        let changed = (binding.phase, &*binding.node, &binding.endpoint)
-            != (report.phase, &*report.node, &report.endpoint)
+        // A new agent does not know where a job has begun, and the removal of that node must end it.
+        let is_begun = keeps_jobs && report.node.is_empty() && binding.runs_once();
+        let node = if is_begun {
+            binding.node.clone()
+        } else {
+            Atom::from(&*report.node)
+        };
+        let changed = (binding.phase, &binding.node, &binding.endpoint)
+            != (report.phase, &node, &report.endpoint)
             || binding.terminating != terminating;
         let is_refused = report.phase == Phase::Refused;
         let is_news = binding.phase != report.phase;
@@ -460,7 +478,7 @@ impl KnowledgeBase {
             if is_news {
                 binding.enter(report.phase, now);
             }
-            binding.node = (&*report.node).into();
+            binding.node = node;
             binding.endpoint.clone_from(&report.endpoint);
             binding.terminating = terminating.to_vec();
             binding.reason = (&*report.reason).into();
@@ -583,6 +601,7 @@ impl KnowledgeBase {
     /// Handles an instance that the cluster's agent does not know.
     fn forget_instance(&mut self, cluster: &Name, slot: &Slot, epoch: u64) {
         let now = self.log_time_ms;
+        let keeps_jobs = self.supports(Feature::TakeOver);
         let known = self.slots.get(slot).and_then(|it| it.get(&epoch));
         if known.is_some_and(|it| it.cluster == *cluster) {
             self.end_pull(slot, epoch);
@@ -596,7 +615,9 @@ impl KnowledgeBase {
         };
         let binding = Arc::make_mut(binding);
         binding.enter(Phase::Starting, now);
-        binding.node = Atom::default();
+        if !(keeps_jobs && binding.runs_once()) {
+            binding.node = Atom::default();
+        }
         binding.endpoint = None;
         binding.terminating.clear();
         self.touch_service(&slot.service, Touch::Backends);

@@ -494,7 +494,16 @@ impl KnowledgeBase {
         let changed = sizes.into_iter().filter_map(|(slot, sizes)| {
             let before = self.volumes_of(&slot);
             let is_worker = |node: &str| self.worker(cluster, node).is_some();
-            let mut after = measured(before.to_vec(), cluster, sizes, is_worker);
+            let mut after = measured(
+                before.to_vec(),
+                cluster,
+                sizes,
+                (is_worker, |node: &str| {
+                    self.clusters
+                        .get(cluster)
+                        .is_some_and(|it| it.is_unheard(node))
+                }),
+            );
             // The instance has made it for the volumes of its image.
             if self
                 .goal(&slot.service)

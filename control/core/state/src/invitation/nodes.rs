@@ -6,7 +6,10 @@
 
 use std::collections::BTreeMap;
 
-use control_model::{host::ManagedBy, name::Name};
+use control_model::{
+    host::{ManagedBy, NodePath},
+    name::Name,
+};
 use serde::{Deserialize, Serialize};
 
 use super::{CHAIN, INVITATIONS, Join, KNOWN_MS, TokenUse};
@@ -212,6 +215,16 @@ impl KnowledgeBase {
         }
         let used = self.supersede(self.node_identity(&join.cluster, node), join)?;
         self.release_node(&join.cluster, node);
+        if self
+            .clusters
+            .get(&join.cluster)
+            .is_some_and(|it| it.successor.is_some())
+        {
+            self.interrupt_jobs(&NodePath {
+                cluster: join.cluster.clone(),
+                node: node.as_str().into(),
+            });
+        }
         if let Some(invitation) = self.security.node_invitations.get_mut(&join.hash) {
             invitation.used = Some((node.clone(), used));
         }

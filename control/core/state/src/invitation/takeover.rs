@@ -87,6 +87,20 @@ impl Cluster {
         known.is_some_and(|it| it.report.host.is_standby) && !is_removed
     }
 
+    /// True if a successor may not know the volumes on `node`. The empty name stands for the first host.
+    pub(crate) fn is_unheard(&self, node: &str) -> bool {
+        self.successor.as_ref().is_some_and(|successor| {
+            let node = successor
+                .first
+                .as_deref()
+                .filter(|_| node.is_empty())
+                .unwrap_or(node);
+            self.nodes.get(node).is_some_and(|it| {
+                it.absent_since_ms.is_none() && (self.reported_ms == 0 || !it.report.ready)
+            })
+        })
+    }
+
     /// True if `node` is the first host, and no other reaches the successor. A firewall may admit them only to the first.
     #[must_use]
     pub fn hands_back_to(&self, node: &str, now_ms: u64) -> bool {
@@ -158,7 +172,7 @@ impl KnowledgeBase {
     }
 
     /// Keeps a revocation from being bypassed: no worker replaces a revoked agent, and a revoked node is the agent no more.
-    pub(super) fn end_succession(&mut self, holder: &str) {
+    pub(crate) fn end_succession(&mut self, holder: &str) {
         let mut deposed = Vec::new();
         for name in Vec::from_iter(self.clusters.keys().cloned()) {
             let agent = self.agent(&name);
@@ -200,3 +214,6 @@ fn stale(name: &Name, cluster: &Cluster, named: u64) -> Refusal {
         named,
     }
 }
+
+#[cfg(test)]
+mod tests;

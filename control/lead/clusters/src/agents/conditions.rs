@@ -2,7 +2,7 @@
 //!
 //! Each message of the agent is answered. In between, the last answer is sent again as soon as the relays or the
 //! candidates of the cluster's peers differ, also because the cluster has a new peer. A quiet agent gets only
-//! changes, and those of coordinates and loads rarely while its cluster calls nobody.
+//! changes, and those of coordinates and loads rarely while its nodes call no others.
 
 use std::collections::BTreeSet;
 
@@ -76,7 +76,7 @@ impl<'a> Exchange<'a> {
         let is_idle = usage
             .borrow()
             .as_ref()
-            .is_some_and(|it| it.links.is_empty() && it.entering.is_empty());
+            .is_some_and(|it| it.peers.is_empty() && it.entering.is_empty());
         let entries = (next.nodes.len() + next.loads.len()) as u32;
         let is_first_answer = sent.nodes.is_empty();
         (&next.candidates, &next.relays) != (&sent.candidates, &sent.relays)

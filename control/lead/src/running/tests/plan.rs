@@ -55,7 +55,9 @@ fn joins(number: usize) -> [Command; 2] {
         Command::RegisterCluster {
             cluster: cluster(number),
             session: 1,
-            facts: facts.into(),term: 0,},
+            facts: facts.into(),
+            term: 0,
+        },
         Command::Report {
             cluster: cluster(number),
             session: 1,

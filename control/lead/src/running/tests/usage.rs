@@ -41,7 +41,9 @@ async fn usage_that_a_follower_hears_scales_the_service_and_shows_on_that_follow
         Command::RegisterCluster {
             cluster: cluster.clone(),
             session: 1,
-            facts: Box::new(ClusterFacts::new(Tier::Edge, "de")),term: 0,},
+            facts: Box::new(ClusterFacts::new(Tier::Edge, "de")),
+            term: 0,
+        },
         Command::Apply(Box::new(goal::parse(SCALED).unwrap().remove(0))),
     ];
     let done = follower.propose(commands).await.unwrap();

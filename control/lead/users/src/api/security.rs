@@ -34,10 +34,11 @@ fn name(text: &str) -> Result<Name, Refusal> {
 #[utoipa::path(get, path = "/v1/tokens", params(ReadQuery),
     responses((status = 200, body = List<Token>)))]
 pub(super) async fn tokens(State(lead): Shared, query: Read) -> Answer<List<Token>> {
+    let now_ms = lead.log_now_ms();
     let show = |base: &KnowledgeBase| {
         let tokens = base.security.tokens.iter();
         tokens
-            .filter(|(_, token)| token.expires_ms > base.log_time_ms)
+            .filter(|(_, token)| token.expires_ms > now_ms)
             .map(|(name, token)| Token {
                 name: name.to_string(),
                 access: token.access.clone(),

@@ -171,7 +171,9 @@ fn register(base: &KnowledgeBase, at: usize) -> Command {
     Command::RegisterCluster {
         cluster: cluster(at),
         session: base.index + 1,
-        facts: Box::new(ClusterFacts::new(Tier::Edge, "de")),term: 0,}
+        facts: Box::new(ClusterFacts::new(Tier::Edge, "de")),
+        term: 0,
+    }
 }
 
 /// A cluster's report, with one bit of `ready` per binding.

@@ -12,8 +12,10 @@ use weft_agent::event::Event;
 
 use super::Serving;
 use crate::{
+    network::underlay,
     node_messages::{endpoints, hello, instance_ref},
     random::Random,
+    worker::host_of,
 };
 
 /// How often a node says what it measured, milliseconds.
@@ -143,6 +145,7 @@ impl Node {
         let (conditions, _) = watch::channel(Default::default());
         let hello = Hello {
             public_key: format!("key of {name}"),
+            underlay: vec![underlay(host_of(name))],
             applied: self.table.as_ref().map(|table| table.revision),
             ..hello(name)
         };

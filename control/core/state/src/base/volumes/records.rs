@@ -69,7 +69,7 @@ pub(super) fn measured(
     mut records: Vec<VolumeRecord>,
     cluster: &Name,
     mut sizes: Sizes<'_>,
-    is_worker: impl Fn(&str) -> bool,
+    (is_worker, is_unheard): (impl Fn(&str) -> bool, impl Fn(&str) -> bool),
 ) -> Vec<VolumeRecord> {
     let is_listed = |it: &VolumeRecord| it.cluster == *cluster && it.host_path.is_none();
     let mut listed: Vec<_> = records.iter_mut().filter(|it| is_listed(it)).collect();
@@ -82,6 +82,9 @@ pub(super) fn measured(
                 && (*node == own || own.is_empty() || node.is_empty() && !is_worker(own))
         });
         let copy = copies.max_by_key(|(_, node)| *node == own).copied();
+        if copy.is_none() && is_unheard(own) {
+            continue;
+        }
         record.bytes = copy.and_then(|copy| sizes.remove(&copy));
         if let Some((_, node)) = copy.filter(|_| record.bytes > Some(0)) {
             record.is_used = true;
