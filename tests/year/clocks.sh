@@ -7,7 +7,9 @@
 works() { ready_nodes a "$1" && on a "timeout 40 weft restart default/shop/web --wait"; }
 restart() { on "$1" "for unit in lead agent worker netmanager; do systemctl try-restart weft-\$unit; done"; }
 ends_after() { on "$1" "openssl x509 -in /etc/weft/node/tls.crt -noout -checkend $(($2 * 86400))"; }
-stays_out() { ! within 25 on a "weft get nodes | grep '$1' | grep ' ready'"; }
+# The lead's clock goes first, or it would sign by the old day.
+pass_to() { set_day a "$1" && within 90 ends_after a $(($1 + 20)) && all "b c" set_day "$1"; }
+stays_out() { ! within 25 on a "weft get nodes | grep '$1' | grep ' yes '"; }
 
 up
 must "the last release installs" all "a b c" install older.deb
@@ -20,19 +22,19 @@ must "the package upgrades" all "a b c" install "weft.deb --reinstall --allow-do
 all "a b c" restart
 must "the mesh works" within 90 works 3
 
-all "a b c" set_day 22
+pass_to 22
 claim "day 22: certificates are renewed in time" within 60 all "a b c" ends_after 45
 
 cut c
 for day in 90 150 205; do
-    all "a b c" set_day $day
+    pass_to $day
     claim "day $day, the site is off: the others renew" within 90 all "a b" ends_after $day
 done
 boot c
 claim "the site is back after six months" within 120 works 3
 
 for day in 366 600 850 1100; do
-    all "a b c" set_day $day
+    pass_to $day
     claim "day $day: all renew" within 90 all "a b c" ends_after $day
 done
 claim "the mesh works in its fourth year" within 90 works 3

@@ -104,7 +104,7 @@ serves() { for host in "$@"; do get "$(number "$host"):8080" || return; done; }
 has_data() { get "${1:-2}:8081/value" | grep -x precious; }
 
 # Claims that exactly so many nodes are ready, as seen from a host.
-ready_nodes() { on "$1" "weft get nodes | tee /dev/stderr | awk '/ ready/ { n++ } END { exit n != $2 }'"; }
+ready_nodes() { on "$1" "weft get nodes | tee /dev/stderr | awk '/ yes / { n++ } END { exit n != $2 }'"; }
 web_is_ready() { on "$1" "weft get bindings | tee /dev/stderr | awk '/shop.web.* ready/ { n++ } END { exit n != 3 }'"; }
 
 # Calls the published port of a host ten times a second, and notes when each failed call began.

@@ -31,8 +31,9 @@ for round in 1 2 3; do
     claim "host-$dead off: weft apply --wait ended after $applied ms" test $applied -le 30000
 
     renew_host "$dead"
-    must "a new host-$dead joins as a lead" join "$dead" "$one" --as-lead
-    load_image "$dead" >/dev/null
+    # A name is reserved for two minutes after its last join.
+    must "a new host-$dead joins as a lead" within 120 join "$dead" "$one" --as-lead
+    load_image "$dead" &>/dev/null
     claim "three nodes are ready" within 60 ready_nodes "$dead" 3
     claim "three leads vote" on "$dead" "weft lead list; test \$(weft lead list | grep -c 'leader\|follower\|voter') = 3"
 done

@@ -48,8 +48,8 @@ on a "weft backup --out mesh.backup; cp -a /etc/weft/ca ca" >/dev/null
 claim "a backup shows no secret" on a "! grep -e hunter2 -e $(echo -n hunter2 | base64) mesh.backup"
 cut a
 renew_host a
-load_image a >/dev/null
 claim "a new first host restores the mesh" on a "cp -a ca /etc/weft/ca; weft setup --restore mesh.backup"
+load_image a &>/dev/null
 claim "it has the secret" on a "weft secret list | grep password"
 claim "the database answers" within 90 has_data 1
 claim "three replicas are ready" within 60 web_is_ready a
@@ -58,6 +58,6 @@ cut b
 disk b "tar -cf root/root/volumes.tar \$(find data -type d -name volumes -prune)"
 renew_host b
 disk b "tar -xf root/root/volumes.tar"
-load_image b >/dev/null
+load_image b &>/dev/null
 claim "a reinstalled worker joins under its name" within 30 join b a
 claim "its copied volume is used" within 60 has_data 1

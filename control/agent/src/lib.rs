@@ -5,7 +5,6 @@
 //!                     +--> engine <------'
 //!                     |    cluster       state without I/O: reconcile, report, nodes, node_allocator
 //!                     |    remote_hosts  the instances on further hosts, each of which runs a worker
-//!                     |    successor     the agent that such a worker runs when it takes over
 //!                     |    store         persistent state
 //!                     '--> a driver      runs the instances
 //! ```
@@ -43,5 +42,4 @@ pub mod relays;
 pub mod remote_hosts;
 pub mod report;
 pub mod store;
-pub mod successor;
 pub mod worker;

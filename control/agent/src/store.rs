@@ -732,14 +732,17 @@ mod tests {
     }
 
     #[test]
-    fn a_damaged_file_or_a_foreign_directory_stops_the_agent() {
+    fn a_foreign_directory_stops_the_agent_and_a_damaged_file_is_set_aside() {
         let dir = tempfile::tempdir().unwrap();
         let now = Instant::now();
         open(dir.path(), "weft://m/agent/edge", now).unwrap();
         let foreign = open(dir.path(), "weft://m/agent/fog", now).unwrap_err();
         assert!(matches!(foreign, StoreError::Foreign { .. }), "{foreign}");
         fs::write(dir.path().join("ledger.json"), "{").unwrap();
-        let corrupt = open(dir.path(), "weft://m/agent/edge", now).unwrap_err();
-        assert!(corrupt.to_string().contains("ledger.json"), "{corrupt}");
+        open(dir.path(), "weft://m/agent/edge", now).unwrap();
+        assert_eq!(
+            fs::read(dir.path().join("ledger.json.damaged")).unwrap(),
+            b"{"
+        );
     }
 }

@@ -54,6 +54,7 @@ mod command;
 mod failover;
 mod locator;
 mod reconciler;
+pub mod successor;
 
 /// Interval for sampling the instances' CPU time.
 const USAGE_INTERVAL: Duration = Duration::from_secs(2);

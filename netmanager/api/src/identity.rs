@@ -304,8 +304,12 @@ impl Credentials {
     ///
     /// # Errors
     /// When it is invalid or belongs to another holder.
-    pub fn check_next(&self, chain: Vec<u8>, key: Vec<u8>) -> Result<(), IdentityError> {
-        self.held.next(chain, key).map(drop)
+    pub fn check_next(
+        &self,
+        chain: Vec<u8>,
+        key: Vec<u8>,
+    ) -> Result<CertificateInfo, IdentityError> {
+        self.held.next(chain, key)?.check()
     }
 
     /// Whether this process's certificate chains to the signing CA, the first in `ca.crt`.

@@ -18,9 +18,9 @@ use tracing_subscriber::{
 };
 
 const WINDOW: Duration = Duration::from_secs(60);
-/// Lines per window that say exactly the same.
+/// Lines per window that say the same.
 const MAX_EQUAL: usize = 3;
-/// Lines per window from one place in the code. They may differ only in a port number.
+/// Lines per window from one place in the code.
 const MAX_SIMILAR: usize = 30;
 
 /// The usual format, with a limit on repeats. The next line that passes counts those that did not.
@@ -56,6 +56,17 @@ impl Window {
     }
 }
 
+/// Ports and timestamps differ in every repeat.
+fn without_long_numbers(text: &str) -> Vec<u8> {
+    let runs = text
+        .as_bytes()
+        .chunk_by(|a, b| a.is_ascii_digit() == b.is_ascii_digit());
+    runs.filter(|it| it.len() < 4 || !it[0].is_ascii_digit())
+        .flatten()
+        .copied()
+        .collect()
+}
+
 impl<S, N> FormatEvent<S, N> for LimitRepeats
 where
     S: Subscriber + for<'a> LookupSpan<'a>,
@@ -71,7 +82,9 @@ where
             return self.format.format_event(context, writer, event);
         }
         let mut fields = Vec::new();
-        event.record(&mut |_: &Field, value: &dyn fmt::Debug| fields.push(format!("{value:?}")));
+        event.record(&mut |_: &Field, value: &dyn fmt::Debug| {
+            fields.push(without_long_numbers(&format!("{value:?}")))
+        });
         let admitted = {
             let mut callsites = self
                 .callsites
@@ -104,6 +117,14 @@ mod tests {
         let admitted =
             (0..=60 * 7).filter_map(|at| window.admit(1, start + Duration::from_secs(at) / 7));
         assert_eq!(admitted.collect::<Vec<_>>(), [0, 0, 0, 417]);
+    }
+
+    #[test]
+    fn a_port_or_a_time_makes_no_new_line() {
+        assert_eq!(
+            without_long_numbers("192.0.2.1:39664 at 1811521751"),
+            b"192.0.2.1: at "
+        );
     }
 
     #[test]

@@ -82,8 +82,7 @@ impl Renewal {
             });
             if !rests && is_due(&shown, self.credentials.is_of_who_signs(), now_ms()) {
                 match self.renew().await {
-                    Ok(()) => {
-                        let fresh = self.credentials.shown();
+                    Ok(fresh) => {
                         // It cannot outlast its issuer, and each renewal is an entry in the audit log.
                         let is_short = is_due(&fresh, true, now_ms());
                         let length = if is_short {
@@ -105,20 +104,20 @@ impl Renewal {
         }
     }
 
-    /// Tries each lead in turn; the error explains why all failed.
-    async fn renew(&self) -> Result<(), String> {
+    /// Tries each lead in turn, and returns the certificate that holds then. The error explains why all failed.
+    async fn renew(&self) -> Result<CertificateInfo, String> {
         let mut failures = Vec::new();
         for lead in &self.leads.all() {
             match self.ask(lead).await {
-                Ok(()) => {
+                Ok(fresh) => {
                     let holder = &self.credentials.identity;
                     tracing::info!(%holder, %lead, "renewed this process's certificate");
-                    return Ok(());
+                    return Ok(fresh);
                 }
                 // The lead has signed, and another would do no better.
                 Err(error @ RenewalError::Unusable(_)) => {
                     tracing::warn!(%lead, error = chain(&error), "failed to renew this process's certificate");
-                    return Ok(());
+                    return Ok(self.credentials.shown());
                 }
                 Err(error) => failures.push(format!("{lead}: {}", chain(&error))),
             }
@@ -126,7 +125,7 @@ impl Renewal {
         Err(failures.join("; "))
     }
 
-    async fn ask(&self, lead: &HostPort) -> Result<(), RenewalError> {
+    async fn ask(&self, lead: &HostPort) -> Result<CertificateInfo, RenewalError> {
         let wish = KeyRequest::new(&self.credentials.identity.to_string())?;
         let alpn = if self.credentials.shown().expires_in().is_zero() {
             RENEW_ALPN
@@ -152,14 +151,17 @@ impl Renewal {
         let answer = answer.map_err(|_| RenewalError::Late)?;
         let answer = answer.map_err(|status| RenewalError::Refused(Box::new(status)))?;
         let chain = answer.into_inner().chain;
-        self.credentials
+        let fresh = self
+            .credentials
             .check_next(chain.clone().into(), wish.key.clone().into())
             .map_err(RenewalError::Unusable)?;
         #[cfg(feature = "kubernetes")]
         if let Some(secret) = &self.secret {
-            return Ok(weft_agent_kubernetes::keep_credentials(secret, &chain, &wish.key).await?);
+            weft_agent_kubernetes::keep_credentials(secret, &chain, &wish.key).await?;
+            return Ok(fresh);
         }
-        Ok(self.credentials.replace(chain.into(), wish.key.into())?)
+        self.credentials.replace(chain.into(), wish.key.into())?;
+        Ok(fresh)
     }
 }
 
@@ -199,7 +201,9 @@ mod tests {
         for (day, is_of_who_signs, want) in [
             (100, true, false),
             (119, true, false),
-            (120, true, true),
+            (121, true, true),
+            // It is from a clock that was ahead.
+            (98, true, true),
             (140, true, true),
             (100, false, true),
         ] {

@@ -29,8 +29,7 @@ use crate::{
     connector::TlsLeadConnector,
     metrics,
     store::{self, Folder, StoreError},
-    successor,
-    worker::{self, AgentRecord, Locator, WorkerError, step_down},
+    worker::{self, AgentRecord, Locator, WorkerError, step_down, successor},
 };
 
 const WORKER_STATE: &str = "worker";

@@ -321,8 +321,9 @@ fn a_second_host_under_one_name_is_refused_and_a_clone_gets_no_writer() {
     assert!(mesh.connect("n1", hello("n1")).unwrap_err().is_displaced);
     mesh.kill("w1");
     mesh.pass(4_000);
-    assert!(mesh.connect("w1", hello("w2")).unwrap_err().is_displaced);
-    mesh.connect("w1", clone).unwrap();
+    // Another ID alone is no objection: the host may have lost its state file.
+    let id = hello("w2").id;
+    mesh.connect("w1", Hello { id, ..clone }).unwrap();
     assert_eq!(mesh.ordered_on("w1"), []);
     mesh.pass(12_000);
     assert_ne!(mesh.of(&a).phase, Phase::Stopped);

@@ -14,13 +14,12 @@ use tokio_util::sync::CancellationToken;
 use weft_agent_driver::Driver;
 use weft_agent_host::{AgentPaths, LocalDriver, LocalError, config::LocalConfig};
 
-use super::{Failover, TlsAgentConnector, Worker, WorkerNode};
+use super::{Failover, TlsAgentConnector, Worker, WorkerNode, successor::Successor};
 use crate::{
     certificates::node_renewal,
     config::{ConfigError, WorkerConfig},
     connector::TlsLeadConnector,
     store::{Folder, StoreError},
-    successor::Successor,
 };
 
 /// The worker's command line.

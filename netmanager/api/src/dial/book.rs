@@ -190,7 +190,8 @@ mod tests {
         open(&[1]).learn(&at(&[1])[0], at(&[1, 2, 3]));
         assert_eq!(open(&[1]).all(), at(&[1, 2, 3]));
         open(&[1]).learn(&at(&[2])[0], at(&[2, 3, 4]));
-        assert_eq!(open(&[1]).all(), at(&[2, 3, 4]));
+        assert_eq!(open(&[1]).known(), at(&[2, 3, 4]));
+        assert_eq!(open(&[1]).guesses(), at(&[1]));
         assert_eq!(open(&[9]).all(), at(&[9]));
     }
 

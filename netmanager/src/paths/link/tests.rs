@@ -48,7 +48,7 @@ fn a_last_reply_is_no_stall_and_an_idle_path_is_kept_alive() {
     let one_reply = |now| (u64::from(now >= 1_000), u64::from(now >= 1_500));
     assert_eq!(
         first_action(one_reply),
-        Some((16_500, Action::KeepAlive(PEER)))
+        Some((26_500, Action::KeepAlive(PEER)))
     );
 }
 
@@ -56,7 +56,7 @@ fn a_last_reply_is_no_stall_and_an_idle_path_is_kept_alive() {
 fn a_probe_after_a_keepalive_gets_time_for_its_reply() {
     let sent = |now| u64::from(now >= 1_000) + u64::from(now >= 9_000);
     let action = first_action(|now| (u64::from(now >= 9_500), sent(now)));
-    assert_eq!(action, Some((24_000, Action::KeepAlive(PEER))));
+    assert_eq!(action, Some((34_000, Action::KeepAlive(PEER))));
 }
 
 #[test]

@@ -35,6 +35,9 @@ pub(crate) type LineId = u64;
 /// Set in a line whose caller shows its node's certificate.
 pub(crate) const NODE_LINE: LineId = 1 << 63;
 
+/// Tells the two ends of a connection on one host apart.
+const LOOPBACK_END: LineId = 1 << 62;
+
 /// A segment of a connection.
 #[derive(Clone, Debug)]
 pub(crate) enum SimSegment {
@@ -133,7 +136,14 @@ impl Lines {
 
     fn send(&self, to: HostId, line: LineId, piece: SimSegment) {
         if !self.silent.load(Ordering::Relaxed) {
-            let way = (self.host, to);
+            let (way, line) = (
+                (self.host, to),
+                if to == self.host {
+                    line ^ LOOPBACK_END
+                } else {
+                    line
+                },
+            );
             self.network.send_piece(self.clock.now(), way, line, piece);
         }
     }

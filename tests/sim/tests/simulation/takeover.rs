@@ -9,8 +9,10 @@ use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 use weft_agent::{
     policy::Policy,
-    successor::NoInstances,
-    worker::{AgentRecord, Appointment, Failover, Locator, StandbyAgent, step_down},
+    worker::{
+        AgentRecord, Appointment, Failover, Locator, StandbyAgent, step_down,
+        successor::NoInstances,
+    },
 };
 use weft_agent_driver::Driver;
 

@@ -275,7 +275,7 @@ fn certificates_and_clocks_are_checked() {
         (|m| m.local.certificate.as_mut().unwrap().starts_ms = NOW + 1, &["certificates FAULT: your certificate is not valid before"]),
         (|m| m.local.authorities[0].ends_ms = NOW + 89 * DAY, &["certificates warning: the CA c0ffee00 expires"]),
         (|m| m.leads[1].certificate_ends_ms = Some(NOW + 29 * DAY), &["certificates warning: the certificate of lead b expires"]),
-        (|m| m.leads[1].issuer_ends_ms = Some(NOW - 1), &["certificates FAULT: the issuer of lead b expired"]),
+        (|m| m.leads[1].issuer_ends_ms = Some(NOW - 1), &["leads warning: lead b is a single point of failure", "certificates FAULT: the issuer of lead b expired"]),
         (|m| m.leads[2].authorities.push("next".to_owned()), &["certificates warning: these leads trust other CAs than your ca.crt: c"]),
         (|m| m.clusters[1].certificate_ends_ms = Some(NOW + 6 * DAY), &["certificates warning: the certificate of agent edge expires"]),
         (|m| m.clusters[1].certificate_ends_ms = None, &["certificates not checked: the certificate expiry is unknown for the agents of: edge"]),

@@ -32,12 +32,12 @@ use tokio::{net::TcpListener, sync::watch, time::sleep};
 use tokio_util::sync::CancellationToken;
 use weft_agent_driver::{Driver, State, Status, Statuses, VolumeList};
 
+use super::{Appointment, StandbyAgent};
 use crate::{
     agent::{Agent, Succession},
     config::{Config, DriverConfig, WorkerConfig},
     node_allocator::NodeStrategy,
     policy::Policy,
-    worker::{Appointment, StandbyAgent},
 };
 
 const FOLDER: &str = "agent";
