@@ -54,7 +54,7 @@ must "the worker is removed" within 60 on a weft node remove main/host-b --aband
 must "the site's agent is revoked" on a weft cert revoke weft://default/agent/site
 all "a b c" set_day 1160
 all "b c" boot
-must "the first host renews" within 90 works 1
+must "the first host renews" within 90 eval "ends_after a 1160 && ready_nodes a 1"
 claim "neither gets back in" stays_out 'host-[bc]'
 claim "nor renews" eval '! ends_after b 1160 && ! ends_after c 1160'
 claim "the removed host joins anew" join b a

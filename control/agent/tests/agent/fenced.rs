@@ -133,7 +133,12 @@ impl Machine {
     }
 
     fn log(&self, epoch: u64) -> String {
-        fs::read_to_string(self.pod(epoch).join("log")).unwrap_or_default()
+        fs::read_to_string(
+            self.dir
+                .path()
+                .join(format!("run/pods/.logs/shop.app.web.0.{epoch}/log")),
+        )
+        .unwrap_or_default()
     }
 
     /// The ledger of the agent's verdicts.

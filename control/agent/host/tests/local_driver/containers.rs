@@ -145,7 +145,7 @@ fn the_stop_signal_reaches_the_first_process_alone_and_sigkill_takes_all() {
         exec(&driver, &id(1), "true");
         let pids = in_netns(&site.pod(&id(1)).join("netns"));
         remove(&driver, &id(1));
-        let log = fs::read_to_string(site.path("run/pods/.ended/shop.bookinfo.reviews.0"));
+        let log = fs::read_to_string(site.path("run/pods/.logs/.ended/shop.bookinfo.reviews.0"));
         assert_eq!(log.unwrap(), "up\nup\nfirst\n", "{name}");
         assert!(
             !pids

@@ -45,7 +45,7 @@ struct Log(File);
 
 impl Log {
     fn of(site: &Site, id: &InstanceId) -> Self {
-        Self(File::open(site.pod(id).join("log")).unwrap())
+        Self(File::open(site.log_file(id)).unwrap())
     }
 
     fn rest(&mut self) -> String {

@@ -117,6 +117,12 @@ impl Site {
         own(&self.path("state"))
     }
 
+    fn log_file(&self, id: &InstanceId) -> PathBuf {
+        self.path("run/pods/.logs")
+            .join(self.pod(id).file_name().unwrap())
+            .join("log")
+    }
+
     fn pod(&self, id: &InstanceId) -> PathBuf {
         let name = id.service.replace('/', ".");
         self.path("run/pods")
@@ -124,7 +130,7 @@ impl Site {
     }
 
     fn log(&self, id: &InstanceId) -> String {
-        fs::read_to_string(self.pod(id).join("log")).unwrap_or_default()
+        fs::read_to_string(self.log_file(id)).unwrap_or_default()
     }
 
     /// The process that an instance's state names. A process may print before the driver has recorded it.

@@ -104,7 +104,7 @@ fn an_instance_cannot_wipe_its_log_nor_fill_the_disk_with_it() {
     let mut most = 0;
     wait_for("an end", || {
         most = most.max(folder(2));
-        let log = fs::read(site.pod(&id(2)).join("log")).unwrap_or_default();
+        let log = fs::read(site.log_file(&id(2))).unwrap_or_default();
         log.ends_with(b"end\n")
     });
     assert!(most < 9 << 20, "{most} bytes at once");
