@@ -58,7 +58,6 @@ totals() {
 limit() { claim "$1: $2 $4 (at most $3)" awk "BEGIN { exit !($2 <= $3) }"; }
 daily() { awk "BEGIN { printf \"%.1f\", $1 * 86400 / $seconds / 1e6 }"; }
 first_call() { on a "weft exec default/idle/$1 -- busybox time -f %e busybox wget -qO /dev/null http://$2/ 2>&1"; }
-with_ext4() { cut "$1" && format "$1" && boot "$1"; }
 
 up
 all "a b c" with_ext4

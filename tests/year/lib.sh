@@ -69,12 +69,14 @@ disk() {
     nsenter --target "$(cat "$dir/pid")" --mount bash -ec "cd $dir/disk; ${*:2}"
 }
 
-# Gives a host that is off an ext4 for /var/lib/weft.
-format() {
+# Reboots a host with an ext4 for /var/lib/weft.
+with_ext4() {
     truncate -s 1G "$scratch/$1.img"
     mkfs.ext4 -q -m 0 -E lazy_itable_init=0,lazy_journal_init=0 "$scratch/$1.img"
-    disk "$1" "mount -o loop $scratch/$1.img data"
+    cut "$1" && disk "$1" "mount -o loop $scratch/$1.img data" && boot "$1"
 }
+
+readdress() { on "$1" "ip -4 address flush dev eth0; ip address add 192.0.2.$2/24 dev eth0; ip route add default via 192.0.2.254"; }
 
 # Makes a host that is off a new one with the package installed.
 renew_host() {
@@ -128,8 +130,10 @@ fake_clock() {
 }
 set_day() { disk "$1" "echo +$2d >root/etc/faketimerc.new; mv root/etc/faketimerc{.new,}"; }
 
+# The arguments are a command that prepares the hosts.
 three_leads() {
     up
+    "$@"
     must "the package installs (3 commands)" all "a b c" install
     must "weft setup (1 command)" on a weft setup
     must "host-b joins as a lead (2 commands)" join b a --as-lead

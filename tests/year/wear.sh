@@ -4,7 +4,7 @@
 . "${0%/*}/lib.sh"
 
 up
-cut c && format c && boot c
+with_ext4 c
 must "the package installs" all "a b c" install
 must "weft setup" on a weft setup
 must "two hosts join" all "b c" join a
@@ -34,12 +34,11 @@ on c rm /var/lib/weft/filler
 claim "it recovers" within 60 on a "! weft get nodes | grep pressure"
 on a weft delete default/more >/dev/null
 
-readdress() { on a "ip -4 address flush dev eth0; ip address add 192.0.2.$1/24 dev eth0; ip route add default via 192.0.2.254"; }
-readdress 11
+readdress a 11
 claim "all follow the first host to a new address" within 90 on a "timeout 30 weft restart default/shop/web --wait"
 claim "three nodes are ready" within 30 ready_nodes a 3
 claim "the database answers there" within 30 has_data 11
-readdress 1
+readdress a 1
 claim "and back" within 90 has_data 1
 claim "three nodes are ready" within 60 ready_nodes a 3
 

@@ -121,6 +121,11 @@ impl Folder {
     /// If the state belongs to another run directory or is unusable.
     pub fn hold_run_dir(&self) -> Result<(), StoreError> {
         const NAME: &str = "run_dir.json";
+        if let Some(reserve) = self.path(RESERVE).filter(|it| !it.exists()) {
+            // The disk may be full already.
+            let _ =
+                fs::write(&reserve, vec![1; RESERVE_BYTES]).or_else(|_| fs::remove_file(&reserve));
+        }
         let own = std::path::absolute(&self.run).map_err(|source| at(self, NAME, source))?;
         let own = own.to_string_lossy().into_owned();
         match load::<String>(self, NAME)? {
@@ -143,6 +148,10 @@ impl fmt::Display for Folder {
         self.state.as_ref().unwrap_or(&self.run).display().fmt(f)
     }
 }
+
+/// Given up when the disk is full: an agent that cannot save its state starts nothing, on any host.
+const RESERVE: &str = "reserve";
+const RESERVE_BYTES: usize = 2 << 20;
 
 impl StateStorage for Folder {
     fn read(&self, name: &str) -> io::Result<Option<Vec<u8>>> {
@@ -174,10 +183,20 @@ impl StateStorage for Folder {
             return lease::replace(&path, bytes);
         }
         // Orders may contain secrets.
-        AtomicFile::new(&path, Fsync::Content)
-            .staged_at(path.with_extension("new"))
-            .mode(Mode::Exact(0o600))
-            .write(bytes)
+        let write = || {
+            AtomicFile::new(&path, Fsync::Content)
+                .staged_at(path.with_extension("new"))
+                .mode(Mode::Exact(0o600))
+                .write(bytes)
+        };
+        let frees_room = || {
+            self.path(RESERVE)
+                .is_some_and(|it| fs::remove_file(it).is_ok())
+        };
+        match write() {
+            Err(error) if error.kind() == io::ErrorKind::StorageFull && frees_room() => write(),
+            written => written,
+        }
     }
 
     fn sync(&self) -> io::Result<()> {

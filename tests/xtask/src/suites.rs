@@ -44,7 +44,7 @@ const LONG: &[&str] = &[
     "kubernetes stories",
     "kubernetes conformance",
     "package --debug --test --page install-manual",
-    "year --only replace,wear,clocks",
+    "year --only replace,faults,wear,clocks",
     "stories --rounds 3",
     "network --gate",
     "network --long",

@@ -19,7 +19,7 @@ use crate::{
     stories::Binaries,
 };
 
-const STORIES: [&str; 4] = ["takeover", "replace", "wear", "clocks"];
+const STORIES: [&str; 5] = ["takeover", "replace", "faults", "wear", "clocks"];
 /// The numbers of a site's peers that `bench idle` measures.
 const PEERS: [u32; 2] = [2, 50];
 

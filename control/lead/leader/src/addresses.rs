@@ -110,7 +110,8 @@ async fn look(
         return;
     };
     let now = network.moves.now(&other.name, other.address);
-    let heard = network.knock(&other.name, now, HERE, &own, LIMIT).await;
+    // The peer tries both addresses before it answers, and the old one may be silent.
+    let heard = network.knock(&other.name, now, HERE, &own, 3 * LIMIT).await;
     // A lead that still answers at its old address keeps that one.
     if heard.is_ok_and(|has_moved: bool| has_moved) {
         network.moves.note(&lead.name, was, own);
