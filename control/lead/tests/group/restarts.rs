@@ -1,9 +1,16 @@
 //! A lead's part in a drain or a rollout: it leaves without an election, and is ready only when it is back.
 
+use std::fs;
+
 use http::StatusCode;
+use weft_lead::DATABASE;
 use weft_testkit::wait::wait_until;
 
-use crate::mesh::{LIMIT, TestMesh};
+use crate::{
+    create,
+    mesh::{LIMIT, TestMesh},
+    names,
+};
 
 async fn leads(mesh: &TestMesh, name: &str) -> bool {
     mesh.scrape(name).await[&format!("weft_lead_is_leader{{lead=\"{name}\"}}")] > 0.0
@@ -54,5 +61,27 @@ async fn a_terminated_leader_has_a_successor_when_it_exits() {
         has_successor
     })
     .await;
+    mesh.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_follower_that_is_restored_from_a_disk_image_catches_up() {
+    let mut mesh = TestMesh::start(&["a", "b", "c"]).await;
+    let leader = mesh.leader().await;
+    let [restored, other] = mesh.others(&leader);
+    let database = mesh.path().join(format!("data-{restored}/{DATABASE}"));
+    mesh.stop(&restored).await;
+    let image = fs::read(&database).unwrap();
+    mesh.start_lead(&restored).await;
+    create(&mesh, &leader, "one").await;
+    assert_eq!(names(&mesh, &restored).await, ["shop/one"]);
+
+    mesh.stop(&restored).await;
+    fs::write(&database, image).unwrap();
+    mesh.start_lead(&restored).await;
+    // No majority can do without it.
+    mesh.stop(&other).await;
+    create(&mesh, &restored, "two").await;
+    assert_eq!(names(&mesh, &restored).await, ["shop/one", "shop/two"]);
     mesh.end().await;
 }
