@@ -137,6 +137,10 @@ impl Setup {
                         .ask(&restore)
                         .context("failed to restore the backup")?,
                 );
+                eprintln!(
+                    "warning: a backup has no host settings. If the old agent.yaml had accepts or takeover: false, put them into {} and restart weft-agent",
+                    host.path("agent.yaml").display()
+                );
             }
         } else {
             host.progress("start weft-lead first, and empty FIRST_START in lead.env once it runs");
