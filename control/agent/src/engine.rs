@@ -32,6 +32,7 @@ use crate::{
     node_server::CallRoutes,
     nodes::LastNodeState,
     reconcile::Ledger,
+    report::jitter::JitterFilter,
     store::Store,
 };
 
@@ -178,6 +179,7 @@ impl<D: Driver> Engine<D> {
         usages.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut ledger = self.cluster.ledger().clone();
         let mut reported = Arc::new(Report::default());
+        let mut jitter = JitterFilter::default();
         let mut lease = Lease::default();
         let (_, mut slept) = clock();
         let mut hosts = self.driver.hosts();
@@ -221,7 +223,10 @@ impl<D: Driver> Engine<D> {
                 self.publish_volumes(self.cluster.volumes(own).filter(|_| is_complete));
             }
             if self.cluster.knows_enough(now) {
-                self.publish(report, &mut reported);
+                if jitter.passes((&reported, &report), &self.node_numbers(), now) {
+                    reported = Arc::new(report);
+                }
+                self.publish(&reported);
                 if let Some(scheduler) = &scheduler {
                     update(&scheduler.attached, Some(self.cluster.attached(now)));
                 }
@@ -487,16 +492,19 @@ impl<D: Driver> Engine<D> {
         });
     }
 
-    fn publish(&self, report: Report, reported: &mut Arc<Report>) {
-        if **reported != report {
-            *reported = Arc::new(report);
-        }
+    fn node_numbers(&self) -> BTreeSet<u32> {
+        let names = self.cluster.nodes.keys();
+        let tables = names.filter_map(|name| self.cluster.tables.get(name));
+        tables.map(|table| table.node.number).collect()
+    }
+
+    fn publish(&self, reported: &Arc<Report>) {
         self.gauges.send_modify(|gauges| {
             gauges.lease_ends = self.cluster.lease(now()).ends;
             gauges.report = reported.clone();
         });
         self.outbox.send_if_modified(|outbox| {
-            let changed = outbox.report.as_ref() != Some(&*reported);
+            let changed = outbox.report.as_ref() != Some(reported);
             outbox.report = Some(reported.clone());
             changed
         });

@@ -20,6 +20,8 @@ use crate::{
     reconcile::{Verdict, View},
 };
 
+pub(crate) mod jitter;
+
 /// The complete report of this moment.
 #[must_use]
 pub fn report(view: &View<'_>) -> Report {

@@ -136,17 +136,23 @@ impl PeerProbe {
             .strays
             .last()
             .is_none_or(|last| (*last > old) == (sample > old));
-        if sample.abs_diff(old) <= STRAY_US.max(old / STRAY_RATIO) || !same_side {
+        let is_stray = sample.abs_diff(old) > STRAY_US.max(old / STRAY_RATIO);
+        if !is_stray || !same_side {
             self.strays.clear();
         } else {
             self.strays.push(sample);
         }
+        // The result of a rare probe stands for minutes, so one that was merely delayed must not count.
+        let is_rare = self.interest >= Interest::Sibling;
         if self.strays.len() < STRAYS {
-            return old - old / SMOOTHING + sample / SMOOTHING;
+            return match is_rare && is_stray {
+                true => old,
+                false => old - old / SMOOTHING + sample / SMOOTHING,
+            };
         }
         let mut strays = std::mem::take(&mut self.strays);
         strays.sort_unstable();
-        strays[STRAYS / 2]
+        strays[if is_rare { 0 } else { STRAYS / 2 }]
     }
 }
 

@@ -18,11 +18,6 @@ const RISE_DELAY: Duration = Duration::from_secs(45);
 const RISE_RAMP: Duration = Duration::from_secs(10);
 /// Differences up to this many microseconds are scheduling noise.
 const FLOOR_US: u32 = 200;
-/// A busy host or Wi-Fi makes such differences all day, and each report is a write to the leads' disks. Once a peer is known for
-/// [`SETTLED`], they are reported at most every [`JITTER_INTERVAL`].
-const JITTER_US: u32 = 3_000;
-const SETTLED: Duration = Duration::from_secs(120);
-const JITTER_INTERVAL: Duration = Duration::from_secs(3_600);
 
 /// The round-trip times of one node as reported.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -33,9 +28,6 @@ pub struct Smoother {
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Peer {
     reported: u32,
-    /// The times of its first measurement, and of the last change of `reported`.
-    first: Instant,
-    changed: Instant,
     /// Consecutive measurements that missed the peer, or were below the reported value.
     doubts: u8,
     /// The present run of measurements above the reported value.
@@ -50,10 +42,8 @@ struct Rise {
 }
 
 impl Peer {
-    fn at(rtt_us: u32, first: Instant, changed: Instant) -> Self {
+    fn at(rtt_us: u32) -> Self {
         Self {
-            first,
-            changed,
             reported: two_digits(rtt_us),
             doubts: 0,
             rise: None,
@@ -61,15 +51,12 @@ impl Peer {
     }
 
     fn measure(&mut self, measured: u32, now: Instant) {
-        let is_jitter = self.reported.abs_diff(measured) <= JITTER_US
-            && now >= self.first + SETTLED
-            && now < self.changed + JITTER_INTERVAL;
-        if is_jitter || is_near(self.reported, measured) {
+        if is_near(self.reported, measured) {
             (self.doubts, self.rise) = (0, None);
         } else if measured < self.reported {
             (self.doubts, self.rise) = (self.doubts + 1, None);
             if self.doubts >= CONFIRMATIONS {
-                *self = Self::at(measured, self.first, now);
+                *self = Self::at(measured);
             }
         } else {
             self.doubts = 0;
@@ -85,7 +72,7 @@ impl Peer {
                 false => rise.lowest.min(measured),
             };
             if rise.count >= CONFIRMATIONS && lasted >= RISE_DELAY {
-                *self = Self::at(rise.lowest, self.first, now);
+                *self = Self::at(rise.lowest);
             }
         }
     }
@@ -103,7 +90,7 @@ impl Smoother {
         });
         for (&number, &measured) in rtt_us {
             let peer = self.peers.entry(number);
-            let peer = peer.or_insert_with(|| Peer::at(measured, now, now));
+            let peer = peer.or_insert_with(|| Peer::at(measured));
             peer.measure(measured, now);
         }
     }
@@ -229,16 +216,6 @@ mod tests {
         smoother.hold(30_000, 40);
         smoother.hold(300_000, 20);
         assert_eq!(smoother.reported(), one(30_000));
-    }
-
-    #[test]
-    fn the_jitter_of_a_busy_host_is_reported_hourly() {
-        let mut smoother = Clocked::new();
-        smoother.hold(1_900, SETTLED.as_secs());
-        smoother.hold(900, 600);
-        assert_eq!(smoother.reported(), one(1_900));
-        smoother.hold(900, JITTER_INTERVAL.as_secs());
-        assert_eq!(smoother.reported(), one(900));
     }
 
     #[test]
