@@ -94,6 +94,14 @@ impl Group {
         }
     }
 
+    /// Waits while this lead is the leader and the only member.
+    pub async fn wait_for_peers(&self) -> Result<(), Ended> {
+        let has_peers = |status: GroupStatus<'_>| {
+            !status.leads() || status.metrics.membership_config.nodes().count() > 1
+        };
+        self.watch().find(|it| has_peers(it).then_some(())).await
+    }
+
     /// Confirms leadership with a majority. Returns the read index: the last entry that may have been acknowledged
     /// before.
     ///

@@ -54,6 +54,10 @@ impl Activity {
         levels.next_back().map(|((_, level), _)| *level)
     }
 
+    pub(super) fn is_idle(&self) -> bool {
+        self.until.is_empty()
+    }
+
     fn raise(&mut self, nodes: impl IntoIterator<Item = u32>, level: Attention, until: Duration) {
         for node in nodes {
             self.has_changed |= self.of(node) < Some(level);

@@ -221,6 +221,7 @@ impl Node {
                 .collect(),
             devices: devices.collect(),
             peers: peers.collect(),
+            is_idle: self.activity.is_idle(),
         });
         if *traversal.config.borrow() != config {
             traversal.config.send_replace(config);

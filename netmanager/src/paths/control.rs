@@ -50,6 +50,8 @@ pub struct Config {
     pub devices: Vec<DeviceConfig>,
     /// By node number.
     pub peers: BTreeMap<u32, PeerConfig>,
+    /// True while no peer is in use, new or in trouble.
+    pub is_idle: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

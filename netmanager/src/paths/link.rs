@@ -132,6 +132,12 @@ impl Link {
         self.is_doubtful
     }
 
+    /// True while a poll may soon show a stall, or the result of a trial.
+    pub(super) fn is_in_flux(&self, now: Duration) -> bool {
+        let (sends, at) = self.unanswered;
+        now < self.trial_ends + STALL_TIMEOUT || sends > 0 && now < at + 2 * STALL_TIMEOUT
+    }
+
     /// Takes the result of a poll.
     pub(super) fn observe(&mut self, sample: Sample, now: Duration) -> Option<Action> {
         let counters = (sample.rx_bytes, sample.tx_bytes);

@@ -21,13 +21,13 @@ use super::{
     control::{Config, DeviceConfig, Request, Status},
     link::{Action, Copies, Endpoint, Link, Relay, Sample, is_initiation},
     message::{Body, Message, Train},
-    poller::{self, Poll},
+    poller::{self, IDLE_INTERVAL, Poll, Reply},
     relays::{Event, Input, Relays},
     shim::{self, LinkId, Shim, send_from},
 };
 use crate::wireguard::{PeerReport, key::PublicKey, peers::node_number};
 
-/// The longest sleep between checks of the relays' timers.
+/// The longest sleep between checks of the relays' timers, while relays are needed.
 const TICK: Duration = Duration::from_millis(200);
 /// A copied datagram goes to the relay this much later, so a direct path wins unless it is slower by more.
 const HEAD_START: Duration = Duration::from_millis(20);
@@ -335,8 +335,15 @@ impl Manager {
                 self.outbound(id, initiation, now);
             }
         }
-        let _ = poll.reply.send(endpoints);
+        let is_idle = self.is_idle(now);
+        let _ = poll.reply.send(Reply { endpoints, is_idle });
         self.update_candidates(now);
+        self.next_tick = now;
+        self.tick(now);
+    }
+
+    fn is_idle(&self, now: Duration) -> bool {
+        self.config.is_idle && !self.peers.values().any(|it| it.link.is_in_flux(now))
     }
 
     fn observe(
@@ -417,7 +424,10 @@ impl Manager {
             .peers
             .values()
             .filter_map(|it| it.link.next_handshake());
-        self.next_tick = handshakes.fold(now + TICK, Duration::min);
+        // A poll then comes first, and ticks too.
+        let rests = self.is_idle(now) && !self.relays.are_needed(now);
+        let pause = if rests { 2 * IDLE_INTERVAL } else { TICK };
+        self.next_tick = handshakes.fold(now + pause, Duration::min);
     }
 
     fn status(&self, now: Duration) -> Status {

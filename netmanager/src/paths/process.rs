@@ -26,6 +26,7 @@ const LOG_FILE: &str = "paths.log";
 /// Time for a new process to open its socket, which normally takes about 10 ms; and for one to exit.
 const START_TIMEOUT: Duration = Duration::from_secs(3);
 const CONNECT_INTERVAL: Duration = Duration::from_millis(5);
+const FILES_INTERVAL: Duration = Duration::from_secs(3);
 /// Back-off between failed starts.
 const MIN_RETRY_DELAY: Duration = Duration::from_millis(50);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(5);
@@ -48,7 +49,7 @@ pub(super) async fn watch_files(state: &Path) {
     while state.join(PID_FILE).try_exists().unwrap_or(true) {
         // Opening truncates a long log.
         let _ = open_log(&state.join(LOG_FILE));
-        sleep(Duration::from_secs(1)).await;
+        sleep(FILES_INTERVAL).await;
     }
 }
 

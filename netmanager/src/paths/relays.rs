@@ -142,6 +142,10 @@ impl Relays {
         self.needed_until = now + LINGER;
     }
 
+    pub(super) fn are_needed(&self, now: Duration) -> bool {
+        now < self.needed_until && !self.names.is_empty()
+    }
+
     /// Ends every back-off, because the network has changed.
     pub(super) fn retry(&mut self) {
         for address in self.addresses.values_mut() {
@@ -152,7 +156,7 @@ impl Relays {
 
     /// Closes dead and unused connections, and starts the dials that are due.
     pub(super) fn tick(&mut self, config: &Config, now: Duration) {
-        let is_needed = now < self.needed_until && !self.names.is_empty();
+        let is_needed = self.are_needed(now);
         self.connections.retain(|relay, connection| {
             let stays = is_needed && connection.sender.silence() < CLOSE_AFTER;
             if !stays {

@@ -169,8 +169,8 @@ impl Device {
         }
     }
 
-    /// Runs every peer's timers.
-    pub(super) fn tick(&self) {
+    /// Runs every peer's timers. Returns true if one of them must be punctual.
+    pub(super) fn tick(&self) -> bool {
         // Without peers nothing else would reset the counts, and they would grow without bound.
         self.identity.limiter.try_reset_count();
         let peers: Vec<_> = {
@@ -179,10 +179,12 @@ impl Device {
             entries.map(|entry| Arc::clone(&entry.peer)).collect()
         };
         let mut outbox = Outbox::default();
+        let mut is_urgent = false;
         for peer in peers {
-            peer.lock().tick(&mut outbox);
+            is_urgent |= peer.lock().tick(&mut outbox);
             self.send(&mut outbox);
         }
+        is_urgent
     }
 
     /// Sends keepalives and initiations on behalf of the UAPI or the timers.

@@ -7,7 +7,7 @@
 use std::{
     io,
     sync::{Arc, atomic::Ordering},
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use tokio::{
@@ -35,8 +35,10 @@ mod uapi;
 mod udp;
 mod worker;
 
-/// Interval of the peers' timers; gotatun's clock advances only then.
-const TICK_INTERVAL: Duration = Duration::from_millis(250);
+/// Interval of the peers' timers; gotatun's clock advances only then. The shortest of them runs for 5 s.
+const TICK_INTERVAL: Duration = Duration::from_secs(1);
+/// The same while a handshake is to be repeated, or a persistent keepalive is set.
+const FINE_TICK_INTERVAL: Duration = Duration::from_millis(250);
 /// Interval of reading the device's MTU, which the daemon changes with the underlay's, and of pruning indices.
 const UPKEEP_INTERVAL: Duration = Duration::from_secs(3);
 /// A thread that panics ends the tunnel, so its locks need no recovery.
@@ -147,10 +149,15 @@ impl Drop for CloseOnDrop<'_> {
 
 /// Runs until it is dropped.
 async fn run_timers(device: &Device, tun: &tun::TunQueue) {
+    let mut pause = FINE_TICK_INTERVAL;
     loop {
-        for _ in 0..UPKEEP_INTERVAL.as_millis() / TICK_INTERVAL.as_millis() {
-            tokio::time::sleep(TICK_INTERVAL).await;
-            device.tick();
+        let upkeep = Instant::now() + UPKEEP_INTERVAL;
+        while Instant::now() < upkeep {
+            tokio::time::sleep(pause).await;
+            pause = match device.tick() {
+                true => FINE_TICK_INTERVAL,
+                false => TICK_INTERVAL,
+            };
         }
         device.identity.indices.prune();
         if let Ok(mtu) = tun.mtu() {

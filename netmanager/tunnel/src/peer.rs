@@ -149,8 +149,8 @@ impl PeerState {
         }
     }
 
-    /// Advances the peer's clock, and sends the keepalive or initiation that is due.
-    pub(super) fn tick(&mut self, outbox: &mut Outbox) {
+    /// Advances the peer's clock, and sends the keepalive or initiation that is due. Returns true if another is foreseen.
+    pub(super) fn tick(&mut self, outbox: &mut Outbox) -> bool {
         match self.noise.update_timers() {
             Ok(Some(message)) => self.transmit_message(message, outbox),
             Ok(None) => {}
@@ -163,6 +163,7 @@ impl PeerState {
                 }
             }
         }
+        self.is_initiating || self.noise.persistent_keepalive().is_some()
     }
 
     /// Starts a handshake unless one is in progress.

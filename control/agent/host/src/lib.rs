@@ -37,13 +37,15 @@ use std::{
     sync::{
         Arc, Mutex, MutexGuard, PoisonError,
         atomic::{AtomicBool, Ordering},
-        mpsc::{Sender, channel},
     },
     thread::JoinHandle,
     time::{Duration, Instant},
 };
 
-use control_model::{assignment::Run, name::InstanceId, publish::Publication, volume::VolumeId};
+use control_model::{
+    assignment::Run, goal::publish::Locality, name::InstanceId, publish::Publication,
+    volume::VolumeId,
+};
 use nix::fcntl::Flock;
 use tokio::sync::watch;
 use weft_agent_driver::{
@@ -88,7 +90,7 @@ pub struct LocalDriver {
 /// The driver's end of a supervisor.
 #[derive(Debug)]
 struct SupervisorHandle {
-    stops: Sender<Duration>,
+    mailbox: supervisor::mailbox::Sender,
     stopping: Arc<AtomicBool>,
     pending_run: Arc<Mutex<Option<Run>>>,
     thread: JoinHandle<()>,
@@ -128,7 +130,14 @@ impl LocalDriver {
             families: record.families,
             image: record.image_status(),
         };
-        let (stops, stop_orders) = channel();
+        let failed = |error| {
+            let reason = format!("failed to start the instance's supervisor: {error}");
+            self.refuse(&id, "", reason);
+        };
+        let (sender, mailbox) = match supervisor::mailbox::pair() {
+            Ok(pair) => pair,
+            Err(error) => return failed(error),
+        };
         let stopping = Arc::new(AtomicBool::new(false));
         let pending_run = Arc::<Mutex<_>>::default();
         let grace = record.run.runtime.grace_s;
@@ -140,7 +149,7 @@ impl LocalDriver {
             shared: self.shared.clone(),
             pod,
             record,
-            stops: stop_orders,
+            mailbox,
             stopping: stopping.clone(),
             pending_run: pending_run.clone(),
             child: None,
@@ -159,20 +168,14 @@ impl LocalDriver {
         match spawned {
             Ok(thread) => {
                 let handle = SupervisorHandle {
-                    stops,
+                    mailbox: sender,
                     stopping,
                     pending_run,
                     thread,
                 };
                 self.supervisors().insert(id, handle);
             }
-            Err(error) => {
-                self.refuse(
-                    &id,
-                    "",
-                    format!("failed to start the instance's supervisor: {error}"),
-                );
-            }
+            Err(error) => failed(error),
         }
     }
 
@@ -202,6 +205,7 @@ impl Driver for LocalDriver {
             if let Some(handle) = self.supervisors().get(id) {
                 let pending_run = handle.pending_run.lock();
                 *pending_run.unwrap_or_else(PoisonError::into_inner) = Some(run.clone());
+                handle.mailbox.wake();
             }
             return;
         }
@@ -260,7 +264,7 @@ impl Driver for LocalDriver {
                 if let Some(handle) = self.supervisors().get(id) {
                     handle.stopping.store(true, Ordering::Relaxed);
                     // A supervisor that has exited has published its final status.
-                    if handle.stops.send(grace).is_err() {
+                    if handle.mailbox.stop(grace).is_err() {
                         return;
                     }
                 }
@@ -317,6 +321,10 @@ impl Driver for LocalDriver {
         let ports: Vec<_> = ports.iter().map(Publication::with_one_vip).collect();
         for network in self.shared.networks.values() {
             network.publish(&ports);
+        }
+        // They offer their instances' ports.
+        if ports.iter().any(|it| it.reach.local != Locality::Any) {
+            self.supervisors().values().for_each(|it| it.mailbox.wake());
         }
     }
 

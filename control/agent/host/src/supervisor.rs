@@ -6,6 +6,7 @@
 
 mod image;
 mod local_ports;
+pub(crate) mod mailbox;
 mod probe;
 mod probes;
 mod termination;
@@ -17,7 +18,7 @@ use std::{
     sync::{
         Arc, Mutex, PoisonError,
         atomic::{AtomicBool, Ordering},
-        mpsc::{Receiver, RecvTimeoutError},
+        mpsc::TryRecvError,
     },
     time::{Duration, Instant},
 };
@@ -29,7 +30,7 @@ use weft_agent_driver::{
     lifecycle::{Event, Lifecycle, LifecycleAction},
 };
 
-use self::{image::PullState, local_ports::LocalPorts, probe::RunningProbe};
+use self::{image::PullState, local_ports::LocalPorts, mailbox::Mailbox, probe::RunningProbe};
 use super::{error::SpawnError, shared::Shared};
 use crate::{
     container::image_volumes,
@@ -42,8 +43,10 @@ use crate::{
     storage::mounts::Folders,
 };
 
-/// Polling interval for the process.
+/// Polling interval for probes, and for the processes of an instance that does not serve.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// Bounds the age of a serving instance's warnings.
+const SERVING_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
 pub(crate) struct Supervisor {
@@ -51,8 +54,7 @@ pub(crate) struct Supervisor {
     pub(crate) pod: Pod,
     pub(crate) record: PodRecord,
     pub(crate) lifecycle: Lifecycle,
-    /// Stops, each with its grace.
-    pub(crate) stops: Receiver<Duration>,
+    pub(crate) mailbox: Mailbox,
     /// Set as soon as a stop was ordered, before it is read.
     pub(crate) stopping: Arc<AtomicBool>,
     /// An updated `Run` that is not applied yet.
@@ -82,7 +84,9 @@ impl Supervisor {
             self.publish();
             self.offer_local_ports();
             let now = Instant::now();
-            let event = match self.lifecycle.next_action(now) {
+            let action = self.lifecycle.next_action(now);
+            let has_waited = matches!(action, LifecycleAction::Wait(_));
+            let event = match action {
                 LifecycleAction::End => return,
                 LifecycleAction::Attach => Some(self.attach()),
                 LifecycleAction::Start => Some(self.start()),
@@ -97,26 +101,35 @@ impl Supervisor {
                 }
                 LifecycleAction::Detach { by_force } => Some(self.detach(by_force)),
                 LifecycleAction::Wait(until) => {
-                    let until = if self.lifecycle.has_process() {
-                        until.min(now + POLL_INTERVAL)
-                    } else {
-                        until
-                    };
-                    match self.stops.recv_timeout(until - now) {
-                        Ok(grace) => Some(Event::Stop { grace }),
-                        Err(RecvTimeoutError::Timeout) => None,
-                        Err(RecvTimeoutError::Disconnected) => return,
-                    }
+                    self.wait(until - now);
+                    None
                 }
             };
             if let Some(event) = event {
                 self.lifecycle.on(event, Instant::now());
             }
-            while let Ok(grace) = self.stops.try_recv() {
-                self.lifecycle.on(Event::Stop { grace }, Instant::now());
+            loop {
+                match self.mailbox.next_stop() {
+                    Ok(grace) => self.lifecycle.on(Event::Stop { grace }, Instant::now()),
+                    Err(TryRecvError::Disconnected) if has_waited => return,
+                    Err(_) => break,
+                }
             }
             self.save_kill_deadline();
         }
+    }
+
+    fn wait(&self, limit: Duration) {
+        if !self.lifecycle.has_process() {
+            return self.mailbox.wait(None, limit);
+        }
+        let is_steady = self.lifecycle.state() == State::Serving && self.probes.is_empty();
+        let interval = if is_steady {
+            SERVING_INTERVAL
+        } else {
+            POLL_INTERVAL
+        };
+        self.mailbox.wait(self.record.process, limit.min(interval));
     }
 
     /// Checks whether its processes still exist.

@@ -37,6 +37,9 @@ use crate::{
 
 /// Planning interval while nothing changes.
 const TICK: Duration = Duration::from_millis(250);
+/// After so long without a change only long waits are open, and the interval grows to [`IDLE_TICK`].
+const IDLE_AFTER: Duration = Duration::from_secs(15);
+const IDLE_TICK: Duration = Duration::from_secs(2);
 /// Bounds of the pause after a round. The pause is as long as the round, so that the leader keeps half its time for
 /// changes, which are then planned together.
 const REST: [Duration; 2] = [Duration::from_millis(1), Duration::from_millis(50)];
@@ -75,6 +78,7 @@ pub(crate) async fn run(lead: Arc<Lead>, mesh: Option<Mesh>) {
     let mut begun: Option<Pass> = None;
     let mut planner = Planner::default();
     let mut log_time_ms = 0;
+    let mut changed_at = Instant::now();
     loop {
         applied.mark_unchanged();
         // The planner's waits began before the log was rewound.
@@ -112,13 +116,39 @@ pub(crate) async fn run(lead: Arc<Lead>, mesh: Option<Mesh>) {
                 tick.tick().await;
                 continue;
             }
-            Round::Quiet | Round::Progress => tokio::select! {
-                _ = tick.tick() => {}
-                changed = applied.changed() => if changed.is_err() { return },
-            },
+            Round::Quiet | Round::Progress => {
+                let is_idle = round == Round::Quiet && changed_at.elapsed() >= IDLE_AFTER;
+                if let Some(pause) = is_idle.then(|| idle_pause(&lead)).flatten() {
+                    tick.reset_after(pause);
+                }
+                tokio::select! {
+                    biased;
+                    changed = applied.changed() => {
+                        if changed.is_err() {
+                            return;
+                        }
+                        changed_at = Instant::now();
+                        if is_idle {
+                            tick.reset();
+                        }
+                    }
+                    _ = tick.tick() => {}
+                }
+            }
         }
         rest.await;
     }
+}
+
+/// The pause of an idle leader. It ends when a cluster's renewal is overdue, so that no loss is noticed later.
+fn idle_pause(lead: &Lead) -> Option<Duration> {
+    let lease_ms = lead
+        .replica
+        .read(|base| Some(base.mesh.as_ref()?.lease_ms))?;
+    let (lease, now) = (Duration::from_millis(lease_ms), Instant::now());
+    // Agents renew three times in a lease.
+    let in_time = (lease * 3 / 8).saturating_sub(lead.leases().longest_silence(now));
+    Some(in_time.min(IDLE_TICK)).filter(|it| *it > TICK && lead.leads())
 }
 
 /// Computes the next part of the plan; `None` on failure.

@@ -33,6 +33,11 @@ impl Leases {
         renewed.map_or(Duration::ZERO, |at| listened.saturating_duration_since(*at))
     }
 
+    pub(crate) fn longest_silence(&self, now: Instant) -> Duration {
+        let oldest = self.renewed.values().min();
+        oldest.map_or(Duration::ZERO, |at| now.saturating_duration_since(*at))
+    }
+
     /// The clusters of `ready` that were silent for a whole lease, as the leader of `term`.
     pub(crate) fn expired(
         &mut self,

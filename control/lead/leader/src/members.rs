@@ -23,7 +23,7 @@ use crate::{
 pub const ABOUT: &str = "/raft/v1/about";
 /// Timeout of a status request in leases, long enough for a busy member.
 pub(crate) const ABOUT_LEASES: u32 = 2;
-/// Polling interval of [`steward`].
+/// Polling interval of [`steward`] during a change.
 const ROUND: Duration = Duration::from_millis(100);
 /// Timeout of a membership change.
 const CHANGE: Duration = Duration::from_secs(3);
@@ -316,7 +316,13 @@ pub(crate) async fn upgrade(lead: Arc<Lead>) {
 
 /// Drives membership changes to completion on the leader.
 pub(crate) async fn steward(lead: Arc<Lead>) {
+    let mut status = lead.group.watch();
     loop {
+        while !Roster::of(&lead.group).is_moving() {
+            if status.changed().await.is_err() {
+                return;
+            }
+        }
         sleep(ROUND).await;
         if !lead.leads() || !lead.has_majority() || !Roster::of(&lead.group).is_moving() {
             continue;

@@ -7,7 +7,7 @@ use std::{collections::BTreeSet, net::SocketAddr, sync::Arc, time::Duration};
 
 use control_raft::{Member, PULSE, Pulse};
 use futures::{StreamExt, stream::FuturesUnordered};
-use tokio::time::{Instant, sleep_until, timeout_at};
+use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
 use crate::Lead;
 
@@ -15,6 +15,8 @@ use crate::Lead;
 const OFTEN: Duration = Duration::from_millis(500);
 /// Probe interval while there are too few samples.
 const SOON: Duration = Duration::from_millis(50);
+/// A lead that is alone confirms its own clock this often.
+const ALONE: Duration = Duration::from_secs(1);
 /// Probe timeout including connection setup, far above the round trips that the timers adapt to.
 const LIMIT: Duration = Duration::from_secs(3);
 
@@ -26,6 +28,10 @@ pub(crate) async fn run(lead: Arc<Lead>) {
         let members = lead.members_by_id();
         if members.len() == 1 {
             lead.clocks.checked();
+            if timeout(ALONE, lead.group.wait_for_peers()).await.is_err() {
+                lead.pace.keep(&[]);
+                continue;
+            }
         }
         let others: Vec<_> = match members.is_empty() {
             true => lead.introduced.clone(),

@@ -170,6 +170,9 @@ impl Pace {
     /// stops.
     pub async fn beat(self, group: Group) {
         loop {
+            if group.wait_for_peers().await.is_err() {
+                return;
+            }
             if !self.0.is_hushed.load(Ordering::Relaxed)
                 && group.raft.trigger().heartbeat().await.is_err()
             {

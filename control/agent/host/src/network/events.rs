@@ -1,6 +1,6 @@
 //! Tells if the kernel's configuration has changed, so that an idle node lists nothing.
 
-use std::os::fd::{AsRawFd, OwnedFd};
+use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 
 use nix::{
     errno::Errno,
@@ -8,6 +8,7 @@ use nix::{
         AddressFamily, MsgFlags, NetlinkAddr, SockFlag, SockProtocol, SockType, bind, recv, socket,
     },
 };
+use tokio::io::{Interest, unix::AsyncFd};
 
 /// `RTNLGRP_LINK`, `_IPV4_ROUTE`, `_IPV6_ROUTE`, `_IPV4_NETCONF` and `_IPV6_NETCONF` (linux/rtnetlink.h).
 const ROUTING_GROUPS: [u32; 5] = [1, 7, 11, 24, 25];
@@ -26,6 +27,17 @@ impl Events {
 
     pub(super) fn of_nftables() -> Self {
         Self(subscribe(SockProtocol::NetlinkNetFilter, &[NFTABLES_GROUP]).ok())
+    }
+
+    /// Waits until an event is queued. Needs a runtime with I/O.
+    pub(super) async fn arrived(&self) {
+        #[expect(deprecated, reason = "a borrowed descriptor cannot be closed or replaced")]
+        let socket = self.0.as_ref().map(|it| AsyncFd::new(it.as_fd()));
+        match socket {
+            // An overflow shows as an error.
+            Some(Ok(socket)) => _ = socket.ready(Interest::READABLE | Interest::ERROR).await,
+            _ => std::future::pending().await,
+        }
     }
 
     /// Discards the queued events; true if there was any.

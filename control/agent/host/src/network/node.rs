@@ -24,8 +24,10 @@ use super::{
     state::{Instance, Server, Store},
 };
 
-/// Bounds the time for which a flushed rule set or a new name server goes unnoticed.
-const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// Bounds the time for which a new name server or namespace goes unnoticed.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// Gathers the kernel's events, which come in bursts.
+const DEBOUNCE: Duration = Duration::from_millis(200);
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// The leads' limit for a port's error.
 const MAX_REASON_BYTES: usize = 256;
@@ -100,7 +102,15 @@ impl Node {
             self.step().await;
             waiting.clear();
             let mut batch = Vec::new();
+            let changed = async {
+                match &self.session {
+                    Some((_, session, ..)) => session.changed().await,
+                    None => std::future::pending().await,
+                }
+                tokio::time::sleep(DEBOUNCE).await;
+            };
             tokio::select! {
+                () = changed => {}
                 count = orders.recv_many(&mut batch, usize::MAX) => if count == 0 { return },
                 () = tokio::time::sleep(POLL_INTERVAL), if !self.store.is_idle() => {}
             }

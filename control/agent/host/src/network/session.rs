@@ -87,6 +87,14 @@ impl Session {
         })
     }
 
+    /// Waits until the kernel announces a change.
+    pub(super) async fn changed(&self) {
+        tokio::select! {
+            () = self.routing_events.arrived() => {}
+            () = self.nftables_events.arrived() => {}
+        }
+    }
+
     /// Takes note of changes around it; true if they call for a [`Session::sync`].
     pub(super) fn poll(&mut self, state: &State, netns: Option<&Path>) -> bool {
         let version = mount::host_file_version();
