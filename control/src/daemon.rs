@@ -201,6 +201,7 @@ impl Daemon {
 }
 
 pub(crate) fn runtime() -> anyhow::Result<Runtime> {
+    netmanager_api::beat::align();
     Builder::new_multi_thread()
         .worker_threads(THREADS)
         .enable_all()

@@ -328,6 +328,7 @@ impl Cli {
 
 /// One thread is enough: the daemon mostly waits, and threads cost memory on every node.
 fn current_thread() -> anyhow::Result<runtime::Runtime> {
+    netmanager_api::beat::align();
     runtime::Builder::new_current_thread()
         .enable_all()
         .build()

@@ -12,13 +12,13 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use netmanager_api::{conditions::Conditions, observe::beside};
+use netmanager_api::{beat, conditions::Conditions, observe::beside};
 use nix::time::{ClockId, clock_gettime};
 use tokio::{
     signal::unix::{SignalKind, signal},
     sync::{mpsc, watch},
     task::JoinSet,
-    time::{Instant, MissedTickBehavior, interval, sleep_until},
+    time::{Instant, sleep_until},
 };
 use tokio_util::sync::CancellationToken;
 
@@ -262,8 +262,7 @@ pub async fn run(settings: Settings) -> Result<(), DaemonError> {
 
     let mut terminate = signal(SignalKind::terminate()).map_err(DaemonError::Signal)?;
     let mut interrupt = signal(SignalKind::interrupt()).map_err(DaemonError::Signal)?;
-    let mut ticks = interval(TICK);
-    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut ticks = beat::interval(TICK);
     let mut narrowed = node.watch_paths();
     let mut look_at = None;
     loop {

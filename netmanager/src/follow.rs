@@ -9,6 +9,7 @@ use std::{io, path::PathBuf, sync::Arc, time::Duration};
 use hyper_util::rt::TokioIo;
 use netmanager_api::{
     backoff::{doubled, jittered, random},
+    beat,
     causes::chain,
     conditions::Conditions,
     identity::{
@@ -22,7 +23,7 @@ use rustls_pki_types::ServerName;
 use tokio::{
     net::TcpStream,
     sync::{mpsc, watch},
-    time::{Instant, MissedTickBehavior, interval, sleep, timeout},
+    time::{Instant, sleep, timeout},
 };
 use tokio_rustls::{TlsConnector, rustls::ClientConfig};
 use tokio_stream::wrappers::ReceiverStream;
@@ -99,7 +100,7 @@ impl Agent {
     /// Returns once the agent has another address than `address`.
     async fn moves_from(&self, address: &str) {
         while self.current_address() == address {
-            sleep(REDIRECT_INTERVAL).await;
+            beat::sleep(REDIRECT_INTERVAL).await;
         }
     }
 }
@@ -250,8 +251,7 @@ async fn session(
         .map_err(ended)?
         .into_inner();
     tracing::info!(agent = agent.address, "connected to the agent");
-    let mut repeats = interval(REPEAT);
-    repeats.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut repeats = beat::interval(REPEAT);
     loop {
         tokio::select! {
             answer = answers.message() => match answer.map_err(ended)? {

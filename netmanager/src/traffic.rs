@@ -34,6 +34,13 @@ pub(crate) struct TrafficMeter {
 }
 
 impl TrafficMeter {
+    /// True if the last reading had no counter.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.readings
+            .back()
+            .is_some_and(|(_, totals)| totals.is_empty())
+    }
+
     pub(crate) fn record(&mut self, totals: Totals, now: Duration) {
         if self.readings.len() == READINGS {
             self.readings.pop_front();

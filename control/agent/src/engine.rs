@@ -9,12 +9,13 @@ use std::{
 use control_api::declared::Exports;
 use control_model::{report::Report, usage};
 use netmanager_api::{
+    beat,
     conditions::{Conditions, NodeCandidates, REPEAT},
     identity::RevokedList,
 };
 use tokio::{
     sync::{mpsc, watch},
-    time::{self, MissedTickBehavior, interval, interval_at},
+    time::{self, MissedTickBehavior, interval_at},
 };
 use tokio_util::sync::CancellationToken;
 use weft_agent_driver::{
@@ -173,8 +174,7 @@ impl<D: Driver> Engine<D> {
         let mut exports = scheduler.as_ref().map(|it| it.declared.exports.clone());
         let mut streams: BTreeMap<String, ToNode> = BTreeMap::new();
         let mut leads = ConditionsPublisher::new(self.conditions.clone());
-        let mut looks = interval(CONDITIONS);
-        looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut looks = beat::interval(CONDITIONS);
         let mut usages = interval_at(time::Instant::now() + usage::INTERVAL, usage::INTERVAL);
         usages.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut ledger = self.cluster.ledger().clone();

@@ -11,8 +11,9 @@
 use std::{path::PathBuf, time::Duration};
 
 use control_model::facts::ClusterFacts;
+use netmanager_api::beat;
 use netmanager_api::causes::chain;
-use tokio::{sync::watch, time::sleep};
+use tokio::sync::watch;
 
 pub(crate) use self::sources::follow_sources;
 use crate::config::{self, Config};
@@ -45,7 +46,7 @@ impl FactsFile {
     pub(crate) async fn follow(self) {
         let (mut seen, mut judged) = (None, None);
         loop {
-            sleep(POLL_INTERVAL).await;
+            beat::sleep(POLL_INTERVAL).await;
             let text = config::read(&self.path).map_err(|error| error.to_string());
             // Require two equal reads, to skip a file that is still being written.
             if seen.as_ref() == Some(&text) && judged.as_ref() != Some(&text) {

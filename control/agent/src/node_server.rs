@@ -76,7 +76,9 @@ const STREAMS: u32 = CALLS as u32;
 /// Messages read per second from each node, with bursts of four times as many; far above a healthy node's rate.
 const MESSAGES: NonZeroU32 = NonZeroU32::new(100).unwrap();
 const FOUR_TIMES: NonZeroU32 = NonZeroU32::new(4).unwrap();
-/// Keepalive interval and timeout.
+/// Just above the interval of a NetManager's heartbeats, which then make pings needless.
+const PING_INTERVAL: Duration = Duration::from_millis(1_050);
+/// Timeout of a ping.
 const KEEPALIVE: Duration = Duration::from_secs(1);
 
 /// Authenticates nodes and forwards their messages to the engine.
@@ -143,7 +145,7 @@ impl NodeServer {
         let nodes = NodeDoorServer::from_arc(server.clone());
         let workers = WorkersServer::from_arc(server.clone());
         Server::builder()
-            .http2_keepalive_interval(Some(KEEPALIVE))
+            .http2_keepalive_interval(Some(PING_INTERVAL))
             .http2_keepalive_timeout(Some(KEEPALIVE))
             .max_concurrent_streams(Some(STREAMS))
             .initial_stream_window_size(CALL_WINDOW)

@@ -6,8 +6,9 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use futures::future::join_all;
+use netmanager_api::beat;
 use netmanager_api::dial::{AddressBook, HostPort};
-use tokio::{sync::mpsc, time::sleep};
+use tokio::sync::mpsc;
 
 use crate::event::Event;
 
@@ -95,7 +96,7 @@ pub(crate) async fn follow_leads(book: AddressBook, events: mpsc::Sender<Event>)
                 return;
             }
         }
-        sleep(RESOLVE_INTERVAL).await;
+        beat::sleep(RESOLVE_INTERVAL).await;
     }
 }
 

@@ -17,10 +17,11 @@ use std::{
 
 use control_api::worker::{Hello, StandbySettings, WorkerReport};
 use control_model::{goal::Requests, host::HostFacts, name::InstanceId};
+use netmanager_api::beat;
 use netmanager_api::{backoff::random, dial::HostPort, identity::RevokedList};
 use tokio::{
     sync::{mpsc, watch},
-    time::{MissedTickBehavior, interval, sleep},
+    time::sleep,
 };
 use tokio_util::sync::CancellationToken;
 use weft_agent_driver::{
@@ -174,8 +175,7 @@ impl<D: Driver> Worker<D> {
         driver.publish(&kept.orders.published);
         self.revoked.set(kept.orders.revoked.clone());
         let mut sample = (BTreeMap::new(), now());
-        let mut samples = interval(USAGE_INTERVAL);
-        samples.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut samples = beat::interval(USAGE_INTERVAL);
         loop {
             let now = now();
             // Before any start, because the fences read it.

@@ -8,6 +8,7 @@ use weft_agent::worker::WorkerArgs;
 use crate::daemon::end_on_signal;
 
 pub(crate) fn run(args: WorkerArgs) -> anyhow::Result<()> {
+    netmanager_api::beat::align();
     // One thread keeps an idle worker small. The driver supervises instances on threads of its own.
     let runtime = Builder::new_current_thread().enable_all().build();
     let runtime = runtime.context("failed to start the async runtime")?;

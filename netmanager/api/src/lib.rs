@@ -15,6 +15,8 @@
 #![forbid(unsafe_code)]
 
 pub mod backoff;
+#[cfg(feature = "stream")]
+pub mod beat;
 pub mod causes;
 pub mod cni;
 #[cfg(feature = "stream")]

@@ -63,6 +63,8 @@ const APPLIED_FILE: &str = "applied.json";
 pub(super) const ATTACHMENTS_FILE: &str = "attachments.json";
 /// Ticks between full resyncs.
 const RESYNC_TICKS: u64 = 30;
+/// Ticks between scans of the call tables on a node without traffic; a window of response times is as long.
+const UNUSED_SCAN_TICKS: u64 = 5;
 /// Ticks between saves of the round-trip times, which spares flash memory. They only seed the next start.
 const SAVE_TICKS: u64 = 3_600;
 
@@ -415,8 +417,14 @@ impl Node {
     pub(super) async fn tick(&mut self) {
         self.ticks += 1;
         self.sweep();
-        let has_advice = self.follow_responses();
+        // Scanning the call tables is half of an idle tick. A node that counts no traffic has no calls.
+        let was_unused = self.meter.is_empty() && self.sight.advice.is_empty();
+        let is_scanned = !was_unused || self.ticks.is_multiple_of(UNUSED_SCAN_TICKS);
+        let mut has_advice = is_scanned && self.follow_responses();
         self.measure_traffic();
+        if !is_scanned && !self.meter.is_empty() {
+            has_advice = self.follow_responses();
+        }
         self.age().await;
         let is_resync = self.ticks.is_multiple_of(RESYNC_TICKS);
         if is_resync {

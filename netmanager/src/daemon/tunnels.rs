@@ -13,6 +13,7 @@ use std::{
 };
 
 use netmanager_api::{
+    beat,
     causes::chain,
     table::{Peer, Table},
 };
@@ -43,6 +44,8 @@ const MAX_NAME: usize = 15;
 
 /// Interval of device checks: a userspace tunnel may have died.
 const LOOK: Duration = Duration::from_secs(2);
+/// While the device, the table and the MTU stay the same, only every so many checks read the peers.
+const FULL_LOOKS: u32 = 5;
 /// The interval during a renewal.
 const LOOK_WHILE_MOVING: Duration = Duration::from_millis(250);
 /// An old device that receives nothing for this long is unused, since peers probe every second.
@@ -278,6 +281,7 @@ impl<T: Tunnels> Keeper<T> {
         mut mtus: watch::Receiver<u16>,
         shutdown: CancellationToken,
     ) {
+        let mut looks = 0;
         loop {
             let table = wanting.borrow_and_update().clone();
             let mtu = *mtus.borrow_and_update();
@@ -286,7 +290,7 @@ impl<T: Tunnels> Keeper<T> {
                 next.set_mtu(mtu);
             }
             self.is_needed |= table.as_ref().is_some_and(|table| !table.peers.is_empty());
-            if self.is_needed {
+            if self.is_needed && (looks == 0 || !self.is_steady().await) {
                 let trouble = match self.ensure(table.as_deref(), mtu).await {
                     Ok(bad) if bad.is_empty() => None,
                     Ok(bad) => Some(bad.join("; ")),
@@ -299,11 +303,24 @@ impl<T: Tunnels> Keeper<T> {
             }
             tokio::select! {
                 // Recheck periodically even without a change.
-                changed = timeout(self.rest(), wanting.changed()) => if let Ok(Err(_)) = changed { return },
-                Ok(()) = mtus.changed() => {}
+                () = beat::sleep(self.rest()) => looks = (looks + 1) % FULL_LOOKS,
+                changed = wanting.changed() => match changed {
+                    Ok(()) => looks = 0,
+                    Err(_) => return,
+                },
+                Ok(()) = mtus.changed() => looks = 0,
                 () = shutdown.cancelled() => return,
             }
         }
+    }
+
+    /// True if nothing is under way, and the device is the one that has the peers.
+    async fn is_steady(&mut self) -> bool {
+        if self.next.is_some() || self.renew_at.is_some() || self.trouble.is_some() {
+            return false;
+        }
+        let device = self.tunnels.ensure().await.ok();
+        device.is_some() && device == self.carried.borrow().device
     }
 
     fn rest(&self) -> Duration {

@@ -13,12 +13,12 @@ use control_api::{
     join::{AgentLocation, LocateRequest},
     worker::StandbySettings,
 };
+use netmanager_api::beat;
 use netmanager_api::{
     cni::agent_file,
     dial::AddressBook,
     identity::{Credentials, Role},
 };
-use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 use weft_agent_driver::Driver;
 use weft_agent_host::{LocalDriver, config::LocalConfig};
@@ -214,6 +214,6 @@ async fn successor_of(own: &Folder, locator: &mut Locator) -> AgentLocation {
         } else {
             pause = (pause + CHECK_INTERVAL / 4).min(Locator::SLOW_INTERVAL);
         }
-        sleep(pause).await;
+        beat::sleep(pause).await;
     }
 }

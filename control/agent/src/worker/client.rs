@@ -14,6 +14,7 @@ use control_api::{
 };
 use control_model::name::InstanceId;
 use futures::{FutureExt, future::BoxFuture};
+use netmanager_api::beat;
 use netmanager_api::{
     backoff::{doubled, jittered, random},
     causes::chain,
@@ -338,7 +339,7 @@ impl AgentClient {
                     }
                 },
                 () = sleep_until(renew_at) => {
-                    renew_at = time::Instant::now() + interval;
+                    renew_at = beat::next(interval);
                     if renewals.overdue(now()) {
                         return Err(Disconnect::Silent);
                     }

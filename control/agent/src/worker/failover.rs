@@ -22,6 +22,7 @@ use control_api::{
 };
 use control_model::{assignment, goal::Writers};
 use futures::future::BoxFuture;
+use netmanager_api::beat;
 use netmanager_api::{
     causes::chain,
     dial::{AddressBook, HostPort},
@@ -216,7 +217,7 @@ impl Failover {
         let mut reachable: Option<Instant> = None;
         let (mut pause, mut offer) = (CHECK_INTERVAL, None);
         loop {
-            sleep(pause).await;
+            beat::sleep(pause).await;
             let contact = *watch.contact.borrow();
             if now() < contact.leased + UNLEASED {
                 locator.rest();

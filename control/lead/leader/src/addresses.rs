@@ -15,8 +15,8 @@ use std::{collections::BTreeMap, io, net::SocketAddr, sync::Arc, time::Duration}
 
 use control_raft::{Member, Network, PULSE, Pulse};
 use futures::future::{join, join_all};
+use netmanager_api::beat;
 use netmanager_api::dial::HostPort;
-use tokio::time::sleep;
 
 use crate::Lead;
 
@@ -49,7 +49,7 @@ pub async fn run(
     let hosts = &lead.network.hosts;
     hosts.set(&lead.name, advertised.map(ToString::to_string));
     for round in 0_u64.. {
-        sleep(ROUND).await;
+        beat::sleep(ROUND).await;
         let follows_names = round.is_multiple_of(NAME_ROUNDS);
         let members = lead.members_by_id();
         let me = members.iter().find(|(id, _)| *id == lead.id);

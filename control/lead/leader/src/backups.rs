@@ -16,7 +16,8 @@ use control_state::{
     backup::{self, SECRETS_LINE},
     secret::Secrets,
 };
-use tokio::time::{Instant, sleep};
+use netmanager_api::beat;
+use tokio::time::Instant;
 use weft_atomic_file::{AtomicFile, Fsync, Mode};
 use weft_lead_authority::seal;
 
@@ -83,7 +84,7 @@ impl Lead {
 pub async fn keep(lead: Arc<Lead>, folder: PathBuf) {
     let mut last: Option<(Instant, Option<u64>)> = None;
     loop {
-        sleep(CHECK_INTERVAL).await;
+        beat::sleep(CHECK_INTERVAL).await;
         let (is_empty, change) = lead.replica.read(|base| {
             (
                 base.clusters.is_empty(),

@@ -75,6 +75,9 @@ pub async fn watch(lead: Arc<Lead>) {
             );
         }
         sleep(lead.pace.lease() / 3).await;
+        if now && lead.group.wait_for_peers().await.is_err() {
+            return;
+        }
     }
 }
 
@@ -97,6 +100,8 @@ pub async fn rejoined(lead: &Lead) {
 pub async fn removed(lead: &Lead) {
     let start = Instant::now();
     loop {
+        // The lead notices elsewhere if Raft has stopped.
+        let _ = lead.group.wait_for_peers().await;
         sleep(lead.pace.lease()).await;
         let unheard = lead
             .group

@@ -26,6 +26,7 @@ use control_model::{name::Slot, placement::Measurements};
 use control_planner::plan::{self, Failover, Inputs, Optimisation, Part, Planner};
 use control_raft::{Done, Replica, pieces};
 use control_state::{base::Mesh, command::Command, eligibility::Interrupt};
+use netmanager_api::beat;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 
 use crate::{
@@ -37,9 +38,9 @@ use crate::{
 
 /// Planning interval while nothing changes.
 const TICK: Duration = Duration::from_millis(250);
-/// After so long without a change only long waits are open, and the interval grows to [`IDLE_TICK`].
+/// After so long without a change only long waits are open, and the interval grows to one of [`IDLE_TICKS`].
 const IDLE_AFTER: Duration = Duration::from_secs(15);
-const IDLE_TICK: Duration = Duration::from_secs(2);
+const IDLE_TICKS: [Duration; 2] = [Duration::from_secs(3), Duration::from_secs(1)];
 /// Bounds of the pause after a round. The pause is as long as the round, so that the leader keeps half its time for
 /// changes, which are then planned together.
 const REST: [Duration; 2] = [Duration::from_millis(1), Duration::from_millis(50)];
@@ -118,8 +119,8 @@ pub(crate) async fn run(lead: Arc<Lead>, mesh: Option<Mesh>) {
             }
             Round::Quiet | Round::Progress => {
                 let is_idle = round == Round::Quiet && changed_at.elapsed() >= IDLE_AFTER;
-                if let Some(pause) = is_idle.then(|| idle_pause(&lead)).flatten() {
-                    tick.reset_after(pause);
+                if let Some(at) = is_idle.then(|| idle_until(&lead)).flatten() {
+                    tick.reset_at(at);
                 }
                 tokio::select! {
                     biased;
@@ -140,15 +141,16 @@ pub(crate) async fn run(lead: Arc<Lead>, mesh: Option<Mesh>) {
     }
 }
 
-/// The pause of an idle leader. It ends when a cluster's renewal is overdue, so that no loss is noticed later.
-fn idle_pause(lead: &Lead) -> Option<Duration> {
+/// The end of an idle leader's pause. It comes before any cluster's renewal is overdue, so that no loss is noticed later.
+fn idle_until(lead: &Lead) -> Option<Instant> {
     let lease_ms = lead
         .replica
         .read(|base| Some(base.mesh.as_ref()?.lease_ms))?;
     let (lease, now) = (Duration::from_millis(lease_ms), Instant::now());
-    // Agents renew three times in a lease.
-    let in_time = (lease * 3 / 8).saturating_sub(lead.leases().longest_silence(now));
-    Some(in_time.min(IDLE_TICK)).filter(|it| *it > TICK && lead.leads())
+    // Agents renew three times in a lease, and a worker may take over after 45 % of it.
+    let left = (lease * 9 / 20).saturating_sub(lead.leases().longest_silence(now));
+    let mut beats = IDLE_TICKS.into_iter().map(beat::next);
+    beats.find(|at| *at <= now + left && lead.leads())
 }
 
 /// Computes the next part of the plan; `None` on failure.

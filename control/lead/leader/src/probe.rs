@@ -7,7 +7,8 @@ use std::{collections::BTreeSet, net::SocketAddr, sync::Arc, time::Duration};
 
 use control_raft::{Member, PULSE, Pulse};
 use futures::{StreamExt, stream::FuturesUnordered};
-use tokio::time::{Instant, sleep_until, timeout, timeout_at};
+use netmanager_api::beat;
+use tokio::time::{Instant, sleep_until, timeout_at};
 
 use crate::Lead;
 
@@ -28,7 +29,10 @@ pub(crate) async fn run(lead: Arc<Lead>) {
         let members = lead.members_by_id();
         if members.len() == 1 {
             lead.clocks.checked();
-            if timeout(ALONE, lead.group.wait_for_peers()).await.is_err() {
+            if timeout_at(beat::next(ALONE), lead.group.wait_for_peers())
+                .await
+                .is_err()
+            {
                 lead.pace.keep(&[]);
                 continue;
             }

@@ -17,6 +17,7 @@ use std::{
 };
 
 use control_raft::Member;
+use netmanager_api::beat;
 use netmanager_api::conditions::{NodeCandidates, STALE};
 use serde::{Deserialize, Serialize};
 use tokio::{
@@ -202,7 +203,7 @@ pub(crate) async fn run(lead: Arc<Lead>) {
 
 async fn expire(lead: &Lead) {
     loop {
-        sleep(TICK).await;
+        beat::sleep(TICK).await;
         // Without a majority it takes no reports either.
         if lead.has_majority() {
             lead.change_rendezvous(Rendezvous::tick);

@@ -4,8 +4,9 @@ use std::{sync::Arc, time::Duration};
 
 use control_model::feature::Feature;
 use control_state::command::Command;
+use netmanager_api::beat;
 use netmanager_api::identity::CertificateInfo;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 use crate::{Lead, ask::Ask};
 
@@ -19,7 +20,7 @@ const REWIND_MS: u64 = 50 * 60_000;
 pub(crate) async fn run(lead: Arc<Lead>) {
     let (mut seen, mut changed, mut written) = (0, Instant::now(), Instant::now());
     loop {
-        sleep(CHECK_INTERVAL).await;
+        beat::sleep(CHECK_INTERVAL).await;
         if std::mem::replace(&mut seen, lead.replica.applied()) != seen {
             (changed, written) = (Instant::now(), Instant::now());
         }

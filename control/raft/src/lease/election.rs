@@ -21,7 +21,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 
 use crate::{
-    LogId, Member, Pace, Raft,
+    Group, LogId, Member, Pace, Raft,
     lease::{timers::Timeouts, voter::Voter},
     log::LogStore,
     net::{Network, addressed},
@@ -91,7 +91,10 @@ impl Election {
 
     /// Stands for election whenever no leader is heard. Returns when Raft stops.
     pub async fn run(self) {
-        while let Some(standing) = self.standing().await {
+        let group = Group::new(self.raft.clone(), None);
+        while group.wait_for_peers().await.is_ok()
+            && let Some(standing) = self.standing().await
+        {
             let rank = self.rank();
             let bound = self.voter.is_bound_for().await;
             let place = rank.unwrap_or(0);

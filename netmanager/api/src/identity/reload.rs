@@ -29,7 +29,7 @@ use rustls::{
     sign::CertifiedKey,
 };
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, UnixTime, pem::PemObject};
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 use super::{
     CertificateInfo, Identity, IdentityError, file_error,
@@ -254,7 +254,7 @@ impl ReloadingCredentials {
                 let hours = expires.as_secs() / 3600;
                 tracing::warn!(hours, "this process's certificate expires soon: {way_out}");
             }
-            sleep(LOOK).await;
+            crate::beat::sleep(LOOK).await;
         }
     }
 

@@ -14,6 +14,7 @@ use control_model::{
     goal::runtime::Egress,
     publish::{PortStatus, Publication},
 };
+use netmanager_api::beat;
 use nix::fcntl::{Flock, FlockArg};
 use tokio::sync::{mpsc::UnboundedReceiver, watch};
 
@@ -112,7 +113,7 @@ impl Node {
             tokio::select! {
                 () = changed => {}
                 count = orders.recv_many(&mut batch, usize::MAX) => if count == 0 { return },
-                () = tokio::time::sleep(POLL_INTERVAL), if !self.store.is_idle() => {}
+                () = beat::sleep(POLL_INTERVAL), if !self.store.is_idle() => {}
             }
             for order in batch {
                 let state = &mut self.store.state;

@@ -19,6 +19,7 @@ use control_model::{
 };
 use control_state::base::KnowledgeBase;
 use futures::Stream;
+use netmanager_api::beat;
 use tokio::{
     io::AsyncReadExt,
     sync::mpsc,
@@ -116,7 +117,8 @@ impl Clusters {
         let mut made: BTreeMap<Offer, (Atom, Option<Instant>)> = BTreeMap::new();
         let mut transfers = JoinSet::new();
         loop {
-            sleep(POLL_INTERVAL).await;
+            let slowdown = if uploads.stored().is_empty() { 2 } else { 1 };
+            beat::sleep(slowdown * POLL_INTERVAL).await;
             while let Some(Ok((offer, delay))) = transfers.try_join_next() {
                 made.entry(offer)
                     .and_modify(|it| it.1 = Some(Instant::now() + delay));

@@ -3,10 +3,8 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use control_raft::{DiskReserve, Roster, Space, Storage, rounded};
-use tokio::{
-    sync::oneshot,
-    time::{Instant, sleep},
-};
+use netmanager_api::beat;
+use tokio::{sync::oneshot, time::Instant};
 
 use super::{Verdict, verdict};
 use crate::Lead;
@@ -59,7 +57,7 @@ pub(crate) async fn await_room(storage: &Arc<dyn Storage>, wanted: Option<u64>) 
                 "not enough disk space to start the lead: waiting until space is freed on its data directory's file system"
             );
         }
-        sleep(POLL_INTERVAL).await;
+        beat::sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -91,7 +89,7 @@ pub(crate) async fn run(lead: Arc<Lead>, storage: Arc<dyn Storage>, wanted: Opti
             rooms.closed = closed;
             is_new
         });
-        sleep(POLL_INTERVAL).await;
+        beat::sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -114,9 +112,12 @@ fn look(lead: &Lead, space: Space, wanted: Option<u64>) {
 /// Returns the reason to refuse changes, if any. Transfers the leadership where that helps.
 async fn judge(lead: &Lead, in_vain: &mut Option<Instant>) -> Option<String> {
     let roll = Roster::of(&lead.group);
-    let abouts = lead.abouts(&roll).await.into_iter();
-    let rooms = abouts.filter_map(|(id, about)| Some((id, about?.room?)));
-    let rooms: BTreeMap<_, _> = rooms.collect();
+    let own = lead.rooms.borrow().own.map(|it| (lead.id, it));
+    let mut rooms = BTreeMap::from_iter(own);
+    if roll.nodes.len() > 1 {
+        let abouts = lead.abouts(&roll).await.into_iter();
+        rooms.extend(abouts.filter_map(|(id, about)| Some((id, about?.room?))));
+    }
     match verdict(lead.id, &roll.configs, &rooms) {
         Verdict::Open => {
             *in_vain = None;

@@ -7,6 +7,7 @@ use std::{fs, io, path::Path, sync::Arc, time::Duration};
 
 use control_planner::ledger::Hours;
 use control_raft::{Storage, decode, encode};
+use netmanager_api::beat;
 use serde::{Serialize, de::DeserializeOwned};
 use tokio::{
     sync::oneshot,
@@ -54,7 +55,7 @@ pub(super) async fn keep(lead: &Lead, storage: &Arc<dyn Storage>, mut saved: Rec
     }
     let (mut due, mut pause) = (Instant::now(), SAVE_INTERVAL);
     loop {
-        sleep(CHECK_INTERVAL).await;
+        beat::sleep(CHECK_INTERVAL).await;
         let records = lock(&lead.usage.records).clone();
         let has_learnt = !Arc::ptr_eq(&records.learnt, &saved.learnt);
         let is_short = lead.rooms.borrow().own.is_some_and(|it| it.is_short);

@@ -12,8 +12,8 @@ use control_planner::{
 };
 use control_raft::Member;
 use futures::future::join_all;
+use netmanager_api::beat;
 use serde::{Deserialize, Serialize};
-use tokio::time::sleep;
 
 use super::{TIMEOUT, UsageState, lock};
 use crate::Lead;
@@ -135,7 +135,7 @@ pub(super) async fn follow(lead: &Lead, leader: &Member) {
             _ => Scope::Learnt,
         };
         fetch(lead, leader, scope, FOLLOW_TIMEOUT).await;
-        sleep(POLL_INTERVAL).await;
+        beat::sleep(POLL_INTERVAL).await;
     }
 }
 
