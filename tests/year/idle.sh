@@ -71,7 +71,7 @@ must "each host runs a service" deploy_callers
 must "all nodes are ready" within 180 ready_nodes a $((peers + 1))
 
 # New peers are measured for a minute, and the log's ticks slow down.
-sleep 150
+sleep 270
 all "a b c" on sync -f /var/lib/weft
 declare -A before
 for host in a b c; do before[$host]=$(totals $host); done

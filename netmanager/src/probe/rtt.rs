@@ -61,11 +61,15 @@ const STICKY_US: u32 = 100;
 /// ... or within one in this many of it: `closest` must not follow noise.
 const STICKY_RATIO: u32 = 8;
 
-/// The interval for [`Interest::Idle`] peers is this times their number. A round costs 1 KB with its handshake, so a node's own
-/// probes and its peers' take 3 MB a day.
+/// The interval for [`Interest::Idle`] peers is this times the number of all peers, so that a large cluster does not swamp a small
+/// site. A round costs 1 KB with its handshake, so a node's own probes and its peers' take 3 MB a day.
 const IDLE_INTERVAL_PER_PEER: Duration = Duration::from_secs(60);
 const MAX_IDLE_INTERVAL: Duration = Duration::from_secs(3_600);
-/// The same for [`Interest::Sibling`], whose link is not metered.
+/// An idle peer's round trip that lies this far above its lowest may come from a busy host. It is checked again after a pause that
+/// begins at [`MIN_RECHECK`] and doubles, instead of standing for the whole interval.
+const DOUBTFUL_US: u32 = 3_000;
+const MIN_RECHECK: Duration = Duration::from_secs(5);
+/// The interval for [`Interest::Sibling`] peers, whose link is not metered, is this times their number.
 const SIBLING_INTERVAL_PER_PEER: Duration = Duration::from_millis(500);
 const MIN_SIBLING_INTERVAL: Duration = Duration::from_secs(5);
 /// After this pause a probe may have to wait for a WireGuard handshake, and its round trip says nothing of the path.
@@ -120,9 +124,24 @@ struct PeerProbe {
     smoothed_us: Option<u32>,
     strays: Vec<u32>,
     reported_us: Option<u32>,
+    lowest_us: u32,
+    /// The last pause before a doubtful round trip was checked.
+    recheck: Duration,
 }
 
 impl PeerProbe {
+    /// The pause until a doubtful round trip is checked. One that has lasted for `interval` is the path's own.
+    fn recheck(&mut self, smoothed_us: u32, interval: Duration) -> Option<Duration> {
+        self.lowest_us = self.lowest_us.min(smoothed_us);
+        let is_doubtful =
+            self.interest == Interest::Idle && smoothed_us - self.lowest_us > DOUBTFUL_US;
+        self.recheck = (2 * self.recheck).max(MIN_RECHECK) * u32::from(is_doubtful);
+        if self.recheck >= interval {
+            (self.lowest_us, self.recheck) = (smoothed_us, Duration::ZERO);
+        }
+        Some(self.recheck).filter(|it| !it.is_zero())
+    }
+
     /// Takes a sample into the smoothed time.
     fn smooth(&mut self, sample: u32) -> u32 {
         self.samples = self.samples.saturating_add(1);
@@ -184,7 +203,7 @@ impl Pace {
             in_use: INTERVAL.max(INTERVAL * in_use / IN_USE),
             known: INTERVAL.max(INTERVAL * known / left),
             sibling: MIN_SIBLING_INTERVAL.max(SIBLING_INTERVAL_PER_PEER * count(Interest::Sibling)),
-            idle: MAX_IDLE_INTERVAL.min(IDLE_INTERVAL_PER_PEER * count(Interest::Idle)),
+            idle: MAX_IDLE_INTERVAL.min(IDLE_INTERVAL_PER_PEER * peers.len() as u32),
         }
     }
 
@@ -265,6 +284,8 @@ impl Rtts {
                 smoothed_us: None,
                 strays: Vec::new(),
                 reported_us: None,
+                lowest_us: u32::MAX,
+                recheck: Duration::ZERO,
             });
             if *interest >= Interest::Sibling {
                 peer.loss = Loss::default();
@@ -391,6 +412,8 @@ impl Rtts {
         peer.smoothed_us = Some(smoothed);
         if !peer.strays.is_empty() && peer.interest >= Interest::Sibling {
             peer.due = now + QUICK;
+        } else if let Some(pause) = peer.recheck(smoothed, self.pace.idle) {
+            peer.due = now + pause;
         }
         if peer.samples < self.pace.samples(peer.interest) {
             return unchanged;

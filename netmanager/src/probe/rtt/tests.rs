@@ -304,3 +304,41 @@ proptest! {
         prop_assert!(reported.abs_diff(step) <= STICKY_US.max(reported / STICKY_RATIO), "{reported} for {step}");
     }
 }
+
+/// An idle peer at 0.5 ms whose last probes in use took 100 ms; and the time of the last.
+fn idle_after_load() -> (Rtts, Duration) {
+    let mut rtts = probing();
+    settle(&mut rtts, 500);
+    settle(&mut rtts, 100_000);
+    let now = rtts.peers[&PEER].answered.unwrap();
+    rtts.set(&[(PEER, Interest::Idle)].into(), now);
+    (rtts, now)
+}
+
+#[test]
+fn a_round_trip_from_a_busy_moment_is_corrected_soon_after_it() {
+    let (mut rtts, start) = idle_after_load();
+    answer_after(&mut rtts, 100_000);
+    for _ in 0..STRAYS {
+        answer_after(&mut rtts, 500);
+    }
+    assert_eq!(rtts.rtt_us()[&PEER], 500);
+    let now = rtts.peers[&PEER].answered.unwrap();
+    assert!(now < start + 2 * MIN_RECHECK);
+    assert!(rtts.next().unwrap() >= now + IDLE_INTERVAL_PER_PEER - TIMEOUT);
+}
+
+#[test]
+fn a_slower_idle_path_is_believed_and_one_delayed_probe_is_not() {
+    let (mut rtts, _) = idle_after_load();
+    for _ in 0..6 {
+        answer_after(&mut rtts, 100_000);
+    }
+    let reported = rtts.rtt_us();
+    assert!(rtts.peers[&PEER].lowest_us > 90_000);
+    // The first answer after a pause is not counted.
+    for micros in [100_000, 900_000, 100_000] {
+        answer_after(&mut rtts, micros);
+    }
+    assert_eq!(rtts.rtt_us(), reported);
+}

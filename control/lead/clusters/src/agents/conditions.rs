@@ -30,7 +30,7 @@ const FILTER_INTERVAL: Duration = Duration::from_millis(500);
 const FILTER_INTERVAL_PER_CLUSTER: Duration = Duration::from_millis(10);
 
 /// Least interval between updates of an idle cluster's coordinates and loads, per entry in them.
-const IDLE_INTERVAL_PER_ENTRY: Duration = Duration::from_secs(10);
+const IDLE_INTERVAL_PER_ENTRY: Duration = Duration::from_secs(30);
 
 pub(super) struct Exchange<'a> {
     lead: &'a Lead,
