@@ -80,6 +80,7 @@ fn script(name: &str, dir: &Path) -> Command {
 /// Fills a folder of the build with the scripts' inputs.
 fn prepare(name: &str, binaries: PathBuf) -> Result<PathBuf> {
     host::check(host::Needs::CONTAINERS)?;
+    host::provide(host::Needs::RUNTIME)?;
     let dir = path::absolute(build::target().join(name))?;
     // A run that failed has left its journals.
     let _ = fs::remove_dir_all(&dir);
