@@ -83,7 +83,14 @@ async fn ask_zone<T: DeserializeOwned>(
     let token = token(&config.token_file).await?;
     // By default the service answers for the caller's own location if it does not know the zone.
     let path = format!("{path}&zone={}&disableCallerLookup=true", config.zone);
-    decode(&client.get(&config.url, &path, Some(token)).await?)
+    let body = client.get(&config.url, &path, Some(token)).await?;
+    // The mark stands in a field that differs by route.
+    if String::from_utf8_lossy(&body).contains("SANDBOX_MODE_DATA") {
+        return Err(
+            "the token is a sandbox key, whose figures are made up: use a live key".to_owned(),
+        );
+    }
+    decode(&body)
 }
 
 fn check_zone(config: &ElectricityMapsConfig, answered: &str) -> Result<(), String> {

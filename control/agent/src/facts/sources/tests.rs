@@ -155,6 +155,8 @@ async fn electricity_maps_gets_the_current_token_only_over_trusted_tls() {
 async fn a_bad_answer_is_named_and_never_repeats_the_token() {
     let (mock, token) = (Mock::start(None).await, file_with(TOKEN));
     let mut poller = maps(Figure::Carbon, &mock.url(), &token);
+    let mut sandbox = latest("DE", Some(300.0));
+    sandbox["estimationMethod"] = json!("SANDBOX_MODE_DATA");
     for (status, body, problem) in [
         (
             401,
@@ -165,6 +167,7 @@ async fn a_bad_answer_is_named_and_never_repeats_the_token() {
         (200, json!(TOKEN), "not the JSON of this API"),
         (200, latest(TOKEN, Some(1.0)), "another zone than DE"),
         (200, latest("DE", None), "no value"),
+        (200, sandbox, "a sandbox key"),
     ] {
         mock.answer(status, &body);
         let error = poller.poll(EIGHT).await.unwrap_err();
