@@ -116,8 +116,7 @@ impl Install {
         let Some(conf) = &self.conf else {
             return Ok(false);
         };
-        let first = configurations(conf).into_iter().find(|it| !is_multus(it));
-        let list = first.ok_or_else(|| InstallError::NoChain(conf.clone()))?;
+        let list = primary(conf).ok_or_else(|| InstallError::NoChain(conf.clone()))?;
         if !is_list(&list) {
             return Err(InstallError::SinglePlugin(list));
         }
@@ -133,6 +132,13 @@ impl Install {
             self.copy()?;
         }
         rewrite(&list, with_plugin(&text, socket, namespaces))
+    }
+
+    /// Whether the runtime's first configuration has the plugin.
+    fn is_chained(&self) -> bool {
+        let list = self.conf.as_deref().and_then(primary);
+        let text = list.and_then(|it| fs::read_to_string(it).ok());
+        text.is_some_and(|it| matches!(without_plugin(&it), Ok(Some(_))))
     }
 
     /// Takes the plugin out of every configuration, then its binary.
@@ -175,6 +181,10 @@ pub fn unchain(conf: &Path) -> Result<(), InstallError> {
         result = result.and(changed.map(drop));
     }
     result
+}
+
+fn primary(conf: &Path) -> Option<PathBuf> {
+    configurations(conf).into_iter().find(|it| !is_multus(it))
 }
 
 /// Multus' own file, which delegates to the one after it.

@@ -12,7 +12,7 @@ use std::{
         mpsc::{self, RecvTimeoutError},
     },
     thread::{self, JoinHandle},
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use netmanager_api::causes::chain;
@@ -25,6 +25,44 @@ use crate::store::{Store, StoreError};
 const NAMESPACES_FILE: &str = "namespaces.json";
 /// The longest time for which a rewritten file lacks the entry.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// An entry that was written so many times in a row, and never lasted for [`STABLE`], is being reverted.
+const MAX_WRITES: u32 = 8;
+const STABLE: Duration = Duration::from_secs(2);
+/// The pause between attempts from then on.
+const BACK_OFF: Duration = Duration::from_secs(30);
+const REVERTED: &str = "another program keeps removing weft-cni from the node's CNI configuration: \
+    set cni.exclusive=false if it is Cilium, or else install Multus and set Weft's multusNetwork";
+
+/// Notices a program that undoes each write.
+#[derive(Debug, Default)]
+pub(super) struct Reverts {
+    writes: u32,
+    written_at: Option<Instant>,
+}
+
+impl Reverts {
+    pub(super) fn is_fought(&self) -> bool {
+        self.writes >= MAX_WRITES
+    }
+
+    /// While it is fought, an attempt writes at most once in [`BACK_OFF`].
+    pub(super) fn is_due(&self, now: Instant) -> bool {
+        !self.is_fought() || self.written_at.is_none_or(|at| now >= at + BACK_OFF)
+    }
+
+    pub(super) fn written(&mut self, now: Instant) {
+        self.writes = self.writes.saturating_add(1);
+        self.written_at = Some(now);
+    }
+
+    /// The entry was found in place.
+    pub(super) fn intact(&mut self, now: Instant) {
+        if self.written_at.is_none_or(|at| now >= at + STABLE) {
+            self.writes = 0;
+        }
+    }
+}
 
 enum Message {
     Namespaces(BTreeSet<String>),
@@ -47,12 +85,25 @@ impl Chainer {
     pub fn start(install: Install, socket: PathBuf, store: Arc<Store>) -> io::Result<Self> {
         let mut namespaces: Option<BTreeSet<String>> = store.load_cached(NAMESPACES_FILE);
         let (report, error) = watch::channel(None);
-        let attempt = move |namespaces: Option<&BTreeSet<String>>| {
-            let result = install.chain(&socket, namespaces);
-            if matches!(result, Ok(true)) {
-                tracing::info!("wrote the weft-cni entry to the node's CNI configuration");
+        let (mut reverts, mut written) = (Reverts::default(), namespaces.clone());
+        let mut attempt = move |namespaces: Option<&BTreeSet<String>>| {
+            if !reverts.is_due(Instant::now()) && !install.is_chained() {
+                return;
             }
-            let now = result.err().map(|error| chain(&error));
+            let result = install.chain(&socket, namespaces);
+            match result {
+                Ok(true) => {
+                    tracing::info!("wrote the weft-cni entry to the node's CNI configuration");
+                    // New namespaces are written too.
+                    if std::mem::replace(&mut written, namespaces.cloned()).as_ref() == namespaces {
+                        reverts.written(Instant::now());
+                    }
+                }
+                Ok(false) => reverts.intact(Instant::now()),
+                Err(_) => {}
+            }
+            let reverted = || reverts.is_fought().then(|| REVERTED.to_owned());
+            let now = result.err().map(|error| chain(&error)).or_else(reverted);
             if report.send_replace(now.clone()) != now
                 && let Some(error) = now
             {

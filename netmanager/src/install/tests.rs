@@ -172,6 +172,39 @@ fn the_entry_follows_each_rewrite_and_has_its_namespaces_after_a_reboot() {
 }
 
 #[test]
+fn a_network_plugin_that_reverts_each_write_is_named() {
+    let host = Host::new();
+    host.reset();
+    let chainer = host.start();
+    wait_for(|| {
+        if host.install.is_chained() {
+            host.reset();
+        }
+        chainer
+            .error()
+            .is_some_and(|it| it.contains("cni.exclusive=false"))
+    });
+}
+
+#[test]
+fn a_reverted_entry_is_written_rarely_until_it_lasts() {
+    let (mut reverts, start) = (chainer::Reverts::default(), std::time::Instant::now());
+    let at = |tenths: u64| start + Duration::from_millis(100 * tenths);
+    let mut writes = 0;
+    for tenths in 0..=607 {
+        if reverts.is_due(at(tenths)) {
+            reverts.written(at(tenths));
+            writes += 1;
+        }
+    }
+    assert_eq!(writes, 10);
+    reverts.intact(at(608));
+    assert!(reverts.is_fought());
+    reverts.intact(at(630));
+    assert!(!reverts.is_fought());
+}
+
+#[test]
 fn the_list_that_multus_delegates_to_is_chained() {
     let host = Host::new();
     host.write("00-multus.conf", r#"{"type":"multus-shim"}"#);
