@@ -74,6 +74,8 @@ pub struct Node {
     pub unready: Option<Instant>,
     /// Whether it has listed its endpoints, before or after an agent restart.
     pub has_listed: bool,
+    /// Whether its last hello was dropped for a revoked certificate.
+    pub is_shut_out: bool,
     pub host: HostFacts,
     /// `None` if the agent's own driver runs its instances.
     pub worker: Option<WorkerLink>,
@@ -117,6 +119,7 @@ impl Node {
         Self {
             capacity,
             has_listed: known.hello.is_some(),
+            is_shut_out: false,
             known,
             measured: Measured::default(),
             rtt: Smoother::default(),
@@ -279,6 +282,7 @@ impl Node {
 
     /// Handles revocation: marks the node away and stops reporting its key, so that no peer's tunnel accepts it.
     pub fn shut_out(&mut self, now: Instant) {
+        self.is_shut_out = true;
         self.known = LastNodeState {
             endpoints: std::mem::take(&mut self.known.endpoints),
             ..LastNodeState::default()

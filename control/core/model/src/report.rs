@@ -58,6 +58,10 @@ pub struct NodeReport {
     pub version: String,
     #[serde(default, skip_serializing_if = "HostFacts::is_default")]
     pub host: HostFacts,
+    /// Its NetManager has not spoken to this agent, but its kernel may well forward. A lead fills in what it knows of the node,
+    /// and clears this.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_unheard: bool,
 }
 
 fn is_zero(number: &u32) -> bool {

@@ -22,6 +22,7 @@ use control_state::base::{KnowledgeBase, Mesh};
 
 mod host;
 mod paths;
+mod unheard;
 
 /// The most nodes of one cluster: each gets a number and an IPv4 block that others cannot have.
 pub(crate) const NODES: usize = 1_000;
@@ -132,6 +133,7 @@ pub(crate) fn confine(base: &KnowledgeBase, cluster: &Name, report: &mut Report)
     let mut left_out = Vec::new();
     let listed: BTreeSet<String> = report.nodes.keys().cloned().collect();
     for (name, node) in &mut report.nodes {
+        unheard::complete(base, (cluster, name), node);
         if let Err(claim) = claims.key(name, &node.public_key, |it| listed.contains(it)) {
             left_out.push(format!("node {name} has {claim}"));
             node.public_key.clear();
