@@ -10,7 +10,14 @@ use std::{
 use anyhow::{Context, Result, ensure};
 use clap::Subcommand;
 
-use crate::{build, host};
+use crate::{
+    build,
+    debian::{cache, output},
+    host,
+};
+
+const KEYCLOAK: &str = "26.5.6";
+const KEYCLOAK_SHA256: &str = "fa3dd5df90b9ac006712c2f0991be4e8a6cb30ac538e0439ce2f45fc40f4c692";
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Console {
@@ -18,6 +25,8 @@ pub(crate) enum Console {
     Build,
     /// Checks that the assets are fresh, and runs the type checker, the linter and the unit tests.
     Check,
+    /// Logs in through Keycloak, from Maven Central, and stays past the token's life. Needs root.
+    Keycloak,
 }
 
 impl Console {
@@ -26,8 +35,45 @@ impl Console {
         match self {
             Self::Build => npm(&["run", "fix"]).and_then(|()| npm(&["run", "build"])),
             Self::Check => npm(&["run", "check"]),
+            Self::Keycloak => log_in_by_keycloak(),
         }
     }
+}
+
+fn log_in_by_keycloak() -> Result<()> {
+    host::provide(host::Needs::KEYCLOAK)?;
+    let name = format!("keycloak-quarkus-dist-{KEYCLOAK}.tar.gz");
+    let url = format!(
+        "https://repo.maven.apache.org/maven2/org/keycloak/keycloak-quarkus-dist/{KEYCLOAK}/{name}"
+    );
+    let folder = cache("keycloak")?;
+    let unpacked = folder.join(format!("keycloak-{KEYCLOAK}"));
+    if !unpacked.exists() {
+        let script = format!(
+            "curl -fsSLO {url}; echo '{KEYCLOAK_SHA256}  {name}' | sha256sum -c; rm -rf part; mkdir part
+            tar -xzf {name} -C part; mv part/* .; rm {name}"
+        );
+        output(
+            Command::new("sh")
+                .args(["-ec", &script])
+                .current_dir(&folder),
+        )?;
+    }
+    let status = Command::new("unshare")
+        .args([
+            "--net",
+            "sh",
+            "-c",
+            "ip link set lo up && exec \"$@\"",
+            "sh",
+        ])
+        .args(in_a_browser("keycloak")?)
+        .arg("--")
+        .args([build::debug()?.join("weft"), unpacked])
+        .status();
+    let status = status.context("failed to start unshare")?;
+    ensure!(status.success(), "the login: {status}");
+    Ok(())
 }
 
 fn source() -> PathBuf {

@@ -129,6 +129,14 @@ impl Needs {
     pub(crate) const BROWSER: Self = Self {
         programs: &[("/usr/bin/chromium", "chromium")],
     };
+    pub(crate) const KEYCLOAK: Self = Self {
+        programs: &[
+            ("curl", "curl"),
+            ("ip", "iproute2"),
+            ("java", "default-jre-headless"),
+            ("openssl", "openssl"),
+        ],
+    };
     /// Running a Kubernetes cluster.
     pub(crate) const KUBERNETES: Self = Self {
         programs: &[

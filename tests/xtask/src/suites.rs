@@ -36,6 +36,7 @@ const CI: &[&str] = &[
 ];
 const LONG: &[&str] = &[
     "ebpf --check",
+    "console keycloak",
     "software --only images,hosts,imports",
     "software --only trust,postgres,etcd",
     "software --only servers,outages,measured",

@@ -2,7 +2,18 @@
 
 import { type ComponentChildren, createContext } from "preact";
 import { useContext, useEffect, useState } from "preact/hooks";
-import { type Api, api, asApiError, body, LOGGED_OUT, parts, SESSION_KEY, send } from "./api/client";
+import {
+  type Api,
+  api,
+  asApiError,
+  body,
+  LOGGED_OUT,
+  parts,
+  readSession,
+  SESSION_KEY,
+  SESSION_PATH,
+  send,
+} from "./api/client";
 import { Notice } from "./parts/basics";
 
 interface Session {
@@ -11,7 +22,6 @@ interface Session {
   reason?: string;
 }
 
-const PATH = "/auth/session";
 const Caller = createContext<Api["Caller"]>({ name: "", role: "viewer", namespaces: [] });
 
 export const useCaller = () => useContext(Caller);
@@ -24,7 +34,7 @@ export function useRights(name: string) {
 }
 
 export async function logOut(): Promise<void> {
-  await send(new Request(PATH, { method: "DELETE" }));
+  await send(new Request(SESSION_PATH, { method: "DELETE" }));
   localStorage.removeItem(SESSION_KEY);
   // Nothing of the session stays in memory.
   location.reload();
@@ -32,14 +42,14 @@ export async function logOut(): Promise<void> {
 
 async function logIn(token: string): Promise<undefined> {
   const headers = { "Content-Type": "application/json" };
-  const response = await send(new Request(PATH, { method: "POST", headers, body: JSON.stringify({ token }) }));
+  const response = await send(new Request(SESSION_PATH, { method: "POST", headers, body: JSON.stringify({ token }) }));
   if (response.status === 200) localStorage.setItem(SESSION_KEY, (await response.json()).key);
 }
 
 async function open(token: string | null): Promise<Session> {
   const refusal = token ? await logIn(token).catch((error) => asApiError(error).message) : undefined;
   try {
-    const { logged_in, methods, reason } = await (await send(new Request(PATH))).json();
+    const { logged_in, methods, reason } = await readSession();
     return { methods, reason: refusal ?? reason, caller: logged_in ? await body(api.GET("/v1/whoami")) : undefined };
   } catch (error) {
     return { methods: [], reason: asApiError(error).message };

@@ -199,11 +199,10 @@ async fn a_token_s_cookie_works_at_every_lead_from_the_page_alone_until_it_is_re
     mesh.end().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_oidc_login_begins_at_one_lead_and_ends_at_another() {
+/// Starts two leads and their issuer.
+async fn with_issuer(signer: &Signer) -> (TestMesh, TestIssuer) {
     let mut mesh = security::start(&["a", "b"]).await;
-    let signer = Signer::new("one");
-    let issuer = TestIssuer::start(&mesh, &signer).await;
+    let issuer = TestIssuer::start(&mesh, signer).await;
     let [secret, file] = ["secret", "oidc.yaml"].map(|it| mesh.path().join(it));
     fs::write(&secret, format!("{CLIENT_SECRET}\n")).unwrap();
     let config = json!({
@@ -212,6 +211,64 @@ async fn an_oidc_login_begins_at_one_lead_and_ends_at_another() {
     });
     fs::write(&file, config.to_string()).unwrap();
     mesh.oidc = Some(file);
+    (mesh, issuer)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_session_is_renewed_at_any_lead_for_as_long_as_the_issuer_agrees() {
+    let signer = Signer::new("one");
+    let (mut mesh, issuer) = with_issuer(&signer).await;
+    let mut browser = Browser::open(&mut mesh).await;
+    let url = browser.visit("/auth/oidc").await;
+    let mut asked = parameters(url.split_once('?').unwrap().1);
+    let token = |lasts_s| {
+        let mut claims = claims(&issuer, "all", lasts_s);
+        claims["nonce"] = asked["nonce"].clone().into();
+        signer.token(&claims)
+    };
+    let (valid, expired) = (token(600), token(-300));
+    for _ in 0..2 {
+        let refresh = issuer.grant(&asked, valid.clone());
+        asked.insert("refresh_token".to_owned(), refresh);
+    }
+    let code = issuer.grant(&asked, valid);
+    browser
+        .visit(&format!(
+            "/auth/callback?code={code}&state={}",
+            asked["state"]
+        ))
+        .await;
+
+    // Each refresh token counts once, and the second has no successor.
+    for (lead, is_renewed) in [("b", true), ("a", true), ("b", false)] {
+        browser.lead = lead;
+        let name = "__Host-weft.0";
+        browser
+            .cookies
+            .insert(name.to_owned(), format!("{name}={expired}"));
+        assert_eq!(browser.status(READ, &[PAGE]).await, 401);
+        let session = browser.session().await;
+        assert_eq!(session["logged_in"], is_renewed, "{session}");
+        assert_eq!(browser.status(READ, &[PAGE]).await == 200, is_renewed);
+        assert!(
+            is_renewed
+                || session["reason"]
+                    .to_string()
+                    .contains("Token is not active")
+        );
+    }
+    // An issuer that is down ends no session.
+    issuer.stop().await;
+    assert_eq!(browser.status("GET /auth/session", &[PAGE]).await, 503);
+    assert_eq!(browser.status("DELETE /auth/session", &[PAGE]).await, 204);
+    assert!(browser.cookies.is_empty());
+    mesh.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_oidc_login_begins_at_one_lead_and_ends_at_another() {
+    let signer = Signer::new("one");
+    let (mut mesh, issuer) = with_issuer(&signer).await;
     let mut browser = Browser::open(&mut mesh).await;
 
     // Each case but the last changes one parameter on its way through the issuer, or the user.

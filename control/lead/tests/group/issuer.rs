@@ -82,7 +82,8 @@ impl TestIssuer {
         }
     }
 
-    /// Approves an authorization request, and returns the code for `token`.
+    /// Approves an authorization request, and returns the code for `token`, which is also a refresh token for it.
+    /// The request's `refresh_token` comes with the answer.
     pub(crate) fn grant(&self, request: &Parameters, token: String) -> String {
         let code = weft_console::random_secret();
         let mut grants = self.grants.lock().unwrap();
@@ -115,18 +116,25 @@ async fn redeem(
     body: String,
 ) -> (StatusCode, Json<Value>) {
     let form = parameters(&body);
-    let grant = grants.lock().unwrap().remove(&form["code"]);
+    let code = form.get("code").or(form.get("refresh_token"));
+    let grant = grants.lock().unwrap().remove(code.unwrap());
     let grant = grant.filter(|(request, _)| {
+        let is_login = || {
+            form["grant_type"] == "authorization_code"
+                && form["redirect_uri"] == request["redirect_uri"]
+                && weft_console::digest(&form["code_verifier"]) == request["code_challenge"]
+        };
         headers["authorization"] == CLIENT_CREDENTIALS
-            && form["grant_type"] == "authorization_code"
-            && form["redirect_uri"] == request["redirect_uri"]
-            && weft_console::digest(&form["code_verifier"]) == request["code_challenge"]
+            && (form["grant_type"] == "refresh_token" || is_login())
     });
     match grant {
-        Some((_, token)) => (StatusCode::OK, Json(json!({ "id_token": token }))),
+        Some((request, token)) => (
+            StatusCode::OK,
+            Json(json!({ "id_token": token, "refresh_token": request.get("refresh_token") })),
+        ),
         None => (
             StatusCode::BAD_REQUEST,
-            Json(json!({ "error": "invalid_grant" })),
+            Json(json!({ "error": "invalid_grant", "error_description": "Token is not active" })),
         ),
     }
 }

@@ -7,6 +7,14 @@ export type Api = components["schemas"];
 
 /** The storage key of the credential's second half. Cookies reach every port of a host, and storage does not. */
 export const SESSION_KEY = "weft-key";
+export const SESSION_PATH = "/auth/session";
+
+interface Login {
+  logged_in: boolean;
+  methods: string[];
+  reason?: string;
+}
+
 /** The event that follows a 401. */
 export const LOGGED_OUT = "weft-logged-out";
 
@@ -35,12 +43,27 @@ export function asApiError(error: unknown): ApiError {
   return new ApiError(0, { error: isNetwork ? "the server does not answer" : String(error) });
 }
 
+let pendingSession: Promise<Login> | undefined;
+
+/** Asks for the session, which renews it if need be. All tabs take turns, since a refresh token may count only once. */
+export function readSession(): Promise<Login> {
+  const read = async (): Promise<Login> => (await send(new Request(SESSION_PATH))).json();
+  const inTurn = async () => (navigator.locks ? await navigator.locks.request(SESSION_PATH, read) : await read());
+  pendingSession ??= inTurn().finally(() => {
+    pendingSession = undefined;
+  });
+  return pendingSession;
+}
+
 /** Sends a request, and throws unless it succeeds. */
 export async function send(request: Request): Promise<Response> {
   request.headers.set("X-Weft-Console", localStorage.getItem(SESSION_KEY) ?? "1");
-  const response = await fetch(request);
+  let response = await fetch(request.clone());
+  if (response.status === 401 && request.url.includes("/v1/")) {
+    if ((await readSession()).logged_in) response = await fetch(request);
+    if (response.status === 401) dispatchEvent(new Event(LOGGED_OUT));
+  }
   if (response.ok) return response;
-  if (response.status === 401 && request.url.includes("/v1/")) dispatchEvent(new Event(LOGGED_OUT));
   const problem = await response.json().catch(() => ({ error: `the server answered ${response.status}` }));
   throw new ApiError(response.status, problem);
 }

@@ -6,7 +6,7 @@
 //! | `aud` | it is, or has, the audience |
 //! | `exp`, `nbf`, `iat` | the token has not ended, and has begun; clocks may differ by [`LEEWAY`] |
 //! | the required ones | they are the texts that the configuration says |
-//! | the user's | it is a name ([`LONGEST`]); an `email` is one only with `email_verified` |
+//! | the user's | it is a name ([`LONGEST`]); an `email` is none if `email_verified` denies it, as in Kubernetes |
 //!
 //! Access is the union of all rules that name the user or one of the groups: an admin's is everything, deployers'
 //! namespaces add up.
@@ -60,16 +60,23 @@ fn union(one: Access, other: Access) -> Access {
     }
 }
 
+/// The claim of this name, or else the one at this path, such as `realm_access.roles`. Names may have dots too.
+fn find<'a>(claims: &'a Claims, claim: &str) -> Option<&'a Value> {
+    claims.get(claim).or_else(|| {
+        let mut dots = claim.match_indices('.');
+        dots.find_map(|(at, _)| find(claims.get(&claim[..at])?.as_object()?, &claim[at + 1..]))
+    })
+}
+
 fn wrong(claim: &str, claims: &Claims, wanted: &str) -> TokenError {
-    let found = claims
-        .get(claim)
-        .map_or("missing".to_owned(), Value::to_string);
+    let found = find(claims, claim).map_or("missing".to_owned(), Value::to_string);
     TokenError::Claim(format!("{claim} is {found}: {wanted} is expected"))
 }
 
 fn check_text(claims: &Claims, claim: &str, wanted: &str) -> Result<(), TokenError> {
-    match claims.get(claim) {
+    match find(claims, claim) {
         Some(Value::String(text)) if text == wanted => Ok(()),
+        Some(Value::Bool(flag)) if wanted.parse() == Ok(*flag) => Ok(()),
         _ => Err(wrong(claim, claims, &format!("{wanted:?}"))),
     }
 }
@@ -103,7 +110,7 @@ fn check_times(claims: &Claims, now_s: u64) -> Result<(), TokenError> {
 
 /// A claim that is a text or several; none where it is missing.
 fn texts<'a>(claims: &'a Claims, claim: &str) -> Result<Vec<&'a str>, TokenError> {
-    let texts = match claims.get(claim) {
+    let texts = match find(claims, claim) {
         None | Some(Value::Null) => Some(Vec::new()),
         Some(Value::String(text)) => Some(vec![&**text]),
         Some(Value::Array(texts)) => texts.iter().map(Value::as_str).collect(),
@@ -113,14 +120,15 @@ fn texts<'a>(claims: &'a Claims, claim: &str) -> Result<Vec<&'a str>, TokenError
 }
 
 fn user<'a>(claims: &'a Claims, claim: &str) -> Result<&'a str, TokenError> {
-    if claim == "email" && claims.get("email_verified") != Some(&Value::Bool(true)) {
-        return Err(wrong("email_verified", claims, "true"));
+    // Entra ID never sends it, and Okta only in some flows.
+    if claim == "email" && claims.contains_key("email_verified") {
+        check_text(claims, "email_verified", "true")?;
     }
     // It stands in logs and tables, which it must not disturb.
     let is_name = |text: &&str| {
         (1..=LONGEST).contains(&text.len()) && text.bytes().all(|byte| byte.is_ascii_graphic())
     };
-    let name = claims.get(claim).and_then(Value::as_str).filter(is_name);
+    let name = find(claims, claim).and_then(Value::as_str).filter(is_name);
     name.ok_or_else(|| {
         let wanted = format!("a name of 1 to {LONGEST} visible ASCII characters without spaces");
         wrong(claim, claims, &wanted)

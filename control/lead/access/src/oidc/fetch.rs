@@ -14,12 +14,11 @@ use http::{
     Method, Request, StatusCode, Uri,
     header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, HOST, USER_AGENT},
 };
-use hyper_util::client::legacy::connect::{HttpConnector, dns::GaiResolver};
+use netmanager_api::dial::{self, HostPort};
 use rustls::ClientConfig;
 use rustls_pki_types::ServerName;
 use serde::Deserialize;
 use tokio_rustls::TlsConnector;
-use tower::Service;
 
 use super::keys::Keys;
 
@@ -55,6 +54,7 @@ pub(super) enum FetchError {
 pub(super) struct HttpsUrl {
     uri: Uri,
     name: ServerName<'static>,
+    target: HostPort,
 }
 
 impl FromStr for HttpsUrl {
@@ -67,10 +67,13 @@ impl FromStr for HttpsUrl {
         if uri.scheme_str() != Some("https") || !is_plain {
             return Err(wrong());
         }
+        let host = uri.host().unwrap_or_default();
+        let target = format!("{host}:{}", uri.port_u16().unwrap_or(443));
+        let target = target.parse().map_err(|_| wrong())?;
         // An IPv6 address stands in brackets.
-        let host = uri.host().unwrap_or_default().trim_matches(['[', ']']);
+        let host = host.trim_matches(['[', ']']);
         let name = ServerName::try_from(host.to_owned()).map_err(|_| wrong())?;
-        Ok(Self { uri, name })
+        Ok(Self { uri, name, target })
     }
 }
 
@@ -111,29 +114,15 @@ pub(super) async fn keys(tls: &Arc<ClientConfig>, issuer: &str) -> Result<Keys, 
     Keys::parse(&body).map_err(|error| FetchError::Form(place.uri, error))
 }
 
-/// Connects by both families at once (RFC 8305): one of them may lead nowhere.
-fn connector<R>(resolver: R) -> HttpConnector<R> {
-    let mut connector = HttpConnector::new_with_resolver(resolver);
-    connector.enforce_http(false);
-    connector
-}
-
 /// Sends a GET, or a POST of `form`. For a POST the body of a 400 or 401 is returned too (RFC 6749, 5.2).
 pub(super) async fn request(
     tls: &Arc<ClientConfig>,
-    HttpsUrl { uri, name }: &HttpsUrl,
+    HttpsUrl { uri, name, target }: &HttpsUrl,
     form: Option<Form>,
 ) -> Result<Bytes, FetchError> {
     let host = name.to_str();
-    let connected = async {
-        let tcp = connector(GaiResolver::new())
-            .call(uri.clone())
-            .await
-            .map_err(io::Error::other)?;
-        TlsConnector::from(tls.clone())
-            .connect(name.clone(), tcp.into_inner())
-            .await
-    };
+    let connector = TlsConnector::from(tls.clone());
+    let connected = dial::connect_with(target, |tcp| connector.connect(name.clone(), tcp));
     let stream = connected
         .await
         .map_err(|error| FetchError::Connect(uri.clone(), error))?;
@@ -170,28 +159,7 @@ pub(super) async fn request(
 
 #[cfg(test)]
 mod tests {
-    use tokio::net::{TcpListener, TcpSocket, TcpStream};
-
     use super::*;
-
-    #[tokio::test]
-    async fn an_issuer_whose_ipv6_address_is_silent_is_reached_by_ipv4() {
-        // A listener whose queue is full drops every SYN.
-        let silent = TcpSocket::new_v6().unwrap();
-        silent.bind("[::1]:0".parse().unwrap()).unwrap();
-        let silent = silent.listen(0).unwrap();
-        let live = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let addresses = [&silent, &live].map(|it| it.local_addr().unwrap());
-        let _queued = TcpStream::connect(addresses[0]).await.unwrap();
-        let resolver =
-            tower::service_fn(move |_| std::future::ready(io::Result::Ok(addresses.into_iter())));
-        let connecting = connector(resolver).call(Uri::from_static("https://issuer.example"));
-        let tcp = tokio::time::timeout(crate::oidc::ANSWER, connecting)
-            .await
-            .unwrap()
-            .unwrap();
-        assert_eq!(tcp.inner().peer_addr().unwrap(), addresses[1]);
-    }
 
     #[test]
     fn only_https_is_spoken() {

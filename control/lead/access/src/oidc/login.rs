@@ -15,6 +15,8 @@ use super::{
     fetch::{self, FetchError, Form, HttpsUrl},
 };
 
+const MAX_ERROR_CHARS: usize = 300;
+
 /// The secrets of one login.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Attempt {
@@ -53,6 +55,14 @@ pub(crate) enum LoginError {
     Busy,
 }
 
+impl LoginError {
+    /// RFC 6749, 4.1.2.1 and 5.2. Providers name the cause only in the description.
+    pub(crate) fn refused(code: &str, description: Option<String>) -> Self {
+        let text = description.map_or_else(|| code.to_owned(), |it| format!("{code}: {it}"));
+        Self::Refused(text.chars().take(MAX_ERROR_CHARS).collect())
+    }
+}
+
 impl From<FetchError> for LoginError {
     fn from(error: FetchError) -> Self {
         Self::Fetch(error.into())
@@ -62,7 +72,15 @@ impl From<FetchError> for LoginError {
 #[derive(Default, Deserialize)]
 struct TokenResponse {
     id_token: Option<String>,
+    refresh_token: Option<String>,
     error: Option<String>,
+    error_description: Option<String>,
+}
+
+/// The issuer's answer to a login or its renewal. The caller must verify the identity token.
+pub(crate) struct Tokens {
+    pub(crate) identity: String,
+    pub(crate) refresh: Option<String>,
 }
 
 impl Provider {
@@ -96,8 +114,28 @@ impl Provider {
         Ok(format!("{endpoint}{separator}{query}"))
     }
 
-    /// Exchanges `code` for an identity token, which the caller must verify.
-    pub(crate) async fn redeem(&self, attempt: &Attempt, code: &str) -> Result<String, LoginError> {
+    pub(crate) async fn redeem(&self, attempt: &Attempt, code: &str) -> Result<Tokens, LoginError> {
+        self.exchange(&[
+            ("grant_type", "authorization_code"),
+            ("code", code),
+            ("redirect_uri", attempt.redirect_uri.as_str()),
+            ("code_verifier", attempt.verifier.as_str()),
+        ])
+        .await
+    }
+
+    /// OpenID Connect Core 12. An issuer that sends no new refresh token keeps the old one valid.
+    pub(crate) async fn renew(&self, refresh: String) -> Result<Tokens, LoginError> {
+        let grant = [
+            ("grant_type", "refresh_token"),
+            ("refresh_token", &*refresh),
+        ];
+        let mut tokens = self.exchange(&grant).await?;
+        tokens.refresh.get_or_insert(refresh);
+        Ok(tokens)
+    }
+
+    async fn exchange(&self, grant: &[(&str, &str)]) -> Result<Tokens, LoginError> {
         let found = self
             .bounded(fetch::discover(&self.tls, &self.config.issuer))
             .await?;
@@ -108,12 +146,7 @@ impl Provider {
         let secret = self.config.client_secret_file.as_deref().map(read_secret);
         let secret = secret.transpose().map_err(LoginError::Secret)?;
         let client = self.config.audience.as_str();
-        let mut fields = vec![
-            ("grant_type", "authorization_code"),
-            ("code", code),
-            ("redirect_uri", attempt.redirect_uri.as_str()),
-            ("code_verifier", attempt.verifier.as_str()),
-        ];
+        let mut fields = grant.to_vec();
         let methods = found.token_endpoint_auth_methods_supported;
         let takes_basic =
             methods.is_none_or(|all| all.iter().any(|it| it == "client_secret_basic"));
@@ -131,10 +164,13 @@ impl Provider {
             .bounded(fetch::request(&self.tls, &endpoint, Some(form)))
             .await?;
         let response: TokenResponse = serde_json::from_slice(&body).unwrap_or_default();
-        match response.error {
-            Some(error) => Err(LoginError::Refused(error)),
-            None => response.id_token.ok_or(LoginError::Missing("id_token")),
+        if let Some(error) = response.error {
+            return Err(LoginError::refused(&error, response.error_description));
         }
+        Ok(Tokens {
+            identity: response.id_token.ok_or(LoginError::Missing("id_token"))?,
+            refresh: response.refresh_token,
+        })
     }
 
     /// True if the issuer signed `token` with the nonce of `attempt`.

@@ -173,7 +173,7 @@ fn a_token_counts_by_what_it_says() {
 }
 
 #[test]
-fn an_address_of_mail_names_its_owner_once_the_issuer_verified_it() {
+fn an_email_address_names_its_owner_unless_the_issuer_doubts_it() {
     let config = format!("{CONFIG}username_claim: email\n");
     for (verified, want) in [
         (json!(true), "oidc:ann@example.com (admin)"),
@@ -181,18 +181,46 @@ fn an_address_of_mail_names_its_owner_once_the_issuer_verified_it() {
             json!(false),
             "invalid OIDC identity token claim email_verified is false",
         ),
-        (
-            json!("true"),
-            "invalid OIDC identity token claim email_verified is \"true\"",
-        ),
-        (
-            json!(null),
-            "invalid OIDC identity token claim email_verified is missing",
-        ),
+        (json!("true"), "oidc:ann@example.com (admin)"),
+        (json!(null), "oidc:ann@example.com (admin)"),
     ] {
         let changes = json!({ "email": "ann@example.com", "email_verified": verified });
         let said = judged(&config, changes);
         assert!(said.starts_with(want), "{verified}: {said}");
+    }
+}
+
+#[test]
+fn a_verified_email_address_can_be_required() {
+    let config = CONFIG.replace(
+        "required_claims: {",
+        "required_claims: { email_verified: true,",
+    );
+    assert_eq!(
+        judged(&config, json!({ "email_verified": true })),
+        "oidc:bob (viewer)"
+    );
+    assert!(judged(&config, json!({})).contains("email_verified is missing"));
+}
+
+#[test]
+fn groups_are_found_in_nested_claims_and_under_names_with_dots() {
+    for (claim, changes) in [
+        (
+            "realm_access.roles",
+            json!({ "realm_access": { "roles": ["shop"] } }),
+        ),
+        (
+            "resource_access.a.b.roles",
+            json!({ "resource_access": { "a.b": { "roles": ["shop"] } } }),
+        ),
+        (
+            "https://example.com/roles",
+            json!({ "https://example.com/roles": ["shop"] }),
+        ),
+    ] {
+        let said = judged(&format!("{CONFIG}groups_claim: {claim}\n"), changes);
+        assert_eq!(said, "oidc:bob (deployer/shop)", "{claim}");
     }
 }
 

@@ -1,7 +1,8 @@
 //! The console on the token listener.
 //!
 //! The session cookie holds the user's token, and each request is authenticated as if it carried that token itself. So
-//! every lead accepts the cookie, and expiry, revocation and limits are the token's.
+//! every lead accepts the cookie, and expiry, revocation and limits are the token's. An identity token that no longer counts
+//! is renewed when the page asks for its session, which it does once at a time: an issuer may take a refresh token only once.
 
 use std::{error::Error, sync::Arc};
 
@@ -25,7 +26,7 @@ use crate::{
     limits::Limits,
     oidc::{
         Provider,
-        login::{Attempt, LoginError},
+        login::{Attempt, LoginError, Tokens},
     },
 };
 
@@ -36,6 +37,13 @@ const TOKEN: Cookie<'_> = Cookie {
     attributes: "Secure; SameSite=Strict",
     parts: 3,
 };
+const REFRESH: Cookie<'_> = Cookie {
+    name: "__Host-weft-refresh",
+    parts: 1,
+    ..TOKEN
+};
+/// Both cookies together.
+const MAX_SESSION_BYTES: usize = 13_000;
 /// `Lax`, because the browser returns from the issuer's site.
 const ATTEMPT: Cookie<'_> = Cookie {
     name: "__Host-weft-login",
@@ -101,15 +109,30 @@ async fn cookie_as_bearer(State(site): State<Site>, request: Request, next: Next
     harden(next.run(Request::from_parts(head, body)).await)
 }
 
-async fn session(State(console): State<Console>, request: Parts) -> (HeaderMap, Json<Session>) {
+async fn session(State(console): State<Console>, request: Parts) -> Response {
     let is_from_page = request.headers.contains_key(CONSOLE_HEADER);
-    let [token, failure] =
-        [TOKEN, FAILURE].map(|it| it.read(&request.headers).filter(|_| is_from_page));
-    let verified = match token {
+    let [token, refresh, failure] =
+        [TOKEN, REFRESH, FAILURE].map(|it| it.read(&request.headers).filter(|_| is_from_page));
+    let mut cookies = failure
+        .as_ref()
+        .map(|_| FAILURE.clear())
+        .unwrap_or_default();
+    let mut verified = match token {
         Some(token) => Some(console.verify(&token, &request).await),
         None => None,
     };
-    let cleared = failure.as_ref().map(|_| FAILURE.clear());
+    if let Some((Err(_), refresh)) = verified.as_ref().zip(refresh) {
+        match console.renew(refresh, &request, &mut cookies).await {
+            // The session may well go on: the page asks again.
+            Err(denied)
+                if denied.status == StatusCode::TOO_MANY_REQUESTS
+                    || denied.status.is_server_error() =>
+            {
+                return (cookies, denied).into_response();
+            }
+            renewed => verified = Some(renewed),
+        }
+    }
     let session = Session {
         logged_in: verified == Some(Ok(())),
         methods: match console.tokens.issuer {
@@ -118,7 +141,7 @@ async fn session(State(console): State<Console>, request: Parts) -> (HeaderMap, 
         },
         reason: failure.or_else(|| Some(verified?.err()?.error)),
     };
-    (cleared.unwrap_or_default(), Json(session))
+    (cookies, Json(session)).into_response()
 }
 
 async fn log_in(
@@ -129,12 +152,12 @@ async fn log_in(
     Site::require_header(&request)?;
     let token = posted_token(body).await?;
     console.verify(&token, &request).await?;
-    Ok((StatusCode::NO_CONTENT, store(&token)?))
+    Ok((StatusCode::NO_CONTENT, store(&token, None)?))
 }
 
 async fn log_out(request: Parts) -> Result<(StatusCode, HeaderMap), Denied> {
     Site::require_header(&request)?;
-    Ok((StatusCode::NO_CONTENT, TOKEN.clear()))
+    Ok((StatusCode::NO_CONTENT, store("", None)?))
 }
 
 async fn begin_oidc(State(console): State<Console>, request: Parts) -> Response {
@@ -154,9 +177,7 @@ async fn finish_oidc(State(console): State<Console>, request: Parts) -> Response
         .finish(&request, &attempt)
         .await
         .unwrap_or_else(failed);
-    for (name, value) in &ATTEMPT.clear() {
-        response.headers_mut().append(name, value.clone());
-    }
+    append(response.headers_mut(), &ATTEMPT.clear());
     response
 }
 
@@ -193,32 +214,68 @@ impl Console {
     async fn finish(&self, request: &Parts, attempt: &Attempt) -> Result<Response, Denied> {
         let issuer = self.issuer(request)?;
         if let Some(error) = parameter(request, "error") {
-            let text = parameter(request, "error_description").unwrap_or(error);
-            return Err(LoginError::Refused(shortened(&text)).into());
+            let description = parameter(request, "error_description");
+            return Err(LoginError::refused(&error, description).into());
         }
         let code = parameter(request, "code").ok_or(LoginError::Missing("code"))?;
-        let token = issuer.redeem(attempt, &code).await?;
-        self.verify(&token, request).await?;
-        if !issuer.has_nonce(&token, attempt) {
+        let Tokens { identity, refresh } = issuer.redeem(attempt, &code).await?;
+        self.verify(&identity, request).await?;
+        if !issuer.has_nonce(&identity, attempt) {
             return Err(LoginError::Missing("token with the nonce of this login").into());
         }
-        Ok((store(&token)?, Redirect::to(own_view(&attempt.next))).into_response())
+        let next = Redirect::to(own_view(&attempt.next));
+        Ok((store(&identity, refresh)?, next).into_response())
+    }
+
+    /// Adds the new tokens to `cookies` even if they do not count yet, since the old refresh token may be spent.
+    async fn renew(
+        &self,
+        refresh: String,
+        request: &Parts,
+        cookies: &mut HeaderMap,
+    ) -> Result<(), Denied> {
+        let Tokens { identity, refresh } = self.issuer(request)?.renew(refresh).await?;
+        append(cookies, &store(&identity, refresh)?);
+        self.verify(&identity, request).await
     }
 }
 
 impl From<LoginError> for Denied {
     fn from(error: LoginError) -> Self {
+        let status = match error {
+            LoginError::Fetch(_) | LoginError::Busy => StatusCode::SERVICE_UNAVAILABLE,
+            _ => StatusCode::UNAUTHORIZED,
+        };
         let error: &(dyn Error + 'static) = &error;
         tracing::warn!(error, "OIDC login to the console failed");
-        unauthorized(&error.to_string())
+        Self::new(status, error.to_string())
     }
 }
 
-fn store(token: &str) -> Result<HeaderMap, Denied> {
-    TOKEN.set(token).map_err(|mut denied| {
+/// An empty token ends the session.
+fn store(token: &str, refresh: Option<String>) -> Result<HeaderMap, Denied> {
+    let mut cookies = TOKEN.set(token).map_err(|mut denied| {
         denied.error += ": configure the identity provider to send fewer groups or claims";
         denied
-    })
+    })?;
+    let kept = refresh.and_then(|refresh| {
+        let fits = token.len() + refresh.len() <= MAX_SESSION_BYTES;
+        let cookie = REFRESH.set(&refresh).ok().filter(|_| fits);
+        if cookie.is_none() {
+            tracing::warn!(
+                "a console session cannot be renewed: its tokens are too large for cookies"
+            );
+        }
+        cookie
+    });
+    append(&mut cookies, &kept.unwrap_or_else(|| REFRESH.clear()));
+    Ok(cookies)
+}
+
+fn append(headers: &mut HeaderMap, more: &HeaderMap) {
+    for (name, value) in more {
+        headers.append(name, value.clone());
+    }
 }
 
 fn unauthorized(error: &str) -> Denied {
@@ -227,12 +284,9 @@ fn unauthorized(error: &str) -> Denied {
 
 /// Ends an OIDC login at the first page, which asks for the reason.
 fn failed(denied: Denied) -> Response {
-    let cookie = FAILURE.set(&shortened(&denied.error)).unwrap_or_default();
+    let reason: String = denied.error.chars().take(MAX_REASON_CHARS).collect();
+    let cookie = FAILURE.set(&reason).unwrap_or_default();
     (cookie, Redirect::to(HOME)).into_response()
-}
-
-fn shortened(text: &str) -> String {
-    text.chars().take(MAX_REASON_CHARS).collect()
 }
 
 fn parameter(request: &Parts, name: &str) -> Option<String> {
