@@ -31,7 +31,10 @@ impl Events {
 
     /// Waits until an event is queued. Needs a runtime with I/O.
     pub(super) async fn arrived(&self) {
-        #[expect(deprecated, reason = "a borrowed descriptor cannot be closed or replaced")]
+        #[expect(
+            deprecated,
+            reason = "a borrowed descriptor cannot be closed or replaced"
+        )]
         let socket = self.0.as_ref().map(|it| AsyncFd::new(it.as_fd()));
         match socket {
             // An overflow shows as an error.
