@@ -1240,6 +1240,7 @@ rules:
   - { apiGroups: [discovery.k8s.io], resources: [endpointslices], verbs: [list, watch] }
   - { apiGroups: [""], resources: [endpoints], verbs: [list, watch] }
   - { apiGroups: [networking.k8s.io], resources: [servicecidrs], verbs: [list] }
+  - { apiGroups: [networking.k8s.io], resources: [networkpolicies], verbs: [list, watch] }
   # Everywhere: an object in a closed namespace is told so, and loses its finalizer.
   - { apiGroups: [weft.dev], resources: [meshapplications], verbs: [list, watch, patch] }
   - { apiGroups: [weft.dev], resources: [meshapplications/status], verbs: [patch] }
@@ -1582,7 +1583,7 @@ spec:
   template:
     metadata:
       labels: { app.kubernetes.io/name: weft-agent }
-      annotations: { checksum/configuration: "debf8f5a34" }
+      annotations: { checksum/configuration: "5c8f9f976e" }
     spec:
       serviceAccountName: weft-agent
       nodeSelector: {"kubernetes.io/os":"linux"}
@@ -1644,7 +1645,8 @@ spec:
   minReadySeconds: 5
   selector: { matchLabels: { app.kubernetes.io/name: weft-lead } }
   template:
-    metadata: { labels: { app.kubernetes.io/name: weft-lead } }
+    metadata:
+      labels: { app.kubernetes.io/name: weft-lead }
     spec:
       automountServiceAccountToken: false
       enableServiceLinks: false

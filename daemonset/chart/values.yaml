@@ -78,6 +78,17 @@ leads:
     # Caps of one lead's relay: for all nodes together (200Mbps when it is empty), and for what one node sends (100Mbps).
     rate: ""
     nodeRate: ""
+  # The console for a team, behind the Service weft-console (docs/operations/console.md).
+  console:
+    # The host names at which browsers reach it. Without one it is off.
+    hosts: []
+    # The Service's type.
+    expose: ClusterIP
+    # A Secret of type kubernetes.io/tls. Without it, browsers get a lead's own certificate.
+    tlsSecret: ""
+    # The content of the leads' --oidc file, and a Secret whose keys it can name as files in /etc/weft/oidc.
+    oidc: {}
+    oidcSecret: ""
   # A lead and its relay get this share of a busy node.
   resources:
     requests: { cpu: 100m, memory: 128Mi }

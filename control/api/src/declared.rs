@@ -28,6 +28,9 @@ pub struct Exports {
     /// Nodes that have not listed their endpoints to this agent yet. They forward all the same, so their known pods stay.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub unlisted: BTreeSet<Atom>,
+    /// The addresses of all attached pods. One that has left a Service keeps its connections for as long as it is listed.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub running: BTreeSet<std::net::Ipv6Addr>,
     /// The cluster has the Multi-Cluster Services API, and its agent reads [`Imports`].
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub wants_imports: bool,

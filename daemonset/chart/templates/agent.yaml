@@ -14,6 +14,7 @@ rules:
   - { apiGroups: [discovery.k8s.io], resources: [endpointslices], verbs: [list, watch] }
   - { apiGroups: [""], resources: [endpoints], verbs: [list, watch] }
   - { apiGroups: [networking.k8s.io], resources: [servicecidrs], verbs: [list] }
+  - { apiGroups: [networking.k8s.io], resources: [networkpolicies], verbs: [list, watch] }
   # Everywhere: an object in a closed namespace is told so, and loses its finalizer.
   - { apiGroups: [weft.dev], resources: [meshapplications], verbs: [list, watch, patch] }
   - { apiGroups: [weft.dev], resources: [meshapplications/status], verbs: [patch] }

@@ -10,6 +10,7 @@ use futures::{
 use k8s_openapi::api::{
     core::v1::{Endpoints, Service},
     discovery::v1::EndpointSlice,
+    networking::v1::NetworkPolicy,
 };
 use kube::{
     Api, Client,
@@ -29,7 +30,7 @@ use weft_agent_driver::{
 
 use self::{
     admission::Admission,
-    exports::{NameEndpoints, Services},
+    exports::{NameEndpoints, Policies, Services},
     goals::CachedGoal,
     multicluster::Multicluster,
 };
@@ -58,6 +59,7 @@ pub(crate) enum Change {
     Slice(Box<Event<EndpointSlice>>),
     Goal(Box<Event<DynamicObject>>),
     Endpoints(Box<Event<Endpoints>>),
+    Policy(Box<Event<NetworkPolicy>>),
     Multicluster(multicluster::Change),
 }
 
@@ -76,6 +78,9 @@ pub(crate) fn changes(client: &Client) -> BoxStream<'static, Result<Change, watc
         follow(goals, "", |it| Change::Goal(Box::new(it))),
         endpoints
             .map(|it| Ok(Change::Endpoints(Box::new(it))))
+            .boxed(),
+        Policies::changes(client.clone())
+            .map(|it| Ok(Change::Policy(Box::new(it))))
             .boxed(),
         multicluster.map(|it| Ok(Change::Multicluster(it))).boxed(),
     ])
@@ -161,6 +166,7 @@ impl Controller {
             Change::Slice(event) => self.services.slices.take(*event, exports::slice),
             Change::Goal(event) => self.applications.take(*event, goals::goal),
             Change::Endpoints(event) => self.services.endpoints.take(*event),
+            Change::Policy(event) => self.services.policies.take(*event),
             Change::Multicluster(change) => self.multicluster.take(change),
         }
     }
@@ -195,6 +201,7 @@ impl Controller {
                     services,
                     clients: residents.clients(attached),
                     unlisted: residents.unlisted(attached),
+                    running: residents.running(attached),
                     wants_imports: self.multicluster.is_served(),
                 }),
             );

@@ -46,6 +46,7 @@ impl NodeTables {
             exports: exports.services,
             clients: exports.clients,
             unlisted: exports.unlisted,
+            running: exports.running,
         };
         self.invalidate();
     }

@@ -13,6 +13,7 @@ use crate::{
     goal::{InvalidField, PolicyName, Port},
     name::{AppName, Atom, Name, ServiceName},
     report::EndpointFact,
+    table::{keeps_connections, ports::unnamed_ports},
 };
 
 /// A semantic service IP of a service.
@@ -101,6 +102,18 @@ pub fn clients_of(namespace: &Name) -> ServiceName {
 }
 
 impl Export {
+    /// Whether its pods' own names lead to them, on all ports.
+    #[must_use]
+    pub fn is_headless(&self) -> bool {
+        self.multicluster.as_ref().is_some_and(|it| it.is_headless)
+    }
+
+    /// Whether a pod that leaves the Service drains. UDP flows must leave it, and a headless Service's VIP goes with its pod.
+    #[must_use]
+    pub fn drains_former_pods(&self) -> bool {
+        !self.is_headless() && keeps_connections(&unnamed_ports(&self.ports))
+    }
+
     /// True where both differ in their pods at most.
     #[must_use]
     pub fn has_spec_of(&self, other: &Self) -> bool {

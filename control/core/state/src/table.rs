@@ -191,7 +191,7 @@ fn service(
         ports: ports::settle(unnamed_ports(&goal.ports), &mut backends),
         vips: vips.map(vip).collect(),
         backends,
-        any_port: goal.any_port,
+        any_port: goal.any_port || kb.declared.is_headless(name),
         holds: kb.has_gap(name) || kb.members(name).any(|it| kb.has_gap(&it)),
         keeps_outliers: goal.keeps_outliers
             || (kb.members(name)).any(|it| kb.goal(&it).is_some_and(|it| it.keeps_outliers)),

@@ -7,8 +7,10 @@ mod autoscaler;
 mod bpffs;
 mod chart;
 mod claims;
+mod console;
 mod drains;
 mod dry_runs;
+mod edits;
 mod exec;
 mod failed_install;
 mod faults;
@@ -60,6 +62,8 @@ pub(super) type Story = fn(&Testbed) -> Result<()>;
 /// The stories of `cargo xtask kubernetes stories`, in their order. Each needs only the installed mesh, and leaves it as it was.
 pub(super) const NAMED: &[(&str, Story)] = &[
     ("multicluster", multicluster::show),
+    ("edits", edits::show),
+    ("console", console::show),
     ("dry-runs", dry_runs::show),
     ("image-user", image_user::show),
     ("claims", claims::show),

@@ -6,6 +6,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    net::Ipv6Addr,
     sync::Arc,
     time::Duration,
 };
@@ -54,6 +55,8 @@ pub(crate) struct ReplacementScope {
 pub(crate) struct PodFacts {
     pub(crate) object: Object,
     pub(crate) node: String,
+    pub(crate) labels: BTreeMap<String, String>,
+    pub(crate) has_host_network: bool,
     /// Weft made it.
     is_own: bool,
     /// It runs in a network namespace of its own, and is not being deleted.
@@ -72,12 +75,15 @@ impl PodFacts {
         let (spec, status) = (pod.spec.as_ref(), pod.status.as_ref());
         let (asks, mistake) = annotations::attach(&pod.metadata);
         let name = pod.metadata.labels.as_ref().and_then(|it| it.get(NAME));
+        let has_host_network = spec.and_then(|it| it.host_network) == Some(true);
         Self {
+            labels: pod.metadata.labels.clone().unwrap_or_default(),
+            has_host_network,
             object: Object::of(Kind::Pod, &pod.metadata),
             node: spec.and_then(|it| it.node_name.clone()).unwrap_or_default(),
             is_own: metadata::service(&pod.metadata).is_some(),
             has_sandbox: status.and_then(|it| it.phase.as_deref()) == Some("Running")
-                && spec.and_then(|it| it.host_network) != Some(true)
+                && !has_host_network
                 && pod.metadata.deletion_timestamp.is_none(),
             asks,
             annotated_at: annotations::attach_time(&pod.metadata),
@@ -132,6 +138,11 @@ impl PodInventory {
             .values()
             .filter(|it| it.has_sandbox && !attached.contains_key(&it.node));
         running.map(|it| it.node.as_str().into()).collect()
+    }
+
+    pub(crate) fn running(&self, attached: &AttachedPods) -> BTreeSet<Ipv6Addr> {
+        let endpoints = self.pods.values().filter_map(|it| it.endpoint(attached));
+        endpoints.map(|it| it.addr6).collect()
     }
 
     fn asks(&self, pod: &PodFacts) -> bool {

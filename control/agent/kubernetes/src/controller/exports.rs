@@ -25,7 +25,8 @@ use serde_json::{Map, Value, json};
 use weft_agent_driver::AttachedPods;
 
 pub(crate) use self::endpoints::NameEndpoints;
-use self::spec::Backends;
+pub(crate) use self::policies::Policies;
+use self::{name_port::NamePort, spec::Backends};
 use super::admission::Admission;
 use crate::{
     api::writes::{Kind, Object, Op, Write},
@@ -39,6 +40,8 @@ use crate::{
 
 mod endpoints;
 mod listeners;
+mod name_port;
+mod policies;
 mod spec;
 #[cfg(test)]
 mod tests;
@@ -61,6 +64,8 @@ pub(crate) struct CachedService {
     backends: Backends,
     /// Its TCP and UDP ports by their names, of which one may be empty.
     ports: Vec<(String, Port)>,
+    /// The same as the objects behind a DNS name have them.
+    name_ports: Vec<NamePort>,
     has_ipv6: bool,
     /// The annotations with its VIPs.
     vips: BTreeMap<String, String>,
@@ -81,6 +86,7 @@ pub(crate) struct CachedSlice {
     has_other_targets: bool,
     /// Kept only for the slices behind DNS names.
     addresses: Vec<String>,
+    name_ports: Vec<NamePort>,
     name_of: Option<String>,
 }
 
@@ -106,6 +112,7 @@ pub(crate) fn service(service: &Service) -> (String, CachedService) {
         importable: spec::importable(&spec),
         backends: Backends::of(&spec),
         ports: spec.ports.iter().flatten().filter_map(port).collect(),
+        name_ports: NamePort::of_service(&spec),
         has_ipv6: spec.ip_families.iter().flatten().any(|it| it == "IPv6"),
         vips,
         name_of: label(metadata, NAME_OF),
@@ -161,6 +168,7 @@ pub(crate) fn slice(slice: &EndpointSlice) -> (String, CachedSlice) {
             .collect(),
         has_other_targets: slice.endpoints.iter().any(|it| pod(it).is_none()),
         addresses: own.flat_map(|it| it.addresses.clone()).collect(),
+        name_ports: NamePort::of_slice(slice.ports.iter().flatten().filter(|_| name_of.is_some())),
         name_of,
     };
     (seen.object.key(), seen)
@@ -172,6 +180,7 @@ pub(crate) struct Services {
     pub(crate) services: Mirror<CachedService>,
     pub(crate) slices: Mirror<CachedSlice>,
     pub(crate) endpoints: NameEndpoints,
+    pub(crate) policies: Policies,
     /// The ServiceExports that count, by `NAMESPACE/NAME`.
     pub(crate) requests: BTreeMap<String, ServiceExport>,
 }
@@ -228,7 +237,16 @@ impl Services {
             };
             writes.extend(service.backends.warning(object, &slices));
             writes.extend(listeners::warnings(object, &export, attached));
-            if export.ports.is_empty() {
+            let selected = || {
+                let uids = slices.iter().flat_map(|it| &it.pods);
+                uids.filter_map(|(uid, _)| residents.pods.get(uid).map(|it| &**it))
+            };
+            let backends = selected().filter(|it| it.endpoint(attached).is_some());
+            writes.extend(self.policies.warning(object, &export, backends));
+            if selected().any(|it| it.has_host_network) {
+                let note = "pods with hostNetwork get no interface in the mesh, so its VIPs never lead to them: remove hostNetwork, or call the ClusterIP";
+                writes.push(warn("HostNetwork", note.to_owned()));
+            } else if export.ports.is_empty() && !export.is_headless() {
                 writes.push(warn(
                     "NoPorts",
                     "the Service's VIPs accept no traffic: give it a TCP or UDP port".to_owned(),
@@ -322,9 +340,10 @@ impl Services {
             writes.push(owner.write(Op::Warn("NoName", note)));
             return Vec::new();
         }
-        if known.is_none() {
+        let ports = &service.name_ports;
+        if known.is_none_or(|it| it.name_ports != *ports) {
             let mut manifest = manifest(&headless, owner);
-            manifest["spec"] = json!({ "clusterIP": "None" });
+            manifest["spec"] = json!({ "clusterIP": "None", "ports": ports });
             writes.push(headless.write(Op::Apply(manifest)));
         }
         // The pods of an IPv4 Service may listen on nothing else.
@@ -332,7 +351,10 @@ impl Services {
         if known.is_some() {
             let addresses = [vip.addr4.map(IpAddr::V4), addr6.map(IpAddr::V6)];
             let addresses: BTreeSet<_> = addresses.into_iter().flatten().collect();
-            writes.extend(self.endpoints.write(&headless, owner, &addresses));
+            writes.extend(
+                self.endpoints
+                    .write(&headless, owner, (addresses, ports.clone())),
+            );
         }
         let mut objects = vec![headless];
         for (family, address) in [
@@ -345,12 +367,15 @@ impl Services {
                 format!("{name}-weft-{}", family.to_lowercase()),
             );
             let known = self.slices.known.get(&slice.key());
-            if known.is_none_or(|it| it.addresses != [address.to_string()]) {
+            if known
+                .is_none_or(|it| it.addresses != [address.to_string()] || it.name_ports != *ports)
+            {
                 let mut manifest = manifest(&slice, owner);
                 manifest["metadata"]["labels"][SERVICE_NAME] = json!(name);
                 manifest["metadata"]["labels"]["endpointslice.kubernetes.io/managed-by"] =
                     json!("weft.dev");
                 manifest["addressType"] = json!(family);
+                manifest["ports"] = json!(ports);
                 manifest["endpoints"] =
                     json!([{ "addresses": [address], "conditions": { "ready": true } }]);
                 writes.push(slice.write(Op::Apply(manifest)));

@@ -76,6 +76,8 @@ pub struct LocalPods {
     pub clients: BTreeMap<Name, BTreeSet<Atom>>,
     /// The nodes whose pods are not known.
     pub unlisted: BTreeSet<Atom>,
+    /// The addresses of all of them.
+    pub running: BTreeSet<std::net::Ipv6Addr>,
 }
 
 /// The tables of a cluster's nodes. A table that needs no amendment is shared with `from_leads`.
@@ -257,6 +259,17 @@ impl<'a> LocalCluster<'a> {
                     ..backend
                 })
             }));
+            let present: BTreeSet<_> = export.pods.iter().map(|it| it.endpoint.addr6).collect();
+            let former =
+                service.backends.iter().filter(is_known).filter(|it| {
+                    self.pods.running.contains(&it.addr6) && !present.contains(&it.addr6)
+                });
+            if export.drains_former_pods() {
+                own.extend(former.map(|it| Backend {
+                    state: BackendState::Draining,
+                    ..it.clone()
+                }));
+            }
         }
         for backend in &mut own {
             backend.addr4 = table.mesh.prefix4.and(backend.addr4);

@@ -88,6 +88,12 @@ impl Declared {
         parts
     }
 
+    /// True if all of a service's exports are headless. One cluster must not open the ports of another's pods.
+    pub(crate) fn is_headless(&self, service: &ServiceName) -> bool {
+        let parts = self.exports.get(service);
+        parts.is_some_and(|it| it.values().all(|it| it.is_headless()))
+    }
+
     pub(super) fn numbers_of(
         &self,
         service: &ServiceName,

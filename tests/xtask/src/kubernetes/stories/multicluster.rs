@@ -66,7 +66,7 @@ fn tell(bed: &Testbed) -> Result<()> {
         Ok(())
     })?;
     bed.soon(
-        "each pod of a headless Service answers at its own address",
+        "each pod of a headless Service answers at its own address, also on its real port",
         || {
             let slice = berlin.get("endpointslice mcs-headless.paris.weft-ipv4")?;
             for name in SERVERS {
@@ -74,8 +74,10 @@ fn tell(bed: &Testbed) -> Result<()> {
                 let endpoint = endpoints.find(|it| it["hostname"] == name);
                 let address = endpoint.and_then(|it| it["addresses"][0].as_str());
                 let address = address.with_context(|| format!("no {name} in {slice}"))?;
-                let answers = pods::answers(berlin, CALLER, address)?;
-                ensure!(answers.iter().eq([name]), "{answers:?} answer for {name}");
+                for port in [80, 8080] {
+                    let answers = pods::answers(berlin, CALLER, &format!("{address}:{port}"))?;
+                    ensure!(answers.iter().eq([name]), "{answers:?} answer for {name}");
+                }
             }
             Ok(())
         },

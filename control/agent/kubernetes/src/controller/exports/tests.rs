@@ -202,7 +202,7 @@ fn a_name_gets_endpoints_that_are_not_mirrored() {
     assert_eq!(object["metadata"]["labels"][endpoints::SKIP_MIRROR], "true");
     assert_eq!(
         object["subsets"],
-        json!([{ "addresses": [{ "ip": "fd00::1" }] }])
+        json!([{ "addresses": [{ "ip": "fd00::1" }], "ports": [{ "name": "", "protocol": "TCP", "port": 80 }] }])
     );
     assert_eq!(Kind::Endpoints.resource().plural, "endpoints");
     object["metadata"]["namespace"] = json!("shop");
