@@ -59,6 +59,14 @@ async fn a_cluster_exports_only_its_own_pods_and_only_in_shared_namespaces() {
             let follows = |it: &TestAgent| it.tables["n1"].services[0].backends.iter().map(|it| &it.state).eq(&states);
             agent.hear("the pod's state", follows).await?;
         }
+
+        for elected_ms in [20, 10] {
+            // The withdrawal shows that the lead has taken the message.
+            let exports = json!({ "services": {}, "clients": {}, "elected_ms": elected_ms });
+            agent.say(FromAgent::Exports(from_value(exports).unwrap())).await?;
+            agent.hear("the withdrawal", |it| it.tables["n1"].services.is_empty()).await?;
+        }
+        agent.hear("the later election", |it| it.elected_ms == Some(20)).await?;
         mesh.end().await;
         Ok(())
     })

@@ -329,6 +329,7 @@ fn replaced_pods_serve_and_call_an_export_that_the_leads_took() {
                 addr4: None,
             },
             is_ready: true,
+            is_terminating: false,
             ports: None,
             hostname: None,
         }],

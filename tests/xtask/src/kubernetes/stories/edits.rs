@@ -5,7 +5,11 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 
-use super::{chart::is_in_mesh, pods, says, standby};
+use super::{
+    chart::is_in_mesh,
+    pods::{self, list},
+    says, standby,
+};
 use crate::kubernetes::{
     cluster::{Cluster, wait},
     testbed::{PATIENCE, Testbed},
@@ -27,17 +31,12 @@ pub(super) fn show(bed: &Testbed) -> Result<()> {
     pods::start(berlin, &[pods::attached(CALLER, "n1")])?;
     let mut on_host = pods::attached("on-host", "n1");
     on_host["spec"]["hostNetwork"] = json!(true);
-    let policy = json!({ "apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy",
-        "metadata": { "name": "deny-green", "namespace": "shop" }, "spec": { "podSelector": { "matchLabels": { "run": "green" } } } });
     let objects = [
         service("colour", "blue"),
         service("blue", "blue"),
         service("on-host", "on-host"),
         on_host,
-        policy,
     ];
-    let list =
-        |items: &[Value]| json!({ "apiVersion": "v1", "kind": "List", "items": items }).to_string();
     paris.apply(&list(&objects))?;
 
     let seen = move_selector(bed)
@@ -92,18 +91,9 @@ fn move_selector(bed: &Testbed) -> Result<()> {
 
 fn warnings(bed: &Testbed) -> Result<()> {
     bed.soon(
-        "the owner learns that a NetworkPolicy does not hold",
-        || {
-            pods::event(
-                &bed.paris,
-                "colour",
-                "NetworkPolicy deny-green does not apply",
-            )
-        },
-    )?;
-    bed.soon("and that a hostNetwork pod is no backend", || {
-        pods::event(&bed.paris, "on-host", "pods with hostNetwork")
-    })
+        "the owner learns that a hostNetwork pod is no backend",
+        || pods::event(&bed.paris, "on-host", "pods with hostNetwork"),
+    )
 }
 
 fn change_agent(bed: &Testbed) -> Result<()> {

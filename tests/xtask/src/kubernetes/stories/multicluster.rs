@@ -5,7 +5,10 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 
-use super::{pods, refuses};
+use super::{
+    pods::{self, list},
+    refuses,
+};
 use crate::kubernetes::{
     cluster::{Cluster, wait},
     testbed::Testbed,
@@ -101,12 +104,8 @@ fn import_address(cluster: &Cluster) -> Result<String> {
         .to_owned())
 }
 
-fn list(items: &[Value]) -> String {
-    json!({ "apiVersion": "v1", "kind": "List", "items": items }).to_string()
-}
-
 /// A CRD without a schema. A group below x-k8s.io needs no approval.
-fn crd(kind: &str) -> Value {
+pub(super) fn crd(kind: &str) -> Value {
     let plural = format!("{}s", kind.to_lowercase());
     json!({ "apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition",
         "metadata": { "name": format!("{plural}.{GROUP}") },

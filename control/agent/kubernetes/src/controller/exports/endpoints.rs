@@ -9,7 +9,7 @@ use k8s_openapi::api::core::v1::Endpoints;
 use kube::{Api, Client, runtime::watcher::Event};
 use serde_json::json;
 
-use super::{NAME_OF, NamePort, manifest};
+use super::{NAME_OF, NamePort, names::manifest};
 use crate::{
     api::writes::{Kind, Object, Op, Write},
     cluster::observed::{Mirror, follow},

@@ -1,5 +1,6 @@
 //! The ports of a DNS name's objects, by which an Ingress finds its backend.
 
+use control_model::{declared::ServicePort, goal::Port};
 use k8s_openapi::api::{core::v1::ServiceSpec, discovery::v1::EndpointPort};
 use serde::Serialize;
 
@@ -26,7 +27,25 @@ impl NamePort {
         )
     }
 
-    /// Takes name, protocol, number and application protocol. VIPs carry no SCTP.
+    pub(super) fn of_import(ports: &[ServicePort]) -> Vec<Self> {
+        Self::carried(ports.iter().cloned().map(|it| Self {
+            name: it.name,
+            protocol: it.protocol,
+            port: it.port.into(),
+            app_protocol: it.app_protocol,
+        }))
+    }
+
+    pub(super) fn of_goal(ports: &[Port]) -> Vec<Self> {
+        Self::carried(ports.iter().map(|it| Self {
+            name: it.name.to_string(),
+            protocol: format!("{:?}", it.protocol).to_uppercase(),
+            port: it.port.into(),
+            app_protocol: None,
+        }))
+    }
+
+    /// Takes name, protocol, number and application protocol.
     pub(super) fn sorted<'a>(
         ports: impl Iterator<
             Item = (
@@ -43,6 +62,11 @@ impl NamePort {
             port,
             app_protocol: app_protocol.clone(),
         });
+        Self::carried(ports)
+    }
+
+    /// VIPs carry no SCTP.
+    fn carried(ports: impl Iterator<Item = Self>) -> Vec<Self> {
         let mut ports: Vec<_> = ports.filter(|it| it.protocol != "SCTP").collect();
         ports.sort();
         ports

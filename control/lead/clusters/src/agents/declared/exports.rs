@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use control_api::{
-    declared::{Addresses, Exports, Imports},
+    declared::{Addresses, Exports, Imports, POLICIES_NEED_UPGRADE, limit_ingress},
     stream::MESSAGE_LIMIT,
 };
 use control_model::{
@@ -166,6 +166,7 @@ fn declare(
         });
         export.pods.extend(former.map(|it| ExportedPod {
             is_ready: false,
+            is_terminating: false,
             hostname: None,
             ..it.clone()
         }));
@@ -177,7 +178,12 @@ fn declare(
         }
         confinement::is_own(base, cluster, pod)
     });
-    let named = budget.limit(&base.declared, (service, cluster), &mut export);
+    limit_ingress(&mut export);
+    let enforced = match !base.supports(Feature::NetworkPolicies) && export.clear_ingress() {
+        true => Err(POLICIES_NEED_UPGRADE.to_owned()),
+        false => Ok(()),
+    };
+    let named = enforced.and(budget.limit(&base.declared, (service, cluster), &mut export));
     if known == Some(&export) {
         return named;
     }
