@@ -170,9 +170,9 @@ enum Command {
         /// The shell to generate the script for.
         shell: Shell,
     },
-    /// Checks a Kubernetes cluster before or after the chart's install.
+    /// Makes what the Helm chart needs before its other parts start.
     #[cfg(feature = "kubernetes")]
-    #[command(subcommand)]
+    #[command(subcommand, hide = true)]
     Kubernetes(kubernetes::Kubernetes),
     /// Runs a test mesh on this machine, in network namespaces.
     #[command(subcommand)]

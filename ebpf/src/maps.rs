@@ -122,11 +122,10 @@ pub(crate) fn vip(key: &VipKey) -> Option<&'static Vip> {
     unsafe { VIPS.get(key) }
 }
 
-/// An entry for a service with `VIP_CALLERS`.
+/// Whether an endpoint may call a service with `VIP_CALLERS`.
 #[inline(always)]
-pub(crate) fn caller(key: &CallerKey) -> Option<u32> {
-    // SAFETY: as for `endpoint`.
-    unsafe { CALLERS.get(key) }.copied()
+pub(crate) fn is_caller(key: &CallerKey) -> bool {
+    CALLERS.get_ptr(key).is_some()
 }
 
 /// The port on which a backend with `BACKEND_TARGETS` serves a declared port, where it is another than the VIP's entry says.

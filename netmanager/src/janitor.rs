@@ -11,9 +11,8 @@ use std::{
 };
 
 use ebpf_common::layout::{
-    ACCOUNT_DATAGRAM, ACCOUNT_INBOUND, ACCOUNT_TCP, Backend, CallerKey, FLOW_ESTABLISHED,
-    FLOW_FIN_BACKEND, FLOW_FIN_CLIENT, FLOW_FORWARD, FLOW_HAIRPIN, FLOW_INBOUND, FLOW_RST, Flow,
-    FlowKey, PROTO_TCP,
+    ACCOUNT_DATAGRAM, ACCOUNT_INBOUND, ACCOUNT_TCP, Backend, FLOW_ESTABLISHED, FLOW_FIN_BACKEND,
+    FLOW_FIN_CLIENT, FLOW_FORWARD, FLOW_HAIRPIN, FLOW_INBOUND, FLOW_RST, Flow, FlowKey, PROTO_TCP,
 };
 
 use crate::datapath::DatapathError;
@@ -91,7 +90,7 @@ pub struct Census {
 /// Access control from endpoints to services, both by number.
 pub trait Permits: fmt::Debug {
     /// True for an unknown service.
-    fn may_call(&self, caller: CallerKey, proto: u8, port_be: u16) -> bool;
+    fn may_call(&self, endpoint: u32, service: u32) -> bool;
 }
 
 /// The inputs that decide whether a flow is kept.
@@ -237,15 +236,7 @@ fn is_garbage(key: &FlowKey, flow: &Flow, limits: &Limits, facts: Facts<'_>) -> 
     }
     // The answers to a hairpin have the node endpoint's number.
     let has_client = key.direction == FLOW_FORWARD || flow.flags & FLOW_HAIRPIN == 0;
-    let caller = CallerKey {
-        endpoint: key.endpoint,
-        service: flow.service,
-    };
-    let port_be = match key.direction {
-        FLOW_FORWARD => key.dport_be,
-        _ => flow.port_be,
-    };
-    if has_client && !facts.permits.may_call(caller, key.proto, port_be) {
+    if has_client && !facts.permits.may_call(key.endpoint, flow.service) {
         return true;
     }
     if key.proto != PROTO_TCP {
@@ -295,8 +286,8 @@ mod tests {
     struct Refused(u32);
 
     impl Permits for Refused {
-        fn may_call(&self, caller: CallerKey, _: u8, _: u16) -> bool {
-            caller.endpoint != self.0
+        fn may_call(&self, endpoint: u32, _: u32) -> bool {
+            endpoint != self.0
         }
     }
 

@@ -4,7 +4,6 @@ mod actions;
 pub(crate) mod autoscalers;
 pub(crate) mod egress;
 mod image_user;
-mod jobs;
 pub(crate) mod reconciler;
 mod secrets;
 pub(crate) mod shared;

@@ -5,10 +5,7 @@
 
 use control_model::{
     assignment::Run,
-    goal::{
-        Bytes,
-        runtime::{Restart, Volume},
-    },
+    goal::{Bytes, runtime::Volume},
     name::{Name, ServiceName},
 };
 use serde_json::{Map, Value, json};
@@ -23,14 +20,12 @@ pub(crate) const VOLUME: &str = "weft.dev/volume";
 pub(crate) const REQUEST: &str = "weft.dev/request";
 const DEFAULT_SIZE: &str = "1Gi";
 
-/// An instance that has claims, or is a job.
+/// An instance that has claims.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Slot {
     pub(crate) instance: u32,
     pub(crate) epoch: u64,
     pub(crate) claims: Vec<Claim>,
-    pub(crate) restart: Restart,
-    pub(crate) startup_s: Option<u32>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -66,15 +61,7 @@ pub(super) fn slot_labels(service: &ServiceName, instance: u32) -> Map<String, V
 }
 
 impl Slot {
-    /// The API version and kind of its workload.
-    pub(crate) fn kind(&self) -> (&'static str, &'static str) {
-        match self.restart {
-            Restart::Always => ("apps/v1", "StatefulSet"),
-            _ => ("batch/v1", "Job"),
-        }
-    }
-
-    /// `None` for an instance that a Deployment runs.
+    /// `None` for an instance without lasting volumes.
     pub(super) fn of(service: &ServiceName, run: &Run) -> Result<Option<Self>, String> {
         let runtime = &run.runtime;
         if let Some(volume) = runtime.volumes.iter().find(|it| it.host_path.is_some()) {
@@ -85,15 +72,13 @@ impl Slot {
                 volume.name
             ));
         }
-        let first = runtime.local_volumes().next();
-        if first.is_none() && runtime.restart.is_always() {
+        let Some(first) = runtime.local_volumes().next() else {
             return Ok(None);
-        }
-        // Leads of 0.1 would move a slot here without its data. So a goal file that was written for hosts stays on them.
+        };
+        // A slot stays with its claim even if that never gets a volume, and leads of 0.1 would move it here without its
+        // data. So a goal file that was written for hosts stays on them.
         let is_described = |it: &Volume| it.size.is_some() || it.storage_class.is_some();
-        if let Some(first) = first
-            && !runtime.local_volumes().any(is_described)
-        {
+        if !runtime.local_volumes().any(is_described) {
             return Err(format!(
                 "volumes.{}.size: none is set, and a Kubernetes cluster makes claims only on \
                  request: add one, as in size: 1Gi, or keep the service out by its constraints",
@@ -101,9 +86,7 @@ impl Slot {
             ));
         }
         // The leads would start its successor beside it.
-        if let Some(first) = first
-            && !runtime.has_exclusive_volume()
-        {
+        if !runtime.has_exclusive_volume() {
             return Err(format!(
                 "volumes.{}: a slot's own claims cannot all be readOnly: leave readOnly out, or mount another claim by podTemplate",
                 first.name
@@ -127,8 +110,6 @@ impl Slot {
             instance,
             epoch,
             claims: runtime.local_volumes().map(claim).collect(),
-            restart: runtime.restart,
-            startup_s: runtime.startup_s,
         }))
     }
 }
