@@ -134,7 +134,7 @@ impl Install {
         rewrite(&list, with_plugin(&text, socket, namespaces))
     }
 
-    /// Whether the runtime's first configuration has the plugin.
+    /// True if the runtime's first configuration has the plugin.
     fn is_chained(&self) -> bool {
         let list = self.conf.as_deref().and_then(primary);
         let text = list.and_then(|it| fs::read_to_string(it).ok());

@@ -74,7 +74,7 @@ pub struct Node {
     pub unready: Option<Instant>,
     /// Whether it has listed its endpoints, before or after an agent restart.
     pub has_listed: bool,
-    /// Whether its last hello was dropped for a revoked certificate.
+    /// True if its last hello was dropped for a revoked certificate.
     pub is_shut_out: bool,
     pub host: HostFacts,
     /// `None` if the agent's own driver runs its instances.
