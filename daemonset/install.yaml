@@ -1240,6 +1240,7 @@ rules:
   - { apiGroups: [discovery.k8s.io], resources: [endpointslices], verbs: [list, watch] }
   - { apiGroups: [""], resources: [endpoints], verbs: [list, watch] }
   - { apiGroups: [networking.k8s.io], resources: [servicecidrs], verbs: [list] }
+  - { apiGroups: [networking.k8s.io], resources: [networkpolicies], verbs: [list, watch] }
   # Everywhere: an object in a closed namespace is told so, and loses its finalizer.
   - { apiGroups: [weft.dev], resources: [meshapplications], verbs: [list, watch, patch] }
   - { apiGroups: [weft.dev], resources: [meshapplications/status], verbs: [patch] }
@@ -1251,9 +1252,15 @@ rules:
   # The kubelets' pulls, which do not count against an instance's start.
   - { apiGroups: [""], resources: [events], verbs: [list, watch] }
   - { apiGroups: [apps], resources: [deployments, statefulsets], verbs: [list, watch] }
+  - { apiGroups: [batch], resources: [jobs], verbs: [list, watch] }
   - { apiGroups: [""], resources: [persistentvolumeclaims], verbs: [list, watch] }
   - { apiGroups: [autoscaling], resources: [horizontalpodautoscalers], verbs: [list, watch] }
   - { apiGroups: [authentication.k8s.io], resources: [tokenreviews], verbs: [create] }
+  # weft kubernetes check, which the agent repeats.
+  - { apiGroups: [apps], resources: [daemonsets], verbs: [list] }
+  - { apiGroups: [storage.k8s.io], resources: [storageclasses], verbs: [list] }
+  - { apiGroups: [crd.projectcalico.org], resources: [ippools], verbs: [list] }
+  - { apiGroups: [""], resources: [configmaps], resourceNames: [cilium-config], verbs: [list] }
 ---
 # Source: weft/templates/agent.yaml
 # The rights to write: bound in each listed namespace, or cluster-wide for all and for a selector.
@@ -1262,6 +1269,7 @@ kind: ClusterRole
 metadata: { name: weft-services }
 rules:
   - { apiGroups: [apps], resources: [deployments, statefulsets], verbs: [get, create, patch, delete] }
+  - { apiGroups: [batch], resources: [jobs], verbs: [get, create, patch, delete] }
   - { apiGroups: [""], resources: [persistentvolumeclaims], verbs: [get, create, patch, delete] }
   # Pods that asked for net1 and started before their node had Weft.
   - { apiGroups: [""], resources: [pods/eviction], verbs: [create] }
@@ -1325,7 +1333,7 @@ kind: Role
 metadata: { name: weft-agent, namespace: weft-system }
 rules:
   - { apiGroups: [""], resources: [configmaps], verbs: [create] }
-  - { apiGroups: [""], resources: [configmaps], resourceNames: [weft-agent-session], verbs: [get, patch] }
+  - { apiGroups: [""], resources: [configmaps], resourceNames: [weft-agent-session, weft-ports], verbs: [get, patch] }
   - { apiGroups: [""], resources: [secrets], resourceNames: [weft-agent], verbs: [patch] }
   # The election, and the endpoint of the winner.
   - { apiGroups: [coordination.k8s.io], resources: [leases], verbs: [create] }
@@ -1582,7 +1590,7 @@ spec:
   template:
     metadata:
       labels: { app.kubernetes.io/name: weft-agent }
-      annotations: { checksum/configuration: "debf8f5a34" }
+      annotations: { checksum/configuration: "c31acfd8cb" }
     spec:
       serviceAccountName: weft-agent
       nodeSelector: {"kubernetes.io/os":"linux"}
@@ -1601,6 +1609,8 @@ spec:
         - name: agent
           image: localhost/weft:1
           imagePullPolicy: IfNotPresent
+          # The first install's default for networkPolicies.
+          envFrom: [{ configMapRef: { name: weft-authority } }]
           command:
             - weft
             - agent
@@ -1644,7 +1654,8 @@ spec:
   minReadySeconds: 5
   selector: { matchLabels: { app.kubernetes.io/name: weft-lead } }
   template:
-    metadata: { labels: { app.kubernetes.io/name: weft-lead } }
+    metadata:
+      labels: { app.kubernetes.io/name: weft-lead }
     spec:
       automountServiceAccountToken: false
       enableServiceLinks: false

@@ -15,7 +15,7 @@ const GROUPS: [(&str, &str); 7] = [
     ("Troubleshoot", "status top diagnose flows trace"),
     (
         "Set up and maintain a mesh",
-        "lab setup join init cluster node backup restore",
+        "lab setup join init cluster node kubernetes backup restore",
     ),
     (
         "Control access",

@@ -1,4 +1,4 @@
-//! `weft kubernetes`: the Helm chart's jobs, which make `helm install` sufficient.
+//! `weft kubernetes`: the check of a cluster, and the Helm chart's jobs, which make `helm install` sufficient.
 //!
 //! ```text
 //!  init  --> Secret weft-authority   the mesh's key: `renew` needs it
@@ -11,6 +11,7 @@
 //! A rerun keeps existing objects and creates the missing ones. `renew` runs daily, and `leave` before
 //! `helm uninstall` deletes the objects.
 
+mod check;
 mod leave;
 mod objects;
 mod renew;
@@ -23,6 +24,7 @@ use std::{
 use anyhow::{Context, ensure};
 use clap::{Args, Subcommand};
 use control_api::join::JoinString;
+use futures::StreamExt;
 use ipnet::Ipv4Net;
 use kube::Client;
 use netmanager_api::identity::{Access, Role};
@@ -38,17 +40,28 @@ use crate::daemon::runtime;
 /// Prepares a Kubernetes cluster for the chart's other parts.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Kubernetes {
+    /// Reads a cluster, and prints the chart values that it needs and what must change.
+    Check(check::Check),
+    /// Relays this node's published ports to their VIPs.
+    #[command(hide = true)]
+    Forward,
     /// Makes a mesh whose leads run in this cluster.
+    #[command(hide = true)]
     Init(Init),
     /// Joins an existing mesh; the join string is read from a file.
+    #[command(hide = true)]
     Join(Join),
     /// Renews the certificates that `init` made, once they are due.
+    #[command(hide = true)]
     Renew(Renew),
     /// Removes every node from the mesh before the chart is uninstalled.
+    #[command(hide = true)]
     Leave(Leave),
     /// Removes annotations, DNS names and finalizers from namespaces that are no longer open to Weft.
+    #[command(hide = true)]
     Withdraw(Withdraw),
     /// Prints the CustomResourceDefinition of MeshApplication.
+    #[command(hide = true)]
     Crd,
 }
 
@@ -90,6 +103,8 @@ impl Kubernetes {
                     .context("found no Kubernetes API server")
             };
             match self {
+                Self::Check(check) => check.run().await,
+                Self::Forward => forward(client().await?).await,
                 Self::Init(init) => init.run(&client().await?).await,
                 Self::Join(join) => join.run(&client().await?).await,
                 Self::Renew(renew) => renew.run(&client().await?).await,
@@ -105,6 +120,19 @@ impl Kubernetes {
             }
         })
     }
+}
+
+async fn forward(client: Client) -> anyhow::Result<()> {
+    let mut forwarder = weft_agent_host::network::Forwarder::open()?;
+    let mut versions = weft_agent_kubernetes::forwarded_ports(client);
+    while let Some(ports) = versions.next().await {
+        match ports {
+            // The exit takes this pod out of the Services, whose visitors would reach the port's holder.
+            Ok(ports) => forwarder.set(&ports)?,
+            Err(error) => tracing::warn!(%error, "failed to watch ConfigMap weft-ports"),
+        }
+    }
+    Ok(())
 }
 
 impl Init {

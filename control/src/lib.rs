@@ -170,9 +170,9 @@ enum Command {
         /// The shell to generate the script for.
         shell: Shell,
     },
-    /// Makes what the Helm chart needs before its other parts start.
+    /// Checks a Kubernetes cluster before or after the chart's install.
     #[cfg(feature = "kubernetes")]
-    #[command(subcommand, hide = true)]
+    #[command(subcommand)]
     Kubernetes(kubernetes::Kubernetes),
     /// Runs a test mesh on this machine, in network namespaces.
     #[command(subcommand)]

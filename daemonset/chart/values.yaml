@@ -31,6 +31,9 @@ attachByDefault: false
 # Open namespaces whose goal files may have a podTemplate. Whoever deploys there can then run any pod that Pod Security admits,
 # with any of the namespace's ServiceAccounts and Secrets.
 podTemplateNamespaces: []
+# enforce: an exported Service's VIPs admit only the callers that its pods' NetworkPolicies admit. warn: an event says that they do not.
+# When it is empty: enforce, but warn where the first install was of 0.2.0 or earlier.
+networkPolicies: ""
 
 # The cluster's prices, power and carbon intensity, used by placement (docs/operations/placement.md).
 facts:
@@ -78,6 +81,17 @@ leads:
     # Caps of one lead's relay: for all nodes together (200Mbps when it is empty), and for what one node sends (100Mbps).
     rate: ""
     nodeRate: ""
+  # The console for a team, behind the Service weft-console (docs/operations/console.md).
+  console:
+    # The host names at which browsers reach it. Without one it is off.
+    hosts: []
+    # The Service's type.
+    expose: ClusterIP
+    # A Secret of type kubernetes.io/tls. Without it, browsers get a lead's own certificate.
+    tlsSecret: ""
+    # The content of the leads' --oidc file, and a Secret whose keys it can name as files in /etc/weft/oidc.
+    oidc: {}
+    oidcSecret: ""
   # A lead and its relay get this share of a busy node.
   resources:
     requests: { cpu: 100m, memory: 128Mi }
@@ -124,6 +138,8 @@ node:
   wireguard: auto
   # More relays for this cluster's nodes (HOST:PORT), besides the leads and the relays that they list.
   relays: []
+  # Pods on each node relay published ports, for clusters without kube-proxy: true, false, or auto if Helm finds that Cilium replaces it.
+  portForwarder: auto
   # Mounts the node's /sys/fs/bpf where it lacks one, by a privileged init container.
   mountBpffs: false
   # The NetManager's profile. Set Unconfined where the runtime's own allows bpf() only with SYS_ADMIN, as that of CRI-O 1.30 does.

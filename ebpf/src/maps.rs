@@ -122,10 +122,11 @@ pub(crate) fn vip(key: &VipKey) -> Option<&'static Vip> {
     unsafe { VIPS.get(key) }
 }
 
-/// Whether an endpoint may call a service with `VIP_CALLERS`.
+/// An entry for a service with `VIP_CALLERS`.
 #[inline(always)]
-pub(crate) fn is_caller(key: &CallerKey) -> bool {
-    CALLERS.get_ptr(key).is_some()
+pub(crate) fn caller(key: &CallerKey) -> Option<u32> {
+    // SAFETY: as for `endpoint`.
+    unsafe { CALLERS.get(key) }.copied()
 }
 
 /// The port on which a backend with `BACKEND_TARGETS` serves a declared port, where it is another than the VIP's entry says.

@@ -344,10 +344,10 @@ pub(crate) fn is_linked_backend(packet: &Packet) -> bool {
     };
     maps::vip(&key).is_some_and(|vip| {
         vip.flags & VIP_CALLERS == 0
-            || maps::is_caller(&CallerKey {
+            || maps::caller(&CallerKey {
                 endpoint: packet.sender,
                 service: vip.service,
-            })
+            }) == Some(CallerKey::ALL_PORTS)
     })
 }
 
@@ -359,7 +359,10 @@ fn admit_caller(packet: &mut Packet, vip: &Vip) -> Result<(), Reason> {
         service: vip.service,
     };
     let is_barred = vip.flags & VIP_NO_HOSTS != 0 && key.endpoint == NODE_ENDPOINT;
-    if !is_barred && (vip.flags & VIP_CALLERS == 0 || maps::is_caller(&key)) {
+    if !is_barred
+        && (vip.flags & VIP_CALLERS == 0
+            || key.admits(packet.key.proto, packet.key.dport_be, maps::caller))
+    {
         return Ok(());
     }
     packet.counter = vip.counter;

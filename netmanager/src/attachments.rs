@@ -348,6 +348,7 @@ impl Attachments {
                         .as_ref()
                         .map(|instance| instance.service.clone()),
                     namespace: attachment.pod.namespace.clone(),
+                    uid: attachment.pod.uid.clone(),
                 })
             })
             .collect()

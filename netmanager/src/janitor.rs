@@ -11,8 +11,9 @@ use std::{
 };
 
 use ebpf_common::layout::{
-    ACCOUNT_DATAGRAM, ACCOUNT_INBOUND, ACCOUNT_TCP, Backend, FLOW_ESTABLISHED, FLOW_FIN_BACKEND,
-    FLOW_FIN_CLIENT, FLOW_FORWARD, FLOW_HAIRPIN, FLOW_INBOUND, FLOW_RST, Flow, FlowKey, PROTO_TCP,
+    ACCOUNT_DATAGRAM, ACCOUNT_INBOUND, ACCOUNT_TCP, Backend, CallerKey, FLOW_ESTABLISHED,
+    FLOW_FIN_BACKEND, FLOW_FIN_CLIENT, FLOW_FORWARD, FLOW_HAIRPIN, FLOW_INBOUND, FLOW_RST, Flow,
+    FlowKey, PROTO_TCP,
 };
 
 use crate::datapath::DatapathError;
@@ -90,7 +91,7 @@ pub struct Census {
 /// Access control from endpoints to services, both by number.
 pub trait Permits: fmt::Debug {
     /// True for an unknown service.
-    fn may_call(&self, endpoint: u32, service: u32) -> bool;
+    fn may_call(&self, caller: CallerKey, proto: u8, port_be: u16) -> bool;
 }
 
 /// The inputs that decide whether a flow is kept.
@@ -118,6 +119,7 @@ pub struct Janitor<S> {
     counting: Census,
     /// Accounted flows removed since the last `take_removed`, keyed like [`Census::found`].
     removed: BTreeMap<(u32, usize), u64>,
+    denied: Vec<(FlowKey, Flow)>,
 }
 
 impl<S: FlowSource> Janitor<S> {
@@ -130,6 +132,7 @@ impl<S: FlowSource> Janitor<S> {
             since: None,
             counting: Census::default(),
             removed: BTreeMap::new(),
+            denied: Vec::new(),
         }
     }
 
@@ -142,6 +145,11 @@ impl<S: FlowSource> Janitor<S> {
     /// The counted flows that were removed since the last call, by endpoint and kind.
     pub fn take_removed(&mut self) -> BTreeMap<(u32, usize), u64> {
         std::mem::take(&mut self.removed)
+    }
+
+    /// The flows that were removed since the last call because their client may no longer call the service.
+    pub fn take_denied(&mut self) -> Vec<(FlowKey, Flow)> {
+        std::mem::take(&mut self.denied)
     }
 
     /// Sweeps one page. Returns the census if that completes a pass.
@@ -168,6 +176,9 @@ impl<S: FlowSource> Janitor<S> {
                     && let Some(account) = account
                 {
                     *self.removed.entry(account).or_default() += 1;
+                }
+                if is_open(key, flow) && is_denied(key, flow, facts.permits) {
+                    self.denied.push((*key, *flow));
                 }
                 self.counting.removed += 1;
                 continue;
@@ -221,6 +232,20 @@ fn idle(flow: &Flow, now: Duration) -> Duration {
     now.saturating_sub(Duration::from_nanos(flow.last_seen_ns))
 }
 
+fn is_denied(key: &FlowKey, flow: &Flow, permits: &dyn Permits) -> bool {
+    // The answers to a hairpin have the node endpoint's number.
+    let has_client = key.direction == FLOW_FORWARD || flow.flags & FLOW_HAIRPIN == 0;
+    let caller = CallerKey {
+        endpoint: key.endpoint,
+        service: flow.service,
+    };
+    let port_be = match key.direction {
+        FLOW_FORWARD => key.dport_be,
+        _ => flow.port_be,
+    };
+    has_client && !permits.may_call(caller, key.proto, port_be)
+}
+
 fn is_garbage(key: &FlowKey, flow: &Flow, limits: &Limits, facts: Facts<'_>) -> bool {
     let idle = idle(flow, facts.now);
     let datagram = if facts.pressed.contains(&key.endpoint) {
@@ -234,9 +259,7 @@ fn is_garbage(key: &FlowKey, flow: &Flow, limits: &Limits, facts: Facts<'_>) -> 
     if !has_live_backend(flow, facts.backends) {
         return idle >= limits.dead && !facts.is_ending;
     }
-    // The answers to a hairpin have the node endpoint's number.
-    let has_client = key.direction == FLOW_FORWARD || flow.flags & FLOW_HAIRPIN == 0;
-    if has_client && !facts.permits.may_call(key.endpoint, flow.service) {
+    if is_denied(key, flow, facts.permits) {
         return true;
     }
     if key.proto != PROTO_TCP {
@@ -286,8 +309,8 @@ mod tests {
     struct Refused(u32);
 
     impl Permits for Refused {
-        fn may_call(&self, endpoint: u32, _: u32) -> bool {
-            endpoint != self.0
+        fn may_call(&self, caller: CallerKey, _: u8, _: u16) -> bool {
+            caller.endpoint != self.0
         }
     }
 

@@ -85,7 +85,9 @@ impl Op {
     /// Sort key that orders the writes of one diff.
     fn rank(&self) -> u8 {
         match self {
-            Self::Config(Some(_)) | Self::Target(_, Some(_)) => 0,
+            Self::Config(Some(_))
+            | Self::Target(_, Some(_))
+            | Self::Caller(_, Some(CallerKey::MEMBER)) => 0,
             Self::Backend(_, Some(backend)) if backend.flags & layout::BACKEND_LIVE != 0 => 1,
             Self::Local(_, Some(_)) | Self::Run(..) | Self::Caller(_, Some(_)) => 2,
             Self::Endpoint(_, Some(_)) => 3,

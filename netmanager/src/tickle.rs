@@ -80,14 +80,14 @@ impl DeadBackends {
 }
 
 #[derive(Debug, thiserror::Error)]
-enum TickleError {
+pub(crate) enum TickleError {
     #[error(transparent)]
     Flows(#[from] DatapathError),
     #[error("failed to open a packet socket")]
     Open(#[source] io::Error),
     #[error("failed to list the network interfaces")]
     Links(#[source] io::Error),
-    #[error("failed to send a packet on interface {ifindex} to a dead backend's client")]
+    #[error("failed to send a packet on interface {ifindex}")]
     Send {
         ifindex: u32,
         #[source]
@@ -133,6 +133,31 @@ pub async fn follow(
         }
         ended.send_replace(now.count);
     }
+}
+
+/// Provokes the clients of connections that the janitor has removed, so that one which only reads gets its reset too.
+pub(crate) fn reset<'a>(
+    removed: &[(FlowKey, Flow)],
+    endpoints: impl Iterator<Item = &'a Endpoint>,
+) -> Result<(), TickleError> {
+    if removed.is_empty() {
+        return Ok(());
+    }
+    let sender = FrameSender::open()?;
+    let endpoints: BTreeMap<_, _> = endpoints.map(|it| (it.number, it)).collect();
+    for (key, flow) in removed.iter().filter(|(key, _)| key.proto == PROTO_TCP) {
+        if let Some(endpoint) = endpoints.get(&key.endpoint)
+            && let Some(link) = sender.links.get(&endpoint.ifindex)
+        {
+            send(
+                &sender.socket,
+                link,
+                endpoint.ifindex,
+                &segment(key, flow, endpoint),
+            )?;
+        }
+    }
+    Ok(())
 }
 
 /// One walk over the connections; how many there were to end.

@@ -69,12 +69,9 @@ else
 
   mkdir -p /opt/cni/bin /etc/cni/net.d /run/containerd
   cp "$BIN"/cni/* /opt/cni/bin/
-  cat >/etc/cni/net.d/10-bridge.conflist <<K
-{"cniVersion": "1.0.0", "name": "bridge", "plugins": [
-  {"type": "bridge", "bridge": "cni0", "isGateway": true, "ipMasq": true, "hairpinMode": true,
-   "ipam": {"type": "host-local", "ranges": [[{"subnet": "$pods.${m#n}.0/24"}]], "routes": [{"dst": "0.0.0.0/0"}]}},
-  {"type": "portmap", "capabilities": {"portMappings": true}}]}
-K
+  # shellcheck source=/dev/null
+  . "$(dirname "$0")/networks/${K8S_NETWORK:-bridge}.sh"
+  on_node
   cat >/run/containerd/config.toml <<K
 version = 2
 [plugins.'io.containerd.grpc.v1.cri']
@@ -114,6 +111,6 @@ clusterCIDR: $pods.0.0/16
 conntrack: {maxPerCore: 0}
 oomScoreAdj: 0
 K
-  start kube-proxy --config=/run/kube-proxy.yaml
+  [ "${K8S_PROXY:-}" = none ] || start kube-proxy --config=/run/kube-proxy.yaml
 fi
 while :; do wait -n || sleep 0.2; done # reaps the orphans

@@ -7,7 +7,7 @@ use std::{
 };
 
 use control_api::declared::Exports;
-use control_model::{report::Report, usage};
+use control_model::{report::Report, table::amend::PodLabels, usage};
 use netmanager_api::{
     beat,
     conditions::{Conditions, NodeCandidates, REPEAT},
@@ -172,6 +172,8 @@ impl<D: Driver> Engine<D> {
         let mut urgent = UrgentConditions::default();
         self.cluster.has_scheduler = scheduler.is_some();
         let mut exports = scheduler.as_ref().map(|it| it.declared.exports.clone());
+        let mut labels = scheduler.as_ref().map(|it| it.labels.clone());
+        self.take_labels(labels.as_mut());
         let mut streams: BTreeMap<String, ToNode> = BTreeMap::new();
         let mut leads = ConditionsPublisher::new(self.conditions.clone());
         let mut looks = beat::interval(CONDITIONS);
@@ -253,6 +255,7 @@ impl<D: Driver> Engine<D> {
                 Some(ips) = ips_changed(external_ips.as_mut()) => self.cluster.external_ips = ips,
                 changed = statuses.changed() => if changed.is_err() { return },
                 () = changed(scheduler.as_mut().map(|it| &mut it.nodes)) => self.take_nodes(scheduler.as_mut(), &mut streams),
+                () = changed(labels.as_mut()) => self.take_labels(labels.as_mut()),
                 () = changed(volumes.as_mut()) => {}
                 () = changed(hosts.as_mut()) => {}
                 Ok(()) = stored.changed() => {
@@ -450,6 +453,14 @@ impl<D: Driver> Engine<D> {
                     streams.remove(&node);
                 }
             }
+        }
+    }
+
+    fn take_labels(&mut self, labels: Option<&mut watch::Receiver<PodLabels>>) {
+        if let Some(labels) = labels {
+            self.cluster
+                .tables
+                .set_labels(labels.borrow_and_update().clone());
         }
     }
 

@@ -256,6 +256,17 @@ impl LeadClient {
         }
     }
 
+    /// Keeps isolated pods from a lead that would open them to all callers.
+    fn for_lead(&self, mut message: FromAgent, welcome: Welcome) -> FromAgent {
+        if let (FromAgent::Exports(exports), false) = (&mut message, welcome.takes_policies) {
+            for export in exports.services.values_mut() {
+                export.clear_ingress();
+            }
+            self.answered(|it| it.ignores_policies = true);
+        }
+        message
+    }
+
     /// Talks until the stream ends (`Ok`) or breaks.
     async fn exchange(
         &mut self,
@@ -313,6 +324,10 @@ impl LeadClient {
                             self.answered(|it| it.imports = Some(imports));
                             continue;
                         }
+                        ToAgent::Elected(at_ms) => {
+                            self.answered(|it| it.elected_ms = Some(at_ms));
+                            continue;
+                        }
                         ToAgent::GoalStates(goals) => {
                             self.answered(|it| it.goals = goals);
                             continue;
@@ -354,7 +369,7 @@ impl LeadClient {
                     has_new_facts = false;
                 }
                 Some(next) = declared::next(self.declared.as_mut()),
-                    if stream.welcome.takes_declared && declaration.is_none() => declaration = Some(next),
+                    if stream.welcome.takes_declared && declaration.is_none() => declaration = Some(self.for_lead(next, stream.welcome)),
                 permit = stream.sender.reserve(), if declaration.is_some() => {
                     let permit = permit.map_err(|_| DisconnectReason::Ended)?;
                     permit.send(declaration.take().expect("the branch runs only with one"));
@@ -533,6 +548,7 @@ mod tests {
                 takes_volumes: false,
                 takes_usage: false,
                 takes_location: false,
+                takes_policies: false,
                 goes_on: false,
                 orders_stand: false,
                 relays: false,

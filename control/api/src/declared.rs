@@ -10,7 +10,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use control_model::{
-    declared::{Export, Import, Vip},
+    declared::{Export, Import, Notice, Vip},
+    goal::Port,
     name::{AppName, Atom, Name, ServiceName},
 };
 use serde::{Deserialize, Serialize};
@@ -28,9 +29,33 @@ pub struct Exports {
     /// Nodes that have not listed their endpoints to this agent yet. They forward all the same, so their known pods stay.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub unlisted: BTreeSet<Atom>,
+    /// The addresses of all attached pods. One that has left a Service keeps its connections for as long as it is listed.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub running: BTreeSet<std::net::Ipv6Addr>,
     /// The cluster has the Multi-Cluster Services API, and its agent reads [`Imports`].
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub wants_imports: bool,
+    /// Findings for `weft diagnose`, the worst first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub notices: Vec<Notice>,
+    /// The time at which this agent took the cluster's Lease, milliseconds. It rises from holder to holder.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub elected_ms: Option<i64>,
+}
+
+/// The reason why isolated pods are no backends.
+pub const POLICIES_NEED_UPGRADE: &str = "some leads are too old to enforce its NetworkPolicies, so its pods get no calls: upgrade all leads, or set the chart's networkPolicies=warn";
+/// The most bytes of an export's policies as JSON. Every caller's table repeats them.
+pub const MAX_INGRESS_BYTES: usize = 64 << 10;
+
+/// Replaces policies beyond [`MAX_INGRESS_BYTES`] by one that admits nobody; returns true in that case.
+pub fn limit_ingress(export: &mut Export) -> bool {
+    let is_over =
+        !serde_json::to_vec(&export.ingress).is_ok_and(|it| it.len() <= MAX_INGRESS_BYTES);
+    if is_over {
+        export.ingress = [BTreeSet::new()].into();
+    }
+    is_over
 }
 
 /// The VIPs of each export, or the reason for its refusal.
@@ -68,6 +93,9 @@ pub struct GoalState {
     pub wanted: u32,
     /// The clusters with instances of it.
     pub clusters: BTreeSet<Name>,
+    /// The ports and VIPs of the services that are granted to a namespace.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub granted: BTreeMap<Name, (Vec<Port>, Vec<Vip>)>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

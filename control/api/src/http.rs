@@ -396,6 +396,10 @@ pub struct Cluster {
     /// Its prices, power and carbon intensity.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub figures: Vec<ClusterFigure>,
+    /// The findings of a Kubernetes cluster's agent about its network, nodes and NetworkPolicies.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schema(value_type = Vec<Object>)]
+    pub notices: Vec<control_model::declared::Notice>,
 }
 
 /// A point on the Earth.

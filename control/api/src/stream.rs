@@ -152,6 +152,8 @@ pub enum ToAgent {
     GoalStates(GoalStates),
     /// The second answer to [`FromAgent::Exports`]. Needs [`Exports::wants_imports`].
     Imports(Imports),
+    /// A later [`Exports::elected_ms`] than the agent's own.
+    Elected(i64),
 }
 
 /// A call that waits for the agent, on another connection to the same lead.
@@ -212,6 +214,9 @@ pub struct Welcome {
     /// True if the lead takes [`FromAgent::Facts`] with a location.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub takes_location: bool,
+    /// True if the lead reads the NetworkPolicies of exports.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub takes_policies: bool,
     /// True if the lead resumes from [`Hello::reached`]; otherwise it resends everything.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub goes_on: bool,

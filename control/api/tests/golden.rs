@@ -194,6 +194,7 @@ fn what_a_lead_says_has_a_golden_file() {
         takes_volumes: true,
         takes_usage: false,
         takes_location: false,
+        takes_policies: false,
         spread_ms: 15,
         goes_on: true,
         orders_stand: true,

@@ -397,13 +397,22 @@ impl Leave {
         wait_until_empty(common, name, self.wait).with_context(again)?;
         let mesh = mesh_name(common).with_context(again)?;
         let nodes = node_holders(common, name).with_context(again)?;
+        let status: Status = common
+            .leads
+            .ask(&ApiRequest::get("/v1/status"))
+            .with_context(again)?;
         self.revoke(&mesh).with_context(again)?;
         self.wait_until_lost().with_context(again)?;
         let path = format!("?abandon={}", self.abandon);
         let changed = self.change(Method::DELETE, &path).with_context(again)?;
-        warn_of_certificates(&mesh, &nodes);
+        let whose = if status.level >= Feature::RevokeOnLeave.level() {
+            "nodes' and its agent's"
+        } else {
+            warn_of_certificates(&mesh, &nodes);
+            "agent's"
+        };
         let text =
-            |_: &Changed| format!("cluster {name} has left: its agent's certificates are revoked");
+            |_: &Changed| format!("cluster {name} has left: its {whose} certificates are revoked");
         common.write(&changed, text)
     }
 

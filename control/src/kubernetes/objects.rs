@@ -95,6 +95,10 @@ impl Objects {
         let data = [
             ("ca.crt", authorities.to_owned()),
             ("leads", leads.join(",")),
+            (
+                weft_agent_driver::kubernetes_config::NetworkPolicies::VARIABLE,
+                "enforce".to_owned(),
+            ),
         ];
         let map = ConfigMap {
             metadata: metadata(AUTHORITY),

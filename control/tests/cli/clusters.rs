@@ -8,7 +8,7 @@ use crate::{
     text,
 };
 
-/// Removes cluster edge with `verb`, runs the command that this prints, and checks that all of edge is revoked.
+/// Removes cluster edge with `verb`, runs any command that this prints, and checks that all of edge is revoked.
 fn remove_and_revoke(verb: &str) {
     let leads = Leads::started();
     let agent = agent(&leads);
@@ -24,14 +24,14 @@ fn remove_and_revoke(verb: &str) {
             false => Err(text(&output.stderr)),
         }
     });
-    let command = warning.lines().last().unwrap_or_default();
-    assert!(command.contains("weft cert revoke"), "{warning}");
+    let command = warning.lines().find(|it| it.contains("weft cert revoke"));
+    assert_eq!(command.is_some(), verb == "forget", "{warning}");
 
     let programs = Path::new(env!("CARGO_BIN_EXE_weft")).parent().unwrap();
     eventually(|| {
         let output = Command::new("/bin/sh")
             .current_dir(leads.dir.path())
-            .args(["-ec", command])
+            .args(["-ec", command.unwrap_or_default()])
             .env("PATH", programs)
             .env("WEFT_LEAD", leads.addresses[0].to_string())
             .env("WEFT_CREDENTIALS", "user-ann")
@@ -48,7 +48,7 @@ fn remove_and_revoke(verb: &str) {
 }
 
 #[test]
-fn leave_prints_the_command_that_revokes_the_nodes() {
+fn leave_revokes_the_agent_and_the_nodes() {
     remove_and_revoke("leave");
 }
 

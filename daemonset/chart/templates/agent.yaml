@@ -14,6 +14,7 @@ rules:
   - { apiGroups: [discovery.k8s.io], resources: [endpointslices], verbs: [list, watch] }
   - { apiGroups: [""], resources: [endpoints], verbs: [list, watch] }
   - { apiGroups: [networking.k8s.io], resources: [servicecidrs], verbs: [list] }
+  - { apiGroups: [networking.k8s.io], resources: [networkpolicies], verbs: [list, watch] }
   # Everywhere: an object in a closed namespace is told so, and loses its finalizer.
   - { apiGroups: [weft.dev], resources: [meshapplications], verbs: [list, watch, patch] }
   - { apiGroups: [weft.dev], resources: [meshapplications/status], verbs: [patch] }
@@ -25,9 +26,15 @@ rules:
   # The kubelets' pulls, which do not count against an instance's start.
   - { apiGroups: [""], resources: [events], verbs: [list, watch] }
   - { apiGroups: [apps], resources: [deployments, statefulsets], verbs: [list, watch] }
+  - { apiGroups: [batch], resources: [jobs], verbs: [list, watch] }
   - { apiGroups: [""], resources: [persistentvolumeclaims], verbs: [list, watch] }
   - { apiGroups: [autoscaling], resources: [horizontalpodautoscalers], verbs: [list, watch] }
   - { apiGroups: [authentication.k8s.io], resources: [tokenreviews], verbs: [create] }
+  # weft kubernetes check, which the agent repeats.
+  - { apiGroups: [apps], resources: [daemonsets], verbs: [list] }
+  - { apiGroups: [storage.k8s.io], resources: [storageclasses], verbs: [list] }
+  - { apiGroups: [crd.projectcalico.org], resources: [ippools], verbs: [list] }
+  - { apiGroups: [""], resources: [configmaps], resourceNames: [cilium-config], verbs: [list] }
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRoleBinding
@@ -41,7 +48,7 @@ kind: Role
 metadata: { name: weft-agent, namespace: {{ $namespace }} }
 rules:
   - { apiGroups: [""], resources: [configmaps], verbs: [create] }
-  - { apiGroups: [""], resources: [configmaps], resourceNames: [weft-agent-session], verbs: [get, patch] }
+  - { apiGroups: [""], resources: [configmaps], resourceNames: [weft-agent-session, weft-ports], verbs: [get, patch] }
   - { apiGroups: [""], resources: [secrets], resourceNames: [weft-agent], verbs: [patch] }
   # The election, and the endpoint of the winner.
   - { apiGroups: [coordination.k8s.io], resources: [leases], verbs: [create] }
@@ -61,6 +68,7 @@ kind: ClusterRole
 metadata: { name: weft-services }
 rules:
   - { apiGroups: [apps], resources: [deployments, statefulsets], verbs: [get, create, patch, delete] }
+  - { apiGroups: [batch], resources: [jobs], verbs: [get, create, patch, delete] }
   - { apiGroups: [""], resources: [persistentvolumeclaims], verbs: [get, create, patch, delete] }
   # Pods that asked for net1 and started before their node had Weft.
   - { apiGroups: [""], resources: [pods/eviction], verbs: [create] }
@@ -151,6 +159,9 @@ data:
         {{- with .Values.podTemplateNamespaces }}
         pod_template_namespaces: {{ toJson . }}
         {{- end }}
+        {{- with .Values.networkPolicies }}
+        network_policies: {{ . }}
+        {{- end }}
         credentials_secret: weft-agent
         election: { listen: "{{ $family.any }}:7102" }
         {{- with .Values.multusNetwork }}
@@ -186,6 +197,8 @@ spec:
         - name: agent
           image: {{ .Values.image }}
           imagePullPolicy: {{ .Values.imagePullPolicy }}
+          # The first install's default for networkPolicies.
+          envFrom: [{ configMapRef: { name: weft-authority } }]
           {{- if .Values.join }}
           env:
             - { name: LEADS, valueFrom: { configMapKeyRef: { name: weft-authority, key: leads } } }

@@ -5,6 +5,27 @@
 {{- $addresses := .Values.leads.addresses | default list | compact }}
 {{- /* After helm upgrade --reuse-values, the values of an older chart lack "relay" and "resources". */}}
 {{- $relay := .Values.leads.relay | default dict }}
+{{- $console := .Values.leads.console | default dict }}
+{{- if and (not $console.hosts) (or $console.oidc $console.tlsSecret) }}
+{{- fail "leads.console.hosts is empty, so there is no console: give the host name at which browsers reach it" }}
+{{- end }}
+{{- if $console.hosts }}
+apiVersion: v1
+kind: Service
+metadata: { name: weft-console, namespace: {{ $namespace }} }
+spec:
+  selector: { app.kubernetes.io/name: weft-lead }
+  type: {{ $console.expose | default "ClusterIP" }}
+  ports: [{ name: https, port: 443, targetPort: console, appProtocol: https }]
+---
+{{- with $console.oidc }}
+apiVersion: v1
+kind: ConfigMap
+metadata: { name: weft-oidc, namespace: {{ $namespace }} }
+data: { oidc.yaml: {{ toJson . | quote }} }
+---
+{{- end }}
+{{- end }}
 # Any lead, for agents and users.
 apiVersion: v1
 kind: Service
@@ -51,7 +72,11 @@ spec:
   minReadySeconds: 5
   selector: { matchLabels: { app.kubernetes.io/name: weft-lead } }
   template:
-    metadata: { labels: { app.kubernetes.io/name: weft-lead } }
+    metadata:
+      labels: { app.kubernetes.io/name: weft-lead }
+      {{- with $console.oidc }}
+      annotations: { checksum/oidc: {{ toJson (list . $.Values.proxy) | sha256sum | trunc 10 | quote }} }
+      {{- end }}
     spec:
       automountServiceAccountToken: false
       enableServiceLinks: false
@@ -80,6 +105,9 @@ spec:
             - { name: HOST, valueFrom: { fieldRef: { fieldPath: status.hostIP } } }
             - { name: WEFT_LEADS_OUTSIDE, value: "{{ include "weft.externalNodePorts" . }}{{ printf $family.host "$(HOST)" }}:{{ .Values.leads.nodePort }}" }
             {{- end }}
+            {{- if and $console.oidc (.Values.proxy).httpsProxy }}
+            {{- include "weft.proxyEnv" . | trim | nindent 12 }}
+            {{- end }}
           command:
             - weft
             - lead
@@ -93,6 +121,19 @@ spec:
             - --advertise={{ printf $family.host "$(POD)" }}:7000
             {{- if $hasMetrics }}
             - --metrics={{ $family.any }}:9101
+            {{- end }}
+            {{- if $console.hosts }}
+            - --listen-tokens={{ $family.any }}:8443
+            {{- end }}
+            {{- range $console.hosts }}
+            - --console-host={{ . }}
+            {{- end }}
+            {{- if $console.tlsSecret }}
+            - --console-cert=/etc/weft/console/tls.crt
+            - --console-key=/etc/weft/console/tls.key
+            {{- end }}
+            {{- if $console.oidc }}
+            - --oidc=/etc/weft/oidc/oidc.yaml
             {{- end }}
             - --lease={{ .Values.leads.lease }}
             {{- if not (dig "enabled" true $relay) }}
@@ -114,6 +155,9 @@ spec:
           ports:
             - { name: weft, containerPort: 7000 }
             - { name: health, containerPort: 7002 }
+            {{- if $console.hosts }}
+            - { name: console, containerPort: 8443 }
+            {{- end }}
             {{- if $hasMetrics }}
             - { name: metrics, containerPort: 9101 }
             {{- end }}
@@ -128,7 +172,26 @@ spec:
             # No subPath: the kubelet would not bring renewed files there.
             - { name: credentials, mountPath: /etc/weft/leads, readOnly: true }
             - { name: admin, mountPath: /etc/weft/admin, readOnly: true }
+            {{- if $console.tlsSecret }}
+            - { name: console, mountPath: /etc/weft/console, readOnly: true }
+            {{- end }}
+            {{- if $console.oidc }}
+            - { name: oidc, mountPath: /etc/weft/oidc, readOnly: true }
+            {{- end }}
       volumes:
+        {{- with $console.tlsSecret }}
+        - { name: console, secret: { secretName: {{ quote . }}, defaultMode: 0400 } }
+        {{- end }}
+        {{- if $console.oidc }}
+        - name: oidc
+          projected:
+            defaultMode: 0400
+            sources:
+              - configMap: { name: weft-oidc }
+              {{- with $console.oidcSecret }}
+              - secret: { name: {{ quote . }} }
+              {{- end }}
+        {{- end }}
         - name: credentials
           secret:
             secretName: weft-leads

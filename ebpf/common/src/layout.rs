@@ -7,7 +7,7 @@
 //!  ENDPOINTS_DIRECT  array Endpoint               the same by `direct_link`, for those that have a place of their own
 //!  LOCAL_DIRECT      array Endpoint               the same by `Addr::direct`
 //!  VIPS       hash         VipKey   -> Vip        a declared port; (address, 0, ICMP) stands for the VIP itself
-//!  CALLERS    hash         CallerKey -> u32       the endpoints that may call a service with `VIP_CALLERS`; the value is 1
+//!  CALLERS    hash         CallerKey -> u32       the endpoints that may call a service with `VIP_CALLERS`; see `layout/callers.rs`
 //!  SLOTS      array        u32                    backend indexes; a Vip owns one run of them
 //!  BACKENDS   array        Backend                by backend index
 //!  TARGETS    hash         TargetKey -> u32       the port, in network byte order, of a backend with `BACKEND_TARGETS`
@@ -39,9 +39,13 @@
 //! end in `_be`, addresses are [`Addr`] and always in network byte order. A change to any of this raises
 //! [`LAYOUT_VERSION`], which is part of the pin path. A further map or flag that older programs can ignore does not.
 
-pub use self::log::{Event, LOG_MARK, LOG_MARKED_PER_SECOND, LogConfig, LogState};
+pub use self::{
+    callers::CallerKey,
+    log::{Event, LOG_MARK, LOG_MARKED_PER_SECOND, LogConfig, LogState},
+};
 use crate::addr::BLOCK4_SIZE;
 
+mod callers;
 mod log;
 
 /// The version of everything in this module; programs and maps are pinned under it.
@@ -276,16 +280,6 @@ pub const SPARE_RANK_SHIFT: u32 = 24;
 /// The upper half of a packet mark whose lower half stands for a visitor of a published port. `sticky` picks by it,
 /// because all visitors have the node endpoint's address.
 pub const VISITOR_MARK: u32 = 0x5745_0000;
-
-/// An endpoint of this node that may call a service.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
-#[repr(C)]
-pub struct CallerKey {
-    /// The endpoint's number; the host's processes are the node endpoint.
-    pub endpoint: u32,
-    /// The service's number, as in [`Vip::service`].
-    pub service: u32,
-}
 
 /// The backend selection for a declared port.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]

@@ -152,7 +152,7 @@ fn the_table_is_written_as_before() {
         services: vec!["shop/web/front".into()],
         namespaces: vec!["ops".into()],
         hosts: true,
-        host_ports: Vec::new(),
+        ..Callers::default()
     });
     let mut own = service.ports[..1].to_vec();
     own[0].target_port = 9090;

@@ -12,7 +12,7 @@ use super::{monotonic, node::Node};
 use crate::{
     datapath::DatapathError,
     janitor::{Census, Facts},
-    tickle::DeadBackends,
+    tickle::{self, DeadBackends},
 };
 
 /// Pages of 1,024 flows per tick, which bounds CPU use. Full maps of the default size take fourteen sweeps, or four
@@ -54,6 +54,10 @@ impl Node {
                 is_ending: self.deaths.borrow().count > *self.ended.borrow(),
                 now: monotonic(),
             });
+            let endpoints = self.planner.have().endpoints.values();
+            if let Err(error) = tickle::reset(&self.janitor.take_denied(), endpoints) {
+                tracing::warn!(error = chain(&error), "failed to reset denied connections");
+            }
             let collected = self.books.collect(&self.janitor.take_removed());
             self.settle(collected)?;
             if let Some(census) = step? {

@@ -218,12 +218,17 @@ impl<M: Maps> Tracer<'_, M> {
         });
         let is_meant =
             |it: layout::Backend| it.flags != 0 && [it.addr4, it.addr6].contains(&key.dst);
-        let mut indices = self
-            .asker
-            .names
-            .backends
-            .keys()
-            .filter(|_| entry.is_some_and(|it| self.may_call(key, &it)));
+        let mut indices = self.asker.names.backends.keys().filter(|_| {
+            entry.is_some_and(|it| {
+                self.may_call(
+                    &FlowKey {
+                        proto: PROTO_BACKEND,
+                        ..*key
+                    },
+                    &it,
+                )
+            })
+        });
         let index = indices.find(|it| self.maps.backend(**it).is_some_and(is_meant));
         let backend = self.backend(
             key,
@@ -310,7 +315,10 @@ impl<M: Maps> Tracer<'_, M> {
         };
         let is_barred = vip.flags & layout::VIP_NO_HOSTS != 0 && key.endpoint == NODE_ENDPOINT;
         !is_barred
-            && (vip.flags & VIP_CALLERS == 0 || self.maps.word(Word::Caller(caller)).is_some())
+            && (vip.flags & VIP_CALLERS == 0
+                || caller.admits(key.proto, key.dport_be, |it| {
+                    self.maps.word(Word::Caller(*it))
+                }))
     }
 
     /// The port's entry, or why the sender gets none.
@@ -423,7 +431,7 @@ fn is_over(flow: &Flow) -> bool {
 fn refused(reason: Reason, question: &TraceQuery) -> Outcome {
     let why = match reason {
         Reason::NotLinked => {
-            "no service that the sender may call has this address: link the services, or grant access"
+            "no service that the sender may call has this address: link the services, or grant access; a NetworkPolicy may deny it too"
         }
         Reason::UndeclaredPort => "the service does not declare this port and protocol",
         Reason::NoBackend => "the service has no live backend of this address family",

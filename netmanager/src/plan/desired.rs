@@ -59,6 +59,8 @@ pub struct PodEndpoint {
     pub service: Option<String>,
     /// Its namespace; empty where the runtime said none.
     pub namespace: String,
+    /// Empty outside Kubernetes.
+    pub uid: String,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -74,7 +74,7 @@ struct ServiceAllocation {
     runs: BTreeSet<u32>,
     /// Whether only `callers` may call it.
     is_restricted: bool,
-    /// The numbers of the endpoints that may call it.
+    /// The `endpoint` of its keys in `CALLERS`.
     callers: BTreeSet<u32>,
     targets: BTreeSet<TargetKey>,
     /// The indexes of its backends, and whether each takes new flows.

@@ -510,6 +510,7 @@ fn service_name(number: &u32) -> String {
 
 fn pod(number: u32) -> PodEndpoint {
     PodEndpoint {
+        uid: String::new(),
         number: 100 + number,
         ifindex: 100 + number,
         mac: [2, 0, 0, 0, 1, number as u8],

@@ -5,7 +5,7 @@
 //! what changes all the time is in `netmanager_api::conditions`.
 //!
 //! These types are the format on the wire and on the disks of agents and nodes; `netmanager/api/tests/golden` pins it.
-//! [`Revision`] and [`PolicyName`] are also part of the leads' replicated state.
+//! [`Revision`], [`PolicyName`] and [`ingress::IngressRule`] are also part of the leads' replicated state.
 #![forbid(unsafe_code)]
 
 use std::{
@@ -21,10 +21,13 @@ use serde::{Deserialize, Serialize};
 pub use self::{
     path::{PathCause, PathState, PeerPath},
     responses::{Ejection, ResponseSummary, Responses},
+    selector::LabelSelector,
 };
 
+pub mod ingress;
 mod path;
 mod responses;
+mod selector;
 
 /// Which state of the Knowledge Base a table shows: ordered by incarnation, then log index.
 #[derive(
@@ -148,6 +151,9 @@ pub struct Callers {
     /// Narrows `hosts` to the published ports; empty means every port of every VIP.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub host_ports: Vec<HostPort>,
+    /// If it is set, the other fields are empty: an agent or a node that does not know it admits nobody.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub isolation: Option<Box<ingress::Isolation>>,
 }
 
 /// A port of the VIP of one policy.

@@ -129,6 +129,14 @@ impl Needs {
     pub(crate) const BROWSER: Self = Self {
         programs: &[("/usr/bin/chromium", "chromium")],
     };
+    /// Cilium compiles its programs on each node.
+    pub(crate) const CILIUM: Self = Self {
+        programs: &[
+            ("clang-19", "clang-19"),
+            ("bpftool", "bpftool"),
+            ("ipset", "ipset"),
+        ],
+    };
     pub(crate) const KEYCLOAK: Self = Self {
         programs: &[
             ("curl", "curl"),

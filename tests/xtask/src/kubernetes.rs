@@ -4,6 +4,7 @@ mod cluster;
 mod conformance;
 mod figures;
 mod image;
+mod networks;
 mod programs;
 mod rendered;
 mod stories;
@@ -45,6 +46,12 @@ pub(crate) enum Kubernetes {
     Conformance {
         #[command(flatten)]
         filter: conformance::Filter,
+        #[command(flatten)]
+        end: EndArgs,
+    },
+    /// Installs, upgrades and uninstalls Weft beside other pod networks.
+    Networks {
+        pair: networks::Pair,
         #[command(flatten)]
         end: EndArgs,
     },
@@ -94,6 +101,14 @@ impl Kubernetes {
             Self::Test => tell(|bed| stories::tell(bed, Scope::Faults)),
             Self::Stories { names, base, end } => end.finish(named(names, base.as_deref())?),
             Self::Conformance { filter, end } => end.finish(conformance::run(filter)?),
+            Self::Networks { pair, end } => {
+                let bed =
+                    Testbed::with_networks(&build::debug()?, Report::new(false), pair.provide()?)?;
+                bed.check("the story ran to its end", || {
+                    stories::neighbours::show(&bed).map(|()| "")
+                });
+                end.finish(bed)
+            }
             Self::Upgrade => upgrade(),
             Self::Render => rendered::write(&build::debug()?, &programs()?),
         }

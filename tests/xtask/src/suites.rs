@@ -44,6 +44,8 @@ const LONG: &[&str] = &[
     "kubernetes upgrade",
     "kubernetes stories",
     "kubernetes conformance",
+    "kubernetes networks flannel-multus",
+    "kubernetes networks cilium-calico",
     "package --debug --test --page install-manual",
     "year --only replace,faults,wear,clocks",
     "stories --rounds 3",

@@ -22,6 +22,10 @@ pub struct Answers {
     pub goals: GoalStates,
     /// `None` until a lead has sent them; older leads never do.
     pub imports: Option<Imports>,
+    /// The time of a later election than this agent's.
+    pub elected_ms: Option<i64>,
+    /// The lead is too old for NetworkPolicies.
+    pub ignores_policies: bool,
 }
 
 impl Declarations {

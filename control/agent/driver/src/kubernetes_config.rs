@@ -2,11 +2,8 @@
 
 use std::{collections::BTreeSet, net::SocketAddr, path::PathBuf};
 
+pub use netmanager_api::table::LabelSelector;
 use serde::Deserialize;
-
-pub use self::selector::LabelSelector;
-
-mod selector;
 
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -39,6 +36,31 @@ pub struct KubernetesConfig {
     /// Several pods elect the active agent. Without it, only one agent may run.
     #[serde(default)]
     pub election: Option<ElectionConfig>,
+    /// Without it, [`NetworkPolicies::VARIABLE`] decides.
+    #[serde(default = "NetworkPolicies::of_installation")]
+    pub network_policies: NetworkPolicies,
+}
+
+/// The effect of a NetworkPolicy that isolates a backend of an exported Service.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum NetworkPolicies {
+    #[default]
+    Warn,
+    Enforce,
+}
+
+impl NetworkPolicies {
+    /// The first install puts this into a ConfigMap that the agent has as its environment. A chart cannot tell an
+    /// install from an upgrade under `helm template`.
+    pub const VARIABLE: &str = "WEFT_NETWORK_POLICIES";
+
+    fn of_installation() -> Self {
+        match std::env::var(Self::VARIABLE).as_deref() {
+            Ok("enforce") => Self::Enforce,
+            _ => Self::Warn,
+        }
+    }
 }
 
 /// The election among the pods of the chart's Deployment `weft-agent`.
@@ -60,4 +82,34 @@ pub struct EnrolmentConfig {
 
 fn run_dir() -> PathBuf {
     PathBuf::from("/run/weft/agent")
+}
+
+#[cfg(test)]
+mod tests {
+    use control_model::goal::yaml;
+
+    use super::*;
+
+    #[test]
+    fn a_selector_means_what_it_means_to_kubernetes() {
+        let labels = [("team".to_owned(), "shop".to_owned())].into();
+        let term = |key: &str, operator: &str| {
+            format!("matchExpressions: [{{ key: {key}, operator: {operator} }}]")
+        };
+        for (text, is_match) in [
+            ("{}".to_owned(), true),
+            ("matchLabels: { team: shop }".to_owned(), true),
+            ("matchLabels: { team: shop, tier: web }".to_owned(), false),
+            (term("team", "In, values: [bank, shop]"), true),
+            (term("tier", "In, values: [shop]"), false),
+            (term("team", "NotIn, values: [shop]"), false),
+            (term("tier", "NotIn, values: [shop]"), true),
+            (term("team", "Exists"), true),
+            (term("team", "DoesNotExist"), false),
+        ] {
+            let selector: LabelSelector = yaml::document(&text).unwrap();
+            assert_eq!(selector.matches(&labels), is_match, "{text}");
+        }
+        assert!(yaml::document::<LabelSelector>("matchLabel: { team: shop }").is_err());
+    }
 }

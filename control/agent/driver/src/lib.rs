@@ -89,6 +89,8 @@ pub struct Scheduler {
     pub nodes: watch::Receiver<Capacity>,
     /// The pod-to-instance mapping per node.
     pub pods: watch::Receiver<BTreeMap<String, Pods>>,
+    /// Complete from the start: a table without them would end the connections that NetworkPolicies admit.
+    pub labels: watch::Receiver<control_model::table::amend::PodLabels>,
     /// Takes the attached pods; `None` until the nodes had time to list them.
     pub attached: watch::Sender<Option<AttachedPods>>,
     /// The cluster's own objects.

@@ -15,6 +15,7 @@ mod conntrack;
 mod events;
 mod filter;
 mod firewall;
+mod forwarder;
 mod forwarding;
 mod host;
 mod kernel;
@@ -43,7 +44,7 @@ use control_model::{
 };
 use tokio::sync::{mpsc, watch};
 
-pub use self::{mount::mount_resolv_conf, node::Settings, state::Instance};
+pub use self::{forwarder::Forwarder, mount::mount_resolv_conf, node::Settings, state::Instance};
 use self::{
     node::{Node, Order},
     session::Warnings,

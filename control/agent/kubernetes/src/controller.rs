@@ -2,7 +2,8 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use control_api::declared::{Addresses, Exports, Goals};
+use control_api::declared::{Addresses, Exports, Goals, POLICIES_NEED_UPGRADE};
+use control_model::declared::{Notice, Severity};
 use futures::{
     StreamExt,
     stream::{self, BoxStream},
@@ -10,6 +11,7 @@ use futures::{
 use k8s_openapi::api::{
     core::v1::{Endpoints, Service},
     discovery::v1::EndpointSlice,
+    networking::v1::NetworkPolicy,
 };
 use kube::{
     Api, Client,
@@ -29,14 +31,14 @@ use weft_agent_driver::{
 
 use self::{
     admission::Admission,
-    exports::{NameEndpoints, Services},
+    exports::{NameEndpoints, OtherNames, Policies, Services},
     goals::CachedGoal,
     multicluster::Multicluster,
 };
 use crate::{
     api::{
         denials::Denials,
-        writes::{Kind, Write, WriteQueue, Writer},
+        writes::{Kind, Op, Write, WriteQueue, Writer},
     },
     cluster::{
         attach::{PodInventory, ReplacementScope},
@@ -58,6 +60,7 @@ pub(crate) enum Change {
     Slice(Box<Event<EndpointSlice>>),
     Goal(Box<Event<DynamicObject>>),
     Endpoints(Box<Event<Endpoints>>),
+    Policy(Box<Event<NetworkPolicy>>),
     Multicluster(multicluster::Change),
 }
 
@@ -77,6 +80,9 @@ pub(crate) fn changes(client: &Client) -> BoxStream<'static, Result<Change, watc
         endpoints
             .map(|it| Ok(Change::Endpoints(Box::new(it))))
             .boxed(),
+        Policies::changes(client.clone())
+            .map(|it| Ok(Change::Policy(Box::new(it))))
+            .boxed(),
         multicluster.map(|it| Ok(Change::Multicluster(it))).boxed(),
     ])
     .boxed()
@@ -87,7 +93,10 @@ pub(crate) struct Controller {
     residents: watch::Receiver<PodInventory>,
     replacement: ReplacementScope,
     pub(crate) attached: watch::Sender<Option<AttachedPods>>,
-    answers: watch::Sender<Answers>,
+    pub(crate) answers: watch::Sender<Answers>,
+    /// The findings of `preflight.rs`.
+    pub(crate) checks: watch::Sender<Vec<Notice>>,
+    pub(crate) elected_ms: Option<i64>,
     exports: watch::Sender<Option<Exports>>,
     goals: watch::Sender<Option<Goals>>,
     services: Services,
@@ -101,6 +110,8 @@ impl Controller {
         residents: watch::Receiver<PodInventory>,
         config: &KubernetesConfig,
     ) -> Self {
+        let mut services = Services::default();
+        services.policies.mode = config.network_policies;
         Self {
             replacement: ReplacementScope {
                 system_namespace: client.default_namespace().to_owned(),
@@ -112,7 +123,9 @@ impl Controller {
             answers: watch::Sender::default(),
             exports: watch::Sender::default(),
             goals: watch::Sender::default(),
-            services: Services::default(),
+            checks: watch::Sender::default(),
+            elected_ms: None,
+            services,
             multicluster: Multicluster::default(),
             applications: Mirror::default(),
         }
@@ -133,7 +146,7 @@ impl Controller {
     ) {
         let (writer, mut queue) = (Writer::new(self.client.clone()), WriteQueue::default());
         let (mut attached, mut answers) = (self.attached.subscribe(), self.answers.subscribe());
-        let mut denials = Denials::default();
+        let (mut denials, mut checks) = (Denials::default(), self.checks.subscribe());
         let (mut due, mut earliest) = (Some(Instant::now()), Instant::now());
         loop {
             tokio::select! {
@@ -144,6 +157,7 @@ impl Controller {
                 Ok(()) = self.residents.changed() => {}
                 _ = attached.changed() => {}
                 _ = answers.changed() => {}
+                _ = checks.changed() => {}
                 () = sleep_until(due.unwrap_or(earliest).max(earliest)), if due.is_some() => {
                     queue.set(denials.with_warnings(self.round()), Instant::now());
                     denials.note(&queue.flush(&writer).await);
@@ -161,6 +175,7 @@ impl Controller {
             Change::Slice(event) => self.services.slices.take(*event, exports::slice),
             Change::Goal(event) => self.applications.take(*event, goals::goal),
             Change::Endpoints(event) => self.services.endpoints.take(*event),
+            Change::Policy(event) => self.services.policies.take(*event),
             Change::Multicluster(change) => self.multicluster.take(change),
         }
     }
@@ -177,6 +192,7 @@ impl Controller {
         }
         if let Some(attached) = &*self.attached.borrow()
             && self.services.is_complete()
+            && self.applications.is_complete
             && self.multicluster.is_settled()
         {
             self.services.requests = self.multicluster.requests(&self.services, &residents);
@@ -184,6 +200,19 @@ impl Controller {
             let services = self
                 .services
                 .declare(&residents, attached, admission(), &mut writes);
+            let applications = self.applications.known.values().map(|it| &it.object);
+            self.services.other_names = OtherNames::of(applications, &answers, &residents.open);
+            if !self.multicluster.is_served() {
+                self.services.other_names.forget_imports();
+            }
+            for write in writes.iter_mut().filter(|_| answers.ignores_policies) {
+                if let Op::Inform("NetworkPolicyEnforced", _) = write.op {
+                    write.op = Op::Warn("NotExported", POLICIES_NEED_UPGRADE.to_owned());
+                }
+            }
+            let mut notices = self.checks.borrow().clone();
+            notices.extend(writes.iter().filter_map(policy_notice));
+            notices.sort();
             self.services
                 .publish(&services, &answers.addresses, &mut writes);
             let declared = (&self.services, &services);
@@ -195,12 +224,30 @@ impl Controller {
                     services,
                     clients: residents.clients(attached),
                     unlisted: residents.unlisted(attached),
+                    running: residents.running(attached),
+                    notices,
+                    elected_ms: self.elected_ms,
                     wants_imports: self.multicluster.is_served(),
                 }),
             );
         }
         writes
     }
+}
+
+/// An event about a NetworkPolicy, for `weft diagnose`.
+fn policy_notice(Write { object, op, .. }: &Write) -> Option<Notice> {
+    let (severity, reason, note) = match op {
+        Op::Warn(reason, note) => (Severity::Warning, reason, note),
+        Op::Inform(reason, note) => (Severity::Ok, reason, note),
+        _ => return None,
+    };
+    let (message, remedy) = note.rsplit_once(": ").unwrap_or((note, ""));
+    reason.starts_with("NetworkPolicy").then(|| Notice {
+        severity,
+        message: format!("{:?} {}: {message}", object.kind, object.key()),
+        remedy: remedy.to_owned(),
+    })
 }
 
 /// Removes the annotations, DNS names, imports, published ports, policy and finalizers that the agent wrote in a namespace. The agent must have ended.

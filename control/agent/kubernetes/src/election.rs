@@ -10,7 +10,7 @@
 //! goes on for as long as every standby promises to wait, as in Patroni's failsafe mode. `timers.rs` has these rules.
 //!
 //! The holder cannot ask a pod that it has not heard of. So a holder that is cut off together with all its standbys, or
-//! has none, runs until it reads the Lease again, even if Kubernetes replaces its pod meanwhile.
+//! has none, learns of its successor from the leads, which keep the time of the latest election.
 
 mod peers;
 mod status;
@@ -48,7 +48,7 @@ use tokio::{
     task::JoinSet,
     time::{sleep, timeout},
 };
-use weft_agent_driver::lease::now;
+use weft_agent_driver::{declared::Answers, lease::now};
 
 use self::{
     peers::Peers,
@@ -90,6 +90,10 @@ pub enum ElectionError {
         "Lease {LEASE} was not renewed in time, and a standby may take over: check this pod's connection to the API server"
     )]
     Expired,
+    #[error(
+        "Lease {LEASE} cannot be renewed, and the leads know a later holder: this pod restarts as a standby"
+    )]
+    Superseded,
 }
 
 /// Files that are current only while the Lease names this pod.
@@ -122,6 +126,8 @@ impl TermFiles {
 pub struct Acquired {
     /// A time before the request that took it.
     sent: Instant,
+    /// The Lease's `acquireTime`.
+    pub(crate) at_ms: i64,
     /// The node of the previous holder, if it fell silent together with that one.
     pub silent_node: Option<String>,
 }
@@ -244,9 +250,13 @@ impl Election {
                 self.files.reset()?;
             }
             self.status.send_modify(|it| it.takeover = Some(sent));
-            self.write(lease).await?;
+            let at_ms = self.write(lease).await?;
             let silent_node = previous.and_then(|pod| peers.silent_node_of(&pod));
-            return Ok(Ok(Acquired { sent, silent_node }));
+            return Ok(Ok(Acquired {
+                sent,
+                at_ms,
+                silent_node,
+            }));
         }
         if step == Step::Probe {
             let probe = json!({ "apiVersion": "coordination.k8s.io/v1", "kind": "Lease", "metadata": { "name": PROBE_LEASE },
@@ -258,8 +268,8 @@ impl Election {
         Ok(Err(format!("pod {holder:?} holds the Lease")))
     }
 
-    /// Takes or renews the Lease, unless it has changed since it was read as `found`.
-    async fn write(&self, found: Option<Lease>) -> Result<(), ElectionError> {
+    /// Takes or renews the Lease, unless it has changed since it was read as `found`. Returns its `acquireTime`.
+    async fn write(&self, found: Option<Lease>) -> Result<i64, ElectionError> {
         let exists = found.is_some();
         let lease = held_by(found, &self.name, Timestamp::now());
         let params = PostParams::default();
@@ -267,19 +277,30 @@ impl Election {
             true => self.leases.replace(LEASE, &params, &lease).await?,
             false => self.leases.create(&params, &lease).await?,
         };
-        Ok(())
+        Ok(lease
+            .spec
+            .and_then(|it| it.acquire_time)
+            .map_or(0, |it| it.0.as_millisecond()))
     }
 
     /// Keeps the Lease. The agent must stop as soon as this returns.
-    pub async fn hold(&self, acquired: &Acquired) -> ElectionError {
+    pub async fn hold(
+        &self,
+        acquired: &Acquired,
+        answers: &watch::Receiver<Answers>,
+    ) -> ElectionError {
         let term = watch::Sender::new(Term::new(acquired.sent));
         tokio::select! {
-            error = self.renew(&term) => error,
+            error = self.renew(&term, answers) => error,
             error = self.guard(&term) => error,
         }
     }
 
-    async fn renew(&self, term: &watch::Sender<Term>) -> ElectionError {
+    async fn renew(
+        &self,
+        term: &watch::Sender<Term>,
+        answers: &watch::Receiver<Answers>,
+    ) -> ElectionError {
         let mut is_failing = false;
         loop {
             sleep(RETRY_PERIOD).await;
@@ -289,6 +310,9 @@ impl Election {
             match renewed {
                 Ok(()) => term.send_modify(|it| it.renew(sent)),
                 Err(error @ ElectionError::Lost(_)) => return error,
+                Err(_) if answers.borrow().elected_ms.is_some() => {
+                    return ElectionError::Superseded;
+                }
                 Err(_) if was_failing => {}
                 Err(error) => tracing::warn!(
                     error = chain(&error),
@@ -304,7 +328,7 @@ impl Election {
         if lease.is_some() && holder != self.name {
             return Err(ElectionError::Lost(holder.to_owned()));
         }
-        self.write(lease).await
+        self.write(lease).await.map(drop)
     }
 
     async fn guard(&self, term: &watch::Sender<Term>) -> ElectionError {
@@ -431,7 +455,12 @@ fn held_by(found: Option<Lease>, name: &str, time: Timestamp) -> Lease {
     let spec = lease.spec.get_or_insert_default();
     if !is_renewal {
         spec.holder_identity = Some(name.to_owned());
-        spec.acquire_time = Some(MicroTime(time));
+        // It orders the holders, whatever their clocks say.
+        let earliest = spec
+            .acquire_time
+            .as_ref()
+            .and_then(|it| it.0.checked_add(Duration::from_millis(1)).ok());
+        spec.acquire_time = Some(MicroTime(earliest.map_or(time, |it| it.max(time))));
         let transitions = spec.lease_transitions;
         spec.lease_transitions = Some(transitions.map_or(0, |it| it.saturating_add(1)));
     }

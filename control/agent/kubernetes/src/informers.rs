@@ -8,7 +8,7 @@ use std::{
 use futures::{StreamExt, stream::BoxStream};
 use kube::{Client, runtime::watcher};
 use tokio::sync::{Notify, watch};
-use weft_agent_driver::kubernetes_config::KubernetesConfig;
+use weft_agent_driver::{declared::Answers, kubernetes_config::KubernetesConfig};
 
 use super::{
     controller::{self, Controller},
@@ -16,6 +16,7 @@ use super::{
 };
 use crate::{
     cluster::namespace_rules::NamespaceRules,
+    election::Acquired,
     workloads::{
         reconciler::{self, Worker},
         shared::Shared,
@@ -60,6 +61,12 @@ impl Informers {
             shared,
             client,
         }
+    }
+
+    /// Tells the leads of this agent's election. Their answers name any later one.
+    pub fn elected(&mut self, acquired: &Acquired) -> watch::Receiver<Answers> {
+        self.controller.elected_ms = Some(acquired.at_ms);
+        self.controller.answers.subscribe()
     }
 
     /// Keeps the caches current until a watch fails. Cancel safe.

@@ -10,6 +10,7 @@
 //! and a new agent finds them by their labels. `manifest.rs` builds the objects, and `ports.rs` those of published ports.
 //!
 //! An instance with volumes is a StatefulSet of its own instead (`slots.rs`), beside its slot's claims (`volume_claims.rs`).
+//! That of a job is a Job (`jobs.rs`).
 //!
 //! `controller.rs` goes the other way: it declares annotated Services (`exports.rs`) and MeshApplications (`goals.rs`) to
 //! the leads, and writes their answers back.
@@ -40,7 +41,6 @@ use weft_agent_driver::{
     kubernetes_config::KubernetesConfig,
 };
 
-pub use self::credentials::keep_credentials;
 use self::{
     access::{PodAccess, logs::PodLogs},
     cluster::{
@@ -55,6 +55,7 @@ use self::{
         variants::Variants,
     },
 };
+pub use self::{credentials::keep_credentials, ports::forwarded_ports};
 
 mod access;
 mod api;
@@ -67,6 +68,7 @@ mod informers;
 pub mod manifest;
 mod metadata;
 mod ports;
+pub mod preflight;
 mod workloads;
 
 /// Timeout for the initial lists.
@@ -105,7 +107,7 @@ pub struct KubernetesDriver {
     published: watch::Sender<Option<Vec<Publication>>>,
     cpu: watch::Receiver<CpuCounters>,
     terminating: watch::Receiver<BTreeSet<String>>,
-    tasks: [AbortHandle; 5],
+    tasks: [AbortHandle; 6],
 }
 
 impl KubernetesDriver {
@@ -149,11 +151,13 @@ impl KubernetesDriver {
             statuses: shared.statuses.subscribe(),
         }));
         let autoscalers = autoscalers::refuse(client.clone());
+        let checks = preflight::repeat(client.clone(), controller.checks.clone());
         let (counters, cpu) = watch::channel(CpuCounters::default());
         let usage = usage::poll(client, worker.instance_pods.subscribe(), counters);
         let scheduler = Scheduler {
             nodes: worker.nodes.subscribe(),
             pods: worker.pods.subscribe(),
+            labels: worker.labels.subscribe(),
             attached: controller.attached.clone(),
             declared: controller.declarations(),
         };
@@ -164,6 +168,7 @@ impl KubernetesDriver {
             tokio::spawn(controller.run(controller_changes)),
             tokio::spawn(publisher.run()),
             tokio::spawn(usage),
+            tokio::spawn(checks),
             tokio::spawn(autoscalers),
         ];
         Ok(Self {

@@ -14,7 +14,7 @@ use control_model::{
     assignment::{NodeSpread, Run},
     goal::{
         Bytes, Cpu, Protocol, Writers,
-        runtime::{ConfigFile, Egress, Probe, ProbeCheck, StopSignal},
+        runtime::{ConfigFile, Egress, Probe, ProbeCheck, Restart, StopSignal},
     },
     name::ServiceName,
 };
@@ -141,13 +141,6 @@ impl Manifest {
             );
         }
         let runtime = &run.runtime;
-        if !runtime.restart.is_always() {
-            return Err(format!(
-                "restart: {} is not offered by a Kubernetes cluster, whose Deployments start every process again: keep the \
-                 service out by its constraints",
-                json!(runtime.restart).as_str().unwrap_or_default()
-            ));
-        }
         if let Some(signal) = runtime.stop_signal.filter(|it| *it != StopSignal::Term) {
             return Err(format!(
                 "stopSignal: {} is not supported on Kubernetes, which uses the image's STOPSIGNAL",
@@ -203,6 +196,9 @@ impl Manifest {
             }
         }
         let group = security.share(&mut secret.items);
+        if !runtime.restart.is_always() && security.supposes_user() && group.is_some() {
+            return Err("user: none is set, and a Job cannot learn which user is to read its private files: set it to a number".to_owned());
+        }
         // A pod with claims has a group whoever its user is.
         let supposes_user = security.supposes_user() && group.is_some() && slot.is_none();
         let mut context = security.container(runtime);
@@ -249,10 +245,18 @@ impl Manifest {
             "hostAliases": host_aliases::of(&run.hosts)?,
             "terminationGracePeriodSeconds": grace_s,
         });
+        match runtime.restart {
+            Restart::Always => {}
+            Restart::OnFailure => spec["restartPolicy"] = json!("OnFailure"),
+            Restart::Never => spec["restartPolicy"] = json!("Never"),
+        }
         if !volumes.is_empty() {
             spec["volumes"] = json!(volumes);
         }
-        if let Some(group) = security.file_group().filter(|_| slot.is_some()) {
+        if let Some(group) = security
+            .file_group()
+            .filter(|_| slot.as_ref().is_some_and(|it| !it.claims.is_empty()))
+        {
             // By default, each start walks through all files.
             spec["securityContext"] =
                 json!({ "fsGroup": group, "fsGroupChangePolicy": "OnRootMismatch" });
@@ -288,6 +292,9 @@ impl Manifest {
         if let Some(patch) = &runtime.pod_template {
             pod_template::apply(&mut template, patch, &names)?;
         }
+        if !runtime.restart.is_always() && !template["spec"]["containers"][1].is_null() {
+            return Err("podTemplate: a second container would keep the Job from ending: list it under initContainers, with restartPolicy: Always".to_owned());
+        }
         let alternatives = match supposes_user {
             true => Some(Arc::new([
                 Self::of(service, run, attach, Profile::Standard)?,
@@ -316,35 +323,48 @@ impl Manifest {
         })
     }
 
-    /// Set if it is for a StatefulSet, not for a Deployment.
+    /// Set if it is for a StatefulSet or a Job, not for a Deployment.
     pub(crate) fn slot(&self) -> Option<&Slot> {
         self.slot.as_ref()
     }
 
-    /// The StatefulSet of its `slot`, with no pod or one.
-    pub(crate) fn stateful_set(&self, service: &ServiceName, slot: &Slot, replicas: u8) -> Value {
+    /// The StatefulSet or Job of its `slot`, with no pod or one.
+    pub(crate) fn slot_workload(&self, service: &ServiceName, slot: &Slot, replicas: u8) -> Value {
         let labels = slot_labels(service, slot.instance);
         let instance = format!("{}@{}", slot.instance, slot.epoch);
         let mut template = self.template.clone();
         template["metadata"]["labels"][SLOT] = labels[SLOT].clone();
         template["metadata"]["annotations"][INSTANCE] = json!(instance);
-        json!({
-            "apiVersion": "apps/v1",
-            "kind": "StatefulSet",
-            "metadata": {
-                "name": set_name(service, slot.instance),
-                "namespace": service.namespace,
-                "labels": labels,
-                "annotations": { VERSION: self.version, INSTANCE: instance },
-            },
-            "spec": {
+        let spec = match slot.restart {
+            Restart::Always => json!({
                 "replicas": replicas,
                 "selector": { "matchLabels": labels },
                 "serviceName": "",
                 // The default never replaces a pod that is not ready.
                 "podManagementPolicy": "Parallel",
                 "template": template,
+            }),
+            Restart::Never => {
+                json!({ "suspend": replicas == 0, "backoffLimit": 0, "template": template })
+            }
+            Restart::OnFailure => json!({
+                "suspend": replicas == 0,
+                "backoffLimit": i32::MAX,
+                // The first repeats a deleted pod whatever its exit code, but starts the successor beside it.
+                "podReplacementPolicy": if slot.claims.is_empty() { "TerminatingOrFailed" } else { "Failed" },
+                "template": template,
+            }),
+        };
+        json!({
+            "apiVersion": slot.kind().0,
+            "kind": slot.kind().1,
+            "metadata": {
+                "name": set_name(service, slot.instance),
+                "namespace": service.namespace,
+                "labels": labels,
+                "annotations": { VERSION: self.version, INSTANCE: instance },
             },
+            "spec": spec,
         })
     }
 
@@ -411,9 +431,9 @@ impl Manifest {
     }
 
     fn owned_secret(&self, service: &ServiceName, (name, uid): (&str, &str), data: Value) -> Value {
-        let (kind, owner) = match &self.slot {
-            Some(slot) => ("StatefulSet", set_name(service, slot.instance)),
-            None => ("Deployment", object_name(service)),
+        let ((version, kind), owner) = match &self.slot {
+            Some(slot) => (slot.kind(), set_name(service, slot.instance)),
+            None => (("apps/v1", "Deployment"), object_name(service)),
         };
         json!({
             "apiVersion": "v1",
@@ -422,7 +442,7 @@ impl Manifest {
                 "name": name,
                 "namespace": service.namespace,
                 "labels": labels(service),
-                "ownerReferences": [{ "apiVersion": "apps/v1", "kind": kind, "name": owner, "uid": uid }],
+                "ownerReferences": [{ "apiVersion": version, "kind": kind, "name": owner, "uid": uid }],
             },
             "data": data,
         })

@@ -6,28 +6,46 @@
 //!
 //! A Service has no selector; its EndpointSlices hold the VIP. `externalTrafficPolicy: Cluster` makes kube-proxy
 //! masquerade, which gives the packet the node endpoint's address, the only source that the datapath accepts there.
+//! Other implementations of Services need pods as endpoints: `forwarders.rs`.
+
+use std::{collections::BTreeSet, time::Duration};
 
 use control_model::publish::Publication;
 use futures::{StreamExt, stream};
-use k8s_openapi::api::{core::v1::Service, discovery::v1::EndpointSlice};
+use k8s_openapi::api::{
+    core::v1::{Pod, Service},
+    discovery::v1::EndpointSlice,
+};
 use kube::{Api, Client, api::ListParams, runtime::watcher::Event};
 use tokio::{
     sync::watch,
-    time::{Instant, sleep_until},
+    task::JoinSet,
+    time::{Instant, sleep_until, timeout},
 };
 use weft_agent_driver::{Hosts, update};
 
+pub use self::forwarders::forwarded_ports;
 use self::objects::{PUBLISHED, PortObjects};
 use crate::{
-    api::writes::{Kind, Object, Op, Write, WriteQueue, Writer},
+    api::{
+        request::ANSWER,
+        writes::{Kind, Object, Op, Write, WriteQueue, Writer},
+    },
     cluster::{hosts::Machines, namespaces::OpenNamespaces, observed::follow},
 };
 
+mod forwarders;
 mod objects;
+mod probe;
 #[cfg(test)]
 mod tests;
 
+const RETRY_DELAY: Duration = Duration::from_secs(5);
+/// Each holds a socket.
+const MAX_PROBES: usize = 256;
+
 enum Change {
+    Forwarder(Box<Event<Pod>>),
     Service(Box<Event<Service>>),
     Slice(Box<Event<EndpointSlice>>),
 }
@@ -45,34 +63,59 @@ impl PortPublisher {
     /// Runs until it is dropped.
     pub(crate) async fn run(mut self) {
         let client = || self.client.clone();
-        let mut changes = stream::select(
+        let mut changes = stream::select_all([
+            follow(
+                Api::default_namespaced(client()),
+                forwarders::SELECTOR,
+                |it| Change::Forwarder(Box::new(it)),
+            ),
             follow(Api::all(client()), PUBLISHED, |it| {
                 Change::Service(Box::new(it))
             }),
             follow(Api::all(client()), PUBLISHED, |it| {
                 Change::Slice(Box::new(it))
             }),
-        );
+        ]);
         let (writer, mut queue) = (Writer::new(client()), WriteQueue::default());
         let mut objects = PortObjects::default();
+        let (mut probes, mut probing) = (JoinSet::new(), BTreeSet::new());
         loop {
             let wanted = self.wanted.borrow_and_update().clone();
             let wanted = wanted.filter(|_| objects.is_complete());
             let open = self.open.borrow_and_update().clone();
-            if let Some(wanted) = &wanted {
-                queue.set(objects.writes(wanted, &open), Instant::now());
-                objects.note(queue.flush(&writer).await);
-            }
             let machines = self.machines.borrow_and_update().clone();
+            let mut due = None;
+            if let Some(wanted) = &wanted {
+                match timeout(ANSWER, objects.forwarders.assign(&self.client, wanted)).await {
+                    Ok(Ok(())) => {
+                        queue.set(objects.writes(wanted, &open), Instant::now());
+                        objects.note(queue.flush(&writer).await);
+                        due = queue.next_due();
+                    }
+                    error => {
+                        tracing::warn!(?error, "failed to write ConfigMap weft-ports");
+                        due = Some(Instant::now() + RETRY_DELAY);
+                    }
+                }
+                for (probe, nodes) in objects.due_probes(wanted, &open, &machines) {
+                    if probing.len() < MAX_PROBES && probing.insert(probe) {
+                        probes.spawn(probe.run(nodes));
+                    }
+                }
+            }
             let hosts = objects.hosts(&wanted.unwrap_or_default(), &open, machines);
             update(&self.hosts, hosts);
-            let due = queue.next_due();
             tokio::select! {
                 Some(change) = changes.next() => match change {
+                    Ok(Change::Forwarder(event)) => objects.forwarders.pods.take(*event, forwarders::pod),
                     Ok(Change::Service(event)) => objects.services.take(*event, objects::service),
                     Ok(Change::Slice(event)) => objects.slices.take(*event, objects::slice),
                     Err(error) => tracing::warn!(%error, "failed to watch the Services and EndpointSlices of published ports"),
                 },
+                Some(Ok((probe, result))) = probes.join_next() => {
+                    probing.remove(&probe);
+                    objects.probes.insert(probe, result);
+                }
                 Ok(()) = self.wanted.changed() => {}
                 Ok(()) = self.machines.changed() => {}
                 Ok(()) = self.open.changed() => {}

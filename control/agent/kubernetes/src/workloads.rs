@@ -4,6 +4,7 @@ mod actions;
 pub(crate) mod autoscalers;
 pub(crate) mod egress;
 mod image_user;
+mod jobs;
 pub(crate) mod reconciler;
 mod secrets;
 pub(crate) mod shared;

@@ -70,7 +70,12 @@ fn admits(table: &Table, caller: &InstanceId, address: IpAddr) -> bool {
         .find(has_address)
         .is_some_and(|service| {
             let callers = service.callers.as_ref();
-            callers.is_none_or(|it| it.services.iter().any(|name| **name == *caller.service))
+            callers.is_none_or(|it| {
+                it.linked()
+                    .services
+                    .iter()
+                    .any(|name| **name == *caller.service)
+            })
         })
 }
 

@@ -7,7 +7,7 @@ use std::{collections::BTreeMap, sync::Arc};
 use control_api::{declared::Exports, stream::Assignments};
 use control_model::{
     report::{InstanceReport, Report},
-    table::amend::{LocalPods, LocalState, amend},
+    table::amend::{LocalPods, LocalState, PodLabels, amend},
 };
 use netmanager_api::{conditions::ConditionsFilter, table::Table};
 use weft_agent_driver::Statuses;
@@ -46,8 +46,21 @@ impl NodeTables {
             exports: exports.services,
             clients: exports.clients,
             unlisted: exports.unlisted,
+            running: exports.running,
+            labels: std::mem::take(&mut self.pods.labels),
         };
         self.invalidate();
+    }
+
+    pub(crate) fn set_labels(&mut self, labels: PodLabels) {
+        self.pods.labels = labels;
+        let services = self.amended.values().flat_map(|(table, _)| &table.services);
+        if services
+            .flat_map(|it| &it.callers)
+            .any(|it| it.isolation.is_some())
+        {
+            self.invalidate();
+        }
     }
 
     pub(crate) fn invalidate(&mut self) {

@@ -59,8 +59,9 @@ pub(super) async fn run(
             return Ok(());
         };
         let silent_node = acquired.silent_node.clone();
+        let answers = informers.elected(&acquired);
         let result = tokio::select! {
-            error = election.hold(&acquired) => return Err(error.into()),
+            error = election.hold(&acquired, &answers) => return Err(error.into()),
             never = election.publish(serving.subscribe()) => match never {},
             result = serve(args.clone(), (kubernetes, informers), silent_node, &serving, &shutdown) => result,
         };

@@ -85,6 +85,7 @@ pub(crate) fn welcome(session: u64, lease: Duration) -> Welcome {
         takes_volumes: true,
         takes_usage: true,
         takes_location: true,
+        takes_policies: true,
         spread_ms: 0,
         goes_on: false,
         orders_stand: false,

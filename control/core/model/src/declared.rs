@@ -6,13 +6,14 @@ use std::{
 };
 
 use ebpf_common::addr::Policy;
-use netmanager_table::{Backend, BackendState};
+use netmanager_table::{Backend, BackendState, ingress::IngressPolicy};
 use serde::{Deserialize, Serialize};
 
 use crate::{
     goal::{InvalidField, PolicyName, Port},
     name::{AppName, Atom, Name, ServiceName},
     report::EndpointFact,
+    table::{keeps_connections, ports::unnamed_ports},
 };
 
 /// A semantic service IP of a service.
@@ -48,6 +49,30 @@ pub struct Export {
     /// Its ServiceExport, which gives it an import in every cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub multicluster: Option<Box<ServiceExport>>,
+    /// The distinct policies of its isolated pods, where the cluster enforces them.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub ingress: BTreeSet<IngressPolicy>,
+    /// Its pods' undeclared ports may be called too.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub any_port: bool,
+}
+
+/// A finding about a Kubernetes cluster.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Notice {
+    pub severity: Severity,
+    pub message: String,
+    /// Empty if there is nothing to do.
+    pub remedy: String,
+}
+
+/// From worst to best.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Severity {
+    Fault,
+    Warning,
+    Ok,
 }
 
 /// A pod behind an exported Service.
@@ -58,6 +83,9 @@ pub struct ExportedPod {
     pub endpoint: EndpointFact,
     /// A pod that is not ready keeps its flows and gets no new ones.
     pub is_ready: bool,
+    /// It is being deleted and still passes its probe. As with kube-proxy, it gets new flows while no pod is ready.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_terminating: bool,
     /// Its ports, where a named `targetPort` makes them differ from the export's.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ports: Option<Vec<Port>>,
@@ -86,6 +114,19 @@ impl ExportedPod {
     }
 }
 
+/// Makes the backends of terminating pods ready if no other is.
+pub fn last_resort<'a>(backends: &mut [Backend], pods: impl Iterator<Item = &'a ExportedPod>) {
+    if backends.iter().all(|it| it.state != BackendState::Ready) {
+        let serving: BTreeSet<_> = pods
+            .filter(|it| it.is_terminating)
+            .map(|it| it.endpoint.addr6)
+            .collect();
+        for backend in backends.iter_mut().filter(|it| serving.contains(&it.addr6)) {
+            backend.state = BackendState::Ready;
+        }
+    }
+}
+
 /// The application that holds a namespace's exports.
 #[must_use]
 pub fn exports_of(namespace: &Name) -> AppName {
@@ -101,6 +142,18 @@ pub fn clients_of(namespace: &Name) -> ServiceName {
 }
 
 impl Export {
+    /// True if its pods' own names lead to them.
+    #[must_use]
+    pub fn is_headless(&self) -> bool {
+        self.multicluster.as_ref().is_some_and(|it| it.is_headless)
+    }
+
+    /// True if a pod that leaves the Service drains. UDP flows must leave it, and a headless Service's VIP goes with its pod.
+    #[must_use]
+    pub fn drains_former_pods(&self) -> bool {
+        !self.is_headless() && keeps_connections(&unnamed_ports(&self.ports))
+    }
+
     /// True where both differ in their pods at most.
     #[must_use]
     pub fn has_spec_of(&self, other: &Self) -> bool {
@@ -112,6 +165,18 @@ impl Export {
                 other.hosts,
             )
             && self.multicluster == other.multicluster
+    }
+
+    /// Leaves only what leads without [`Feature::NetworkPolicies`](crate::feature::Feature) read. They would open
+    /// isolated pods to all callers, so they get none; returns true in that case.
+    pub fn clear_ingress(&mut self) -> bool {
+        self.any_port = false;
+        let is_isolated = !std::mem::take(&mut self.ingress).is_empty();
+        self.pods.retain_mut(|pod| {
+            pod.is_terminating = false;
+            !is_isolated
+        });
+        is_isolated
     }
 }
 

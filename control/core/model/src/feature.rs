@@ -98,6 +98,10 @@ features! {
     13 TakeOver "a worker takes over from a dead agent; `weft node join-string --as-lead`",
     13 QuietLog "unchanged reports are not logged",
     13 Rewind "log time goes back when a clock that was ahead is corrected",
+    13 NetworkPolicies "NetworkPolicies hold for exported Services, whose terminating pods serve as a last resort",
+    13 ClusterNotices "`weft diagnose` repeats `weft kubernetes check`; a replaced agent on Kubernetes steps down",
+    13 PendingClaims "a slot without data tries one cluster after another",
+    13 RevokeOnLeave "`weft cluster leave` revokes the nodes' certificates",
 }
 
 #[cfg(test)]

@@ -208,7 +208,7 @@ impl RefusalCause {
 impl fmt::Display for RefusalCause {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Self::NotLinked => "the caller has no link or grant",
+            Self::NotLinked => "the caller has no link or grant, or a NetworkPolicy denies it",
             Self::UndeclaredPort => "the service does not declare the port",
             Self::NoBackend => "no instance is ready and reachable",
             Self::BackendGone => "the connection's instance is gone",

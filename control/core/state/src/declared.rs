@@ -16,7 +16,7 @@ use std::{
 };
 
 use control_model::{
-    declared::{Export, ExportedPod, MAX_PORTS, clients_of, exports_of},
+    declared::{Export, ExportedPod, MAX_PORTS, Notice, clients_of, exports_of, last_resort},
     feature::Feature,
     goal::{Application, Grant, Grantee, PolicyName, Port, Service, Weights},
     name::{AppName, Atom, Name, ServiceName},
@@ -50,6 +50,12 @@ pub struct Declared {
     /// Counts the pods that have got numbers, so that an IPv6 VIP is not reused.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub named_pods: u32,
+    /// By cluster.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub notices: BTreeMap<Name, Vec<Notice>>,
+    /// The time of each cluster's latest election of an agent, milliseconds by its own clocks.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub elected_ms: BTreeMap<Name, i64>,
 }
 
 fn is_zero<T: Default + PartialEq>(number: &T) -> bool {
@@ -70,6 +76,10 @@ pub enum Declaration {
     Delete(AppName),
     /// Leaves an application running, for the control API to change.
     Release(AppName),
+    /// Sets the findings about the cluster. Like the next, it needs [`Feature::ClusterNotices`].
+    Notices(Vec<Notice>),
+    /// Raises the cluster's [`Declared::elected_ms`].
+    Elected(i64),
 }
 
 impl Declaration {
@@ -82,6 +92,8 @@ impl Declaration {
             Self::Apply(application) => format!("apply {}", application.name),
             Self::Delete(application) => format!("delete {application}"),
             Self::Release(application) => format!("release {application}"),
+            Self::Notices(_) => "report findings".to_owned(),
+            Self::Elected(_) => "elect an agent".to_owned(),
         }
     }
 }
@@ -219,6 +231,22 @@ impl KnowledgeBase {
                 let nodes = Some(nodes.clone()).filter(|it| !it.is_empty());
                 put(&mut self.declared.clients, (namespace, cluster), nodes);
                 self.touch_service(&clients_of(namespace), Touch::Backends);
+                Ok(Applied::Changed)
+            }
+            Declaration::Notices(notices) => {
+                self.declared
+                    .notices
+                    .insert(cluster.clone(), notices.clone());
+                self.mark(ObjectKey::Cluster(cluster.clone()));
+                Ok(Applied::Changed)
+            }
+            Declaration::Elected(at_ms) => {
+                let latest = self
+                    .declared
+                    .elected_ms
+                    .entry(cluster.clone())
+                    .or_insert(*at_ms);
+                *latest = (*latest).max(*at_ms);
                 Ok(Applied::Changed)
             }
             Declaration::Apply(spec) => {
@@ -382,6 +410,10 @@ impl KnowledgeBase {
         declared
             .owners
             .retain(|_, owner| clusters.contains_key(owner));
+        declared.notices.retain(|it, _| clusters.contains_key(it));
+        declared
+            .elected_ms
+            .retain(|it, _| clusters.contains_key(it));
         declared.clients.retain(|_, parts| {
             parts.retain(|cluster, _| clusters.contains_key(cluster));
             !parts.is_empty()
@@ -405,8 +437,12 @@ impl KnowledgeBase {
             .retain(|app, _| self.applications.contains_key(app));
         for (service, parts) in &mut self.declared.exports {
             for (cluster, export) in parts {
-                let pods = present.export(service, cluster).map(|it| it.pods.clone());
-                Arc::make_mut(export).pods = pods.unwrap_or_default();
+                let present = present
+                    .export(service, cluster)
+                    .cloned()
+                    .unwrap_or_default();
+                let export = Arc::make_mut(export);
+                (export.pods, export.ingress) = (present.pods, present.ingress);
             }
         }
         self.declared.named_pods = self.declared.named_pods.max(present.named_pods);
@@ -449,6 +485,11 @@ impl KnowledgeBase {
             backend.ports = (Some(ports) != goal).then(|| unnamed_ports(ports));
             Some(backend)
         };
-        self.declared.pods(service).filter_map(backend).collect()
+        let mut backends: Vec<_> = self.declared.pods(service).filter_map(backend).collect();
+        last_resort(
+            &mut backends,
+            self.declared.pods(service).map(|(_, pod)| pod),
+        );
+        backends
     }
 }

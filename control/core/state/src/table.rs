@@ -185,13 +185,14 @@ fn service(
     if !with4 {
         backends.iter_mut().for_each(|b| b.addr4 = None);
     }
+    let exports = kb.declared.exports.get(name).into_iter().flatten();
     Some(Service {
         name: name.to_string(),
         number,
         ports: ports::settle(unnamed_ports(&goal.ports), &mut backends),
         vips: vips.map(vip).collect(),
         backends,
-        any_port: goal.any_port,
+        any_port: goal.any_port || kb.declared.has_any_port(name),
         holds: kb.has_gap(name) || kb.members(name).any(|it| kb.has_gap(&it)),
         keeps_outliers: goal.keeps_outliers
             || (kb.members(name)).any(|it| kb.goal(&it).is_some_and(|it| it.keeps_outliers)),
@@ -200,12 +201,16 @@ fn service(
             .iter()
             .map(|it| name.app().service(it).to_string())
             .collect(),
-        callers: Some(Callers {
-            services: access.services.iter().map(ToString::to_string).collect(),
-            namespaces: access.namespaces.iter().map(ToString::to_string).collect(),
-            hosts: access.hosts || !access.published.is_empty(),
-            host_ports: access.published.clone(),
-        }),
+        callers: Some(
+            Callers {
+                services: access.services.iter().map(ToString::to_string).collect(),
+                namespaces: access.namespaces.iter().map(ToString::to_string).collect(),
+                hosts: access.hosts || !access.published.is_empty(),
+                host_ports: access.published.clone(),
+                isolation: None,
+            }
+            .isolated(exports.flat_map(|(_, it)| &it.ingress)),
+        ),
     })
 }
 

@@ -89,7 +89,7 @@ impl<'a> Manifests<'a> {
                 service.name,
                 step.require("name").text().unwrap_or_default()
             ));
-            step.changed(format!("is the job {name}: it runs once on a host before the service starts, not before each instance"));
+            step.changed(format!("is the job {name}: it runs once before the service starts, not before each instance"));
             let mut job = ServiceDraft::new(name.clone(), step);
             job.goal.runtime.restart = Restart::OnFailure;
             container::resources(&mut job, step);

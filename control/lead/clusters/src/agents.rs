@@ -329,6 +329,7 @@ async fn register(
         takes_volumes: true,
         takes_usage: true,
         takes_location: true,
+        takes_policies: true,
         goes_on: sent.reached().is_some(),
         orders_stand: sent.orders_stand(),
         relays: false,

@@ -115,6 +115,7 @@ pub(crate) struct TestAgent {
     pub(crate) addresses: Addresses,
     pub(crate) goals: GoalStates,
     pub(crate) imports: Option<Imports>,
+    pub(crate) elected_ms: Option<i64>,
 }
 
 impl TestAgent {
@@ -200,6 +201,7 @@ impl TestAgent {
             addresses: Addresses::new(),
             goals: GoalStates::new(),
             imports: None,
+            elected_ms: None,
         };
         match agent.inbound.message().await? {
             Some(ToAgent::Welcome(welcome)) => Ok((agent, welcome)),
@@ -261,6 +263,7 @@ impl TestAgent {
                 ToAgent::Addresses(addresses) => self.addresses = addresses,
                 ToAgent::GoalStates(goals) => self.goals = goals,
                 ToAgent::Imports(imports) => self.imports = Some(imports),
+                ToAgent::Elected(at_ms) => self.elected_ms = Some(at_ms),
             }
         }
         Ok(())

@@ -3,6 +3,7 @@
 use std::net::Ipv6Addr;
 
 use control_api::{declared::GoalPhase, stream::FromAgent};
+use netmanager_api::table::BackendState;
 use serde_json::{from_value, json};
 use weft_testkit::wait::undisturbed;
 
@@ -50,6 +51,22 @@ async fn a_cluster_exports_only_its_own_pods_and_only_in_shared_namespaces() {
         agent.hear("the grant", is_open).await?;
         let web = &agent.tables["n1"].services[0];
         assert_eq!((web.backends.len(), web.vips.len()), (1, 1));
+
+        // The selector moves away from the pod, and later the pod ends.
+        for (running, states) in [(vec![own], vec![BackendState::Draining]), (vec![], vec![])] {
+            let exports = json!({ "services": { "shop/kubernetes/web": export }, "clients": {}, "running": running });
+            agent.say(FromAgent::Exports(from_value(exports).unwrap())).await?;
+            let follows = |it: &TestAgent| it.tables["n1"].services[0].backends.iter().map(|it| &it.state).eq(&states);
+            agent.hear("the pod's state", follows).await?;
+        }
+
+        for elected_ms in [20, 10] {
+            // The withdrawal shows that the lead has taken the message.
+            let exports = json!({ "services": {}, "clients": {}, "elected_ms": elected_ms });
+            agent.say(FromAgent::Exports(from_value(exports).unwrap())).await?;
+            agent.hear("the withdrawal", |it| it.tables["n1"].services.is_empty()).await?;
+        }
+        agent.hear("the later election", |it| it.elected_ms == Some(20)).await?;
         mesh.end().await;
         Ok(())
     })

@@ -2,10 +2,16 @@
 //!
 //! An endpoint's number is never given again, so that an entry which outlives its endpoint lets nobody in.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    hash::{BuildHasher, BuildHasherDefault, DefaultHasher},
+};
 
-use ebpf_common::{addr::NODE_ENDPOINT, layout::CallerKey};
-use netmanager_api::table::{Callers, Service};
+use ebpf_common::{
+    addr::NODE_ENDPOINT,
+    layout::{CallerKey, PROTO_TCP, PROTO_UDP},
+};
+use netmanager_api::table::{Callers, Protocol, Service, ingress::Labels};
 
 use super::{Planner, ServiceAllocation};
 use crate::{
@@ -13,14 +19,27 @@ use crate::{
     plan::{PodEndpoint, Shortage},
 };
 
-/// The value of every entry.
-const MAY_CALL: u32 = 1;
-
 /// This node's endpoints, indexed by the names that links and grants use.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct CallerIndex {
     services: BTreeMap<String, Vec<u32>>,
     namespaces: BTreeMap<String, Vec<u32>>,
+    pods: BTreeMap<u32, PodIdentity>,
+}
+
+/// An endpoint as NetworkPolicies see it.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+struct PodIdentity {
+    namespace: String,
+    uid: String,
+    /// For an instance on a plain host: those that its pod would have.
+    labels: Option<Labels>,
+}
+
+fn instance_labels(service: &str) -> Labels {
+    let keys = ["part-of", "name", "managed-by"].map(|it| format!("app.kubernetes.io/{it}"));
+    let values = service.split('/').skip(1).chain(["weft"]);
+    keys.into_iter().zip(values.map(str::to_owned)).collect()
 }
 
 impl CallerIndex {
@@ -40,6 +59,14 @@ impl CallerIndex {
                 endpoints.push(pod.number);
             }
             let namespace = instance.map_or(pod.namespace.as_str(), |(namespace, _)| namespace);
+            let identity = PodIdentity {
+                namespace: namespace.to_owned(),
+                uid: pod.uid.clone(),
+                labels: instance
+                    .filter(|_| pod.uid.is_empty())
+                    .map(|(_, it)| instance_labels(it)),
+            };
+            residents.pods.insert(pod.number, identity);
             if !namespace.is_empty() {
                 let endpoints = residents
                     .namespaces
@@ -60,12 +87,53 @@ impl CallerIndex {
         let pods = services.chain(namespaces).flatten().copied();
         pods.chain(callers.hosts.then_some(NODE_ENDPOINT)).collect()
     }
+
+    /// A service's values in `CALLERS`, by the keys' `endpoint`.
+    fn entries(&self, callers: &Callers) -> BTreeMap<u32, u32> {
+        let (mut entries, mut sets, host) =
+            (BTreeMap::new(), BTreeMap::new(), PodIdentity::default());
+        for endpoint in self.named(callers.linked()) {
+            let ports = callers.isolation.as_ref().and_then(|isolation| {
+                let pod = self.pods.get(&endpoint).unwrap_or(&host);
+                isolation.ports(
+                    &pod.namespace,
+                    isolation.labels.get(&pod.uid).or(pod.labels.as_ref()),
+                )
+            });
+            let Some(ports) = ports else {
+                entries.insert(endpoint, CallerKey::ALL_PORTS);
+                continue;
+            };
+            // By its hash, a set keeps its number while others come and go.
+            let hash = BuildHasherDefault::<DefaultHasher>::default().hash_one(&ports) as u32;
+            let mut numbers =
+                (0..CallerKey::PORT_SETS).map(|it| CallerKey::port_set(hash.wrapping_add(it)));
+            let Some(set) =
+                numbers.find(|it| *sets.entry(*it).or_insert_with(|| ports.clone()) == ports)
+            else {
+                continue;
+            };
+            for (protocol, port) in ports {
+                let proto = match protocol {
+                    Protocol::Tcp => PROTO_TCP,
+                    Protocol::Udp => PROTO_UDP,
+                };
+                entries.insert(
+                    CallerKey::member(set, proto, port.to_be()),
+                    CallerKey::MEMBER,
+                );
+                entries.insert(endpoint, set);
+            }
+        }
+        entries
+    }
 }
 
 impl Permits for Planner {
-    fn may_call(&self, endpoint: u32, service: u32) -> bool {
-        let planned = self.services.get(&service);
-        planned.is_none_or(|it| !it.is_restricted || it.callers.contains(&endpoint))
+    fn may_call(&self, caller: CallerKey, proto: u8, port_be: u16) -> bool {
+        let planned = self.services.get(&caller.service);
+        planned.is_none_or(|it| !it.is_restricted)
+            || caller.admits(proto, port_be, |it| self.want.callers.get(it).copied())
     }
 }
 
@@ -77,18 +145,24 @@ impl Planner {
         planned: &mut ServiceAllocation,
     ) -> Option<Shortage> {
         let callers = service.callers.as_ref();
-        let wanted = callers.map_or_else(BTreeSet::new, |callers| self.residents.named(callers));
-        self.drop_callers(service.number, planned.callers.difference(&wanted));
+        let wanted = callers.map_or_else(BTreeMap::new, |it| self.residents.entries(it));
+        self.drop_callers(
+            service.number,
+            planned.callers.iter().filter(|it| !wanted.contains_key(it)),
+        );
         let mut shortage = None;
         planned.is_restricted = callers.is_some();
         planned.callers = BTreeSet::new();
-        for endpoint in wanted {
+        for (endpoint, value) in wanted {
             let key = CallerKey {
                 endpoint,
                 service: service.number,
             };
-            if !self.want.callers.contains_key(&key) {
-                if self.want.callers.len() as u32 + self.unwritten.callers >= self.capacity.callers
+            let known = self.want.callers.get(&key);
+            if known != Some(&value) {
+                if known.is_none()
+                    && self.want.callers.len() as u32 + self.unwritten.callers
+                        >= self.capacity.callers
                 {
                     shortage.get_or_insert_with(|| Shortage::Callers {
                         service: service.name.clone(),
@@ -96,7 +170,7 @@ impl Planner {
                     });
                     continue;
                 }
-                self.want.callers.insert(key, MAY_CALL);
+                self.want.callers.insert(key, value);
                 self.touch(|touched| touched.callers.insert(key));
             }
             planned.callers.insert(endpoint);

@@ -222,6 +222,7 @@ impl TableFixture {
                 addr4: Some(Ipv4Addr::new(10, 16, 0, 1)),
             },
             pods: vec![PodEndpoint {
+                uid: String::new(),
                 number: 2,
                 ifindex: DEVICE,
                 mac: [2, 0, 0, 0, 0, 3],

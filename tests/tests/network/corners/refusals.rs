@@ -228,3 +228,55 @@ fn a_connection_ends_with_its_callers_link_and_not_with_anothers() {
         mesh.follow(std::slice::from_ref(&called));
     }
 }
+
+#[test]
+#[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
+fn a_policy_admits_by_label_and_port_and_ends_other_connections() {
+    let mut mesh = Mesh::start("policy", 1);
+    let front = instance(1, 0);
+    let (caller, other) = (
+        mesh.instance(1, "caller", &front),
+        mesh.instance(1, "other", &instance(2, 0)),
+    );
+    let server = mesh.instance(1, "server", &instance(5, 0));
+    server.serve("server");
+    let mut called = service(5, vec![server.backend(0, Ready)]);
+    let mut private = called.ports[0].clone();
+    private.port = 9090;
+    called.ports.push(private);
+    called.any_port = true;
+    let labels = serde_json::json!({ "app.kubernetes.io/name": front.service.rsplit('/').next() });
+    let policy = serde_json::json!([{ "namespaces": ["default"], "pods": { "matchLabels": labels }, "ports": [["TCP", HTTP]] }]);
+    let policy = serde_json::from_value(policy).unwrap();
+    let granted = Callers {
+        namespaces: vec!["default".to_owned()],
+        hosts: true,
+        ..Callers::default()
+    };
+    for to in balanced(5) {
+        called.callers = Some(granted.clone());
+        mesh.follow(std::slice::from_ref(&called));
+        let [public, private] = [HTTP, 9090].map(|it| SocketAddr::new(to, it));
+        let direct = SocketAddr::new(called.backends[0].addr6.into(), called.ports[0].target_port);
+        let [mut stays, ends, _] =
+            [public, private, direct].map(|it| call_at(&caller.netns, it).unwrap().0);
+        called.callers = Some(granted.clone().isolated([&policy]));
+        mesh.follow(std::slice::from_ref(&called));
+        call_at(&caller.netns, public).unwrap();
+        refused_datagram(&caller.netns, public);
+        for (from, to) in [
+            (&caller.netns, private),
+            (&caller.netns, direct),
+            (&other.netns, public),
+            (&mesh.node(1).netns, public),
+        ] {
+            assert!(call_at(from, to).is_err(), "{} to {to}", from.name());
+        }
+        wait_for(
+            "a silent client's connection to the other port to end",
+            SOON,
+            || ends.take_error().unwrap(),
+        );
+        echo(&mut stays, b"still there").unwrap();
+    }
+}

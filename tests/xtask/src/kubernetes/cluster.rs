@@ -20,12 +20,21 @@ const LOOK: Duration = Duration::from_millis(500);
 /// The nodes of every cluster.
 pub(super) const NODES: [&str; 2] = ["n1", "n2"];
 
+/// By default a bridge.
+#[derive(Clone, Debug, Default)]
+pub(super) struct PodNetwork {
+    /// A name in `tests/kubernetes/networks`.
+    pub(super) script: &'static str,
+    pub(super) programs: PathBuf,
+}
+
 /// A cluster that is up; it goes down with this value.
 #[derive(Debug)]
 pub(super) struct Cluster {
     name: String,
     programs: PathBuf,
     keeps: bool,
+    network: PodNetwork,
 }
 
 /// The scripts' runtime directory.
@@ -39,8 +48,9 @@ pub(super) fn work_dir() -> PathBuf {
 }
 
 impl Cluster {
-    pub(super) fn up(name: &str, programs: &Path) -> Result<Self> {
-        let cluster = Self::found(name, programs);
+    pub(super) fn up(name: &str, programs: &Path, network: PodNetwork) -> Result<Self> {
+        let mut cluster = Self::found(name, programs);
+        cluster.network = network;
         if run_dir(name).exists() {
             cluster.script("down.sh", &[])?;
         }
@@ -54,6 +64,7 @@ impl Cluster {
             name: name.to_owned(),
             programs: programs.to_owned(),
             keeps: false,
+            network: PodNetwork::default(),
         }
     }
 
@@ -111,6 +122,8 @@ impl Cluster {
             .arg(&self.name)
             .args(args)
             .env("K8S_BIN", &self.programs)
+            .env("K8S_NETWORK", self.network.script)
+            .env("K8S_NETWORK_BIN", &self.network.programs)
             .output()
             .with_context(|| format!("failed to start {}", path.display()))?;
         ensure!(

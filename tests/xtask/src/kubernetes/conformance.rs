@@ -3,7 +3,7 @@
 //! The suite makes namespaces of its own and pods without annotations, so Weft serves all namespaces and attaches every
 //! pod. Its two images have fixed tags; stand-ins under these names keep the nodes from pulling them.
 
-mod module;
+pub(super) mod module;
 mod specs;
 
 use std::{

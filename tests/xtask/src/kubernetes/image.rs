@@ -270,7 +270,11 @@ fn libraries(program: &Path, arch: Arch) -> Result<Vec<(String, PathBuf)>> {
         let path = line.split_whitespace().find(|word| word.starts_with('/'))?;
         line.contains("(0x").then(|| (path.to_owned(), path.into()))
     });
-    Ok(paths.collect())
+    // `ldd` calls a program static that needs a loader but no library.
+    let loader = Elf::read(program).ok().and_then(|elf| elf.interpreter);
+    Ok(paths
+        .chain(loader.map(|path| (path.clone(), path.into())))
+        .collect())
 }
 
 fn put(archive: &mut Builder<impl Write>, path: &str, content: &[u8], mode: u32) -> Result<()> {

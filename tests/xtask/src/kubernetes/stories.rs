@@ -6,9 +6,12 @@ mod autoscale;
 mod autoscaler;
 mod bpffs;
 mod chart;
+mod churn;
 mod claims;
+mod console;
 mod drains;
 mod dry_runs;
+mod edits;
 mod exec;
 mod failed_install;
 mod faults;
@@ -17,14 +20,18 @@ mod goals;
 mod host;
 mod hung;
 mod image_user;
+mod ingress;
+mod jobs;
 mod load;
 mod multicluster;
 mod namespaces;
+pub(super) mod neighbours;
 mod nodes;
 mod partition;
 mod paths;
 mod pod_template;
 pub(super) mod pods;
+mod policies;
 mod primary_address;
 mod published;
 mod reboots;
@@ -60,6 +67,14 @@ pub(super) type Story = fn(&Testbed) -> Result<()>;
 /// The stories of `cargo xtask kubernetes stories`, in their order. Each needs only the installed mesh, and leaves it as it was.
 pub(super) const NAMED: &[(&str, Story)] = &[
     ("multicluster", multicluster::show),
+    ("edits", edits::show),
+    ("churn", churn::show),
+    ("policies", policies::show),
+    ("ingress", ingress::show),
+    ("jobs", jobs::show),
+    ("pending-claim", claims::pending),
+    ("cut-off", standby::cut_off),
+    ("console", console::show),
     ("dry-runs", dry_runs::show),
     ("image-user", image_user::show),
     ("claims", claims::show),
@@ -112,6 +127,7 @@ pub(super) fn smoke(bed: &Testbed) -> Result<()> {
         annotated::both_answer(bed)
     })?;
     bed.soon("the goal's VIP answers", || goals::serves(bed, load::SITE))?;
+    policies::default_deny(bed)?;
     foreign::is_refused(bed)?;
     foreign::calico_picks_the_nodes_link(bed);
     chart::uninstall(bed, &before)?;

@@ -14,7 +14,7 @@ use anyhow::{Result, ensure};
 use serde_json::{Value, json};
 
 use super::{
-    cluster::{Cluster, NODES, run_dir, said, wait, work_dir},
+    cluster::{Cluster, NODES, PodNetwork, run_dir, said, wait, work_dir},
     image::{self, WEFT},
     programs::{is_possible, programs},
 };
@@ -54,6 +54,14 @@ pub(super) struct Testbed {
 impl Testbed {
     /// Starts the clusters, with images of the programs in `built`.
     pub(super) fn up(built: &Path, report: Report) -> Result<Self> {
+        Self::with_networks(built, report, Default::default())
+    }
+
+    pub(super) fn with_networks(
+        built: &Path,
+        report: Report,
+        networks: [PodNetwork; 2],
+    ) -> Result<Self> {
         host::check(host::Needs::KUBERNETES)?;
         host::check(host::Needs::NETFILTER)?;
         host::check(host::Needs::REGISTRY)?;
@@ -81,7 +89,9 @@ impl Testbed {
         )?;
         let [berlin, paris] = thread::scope(|scope| {
             let (programs, folder) = (&programs, &folder);
-            let starts = CLUSTERS.map(|name| scope.spawn(move || start(name, programs, folder)));
+            let starts = [0, 1].map(|it| (CLUSTERS[it], networks[it].clone()));
+            let starts = starts
+                .map(|(name, network)| scope.spawn(move || start(name, programs, folder, network)));
             starts.map(|it| it.join().expect("the thread returns its errors"))
         });
         let testbed = Self {
@@ -230,8 +240,8 @@ impl Testbed {
     }
 }
 
-fn start(name: &str, programs: &Path, images: &Path) -> Result<Cluster> {
-    let cluster = Cluster::up(name, programs)?;
+fn start(name: &str, programs: &Path, images: &Path, network: PodNetwork) -> Result<Cluster> {
+    let cluster = Cluster::up(name, programs, network)?;
     cluster.import(images)?;
     let tag = format!("ctr -n k8s.io images tag {} {NEXT_IMAGE}", WEFT.0);
     for node in NODES {

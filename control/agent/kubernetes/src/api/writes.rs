@@ -46,6 +46,7 @@ pub(crate) enum Kind {
     HorizontalPodAutoscaler,
     MeshApplication,
     Namespace,
+    NetworkPolicy,
     Node,
     Pod,
     Secret,
@@ -63,6 +64,7 @@ impl Kind {
             Self::HorizontalPodAutoscaler => ("autoscaling", "v2", "HorizontalPodAutoscaler"),
             Self::MeshApplication => (crd::GROUP, crd::VERSION, KIND),
             Self::Namespace => ("", "v1", "Namespace"),
+            Self::NetworkPolicy => ("networking.k8s.io", "v1", "NetworkPolicy"),
             Self::Node => ("", "v1", "Node"),
             Self::Pod => ("", "v1", "Pod"),
             Self::Secret => ("", "v1", "Secret"),
@@ -125,6 +127,8 @@ pub(crate) enum Op {
     Evict,
     /// An event with reason and note.
     Warn(&'static str, String),
+    /// The same of type `Normal`.
+    Inform(&'static str, String),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -211,6 +215,7 @@ impl Writer {
             }
             Op::Evict => self.evict(object).await,
             Op::Warn(reason, note) => self.warn(object, reason, note).await,
+            Op::Inform(reason, note) => self.record(object, EventType::Normal, reason, note).await,
         })
     }
 
@@ -246,6 +251,16 @@ impl Writer {
         reason: &str,
         note: &str,
     ) -> Result<(), Error> {
+        self.record(object, EventType::Warning, reason, note).await
+    }
+
+    async fn record(
+        &self,
+        object: &Object,
+        type_: EventType,
+        reason: &str,
+        note: &str,
+    ) -> Result<(), Error> {
         let resource = object.kind.resource();
         let regarding = ObjectReference {
             api_version: Some(resource.api_version),
@@ -256,7 +271,7 @@ impl Writer {
             ..ObjectReference::default()
         };
         let event = Event {
-            type_: EventType::Warning,
+            type_,
             reason: reason.to_owned(),
             note: Some(note[..note.floor_char_boundary(NOTE)].to_owned()),
             action: "Reconcile".to_owned(),
@@ -325,7 +340,7 @@ async fn attempt(
     };
     *backoff = backoff.next(Instant::now());
     match &result {
-        Ok(()) if matches!(write.op, Op::Warn(..)) => backoff.due += REMINDER,
+        Ok(()) if matches!(write.op, Op::Warn(..) | Op::Inform(..)) => backoff.due += REMINDER,
         Ok(()) => {}
         Err(error) => {
             let (kind, name) = (write.object.kind, write.object.key());

@@ -6,6 +6,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    net::Ipv6Addr,
     sync::Arc,
     time::Duration,
 };
@@ -13,6 +14,7 @@ use std::{
 use control_model::{
     name::{Atom, Name},
     report::EndpointFact,
+    table::amend::PodLabels,
 };
 use k8s_openapi::api::core::v1::Pod;
 use weft_agent_driver::AttachedPods;
@@ -54,6 +56,10 @@ pub(crate) struct ReplacementScope {
 pub(crate) struct PodFacts {
     pub(crate) object: Object,
     pub(crate) node: String,
+    pub(crate) labels: Arc<BTreeMap<String, String>>,
+    /// Its containers' ports by name and protocol.
+    pub(crate) named_ports: BTreeMap<(String, String), i32>,
+    pub(crate) has_host_network: bool,
     /// Weft made it.
     is_own: bool,
     /// It runs in a network namespace of its own, and is not being deleted.
@@ -72,12 +78,27 @@ impl PodFacts {
         let (spec, status) = (pod.spec.as_ref(), pod.status.as_ref());
         let (asks, mistake) = annotations::attach(&pod.metadata);
         let name = pod.metadata.labels.as_ref().and_then(|it| it.get(NAME));
+        let has_host_network = spec.and_then(|it| it.host_network) == Some(true);
+        let containers = spec.iter().flat_map(|it| {
+            it.containers
+                .iter()
+                .chain(it.init_containers.iter().flatten())
+        });
+        let named_ports = containers
+            .flat_map(|it| it.ports.iter().flatten())
+            .filter_map(|it| {
+                let protocol = it.protocol.as_deref().unwrap_or("TCP");
+                Some(((it.name.clone()?, protocol.to_owned()), it.container_port))
+            });
         Self {
+            labels: Arc::new(pod.metadata.labels.clone().unwrap_or_default()),
+            named_ports: named_ports.collect(),
+            has_host_network,
             object: Object::of(Kind::Pod, &pod.metadata),
             node: spec.and_then(|it| it.node_name.clone()).unwrap_or_default(),
             is_own: metadata::service(&pod.metadata).is_some(),
             has_sandbox: status.and_then(|it| it.phase.as_deref()) == Some("Running")
-                && spec.and_then(|it| it.host_network) != Some(true)
+                && !has_host_network
                 && pod.metadata.deletion_timestamp.is_none(),
             asks,
             annotated_at: annotations::attach_time(&pod.metadata),
@@ -132,6 +153,29 @@ impl PodInventory {
             .values()
             .filter(|it| it.has_sandbox && !attached.contains_key(&it.node));
         running.map(|it| it.node.as_str().into()).collect()
+    }
+
+    pub(crate) fn running(&self, attached: &AttachedPods) -> BTreeSet<Ipv6Addr> {
+        let endpoints = self.pods.values().filter_map(|it| it.endpoint(attached));
+        endpoints.map(|it| it.addr6).collect()
+    }
+
+    pub(crate) fn labels(&self) -> PodLabels {
+        let mut all = PodLabels::new();
+        for (uid, pod) in self
+            .pods
+            .iter()
+            .filter(|(_, it)| !it.node.is_empty() && !it.lifecycle.is_finished)
+        {
+            let namespace = all
+                .entry(pod.node.clone())
+                .or_default()
+                .entry(pod.object.namespace.clone());
+            namespace
+                .or_default()
+                .insert(uid.clone(), pod.labels.clone());
+        }
+        all
     }
 
     fn asks(&self, pod: &PodFacts) -> bool {

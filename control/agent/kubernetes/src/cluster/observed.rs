@@ -34,6 +34,8 @@ use crate::{
 
 /// Lower costs go first when a ReplicaSet ends pods; 0 where it is not set.
 pub(crate) const DELETION_COST: &str = "controller.kubernetes.io/pod-deletion-cost";
+/// The exit code of SIGKILL, as hosts report it for a job that left none.
+pub(crate) const KILLED: i32 = 137;
 const GPU: &str = "nvidia.com/gpu";
 /// A webhook's message has no limit of its own, and each waiting instance reports it.
 const MAX_REFUSAL_BYTES: usize = 1_024;
@@ -193,7 +195,11 @@ pub(crate) fn pod(pod: &Pod) -> (String, CachedPod) {
         } else {
             requests
         },
-        own: own.filter(|_| !is_over || pod.metadata.deletion_timestamp.is_some()),
+        own: own.filter(|(_, it)| {
+            !is_over
+                || matches!(it.state, State::Completed(_))
+                || pod.metadata.deletion_timestamp.is_some()
+        }),
         restarts: u64::try_from(restarts).unwrap_or(0),
     };
     (uid, seen)
@@ -323,6 +329,9 @@ pub(crate) fn life(text: &str) -> Option<InstanceKey> {
 
 /// A pod's state, and the reason if it does not serve.
 fn standing(pod: &Pod) -> (State, String) {
+    if let Some(end) = job_end(pod) {
+        return end;
+    }
     let status = pod.status.clone().unwrap_or_default();
     let conditions = status.conditions.unwrap_or_default();
     let condition = |kind: &str| conditions.iter().find(|it| it.type_ == kind);
@@ -353,6 +362,29 @@ fn standing(pod: &Pod) -> (State, String) {
         Some(why) => (State::Restarting, why),
         None => (State::Starting, "it is not ready yet".to_owned()),
     }
+}
+
+/// The exit of a job's container that is not started again, whatever its sidecars do. One that was deleted has none.
+fn job_end(pod: &Pod) -> Option<(State, String)> {
+    let state = containers::own(pod)?.state.as_ref()?;
+    let code = state.terminated.as_ref()?.exit_code;
+    let policy = pod.spec.as_ref()?.restart_policy.as_deref()?;
+    let is_last = policy == "Never" || policy == "OnFailure" && code == 0;
+    let mut conditions = pod
+        .status
+        .iter()
+        .flat_map(|it| it.conditions.iter().flatten());
+    if code == 0 && conditions.any(|it| it.type_ == "DisruptionTarget" && it.status == "True") {
+        let is_final = is_last && pod.metadata.deletion_timestamp.is_none();
+        return is_final.then(|| {
+            (
+                State::Completed(KILLED),
+                "its node interrupted it".to_owned(),
+            )
+        });
+    }
+    (is_last && pod.metadata.deletion_timestamp.is_none())
+        .then_some((State::Completed(code), ended(state)?))
 }
 
 /// Describes a container's termination, if any.

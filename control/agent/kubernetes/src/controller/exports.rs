@@ -1,14 +1,9 @@
 //! Annotated Services as exports, and their VIPs as annotations and DNS names: pure functions.
 //!
-//! Kubernetes' own EndpointSlices say which pods serve a Service, on which ports, and whether they are ready. The name
-//! `SERVICE-POLICY` is a headless Service whose EndpointSlice holds the VIP, so the cluster's DNS answers it.
+//! Kubernetes' own EndpointSlices say which pods serve a Service, on which ports, and whether they are ready.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    net::IpAddr,
-};
+use std::collections::{BTreeMap, BTreeSet};
 
-use control_api::declared::Addresses;
 use control_model::{
     declared::{Export, ExportedPod, ServiceExport, Vip, exports_of},
     goal::{Port, Protocol},
@@ -21,29 +16,32 @@ use k8s_openapi::{
     },
     apimachinery::pkg::{apis::meta::v1::ObjectMeta, util::intstr::IntOrString},
 };
-use serde_json::{Map, Value, json};
+use serde_json::{Map, json};
 use weft_agent_driver::AttachedPods;
 
-pub(crate) use self::endpoints::NameEndpoints;
-use self::spec::Backends;
+pub(crate) use self::{endpoints::NameEndpoints, names::OtherNames, policies::Policies};
+use self::{name_port::NamePort, spec::Backends};
 use super::admission::Admission;
 use crate::{
     api::writes::{Kind, Object, Op, Write},
     cluster::{
         annotations::{self, VIP},
-        attach::{PodInventory, SETTLE},
+        attach::{PodFacts, PodInventory, SETTLE},
         observed::Mirror,
     },
-    manifest::{ATTACH, MANAGED_BY, MANAGER},
+    manifest::ATTACH,
 };
 
 mod endpoints;
 mod listeners;
+mod name_port;
+mod names;
+mod policies;
 mod spec;
 #[cfg(test)]
 mod tests;
 
-/// The label of the objects behind a DNS name; its value is the exported Service.
+/// The label of the objects behind a DNS name; its value is the exported Service, `import.NAME` or `goal.NAME`.
 const NAME_OF: &str = "weft.dev/name-of";
 const SERVICE_NAME: &str = "kubernetes.io/service-name";
 
@@ -61,6 +59,8 @@ pub(crate) struct CachedService {
     backends: Backends,
     /// Its TCP and UDP ports by their names, of which one may be empty.
     ports: Vec<(String, Port)>,
+    /// The same as the objects behind a DNS name have them.
+    name_ports: Vec<NamePort>,
     has_ipv6: bool,
     /// The annotations with its VIPs.
     vips: BTreeMap<String, String>,
@@ -75,12 +75,15 @@ pub(crate) struct CachedSlice {
     targets: BTreeMap<String, u16>,
     /// The UID of each pod, and its readiness.
     pods: Vec<(String, bool)>,
+    /// Those that are being deleted and still serve.
+    terminating: BTreeSet<String>,
     /// The possible DNS labels of each pod, by UID.
     hostnames: BTreeMap<String, Vec<Name>>,
     /// Some endpoint names no pod.
     has_other_targets: bool,
     /// Kept only for the slices behind DNS names.
     addresses: Vec<String>,
+    name_ports: Vec<NamePort>,
     name_of: Option<String>,
 }
 
@@ -106,6 +109,7 @@ pub(crate) fn service(service: &Service) -> (String, CachedService) {
         importable: spec::importable(&spec),
         backends: Backends::of(&spec),
         ports: spec.ports.iter().flatten().filter_map(port).collect(),
+        name_ports: NamePort::of_service(&spec),
         has_ipv6: spec.ip_families.iter().flatten().any(|it| it == "IPv6"),
         vips,
         name_of: label(metadata, NAME_OF),
@@ -130,7 +134,8 @@ fn port(said: &ServicePort) -> Option<(String, Port)> {
             Some(IntOrString::Int(number)) => number.try_into().ok()?,
             _ => said.port.try_into().ok()?,
         },
-        follow: false,
+        // kube-proxy, too, moves the UDP flows of a pod that is no longer ready.
+        follow: said.protocol.as_deref() == Some("UDP"),
     };
     Some((name, port))
 }
@@ -156,11 +161,20 @@ pub(crate) fn slice(slice: &EndpointSlice) -> (String, CachedSlice) {
             })
             .collect(),
         pods: slice.endpoints.iter().filter_map(pod).collect(),
+        terminating: (slice.endpoints.iter())
+            .filter(|it| {
+                it.conditions
+                    .as_ref()
+                    .is_some_and(|it| (it.serving, it.terminating) == (Some(true), Some(true)))
+            })
+            .filter_map(|it| Some(pod(it)?.0))
+            .collect(),
         hostnames: (slice.endpoints.iter())
             .filter_map(|it| Some((pod(it)?.0, spec::hostnames(it))))
             .collect(),
         has_other_targets: slice.endpoints.iter().any(|it| pod(it).is_none()),
         addresses: own.flat_map(|it| it.addresses.clone()).collect(),
+        name_ports: NamePort::of_slice(slice.ports.iter().flatten().filter(|_| name_of.is_some())),
         name_of,
     };
     (seen.object.key(), seen)
@@ -172,13 +186,15 @@ pub(crate) struct Services {
     pub(crate) services: Mirror<CachedService>,
     pub(crate) slices: Mirror<CachedSlice>,
     pub(crate) endpoints: NameEndpoints,
+    pub(crate) policies: Policies,
+    pub(crate) other_names: OtherNames,
     /// The ServiceExports that count, by `NAMESPACE/NAME`.
     pub(crate) requests: BTreeMap<String, ServiceExport>,
 }
 
 impl Services {
     pub(crate) fn is_complete(&self) -> bool {
-        self.services.is_complete && self.slices.is_complete
+        self.services.is_complete && self.slices.is_complete && self.policies.is_complete()
     }
 
     /// Returns the exports, and warns about annotated Services that cannot be exported.
@@ -207,6 +223,7 @@ impl Services {
             let since = request.map_or(it.created_s, |it| it.created_s);
             (it.vips.is_empty(), since)
         });
+        writes.extend(self.policies.egress_warnings(residents, attached));
         let mut exports = BTreeMap::new();
         for (service, request) in asking {
             let object = &service.object;
@@ -221,14 +238,45 @@ impl Services {
                 continue;
             };
             export.ports = service.ports.iter().map(|(_, it)| it.clone()).collect();
-            let pods = service.pods(&slices, residents, attached);
+            let mut pods = service.pods(&slices, residents, attached);
+            // The leads keep the backends of a node that has not listed its endpoints.
+            let is_backend = |pod: &PodFacts| {
+                pod.endpoint(attached).is_some() || !attached.contains_key(&pod.node)
+            };
+            let serving = slices.iter().flat_map(|slice| {
+                let own = slice
+                    .pods
+                    .iter()
+                    .filter_map(|(uid, _)| residents.pods.get(uid));
+                let own =
+                    own.filter(|it| it.object.namespace == object.namespace && is_backend(it));
+                own.map(|pod| (&**pod, service.ports_of(slice)))
+            });
+            let serving: Vec<_> = serving.collect();
+            export.any_port = export.is_headless();
+            let events = self
+                .policies
+                .apply(object, &mut export, &serving, residents);
+            writes.extend(events.into_iter().map(|it| object.write(it)));
+            if export.is_headless() {
+                pods.values_mut().for_each(|it| it.is_terminating = false);
+                let note = "its pods' names in clusterset.local give VIPs, which a pod cannot bind: listen on 0.0.0.0 or ::, and only advertise the name";
+                writes.push(object.write(Op::Inform("NamesAreVIPs", note.to_owned())));
+            }
             export.pods = match request {
                 Some(_) => named(pods, &slices),
                 None => pods.into_values().collect(),
             };
             writes.extend(service.backends.warning(object, &slices));
             writes.extend(listeners::warnings(object, &export, attached));
-            if export.ports.is_empty() {
+            let selected = || {
+                let uids = slices.iter().flat_map(|it| &it.pods);
+                uids.filter_map(|(uid, _)| residents.pods.get(uid).map(|it| &**it))
+            };
+            if selected().any(|it| it.has_host_network) {
+                let note = "pods with hostNetwork get no interface in the mesh, so its VIPs never lead to them: remove hostNetwork, or call the ClusterIP";
+                writes.push(warn("HostNetwork", note.to_owned()));
+            } else if export.ports.is_empty() && !export.is_headless() {
                 writes.push(warn(
                     "NoPorts",
                     "the Service's VIPs accept no traffic: give it a TCP or UDP port".to_owned(),
@@ -246,129 +294,6 @@ impl Services {
         }
         exports
     }
-
-    /// Writes the VIPs back, and removes those of Services that are not among `exports`.
-    pub(crate) fn publish(
-        &self,
-        exports: &BTreeMap<ServiceName, Export>,
-        addresses: &Addresses,
-        writes: &mut Vec<Write>,
-    ) {
-        // Services without an answer keep what they have.
-        let (mut unanswered, mut wanted) = (BTreeSet::new(), BTreeSet::new());
-        for service in self.services.known.values() {
-            let object = &service.object;
-            // A ServiceExport alone gives neither annotations nor names.
-            let name = service.wish.as_ref().and_then(|_| service.name());
-            let name = name.filter(|it| exports.contains_key(it));
-            let vips = match name.map(|it| addresses.get(&it)) {
-                None => &[][..],
-                Some(Some(Ok(vips))) => vips,
-                Some(answer) => {
-                    let refusal = answer.and_then(|it| it.clone().err());
-                    writes.extend(refusal.map(|why| object.write(Op::Warn("NotExported", why))));
-                    unanswered.insert((&object.namespace, &object.name));
-                    continue;
-                }
-            };
-            writes.extend(service.annotate(vips));
-            for vip in vips {
-                wanted.extend(
-                    self.name(service, vip, writes)
-                        .iter()
-                        .map(|it| (it.kind, it.key())),
-                );
-            }
-        }
-        let services = self
-            .services
-            .known
-            .values()
-            .map(|it| (&it.object, &it.name_of));
-        for (object, of) in services.chain(
-            self.slices
-                .known
-                .values()
-                .map(|it| (&it.object, &it.name_of)),
-        ) {
-            if of
-                .as_ref()
-                .is_some_and(|of| !unanswered.contains(&(&object.namespace, of)))
-                && !wanted.contains(&(object.kind, object.key()))
-            {
-                writes.push(object.write(Op::Delete));
-            }
-        }
-    }
-
-    /// Gives a VIP its DNS name; returns the objects behind it.
-    fn name(&self, service: &CachedService, vip: &Vip, writes: &mut Vec<Write>) -> Vec<Object> {
-        let owner = &service.object;
-        let name = format!("{}-{}", owner.name, vip.policy).replace('_', "-");
-        let object = |kind, name| Object {
-            kind,
-            name,
-            namespace: owner.namespace.clone(),
-            uid: String::new(),
-        };
-        let headless = object(Kind::Service, name.clone());
-        let known = self.services.known.get(&headless.key());
-        if name.parse::<Name>().is_err()
-            || known.is_some_and(|it| it.name_of.as_ref() != Some(&owner.name))
-        {
-            let note = format!(
-                "{name} is another Service's name or longer than 63 characters: rename one, or use the VIP in the annotations"
-            );
-            writes.push(owner.write(Op::Warn("NoName", note)));
-            return Vec::new();
-        }
-        if known.is_none() {
-            let mut manifest = manifest(&headless, owner);
-            manifest["spec"] = json!({ "clusterIP": "None" });
-            writes.push(headless.write(Op::Apply(manifest)));
-        }
-        // The pods of an IPv4 Service may listen on nothing else.
-        let addr6 = (service.has_ipv6 || vip.addr4.is_none()).then_some(vip.addr6);
-        if known.is_some() {
-            let addresses = [vip.addr4.map(IpAddr::V4), addr6.map(IpAddr::V6)];
-            let addresses: BTreeSet<_> = addresses.into_iter().flatten().collect();
-            writes.extend(self.endpoints.write(&headless, owner, &addresses));
-        }
-        let mut objects = vec![headless];
-        for (family, address) in [
-            ("IPv4", vip.addr4.map(IpAddr::V4)),
-            ("IPv6", addr6.map(IpAddr::V6)),
-        ] {
-            let Some(address) = address else { continue };
-            let slice = object(
-                Kind::EndpointSlice,
-                format!("{name}-weft-{}", family.to_lowercase()),
-            );
-            let known = self.slices.known.get(&slice.key());
-            if known.is_none_or(|it| it.addresses != [address.to_string()]) {
-                let mut manifest = manifest(&slice, owner);
-                manifest["metadata"]["labels"][SERVICE_NAME] = json!(name);
-                manifest["metadata"]["labels"]["endpointslice.kubernetes.io/managed-by"] =
-                    json!("weft.dev");
-                manifest["addressType"] = json!(family);
-                manifest["endpoints"] =
-                    json!([{ "addresses": [address], "conditions": { "ready": true } }]);
-                writes.push(slice.write(Op::Apply(manifest)));
-            }
-            objects.push(slice);
-        }
-        objects
-    }
-}
-
-/// The type and metadata of an object owned by the exported Service.
-fn manifest(object: &Object, owner: &Object) -> Value {
-    let resource = object.kind.resource();
-    json!({ "apiVersion": resource.api_version, "kind": resource.kind, "metadata": {
-        "name": object.name,
-        "labels": { MANAGED_BY: MANAGER, NAME_OF: owner.name },
-        "ownerReferences": [{ "apiVersion": "v1", "kind": "Service", "name": owner.name, "uid": owner.uid }],
-    }})
 }
 
 /// Gives each pod a DNS label of its own. A ready pod keeps a hostname that its predecessor has too.
@@ -405,6 +330,35 @@ impl CachedService {
         Some(export)
     }
 
+    /// Its ports as a slice's pods serve them.
+    fn ports_of(&self, slice: &CachedSlice) -> Vec<Port> {
+        // Kubernetes renames a slice's ports a moment after the Service's.
+        let is_stale = |name: &String| {
+            matches!(self.backends, Backends::Selector)
+                && self.ports.iter().all(|(own, _)| own != name)
+        };
+        let stale: Vec<_> = slice
+            .targets
+            .iter()
+            .filter(|(name, _)| is_stale(name))
+            .map(|(_, it)| it)
+            .collect();
+        let is_one_rename = stale.len() == 1 && slice.targets.len() == self.ports.len();
+        let target = |(name, port): &(String, Port)| {
+            let renamed = || {
+                stale
+                    .iter()
+                    .copied()
+                    .find(|it| is_one_rename || **it == port.target_port)
+            };
+            Some(Port {
+                target_port: *slice.targets.get(name).or_else(renamed)?,
+                ..port.clone()
+            })
+        };
+        self.ports.iter().filter_map(target).collect()
+    }
+
     /// Its attached pods by UID: a dual-stack Service has them in two slices.
     fn pods<'a>(
         &self,
@@ -414,14 +368,8 @@ impl CachedService {
     ) -> BTreeMap<&'a String, ExportedPod> {
         let mut pods = BTreeMap::new();
         for &slice in slices {
-            let target = |(name, port): &(String, Port)| {
-                Some(Port {
-                    target_port: *slice.targets.get(name)?,
-                    ..port.clone()
-                })
-            };
-            let ports: Vec<_> = self.ports.iter().filter_map(target).collect();
-            let ports = Some(ports).filter(|it| !it.iter().eq(self.ports.iter().map(|(_, it)| it)));
+            let ports = Some(self.ports_of(slice))
+                .filter(|it| !it.iter().eq(self.ports.iter().map(|(_, it)| it)));
             for (uid, is_ready) in &slice.pods {
                 // A slice that was written by hand may name any pod.
                 let pod = residents
@@ -438,6 +386,7 @@ impl CachedService {
                             node,
                             endpoint: endpoint.clone(),
                             is_ready: *is_ready,
+                            is_terminating: slice.terminating.contains(uid),
                             ports: ports.clone(),
                             hostname: None,
                         },

@@ -30,7 +30,7 @@ const SILENCE: Duration = Duration::from_secs(10);
 /// A MeshApplication.
 #[derive(Debug)]
 pub(crate) struct CachedGoal {
-    object: Object,
+    pub(crate) object: Object,
     created_s: i64,
     generation: i64,
     resource_version: Option<String>,

@@ -5,7 +5,10 @@
 
 use control_model::{
     assignment::Run,
-    goal::{Bytes, runtime::Volume},
+    goal::{
+        Bytes,
+        runtime::{Restart, Volume},
+    },
     name::{Name, ServiceName},
 };
 use serde_json::{Map, Value, json};
@@ -20,12 +23,14 @@ pub(crate) const VOLUME: &str = "weft.dev/volume";
 pub(crate) const REQUEST: &str = "weft.dev/request";
 const DEFAULT_SIZE: &str = "1Gi";
 
-/// An instance that has claims.
+/// An instance that has claims, or is a job.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Slot {
     pub(crate) instance: u32,
     pub(crate) epoch: u64,
     pub(crate) claims: Vec<Claim>,
+    pub(crate) restart: Restart,
+    pub(crate) startup_s: Option<u32>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -61,7 +66,15 @@ pub(super) fn slot_labels(service: &ServiceName, instance: u32) -> Map<String, V
 }
 
 impl Slot {
-    /// `None` for an instance without lasting volumes.
+    /// The API version and kind of its workload.
+    pub(crate) fn kind(&self) -> (&'static str, &'static str) {
+        match self.restart {
+            Restart::Always => ("apps/v1", "StatefulSet"),
+            _ => ("batch/v1", "Job"),
+        }
+    }
+
+    /// `None` for an instance that a Deployment runs.
     pub(super) fn of(service: &ServiceName, run: &Run) -> Result<Option<Self>, String> {
         let runtime = &run.runtime;
         if let Some(volume) = runtime.volumes.iter().find(|it| it.host_path.is_some()) {
@@ -72,13 +85,15 @@ impl Slot {
                 volume.name
             ));
         }
-        let Some(first) = runtime.local_volumes().next() else {
+        let first = runtime.local_volumes().next();
+        if first.is_none() && runtime.restart.is_always() {
             return Ok(None);
-        };
-        // A slot stays with its claim even if that never gets a volume, and leads of 0.1 would move it here without its
-        // data. So a goal file that was written for hosts stays on them.
+        }
+        // Leads of 0.1 would move a slot here without its data. So a goal file that was written for hosts stays on them.
         let is_described = |it: &Volume| it.size.is_some() || it.storage_class.is_some();
-        if !runtime.local_volumes().any(is_described) {
+        if let Some(first) = first
+            && !runtime.local_volumes().any(is_described)
+        {
             return Err(format!(
                 "volumes.{}.size: none is set, and a Kubernetes cluster makes claims only on \
                  request: add one, as in size: 1Gi, or keep the service out by its constraints",
@@ -86,7 +101,9 @@ impl Slot {
             ));
         }
         // The leads would start its successor beside it.
-        if !runtime.has_exclusive_volume() {
+        if let Some(first) = first
+            && !runtime.has_exclusive_volume()
+        {
             return Err(format!(
                 "volumes.{}: a slot's own claims cannot all be readOnly: leave readOnly out, or mount another claim by podTemplate",
                 first.name
@@ -110,6 +127,8 @@ impl Slot {
             instance,
             epoch,
             claims: runtime.local_volumes().map(claim).collect(),
+            restart: runtime.restart,
+            startup_s: runtime.startup_s,
         }))
     }
 }

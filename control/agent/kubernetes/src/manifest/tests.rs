@@ -172,12 +172,9 @@ fn a_user_other_than_root_reads_its_secrets_and_runs_its_files() {
 #[test]
 fn what_a_pod_cannot_be_is_refused_by_its_field() {
     type Change = fn(&mut Run);
-    let cases: [(&str, Change); 7] = [
+    let cases: [(&str, Change); 6] = [
         ("image:", |run| run.image = None),
         ("writers: one", |run| run.writers = Writers::One),
-        ("restart: onFailure", |run| {
-            run.runtime.restart = control_model::goal::runtime::Restart::OnFailure;
-        }),
         ("stopSignal: SIGQUIT", |run| {
             run.runtime.stop_signal = Some(StopSignal::Quit);
         }),

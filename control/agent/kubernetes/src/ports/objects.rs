@@ -19,7 +19,11 @@ use netmanager_api::identity::fingerprint;
 use serde_json::{Value, json};
 use weft_agent_driver::Hosts;
 
-use super::super::manifest::{labels, object_name};
+use super::{
+    super::manifest::{labels, object_name},
+    forwarders::Forwarders,
+    probe::Probe,
+};
 use crate::{
     api::{
         request::{is_rbac_denial, rbac_remedy},
@@ -56,7 +60,7 @@ pub(super) struct CachedService {
 #[derive(Debug)]
 pub(super) struct CachedSlice {
     object: Object,
-    /// The VIP's port by name.
+    /// The endpoints' port by name.
     ports: BTreeMap<String, i32>,
     addresses: Vec<String>,
 }
@@ -179,39 +183,44 @@ impl PortGroup<'_> {
             && known.ports.get(&port_name(port)).is_some_and(is_right)
     }
 
-    /// One slice for each family that both the Service and the VIP have.
-    fn slices(&self, known: &CachedService) -> Vec<(Object, IpAddr)> {
-        let vips = self.ports[0].vips.iter().copied();
-        let vips = vips.filter(|vip| known.families.iter().any(|it| it == family(*vip)));
-        let slice = |vip| Object {
-            kind: Kind::EndpointSlice,
-            name: format!("{}-{}", self.object.name, family(vip).to_lowercase()),
-            ..self.object.clone()
+    /// One slice for each family that both the Service and the endpoints have.
+    fn slices(&self, known: &CachedService, forwarders: &Forwarders) -> Vec<(CachedSlice, Value)> {
+        let all = forwarders.endpoints(self.ports[0]);
+        let slice = |name: &String| {
+            let own = all.iter().filter(|(ip, _)| family(*ip) == name);
+            let ports = self
+                .ports
+                .iter()
+                .filter_map(|it| Some((port_name(it), forwarders.target(it)?)));
+            let wanted = CachedSlice {
+                object: Object {
+                    kind: Kind::EndpointSlice,
+                    name: format!("{}-{}", self.object.name, name.to_lowercase()),
+                    ..self.object.clone()
+                },
+                ports: ports.collect(),
+                addresses: own.clone().map(|(ip, _)| ip.to_string()).collect(),
+            };
+            let mut manifest = self.slice(&wanted, &known.object);
+            manifest["addressType"] = json!(name);
+            manifest["endpoints"] = own.map(|(_, it)| it.clone()).collect();
+            (!wanted.addresses.is_empty()).then_some((wanted, manifest))
         };
-        vips.map(|vip| (slice(vip), vip)).collect()
+        known.families.iter().filter_map(slice).collect()
     }
 
-    fn slice(&self, (object, vip): (&Object, IpAddr), owner: &Object) -> Value {
-        let ports = self.ports.iter();
-        let ports = ports.map(
-            |it| json!({ "name": port_name(it), "protocol": it.protocol, "port": it.vip_port }),
-        );
-        let mut manifest = self.manifest(object);
+    fn slice(&self, wanted: &CachedSlice, owner: &Object) -> Value {
+        let ports = self.ports.iter().filter_map(|it| {
+            let name = port_name(it);
+            Some(json!({ "name": name, "protocol": it.protocol, "port": wanted.ports.get(&name)? }))
+        });
+        let mut manifest = self.manifest(&wanted.object);
         let metadata = &mut manifest["metadata"];
         metadata["labels"]["kubernetes.io/service-name"] = json!(owner.name);
         metadata["labels"]["endpointslice.kubernetes.io/managed-by"] = json!("weft.dev");
         metadata["ownerReferences"] = json!([{ "apiVersion": "v1", "kind": "Service", "name": owner.name, "uid": owner.uid }]);
-        manifest["addressType"] = json!(family(vip));
-        manifest["endpoints"] = json!([{ "addresses": [vip], "conditions": { "ready": true } }]);
         manifest["ports"] = ports.collect();
         manifest
-    }
-}
-
-impl CachedSlice {
-    fn leads(&self, port: &Publication, vip: IpAddr) -> bool {
-        self.addresses == [vip.to_string()]
-            && self.ports.get(&port_name(port)) == Some(&port.vip_port.into())
     }
 }
 
@@ -220,13 +229,53 @@ impl CachedSlice {
 pub(super) struct PortObjects {
     pub(super) services: Mirror<CachedService>,
     pub(super) slices: Mirror<CachedSlice>,
+    pub(super) forwarders: Forwarders,
+    pub(super) probes: BTreeMap<Probe, Result<(), String>>,
     /// By `NAMESPACE/NAME`.
     errors: BTreeMap<String, String>,
 }
 
 impl PortObjects {
     pub(super) fn is_complete(&self) -> bool {
-        self.services.is_complete && self.slices.is_complete
+        self.services.is_complete && self.slices.is_complete && self.forwarders.pods.is_complete
+    }
+
+    /// `None` for UDP, and without a node port.
+    fn probe(&self, known: &CachedService, port: &Publication) -> Option<Probe> {
+        let node_port = u16::try_from(*known.ports.get(&port_name(port))?).ok()?;
+        (port.protocol == Protocol::Tcp && node_port != 0).then(|| Probe {
+            node_port,
+            is_forwarded: self.forwarders.is_active(),
+        })
+    }
+
+    /// The probes that have not succeeded yet, each with the nodes' addresses. It forgets those of closed ports.
+    pub(super) fn due_probes(
+        &mut self,
+        wanted: &[Publication],
+        open: &OpenNamespaces,
+        machines: &Machines,
+    ) -> BTreeMap<Probe, Vec<IpAddr>> {
+        let (mut due, mut kept) = (BTreeMap::new(), BTreeSet::new());
+        for group in groups(wanted) {
+            for port in &group.ports {
+                if let Some(Ok(known)) = self.outcome(&group, port, open)
+                    && let Some(probe) = self.probe(known, port)
+                    && kept.insert(probe)
+                    && self.probes.get(&probe) != Some(&Ok(()))
+                {
+                    // The internal addresses are the last.
+                    let nodes = machines.values().filter_map(|it| {
+                        it.addresses
+                            .iter()
+                            .rfind(|ip| known.families.first().is_some_and(|it| it == family(**ip)))
+                    });
+                    due.insert(probe, nodes.copied().collect());
+                }
+            }
+        }
+        self.probes.retain(|it, _| kept.contains(it));
+        due
     }
 
     pub(super) fn note(&mut self, outcomes: Vec<(Object, Result<(), String>)>) {
@@ -253,15 +302,13 @@ impl PortObjects {
                 writes.push(group.object.write(Op::Apply(group.service())));
             }
             let Some(known) = known else { continue };
-            for (object, vip) in group.slices(known) {
-                kept.insert(object.key());
-                let is_current = self.slices.known.get(&object.key()).is_some_and(|slice| {
-                    slice.ports.len() == group.ports.len()
-                        && group.ports.iter().all(|it| slice.leads(it, vip))
-                });
-                if !is_current {
-                    writes
-                        .push(object.write(Op::Apply(group.slice((&object, vip), &known.object))));
+            for (slice, manifest) in group.slices(known, &self.forwarders) {
+                kept.insert(slice.object.key());
+                let have = self.slices.known.get(&slice.object.key());
+                if have
+                    .is_none_or(|it| (&it.ports, &it.addresses) != (&slice.ports, &slice.addresses))
+                {
+                    writes.push(slice.object.write(Op::Apply(manifest)));
                 }
             }
         }
@@ -303,7 +350,15 @@ impl PortObjects {
         let groups = groups(wanted);
         let ports = groups.iter().flat_map(|group| {
             let ports = group.ports.iter();
-            ports.filter_map(move |port| Some((*port, self.outcome(group, port, open)?)))
+            ports.filter_map(move |port| {
+                let outcome = self.outcome(group, port, open)?;
+                Some(
+                    match outcome.as_ref().ok().and_then(|it| self.probe(it, port)) {
+                        Some(probe) => (*port, self.probes.get(&probe)?.clone().and(outcome)),
+                        None => (*port, outcome),
+                    },
+                )
+            })
         });
         let ports: Vec<_> = ports.collect();
         let host = |(name, mut machine): (String, Machine)| {
@@ -325,7 +380,7 @@ impl PortObjects {
         machines.into_iter().map(host).collect()
     }
 
-    /// The Service of an open port, or the reason why it stays closed.
+    /// The Service of a port whose objects are in place, or the reason why it stays closed.
     fn outcome(
         &self,
         group: &PortGroup<'_>,
@@ -347,17 +402,20 @@ impl PortObjects {
         let Some(known) = known.filter(|it| group.is_served(port, it)) else {
             return refusal(&group.object);
         };
-        let slices = group.slices(known);
+        let slices = group.slices(known, &self.forwarders);
         if slices.is_empty() {
             let error = "the cluster's Services have only IPv4, and the service is reached there by IPv6 alone: see weft get clusters and weft get bindings";
             return Some(Err(error.to_owned()));
         }
-        let is_missing = |(object, vip): &&(Object, IpAddr)| {
-            let slice = self.slices.known.get(&object.key());
-            !slice.is_some_and(|it| it.leads(port, *vip))
+        let name = port_name(port);
+        let is_missing = |slice: &&CachedSlice| {
+            let have = self.slices.known.get(&slice.object.key());
+            have.is_none_or(|it| {
+                it.addresses != slice.addresses || it.ports.get(&name) != slice.ports.get(&name)
+            })
         };
-        match slices.iter().find(is_missing) {
-            Some((object, _)) => refusal(object),
+        match slices.iter().map(|(it, _)| it).find(is_missing) {
+            Some(slice) => refusal(&slice.object),
             None => Some(Ok(known)),
         }
     }

@@ -75,6 +75,20 @@ fn a_port_is_open_once_its_service_leads_to_the_vip() {
     let slices = cluster.apply(&wanted);
     insta::assert_json_snapshot!([&services, &slices]);
     assert_eq!(cluster.writes(&wanted), []);
+    assert_eq!(cluster.statuses(&wanted), []);
+    for result in [Err("no answer".to_owned()), Ok(())] {
+        let due = cluster
+            .0
+            .due_probes(&wanted, &["shop".to_owned()].into(), &Machines::new());
+        cluster
+            .0
+            .probes
+            .extend(due.into_keys().map(|it| (it, result.clone())));
+        assert_eq!(
+            cluster.statuses(&wanted)[0].error,
+            result.err().unwrap_or_default()
+        );
+    }
     let addresses = |cluster: &FakeCluster| {
         let statuses = cluster.statuses(&wanted).into_iter();
         statuses.flat_map(|it| it.addresses).collect::<Vec<_>>()

@@ -8,6 +8,7 @@ use std::{
 use control_model::{
     image::ImageStatus,
     name::{InstanceId, ServiceName},
+    table::amend::PodLabels,
 };
 use futures::{Stream, StreamExt, stream};
 use k8s_openapi::{
@@ -114,6 +115,7 @@ pub(crate) struct Worker {
     pub(crate) external_ips: watch::Sender<ExternalIps>,
     pub(crate) pods: watch::Sender<BTreeMap<String, Pods>>,
     pub(crate) residents: watch::Sender<PodInventory>,
+    pub(crate) labels: watch::Sender<PodLabels>,
     pub(crate) machines: watch::Sender<Machines>,
     pub(crate) instance_pods: watch::Sender<InstancePods>,
     /// The UIDs of Weft's pods that are being deleted.
@@ -145,6 +147,7 @@ impl Worker {
             external_ips: watch::Sender::default(),
             pods: watch::Sender::default(),
             residents: watch::Sender::default(),
+            labels: watch::Sender::default(),
             machines: watch::Sender::default(),
             instance_pods: watch::Sender::default(),
             terminating: watch::Sender::default(),
@@ -446,6 +449,7 @@ impl Worker {
             open: namespaces.open,
             node_mistakes: nodes.filter_map(|it| it.public.mistake.clone()).collect(),
         };
+        update(&self.labels, residents.labels());
         update(&self.residents, residents);
     }
 }

@@ -3,11 +3,11 @@
 use std::fmt;
 
 use control_model::name::ServiceName;
-use k8s_openapi::{
-    api::{apps::v1::StatefulSet, core::v1::Pod},
-    apimachinery::pkg::apis::meta::v1::ObjectMeta,
+use k8s_openapi::{api::core::v1::Pod, apimachinery::pkg::apis::meta::v1::ObjectMeta};
+use kube::{
+    Api, Client, Error,
+    api::{ApiResource, DynamicObject, GroupVersionKind, ListParams},
 };
-use kube::{Api, Client, Error};
 use tokio::{sync::watch, time::timeout};
 
 use super::{
@@ -24,7 +24,7 @@ use crate::{
     },
     cluster::{namespaces::OpenNamespaces, observed::life},
     fleet::InstanceKey,
-    manifest::{INSTANCE, Manifest, set_name, slot_secret_name},
+    manifest::{INSTANCE, Manifest, NAME, SLOT, set_name, slot_secret_name},
     metadata,
 };
 
@@ -71,9 +71,9 @@ impl SlotActions {
         key: InstanceKey,
         manifest: &Manifest,
     ) -> Result<Written, Failure> {
-        let slot = manifest.slot().expect("only orders with claims come here");
+        let slot = manifest.slot().expect("only orders with a slot come here");
         let (namespace, name) = (service.namespace.as_str(), set_name(service, key.0));
-        let sets = Api::<StatefulSet>::namespaced(self.client.clone(), namespace);
+        let (sets, (_, kind)) = (self.workloads(namespace, slot.kind()), slot.kind());
         let secrets = Secrets::new(&self.client, namespace);
         let failed = |error: Error| judge(service, &error);
         // The plan may stem from a cache that lags.
@@ -82,12 +82,12 @@ impl SlotActions {
         match found.as_ref().map(|it| instance(service, it)) {
             Some(None) => {
                 return Err(Failure::Denied(format!(
-                    "StatefulSet {namespace}/{name} exists and is not managed by Weft: keep the \
+                    "{kind} {namespace}/{name} exists and is not managed by Weft: keep the \
                      service out of this cluster, or give it another name and with that new volumes"
                 )));
             }
             Some(Some((_, epoch))) if epoch != key.1 => {
-                let reason = format!("epoch {epoch} still has StatefulSet {name}");
+                let reason = format!("epoch {epoch} still has {kind} {name}");
                 return Err(Failure::Passes(reason));
             }
             _ => {}
@@ -105,7 +105,7 @@ impl SlotActions {
                 found.uid
             }
             None => {
-                let empty = manifest.stateful_set(service, slot, 0);
+                let empty = manifest.slot_workload(service, slot, 0);
                 put(&sets, &name, &empty)
                     .await
                     .map_err(failed)?
@@ -120,7 +120,7 @@ impl SlotActions {
         for secret in manifest.secrets(service, &owner) {
             secrets.put(&secret).await.map_err(failed)?;
         }
-        let wanted = manifest.stateful_set(service, slot, 1);
+        let wanted = manifest.slot_workload(service, slot, 1);
         let applied = put(&sets, &name, &wanted).await.map_err(failed)?.metadata;
         Ok(Written::Applied(SetState {
             // If the set was deleted meanwhile, this differs from the new one's, and the Secrets are applied again.
@@ -132,14 +132,26 @@ impl SlotActions {
 
     async fn delete(&self, service: &ServiceName, key: InstanceKey) -> Result<(), Error> {
         let (namespace, name) = (service.namespace.as_str(), set_name(service, key.0));
-        let sets = Api::<StatefulSet>::namespaced(self.client.clone(), namespace);
         let secrets = Secrets::new(&self.client, namespace);
         secrets.release(&slot_secret_name(service, key)).await?;
         let is_own = |it: &ObjectMeta| instance(service, it) == Some(key);
-        delete_own(&sets, &name, is_own).await?;
+        for kind in [("apps/v1", "StatefulSet"), ("batch/v1", "Job")] {
+            delete_own(&self.workloads(namespace, kind), &name, is_own).await?;
+        }
         // The garbage collector would do it later, and never for a pod that a user has orphaned.
         let pods = Api::<Pod>::namespaced(self.client.clone(), namespace);
-        delete_own(&pods, &format!("{name}-0"), is_own).await
+        let of_slot =
+            ListParams::default().labels(&format!("{NAME}={},{SLOT}={}", service.service, key.0));
+        for pod in pods.list(&of_slot).await? {
+            delete_own(&pods, &pod.metadata.name.unwrap_or_default(), is_own).await?;
+        }
+        Ok(())
+    }
+
+    fn workloads(&self, namespace: &str, (version, kind): (&str, &str)) -> Api<DynamicObject> {
+        let (group, version) = version.split_once('/').unwrap_or_default();
+        let resource = ApiResource::from_gvk(&GroupVersionKind::gvk(group, version, kind));
+        Api::namespaced_with(self.client.clone(), namespace, &resource)
     }
 }
 

@@ -1,12 +1,13 @@
-//! Plans the StatefulSet of an instance with claims, and derives its status: a pure function.
+//! Plans the StatefulSet of an instance with claims, or the Job of a job, and derives its status: a pure function.
 //!
 //! The StatefulSet lives as long as the instance. The slot's next instance waits until it and its pod are gone, which on
 //! an unreachable node lasts until that node returns or is deleted.
 
 use control_model::name::ServiceName;
-use k8s_openapi::api::apps::v1::StatefulSet;
+use k8s_openapi::{api::apps::v1::StatefulSet, apimachinery::pkg::apis::meta::v1::ObjectMeta};
 use weft_agent_driver::State;
 
+use super::jobs::StartedJob;
 use crate::{
     cluster::observed::life,
     fleet::{InstanceKey, Order, Pod, PodInstanceStatus},
@@ -14,12 +15,13 @@ use crate::{
     metadata::{self, annotation},
 };
 
-/// A StatefulSet of Weft's.
+/// A StatefulSet or Job of Weft's.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct CachedSet {
     pub(crate) service: ServiceName,
     pub(crate) instance: InstanceKey,
     pub(crate) state: SetState,
+    pub(crate) job: Option<StartedJob>,
 }
 
 /// Identifies the contents of a StatefulSet.
@@ -57,10 +59,17 @@ pub(crate) enum Written {
 
 /// A StatefulSet by `NAMESPACE/NAME`; `None` if it is not Weft's.
 pub(crate) fn cached(set: &StatefulSet) -> (String, Option<CachedSet>) {
-    let metadata = &set.metadata;
+    of_workload(&set.metadata, None)
+}
+
+pub(super) fn of_workload(
+    metadata: &ObjectMeta,
+    job: Option<StartedJob>,
+) -> (String, Option<CachedSet>) {
     let text = |text: &Option<String>| text.clone().unwrap_or_default();
     let read = || {
         Some(CachedSet {
+            job,
             service: metadata::service(metadata)?,
             instance: life(annotation(metadata, INSTANCE)?)?,
             state: SetState {
@@ -96,8 +105,10 @@ pub(crate) fn plan(
                 return (None, status(State::Starting, None, &reason));
             }
             let is_so = set.is_some_and(|it| {
-                it.state.version == manifest.version
-                    && matches!(written, Written::Applied(state) if *state == it.state)
+                // A Job's template cannot change.
+                it.job.is_some()
+                    || it.state.version == manifest.version
+                        && matches!(written, Written::Applied(state) if *state == it.state)
             });
             ((!is_so).then(|| SlotStep::Apply(manifest.clone())), running)
         }

@@ -101,7 +101,8 @@ pub(crate) fn event(event: &Event) -> (String, ClaimEvent) {
     let message = event.message.as_deref().unwrap_or_default();
     let cached = ClaimEvent {
         object_uid: event.involved_object.uid.clone().unwrap_or_default(),
-        is_warning: event.type_.as_deref() == Some("Warning"),
+        is_warning: event.type_.as_deref() == Some("Warning")
+            || event.reason.as_deref() == Some("FailedBinding"),
         time: event.last_timestamp.clone(),
         message: message[..message.floor_char_boundary(MAX_MESSAGE_BYTES)].to_owned(),
     };
@@ -122,6 +123,16 @@ impl CachedClaim {
             bytes: self.capacity.map_or(0, |it| it.get().max(1)),
             node: String::new(),
         }
+    }
+
+    /// The default time for which its slot waits for a volume; `None` if it stays here in any case.
+    pub(crate) fn timeout_s(&self, events: &Mirror<ClaimEvent>) -> Option<u32> {
+        let has_failed = events
+            .known
+            .values()
+            .any(|it| it.object_uid == self.uid && it.is_warning);
+        // As for an instance that does not run, and one that does. A provisioner may wait for a new node.
+        (self.capacity.is_none() && !self.is_prepared).then_some(if has_failed { 60 } else { 600 })
     }
 
     /// The reason why it has no volume; `None` if it has one.

@@ -17,7 +17,7 @@ use std::{
     sync::Arc,
 };
 
-use netmanager_table::{Backend, BackendState, Callers, Peer, Service, Table};
+use netmanager_table::{Backend, BackendState, Callers, Peer, Service, Table, ingress::Labels};
 
 use super::{
     Health, groups, keeps_connections,
@@ -25,7 +25,7 @@ use super::{
 };
 use crate::{
     assignment::{Assignment, Want},
-    declared::Export,
+    declared::{Export, last_resort},
     name::{Atom, InstanceId, Name, ServiceName},
     report::{InstanceReport, Report, TerminatingPod},
     table::BindingState,
@@ -76,7 +76,13 @@ pub struct LocalPods {
     pub clients: BTreeMap<Name, BTreeSet<Atom>>,
     /// The nodes whose pods are not known.
     pub unlisted: BTreeSet<Atom>,
+    /// The addresses of all of them.
+    pub running: BTreeSet<std::net::Ipv6Addr>,
+    pub labels: PodLabels,
 }
+
+/// The labels of scheduled pods by node, namespace and UID. A pod is listed before it starts, so its first call passes.
+pub type PodLabels = BTreeMap<String, BTreeMap<String, BTreeMap<String, Arc<Labels>>>>;
 
 /// The tables of a cluster's nodes. A table that needs no amendment is shared with `from_leads`.
 #[must_use]
@@ -90,8 +96,11 @@ pub fn amend(
     let mut tables = from_leads.clone();
     tables.retain(|node, _| state.nodes.contains_key(node));
     local.carry_links(&mut tables);
-    for table in tables.values_mut() {
+    for (node, table) in &mut tables {
         for at in 0..table.services.len() {
+            if let Some(callers) = local.isolated(node, &table.services[at]) {
+                Arc::make_mut(table).services[at].callers = Some(callers);
+            }
             if let Some(backends) = local.backends(table, &table.services[at]) {
                 Arc::make_mut(table).services[at].backends = backends;
             }
@@ -206,6 +215,41 @@ impl<'a> LocalCluster<'a> {
         }
     }
 
+    /// The callers of a service with isolated backends, with the labels of the node's pods. The cluster's own policies
+    /// count at once, as its own pods do.
+    fn isolated(&self, node: &str, service: &Service) -> Option<Callers> {
+        let own = || {
+            self.exports
+                .get(&service.name)
+                .into_iter()
+                .flat_map(|it| &it.ingress)
+        };
+        let callers = service
+            .callers
+            .as_ref()
+            .filter(|it| it.isolation.is_some() || own().next().is_some())?;
+        let mut callers = callers.clone().isolated(own());
+        let isolation = callers.isolation.as_mut()?;
+        let rules = isolation
+            .policies
+            .iter()
+            .flatten()
+            .filter(|it| !it.pods.selects_all());
+        let keys: BTreeSet<_> = rules.clone().flat_map(|it| it.pods.keys()).collect();
+        let namespaces: BTreeSet<_> = rules
+            .flat_map(|it| it.namespaces.iter().flatten())
+            .collect();
+        let pods = namespaces
+            .into_iter()
+            .filter_map(|it| self.pods.labels.get(node)?.get(it));
+        for (uid, labels) in pods.flatten() {
+            let mut labels = Labels::clone(labels);
+            labels.retain(|key, _| keys.contains(key));
+            isolation.labels.insert(uid.clone(), labels);
+        }
+        Some(callers)
+    }
+
     /// The backends of a service in a table, if they must change.
     fn backends(&self, table: &Table, service: &Service) -> Option<Vec<Backend>> {
         if service.members.is_empty() {
@@ -257,6 +301,17 @@ impl<'a> LocalCluster<'a> {
                     ..backend
                 })
             }));
+            let present: BTreeSet<_> = export.pods.iter().map(|it| it.endpoint.addr6).collect();
+            let former =
+                service.backends.iter().filter(is_known).filter(|it| {
+                    self.pods.running.contains(&it.addr6) && !present.contains(&it.addr6)
+                });
+            if export.drains_former_pods() {
+                own.extend(former.map(|it| Backend {
+                    state: BackendState::Draining,
+                    ..it.clone()
+                }));
+            }
         }
         for backend in &mut own {
             backend.addr4 = table.mesh.prefix4.and(backend.addr4);
@@ -264,6 +319,7 @@ impl<'a> LocalCluster<'a> {
         let others = listed.iter().filter(|(key, _)| !replaced.contains(*key));
         let mut backends: Vec<_> = others.map(|(_, it)| (*it).clone()).chain(own).collect();
         backends.sort_by_key(key);
+        last_resort(&mut backends, export.iter().flat_map(|it| &it.pods));
         let terminating = self.terminating(table, service, &was_terminating);
         let is_same =
             listed.into_values().eq(&backends) && was_terminating.into_iter().eq(&terminating);
@@ -396,6 +452,7 @@ impl<'a> LocalCluster<'a> {
 
 impl<'a> Caller<'a> {
     fn all(callers: &'a Callers) -> impl Iterator<Item = Self> {
+        let callers = callers.linked();
         let services = callers.services.iter().map(|it| Self::Service(it));
         services.chain(callers.namespaces.iter().map(|it| Self::Namespace(it)))
     }
@@ -412,13 +469,14 @@ impl<'a> Caller<'a> {
         }
         let services = &mut Arc::make_mut(table).services;
         let at = known.unwrap_or_else(|| {
+            let policies = callee.callers.iter().flat_map(Callers::policies);
             services.push(Service {
-                callers: None,
+                callers: Some(Callers::default().isolated(policies)),
                 ..callee.clone()
             });
             services.len() - 1
         });
-        let callers = services[at].callers.get_or_insert_default();
+        let callers = services[at].callers.get_or_insert_default().linked_mut();
         match self {
             Self::Service(name) => callers.services.push(name.to_owned()),
             Self::Namespace(name) => callers.namespaces.push(name.to_owned()),

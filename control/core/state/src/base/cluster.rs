@@ -401,6 +401,9 @@ impl KnowledgeBase {
                 (fenced_ms - self.log_time_ms).div_ceil(1_000)
             ));
         }
+        if cluster.leaving_since_ms.is_some() && self.supports(Feature::RevokeOnLeave) {
+            self.revoke_hosts_of(name);
+        }
         for (slot, epoch) in self.bindings_in(name, |_, _, _| true) {
             self.remove_binding(&slot, epoch);
         }

@@ -208,6 +208,10 @@ impl KnowledgeBase {
                 volumes.extend(self.wanted_volumes(&partner));
             }
         }
+        let skips_empty = self.supports(Feature::PendingClaims);
+        let is_no_choice = |it: &VolumeRecord| {
+            it.cluster == binding.cluster || skips_empty && !it.is_used && it.bytes == Some(0)
+        };
         self.edit_records(volumes, |records, volumes| {
             let is_mounted = |it: &VolumeRecord| is_among(it, volumes, binding);
             match phase {
@@ -217,7 +221,7 @@ impl KnowledgeBase {
                     }
                 }
                 // With copies elsewhere, a user chose this cluster.
-                Phase::Refused if records.iter().all(|it| it.cluster == binding.cluster) => {
+                Phase::Refused if records.iter().all(is_no_choice) => {
                     records.retain(|it| it.is_used || !is_mounted(it));
                 }
                 _ => {}

@@ -88,6 +88,12 @@ impl Declared {
         parts
     }
 
+    /// True if all of a service's exports ask for it. One cluster must not open the ports of another's pods.
+    pub(crate) fn has_any_port(&self, service: &ServiceName) -> bool {
+        let parts = self.exports.get(service);
+        parts.is_some_and(|it| it.values().all(|it| it.any_port))
+    }
+
     pub(super) fn numbers_of(
         &self,
         service: &ServiceName,

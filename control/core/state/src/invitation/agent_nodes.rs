@@ -55,11 +55,37 @@ impl KnowledgeBase {
     /// Revokes the nodes that `agent` had certificates signed for. The limit on revocations does not hold this up.
     pub(super) fn revoke_nodes_of(&mut self, agent: &str) {
         for node in self.security.agent_nodes.remove(agent).unwrap_or_default() {
-            // A certificate that follows a revocation is dated to the next second, which may be ahead of the log.
-            let signed_until_ms = self.revoked_until(&node).saturating_add(1_000);
-            let until_ms = self.log_time_ms.max(signed_until_ms);
-            Arc::make_mut(&mut self.security.holders).insert(node, until_ms);
+            self.revoke_signed(node);
         }
+    }
+
+    /// Revokes a cluster's nodes, also those that once joined by a join string and are no longer listed.
+    pub(crate) fn revoke_hosts_of(&mut self, cluster: &Name) {
+        let mesh = self.mesh.as_ref().map_or("", |it| &it.name);
+        let prefix = format!("weft://{mesh}/node/{cluster}/");
+        let listed = self
+            .clusters
+            .get(cluster)
+            .into_iter()
+            .flat_map(|it| it.nodes.keys());
+        let joined = self
+            .security
+            .holders
+            .keys()
+            .filter(|it| it.starts_with(&prefix));
+        let holders = listed
+            .map(|it| format!("{prefix}{it}"))
+            .chain(joined.cloned());
+        for holder in holders.collect::<BTreeSet<_>>() {
+            self.revoke_signed(holder);
+        }
+    }
+
+    fn revoke_signed(&mut self, node: String) {
+        // A certificate that follows a revocation is dated to the next second, which may be ahead of the log.
+        let signed_until_ms = self.revoked_until(&node).saturating_add(1_000);
+        let until_ms = self.log_time_ms.max(signed_until_ms);
+        Arc::make_mut(&mut self.security.holders).insert(node, until_ms);
     }
 
     /// Detaches a node from its agent: a host with a join string of its own has taken the name.

@@ -329,6 +329,7 @@ fn replaced_pods_serve_and_call_an_export_that_the_leads_took() {
                 addr4: None,
             },
             is_ready: true,
+            is_terminating: false,
             ports: None,
             hostname: None,
         }],
@@ -365,6 +366,14 @@ fn replaced_pods_serve_and_call_an_export_that_the_leads_took() {
         assert_eq!(callers.as_ref().unwrap().namespaces, ["default"]);
         let endpoints: Vec<_> = backends.iter().map(|it| it.addr6.segments()[7]).collect();
         assert_eq!(endpoints, [reached], "exported by {exporter}");
+
+        // The first pod has only left the Service.
+        edge.pods.running = [export("n1", 7).pods[0].endpoint.addr6].into();
+        let table = &edge.amended()["n2"];
+        let backends = table.services.iter().flat_map(|it| &it.backends);
+        let first = backends.filter(|it| edge.pods.running.contains(&it.addr6));
+        let drains = first.map(|it| it.state == BackendState::Draining);
+        assert!(drains.eq([exporter == "edge"]), "{table:?}");
     }
 }
 

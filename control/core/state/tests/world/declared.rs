@@ -61,6 +61,7 @@ fn export(world: &mut World, cluster: &str, target_port: u16) -> Outcome {
             node: "n1".into(),
             endpoint: EndpointFact { addr6, addr4: None },
             is_ready: true,
+            is_terminating: false,
             ports: None,
             hostname: None,
         }],
@@ -206,4 +207,50 @@ fn a_restore_brings_back_an_exports_addresses_and_none_of_its_old_pods() {
         .unwrap();
     assert_eq!(world.kb.vips(&service(WEB)), backup.vips(&service(WEB)));
     assert_eq!(states(&world), []);
+}
+
+fn edit(world: &mut World, cluster: &str, change: impl FnOnce(&mut Export)) {
+    let mut export = world
+        .kb
+        .declared
+        .export(&service(WEB), &name(cluster))
+        .unwrap()
+        .clone();
+    change(&mut export);
+    declare(
+        world,
+        cluster,
+        Declaration::Export(service(WEB), Some(export)),
+    )
+    .unwrap();
+}
+
+#[test]
+fn a_node_that_knows_no_policies_finds_no_caller_of_an_isolated_service() {
+    let mut world = world();
+    export(&mut world, "cloud", 80).unwrap();
+    attach(&mut world, "shop", &["n2"]);
+    edit(&mut world, "cloud", |it| it.ingress = [[].into()].into());
+    let callers = table(&world).services.remove(0).callers.unwrap();
+    assert!(callers.namespaces.is_empty());
+    assert_eq!(callers.linked().namespaces, ["shop"]);
+}
+
+#[test]
+fn terminating_pods_take_calls_only_while_no_cluster_has_a_ready_one() {
+    let mut world = world();
+    export(&mut world, "cloud", 80).unwrap();
+    export(&mut world, "fog", 80).unwrap();
+    edit(&mut world, "cloud", |it| {
+        (it.pods[0].is_ready, it.pods[0].is_terminating) = (false, true)
+    });
+    assert_eq!(
+        states(&world),
+        [BackendState::Draining, BackendState::Ready]
+    );
+    edit(&mut world, "fog", |it| it.pods[0].is_ready = false);
+    assert_eq!(
+        states(&world),
+        [BackendState::Ready, BackendState::Draining]
+    );
 }

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use control_api::http::Node;
-use control_model::{feature::Feature, host::ManagedBy};
+use control_model::{declared::Severity, feature::Feature, host::ManagedBy};
 
 use super::{Findings, Inventory, is_lost, names, node_name};
 use crate::{
@@ -73,6 +73,16 @@ pub(super) fn check(mesh: &Inventory<'_>, found: &mut Findings) {
         let clusters = counted(mesh.clusters.len(), "cluster");
         let nodes = counted(mesh.nodes.len(), "node");
         mesh.ok(format!("{clusters} and {nodes} are ready"), found);
+    }
+    for cluster in mesh.clusters.iter().filter(|it| !is_lost(it)) {
+        for notice in &cluster.notices {
+            let message = format!("cluster {}: {}", cluster.name, notice.message);
+            match notice.severity {
+                Severity::Ok => mesh.ok(message, found),
+                // These are predictions. The other checks see what has failed.
+                Severity::Fault | Severity::Warning => found.warning(message, &notice.remedy),
+            }
+        }
     }
 }
 

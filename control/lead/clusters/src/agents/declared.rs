@@ -28,6 +28,7 @@ use super::{Sender, send};
 mod exports;
 mod goals;
 mod named_pods;
+mod status;
 
 /// The least time between two rounds that the agent did not cause.
 const PACE: Duration = Duration::from_millis(250);
@@ -106,7 +107,7 @@ pub(super) async fn keep(
     let mut applied = lead.replica.watch();
     let mut parsed = ParsedGoals::default();
     let (mut refused, mut retry_at) = (Vec::new(), Instant::now());
-    let mut sent = [None, None, None];
+    let mut sent = [None, None, None, None];
     loop {
         if Instant::now() >= retry_at {
             refused.clear();
@@ -130,6 +131,7 @@ pub(super) async fn keep(
                 due: Vec::new(),
             };
             let imports = (inbox.exports.as_ref()).and_then(|it| exports::imports(&round, it));
+            let elected = (inbox.exports.as_ref()).and_then(|it| status::compare(&mut round, it));
             let addresses = inbox.exports.map(|it| {
                 let mut addresses = exports::compare(&mut round, &it);
                 if let Some(imports) = &imports {
@@ -146,6 +148,7 @@ pub(super) async fn keep(
                     addresses.map(ToAgent::Addresses),
                     states.map(ToAgent::GoalStates),
                     imports.map(ToAgent::Imports),
+                    elected.map(ToAgent::Elected),
                 ],
                 round.due,
             )
@@ -211,7 +214,7 @@ async fn commit(
 /// Pods that come and go would push people's changes out of the audit log.
 fn is_audited(base: &KnowledgeBase, cluster: &Name, declaration: &Declaration) -> bool {
     match declaration {
-        Declaration::Clients(..) => false,
+        Declaration::Clients(..) | Declaration::Notices(_) | Declaration::Elected(_) => false,
         Declaration::Export(service, Some(export)) => {
             let known = base.declared.export(service, cluster);
             !known.is_some_and(|known| known.has_spec_of(export))

@@ -24,24 +24,34 @@ pub(super) fn complete(
 }
 
 /// Only an agent that has seen the node's certificate can tell. A revoked agent may have made the key up.
+///
+/// Every join revokes its predecessors. A node that was ready well after a revocation is not meant by it.
 fn may_be_revoked(base: &KnowledgeBase, cluster: &Name, node: &str) -> bool {
+    let (Some(mesh), Some(known)) = (&base.mesh, base.clusters.get(cluster)) else {
+        return true;
+    };
+    let ready_until_ms = known
+        .nodes
+        .get(node)
+        .and_then(|it| it.not_ready_since_ms)
+        .unwrap_or(base.log_time_ms);
+    // Nodes count as ready for a lease after their agent has fallen silent.
+    let is_recent =
+        |revoked_ms: &u64| revoked_ms.saturating_add(2 * mesh.lease_ms) >= ready_until_ms;
     let (cluster, node) = (cluster.to_string(), node.to_owned());
-    let roles = [
-        Role::Agent {
-            cluster: cluster.clone(),
-        },
-        Role::Node { cluster, node },
-    ];
-    roles.into_iter().any(|role| {
-        let mesh = base
-            .mesh
-            .as_ref()
-            .map(|it| it.name.clone())
-            .unwrap_or_default();
-        let (holder, security) = (Identity { mesh, role }.holder(), &base.security);
-        security.holders.contains_key(&holder)
-            || security.certificates.values().any(|it| *it == holder)
-    })
+    // A take-over revokes an agent that has only failed.
+    let agent = known.successor.is_none().then(|| Role::Agent {
+        cluster: cluster.clone(),
+    });
+    agent
+        .into_iter()
+        .chain([Role::Node { cluster, node }])
+        .any(|role| {
+            let mesh = mesh.name.clone();
+            let (holder, security) = (Identity { mesh, role }.holder(), &base.security);
+            security.holders.get(&holder).is_some_and(is_recent)
+                || security.certificates.values().any(|it| *it == holder)
+        })
 }
 
 #[cfg(test)]
@@ -73,8 +83,10 @@ mod tests {
 
         for holder in ["node/edge/n1", "agent/edge"] {
             let holder = format!("weft://{}/{holder}", base.mesh.as_ref().unwrap().name);
-            base.security.holders = Arc::new([(holder, 1)].into());
+            base.security.holders = Arc::new([(holder, base.log_time_ms)].into());
             assert_eq!(completed(&base, true), NodeReport::default());
+            base.log_time_ms += 3_600_000;
+            assert_eq!(completed(&base, true), node, "it has been ready since");
         }
     }
 }

@@ -437,6 +437,7 @@ fn cluster(base: &KnowledgeBase, name: &Name, cluster: &base::Cluster) -> Cluste
                 longitude_udeg: it.longitude_udeg,
             }),
         downtime_ppm: None,
+        notices: base.declared.notices.get(name).cloned().unwrap_or_default(),
         figures: Figure::ALL.map(|it| figure(&cluster.facts, it)).into(),
     }
 }

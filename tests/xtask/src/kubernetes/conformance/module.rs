@@ -74,7 +74,7 @@ impl Module {
 }
 
 /// The machine's Go if it is new enough, else conda-forge's.
-fn go() -> Result<PathBuf> {
+pub(in crate::kubernetes) fn go() -> Result<PathBuf> {
     let own = Command::new("go").args(["env", "GOVERSION"]).output();
     if own.is_ok_and(|it| is_new_enough(&String::from_utf8_lossy(&it.stdout))) {
         return Ok("go".into());

@@ -110,3 +110,47 @@ pub(super) fn show(bed: &Testbed) -> Result<()> {
         .kubectl("delete persistentvolume ledger-n1 ledger-n2 --timeout=1m")
         .map(drop)
 }
+
+/// Only the cluster that the leads did not choose gets a volume.
+pub(super) fn pending(bed: &Testbed) -> Result<()> {
+    bed.report.step("a claim that stays pending");
+    let service = json!({ "name": "one", "image": BOOKINFO, "entrypoint": ["bookinfo", "idle"], "startupSeconds": 20,
+        "volumes": [{ "name": "data", "mountPath": "/data", "size": "64Mi", "storageClassName": "rare" }] });
+    let volume = json!({ "apiVersion": "v1", "kind": "PersistentVolume", "metadata": { "name": "rare" }, "spec": {
+        "capacity": { "storage": "64Mi" }, "accessModes": ["ReadWriteOnce"], "storageClassName": "rare",
+        "hostPath": { "path": "/var/lib/rare", "type": "DirectoryOrCreate" } } });
+    let (berlin, paris, claim) = (
+        &bed.berlin,
+        &bed.paris,
+        "persistentvolumeclaim seeker.one.0.data",
+    );
+    pods::with(
+        &[(
+            berlin,
+            &[pods::application(
+                "seeker",
+                &json!({ "services": [service] }),
+            )],
+        )],
+        || {
+            let (other, _) = wait(TIMEOUT, || {
+                berlin
+                    .get(claim)
+                    .map(|_| paris)
+                    .or_else(|_| paris.get(claim).map(|_| berlin))
+            })?;
+            pods::with(&[(other, &[volume])], || {
+                bed.soon("its slot starts in the other cluster", || {
+                    pods::ready(other, "app.kubernetes.io/part-of=seeker", 1).map(drop)
+                })
+            })
+        },
+    )?;
+    bed.clusters().into_iter().try_for_each(|cluster| {
+        let delete = format!(
+            "volume delete shop/seeker/one/0 --cluster {}",
+            cluster.name()
+        );
+        wait(TIMEOUT, || berlin.weft(&delete, "")).map(drop)
+    })
+}

@@ -5,7 +5,10 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 
-use super::{pods, refuses};
+use super::{
+    pods::{self, list},
+    refuses,
+};
 use crate::kubernetes::{
     cluster::{Cluster, wait},
     testbed::Testbed,
@@ -66,7 +69,7 @@ fn tell(bed: &Testbed) -> Result<()> {
         Ok(())
     })?;
     bed.soon(
-        "each pod of a headless Service answers at its own address",
+        "each pod of a headless Service answers at its own address, also on its real port",
         || {
             let slice = berlin.get("endpointslice mcs-headless.paris.weft-ipv4")?;
             for name in SERVERS {
@@ -74,8 +77,10 @@ fn tell(bed: &Testbed) -> Result<()> {
                 let endpoint = endpoints.find(|it| it["hostname"] == name);
                 let address = endpoint.and_then(|it| it["addresses"][0].as_str());
                 let address = address.with_context(|| format!("no {name} in {slice}"))?;
-                let answers = pods::answers(berlin, CALLER, address)?;
-                ensure!(answers.iter().eq([name]), "{answers:?} answer for {name}");
+                for port in [80, 8080] {
+                    let answers = pods::answers(berlin, CALLER, &format!("{address}:{port}"))?;
+                    ensure!(answers.iter().eq([name]), "{answers:?} answer for {name}");
+                }
             }
             Ok(())
         },
@@ -99,12 +104,8 @@ fn import_address(cluster: &Cluster) -> Result<String> {
         .to_owned())
 }
 
-fn list(items: &[Value]) -> String {
-    json!({ "apiVersion": "v1", "kind": "List", "items": items }).to_string()
-}
-
 /// A CRD without a schema. A group below x-k8s.io needs no approval.
-fn crd(kind: &str) -> Value {
+pub(super) fn crd(kind: &str) -> Value {
     let plural = format!("{}s", kind.to_lowercase());
     json!({ "apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition",
         "metadata": { "name": format!("{plural}.{GROUP}") },

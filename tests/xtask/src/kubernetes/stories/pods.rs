@@ -26,6 +26,66 @@ pub(super) fn attached(name: &str, node: &str) -> Value {
     pod
 }
 
+/// An attached nginx that answers with its hostname on ports 8080 and 8081, at `/slow` over several seconds.
+pub(super) fn web(name: &str, node: &str) -> Value {
+    let config = "daemon off; events {} http { access_log off; server { listen 8080; listen 8081; \
+        location / { return 200 $hostname; } location /slow { limit_rate 30; return 200 $hostname; } } }";
+    let mut pod = attached(name, node);
+    let container = &mut pod["spec"]["containers"][0];
+    container["image"] = json!("nginx:1.22");
+    container["command"] = json!([
+        "sh",
+        "-c",
+        format!("echo '{config}' >/tmp/conf; exec nginx -c /tmp/conf")
+    ]);
+    container["ports"] = json!([{ "name": "admin", "containerPort": 8081 }]);
+    container["readinessProbe"] =
+        json!({ "tcpSocket": { "port": 8080 }, "periodSeconds": 2, "timeoutSeconds": 5 });
+    pod
+}
+
+/// The annotated Service of [`web`], with ports 80 and 81.
+pub(super) fn web_service(name: &str) -> Value {
+    json!({ "apiVersion": "v1", "kind": "Service",
+        "metadata": { "name": name, "namespace": "shop", "annotations": { "weft.dev/policies": "balanced" } },
+        "spec": { "selector": { "run": name },
+            "ports": [{ "name": "web", "port": 80, "targetPort": 8080 }, { "name": "admin", "port": 81, "targetPort": 8081 }] } })
+}
+
+pub(super) fn list(items: &[Value]) -> String {
+    json!({ "apiVersion": "v1", "kind": "List", "items": items }).to_string()
+}
+
+/// Runs a story while the clusters have these objects.
+pub(super) fn with(
+    objects: &[(&Cluster, &[Value])],
+    story: impl FnOnce() -> Result<()>,
+) -> Result<()> {
+    let applied = objects
+        .iter()
+        .try_for_each(|(cluster, items)| cluster.apply(&list(items)).map(drop));
+    let seen = applied.and_then(|()| story());
+    for (cluster, items) in objects {
+        cluster.kubectl_with("delete --ignore-not-found --wait=false -f -", &list(items))?;
+    }
+    seen
+}
+
+/// A MeshApplication of namespace shop.
+pub(super) fn application(name: &str, spec: &Value) -> Value {
+    json!({ "apiVersion": "weft.dev/v1alpha1", "kind": "MeshApplication", "metadata": { "name": name, "namespace": "shop" }, "spec": spec })
+}
+
+/// Restarts one of the chart's workloads, and waits for it.
+pub(super) fn restart(cluster: &Cluster, workload: &str) -> Result<()> {
+    cluster.kubectl(&format!("-n weft-system rollout restart {workload}"))?;
+    cluster
+        .kubectl(&format!(
+            "-n weft-system rollout status --timeout=3m {workload}"
+        ))
+        .map(drop)
+}
+
 /// True if the first container is ready, and the pod is not being deleted.
 pub(super) fn is_ready(pod: &Value) -> bool {
     pod["status"]["containerStatuses"][0]["ready"] == true
@@ -34,7 +94,7 @@ pub(super) fn is_ready(pod: &Value) -> bool {
 
 /// Starts pods and waits until they are ready.
 pub(super) fn start(cluster: &Cluster, pods: &[Value]) -> Result<()> {
-    let list = json!({ "apiVersion": "v1", "kind": "List", "items": pods }).to_string();
+    let list = list(pods);
     cluster.apply(&list)?;
     cluster
         .kubectl_with("wait --for=condition=Ready --timeout=150s -f -", &list)

@@ -74,8 +74,7 @@ pub(super) fn show(bed: &Testbed) -> Result<()> {
         bed.soon(&claim, || {
             let addresses = addresses(bed, cluster)?;
             ensure!(addresses.len() == NODES.len(), "{addresses:?}");
-            // From n1, n2's address is a call from outside that node.
-            let fetched = |it: &String| says(&cluster.on(NODES[0], &fetch(it))?, PAGE);
+            let fetched = |it: &String| says(&cluster.on("plain", &fetch(it))?, PAGE);
             addresses.iter().try_for_each(fetched)
         })?;
     }

@@ -8,7 +8,7 @@ use super::{
     foreign::{self, BLOG_PODS},
     goals::{self, SITE_PODS},
     load::{self, NGINX, SITE},
-    pods, says, services,
+    pods, policies, says, services,
 };
 use crate::{
     checkout::Checkout,
@@ -42,10 +42,14 @@ pub(in crate::kubernetes) fn upgrade_from(bed: &Testbed, commit: &str) -> Result
     let before = (vips()?, running()?);
     ensure!(!before.0.contains(&Value::Null), "a service lists no VIPs");
 
+    berlin.apply(&policies::policy(&Value::Null).to_string())?;
     bed.report.step("helm upgrade, under load");
     load::under(bed, &[(SITE, 20), (NGINX, 20)], || {
         bed.shell(&format!("{UPGRADE} --set image={NEXT_IMAGE}"))?;
         bed.soon("the nodes are in the mesh", || is_in_mesh(bed, berlin))
+    })?;
+    bed.soon("a default deny stops no traffic, and is warned of", || {
+        pods::event(berlin, "nginx", "does not apply to its VIPs")
     })?;
     bed.check("the leads run this version", || {
         says(&berlin.weft("--version", "")?, env!("CARGO_PKG_VERSION")).map(|()| "")

@@ -142,3 +142,44 @@ fn session(bed: &Testbed) -> Result<Value> {
     ensure!(paris["state"] == "ready", "paris is {}", paris["state"]);
     Ok(paris["session"].clone())
 }
+
+/// The only agent's node loses the API server but not the leads, and Kubernetes starts another agent.
+pub(super) fn cut_off(bed: &Testbed) -> Result<()> {
+    bed.report.step("an agent is cut off, and replaced");
+    let paris = &bed.paris;
+    let scale = |count| {
+        paris.kubectl(&format!(
+            "-n weft-system scale deployment/weft-agent --replicas={count}"
+        ))
+    };
+    scale(1)?;
+    wait(PATIENCE, || pods::ready(paris, AGENTS, 1))?;
+    let (old, _) = wait(PATIENCE, || active(paris))?;
+    let (node, status, before) = (
+        text(&old["spec"], "nodeName"),
+        &old["status"],
+        session(bed)?,
+    );
+    let sources = format!("{}, {}", text(status, "hostIP"), text(status, "podIP"));
+    paris.on("cp", &format!("nft 'table ip cut {{ chain in {{ type filter hook input priority 0; ip saddr {{ {sources} }} drop; }}; }}'"))?;
+    scale(2)?;
+    let seen = bed.soon("the old agent steps down", || {
+        let log = format!("/var/log/pods/*{}*/agent", name(&old));
+        paris
+            .on(
+                node,
+                &format!("grep -r 'the leads know a later holder' {log}"),
+            )
+            .map(drop)
+    });
+    paris.on("cp", "nft delete table ip cut")?;
+    bed.soon(
+        "both nodes follow the new one, and the cluster was never lost",
+        || {
+            serves(paris, &successor(paris, &old)?, NODES.len())?;
+            ensure!(session(bed)? == before, "it has another session");
+            are_apart(paris)
+        },
+    )
+    .and(seen)
+}

@@ -1,11 +1,11 @@
 use std::sync::Arc;
 
+use control_api::declared::Addresses;
 use control_model::report::EndpointFact;
-use serde_json::from_value;
+use serde_json::{Value, from_value};
 use weft_agent_driver::NodePods;
 
 use super::*;
-use crate::cluster::attach::PodFacts;
 
 /// Service shop/web with a named target port, and a slice that names four pods.
 fn services() -> Services {
@@ -42,7 +42,7 @@ fn exports(all: &Services) -> BTreeMap<ServiceName, Export> {
         ("foreign", "bank", "n1"),
         ("claimed", "shop", "n2"),
     ] {
-        let pod = json!({ "metadata": { "uid": uid, "namespace": namespace }, "spec": { "nodeName": node, "containers": [] } });
+        let pod = json!({ "metadata": { "uid": uid, "namespace": namespace, "labels": { "node": node } }, "spec": { "nodeName": node, "containers": [] } });
         residents.pods.insert(
             uid.to_owned(),
             Arc::new(PodFacts::of(&from_value(pod).unwrap())),
@@ -202,11 +202,34 @@ fn a_name_gets_endpoints_that_are_not_mirrored() {
     assert_eq!(object["metadata"]["labels"][endpoints::SKIP_MIRROR], "true");
     assert_eq!(
         object["subsets"],
-        json!([{ "addresses": [{ "ip": "fd00::1" }] }])
+        json!([{ "addresses": [{ "ip": "fd00::1" }], "ports": [{ "name": "", "protocol": "TCP", "port": 80 }] }])
     );
     assert_eq!(Kind::Endpoints.resource().plural, "endpoints");
     object["metadata"]["namespace"] = json!("shop");
     all.endpoints
         .take(Event::Apply(from_value(object).unwrap()));
     assert_eq!(written(&all), None);
+}
+
+#[test]
+fn a_policy_holds_for_a_pod_whose_node_has_not_spoken_to_this_agent() {
+    let mut all = services();
+    all.policies.mode = weft_agent_driver::kubernetes_config::NetworkPolicies::Enforce;
+    let deny = json!({ "metadata": { "namespace": "shop" }, "spec": { "podSelector": { "matchLabels": { "node": "n2" } } } });
+    all.policies.take(kube::runtime::watcher::Event::Apply(
+        from_value(deny).unwrap(),
+    ));
+    assert_eq!(
+        exports(&all).pop_first().unwrap().1.ingress,
+        [[].into()].into()
+    );
+}
+
+#[test]
+fn a_renamed_port_keeps_its_backends_until_the_slice_follows() {
+    let mut all = services();
+    let web = all.services.known.get_mut("shop/web").unwrap();
+    (web.backends, web.ports[0].0) = (Backends::Selector, "renamed".to_owned());
+    let (_, export) = exports(&all).pop_first().unwrap();
+    assert_eq!(export.pods[0].ports.as_ref().unwrap()[0].target_port, 8080);
 }

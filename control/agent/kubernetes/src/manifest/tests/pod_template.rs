@@ -82,7 +82,7 @@ fn each_slot_mounts_its_own_claim_and_spreads_from_the_others() {
         run.env
             .insert("WEFT_INSTANCE".to_owned(), instance.to_owned());
         let manifest = of(&run).unwrap();
-        manifest.stateful_set(&service(), manifest.slot().unwrap(), 1)
+        manifest.slot_workload(&service(), manifest.slot().unwrap(), 1)
     });
     assert_eq!(second["metadata"]["name"], "web-front-1");
     assert_ne!(first["spec"]["selector"], second["spec"]["selector"]);

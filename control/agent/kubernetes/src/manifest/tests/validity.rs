@@ -121,7 +121,7 @@ fn objects(file: &Value, profile: Profile) -> Vec<Value> {
     let mut objects = Vec::new();
     match manifest.slot() {
         Some(slot) => {
-            objects.push(manifest.stateful_set(&name, slot, 1));
+            objects.push(manifest.slot_workload(&name, slot, 1));
             objects.extend(slot.claims.iter().map(|it| it.object(&name, slot.instance)));
         }
         None => objects.push(manifest.deployment(&name, 1)),

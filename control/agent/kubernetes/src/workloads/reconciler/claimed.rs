@@ -1,6 +1,6 @@
-//! The worker's part for instances with claims: their StatefulSets, and the list and deletion of claims.
+//! The worker's part for jobs and instances with claims: their Jobs and StatefulSets, and the list and deletion of claims.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, time::Duration};
 
 use control_model::name::{InstanceId, ServiceName};
 use futures::{
@@ -9,6 +9,7 @@ use futures::{
 };
 use k8s_openapi::api::{
     apps::v1::StatefulSet,
+    batch::v1::Job,
     core::v1::{Event as ObjectEvent, PersistentVolumeClaim},
 };
 use kube::{
@@ -21,6 +22,7 @@ use weft_agent_driver::{State, update};
 use super::{
     super::{
         actions::Failure,
+        jobs::{self, JobRecord},
         slot_actions::SlotActions,
         slots::{self, CachedSet, SlotObjects, SlotStep, Written},
     },
@@ -37,6 +39,7 @@ use crate::{
 /// A watch event for one object.
 pub(crate) enum ClaimedChange {
     Set(Box<Event<StatefulSet>>),
+    Job(Box<Event<Job>>),
     Claim(Box<Event<PersistentVolumeClaim>>),
     ClaimEvent(Box<Event<ObjectEvent>>),
     Refusal(Box<Event<ObjectEvent>>),
@@ -48,10 +51,13 @@ pub(super) fn changes(
     let own = format!("{MANAGED_BY}={MANAGER}");
     // A claim's status does not say why it is pending.
     let events = watcher::Config::default().fields("involvedObject.kind=PersistentVolumeClaim");
-    // Nor does a StatefulSet's say why it has no pod.
+    // Nor does a StatefulSet's or a Job's say why it has no pod.
     let refusals =
-        watcher::Config::default().fields("reason=FailedCreate,involvedObject.kind=StatefulSet");
+        watcher::Config::default().fields("reason=FailedCreate,involvedObject.kind!=ReplicaSet");
     let all = [
+        follow(Api::all(client.clone()), &own, |it| {
+            ClaimedChange::Job(Box::new(it))
+        }),
         follow_by(Api::all(client.clone()), refusals, |it| {
             ClaimedChange::Refusal(Box::new(it))
         }),
@@ -71,6 +77,7 @@ pub(super) fn changes(
 #[derive(Debug, Default)]
 pub(super) struct ClaimedCache {
     sets: Mirror<Option<CachedSet>>,
+    jobs: Mirror<Option<CachedSet>>,
     claims: Mirror<Option<CachedClaim>>,
     events: Mirror<ClaimEvent>,
     /// The API server's refusals of StatefulSets' pods.
@@ -81,6 +88,7 @@ impl ClaimedCache {
     pub(super) fn take(&mut self, change: ClaimedChange) {
         match change {
             ClaimedChange::Set(event) => self.sets.take(*event, slots::cached),
+            ClaimedChange::Job(event) => self.jobs.take(*event, jobs::cached),
             ClaimedChange::Claim(event) => self.claims.take(*event, volume_claims::cached),
             ClaimedChange::ClaimEvent(event) => self.events.take(*event, volume_claims::event),
             ClaimedChange::Refusal(event) => self.refusals.take(*event, volume_claims::event),
@@ -88,14 +96,44 @@ impl ClaimedCache {
     }
 
     pub(super) fn is_complete(&self) -> bool {
-        self.sets.is_complete && self.claims.is_complete
+        self.sets.is_complete && self.jobs.is_complete && self.claims.is_complete
+    }
+
+    fn workload(&self, service: &ServiceName, instance: u32) -> Option<&CachedSet> {
+        let key = format!("{}/{}", service.namespace, set_name(service, instance));
+        let mut found = [&self.sets, &self.jobs]
+            .into_iter()
+            .filter_map(|it| it.known.get(&key)?.as_ref());
+        found.find(|it| it.service == *service)
+    }
+
+    /// The time after which a slot tries another cluster, while all its claims are pending and never had data.
+    fn pending_timeout(&self, service: &ServiceName, order: &Order) -> Option<Duration> {
+        let Order::Run(manifest) = order else {
+            return None;
+        };
+        let slot = manifest.slot()?;
+        let timeouts = slot.claims.iter().map(|claim| {
+            let known = self
+                .claims
+                .known
+                .get(&format!("{}/{}", service.namespace, claim.name))?;
+            known
+                .as_ref()
+                .filter(|_| !claim.has_data)?
+                .timeout_s(&self.events)
+        });
+        let default_s = timeouts.min()??;
+        Some(Duration::from_secs(
+            slot.startup_s.unwrap_or(default_s).into(),
+        ))
     }
 
     /// The API server's last reason for refusing an instance's pod: a quota, Pod Security or a webhook.
     fn refusal(&self, service: &ServiceName, instance: InstanceKey) -> Option<&str> {
-        let key = format!("{}/{}", service.namespace, set_name(service, instance.0));
-        let set = self.sets.known.get(&key)?.as_ref();
-        let set = set.filter(|it| it.service == *service && it.instance == instance)?;
+        let set = self
+            .workload(service, instance.0)
+            .filter(|it| it.instance == instance)?;
         volume_claims::latest_message(&self.refusals, &set.state.uid)
     }
 
@@ -132,6 +170,9 @@ pub(super) struct Claimed {
 #[derive(Debug, Default)]
 struct Record {
     written: Written,
+    job: JobRecord,
+    /// The start and the end of the wait for its claims.
+    pending: Option<(Instant, Instant)>,
     /// The step that failed last. The same one waits for its back-off.
     failed: Option<(SlotStep, Failure, Backoff)>,
 }
@@ -153,11 +194,12 @@ impl Claimed {
         }
     }
 
-    /// The times at which failed steps are due again.
+    /// The times at which failed steps are due again, and waits end.
     pub(super) fn retries(&self) -> impl Iterator<Item = Instant> {
         let failed = self.records.values().filter_map(|it| it.failed.as_ref());
         let backoffs = failed.map(|it| it.2).chain(self.deletion);
-        backoffs.map(|it| it.due)
+        let waits = self.records.values().filter_map(|it| Some(it.pending?.1));
+        backoffs.map(|it| it.due).chain(waits)
     }
 }
 
@@ -208,7 +250,8 @@ impl Worker {
     fn adopt_sets(&mut self) -> BTreeMap<InstanceId, Order> {
         let (mut orders, records) = (self.shared.orders(), &mut self.claimed.records);
         records.retain(|id, _| orders.contains_key(id));
-        for set in self.seen.claimed.sets.known.values().flatten() {
+        let ClaimedCache { sets, jobs, .. } = &self.seen.claimed;
+        for set in sets.known.values().chain(jobs.known.values()).flatten() {
             let id = set.service.slot(set.instance.0).at(set.instance.1);
             let keep = || Order::Keep(set.state.version.clone());
             orders.entry(id.clone()).or_insert_with(keep);
@@ -223,26 +266,43 @@ impl Worker {
     }
 
     fn plan_slot(
-        &self,
+        &mut self,
         id: &InstanceId,
         order: &Order,
         pods: &BTreeMap<ServiceName, Vec<Pod>>,
     ) -> Option<Task> {
         let service: ServiceName = id.service.parse().ok()?;
-        let name = set_name(&service, id.instance);
-        let sets = &self.seen.claimed.sets.known;
-        let set = sets.get(&format!("{}/{name}", service.namespace));
-        let pod_name = format!("{name}-0");
-        let mut pods = pods.get(&service).into_iter().flatten();
+        let (seen, key) = (&self.seen.claimed, (id.instance, id.epoch));
+        let prefix = format!("{}-", set_name(&service, id.instance));
+        let pods = pods
+            .get(&service)
+            .into_iter()
+            .flatten()
+            .filter(|it| it.name.starts_with(&prefix));
         let objects = SlotObjects {
-            set: set
-                .and_then(Option::as_ref)
-                .filter(|it| it.service == service),
-            pod: pods.find(|it| it.name == pod_name),
+            set: seen.workload(&service, id.instance),
+            pod: pods.max_by_key(|it| (it.instance == Some(key), !it.leaves)),
         };
-        let written = &self.claimed.records.get(id)?.written;
-        let (step, mut standing) = slots::plan(((id.instance, id.epoch), order), objects, written);
-        self.seen.claimed.explain(&service, order, &mut standing);
+        let record = self.claimed.records.get_mut(id)?;
+        let (mut step, mut standing) = slots::plan((key, order), objects, &record.written);
+        seen.explain(&service, order, &mut standing);
+        let job = objects
+            .set
+            .filter(|it| it.instance == key)
+            .and_then(|it| it.job);
+        if *order == Order::Stop {
+            record.job = JobRecord::default();
+        } else if let Some(result) = record.job.observe(job, &standing) {
+            (step, standing) = (None, result);
+        }
+        let now = Instant::now();
+        let since = record.pending.map_or(now, |it| it.0);
+        record.pending = seen
+            .pending_timeout(&service, order)
+            .map(|it| (since, since + it));
+        if record.pending.take_if(|it| it.1 <= now).is_some() {
+            (step, standing.state) = (None, State::Refused);
+        }
         Some(Task {
             service,
             id: id.clone(),
@@ -323,7 +383,7 @@ mod tests {
         let service: ServiceName = "shop/web/front".parse().unwrap();
         let manifest =
             Manifest::of(&service, &with_claim(), &Attach::Chained, Profile::Standard).unwrap();
-        let mut set = manifest.stateful_set(&service, manifest.slot().unwrap(), 1);
+        let mut set = manifest.slot_workload(&service, manifest.slot().unwrap(), 1);
         set["metadata"]["uid"] = json!("own");
         let mut cache = ClaimedCache::default();
         let set = Event::Apply(from_value(set).unwrap());

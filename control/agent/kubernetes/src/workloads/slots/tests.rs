@@ -26,7 +26,7 @@ fn manifest() -> Manifest {
 /// The StatefulSet and the pod of [`KEY`], as the API server returns them.
 fn objects() -> (CachedSet, Pod) {
     let manifest = manifest();
-    let set = manifest.stateful_set(&service(), manifest.slot().unwrap(), 1);
+    let set = manifest.slot_workload(&service(), manifest.slot().unwrap(), 1);
     let mut pod = set["spec"]["template"].clone();
     pod["metadata"]["namespace"] = json!("shop");
     pod["status"] = json!({ "conditions": [{ "type": "Ready", "status": "True" }] });

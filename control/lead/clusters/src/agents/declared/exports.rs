@@ -3,13 +3,13 @@
 use std::collections::BTreeSet;
 
 use control_api::{
-    declared::{Addresses, Exports, Imports},
+    declared::{Addresses, Exports, Imports, POLICIES_NEED_UPGRADE, limit_ingress},
     stream::MESSAGE_LIMIT,
 };
 use control_model::{
-    declared::{Export, Vip},
+    declared::{Export, ExportedPod, Vip},
     feature::Feature,
-    name::{Atom, ServiceName},
+    name::ServiceName,
 };
 use control_state::declared::Declaration;
 
@@ -30,7 +30,7 @@ pub(super) fn compare(round: &mut Round<'_>, exports: &Exports) -> Addresses {
     let mut budget = NameBudget::new(&base.declared, cluster, pool);
     for (service, export) in &exports.services {
         let has_ipv4 = has_ipv4 && !base.declared.has_ipv6_alone(service);
-        let answer = declare(round, service, export, &exports.unlisted, &mut budget).map(|()| {
+        let answer = declare(round, service, export, exports, &mut budget).map(|()| {
             let vips = base.vips(service).into_iter();
             vips.map(|vip| Vip {
                 addr4: vip.addr4.filter(|_| has_ipv4),
@@ -130,7 +130,9 @@ fn declare(
     round: &mut Round<'_>,
     service: &ServiceName,
     said: &Export,
-    unlisted: &BTreeSet<Atom>,
+    Exports {
+        unlisted, running, ..
+    }: &Exports,
     budget: &mut NameBudget,
 ) -> Result<(), String> {
     round.admit(&service.namespace)?;
@@ -151,9 +153,24 @@ fn declare(
     }
     let before = known.iter().flat_map(|it| &it.pods);
     export.pods.retain(|it| !unlisted.contains(&it.node));
-    export
-        .pods
-        .extend(before.filter(|it| unlisted.contains(&it.node)).cloned());
+    export.pods.extend(
+        before
+            .clone()
+            .filter(|it| unlisted.contains(&it.node))
+            .cloned(),
+    );
+    if export.drains_former_pods() {
+        let present: BTreeSet<_> = export.pods.iter().map(|it| it.endpoint.addr6).collect();
+        let former = before.filter(|it| {
+            running.contains(&it.endpoint.addr6) && !present.contains(&it.endpoint.addr6)
+        });
+        export.pods.extend(former.map(|it| ExportedPod {
+            is_ready: false,
+            is_terminating: false,
+            hostname: None,
+            ..it.clone()
+        }));
+    }
     export.pods.retain_mut(|pod| {
         if !confinement::is_own(base, cluster, pod) {
             // Its node may have lost its IPv4 blocks.
@@ -161,7 +178,12 @@ fn declare(
         }
         confinement::is_own(base, cluster, pod)
     });
-    let named = budget.limit(&base.declared, (service, cluster), &mut export);
+    limit_ingress(&mut export);
+    let enforced = match !base.supports(Feature::NetworkPolicies) && export.clear_ingress() {
+        true => Err(POLICIES_NEED_UPGRADE.to_owned()),
+        false => Ok(()),
+    };
+    let named = enforced.and(budget.limit(&base.declared, (service, cluster), &mut export));
     if known == Some(&export) {
         return named;
     }

@@ -72,9 +72,11 @@ impl ParsedGoals {
                 ready: 0,
                 wanted: 0,
                 clusters: BTreeSet::new(),
+                granted: BTreeMap::new(),
             };
             if is_own {
                 observe(base, name, now_ms, &mut state);
+                list_granted(round, name, &mut state);
             }
             let step = match self.specs.get(name) {
                 Some(Ok(spec)) => apply(round, spec),
@@ -160,6 +162,34 @@ fn delete(round: &mut Round<'_>, name: &AppName) -> Result<(GoalPhase, String), 
         ),
         None => (GoalPhase::Deleted, String::new()),
     })
+}
+
+/// Fills in the services that pods may call without a link.
+fn list_granted(round: &Round<'_>, name: &AppName, state: &mut GoalState) {
+    let base = round.base;
+    let Some(spec) = base.applications.get(name).map(|it| &it.spec) else {
+        return;
+    };
+    let has_ipv4 = base
+        .clusters
+        .get(round.cluster)
+        .is_some_and(|it| it.without_ipv4.is_none());
+    for (service, goal) in spec.services.iter().filter(|(_, it)| !it.ports.is_empty()) {
+        let mut grants = spec
+            .grants
+            .iter()
+            .filter(|it| matches!(it.to, goal::Grantee::Namespace(_)));
+        if grants.any(|it| it.services.is_empty() || it.services.contains(service)) {
+            let mut vips = base.vips(&name.service(service));
+            vips.retain_mut(|vip| {
+                vip.addr4 = vip.addr4.filter(|_| has_ipv4);
+                vip.instance.is_none()
+            });
+            state
+                .granted
+                .insert(service.clone(), (goal.ports.clone(), vips));
+        }
+    }
 }
 
 /// Fills in the progress of an application.

@@ -1,18 +1,21 @@
 //! Kubernetes' label selector. Unlike the API's own type it refuses unknown fields: a typo there would select everything.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+};
 
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 
 /// Selects the objects that meet all of its terms.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "camelCase")]
 pub struct LabelSelector {
     match_labels: BTreeMap<String, String>,
     match_expressions: Vec<Requirement>,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Requirement {
     key: String,
@@ -21,7 +24,7 @@ struct Requirement {
     values: BTreeSet<String>,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 enum Operator {
     In,
     NotIn,
@@ -30,6 +33,13 @@ enum Operator {
 }
 
 impl LabelSelector {
+    /// The labels that it looks at.
+    pub fn keys(&self) -> impl Iterator<Item = &String> {
+        self.match_labels
+            .keys()
+            .chain(self.match_expressions.iter().map(|it| &it.key))
+    }
+
     #[must_use]
     pub fn selects_all(&self) -> bool {
         self.match_labels.is_empty() && self.match_expressions.is_empty()
@@ -53,32 +63,22 @@ impl LabelSelector {
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use control_model::goal::yaml;
-
-    use super::*;
-
-    #[test]
-    fn a_selector_means_what_it_means_to_kubernetes() {
-        let labels = [("team".to_owned(), "shop".to_owned())].into();
-        let term = |key: &str, operator: &str| {
-            format!("matchExpressions: [{{ key: {key}, operator: {operator} }}]")
-        };
-        for (text, is_match) in [
-            ("{}".to_owned(), true),
-            ("matchLabels: { team: shop }".to_owned(), true),
-            ("matchLabels: { team: shop, tier: web }".to_owned(), false),
-            (term("team", "In, values: [bank, shop]"), true),
-            (term("tier", "In, values: [shop]"), false),
-            (term("team", "NotIn, values: [shop]"), false),
-            (term("tier", "NotIn, values: [shop]"), true),
-            (term("team", "Exists"), true),
-            (term("team", "DoesNotExist"), false),
-        ] {
-            let selector: LabelSelector = yaml::document(&text).unwrap();
-            assert_eq!(selector.matches(&labels), is_match, "{text}");
-        }
-        assert!(yaml::document::<LabelSelector>("matchLabel: { team: shop }").is_err());
+/// As `kubectl -l` takes it.
+impl fmt::Display for LabelSelector {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let labels = self
+            .match_labels
+            .iter()
+            .map(|(key, value)| format!("{key}={value}"));
+        let expressions = self.match_expressions.iter().map(|term| {
+            let (key, values) = (&term.key, Vec::from_iter(term.values.clone()).join(","));
+            match term.operator {
+                Operator::In => format!("{key} in ({values})"),
+                Operator::NotIn => format!("{key} notin ({values})"),
+                Operator::Exists => key.clone(),
+                Operator::DoesNotExist => format!("!{key}"),
+            }
+        });
+        f.write_str(&Vec::from_iter(labels.chain(expressions)).join(","))
     }
 }

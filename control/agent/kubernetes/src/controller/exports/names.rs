@@ -1,0 +1,250 @@
+//! The DNS names of VIPs. Each is a headless Service whose EndpointSlice holds the VIP, so the cluster's DNS answers it,
+//! and an Ingress can name it.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::IpAddr,
+};
+
+use control_api::declared::Addresses;
+use control_model::{
+    declared::{Export, Vip},
+    name::{Name, ServiceName},
+};
+use serde_json::{Value, json};
+use weft_agent_driver::declared::Answers;
+
+use super::{NAME_OF, NamePort, SERVICE_NAME, Services};
+use crate::{
+    api::writes::{Kind, Object, Op, Write},
+    cluster::namespaces::OpenNamespaces,
+    manifest::{MANAGED_BY, MANAGER},
+};
+
+const IMPORT: &str = "import.";
+
+#[derive(Debug)]
+struct DnsName {
+    owner: Object,
+    name: String,
+    vip: Vip,
+    ports: Vec<NamePort>,
+    has_ipv6: bool,
+}
+
+/// The names of imports and of MeshApplications' services.
+#[derive(Debug, Default)]
+pub(crate) struct OtherNames {
+    wanted: Vec<DnsName>,
+    /// The applications that no lead has answered.
+    unanswered: Vec<Object>,
+    awaits_imports: bool,
+}
+
+impl OtherNames {
+    pub(crate) fn of<'a>(
+        applications: impl Iterator<Item = &'a Object>,
+        answers: &Answers,
+        open: &OpenNamespaces,
+    ) -> Self {
+        let mut names = Self {
+            awaits_imports: answers.imports.is_none(),
+            ..Self::default()
+        };
+        for owner in applications.filter(|it| open.contains(&it.namespace)) {
+            let state = owner
+                .key()
+                .parse()
+                .ok()
+                .and_then(|it| answers.goals.get(&it));
+            names
+                .unanswered
+                .extend(state.is_none().then(|| owner.clone()));
+            for (service, (ports, vips)) in state.iter().flat_map(|it| &it.granted) {
+                names.wanted.extend(vips.iter().map(|vip| DnsName {
+                    owner: owner.clone(),
+                    name: format!("{}-{service}-{}", owner.name, vip.policy),
+                    vip: vip.clone(),
+                    ports: NamePort::of_goal(ports),
+                    has_ipv6: false,
+                }));
+            }
+        }
+        for (service, import) in answers.imports.iter().flatten() {
+            let (namespace, name) = (service.namespace.to_string(), service.service.to_string());
+            if open.contains(&namespace) && !import.spec.is_headless {
+                names.wanted.push(DnsName {
+                    name: format!("{name}-clusterset"),
+                    owner: Object {
+                        kind: Kind::ServiceImport,
+                        namespace,
+                        name,
+                        uid: String::new(),
+                    },
+                    vip: import.vip.clone(),
+                    ports: NamePort::of_import(&import.spec.ports),
+                    has_ipv6: import.spec.has_ipv6,
+                });
+            }
+        }
+        names
+    }
+
+    /// Lets the names of imports go in a cluster that has none.
+    pub(crate) fn forget_imports(&mut self) {
+        self.awaits_imports = false;
+    }
+}
+
+/// The value of [`NAME_OF`].
+fn name_of(owner: &Object) -> String {
+    match owner.kind {
+        Kind::ServiceImport => format!("{IMPORT}{}", owner.name),
+        Kind::MeshApplication => format!("goal.{}", owner.name),
+        _ => owner.name.clone(),
+    }
+}
+
+impl Services {
+    /// Writes the VIPs back, and removes those of Services that are not among `exports`.
+    pub(crate) fn publish(
+        &self,
+        exports: &BTreeMap<ServiceName, Export>,
+        addresses: &Addresses,
+        writes: &mut Vec<Write>,
+    ) {
+        // Services without an answer keep what they have.
+        let (others, mut own) = (&self.other_names, Vec::new());
+        let mut unanswered: BTreeSet<_> = others
+            .unanswered
+            .iter()
+            .map(|it| (&it.namespace, name_of(it)))
+            .collect();
+        for service in self.services.known.values() {
+            let object = &service.object;
+            // A ServiceExport alone gives neither annotations nor names.
+            let name = service.wish.as_ref().and_then(|_| service.name());
+            let name = name.filter(|it| exports.contains_key(it));
+            let vips = match name.map(|it| addresses.get(&it)) {
+                None => &[][..],
+                Some(Some(Ok(vips))) => vips,
+                Some(answer) => {
+                    let refusal = answer.and_then(|it| it.clone().err());
+                    writes.extend(refusal.map(|why| object.write(Op::Warn("NotExported", why))));
+                    unanswered.insert((&object.namespace, name_of(object)));
+                    continue;
+                }
+            };
+            writes.extend(service.annotate(vips));
+            own.extend(vips.iter().map(|vip| DnsName {
+                owner: object.clone(),
+                name: format!("{}-{}", object.name, vip.policy),
+                vip: vip.clone(),
+                ports: service.name_ports.clone(),
+                has_ipv6: service.has_ipv6,
+            }));
+        }
+        let objects = own
+            .iter()
+            .chain(&others.wanted)
+            .flat_map(|it| self.name(it, writes));
+        let wanted: BTreeSet<_> = objects.map(|it| (it.kind, it.key())).collect();
+        let services = self
+            .services
+            .known
+            .values()
+            .map(|it| (&it.object, &it.name_of));
+        for (object, of) in services.chain(
+            self.slices
+                .known
+                .values()
+                .map(|it| (&it.object, &it.name_of)),
+        ) {
+            if of.as_ref().is_some_and(|of| {
+                !(unanswered.contains(&(&object.namespace, of.clone()))
+                    || others.awaits_imports && of.starts_with(IMPORT))
+            }) && !wanted.contains(&(object.kind, object.key()))
+            {
+                writes.push(object.write(Op::Delete));
+            }
+        }
+    }
+
+    /// Gives a VIP its DNS name; returns the objects behind it.
+    fn name(&self, wanted: &DnsName, writes: &mut Vec<Write>) -> Vec<Object> {
+        let DnsName {
+            owner, vip, ports, ..
+        } = wanted;
+        let name = wanted.name.replace('_', "-");
+        let object = |kind, name| Object {
+            kind,
+            name,
+            namespace: owner.namespace.clone(),
+            uid: String::new(),
+        };
+        let headless = object(Kind::Service, name.clone());
+        let known = self.services.known.get(&headless.key());
+        if name.parse::<Name>().is_err()
+            || known.is_some_and(|it| it.name_of != Some(name_of(owner)))
+        {
+            let note = format!(
+                "{name} is another Service's name or longer than 63 characters: rename one, or use the VIP"
+            );
+            writes.push(owner.write(Op::Warn("NoName", note)));
+            return Vec::new();
+        }
+        if known.is_none_or(|it| it.name_ports != *ports) {
+            let mut manifest = manifest(&headless, owner);
+            manifest["spec"] = json!({ "clusterIP": "None", "ports": ports });
+            writes.push(headless.write(Op::Apply(manifest)));
+        }
+        // The pods of an IPv4 Service may listen on nothing else.
+        let addr6 = (wanted.has_ipv6 || vip.addr4.is_none()).then_some(vip.addr6);
+        if known.is_some() {
+            let addresses = [vip.addr4.map(IpAddr::V4), addr6.map(IpAddr::V6)];
+            let addresses: BTreeSet<_> = addresses.into_iter().flatten().collect();
+            writes.extend(
+                self.endpoints
+                    .write(&headless, owner, (addresses, ports.clone())),
+            );
+        }
+        let mut objects = vec![headless];
+        for (family, address) in [
+            ("IPv4", vip.addr4.map(IpAddr::V4)),
+            ("IPv6", addr6.map(IpAddr::V6)),
+        ] {
+            let Some(address) = address else { continue };
+            let slice = object(
+                Kind::EndpointSlice,
+                format!("{name}-weft-{}", family.to_lowercase()),
+            );
+            let known = self.slices.known.get(&slice.key());
+            if known
+                .is_none_or(|it| it.addresses != [address.to_string()] || it.name_ports != *ports)
+            {
+                let mut manifest = manifest(&slice, owner);
+                manifest["metadata"]["labels"][SERVICE_NAME] = json!(name);
+                manifest["metadata"]["labels"]["endpointslice.kubernetes.io/managed-by"] =
+                    json!("weft.dev");
+                manifest["addressType"] = json!(family);
+                manifest["ports"] = json!(ports);
+                manifest["endpoints"] =
+                    json!([{ "addresses": [address], "conditions": { "ready": true } }]);
+                writes.push(slice.write(Op::Apply(manifest)));
+            }
+            objects.push(slice);
+        }
+        objects
+    }
+}
+
+/// The type and metadata of an object behind a name.
+pub(super) fn manifest(object: &Object, owner: &Object) -> Value {
+    let (resource, of_owner) = (object.kind.resource(), owner.kind.resource());
+    let reference = json!({ "apiVersion": of_owner.api_version, "kind": of_owner.kind, "name": owner.name, "uid": owner.uid });
+    json!({ "apiVersion": resource.api_version, "kind": resource.kind, "metadata": {
+        "name": object.name,
+        "labels": { MANAGED_BY: MANAGER, NAME_OF: name_of(owner) },
+        "ownerReferences": Vec::from_iter((!owner.uid.is_empty()).then_some(reference)),
+    }})
+}
