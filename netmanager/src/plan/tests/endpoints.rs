@@ -59,6 +59,7 @@ fn callers_are_the_endpoints_that_a_link_or_a_grant_names() {
     let named = |services: &[&str], namespaces: &[&str], hosts| {
         let owned = |names: &[&str]| names.iter().map(ToString::to_string).collect();
         Some(table::Callers {
+            isolation: None,
             services: owned(services),
             namespaces: owned(namespaces),
             hosts,
