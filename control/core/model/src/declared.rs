@@ -13,7 +13,6 @@ use crate::{
     goal::{InvalidField, PolicyName, Port},
     name::{AppName, Atom, Name, ServiceName},
     report::EndpointFact,
-    table::{keeps_connections, ports::unnamed_ports},
 };
 
 /// A semantic service IP of a service.
@@ -151,7 +150,11 @@ impl Export {
     /// True if a pod that leaves the Service drains. UDP flows must leave it, and a headless Service's VIP goes with its pod.
     #[must_use]
     pub fn drains_former_pods(&self) -> bool {
-        !self.is_headless() && keeps_connections(&unnamed_ports(&self.ports))
+        !self.is_headless()
+            && self
+                .ports
+                .iter()
+                .all(|it| it.protocol == crate::goal::Protocol::Tcp || it.follow)
     }
 
     /// True where both differ in their pods at most.
