@@ -6,6 +6,7 @@ pub(crate) mod explain;
 pub(crate) mod goals;
 pub(crate) mod history;
 pub(crate) mod import;
+pub(crate) mod migrate;
 pub(crate) mod plan;
 pub(crate) mod rollout;
 pub(crate) mod secret;

@@ -129,15 +129,15 @@ enum Command {
     Report(inspect::report::Report),
     /// Deletes applications.
     Delete(goals::Delete),
-    /// Moves one replica (slot) of a service to another cluster.
-    Migrate(user::Migrate),
+    /// Moves one replica (slot) of a service to another cluster, with its volumes.
+    Migrate(applications::migrate::Migrate),
     /// Replaces all instances of a service, one after another.
     Restart(rollout::Restart),
     /// Lists the moves and scaling of an application, or of a service with its versions.
     History(history::History),
     /// Updates a service to an earlier version.
     Rollback(history::Rollback),
-    /// Deletes volumes; weft get volumes lists them.
+    /// Backs up, restores or deletes volumes; weft get volumes lists them.
     #[command(subcommand)]
     Volume(volume::Volumes),
     /// Sets a service's number of replicas.
@@ -334,7 +334,7 @@ mod tests {
             ("history NAME", "default/shop/front"),
             ("plan --lose NAME", "edge"),
             ("migrate NAME --to edge", "default/shop/front/0"),
-            ("migrate a/b/c/0 --to NAME", "edge"),
+            ("migrate a/b/c/0 --to NAME", "edge/n1"),
             ("secret set NAME", "shop/db-password"),
             ("secret delete NAME", "shop/db-password"),
             ("restart NAME", "default/shop/front"),

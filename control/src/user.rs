@@ -1,15 +1,12 @@
-//! The options that all client commands share; `weft migrate` and `status`.
+//! The options that all client commands share; `weft status`.
 
-use ::http::Method;
 use clap::{Args, ValueEnum};
-use control_api::http::{Changed, MigrationRequest};
-use control_model::name::{Name, NameError, Slot};
+use control_model::name::{NameError, Slot};
 use serde::{Serialize, de::DeserializeOwned};
 use serde_json::Value;
 
 use crate::{
-    applications::rollout::Wait,
-    client::{ApiRequest, IdempotencyArgs, Leads},
+    client::{ApiRequest, Leads},
     show, terminal,
 };
 
@@ -93,45 +90,6 @@ impl Common {
         text: impl FnOnce(&T) -> String,
     ) -> anyhow::Result<()> {
         self.output.write(answer, text)
-    }
-}
-
-/// Moves a slot to another cluster.
-#[derive(Debug, Args)]
-pub(crate) struct Migrate {
-    /// The replica, as namespace/application/service/N, where N is its number.
-    #[arg(value_parser = slot)]
-    slot: Slot,
-    /// The destination cluster.
-    #[arg(long, value_name = "CLUSTER")]
-    to: Name,
-    /// Move the replica without its volumes. It uses existing copies in the destination, or starts with empty volumes.
-    #[arg(long)]
-    abandon_data: bool,
-    #[command(flatten)]
-    once: IdempotencyArgs,
-    #[command(flatten)]
-    wait: Wait,
-    #[command(flatten)]
-    common: Common,
-}
-
-impl Migrate {
-    pub(crate) fn run(self) -> anyhow::Result<()> {
-        let request = MigrationRequest {
-            slot: self.slot.to_string(),
-            to: self.to.to_string(),
-            abandon_data: self.abandon_data,
-        };
-        let ask = ApiRequest {
-            method: Method::POST,
-            body: serde_json::to_vec(&request)?.into(),
-            key: self.once.key(),
-            ..ApiRequest::get("/v1/migrations")
-        };
-        let text = |_: &Changed| format!("{} moves to {}: weft get migrations", self.slot, self.to);
-        self.common.answer(&ask, text)?;
-        self.wait.for_move(&self.common.leads, &self.slot, &self.to)
     }
 }
 

@@ -358,11 +358,19 @@ impl<D: Driver> Engine<D> {
                 let revision = assignments.revision;
                 let revoked = assignments.revoked.clone();
                 let unwanted = assignments.delete_volumes.clone();
+                let copies = assignments.delete_copies.clone();
                 let published = assignments.published.clone();
                 if self.cluster.ordered(assignments, now) {
-                    self.driver.delete_volumes(&unwanted);
+                    workers.ordered(unwanted, copies);
+                    let own = self
+                        .cluster
+                        .nodes
+                        .iter()
+                        .filter(|(_, it)| it.worker.is_none());
+                    self.driver
+                        .delete_volumes(&workers.unwanted_on(own.map(|it| it.0.as_str())));
                     self.driver.publish(&published);
-                    workers.ordered(unwanted);
+
                     self.revoked.set(revoked);
                     self.store.keep_charge(self.cluster.charge());
                     self.shut_out(streams, now);

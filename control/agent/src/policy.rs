@@ -8,6 +8,7 @@ use std::{borrow::Cow, collections::BTreeSet};
 use control_model::{
     assignment::Run,
     goal::{Bytes, Cpu, Requests, runtime::ProgramSource},
+    mover::Role,
     name::InstanceId,
 };
 use serde::Deserialize;
@@ -40,6 +41,15 @@ pub struct Policy {
     pub privileges: Option<bool>,
 }
 
+/// The host's directory that an instance is backed up to, or restored from.
+fn backup_folder(run: &Run) -> Option<&String> {
+    let repository = match run.mover.as_ref().map(|it| &it.role) {
+        Some(Role::Restore { repository, .. }) => repository,
+        _ => &run.backup.as_ref()?.policy.repository,
+    };
+    repository.starts_with('/').then_some(repository)
+}
+
 impl Policy {
     /// The instance as it may run here: inside its image, if host programs are forbidden.
     #[must_use]
@@ -48,13 +58,20 @@ impl Policy {
         if self.host_programs == Some(false) && run.program_source() == ProgramSource::HostOrImage {
             run.to_mut().runtime.in_image = true;
         }
+        // A running instance gets a new `backup` without being admitted again.
+        if self.host_paths == Some(false) && backup_folder(&run).is_some() {
+            run.to_mut().backup = None;
+        }
         run
     }
 
     /// The reason for refusing an instance's use of its host; `None` if it is allowed.
     #[must_use]
     pub fn host_refusal(&self, run: &Run) -> Option<String> {
-        if self.host_programs == Some(false) && run.program_source() == ProgramSource::Host {
+        if self.host_programs == Some(false)
+            && run.program_source() == ProgramSource::Host
+            && run.own_mover().is_none()
+        {
             let program = run.command.first().map_or("", String::as_str);
             return Some(format!(
                 "its operator takes no host programs (accepts.host_programs), and {program:?} is one: give the service an image"
@@ -65,6 +82,13 @@ impl Policy {
         {
             return Some(format!(
                 "its operator takes no privileges (accepts.privileges), and the service has {field}: leave it out"
+            ));
+        }
+        if self.host_paths == Some(false)
+            && let Some(path) = backup_folder(run)
+        {
+            return Some(format!(
+                "its operator takes no hostPath (accepts.host_paths), and backup.repository is {path}: use S3"
             ));
         }
         let mut volumes = run.runtime.volumes.iter();

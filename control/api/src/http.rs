@@ -400,6 +400,9 @@ pub struct Cluster {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schema(value_type = Vec<Object>)]
     pub notices: Vec<control_model::declared::Notice>,
+    /// The slots whose last backup has failed or is two periods old, each with the reason; only in lists.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub overdue_backups: BTreeMap<String, String>,
 }
 
 /// A point on the Earth.
@@ -424,7 +427,7 @@ pub struct Migration {
     pub source: u64,
     /// The epoch that it goes to.
     pub target: u64,
-    /// `starting`, `repointing`, `draining`, `stopping`, `done` or `rolled_back`.
+    /// `copying` (with volumes), `starting`, `repointing`, `draining`, `stopping`, `done` or `rolled_back`.
     pub state: String,
     /// `goal`, `update`, `constraint`, `not_ready`, `make_room`, `fail_back`, `spread`, `undo` or `user`.
     pub reason: String,
@@ -435,16 +438,31 @@ pub struct Migration {
     /// The reason for a rollback; otherwise left out.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failure: Option<String>,
+    /// The progress of the copy of its volumes, and then its summary.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub progress: Option<String>,
 }
 
 /// A request to move a slot.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct MigrationRequest {
     /// `namespace/application/service#instance`.
     pub slot: String,
-    /// The target cluster.
+    /// The target cluster. For a slot with volumes it may be `CLUSTER/NODE`, or empty for any host that fits.
     pub to: String,
+    /// The most bits per second for copying its volumes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub bandwidth_bps: Option<u64>,
+    /// It is not stopped while a pass over its volumes takes longer; 30 by default.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub max_pause_s: Option<u32>,
+    /// Copy its volumes to another architecture, or those of a host's program to another distribution.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub any_platform: bool,
+    /// Start it from this backup instead of its present data: a restic snapshot's ID, or `latest`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub snapshot: Option<String>,
     /// Move it although its volumes stay behind. It takes the copies that are in `to`, or starts empty.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub abandon_data: bool,

@@ -178,6 +178,9 @@ pub struct Assignments {
     /// The volumes to delete; each is named until the agent no longer lists it.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub delete_volumes: Vec<VolumeId>,
+    /// The same for one node each. Another host has a copy that stays.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub delete_copies: BTreeMap<String, Vec<VolumeId>>,
     /// The nodes that are drained or being removed.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub nodes: BTreeMap<String, NodeOrder>,

@@ -17,13 +17,22 @@ pub struct Volume {
     pub node: Option<String>,
     /// Space on disk, measured about once a minute; null for a `hostPath`, and while its agent does not list it.
     pub bytes: Option<u64>,
-    /// `in_use`, `unused`, `abandoned` or `deleting`.
+    /// `in_use`, `unused`, `incoming`, `moved`, `abandoned` or `deleting`.
     pub state: String,
     /// True if the volume pins its slot to this location.
     pub keeps_slot: bool,
     /// The host's directory, for a volume with `shared: false`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub host_path: Option<String>,
+    /// The time of its last good backup.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub backup_ms: Option<u64>,
+    /// The reason why its last backup failed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub backup_failure: Option<String>,
+    /// True until a backup that a user has asked for is over.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub awaits_backup: bool,
 }
 
 /// Selects among a slot's volumes.

@@ -120,6 +120,7 @@ fn what_an_agent_says_has_a_golden_file() {
     golden("from_agent_facts", &FromAgent::Facts(facts));
     let (id, bytes) = (volume(), 4096);
     let volumes = vec![VolumeReport {
+        backup: None,
         id,
         bytes,
         node: String::new(),
@@ -230,6 +231,9 @@ fn what_a_lead_says_has_a_golden_file() {
     };
     golden("to_agent_renewed", &renewed);
     let run = Run {
+        transfer: None,
+        mover: None,
+        backup: None,
         instance_hosts: Default::default(),
         any_port: false,
         publishes_unready: false,
@@ -279,6 +283,7 @@ fn what_a_lead_says_has_a_golden_file() {
             list: vec![order(3, Want::Stop), order(4, Want::Run(Box::new(run)))],
             revoked: netmanager_api::identity::Revoked::default(),
             delete_volumes: vec![volume()],
+            delete_copies: Default::default(),
             nodes: Default::default(),
             published: Vec::new(),
         }),

@@ -39,7 +39,10 @@ const UNREAD: Unread = Unread {
             "bandwidth_in bandwidth_out",
             "Weft accounts for bandwidth per link: set links[].bandwidth in the goal file",
         ),
-        ("storage", "Weft does not place by disk space"),
+        (
+            "storage",
+            "Weft places by the size of persistent volumes, and the service has none",
+        ),
         (
             "rigidness convergence_time",
             "Weft checks a limit against the measured round-trip time, with no tolerance of its own",
@@ -212,7 +215,20 @@ fn program(service: &mut ServiceDraft<'_>) {
             volume.changed(
                 "Weft has no CSI drivers, so the service gets a new persistent volume on its node",
             );
-            service.mount(id, path);
+            // The first one stands for all.
+            let is_first = service
+                .goal
+                .runtime
+                .volumes
+                .iter()
+                .all(|it| it.size.is_none());
+            let size = is_first
+                .then(|| amount(source.get("storage")))
+                .flatten()
+                .map(|mb| number::ceil(mb * number::MI));
+            service.mount(id, path).size = size
+                .filter(|it| *it > 0)
+                .map(control_model::goal::Bytes::new);
         }
     }
 }

@@ -304,6 +304,7 @@ pub async fn serve(options: Options, listeners: Listeners, stop: Stop) -> Result
     running
         .clusters
         .keep_uploads(database.with_file_name("uploads"));
+    running.clusters.follow_transfers();
     running.keep_backups(database.with_file_name("backups"));
     let own = OwnAddress {
         advertised: own,

@@ -212,6 +212,11 @@ impl Running {
         self.lead.replica.read(read)
     }
 
+    /// Proposes a command as the lead's own tasks do. The simulation reports for its movers by it.
+    pub async fn propose(&self, command: control_state::command::Command) -> bool {
+        self.lead.propose(vec![command]).await.is_ok()
+    }
+
     /// Every lead of the group, as far as it knows.
     pub(crate) fn members(&self) -> BTreeMap<String, SocketAddr> {
         let members = self.lead.members().into_iter();

@@ -74,16 +74,24 @@ fn failed_slots(rollout: &Rollout) -> impl Iterator<Item = &str> {
 pub(crate) struct Wait {
     /// Wait for completion and show progress on standard error; exit with code 3 if the change does not complete.
     #[arg(long)]
-    wait: bool,
-    /// The longest time to wait, as in 90s or 10m; by default 5m, not counting image pulls.
+    pub(crate) wait: bool,
+    /// The longest time to wait, as in 90s or 10m; by default 5m, not counting image pulls and copies of volumes.
     #[arg(long, value_name = "TIME", value_parser = duration)]
-    timeout: Option<Duration>,
+    pub(crate) timeout: Option<Duration>,
     /// Do not wait for instances without a readiness probe to stay up for 10 s. Updates keep their trial.
     #[arg(long, env = "WEFT_NO_TRIAL", value_parser = FalseyValueParser::new())]
     no_trial: bool,
 }
 
 impl Wait {
+    pub(crate) fn until_ready(timeout: Option<Duration>) -> Self {
+        Self {
+            wait: true,
+            timeout,
+            no_trial: true,
+        }
+    }
+
     /// With `--wait`, waits until all instances of these applications match their goals.
     pub(crate) fn for_applications(&self, leads: &Leads, names: Vec<String>) -> anyhow::Result<()> {
         if !self.wait || names.is_empty() {

@@ -45,6 +45,9 @@ pub(crate) enum Helpers {
     /// Joins a running instance and executes a probe's or a user's command.
     #[command(hide = true)]
     Enter(Instance),
+    /// Sends, receives or restores the volumes of a move.
+    #[command(hide = true)]
+    Mover,
     /// Copies instances' output into their logs.
     #[command(hide = true)]
     Output {
@@ -70,6 +73,7 @@ impl Helpers {
             }
             Self::Launch(_) => Ok(weft_agent_host::launch()?),
             Self::Enter(_) => std::process::exit(weft_agent_host::enter()?),
+            Self::Mover => Ok(weft_agent_host::move_volumes()?),
             Self::Output { run_dir } => Ok(weft_agent_host::record(&run_dir)?),
         }
     }

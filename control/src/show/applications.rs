@@ -111,6 +111,10 @@ impl Rows for Migration {
     fn notes(&self) -> Vec<String> {
         let failure = self.failure.as_ref();
         let note = |failure| format!("the migration of {} was rolled back: {failure}", self.slot);
-        failure.map(note).into_iter().collect()
+        let progress = self
+            .progress
+            .as_ref()
+            .map(|it| format!("{}: {it}", self.slot));
+        failure.map(note).or(progress).into_iter().collect()
     }
 }

@@ -199,12 +199,13 @@ spec:
           imagePullPolicy: {{ .Values.imagePullPolicy }}
           # The first install's default for networkPolicies.
           envFrom: [{ configMapRef: { name: weft-authority } }]
-          {{- if .Values.join }}
           env:
+            # For the pods that move volumes.
+            - { name: WEFT_IMAGE, value: {{ quote .Values.image }} }
+          {{- if .Values.join }}
             - { name: LEADS, valueFrom: { configMapKeyRef: { name: weft-authority, key: leads } } }
             {{- with include "weft.proxyEnv" . }}{{ nindent 12 . }}{{ end }}
           {{- else if and .Values.sources (.Values.proxy).httpsProxy }}
-          env:
             {{- include "weft.proxyEnv" . | nindent 12 }}
           {{- end }}
           command:

@@ -140,6 +140,28 @@ spec:
                       items:
                         x-kubernetes-int-or-string: true
                       type: array
+                    backup:
+                      description: Scheduled backups of its volumes, on plain hosts.
+                      properties:
+                        every:
+                          description: The time between two backups, as in `6h`.
+                          x-kubernetes-int-or-string: true
+                        keep:
+                          description: The number of backups that are kept; 7 when it is left out.
+                          type: integer
+                        repository:
+                          description: "`s3:https://HOST/BUCKET`, or a directory of the host. Each slot gets a restic repository below it."
+                          x-kubernetes-int-or-string: true
+                        secret:
+                          description: >-
+                            The secret with the lines `RESTIC_PASSWORD=...` and, for S3,
+                            `AWS_ACCESS_KEY_ID=...` and `AWS_SECRET_ACCESS_KEY=...`.
+                          x-kubernetes-int-or-string: true
+                      required:
+                      - every
+                      - repository
+                      - secret
+                      type: object
                     command:
                       description: Program and arguments.
                       items:
@@ -566,6 +588,9 @@ spec:
                       type: boolean
                     minReadySeconds:
                       description: "The time that each new instance of an update must stay ready. When it is left out: 10 for the first, 0 for the others."
+                      x-kubernetes-int-or-string: true
+                    move:
+                      description: "`auto` lets it move with its volumes when the gain pays for the copy and the pause; `manual` when it is left out."
                       x-kubernetes-int-or-string: true
                     name:
                       description: An RFC 1123 label, unique in the application.

@@ -16,6 +16,7 @@ mod relay;
 mod requests;
 mod stream;
 mod table;
+mod volume;
 
 #[derive(Clone, Copy, Debug)]
 pub struct Target {
@@ -32,7 +33,7 @@ impl Target {
 }
 
 /// Every target; the last needs root.
-pub const TARGETS: [Target; 17] = [
+pub const TARGETS: [Target; 18] = [
     Target::new("address", address::run),
     Target::new("cni_config", cni::config),
     Target::new("cni_door", cni::door),
@@ -49,6 +50,7 @@ pub const TARGETS: [Target; 17] = [
     Target::new("stream", stream::run),
     Target::new("table", table::run),
     Target::new("token", requests::token),
+    Target::new("volume", volume::run),
     Target::new("programs", programs::run),
 ];
 

@@ -42,7 +42,11 @@ const LAYERS: &[(&str, &[&str])] = &[
         ],
     ),
     ("weft-agent-driver", &["control-api"]),
-    ("weft-agent-host", &["weft-agent-driver", "weft-image"]),
+    ("weft-volume", &[]),
+    (
+        "weft-agent-host",
+        &["weft-agent-driver", "weft-image", "weft-volume"],
+    ),
     (
         "weft-agent-kubernetes",
         &["weft-agent-driver", "weft-image"],
@@ -60,6 +64,7 @@ const TESTS: &[&str] = &[
     "bookinfo",
     "weft-sim",
     "weft-bench-placement",
+    "weft-bench-volumes",
     "xtask",
 ];
 /// Crates that the pure core must not depend on, even transitively.

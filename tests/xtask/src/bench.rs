@@ -55,7 +55,7 @@ pub(crate) struct BenchArgs {
     /// Duration of `soak` (60 by default) or `idle` (10), minutes.
     #[arg(long)]
     pub(crate) minutes: Option<u32>,
-    /// Programs for `containers`, `console` or `idle` to measure, instead of a release build.
+    /// Programs for `containers`, `console`, `idle` or `volumes` to measure, instead of a release build.
     #[arg(long, value_name = "DIR")]
     pub(crate) binaries: Option<PathBuf>,
     /// Recorded series for `placement` to replay; docs/benchmarks.md names the files.
@@ -93,6 +93,8 @@ enum Bench {
     Console,
     /// Traffic, disk writes and CPU of idle hosts, with 2 peers and with 50; the first call afterwards.
     Idle,
+    /// The final pass of a volume's copy against tuned rsync, its memory at 20 GB, and the pause of a move against a restart.
+    Volumes,
 }
 
 fn console(args: &BenchArgs) -> Result<()> {
@@ -133,6 +135,7 @@ pub(crate) fn run(args: &BenchArgs) -> Result<()> {
         Bench::Kubernetes => return crate::kubernetes::bench(args),
         Bench::Containers => return crate::software::footprint::bench(args),
         Bench::Placement => return placement(args),
+        Bench::Volumes => return volumes(args),
         Bench::Console => return console(args),
         Bench::Idle => return crate::year::bench(args),
     };
@@ -182,6 +185,55 @@ pub(crate) fn run(args: &BenchArgs) -> Result<()> {
         .status()
         .context("failed to start weft-bench")?;
     ensure!(status.success(), "weft-bench {name}: {status}");
+    Ok(())
+}
+
+/// Prints the median of each figure beside its limit.
+fn volumes(args: &BenchArgs) -> Result<()> {
+    const PROGRAM: &str = "weft-bench-volumes";
+    const LIMITS: [(&str, f64); 5] = [
+        ("postgres_cpu", 0.33),
+        ("postgres_bytes", 1.2),
+        ("small_files_cpu", 0.5),
+        ("memory_mb", 100.0),
+        ("pause", 1.5),
+    ];
+    host::check(host::Needs::SOFTWARE)?;
+    host::check(host::Needs::VOLUMES)?;
+    let (built, binaries) = (
+        build::executables(&[PROGRAM])?,
+        args.binaries.clone().map_or_else(build::release, Ok)?,
+    );
+    let lines = debian::output(
+        Command::new(&built[PROGRAM])
+            .arg(args.rounds.to_string())
+            .stderr(std::process::Stdio::inherit()),
+    )?;
+    let mut figures = BTreeMap::from([(
+        "pause",
+        crate::software::data::pause_ratios(&binaries, args.rounds)?,
+    )]);
+    for (name, value) in lines.lines().filter_map(|it| it.split_once(' ')) {
+        figures.entry(name).or_default().push(value.parse()?);
+    }
+    figures
+        .values_mut()
+        .for_each(|it| it.sort_by(f64::total_cmp));
+    let median = |name: &str| figures[name][figures[name].len() / 2];
+    match args.json {
+        true => println!("{}", serde_json::json!(figures)),
+        false => LIMITS.iter().for_each(|(name, limit)| {
+            println!(
+                "{name}: {:.2} of {:.2?}, at most {limit}",
+                median(name),
+                figures[name]
+            )
+        }),
+    }
+    ensure!(
+        !args.gate || LIMITS.iter().all(|(name, limit)| median(name) <= *limit),
+        "a gate is missed"
+    );
     Ok(())
 }
 

@@ -4,6 +4,7 @@
 //! a step says what it claims, and the demo succeeds only if every claim held.
 
 mod daemon_killed;
+mod data;
 mod footprint;
 mod interrupt;
 mod leader_lost;
@@ -174,6 +175,7 @@ fn steps(mesh: &Mesh, report: &Report) -> Result<()> {
     leader_lost::show(mesh, report, &load).context("step e")?;
     daemon_killed::show(mesh, report, &load).context("step f")?;
     leads_stopped::show(mesh, report, &load).context("step g")?;
+    data::show(mesh, report).context("step h")?;
     report.step("sums");
     memory::show(mesh, report)?;
     let sum = load.stop()?.summary();

@@ -59,6 +59,13 @@ impl Needs {
     pub(crate) const HAPROXY: Self = Self {
         programs: &[("haproxy", "haproxy")],
     };
+    pub(crate) const VOLUMES: Self = Self {
+        programs: &[
+            ("restic", "restic"),
+            ("rsync", "rsync"),
+            ("/usr/bin/python3", "python3"),
+        ],
+    };
     pub(crate) const MQTT: Self = Self {
         programs: &[
             ("mosquitto", "mosquitto"),

@@ -13,6 +13,7 @@ mod testbed;
 use anyhow::{Result, ensure};
 use clap::{Args, Subcommand};
 
+pub(crate) use self::programs::install as install_from_conda;
 use self::{cluster::Cluster, programs::programs, stories::Scope, testbed::Testbed};
 pub(crate) use self::{
     figures::bench,

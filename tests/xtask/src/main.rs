@@ -2,6 +2,7 @@
 #![forbid(unsafe_code)]
 
 mod arch;
+mod bank;
 mod bench;
 mod build;
 mod check;

@@ -1,6 +1,6 @@
 //! Stories of an operator on a lab: other people's software, and the promises that Weft makes about data and updates.
 //!
-//! `servers`, `console`, `projects`, `measured` and `stress` each have a lab to themselves, and `imports`, `hosts` and `images` follow each other in one with a registry.
+//! `servers`, `console`, `projects`, `measured`, `stress` and those of `data.rs` each have a lab to themselves, and `imports`, `hosts` and `images` follow each other in one with a registry.
 //! The others share a third, and overlap wherever they do not fail the same cluster:
 //!
 //! ```text
@@ -15,6 +15,7 @@ mod catalog;
 mod changes;
 mod client;
 mod console;
+pub(crate) mod data;
 mod ending;
 mod etcd;
 pub(crate) mod footprint;
@@ -95,6 +96,14 @@ enum Story {
     Measured,
     /// gRPC, MQTT and PostgreSQL clients cause no ejection in ten minutes, and recover from a lost cluster.
     Stress,
+    /// A shared volume is drained off its host, backed up and restored.
+    Data,
+    /// PostgreSQL of 2 GB moves between hosts under pgbench.
+    Moves,
+    /// Every stage of a move meets kills, a lost leader, a cut and a full disk.
+    Interruptions,
+    /// Ten backups of PostgreSQL under load restore from S3.
+    Backups,
 }
 
 impl SoftwareArgs {
@@ -155,6 +164,26 @@ pub(crate) fn run(args: &SoftwareArgs) -> Result<()> {
         host::provide(host::Needs::MQTT)?;
         let steps = |mesh: &Mesh, report: &Report| stress::show(Stage { mesh, report });
         result = result.and(demo::in_a_lab(&args.lab, &binaries, &LAB, steps));
+    }
+    for story in [
+        Story::Data,
+        Story::Moves,
+        Story::Interruptions,
+        Story::Backups,
+    ]
+    .into_iter()
+    .filter(|it| args.has(*it))
+    {
+        result = result.and(data::in_a_lab(
+            &args.lab,
+            &binaries,
+            |stage, bank| match story {
+                Story::Moves => data::tour(stage, bank),
+                Story::Interruptions => data::interruptions::show(stage),
+                Story::Backups => data::backups::show(stage, bank),
+                _ => data::short(stage),
+            },
+        ));
     }
     let sharing = [Story::Trust, Story::Postgres, Story::Etcd, Story::Outages];
     if sharing.into_iter().any(|story| args.has(story)) {

@@ -180,8 +180,8 @@ fn is_held(mesh: &Mesh, keeper: &App<'_>) -> Result<&'static str> {
         Ok(())
     })?;
     let other = if home == "fog" { "cloud" } else { "fog" };
-    let moved = mesh.attempt(&["migrate", &slot, "--to", other])?;
-    moved.failed()?.says("--abandon-data").map(|_| "")
+    let moved = mesh.attempt(&["migrate", &slot, "--to", other, "--wait", "--timeout=2m"])?;
+    moved.succeeded()?.says("copied").map(|_| "")
 }
 
 /// The feature level of this source.

@@ -328,7 +328,7 @@ impl Lifecycle {
             (Phase::Running(health), Event::Ended(reason) | Event::Outdated(reason)) => {
                 self.restart(health.since, reason, now)
             }
-            (Phase::Running(_), Event::Completed { code, reason }) => {
+            (Phase::Running(_) | Phase::Starting { .. }, Event::Completed { code, reason }) => {
                 self.complete(code, reason, now);
             }
             // Its liveness probe ended it.

@@ -153,6 +153,9 @@ async fn exec_command(
 ) -> Result<i32, String> {
     let pod = Pod::of(&shared.pods, id)?;
     let record = pod.load_record().ok_or("it has ended")?;
+    if record.run.mover.is_some() {
+        return Err("a mover runs as root on its host, and takes no commands".to_owned());
+    }
     if !record.process.is_some_and(is_alive) {
         let reason = shared.status(id).map(|status| status.reason);
         let reason = reason.unwrap_or_default();

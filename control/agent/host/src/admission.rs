@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use control_model::{assignment::Run, goal::runtime::ProgramSource, name::InstanceId};
+use control_model::{assignment::Run, goal::runtime::ProgramSource, mover::Role, name::InstanceId};
 
 use super::shared::Shared;
 use crate::{
@@ -45,7 +45,16 @@ pub(crate) fn admit(
             "this node has no {path:?}, which it or a service that shares its volumes needs"
         ));
     }
+    if let Some(transfer) = run.transfer {
+        shared
+            .volumes
+            .unstage(transfer)
+            .map_err(|error| format!("volumes: {error}"))?;
+    }
     if !program::is_container(&shared.volumes, id, run) {
+        if run.mover.as_ref().is_some_and(|it| it.role == Role::Check) {
+            program::check(&shared.volumes, id, run)?;
+        }
         return match run.command.is_empty() {
             true => Err("it has no command".to_owned()),
             false => Ok(None),

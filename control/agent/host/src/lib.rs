@@ -9,6 +9,7 @@
 //!                     enter   executes a probe's or a user's command inside it
 //!                     fence   stops a single writer at lease expiry; records a job's exit; is a container's parent
 //!                     output  copies the output of all instances into their logs
+//!                     mover   is the program of an instance that copies or restores volumes
 //! ```
 //!
 //! A node is a network namespace of this machine, or the machine's own. Instances outlive the agent: all that
@@ -17,12 +18,14 @@
 
 mod access;
 mod admission;
+mod backup;
 pub mod config;
 mod container;
 mod error;
 mod instance;
 mod launcher;
 mod linux;
+mod mover;
 pub mod network;
 mod oci;
 mod pressure;
@@ -71,6 +74,7 @@ pub use self::{
         fence::{FenceError, fence},
         launch::{LaunchError, launch},
     },
+    mover::move_volumes,
     setup::{AgentPaths, LocalError},
 };
 use crate::config::LocalConfig;
@@ -158,6 +162,8 @@ impl LocalDriver {
             pulls: Default::default(),
             folders: Default::default(),
             local_ports: Default::default(),
+            backups: Default::default(),
+            has_frozen_probes: false,
             signalled,
         };
         self.shared.publish(&id, status);

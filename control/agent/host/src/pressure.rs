@@ -1,4 +1,4 @@
-//! Notices that the machine is short of disk or memory.
+//! Reports the free disk, and notices that the machine is short of disk or memory.
 
 use std::{fs, io, path::Path, sync::Weak, time::Duration};
 
@@ -14,7 +14,7 @@ const MEMORY_BYTES: u64 = 100 << 20;
 
 /// Reports to the driver's hosts until the driver is dropped.
 pub(crate) fn watch(shared: Weak<Shared>) -> io::Result<()> {
-    let mut known = None;
+    let (mut known, mut reported) = (None, None::<u64>);
     let look = move || {
         while let Some(shared) = shared.upgrade() {
             let found = judge(disk(&shared.data), memory(), known);
@@ -28,6 +28,15 @@ pub(crate) fn watch(shared: Weak<Shared>) -> io::Result<()> {
                 shared
                     .hosts
                     .send_modify(|hosts| hosts.values_mut().for_each(|it| it.pressure = found));
+            }
+            // Each report is a log entry.
+            if let Some((free, _)) = disk(shared.volumes.root()).or_else(|| disk(&shared.data))
+                && reported.is_none_or(|it| it.abs_diff(free) > (it / 8).max(DISK_BYTES / 8))
+            {
+                reported = Some(free);
+                shared
+                    .hosts
+                    .send_modify(|hosts| hosts.values_mut().for_each(|it| it.free_disk = reported));
             }
             drop(shared);
             std::thread::sleep(INTERVAL);

@@ -132,6 +132,8 @@ pub(crate) fn open(config: &LocalConfig, paths: AgentPaths) -> Result<Opened, Lo
         hosts,
         lease: dir.join(lease::FILE),
         weft: paths.weft,
+        egress: config.egress,
+        frozen: Default::default(),
         data: data.clone(),
         pods,
     });

@@ -1,6 +1,10 @@
 //! The state that the driver shares with its supervisors.
 
-use std::{collections::BTreeMap, path::PathBuf, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::PathBuf,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+};
 
 use control_model::{assignment::Run, name::InstanceId};
 use tokio::sync::watch;
@@ -23,6 +27,7 @@ pub(crate) struct Shared {
     pub(crate) data: PathBuf,
     pub(crate) volumes: Arc<VolumeStore>,
     pub(crate) weft: PathBuf,
+    pub(crate) egress: control_model::goal::runtime::Egress,
     pub(crate) nodes: BTreeMap<String, Plugin>,
     pub(crate) networks: BTreeMap<String, Network>,
     pub(crate) cgroups: Arc<Cgroups>,
@@ -30,9 +35,15 @@ pub(crate) struct Shared {
     pub(crate) containers: Arc<ContainerHost>,
     pub(crate) statuses: watch::Sender<Statuses>,
     pub(crate) hosts: watch::Sender<Hosts>,
+    /// The instances that a backup has frozen. Their supervisors wait.
+    pub(crate) frozen: Mutex<BTreeSet<InstanceId>>,
 }
 
 impl Shared {
+    pub(crate) fn frozen(&self) -> MutexGuard<'_, BTreeSet<InstanceId>> {
+        self.frozen.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     pub(crate) fn plugin(&self, node: &str) -> Option<&Plugin> {
         self.nodes.get(node)
     }

@@ -23,7 +23,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use control_model::assignment::Run;
+use control_model::{assignment::Run, mover::Role};
 use weft_agent_driver::{
     State, Status,
     health::Check,
@@ -33,6 +33,7 @@ use weft_agent_driver::{
 use self::{image::PullState, local_ports::LocalPorts, mailbox::Mailbox, probe::RunningProbe};
 use super::{error::SpawnError, shared::Shared};
 use crate::{
+    backup::Schedule,
     container::image_volumes,
     instance::pod::{Pod, PodRecord},
     launcher::spawn,
@@ -71,18 +72,26 @@ pub(crate) struct Supervisor {
     /// The uploads of its next start.
     pub(crate) folders: Folders,
     pub(crate) local_ports: LocalPorts,
+    pub(crate) backups: Schedule,
+    /// True while probes run that a backup has frozen.
+    pub(crate) has_frozen_probes: bool,
 }
 
 impl Supervisor {
     /// Supervises the instance until it is gone or the driver is dropped.
     pub(crate) fn run(mut self) {
         loop {
+            while self.shared.frozen().contains(&self.record.id) {
+                self.has_frozen_probes = self.record.is_serving;
+                std::thread::sleep(POLL_INTERVAL);
+            }
             self.poll_processes();
             self.apply_pending_run();
             self.reconcile_image();
             self.collect_probes();
             self.publish();
             self.offer_local_ports();
+            self.keep_volumes();
             let now = Instant::now();
             let action = self.lifecycle.next_action(now);
             let has_waited = matches!(action, LifecycleAction::Wait(_));
@@ -116,6 +125,25 @@ impl Supervisor {
                 }
             }
             self.save_kill_deadline();
+        }
+    }
+
+    /// Starts a backup that is due, or locks a sender's volumes.
+    fn keep_volumes(&mut self) {
+        match self.lifecycle.state() {
+            State::Serving => self.backups.poll(&self.shared, &self.record),
+            State::Starting | State::Silent | State::Restarting => {}
+            _ => self.backups.cancel(),
+        }
+        if let Some(mover) = self
+            .record
+            .run
+            .mover
+            .as_ref()
+            .filter(|it| it.role == Role::Send { is_final: true })
+            && let Err(error) = self.shared.volumes.lock_for(mover)
+        {
+            tracing::error!(pod = self.pod.name(), %error, "failed to lock the volumes of a move");
         }
     }
 
@@ -200,6 +228,7 @@ impl Supervisor {
         (ours.instance_hosts, ours.any_port) = (run.instance_hosts, run.any_port);
         (ours.existing_volumes, ours.new_folders) = (run.existing_volumes, run.new_folders);
         (ours.group, ours.publishes_unready) = (run.group, run.publishes_unready);
+        (ours.transfer, ours.mover, ours.backup) = (run.transfer, run.mover, run.backup);
         ours.keeps_image_volumes |= run.keeps_image_volumes;
         if *ours == before {
             return;
@@ -325,6 +354,18 @@ impl Supervisor {
     fn start(&mut self) -> Event {
         if let Some(event) = self.prepare_container() {
             return event;
+        }
+        if self
+            .record
+            .run
+            .mover
+            .as_ref()
+            .is_some_and(|it| it.role == Role::Check)
+        {
+            return Event::Completed {
+                code: 0,
+                reason: "it can run here".to_owned(),
+            };
         }
         self.take_image_healthcheck();
         // Leftovers of an earlier process would hold its ports.

@@ -26,6 +26,7 @@ use std::{
 
 use control_model::{
     assignment::Run,
+    mover::Role,
     name::{InstanceId, ServiceName},
     publish::Publication,
     volume::VolumeId,
@@ -213,11 +214,20 @@ impl Driver for KubernetesDriver {
                     let namespace = service.namespace.as_str();
                     self.shared.admit_pod_template(id, namespace)?;
                 }
-                let variants = Variants::of(&service, run, &self.shared.attach)?;
                 let wanted = self.shared.profile(service.namespace.as_str());
+                let mover = run
+                    .mover
+                    .as_ref()
+                    .map(|it| manifest::mover::adapt(run, it, wanted))
+                    .transpose()?;
+                let variants =
+                    Variants::of(&service, mover.as_ref().unwrap_or(run), &self.shared.attach)?;
                 Ok(variants.choose(&self.shared.orders(), id, wanted))
             });
         match manifest {
+            Ok(_) if run.mover.as_ref().is_some_and(|it| it.role == Role::Check) => self
+                .shared
+                .publish(id, status(State::Completed(0), String::new())),
             Ok(manifest) => {
                 self.shared
                     .orders()

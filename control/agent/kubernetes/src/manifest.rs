@@ -33,6 +33,7 @@ use self::{
 
 pub(crate) mod host_aliases;
 mod image;
+pub(crate) mod mover;
 mod options;
 mod pod_template;
 mod security;
@@ -228,7 +229,7 @@ impl Manifest {
         put("livenessProbe", liveness(run));
         put("startupProbe", startup(run));
         let mut grace_s = runtime.stop_grace_ms() / 1_000;
-        if !run.ports.is_empty() {
+        if !run.ports.is_empty() && run.mover.is_none() {
             let sleep_s = match profile {
                 Profile::Legacy => LEGACY_WITHDRAWAL_S,
                 _ => WITHDRAWAL_S,

@@ -24,6 +24,7 @@ pub(super) struct WorkerStreams {
     kept: Roster,
     /// The volumes to delete, by the leads' word to this process. A stored order may be out of date.
     unwanted: Vec<VolumeId>,
+    unwanted_copies: BTreeMap<String, Vec<VolumeId>>,
     /// True if the workers' orders may have changed.
     is_stale: bool,
 }
@@ -34,6 +35,7 @@ impl WorkerStreams {
             streams: BTreeMap::new(),
             kept: cluster.workers.roster().clone(),
             unwanted: Vec::new(),
+            unwanted_copies: BTreeMap::new(),
             is_stale: true,
         }
     }
@@ -42,8 +44,23 @@ impl WorkerStreams {
         self.is_stale = true;
     }
 
-    pub(super) fn ordered(&mut self, unwanted: Vec<VolumeId>) {
-        self.unwanted = unwanted;
+    /// The volumes to delete on the host of these nodes.
+    pub(super) fn unwanted_on<'a>(
+        &self,
+        nodes: impl IntoIterator<Item = &'a str>,
+    ) -> Vec<VolumeId> {
+        let own = nodes
+            .into_iter()
+            .filter_map(|it| self.unwanted_copies.get(it));
+        self.unwanted.iter().chain(own.flatten()).cloned().collect()
+    }
+
+    pub(super) fn ordered(
+        &mut self,
+        unwanted: Vec<VolumeId>,
+        copies: BTreeMap<String, Vec<VolumeId>>,
+    ) {
+        (self.unwanted, self.unwanted_copies) = (unwanted, copies);
         self.invalidate();
     }
 
@@ -117,7 +134,7 @@ impl WorkerStreams {
         let assignments = cluster.charge().orders.as_ref()?;
         Some(WorkerOrders {
             instances: cluster.worker_orders(node),
-            delete_volumes: self.unwanted.clone(),
+            delete_volumes: self.unwanted_on([node]),
             published: assignments.published.clone(),
             revoked: for_nodes(&assignments.revoked),
             leads: cluster.relays.leads(),

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use control_model::{
     assignment::{Assignment, Run, Want},
-    goal::{Writers, runtime::Restart},
+    goal::{Bytes, Writers, runtime::Restart},
     host::{HostFacts, NodeNeeds},
     name::InstanceId,
 };
@@ -73,13 +73,18 @@ impl<'a> View<'a> {
                 }
                 _ if self.is_drained(name) && !is_tied => Some("is drained".to_owned()),
                 // An instance that has run here, or whose data is here, is not new.
-                _ => mismatch(&needs, &node.host).or_else(|| {
-                    let short_of = node
-                        .host
-                        .pressure
-                        .filter(|_| data.is_none() && !self.ledger.booked.contains_key(id))?;
-                    Some(format!("is short of {short_of}"))
-                }),
+                _ => mismatch(&needs, &node.host)
+                    .or_else(|| {
+                        lacks_disk(run, &node.host)
+                            .filter(|_| data.is_none() && run.existing_volumes.is_empty())
+                    })
+                    .or_else(|| {
+                        let short_of = node
+                            .host
+                            .pressure
+                            .filter(|_| data.is_none() && !self.ledger.booked.contains_key(id))?;
+                        Some(format!("is short of {short_of}"))
+                    }),
             };
             if let Some(objection) = objection {
                 eligibility.barred.insert(name.clone(), objection);
@@ -193,6 +198,22 @@ impl<'a> View<'a> {
                     || self.now < self.started + EXPECTATION
                         && self.roster.workers.iter().any(is_expected))
     }
+}
+
+/// The reason why new volumes of their stated `size` do not fit.
+fn lacks_disk(run: &Run, host: &HostFacts) -> Option<String> {
+    let size = run
+        .runtime
+        .volumes
+        .iter()
+        .filter_map(|it| it.size)
+        .fold(0, |sum: u64, it| sum.saturating_add(it.get()));
+    let free = host.free_disk.filter(|free| *free < size)?;
+    Some(format!(
+        "has {} of disk free, and volumes[].size asks for {}",
+        Bytes::new(free).rounded(),
+        Bytes::new(size)
+    ))
 }
 
 /// The reason why a host does not meet an instance's needs.

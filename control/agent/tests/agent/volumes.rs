@@ -19,6 +19,7 @@ fn list(bytes: u64) -> Vec<VolumeReport> {
         name: "data".parse().unwrap(),
     };
     vec![VolumeReport {
+        backup: None,
         id,
         bytes,
         node: String::new(),

@@ -76,6 +76,9 @@ pub struct Node {
     /// `disk` or `memory` while it is short of that, and takes no new instances.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pressure: Option<String>,
+    /// The disk that is free for volumes, to within an eighth; left out on Kubernetes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub free_disk_bytes: Option<u64>,
 }
 
 /// The progress of a node's drain.

@@ -13,9 +13,10 @@ use crate::{
         runtime::{IMAGE_VOLUMES, ProgramSource},
     },
     image::ResolvedImage,
+    mover::{Mover, Role},
     name::{InstanceId, Name},
     secret::Value,
-    volume::VolumeId,
+    volume::{BackupOrder, VolumeId},
 };
 
 pub const SHARED_CLAIM: &str = "a claim that is shared or has changed hands";
@@ -95,6 +96,13 @@ pub struct Run {
     pub new_folders: Vec<Name>,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub keeps_image_volumes: bool,
+    /// The last transfer that has left its volumes on this host. It opens the copies that this transfer has staged or locked.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub transfer: Option<u64>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub mover: Option<Box<Mover>>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub backup: Option<Box<BackupOrder>>,
 }
 
 /// The slots that claims tie to one node. Until that node is known, it has the needs of all of them.
@@ -132,6 +140,12 @@ impl Run {
                 .existing_volumes
                 .iter()
                 .any(|it| it.as_str() == IMAGE_VOLUMES)
+    }
+
+    /// Its order, if it runs Weft's own program.
+    #[must_use]
+    pub fn own_mover(&self) -> Option<&Mover> {
+        self.mover.as_deref().filter(|it| it.role != Role::Check)
     }
 
     /// The digest of its image's archive, if the leads deliver that.

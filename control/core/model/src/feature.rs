@@ -102,6 +102,8 @@ features! {
     13 ClusterNotices "`weft diagnose` repeats `weft kubernetes check`; a replaced agent on Kubernetes steps down",
     13 PendingClaims "a slot without data tries one cluster after another",
     13 RevokeOnLeave "`weft cluster leave` revokes the nodes' certificates",
+    13 Transfers "volumes move with their slots; `move`; nodes report their free disk",
+    13 VolumeBackups "`backup`; `weft volume backup` and `weft volume restore`",
 }
 
 #[cfg(test)]

@@ -18,6 +18,7 @@ use serde::{Deserialize, Serialize};
 
 pub use self::{
     autoscale::Autoscale,
+    backup::Backup,
     check::image::{is_digest, objection as image_objection},
     errors::{ErrorList, GoalError, GoalErrors, InvalidField},
     graph::{Condition, Implied},
@@ -37,6 +38,7 @@ use crate::{
 };
 
 mod autoscale;
+mod backup;
 mod check;
 pub mod crd;
 mod document;
@@ -277,6 +279,12 @@ pub struct Service {
     pub backends: BTreeSet<Name>,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub depends_on: BTreeMap<Name, Condition>,
+    /// No part of the template.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub backup: Option<Box<Backup>>,
+    /// True with `move: auto`: it moves with its volumes when that pays.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub moves_data: bool,
 }
 
 impl Service {
@@ -321,6 +329,8 @@ impl Service {
                 Feature::PortScopes,
             ),
             (self.any_port, Feature::OpenCalls),
+            (self.moves_data, Feature::Transfers),
+            (self.backup.is_some(), Feature::VolumeBackups),
             (self.keeps_outliers, Feature::OutlierDetection),
             (
                 !self.aliases.is_empty() || !self.backends.is_empty(),

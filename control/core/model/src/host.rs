@@ -49,6 +49,9 @@ pub struct HostFacts {
     /// Set while it takes no new instances for want of a resource.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub pressure: Option<Pressure>,
+    /// The bytes that are free for volumes, to within an eighth; `None` on Kubernetes.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub free_disk: Option<u64>,
 }
 
 /// The resource that a host is short of.

@@ -14,6 +14,7 @@ pub mod goal;
 pub mod host;
 pub mod image;
 pub mod line;
+pub mod mover;
 pub mod name;
 pub mod paths;
 pub mod placement;

@@ -5,8 +5,9 @@ use std::path::Path;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    goal::{Application, Runtime, runtime::Volume},
+    goal::{Application, Backup, Runtime, runtime::Volume},
     name::{Name, ServiceName, Slot},
+    secret::Value,
 };
 
 /// One of a slot's own volumes.
@@ -27,6 +28,31 @@ pub struct VolumeReport {
     /// The worker that has it; empty for the agent's own data directory.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub node: String,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub backup: Option<BackupStatus>,
+}
+
+/// The outcome of a volume's last backups.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BackupStatus {
+    /// The moment that the last good one shows, Unix time.
+    pub taken_s: Option<u64>,
+    /// The reason why the last attempt failed.
+    pub failure: Option<String>,
+    /// The last [`BackupOrder::request`] that was attempted.
+    pub request: u64,
+}
+
+/// The backups that an instance's host makes.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct BackupOrder {
+    /// With the slot's own repository.
+    pub policy: Backup,
+    pub secret: Option<Value>,
+    /// Its volumes, and those of the slots that share one.
+    pub volumes: Vec<VolumeId>,
+    /// Changes when a user asks for a backup.
+    pub request: u64,
 }
 
 impl Application {

@@ -74,7 +74,13 @@ fn status(kb: &KnowledgeBase, slot: &Slot) -> Option<String> {
             let claim = claim
                 .map(|it| format!("it starts in {it} once other instances have freed capacity"));
             let preemption = || kb.preemption(slot).map(ToString::to_string);
-            kb.data_wait(slot).or(claim).or_else(preemption)
+            let copy = kb
+                .migrating(slot)
+                .filter(|_| kb.is_copying(slot))
+                .map(|it| format!("it moves from {} with its data: {}", it.from, it.progress));
+            copy.or_else(|| kb.data_wait(slot))
+                .or(claim)
+                .or_else(preemption)
         }
     }
 }
@@ -126,6 +132,10 @@ fn explained(
             if !it.is_skipped && it.status.is_none() {
                 let obstacle = crate::plan::drain_obstacle(kb, view, &it.slot);
                 it.status = obstacle.map(|why| format!("its node is drained, and {why}"));
+            }
+            if !it.is_skipped && it.status.is_none() && kb.moves_data(&it.slot) {
+                it.status =
+                    crate::placement::DataMove::best(view, &it.slot).map(|it| it.to_string());
             }
             it.now = now.unwrap_or_default();
             it

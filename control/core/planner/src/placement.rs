@@ -12,12 +12,15 @@ use control_model::{
 use control_state::eligibility::View;
 
 use self::problem::Problem;
+pub(crate) use self::{
+    data_move::DataMove, objective::UNMEASURED_US, rationale::Prospect, shortlist::Shortlist,
+};
 pub use self::{
     footprint::footprints,
     search::{Answer, Task, place},
 };
-pub(crate) use self::{objective::UNMEASURED_US, rationale::Prospect, shortlist::Shortlist};
 
+mod data_move;
 mod demand;
 mod estimate;
 pub(crate) mod footprint;

@@ -411,8 +411,11 @@ impl World {
                 assert!(outcome.is_ok(), "{command:?} was refused: {outcome:?}");
             }
             // A plan whose commands are in flight may be made again: nothing of it changes anything then.
-            for outcome in self.entry(commands.clone()) {
-                assert!(outcome.is_err(), "{outcome:?}");
+            for (command, outcome) in commands.iter().zip(self.entry(commands.clone())) {
+                match command {
+                    Command::StartTransfer(_) => assert_eq!(outcome, Ok(Applied::Unchanged)),
+                    _ => assert!(outcome.is_err(), "{outcome:?}"),
+                }
             }
         }
         commands

@@ -83,7 +83,7 @@ fn run(kb: &KnowledgeBase, slot: &Slot, epoch: u64, binding: &Binding) -> Run {
     env.insert("WEFT_INSTANCE".to_owned(), slot.instance.to_string());
     env.insert("WEFT_EPOCH".to_owned(), epoch.to_string());
     env.insert("WEFT_CLUSTER".to_owned(), binding.cluster.to_string());
-    Run {
+    let mut run = Run {
         image: template.image.clone(),
         command: template.command.clone(),
         env,
@@ -108,5 +108,14 @@ fn run(kb: &KnowledgeBase, slot: &Slot, epoch: u64, binding: &Binding) -> Run {
         new_folders: kb.new_folders(slot, binding),
         keeps_image_volumes: goal.is_some_and(|it| it.keeps_image_volumes),
         own_names: callees::own_names(kb, &slot.service),
-    }
+        transfer: kb.last_transfer(slot),
+        mover: None,
+        backup: kb
+            .makes_backups(slot)
+            .then(|| kb.backup_order(slot))
+            .flatten()
+            .map(Box::new),
+    };
+    kb.order_mover(slot, &mut run);
+    run
 }

@@ -53,10 +53,12 @@ use crate::{
     secret::Secrets,
     security::Security,
     table::Revision,
+    transfer::Transfer,
     update::{FailedUpdates, Update, Versions},
     volume::VolumeRecord,
 };
 
+mod backups;
 mod claims;
 mod cluster;
 mod dependencies;
@@ -81,6 +83,7 @@ mod rewind;
 mod scalings;
 mod services;
 mod slots;
+mod transfers;
 mod updates;
 mod uploads;
 mod volumes;
@@ -162,6 +165,9 @@ pub struct KnowledgeBase {
     /// The copies of each slot's volumes; without empty entries.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub volumes: BTreeMap<Slot, Vec<VolumeRecord>>,
+    /// By number, which is an epoch.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub transfers: BTreeMap<u64, Arc<Transfer>>,
     /// The services whose current version has yet to prove itself.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub updates: BTreeMap<ServiceName, Update>,
@@ -461,6 +467,7 @@ impl KnowledgeBase {
             .collect();
         self.rest();
         self.settle();
+        self.advance_transfers();
         self.start_dependants();
         self.settle();
         outcomes
@@ -546,6 +553,9 @@ impl KnowledgeBase {
             Command::RollBack { service, version } => {
                 self.edit(&service.app(), |kb| kb.roll_back(service, *version))
             }
+            Command::StartTransfer(request) => self.start_transfer(request),
+            Command::ReportTransfer { transfer, status } => self.report_transfer(*transfer, status),
+            Command::RequestBackup { slot } => self.request_backup(slot),
             Command::Bind(bind) => self.bind(bind),
             Command::StartMigration(start) => self.start_migration(start),
             Command::AdvanceMigration {

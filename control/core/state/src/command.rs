@@ -9,6 +9,7 @@ use control_model::{
     facts::ClusterFacts,
     goal::{Application, InvalidField},
     host::NodePath,
+    mover::MoverStatus,
     name::{AppName, Name, ServiceName, Slot},
     placement::Decision,
     report::{Changes, Report},
@@ -26,6 +27,7 @@ use crate::{
     migration::Event,
     quota::Quota,
     security::Signed,
+    transfer::StartTransfer,
 };
 
 mod describe;
@@ -335,6 +337,17 @@ pub enum Command {
         /// The slot that needs the room.
         by: Slot,
     },
+    /// A user moves a slot with its volumes, or restores them.
+    StartTransfer(Box<StartTransfer>),
+    /// The leader passes on a mover's status.
+    ReportTransfer {
+        transfer: u64,
+        status: MoverStatus,
+    },
+    /// A user asks for a backup of a slot's volumes.
+    RequestBackup {
+        slot: Slot,
+    },
 }
 
 impl Command {
@@ -345,6 +358,8 @@ impl Command {
             | Self::Delete { .. }
             | Self::Declare { .. }
             | Self::ReportVolumes { .. }
+            | Self::ReportTransfer { .. }
+            | Self::RequestBackup { .. }
             | Self::Tick
             | Self::RaiseLevel { .. }
             // The wrapped command is checked separately.
@@ -385,6 +400,7 @@ impl Command {
             | Self::RemoveNode { .. }
             | Self::LeaveCluster { .. }
             | Self::Bind(_)
+            | Self::StartTransfer(_)
             | Self::StartMigration(_)
             | Self::AdvanceMigration { .. }
             | Self::Unbind { .. }

@@ -295,6 +295,12 @@ impl KnowledgeBase {
 
     /// A lost cluster keeps nothing from others: its applications must stay operable.
     fn check_unowned(&self, app: &AppName) -> Result<(), Refusal> {
+        if let Some((_, transfer)) = self.transfer_by(app) {
+            return Err(conflict(format!(
+                "{app} holds the movers of {}: weft migrate --cancel ends them",
+                transfer.request.slot
+            )));
+        }
         if self.declared.is_generated(app) {
             return Err(conflict(format!(
                 "{app} holds the exported Services of its namespace: change those, or choose another name"

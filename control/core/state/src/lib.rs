@@ -29,5 +29,6 @@ pub mod quota;
 pub mod secret;
 pub mod security;
 pub mod table;
+pub mod transfer;
 pub mod update;
 pub mod volume;

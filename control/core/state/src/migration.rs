@@ -68,6 +68,9 @@ pub struct Migration {
     /// The human-readable reason for a rollback; otherwise empty.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub failure: String,
+    /// The last word of its transfer.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub progress: String,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -90,6 +93,8 @@ pub enum State {
     Done,
     /// It is where it was; the target was given up.
     RolledBack,
+    /// A [transfer](crate::transfer) moves it, and no event applies.
+    Copying,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -199,7 +204,7 @@ pub fn observe(
         let gone = source.is_none() && (is_bound || kb.fence_wait(slot, now_ms) == 0);
         return gone.then_some(Event::SourceGone);
     }
-    if !migration.state.is_running() {
+    if !migration.state.is_running() || migration.state == State::Copying {
         return None;
     }
     let source = source.filter(there);
@@ -245,7 +250,7 @@ pub fn observe(
         State::Draining { deadline_ms } => {
             now_ms >= deadline_ms || concerned.drained(&slot.at(migration.source))
         }
-        State::Stopping | State::Done | State::RolledBack => false,
+        State::Stopping | State::Done | State::RolledBack | State::Copying => false,
     };
     let event = match migration.state {
         State::Starting => Event::TargetReady,

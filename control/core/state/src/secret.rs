@@ -159,7 +159,10 @@ impl KnowledgeBase {
                 .slots
                 .range(service.slots())
                 .flat_map(|(_, it)| it.values());
-            names_it(&state.template.runtime) || running.any(|it| names_it(&it.template.runtime))
+            let backup = self.goal(service).and_then(|it| it.backup.as_ref());
+            backup.is_some_and(|it| it.secret == *name)
+                || names_it(&state.template.runtime)
+                || running.any(|it| names_it(&it.template.runtime))
         });
         let users: Vec<_> = users.map(|(service, _)| service.clone()).collect();
         for service in users {

@@ -9,14 +9,14 @@
 //!  reported ----> Found --(bound here)--> Current          any --(volume delete)--> Deleting --> gone
 //! ```
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use control_model::{
     feature::Feature,
     goal::runtime::{IMAGE_VOLUMES, Volume},
     host::NodePath,
     name::{Atom, Name, ServiceName, Slot},
-    volume::{VolumeId, VolumeReport},
+    volume::{BackupStatus, VolumeId, VolumeReport},
 };
 use serde::{Deserialize, Serialize};
 
@@ -37,6 +37,14 @@ pub struct VolumeRecord {
     /// Its node; empty while that is not known.
     #[serde(default, skip_serializing_if = "str::is_empty")]
     pub node: Atom,
+    /// The last transfer that has brought, left or unlocked it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub transfer: Option<u64>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub backup: Option<BackupStatus>,
+    /// The last request for a backup, which is an epoch; 0 if there was none.
+    #[serde(default, skip_serializing_if = "crate::base::is_zero")]
+    pub backup_request: u64,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -87,6 +95,10 @@ pub(crate) struct Mounted {
 }
 
 impl Mounted {
+    pub(crate) fn id(&self) -> VolumeId {
+        VolumeId::of(&self.holder, &self.name)
+    }
+
     pub(crate) fn of(slot: &Slot, template: &Template, volume: &Volume) -> Self {
         let held = template.borrowed.get(&volume.name);
         Self {
@@ -102,6 +114,22 @@ impl Mounted {
 }
 
 impl VolumeRecord {
+    /// A copy of which nothing more is known.
+    pub(crate) fn new(name: &Name, cluster: &Name) -> Self {
+        Self {
+            name: name.clone(),
+            cluster: cluster.clone(),
+            state: VolumeState::Found,
+            host_path: None,
+            bytes: None,
+            is_used: false,
+            node: Atom::default(),
+            transfer: None,
+            backup: None,
+            backup_request: 0,
+        }
+    }
+
     /// Whether it is the slot's data.
     #[must_use]
     pub fn is_home(&self) -> bool {
@@ -143,7 +171,7 @@ impl VolumeRecord {
 #[serde(rename_all = "snake_case")]
 pub enum Objection {
     #[error(
-        "its volume {volume} is in {cluster} and does not move (--abandon-data starts it without)"
+        "its volume {volume} is in {cluster} (weft migrate moves it along, and --abandon-data starts it without)"
     )]
     Elsewhere { volume: Name, cluster: Name },
     #[error(
@@ -268,6 +296,15 @@ impl KnowledgeBase {
                 .and_then(|_| self.current_data(slot).find(is_located))
         };
         own.or_else(shared).map(|it| it.node.to_string())
+    }
+
+    /// The last transfer that has left the slot's data where it is.
+    pub(crate) fn last_transfer(&self, slot: &Slot) -> Option<u64> {
+        self.copies(&self.wanted_volumes(slot))
+            .iter()
+            .filter(|it| it.is_home())
+            .filter_map(|it| it.transfer)
+            .max()
     }
 
     /// Like [`KnowledgeBase::data_of`], but one whose node is known.
@@ -427,13 +464,38 @@ impl KnowledgeBase {
             })
     }
 
-    /// The volumes that the agent of `cluster` must delete.
+    /// The volumes that the agent of `cluster` must delete, on all its hosts.
     #[must_use]
     pub fn volumes_to_delete(&self, cluster: &Name) -> Vec<VolumeId> {
         self.volumes_in(cluster)
-            .filter(|(_, record)| record.state == VolumeState::Deleting)
+            .filter(|(slot, record)| {
+                record.state == VolumeState::Deleting && !self.has_kept_twin(slot, record)
+            })
             .map(|(slot, record)| VolumeId::of(slot, &record.name))
             .collect()
+    }
+
+    /// The same for one node each, where another has a copy that stays.
+    #[must_use]
+    pub fn copies_to_delete(&self, cluster: &Name) -> BTreeMap<String, Vec<VolumeId>> {
+        let mut copies = BTreeMap::<_, Vec<_>>::new();
+        for (slot, record) in self.volumes_in(cluster).filter(|(slot, it)| {
+            it.state == VolumeState::Deleting && !it.node.is_empty() && self.has_kept_twin(slot, it)
+        }) {
+            copies
+                .entry(record.node.to_string())
+                .or_default()
+                .push(VolumeId::of(slot, &record.name));
+        }
+        copies
+    }
+
+    fn has_kept_twin(&self, slot: &Slot, record: &VolumeRecord) -> bool {
+        let mut twins = self.volumes_of(slot).iter().filter(|it| {
+            (&it.name, &it.cluster, &it.host_path)
+                == (&record.name, &record.cluster, &record.host_path)
+        });
+        twins.any(|it| it.state != VolumeState::Deleting)
     }
 
     /// All copies of volumes in a cluster.

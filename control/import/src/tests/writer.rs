@@ -42,6 +42,8 @@ spec:
       spread: node
       pinned: true
       tolerationSeconds: 5m
+      move: auto
+      backup: { every: 6h, keep: 28, repository: "s3:https://s3.example.com/b", secret: restic }
       ingress: [{ cluster: edge, rate: 0, maxLatency: 54321us }]
       readiness: { httpGet: { port: b, path: "/?a", httpHeaders: [{ name: A, value: b c }] }, initialDelaySeconds: 1, periodSeconds: 2 }
       liveness: { grpc: { port: 9, service: a.B }, timeoutSeconds: 3, failureThreshold: 4, successThreshold: 5 }

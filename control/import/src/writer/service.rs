@@ -34,6 +34,8 @@ pub(super) fn write(name: &Name, service: &Service) -> Yaml {
         splice,
         pinned,
         toleration_s,
+        moves_data,
+        backup,
         runtime,
         update,
         spread,
@@ -155,6 +157,7 @@ pub(super) fn write(name: &Name, service: &Service) -> Yaml {
         ("spread", maybe(*spread, word)),
         ("pinned", unless(*pinned, false)),
         ("tolerationSeconds", maybe(*toleration_s, bare)),
+        ("move", bare("auto").when(*moves_data)),
         ("ingress", list(ingress, self::ingress)),
         ("readiness", maybe(readiness.as_ref(), probe)),
         ("liveness", maybe(liveness.as_ref(), probe)),
@@ -167,6 +170,17 @@ pub(super) fn write(name: &Name, service: &Service) -> Yaml {
         ("readOnlyRoot", unless(*read_only_root, false)),
         ("volumes", list(volumes, volume)),
         ("keepImageVolumes", unless(*keeps_image_volumes, false)),
+        (
+            "backup",
+            maybe(backup.as_ref(), |it| {
+                map([
+                    ("every", bare(it.every_s)),
+                    ("keep", bare(it.keep)),
+                    ("repository", text(&it.repository)),
+                    ("secret", text(&it.secret)),
+                ])
+            }),
+        ),
         ("files", list(files, file)),
         ("podTemplate", maybe(pod_template, Yaml::from)),
     ];

@@ -13,6 +13,7 @@ mod relays;
 pub mod revoked;
 pub mod rollout;
 mod tables;
+mod transfers;
 mod uploads;
 
 use std::{

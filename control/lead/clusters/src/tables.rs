@@ -184,12 +184,14 @@ impl SentState {
         let mut list = assignment::project(base, cluster);
         list.retain(|order| !self.is_old_agent || withheld::reason(base, order).is_none());
         let delete_volumes = base.volumes_to_delete(cluster);
+        let delete_copies = base.copies_to_delete(cluster);
         let nodes = base.node_orders(cluster);
         let published = control_state::publish::project(base, cluster);
-        let hash = Some(
-            self.keys
-                .hash_one((&published, &list, &nodes, &delete_volumes)),
-        );
+        let hash =
+            Some(
+                self.keys
+                    .hash_one((&published, &list, &nodes, &delete_volumes, &delete_copies)),
+            );
         if let Some(last) = &mut self.orders
             && knows
             && last.hash == hash
@@ -207,6 +209,7 @@ impl SentState {
             list,
             revoked: revoked.revoked.clone(),
             delete_volumes,
+            delete_copies,
             nodes,
             published,
         })

@@ -249,14 +249,20 @@ fn next_part(
 }
 
 /// Proposes a part of a plan, piece by piece.
-async fn carry_out(lead: &Lead, pass: &mut Pass, part: Part, planner: &Planner) -> Round {
+async fn carry_out(lead: &Lead, pass: &mut Pass, mut part: Part, planner: &Planner) -> Round {
     if !part.commands.is_empty() {
         let count = part.commands.len();
         tracing::debug!(count, "proposing the planner's commands to the Raft log");
         pass.has_proposed = true;
     }
-    for command in &part.commands {
+    for command in &mut part.commands {
         match command {
+            Command::StartTransfer(start) => {
+                let Ok(key) = weft_lead_authority::random::<32>() else {
+                    return Round::Stuck;
+                };
+                start.key = control_model::secret::Value::new(&key);
+            }
             Command::DropMoves { slot, reason } => {
                 tracing::info!(%slot, reason, "cancelling the planned migrations of an application's replicas");
             }

@@ -241,6 +241,9 @@ async fn use_application(api: &Checker<'_>, agent: &mut TestAgent) -> Result<(),
         api.ok(&format!("GET /v1/{kind}"), "").await;
         api.watch(kind).await;
     }
+    api.ok("DELETE /v1/migrations/shop/one/web/0", "").await;
+    api.expect(409, "DELETE /v1/migrations/shop/two/web/0", "")
+        .await;
     for name in ["one", "two"] {
         api.ok(&format!("GET /v1/explain/shop/{name}/web"), "")
             .await;
@@ -285,6 +288,7 @@ async fn use_application(api: &Checker<'_>, agent: &mut TestAgent) -> Result<(),
     api.ok("DELETE /v1/applications/shop/two", "").await;
     let id = VolumeId::of(&"shop/two/web#0".parse().unwrap(), &"data".parse().unwrap());
     let volumes = vec![VolumeReport {
+        backup: None,
         id,
         bytes: 4096,
         node: String::new(),
@@ -297,6 +301,32 @@ async fn use_application(api: &Checker<'_>, agent: &mut TestAgent) -> Result<(),
     api.expect(409, "DELETE /v1/volumes/shop/two/web/0?cluster=fog", "")
         .await;
     api.ok("DELETE /v1/volumes/shop/two/web/0?name=data", "")
+        .await;
+    Ok(())
+}
+
+/// Exercises the routes for backups, with a slot on the only host of `agent`.
+async fn back_up(api: &Checker<'_>, agent: &mut TestAgent) -> Result<(), String> {
+    let as_host = |agent: &TestAgent| {
+        let report = crate::hosts::workers(&["n1"], agent.to_run().iter().map(running).collect());
+        changed(report, |node| node.host.knows_options = true)
+    };
+    let fields = "      volumes: [{ name: data, mountPath: /data }]
+      backup: { every: 6h, keep: 2, repository: 's3:https://s3.example.com/b', secret: restic }";
+    api.ok("POST /v1/clusters/fog/drain", "").await;
+    agent.say(as_host(agent)).await?;
+    api.ok("POST /v1/secrets/shop/restic", "RESTIC_PASSWORD=a")
+        .await;
+    api.ok("POST /v1/applications", &(goal("db") + fields))
+        .await;
+    let has_it = |it: &TestAgent| it.to_run().iter().any(|id| id.service == "shop/db/web");
+    agent.hear("its run", has_it).await?;
+    agent.say(as_host(agent)).await?;
+    api.eventually(("POST", "/v1/volumes/shop/db/web/0/backups"))
+        .await;
+    let listed = api.ok("GET /v1/volumes/shop/db/web/0/backups", "").await;
+    assert!(listed.contains(r#""awaits_backup":true"#), "{listed}");
+    api.expect(409, "POST /v1/volumes/shop/one/web/0/backups", "")
         .await;
     Ok(())
 }
@@ -392,6 +422,7 @@ async fn every_route_answers_as_described() {
         let api = Checker::of(&mesh).await;
         let mut agent = serving(&mesh, "a", "edge").await?;
         use_application(&api, &mut agent).await?;
+        back_up(&api, &mut agent).await?;
         remove_node(&api, &agent).await?;
         administer(&api).await;
         api.ok("GET /v1/leads", "").await;

@@ -1,6 +1,7 @@
 //! `weft node drain`, `undrain` and `remove`.
 
 use std::{
+    collections::BTreeSet,
     thread::sleep,
     time::{Duration, Instant},
 };
@@ -8,11 +9,14 @@ use std::{
 use ::http::Method;
 use anyhow::{Context, bail};
 use clap::Args;
-use control_api::http::{Changed, Cluster, List, Node, NodeDrain};
+use control_api::http::{Changed, Cluster, List, Migration, Node, NodeDrain};
 use control_model::host::NodePath;
 
 use crate::{
-    applications::rollout::{Budget, WaitFailed},
+    applications::{
+        migrate::{self, CopyArgs},
+        rollout::{Budget, Wait, WaitFailed},
+    },
     client::{ApiRequest, IdempotencyArgs},
     daemon,
     user::Common,
@@ -32,6 +36,11 @@ pub(crate) struct Drain {
     /// Also move the replicas that have volumes on this node. They start with empty volumes.
     #[arg(long)]
     abandon_data: bool,
+    /// Also move the replicas that have volumes on this node, with their data and one after another. It waits for that.
+    #[arg(long, conflicts_with = "abandon_data")]
+    with_data: bool,
+    #[command(flatten)]
+    copy: CopyArgs,
     #[command(flatten)]
     once: IdempotencyArgs,
     #[command(flatten)]
@@ -39,6 +48,41 @@ pub(crate) struct Drain {
 }
 
 impl Drain {
+    /// Goes on after a replica that cannot move, which then counts as remaining. A rerun resumes.
+    fn move_data(&self) -> anyhow::Result<()> {
+        let (leads, mut tried) = (&self.common.leads, BTreeSet::new());
+        let tied = || {
+            anyhow::Ok(
+                progress(&self.common, &self.node)?
+                    .instances
+                    .into_iter()
+                    .filter(|it| it.has_data)
+                    .map(|it| it.slot),
+            )
+        };
+        while let Some(slot) = tied()?.find(|it| tried.insert(it.clone())) {
+            let running: List<Migration> = leads.ask(&ApiRequest::get("/v1/migrations"))?;
+            let started = match running
+                .items
+                .iter()
+                .any(|it| it.slot == slot && it.state == "copying")
+            {
+                true => Ok(()),
+                false => migrate::start(leads, &self.copy.request(slot.clone()), None).map(drop),
+            };
+            match started.and_then(|()| migrate::await_copy(leads, &slot, self.wait.flatten())) {
+                Ok(Some(moved)) => Wait::until_ready(self.wait.flatten()).for_move(
+                    leads,
+                    &slot.parse()?,
+                    &moved.to.parse()?,
+                )?,
+                Ok(None) => {}
+                Err(error) => eprintln!("warning: {error:#}"),
+            }
+        }
+        Ok(())
+    }
+
     pub(crate) fn run(self) -> anyhow::Result<()> {
         let Self { node, common, .. } = &self;
         let path = format!("/v1/nodes/{node}/drain?abandon_data={}", self.abandon_data);
@@ -47,7 +91,10 @@ impl Drain {
             key: self.once.key(),
             ..ApiRequest::get(&path)
         })?;
-        let Some(limit) = self.wait else {
+        if self.with_data {
+            self.move_data()?;
+        }
+        let Some(limit) = self.wait.or(self.with_data.then_some(None)) else {
             let mut drain = progress(common, node)?;
             drain.instances.retain(|it| it.has_data);
             if !drain.instances.is_empty() {
@@ -124,7 +171,7 @@ fn reasons(drain: &NodeDrain) -> String {
     let mut lines: Vec<_> = lines.collect();
     if drain.instances.iter().any(|it| it.has_data) {
         lines.push(format!(
-            "\nweft node drain {} --abandon-data starts those with volumes empty elsewhere",
+            "\nweft node drain {} --abandon-data starts those with volumes empty elsewhere, and --with-data moves their data along",
             drain.node
         ));
     }

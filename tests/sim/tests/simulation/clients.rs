@@ -47,7 +47,11 @@ impl Client {
         }
     }
 
-    async fn ask(&self, lead: u64, request: Request<Bytes>) -> Option<(StatusCode, Bytes)> {
+    pub(crate) async fn ask(
+        &self,
+        lead: u64,
+        request: Request<Bytes>,
+    ) -> Option<(StatusCode, Bytes)> {
         let to = usize::try_from(lead).expect("there are few leads");
         let answer = timeout(PATIENCE, self.wire.ask(to, request)).await;
         answer.ok()?.ok()
@@ -135,7 +139,7 @@ pub(crate) struct Caller {
 
 impl Caller {
     /// Returns the response body on success.
-    async fn ask(&mut self, what: &str, request: Request<Bytes>) -> Option<Bytes> {
+    pub(crate) async fn ask(&mut self, what: &str, request: Request<Bytes>) -> Option<Bytes> {
         let lead = usize::try_from(self.random.within(0, self.leads)).expect("they are few");
         let answer = timeout(PATIENCE, self.wire.ask(lead, request)).await;
         let answer = answer.ok().and_then(Result::ok);
@@ -251,14 +255,14 @@ impl Admin {
     }
 }
 
-fn wishing(path: &str, json: String) -> Request<Bytes> {
+pub(crate) fn wishing(path: &str, json: String) -> Request<Bytes> {
     let mut request = request(Method::POST, path, json);
     let json = http::HeaderValue::from_static("application/json");
     request.headers_mut().insert("content-type", json);
     request
 }
 
-fn request(method: Method, path: &str, body: String) -> Request<Bytes> {
+pub(crate) fn request(method: Method, path: &str, body: String) -> Request<Bytes> {
     Request::builder()
         .method(method)
         .uri(path)

@@ -214,6 +214,12 @@ impl LeadHost {
         }
     }
 
+    pub(crate) fn propose(&self, command: control_state::command::Command) {
+        if let (Some(runtime), Stage::Up(up)) = (&self.runtime, lock(&self.stage).clone()) {
+            runtime.spawn(async move { up.running.propose(command).await });
+        }
+    }
+
     /// Runs the machine from `now` for a [`HOP`].
     pub(crate) fn step(&mut self, now: u64) {
         if self.asleep.is_some_and(|until| until > now) {

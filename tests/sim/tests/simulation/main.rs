@@ -31,6 +31,7 @@ mod state_dir;
 mod takeover;
 mod time;
 mod trace;
+mod transfers;
 mod watch;
 mod worker;
 
@@ -177,11 +178,12 @@ fn play_all(seeds: Range<u64>) -> (u64, u64) {
     let returns: u64 = reports.iter().map(|(_, report)| report.returns).sum();
     let replaced: u64 = reports.iter().map(|(_, report)| report.replaced).sum();
     let takeovers: u64 = reports.iter().map(|(_, report)| report.takeovers).sum();
+    let transfers: u64 = reports.iter().map(|(_, report)| report.transfers).sum();
     let moved: u64 = reports.iter().map(|(_, report)| report.failovers.0).sum();
     let offline: u64 = reports.iter().map(|(_, report)| report.failovers.1).sum();
     println!(
         "{} seeds in {:?}, {:.2} s of a processor each: {answered} operations answered, {unanswered} not, {returns} clusters lost and \
-         returned, {replaced} leads with damaged data replaced, {moved} instances of dead hosts moved ({offline} without leads), {takeovers} agents replaced",
+         returned, {replaced} leads with damaged data replaced, {moved} instances of dead hosts moved ({offline} without leads), {takeovers} agents replaced, {transfers} volumes moved",
         reports.len(),
         began.elapsed(),
         processor_time() / reports.len() as f64

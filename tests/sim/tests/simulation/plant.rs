@@ -7,6 +7,7 @@
 //!
 //! Processes and nodes go on while the agent is away. The node fences a single writer when the stored lease expires.
 
+mod copies;
 mod node;
 mod view;
 
@@ -20,13 +21,13 @@ use control_api::stream::{Assignments, Welcome};
 use control_model::{
     assignment::{Run, Want},
     goal::Writers,
+    mover::Role,
     name::InstanceId,
-    volume::{VolumeId, VolumeReport},
 };
 use tokio::sync::{mpsc, watch};
 use weft_agent::event;
 use weft_agent_driver::{
-    Driver, Families, State, Status, Statuses, VolumeList,
+    Driver, Families, Hosts, State, Status, Statuses, VolumeList,
     lifecycle::{Event, Lifecycle, LifecycleAction},
 };
 
@@ -85,7 +86,7 @@ pub(crate) enum PlantEvent {
     TooLate(InstanceId),
     /// The cluster had been lost, and is back.
     Returned,
-    /// A process of an instance with a volume has started.
+    /// A process of an instance with a volume has started, on a machine without movers.
     StartedOnVolume(InstanceId),
 }
 
@@ -115,6 +116,8 @@ struct Inner {
     statuses: watch::Sender<Statuses>,
     /// `None` unless the machine lists its volumes.
     volumes: watch::Sender<VolumeList>,
+    copies: copies::Copies,
+    hosts: Option<watch::Sender<Hosts>>,
     instances: BTreeMap<InstanceId, Instance>,
     nodes: BTreeMap<String, Node>,
     streams: u64,
@@ -143,6 +146,8 @@ impl Plant {
             random,
             statuses: watch::Sender::default(),
             volumes: watch::Sender::default(),
+            copies: Default::default(),
+            hosts: None,
             instances: BTreeMap::new(),
             nodes: nodes.map(|name| (name, Node::default())).collect(),
             streams: 0,
@@ -456,7 +461,22 @@ impl Inner {
                 true => Event::Attached,
                 false => Event::AttachFailed("its node has no table".to_owned()),
             },
+            PendingOperation::Start
+                if instance
+                    .run
+                    .mover
+                    .as_ref()
+                    .is_some_and(|it| it.role == Role::Check) =>
+            {
+                Event::Completed {
+                    code: 0,
+                    reason: String::new(),
+                }
+            }
             PendingOperation::Start => {
+                if let Err(reason) = self.open_volume(id, &instance.run) {
+                    return Event::StartRefused(reason);
+                }
                 instance.lives += 1;
                 self.has_changed = true;
                 let takes = *self.random.pick(&[10, 200, 1_500]);
@@ -465,9 +485,8 @@ impl Inner {
                     answers_at: self.now + takes,
                     ends_at: crashes.then_some(self.now + takes / 2),
                 });
-                if instance.has_volume() {
+                if instance.has_volume() && self.hosts.is_none() {
                     self.deeds.push(PlantEvent::StartedOnVolume(id.clone()));
-                    self.write_volumes(id, &instance.run);
                 }
                 Event::Started
             }
@@ -480,24 +499,6 @@ impl Inner {
                 Event::Detached
             }
         }
-    }
-
-    fn write_volumes(&mut self, id: &InstanceId, run: &Run) {
-        let Some(mut list) = self.volumes.borrow().as_ref().map(|it| it.to_vec()) else {
-            return;
-        };
-        for volume in &run.runtime.volumes {
-            let id = VolumeId {
-                service: id.service.clone(),
-                instance: id.instance,
-                name: volume.name.clone(),
-            };
-            if list.iter().all(|it| it.id != id) {
-                let (bytes, node) = (4_096, String::new());
-                list.push(VolumeReport { id, bytes, node });
-            }
-        }
-        self.volumes.send_replace(Some(list.into()));
     }
 
     fn publish(&mut self) {
@@ -551,6 +552,7 @@ impl Driver for Plant {
             && !matches!(known.life.state(), State::Gone | State::Refused)
         {
             (known.run.env, known.run.hosts) = (run.env.clone(), run.hosts.clone());
+            (known.run.transfer, known.run.mover) = (run.transfer, run.mover.clone());
             return;
         }
         let lives = inner.instances.get(id).map_or(0, |it| it.lives);
@@ -617,6 +619,10 @@ impl Driver for Plant {
 
     fn statuses(&self) -> watch::Receiver<Statuses> {
         self.inner().statuses.subscribe()
+    }
+
+    fn hosts(&self) -> Option<watch::Receiver<Hosts>> {
+        self.inner().hosts.as_ref().map(watch::Sender::subscribe)
     }
 
     fn volumes(&self) -> Option<watch::Receiver<VolumeList>> {

@@ -20,6 +20,7 @@ use crate::{
     random::Random,
     takeover,
     trace::Trace,
+    transfers::{self, Transfers},
     watch::Watch,
     worker::WORKERS,
 };
@@ -56,6 +57,8 @@ pub(crate) enum Profile {
     Workers,
     /// The same clusters, whose workers take over from an agent that is dead or cut off.
     Takeover,
+    /// The faults of `Workers` and of the leads, while slots move with their volumes.
+    Transfers,
 }
 
 impl Profile {
@@ -66,6 +69,7 @@ impl Profile {
             3 if seed % 20 == 3 => Self::Workers,
             3 => Self::Takeover,
             5 => Self::Returns,
+            6 if seed % 20 == 6 => Self::Transfers,
             7 => Self::Rot,
             _ => Self::Leads,
         }
@@ -76,7 +80,7 @@ impl Profile {
         match self {
             Self::Leads | Self::Rot => 1_500..7_500,
             Self::Mesh | Self::Twins => 8_000..40_000,
-            Self::Returns | Self::Workers | Self::Takeover => 8_000..55_000,
+            Self::Returns | Self::Workers | Self::Takeover | Self::Transfers => 8_000..55_000,
         }
     }
 
@@ -84,13 +88,13 @@ impl Profile {
         match self {
             Self::Leads | Self::Rot => 0,
             Self::Mesh | Self::Returns | Self::Twins => CLUSTERS,
-            Self::Workers | Self::Takeover => 2,
+            Self::Workers | Self::Takeover | Self::Transfers => 2,
         }
     }
 
     /// Number of workers per cluster.
     fn workers(self) -> usize {
-        if matches!(self, Self::Workers | Self::Takeover) {
+        if matches!(self, Self::Workers | Self::Takeover | Self::Transfers) {
             WORKERS
         } else {
             0
@@ -118,6 +122,11 @@ impl Profile {
             Self::Mesh => {
                 let mut plan = faults::among_leads(random, LEADS, &span, 10_000);
                 faults::join(&mut plan, faults::at_agents(random, hosts, &span));
+                plan
+            }
+            Self::Transfers => {
+                let mut plan = faults::at_workers(random, hosts, &span);
+                faults::join(&mut plan, faults::among_leads(random, LEADS, &span, 20_000));
                 plan
             }
             Self::Workers => faults::at_workers(random, hosts, &span),
@@ -149,8 +158,9 @@ impl std::str::FromStr for Profile {
             "twins" => Ok(Self::Twins),
             "workers" => Ok(Self::Workers),
             "takeover" => Ok(Self::Takeover),
+            "transfers" => Ok(Self::Transfers),
             other => Err(format!(
-                "{other:?} is no profile: leads, rot, mesh, returns, twins, workers or takeover"
+                "{other:?} is no profile: leads, rot, mesh, returns, twins, workers, takeover or transfers"
             )),
         }
     }
@@ -173,6 +183,7 @@ pub(crate) struct Report {
     /// Instances of dead hosts that served elsewhere in time, and those of them without leads.
     pub(crate) failovers: (u64, u64),
     pub(crate) takeovers: u64,
+    pub(crate) transfers: u64,
 }
 
 /// Prefix of a report line.
@@ -188,12 +199,13 @@ impl fmt::Display for Report {
             replaced,
             failovers: (moved, offline),
             takeovers,
+            transfers,
             ..
         } = self;
         let broken = self.broken.as_deref().unwrap_or_default();
         write!(
             f,
-            "{REPORT}{hash:016x} {answered} {unanswered} {returns} {replaced} {moved} {offline} {takeovers} {broken}"
+            "{REPORT}{hash:016x} {answered} {unanswered} {returns} {replaced} {moved} {offline} {takeovers} {transfers} {broken}"
         )
     }
 }
@@ -201,7 +213,7 @@ impl fmt::Display for Report {
 impl Report {
     /// Parses the `Display` form.
     pub(crate) fn parse(line: &str) -> Option<Self> {
-        let mut parts = line.strip_prefix(REPORT)?.splitn(9, ' ');
+        let mut parts = line.strip_prefix(REPORT)?.splitn(10, ' ');
         Some(Self {
             hash: u64::from_str_radix(parts.next()?, 16).ok()?,
             answered: parts.next()?.parse().ok()?,
@@ -210,6 +222,7 @@ impl Report {
             replaced: parts.next()?.parse().ok()?,
             failovers: (parts.next()?.parse().ok()?, parts.next()?.parse().ok()?),
             takeovers: parts.next()?.parse().ok()?,
+            transfers: parts.next()?.parse().ok()?,
             broken: Some(parts.next()?.to_owned()).filter(|it| !it.is_empty()),
         })
     }
@@ -222,6 +235,7 @@ struct Simulation {
     leads: Vec<LeadHost>,
     agents: Vec<AgentHost>,
     judge: ClusterChecker,
+    transfers: Transfers,
     calm: LeadStability,
     clients: ClientHost,
     plan: Plan,
@@ -259,6 +273,7 @@ pub(crate) fn run(seed: u64, profile: Profile, trace: Trace) -> Report {
         replaced: simulation.replaced,
         failovers: simulation.judge.failovers.counts,
         takeovers: simulation.judge.terms.len() as u64,
+        transfers: simulation.transfers.committed.len() as u64,
     }
 }
 
@@ -313,6 +328,7 @@ impl Simulation {
             now: 0,
             agents,
             judge: ClusterChecker::default(),
+            transfers: Transfers::default(),
             calm: LeadStability { leads: None },
             clients: ClientHost::new(LEADS, network.clone()),
             network,
@@ -348,6 +364,14 @@ impl Simulation {
     }
 
     fn live(&mut self) -> Result<(), String> {
+        if self.profile == Profile::Transfers {
+            self.agents
+                .iter()
+                .flat_map(AgentHost::plants)
+                .for_each(|it| it.offer_movers());
+            let user = transfers::user(self.caller(), self.profile.span().end);
+            self.clients.spawn(user);
+        }
         for host in 0..LEADS {
             self.happen(Event::Start(host));
         }
@@ -358,7 +382,9 @@ impl Simulation {
         let (operations, pause) = match self.profile {
             Profile::Leads | Profile::Rot => (36, 320),
             Profile::Mesh | Profile::Twins => (15, end / 10),
-            Profile::Returns | Profile::Workers | Profile::Takeover => (5, end / 5),
+            Profile::Returns | Profile::Workers | Profile::Takeover | Profile::Transfers => {
+                (5, end / 5)
+            }
         };
         for number in 0..4 {
             let client = self.client(number);
@@ -504,6 +530,11 @@ impl Simulation {
         }
         for agent in &mut self.agents {
             agent.step(self.now, self.judge.serving());
+        }
+        if self.profile == Profile::Transfers && self.now % transfers::INTERVAL < HOP {
+            let lead = &self.leads[self.random.within(0, LEADS as u64) as usize];
+            self.transfers
+                .step(&self.agents, lead, &self.network, &mut self.random)?;
         }
         let leads_up = self.leads.iter().all(LeadHost::is_well);
         let is_calm = leads_up && self.network.is_calm_among(|host| host <= LEADS);

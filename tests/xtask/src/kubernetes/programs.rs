@@ -121,7 +121,7 @@ fn check() -> Result<()> {
 }
 
 /// Installs conda-forge's `packages` in the folder `prefix`.
-pub(super) fn install(packages: &[&str], prefix: &Path) -> Result<()> {
+pub(crate) fn install(packages: &[&str], prefix: &Path) -> Result<()> {
     check()?;
     eprintln!("$ micromamba create -c conda-forge {}", packages.join(" "));
     let status = Command::new("micromamba")

@@ -78,6 +78,7 @@ pub(super) const NAMED: &[(&str, Story)] = &[
     ("dry-runs", dry_runs::show),
     ("image-user", image_user::show),
     ("claims", claims::show),
+    ("data", host::data),
     ("pod-template", pod_template::show),
     ("namespaces", namespaces::show),
     ("standby", standby::show),

@@ -84,13 +84,6 @@ fn drain(stage: Stage<'_>) -> Result<()> {
             drained.says(&app.service("db"))?.says("--abandon-data")
         },
     );
-    stage.claim(
-        "drain: migrate refuses too, and names --abandon-data",
-        || {
-            let moved = mesh.attempt(&["migrate", &slot, "--to", "edge"])?;
-            moved.failed()?.says("--abandon-data")
-        },
-    );
     let starts_empty_in = |cluster: &str| {
         eventually("it has moved", || {
             let found = app.cluster("db")?;

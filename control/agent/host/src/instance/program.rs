@@ -11,7 +11,7 @@ use weft_image::Config;
 
 use crate::{
     oci::is_executable,
-    storage::{private_dirs::WORKING_DIR, volumes::VolumeStore},
+    storage::{account::Account, private_dirs::WORKING_DIR, volumes::VolumeStore},
 };
 
 /// The real-time signals, as glibc numbers them.
@@ -26,6 +26,21 @@ pub(crate) fn is_container(volumes: &VolumeStore, id: &InstanceId, run: &Run) ->
         ProgramSource::HostOrImage => !host_paths(run)
             .iter()
             .any(|path| is_provided(volumes, id, run, path)),
+    }
+}
+
+/// Checks that the host has the program and the user, which otherwise only a start shows.
+pub(crate) fn check(volumes: &VolumeStore, id: &InstanceId, run: &Run) -> Result<(), String> {
+    run.runtime.user.as_deref().map(Account::find).transpose()?;
+    match host_paths(run)
+        .iter()
+        .any(|path| is_provided(volumes, id, run, path))
+    {
+        true => Ok(()),
+        false => Err(format!(
+            "this node has no program {:?}: install it",
+            run.command.first().map_or("", String::as_str)
+        )),
     }
 }
 

@@ -7,7 +7,7 @@ use std::{
     process::Child,
 };
 
-use control_model::goal::{Runtime, Writers};
+use control_model::goal::{Runtime, Writers, runtime::ConfigFile};
 use nix::sched::{CloneFlags, unshare};
 use weft_image::Image;
 
@@ -17,6 +17,7 @@ use super::{
     launch::{Launch, helper_command, send_order},
 };
 use crate::{
+    backup::restic,
     container::{
         Container, devices, dns, image_volumes,
         rootfs::{ImageView, reset_layer, restore_dirs},
@@ -155,7 +156,7 @@ fn host_launch(
         (&private, &Folders::new()),
         covered,
     )?;
-    Ok(Launch {
+    let mut launch = Launch {
         command: command_line(run, None),
         env: environment(&shared.pods, record),
         working_dir: run.runtime.working_dir.clone(),
@@ -165,7 +166,23 @@ fn host_launch(
             ..sandbox(shared, pod, record, private)
         },
         container: None,
-    })
+    };
+    if let Some(mover) = run.own_mover() {
+        let ConfigFile {
+            path,
+            content,
+            mode,
+        } = mover.order_file();
+        launch.command[0] = shared.weft.to_string_lossy().into_owned();
+        launch.env.extend(restic::host_variables());
+        launch.sandbox.volumes = shared.volumes.lend(mover, run)?;
+        launch.sandbox.files.push(MountedFile {
+            path,
+            content: content.into_bytes(),
+            mode,
+        });
+    }
+    Ok(launch)
 }
 
 /// The order for a container whose image is on this machine. Empties its writable layer.

@@ -10,6 +10,7 @@
 //! overuse would harm other instances. Limits are ceilings for both. Each controller is used if the host has it. An
 //! instance joins its groups before its program starts and sees no others, because programs size themselves by them.
 
+mod freezer;
 mod scope;
 mod settings;
 #[cfg(test)]

@@ -7,6 +7,9 @@
 //!      .NAME.image    exists if the volume was made for a container (owner.rs)
 //!      .NAME.disk     exists if the volume was a mount point (disk.rs)
 //!      .NAME.upload   the files that the last upload had (sync.rs)
+//!      .NAME.backup   its last backup (records.rs)
+//!      .NAME.move     locks a copy that has moved away (transfer.rs)
+//!      incoming-N/    the copies that transfer N brings, until it commits
 //! ```
 //!
 //! An instance claims its directories before it mounts them, until nothing of it is left. A claimed directory is never
@@ -14,8 +17,10 @@
 
 mod disk;
 mod owner;
+mod records;
 mod seed;
 mod sync;
+mod transfer;
 mod tree;
 
 use std::{
@@ -41,7 +46,9 @@ use weft_agent_driver::{VolumeList, update};
 
 pub(crate) use self::{
     owner::{Covered, Owner},
+    records::{BackupRecord, make_roots, roots},
     seed::Seed,
+    transfer::{Mark, RESTORED},
 };
 use crate::error::{SpawnError, with_path};
 
@@ -136,6 +143,7 @@ impl VolumeStore {
                     "volumes[{name}]: its previous data is being deleted"
                 )));
             }
+            self.unlock(&volume, run)?;
             let dir = self.dir(&volume);
             if run.existing_volumes.contains(name) && !dir.is_dir() {
                 return Err(SpawnError::Permanent(format!(
@@ -251,7 +259,7 @@ impl VolumeStore {
     }
 
     fn dir(&self, volume: &VolumeId) -> PathBuf {
-        self.root.join(slot_dir(volume)).join(volume.name.as_str())
+        self.root.join(volume.path())
     }
 
     /// The host's directory of a volume that outlasts its instance.
@@ -274,6 +282,7 @@ impl VolumeStore {
         lasting
             .map(|it| self.source((id, run), it))
             .chain(of_image)
+            .chain(run.own_mover().and_then(|it| self.staging_dir(it)))
             .map(|it| resolve(&it))
             .collect()
     }
@@ -337,6 +346,7 @@ impl VolumeStore {
                 None => 0,
             };
             list.push(VolumeReport {
+                backup: BackupRecord::read(&self.root, &id).map(|it| it.status),
                 id,
                 bytes,
                 node: String::new(),
@@ -369,12 +379,10 @@ impl VolumeStore {
                 continue;
             }
             let dir = self.dir(&volume);
-            match tree::remove(&self.root, &slot_dir(&volume), volume.name.as_str()) {
+            match tree::remove(&self.root, &volume.slot_dir(), volume.name.as_str()) {
                 Ok(()) => {
                     tracing::info!(dir = %dir.display(), "deleted a volume");
-                    owner::forget(&dir);
-                    disk::forget(&dir);
-                    sync::forget(&dir);
+                    self.forget_records(&volume);
                 }
                 Err(error) => {
                     tracing::warn!(dir = %dir.display(), %error, "failed to delete a volume");
@@ -416,6 +424,7 @@ fn maintain(store: &Weak<VolumeStore>, woken: &Receiver<()>) {
     let mut measure_at = Instant::now() + MEASURE_INTERVAL;
     while let Some(store) = store.upgrade() {
         store.delete_unwanted(&mut failed);
+        store.empty_trash();
         let unmeasured = store.publish();
         if !unmeasured.is_empty() {
             store.measure(unmeasured);
@@ -438,11 +447,7 @@ fn steady(reported: u64, measured: u64) -> u64 {
     if is_noise { reported } else { measured }
 }
 
-fn slot_dir(volume: &VolumeId) -> String {
-    format!("{}.{}", volume.service.replace('/', "."), volume.instance)
-}
-
-/// The inverse of [`slot_dir`]; `None` for any other name.
+/// The inverse of [`VolumeId::slot_dir`]; `None` for any other name.
 fn parse_slot(dir: &str) -> Option<Slot> {
     let (service, number) = dir.rsplit_once('.')?;
     let slot: Slot = format!("{}#{number}", service.replace('.', "/"))

@@ -39,12 +39,14 @@ impl Supervisor {
         let all = std::mem::take(&mut self.probes);
         let (finished, running) = all.into_iter().partition(|(_, probe)| probe.is_finished());
         self.probes = running;
+        let is_excused = self.has_frozen_probes;
+        self.has_frozen_probes &= !self.probes.is_empty();
         for (check, probe) in finished {
             let name = match check {
                 Check::Readiness => "readiness",
                 Check::Liveness => "liveness",
             };
-            let result = probe.result();
+            let result = if is_excused { Ok(()) } else { probe.result() };
             // After the probe, not before it: the server may have opened its sockets while the probe ran.
             if check == Check::Readiness
                 && result.is_ok()

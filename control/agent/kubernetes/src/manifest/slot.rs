@@ -29,6 +29,8 @@ pub(crate) struct Slot {
     pub(crate) instance: u32,
     pub(crate) epoch: u64,
     pub(crate) claims: Vec<Claim>,
+    /// The service and instance that the claims belong to. For a mover, that is the slot which moves.
+    pub(crate) holder: (ServiceName, u32),
     pub(crate) restart: Restart,
     pub(crate) startup_s: Option<u32>,
 }
@@ -41,6 +43,8 @@ pub(crate) struct Claim {
     pub(crate) class: Option<String>,
     /// The leads know that it was used, so it is never made anew.
     pub(crate) has_data: bool,
+    /// A mover overwrites it, so it must be one that Weft has made.
+    pub(crate) is_incoming: bool,
 }
 
 /// The name of a slot's StatefulSet. Its pod's name ends in a further `-0`.
@@ -103,6 +107,7 @@ impl Slot {
         // The leads would start its successor beside it.
         if let Some(first) = first
             && !runtime.has_exclusive_volume()
+            && run.mover.is_none()
         {
             return Err(format!(
                 "volumes.{}: a slot's own claims cannot all be readOnly: leave readOnly out, or mount another claim by podTemplate",
@@ -116,17 +121,27 @@ impl Slot {
         ) else {
             return Err("volumes: the assignment does not name its instance".to_owned());
         };
+        let moved = run
+            .mover
+            .as_ref()
+            .and_then(|it| it.volumes.first()?.id.slot());
+        let holder = moved.map_or((service.clone(), instance), |it| (it.service, it.instance));
         let claim = |volume: &Volume| Claim {
-            name: claim_name(service, instance, &volume.name),
+            name: claim_name(&holder.0, holder.1, &volume.name),
             volume: volume.name.clone(),
             size: volume.size,
             class: volume.storage_class.clone(),
+            is_incoming: run
+                .mover
+                .as_ref()
+                .is_some_and(|it| it.role == control_model::mover::Role::Receive),
             has_data: run.existing_volumes.contains(&volume.name),
         };
         Ok(Some(Self {
             instance,
             epoch,
             claims: runtime.local_volumes().map(claim).collect(),
+            holder,
             restart: runtime.restart,
             startup_s: runtime.startup_s,
         }))

@@ -115,7 +115,8 @@ impl SlotActions {
         };
         let owner = owner.unwrap_or_default();
         for claim in &slot.claims {
-            volume_claims::provide(self.client.clone(), (service, key.0), claim).await?;
+            volume_claims::provide(self.client.clone(), (&slot.holder.0, slot.holder.1), claim)
+                .await?;
         }
         for secret in manifest.secrets(service, &owner) {
             secrets.put(&secret).await.map_err(failed)?;

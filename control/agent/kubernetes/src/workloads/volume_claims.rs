@@ -119,6 +119,7 @@ impl CachedClaim {
     /// Weft cannot look into a volume, so any counts as holding data.
     pub(crate) fn report(&self) -> VolumeReport {
         VolumeReport {
+            backup: None,
             id: self.id.clone(),
             bytes: self.capacity.map_or(0, |it| it.get().max(1)),
             node: String::new(),
@@ -219,6 +220,11 @@ fn change(wanted: &Claim, found: &PersistentVolumeClaim) -> Result<Change, Failu
     let (name, volume) = (&wanted.name, &wanted.volume);
     if found.metadata.deletion_timestamp.is_some() {
         return Err(Failure::Passes(format!("claim {name} is being deleted")));
+    }
+    if wanted.is_incoming && is_prepared(found) {
+        return Err(Failure::Denied(format!(
+            "volumes.{volume}: claim {name} exists, and the move would overwrite it: delete it first"
+        )));
     }
     let Some(capacity) = capacity(found) else {
         let asked = metadata::annotation(&found.metadata, REQUEST);

@@ -31,6 +31,12 @@ export function Migrations({ status }: { status: Api["ApplicationStatus"] }) {
               The migration of {short(it.slot)} to {it.to} was rolled back: {it.failure}
             </Notice>
           );
+        if (it.state === "copying" || it.progress)
+          return (
+            <p key={it.slot} class="migration">
+              <b>{short(it.slot)}</b> {it.from} → {it.to}, with its data <span class="muted">{it.progress}</span>
+            </p>
+          );
         const current = STEPS.findIndex(([state]) => state === it.state);
         return (
           <div key={it.slot} class="migration">

@@ -251,7 +251,16 @@ impl Check {
                 0..=MAX_TOLERATION_S,
             )
         });
+        let moves = document.moves.as_ref().and_then(|it| {
+            self.word(
+                &format!("{path}.move"),
+                it,
+                &[("auto", true), ("manual", false)],
+            )
+        });
         let service = Service {
+            moves_data: moves == Some(true),
+            backup: self.backup(path, document, &runtime).map(Box::new),
             image,
             command,
             ports,

@@ -22,6 +22,7 @@ use super::{
 };
 
 mod autoscale;
+mod backup;
 mod graph;
 mod lists;
 mod options;
@@ -271,6 +272,13 @@ pub(super) struct ServiceDoc {
     #[serde(default)]
     #[schemars(with = "Option<Numeral>", extend("minimum" = 0, "maximum" = MAX_TOLERATION_S))]
     pub(super) toleration_seconds: Option<Time>,
+    /// Scheduled backups of its volumes, on plain hosts.
+    #[serde(default)]
+    pub(super) backup: Option<backup::BackupDoc>,
+    /// `auto` lets it move with its volumes when the gain pays for the copy and the pause; `manual` when it is left out.
+    #[serde(default, rename = "move")]
+    #[schemars(with = "Option<String>")]
+    pub(super) moves: Option<Text>,
     /// The readiness probe; without it, an instance is ready once it listens on every declared TCP port.
     #[serde(default, alias = "readinessProbe")]
     pub(super) readiness: Option<ProbeDoc>,

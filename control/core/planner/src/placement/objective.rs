@@ -180,7 +180,7 @@ pub(super) fn entering_score(
 }
 
 /// The price of a GiB between two clusters: the mean of both ends'. Relayed bytes leave the relay too, at the same price.
-fn egress_ueur_gib(from: usize, to: usize, problem: &Problem<'_>) -> u128 {
+pub(super) fn egress_ueur_gib(from: usize, to: usize, problem: &Problem<'_>) -> u128 {
     if from == to {
         return 0;
     }

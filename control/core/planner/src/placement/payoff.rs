@@ -125,6 +125,11 @@ impl Payoff {
         }
     }
 
+    /// The same moves at another price per hour.
+    pub(super) fn at_price(self, price: u64) -> Self {
+        Self { price, ..self }
+    }
+
     pub(super) fn gain(&self) -> u64 {
         self.before.total().saturating_sub(self.after.total())
     }

@@ -79,6 +79,7 @@ pub fn lost_slots((kb, inputs, now_ms): (&KnowledgeBase, &Inputs, u64)) -> Vec<S
         let lost = all.map(|(slot, _)| slot).filter(|slot| {
             kb.live(slot).is_some_and(|(_, it)| it.cluster == *name)
                 && kb.migrating(slot).is_none()
+                && kb.transfer_by(&slot.service.app()).is_none()
                 && claim(kb, slot).is_none()
                 && !kb.is_tied(slot, name)
                 && kb.fence_wait(slot, now_ms) == 0

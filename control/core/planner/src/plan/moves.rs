@@ -19,7 +19,7 @@ use super::{
     Inputs, company, evictions, updates,
     wants::{PlacementNeeds, are_joined, drained_since},
 };
-use crate::placement::{self, Answer, Task};
+use crate::placement::{self, Answer, DataMove, Task};
 
 /// The limit on concurrent moves of latency-joined slots, regardless of the budget.
 const JOINED: usize = 16;
@@ -105,6 +105,15 @@ pub(super) fn place_application(
     }
     if orders.commands.is_empty() {
         wants.piled.into_iter().for_each(|slot| orders.spread(slot));
+    }
+    // Data moves last, and one group at a time: its callers may come to it for less.
+    if orders.commands.is_empty() {
+        orders.commands.extend(
+            wants
+                .with_data
+                .iter()
+                .find_map(|it| DataMove::best(orders.view, it)?.command(it)),
+        );
     }
     orders.commands
 }

@@ -38,6 +38,7 @@ mod sites;
 mod spread;
 mod stays;
 mod together;
+mod transfers;
 mod updates;
 mod uplinks;
 mod volumes;

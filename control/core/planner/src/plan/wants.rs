@@ -50,6 +50,8 @@ pub(super) struct PlacementNeeds {
     pub(super) evicted: Vec<Slot>,
     /// Slots that may move to an emptier node of their cluster; at most one per service.
     pub(super) piled: Vec<Slot>,
+    /// Slots that may move with their volumes.
+    pub(super) with_data: Vec<Slot>,
     /// Slots whose move is planned and may begin.
     pub(super) planned: BTreeSet<Slot>,
     /// Whether some move is planned, also of a slot that cannot begin it any more.
@@ -74,6 +76,7 @@ impl PlacementNeeds {
             task.pending.len() + task.movable.len() + task.resting.len() + task.settled.len();
         task + self.outdated.len()
             + self.evicted.len()
+            + self.with_data.len()
             + self.planned.len()
             + usize::from(self.is_planned)
     }
@@ -92,6 +95,9 @@ pub(super) fn wants(
     (kb, inputs, now_ms): (&KnowledgeBase, &Inputs, u64),
     (app, state): (&AppName, &AppState),
 ) -> (PlacementNeeds, u64) {
+    if kb.transfer_by(app).is_some() {
+        return (PlacementNeeds::default(), u64::MAX);
+    }
     let mut wants = PlacementNeeds {
         is_planned: kb.planned(app).next().is_some(),
         ..PlacementNeeds::default()
@@ -112,7 +118,10 @@ pub(super) fn wants(
             }
             if kb.migrating(&slot).is_some() {
                 (wants.ages, until_ms) = (true, now_ms);
-                wants.moving.push(slot);
+                // A copy may take hours, for which the other slots must not wait.
+                wants
+                    .moving
+                    .extend(Some(slot).filter(|it| !kb.is_copying(it)));
                 continue;
             }
             let fenced = kb.fence_wait(&slot, now_ms) == 0;
@@ -166,6 +175,14 @@ pub(super) fn wants(
         let slots = services.filter_map(|it| piled((kb, inputs, now_ms), &it, &wants.task));
         wants.piled = slots.collect();
     }
+    let is_copying = kb
+        .transfers
+        .values()
+        .flat_map(|it| it.slots.keys())
+        .any(|it| it.service.is_of(app) && kb.is_copying(it));
+    if is_copying || !wants.is_choice() || !wants.moving.is_empty() {
+        wants.with_data.clear();
+    }
     if wants.task.pending.is_empty() && !wants.must_move {
         wants.neighbours.clear();
     }
@@ -196,6 +213,14 @@ impl PlacementNeeds {
         let has_one_writer = binding.template.writers == Writers::One;
         // A job runs to its end where it is.
         if binding.is_job() || kb.is_tied(&slot, &binding.cluster) {
+            if may_gain
+                && (rested || goal_is_newer)
+                && binding.phase == Phase::Ready
+                && !binding.is_job()
+                && kb.moves_data(&slot)
+            {
+                self.with_data.push(slot);
+            }
             return;
         }
         let is_drained = is_drained(kb, binding);
@@ -369,7 +394,9 @@ fn calm_until(
         return tolerated_until_ms(kb, &slot.service, &binding.cluster, now_ms).unwrap_or(now_ms);
     }
     let end_ms = match binding.phase {
-        Phase::Ready if binding.template.writers == Writers::One => u64::MAX,
+        Phase::Ready if binding.template.writers == Writers::One && !kb.moves_data(slot) => {
+            u64::MAX
+        }
         Phase::Ready => rests_until_ms((kb, inputs), slot, binding),
         // Until its cluster is back, or failover goes on.
         _ if is_lost => u64::MAX,

@@ -167,6 +167,7 @@ impl Attempt<'_> {
 /// Lets slots move only if they may not stay, or if another of their application fits nowhere otherwise.
 pub(super) fn drop_optional_moves(needs: &mut PlacementNeeds) {
     needs.piled.clear();
+    needs.with_data.clear();
     let mut movable = mem::take(&mut needs.task.movable);
     if !needs.task.pending.is_empty() || needs.must_move {
         needs.neighbours.extend(movable.iter().cloned());

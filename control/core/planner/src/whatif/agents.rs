@@ -7,6 +7,7 @@ use std::{cmp::Reverse, collections::BTreeMap};
 
 use control_model::{
     host::NodeNeeds,
+    mover::{MoverPhase, MoverStatus},
     name::{Atom, InstanceId, Name, ServiceName, Slot},
     placement::Load,
     publish::PortStatus,
@@ -17,6 +18,7 @@ use control_state::{
     base::{Binding, KnowledgeBase},
     command::{Batch, Command},
     table,
+    transfer::Stage,
 };
 
 /// Makes every ready node acknowledge all tables to come.
@@ -42,7 +44,7 @@ struct Work {
 /// Lets each cluster that is not lost act and report once. Returns true if that changed anything.
 pub(super) fn act(kb: &mut KnowledgeBase, now_ms: u64) -> bool {
     kb.skip_dependencies();
-    let mut has_changed = false;
+    let mut has_changed = copy_volumes(kb, now_ms);
     for (cluster, work) in work(kb) {
         for (node, slot, epoch) in &work.watchers {
             has_changed |= observe(kb, (&cluster, node), slot, *epoch);
@@ -73,6 +75,35 @@ pub(super) fn act(kb: &mut KnowledgeBase, now_ms: u64) -> bool {
         has_changed |= kb.apply(kb.index + 1, &batch).iter().all(Result::is_ok);
     }
     has_changed
+}
+
+/// Lets each transfer's copy reach its next phase. Returns true if one did.
+fn copy_volumes(kb: &mut KnowledgeBase, log_time_ms: u64) -> bool {
+    let commands = Vec::from_iter(kb.transfers.iter().filter_map(|(number, it)| {
+        let phase = match it.stage {
+            Stage::Copying => MoverPhase::CaughtUp,
+            Stage::Finishing => MoverPhase::Finished,
+            _ => return None,
+        };
+        (phase != it.status.phase).then(|| Command::ReportTransfer {
+            transfer: *number,
+            status: MoverStatus {
+                phase,
+                message: String::new(),
+            },
+        })
+    }));
+    !commands.is_empty()
+        && kb
+            .apply(
+                kb.index + 1,
+                &Batch {
+                    log_time_ms,
+                    commands,
+                },
+            )
+            .iter()
+            .all(Result::is_ok)
 }
 
 fn work(kb: &KnowledgeBase) -> BTreeMap<Name, Work> {

@@ -228,6 +228,8 @@ fn service(mut fields: Fields<'_>, goal: &Service) {
         splice,
         pinned,
         toleration_s,
+        moves_data,
+        backup,
         runtime,
         update:
             UpdatePolicy {
@@ -297,6 +299,13 @@ fn service(mut fields: Fields<'_>, goal: &Service) {
     fields.unless_default("splice", splice);
     fields.unless_default("pinned", pinned);
     fields.option("tolerationSeconds", *toleration_s);
+    if let Some(backup) = backup {
+        fields.put("backup.every", backup.every_s);
+        fields.put("backup.keep", backup.keep);
+        fields.put("backup.repository", &backup.repository);
+        fields.put("backup.secret", &backup.secret);
+    }
+    fields.option("move", moves_data.then_some("auto"));
     fields.option("minReadySeconds", *min_ready_s);
     let portion = |portion| match portion {
         Portion::Count(count) => count.to_string(),

@@ -284,6 +284,14 @@ impl Comparison<'_> {
     /// The reason why the instance `old` ends.
     fn cause(&self, slot: &Slot, old: &Binding) -> String {
         let (after, start_ms) = (self.after.0, self.before.1);
+        if let Some(rationale) = after
+            .transfers
+            .values()
+            .rfind(|it| it.stage_since_ms > start_ms && it.slots.contains_key(slot))
+            .and_then(|it| it.request.rationale.clone())
+        {
+            return rationale;
+        }
         let mut recorded = after.moves_of(&slot.service.app());
         let recorded = recorded.find(|it| it.slot == *slot && it.at_ms > start_ms);
         // The history lacks replacements within a cluster, and the first of very many moves.

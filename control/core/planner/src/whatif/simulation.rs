@@ -78,6 +78,7 @@ impl<'a> Simulation<'a> {
                 Command::StartMigration(start) if start.reason == Reason::Goal => {
                     moves.insert(start.slot, start.to);
                 }
+                Command::StartTransfer(start) => moves.extend(Some(start.slot).zip(start.cluster)),
                 Command::PlanMoves(plan) => {
                     let planned = plan.moves.into_iter();
                     let optional = planned.filter(|(_, it)| it.reason == Reason::Goal);
@@ -131,7 +132,10 @@ impl<'a> Simulation<'a> {
             waits.push(kb.fenced_ms().saturating_sub(now_ms));
         }
         let is_under_way = !kb.moves.is_empty()
-            || kb.migrations.values().any(|it| it.state.is_running())
+            || kb
+                .migrations
+                .iter()
+                .any(|(slot, it)| it.state.is_running() && !kb.is_copying(slot))
             || kb.index().draining().next().is_some();
         let timer_ms = waits.into_iter().filter(|ms| *ms > 0).min();
         timer_ms.or(is_under_way.then_some(STEP_MS))

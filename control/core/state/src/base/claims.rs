@@ -138,7 +138,7 @@ impl KnowledgeBase {
         }
     }
 
-    fn records_of<'a>(&'a self, id: &'a VolumeId) -> impl Iterator<Item = &'a VolumeRecord> {
+    pub fn records_of<'a>(&'a self, id: &'a VolumeId) -> impl Iterator<Item = &'a VolumeRecord> {
         let records = id.slot().map_or(&[][..], |slot| self.volumes_of(&slot));
         records
             .iter()
@@ -187,7 +187,7 @@ impl KnowledgeBase {
                 return Err(Refusal::Invalid {
                     path: format!("spec.services.{name}.volumes"),
                     problem: format!(
-                        "needs {} on {}/{} and {} on {}/{}, and data does not move: save one with weft cp, scale its service to 0, and remove it with weft volume delete",
+                        "needs {} on {}/{} and {} on {}/{}: bring them to one host with weft migrate, or save one with weft cp, scale its service to 0, and remove it with weft volume delete",
                         first.name,
                         first.cluster,
                         first.node,

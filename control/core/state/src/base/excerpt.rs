@@ -36,6 +36,7 @@ impl KnowledgeBase {
             secrets: self.secrets.names(),
             declared: self.declared.clone(),
             volumes: self.volumes.clone(),
+            transfers: self.public_transfers(),
             claims: self.claims.clone(),
             pushed: self.pushed.clone(),
             updates: self.updates.clone(),
@@ -57,6 +58,7 @@ impl KnowledgeBase {
             level: self.level,
             paths: self.paths.clone(),
             recent_paths: self.recent_paths.clone(),
+            transfers: self.public_transfers(),
             ..Self::default()
         };
         for app in applications {

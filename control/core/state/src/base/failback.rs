@@ -222,6 +222,7 @@ impl KnowledgeBase {
             since_ms: now_ms,
             state_since_ms: now_ms,
             failure: String::new(),
+            progress: String::new(),
         };
         self.migrations.insert(slot.clone(), migration);
         self.mark(ObjectKey::Migration(slot));

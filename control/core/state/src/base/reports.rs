@@ -239,6 +239,10 @@ impl KnowledgeBase {
             .host
             .pressure
             .filter(|_| self.supports(Feature::Pressure));
+        facts
+            .host
+            .free_disk
+            .take_if(|_| !self.supports(Feature::Transfers));
         facts.host.knows_options &= self.supports(Feature::ContainerOptions);
         match nodes.get_mut(name) {
             Some(node) => {

@@ -55,12 +55,21 @@ impl KnowledgeBase {
         self.next_epoch = self.next_epoch.saturating_add(EPOCHS).min(LAST);
         self.numbers.last_node = self.numbers.last_node.saturating_add(NODES);
         self.count_epochs();
+        self.forget_transfers();
         self.adopt_until_ms = self.log_time_ms.saturating_add(ADOPT_MS);
         self.touch_everything();
     }
 
     pub(super) fn restore(&mut self, backup: &Self) -> Outcome {
         self.may_restore(backup)?;
+        if let Some(slot) = self.migrations.keys().find(|it| self.is_copying(it)) {
+            return Err(Refusal::WrongEvent {
+                slot: slot.clone(),
+                problem:
+                    "is moving with its data: wait for that, or end it with weft migrate --cancel"
+                        .to_owned(),
+            });
+        }
         let mut new = backup.sketch();
         new.index = self.index;
         new.log_time_ms = self.log_time_ms.max(backup.log_time_ms.min(LAST));

@@ -177,6 +177,7 @@ impl KnowledgeBase {
             since_ms: self.log_time_ms,
             state_since_ms: self.log_time_ms,
             failure: String::new(),
+            progress: String::new(),
         };
         self.migrations.insert(slot.clone(), migration);
         self.mark(ObjectKey::Migration(slot.clone()));
@@ -194,6 +195,9 @@ impl KnowledgeBase {
             .migrating(slot)
             .filter(|migration| migration.target == target)
             .ok_or_else(|| Refusal::NotMigrating(slot.clone()))?;
+        if (migration.state, event) == (State::Copying, Event::Cancel) {
+            return self.cancel_transfer(slot);
+        }
         let wrong = |problem: String| {
             Err(Refusal::WrongEvent {
                 slot: slot.clone(),
@@ -246,11 +250,11 @@ impl KnowledgeBase {
         Ok(Applied::Changed)
     }
 
-    /// Rolls a migration back, unless its source is stopping already.
+    /// Rolls a migration back, unless its source is stopping already or a transfer decides.
     pub(super) fn cancel_migration(&mut self, slot: &Slot, failure: &str) {
         let running = self
             .migrating(slot)
-            .filter(|it| it.state != State::Stopping);
+            .filter(|it| !matches!(it.state, State::Stopping | State::Copying));
         let Some(mut migration) = running.cloned() else {
             return;
         };
@@ -264,7 +268,7 @@ impl KnowledgeBase {
     }
 
     /// Records whether a user chose the slot's new cluster. An in-place update leaves that unchanged.
-    fn note_hand(&mut self, slot: &Slot, migration: &Migration) {
+    pub(super) fn note_hand(&mut self, slot: &Slot, migration: &Migration) {
         if !self.supports(Feature::JointMoves) {
             return;
         }
@@ -581,7 +585,7 @@ impl KnowledgeBase {
     }
 
     /// Binds the current version, or else `stand_in`, which waits for no dependency.
-    fn insert_binding(
+    pub(super) fn insert_binding(
         &mut self,
         (slot, epoch): (&Slot, u64),
         cluster: &Name,

@@ -6,6 +6,7 @@ use control_model::{
     feature::Feature,
     goal::runtime::Volume,
     host::NodePath,
+    mover::staging_name,
     name::{Atom, Name, ServiceName, Slot, is_node_name},
     placement::Reservation,
     report::Phase,
@@ -20,10 +21,13 @@ use crate::{
     eligibility::Unfit,
     index::ObjectKey,
     migration::State,
+    transfer::Stage,
     volume::{Mounted, VolumeRecord, VolumeState},
 };
 
 mod records;
+
+const MAX_FAILURE_BYTES: usize = 500;
 
 impl KnowledgeBase {
     /// Makes `cluster` the place of the volumes that an instance with `template` mounts.
@@ -40,7 +44,7 @@ impl KnowledgeBase {
     }
 
     /// Lets `edit` change the records of each slot that holds some of `volumes`, and passes it those.
-    fn edit_records(
+    pub(super) fn edit_records(
         &mut self,
         mut volumes: Vec<Mounted>,
         edit: impl Fn(&mut Vec<VolumeRecord>, &[Mounted]),
@@ -345,7 +349,7 @@ impl KnowledgeBase {
                     // A directory that has gone missing is made anew.
                     record.is_used &= record.bytes.is_some();
                     if record.bytes.is_none() && record.host_path.is_none() {
-                        record.node = Atom::default();
+                        (record.node, record.transfer) = (Atom::default(), None);
                     }
                 }
             });
@@ -435,11 +439,46 @@ impl KnowledgeBase {
             let slot = slot.clone();
             Err(Refusal::WrongEvent { slot, problem })
         };
-        let is_meant = |it: &VolumeRecord| {
+        if self.transfers.values().any(|it| {
+            it.stage <= Stage::Committed
+                && it
+                    .volumes
+                    .iter()
+                    .any(|it| it.id.slot().as_ref() == Some(slot))
+        }) {
+            return refuse(
+                "is moving with its data: wait for that, or end it with weft migrate --cancel"
+                    .to_owned(),
+            );
+        }
+        let is_named = |it: &VolumeRecord| {
             name.is_none_or(|name| it.name == *name)
                 && cluster.is_none_or(|cluster| it.cluster == *cluster)
         };
         let mut records = self.volumes_of(slot).to_vec();
+        // No option tells two hosts of a cluster apart, so beside a copy in use only the abandoned ones are meant.
+        let is_old = |it: &VolumeRecord| it.state == VolumeState::Abandoned;
+        let named = || records.iter().filter(|it| is_named(it));
+        let spares_data = self.supports(Feature::Transfers)
+            && cluster.is_some()
+            && named().any(is_old)
+            && named().any(|it| it.is_home() && self.is_volume_in_use(slot, it));
+        let is_meant = |it: &VolumeRecord| is_named(it) && (!spares_data || is_old(it));
+        if let Some(staged) = named().find(|it| {
+            records.iter().any(|home| {
+                home.is_home()
+                    && home.bytes.is_none()
+                    && home
+                        .transfer
+                        .is_some_and(|number| staging_name(number) == it.name.as_str())
+            })
+        }) && name.is_some()
+        {
+            return refuse(format!(
+                "has its data in {} until it has started once: see weft explain",
+                staged.name
+            ));
+        }
         let meant: Vec<&VolumeRecord> = records.iter().filter(|it| is_meant(it)).collect();
         let Some(first) = meant.first() else {
             return refuse("has no such volume: see weft get volumes".to_owned());
@@ -492,7 +531,14 @@ impl KnowledgeBase {
         {
             if let Some(slot) = report.id.slot() {
                 let volumes = sizes.entry(slot).or_default();
-                volumes.insert((&report.id.name, &report.node), report.bytes);
+                let mut backup = report
+                    .backup
+                    .clone()
+                    .filter(|_| self.supports(Feature::VolumeBackups));
+                if let Some(failure) = backup.as_mut().and_then(|it| it.failure.as_mut()) {
+                    failure.truncate(failure.floor_char_boundary(MAX_FAILURE_BYTES));
+                }
+                volumes.insert((&report.id.name, &report.node), (report.bytes, backup));
             }
         }
         let changed = sizes.into_iter().filter_map(|(slot, sizes)| {
@@ -531,7 +577,7 @@ impl KnowledgeBase {
     }
 
     /// Replaces a slot's records, and marks the assignments and placement that depend on them.
-    fn put_volumes(&mut self, slot: &Slot, records: Vec<VolumeRecord>) {
+    pub(super) fn put_volumes(&mut self, slot: &Slot, records: Vec<VolumeRecord>) {
         if self.volumes_of(slot) == records {
             return;
         }

@@ -94,6 +94,14 @@ impl Command {
             Self::MoveWithoutData { slot, to } => {
                 format!("move {slot} to {to}, abandoning its data")
             }
+            Self::StartTransfer(it) => {
+                let to = it.cluster.as_ref().map_or("another host", |it| it.as_str());
+                match &it.snapshot {
+                    Some(snapshot) => format!("restore backup {snapshot} of {} to {to}", it.slot),
+                    None => format!("move {} to {to}, with its data", it.slot),
+                }
+            }
+            Self::RequestBackup { slot } => format!("back up the volumes of {slot}"),
             Self::DeleteVolume { slot, .. } => format!("delete a volume of {slot}"),
             Self::RollBack { service, .. } => format!("roll back {service}"),
             Self::Declare { declaration, .. } => declaration.what(),

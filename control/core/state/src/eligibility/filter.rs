@@ -422,6 +422,17 @@ impl<'a> View<'a> {
             ports.filter(|it| it.clusters.is_empty() || it.reach.local == Locality::Only);
         needs.host_field = (needs.host_field)
             .or(shares.then_some(SHARED_CLAIM))
+            .or(self
+                .kb
+                .goal(name)
+                .and_then(|it| it.backup.as_ref())
+                .filter(|_| {
+                    !self
+                        .kb
+                        .data_of(&name.slot(0))
+                        .is_some_and(|it| self.kb.is_kubernetes(&it.cluster))
+                })
+                .map(|_| "backup"))
             .or((!self.kb.pushed.is_empty() && is_pushed()).then_some(PUSHED_IMAGE))
             .or_else(|| own_ports.find_map(|it| it.reach.restriction()));
         Some(needs)

@@ -115,7 +115,7 @@ impl<'a> Pace<'a> {
         let mut is_replacing = false;
         for slot in (0..replicas).map(|instance| name.slot(instance)) {
             let live = kb.live(&slot).map(|(_, binding)| binding);
-            let migration = kb.migrating(&slot);
+            let migration = kb.migrating(&slot).filter(|it| it.state != State::Copying);
             let is_stopped =
                 migration.is_some_and(|it| it.state == State::Stopping) && live.is_none();
             is_replacing |= is_stopped;

@@ -75,6 +75,12 @@ pub(super) fn check(mesh: &Inventory<'_>, found: &mut Findings) {
         mesh.ok(format!("{clusters} and {nodes} are ready"), found);
     }
     for cluster in mesh.clusters.iter().filter(|it| !is_lost(it)) {
+        for (slot, reason) in &cluster.overdue_backups {
+            found.fault(
+                format!("the backup of {slot} is overdue: {reason}"),
+                &format!("weft volume backup {} tries again", slot.replace('#', "/")),
+            );
+        }
         for notice in &cluster.notices {
             let message = format!("cluster {}: {}", cluster.name, notice.message);
             match notice.severity {

@@ -1,4 +1,4 @@
-//! Routes that list and start migrations, and list past moves.
+//! Routes that list, start and cancel migrations, and list past moves.
 
 use axum::{
     Json,
@@ -7,14 +7,26 @@ use axum::{
 use control_api::http::{Changed, List, Migration, MigrationRequest, Move, Problem, ReadQuery};
 use control_model::{
     feature::Feature,
+    host::NodePath,
+    mover::TransferLimits,
     name::{Name, Slot},
+    secret::Value,
 };
 use control_planner::plan;
-use control_state::{base::MoveRecord, command::Command};
+use control_state::{
+    base::MoveRecord,
+    command::{self, Command},
+    migration::{self, Event},
+    transfer::StartTransfer,
+};
 use weft_lead_access::{caller::Authorisation, problem::Refusal};
 
 use super::{
-    Answer, Read, Shared, change, changed, list, rollouts::no_application, scope::Scope, show,
+    Answer, Read, Shared, change, changed, check_level, list,
+    rollouts::no_application,
+    scope::Scope,
+    show,
+    volumes::{SlotParts, slot},
 };
 use crate::idempotency::Key;
 
@@ -67,7 +79,7 @@ fn ended(record: &MoveRecord, now_ms: u64) -> Move {
     }
 }
 
-/// Moves a slot to another cluster, make-before-break.
+/// Moves a slot to another cluster: make-before-break, or with its volumes and a short pause.
 #[utoipa::path(post, path = "/v1/migrations", request_body = MigrationRequest,
     responses((status = 200, body = Changed),
         (status = 404, body = Problem), (status = 409, body = Problem)))]
@@ -83,17 +95,66 @@ pub(super) async fn migrate(
         .parse()
         .map_err(|error| Refusal::name("slot", &wish.slot, &error))?;
     asking.within(slot.service.namespace.as_str())?;
-    let to: Name = wish
-        .to
-        .parse()
-        .map_err(|error| Refusal::name("to", &wish.to, &error))?;
+    let (to, node) = match wish.to.as_str() {
+        "" => (None, None),
+        text if text.contains('/') => {
+            let path: NodePath = text
+                .parse()
+                .map_err(|error| Refusal::field("to", text, error))?;
+            (Some(path.cluster), Some(path.node))
+        }
+        text => (
+            Some(
+                text.parse()
+                    .map_err(|error| Refusal::name("to", text, &error))?,
+            ),
+            None,
+        ),
+    };
     let abandon = if wish.abandon_data { " abandon" } else { "" };
-    let request = key.request(format!("{slot} {to}{abandon}").as_bytes());
+    let request = key.request(
+        format!(
+            "{slot} {}{abandon}{}",
+            wish.to,
+            wish.snapshot
+                .as_ref()
+                .map(|it| format!(" {it}"))
+                .unwrap_or_default()
+        )
+        .as_bytes(),
+    );
     lead.catch_up().await?;
     // Answer a retry from memory: the migration that it started would now refuse it.
     if let Some(outcomes) = request.recall(&lead, 1)? {
         return changed(outcomes, lead.replica.applied());
     }
+    let leaves_data = lead.replica.read(|base| {
+        base.data_of(&slot)
+            .is_some_and(|it| node.is_some() || Some(&it.cluster) != to.as_ref())
+            && base.supports(Feature::Transfers)
+    });
+    if wish.snapshot.is_some() || leaves_data && !wish.abandon_data {
+        check_level(&lead, "backups of volumes", Feature::VolumeBackups.level())?;
+        let key = weft_lead_authority::random::<32>()
+            .map_err(|error| Refusal::field("slot", &wish.slot, error))?;
+        let start = StartTransfer {
+            slot,
+            cluster: to,
+            node,
+            limits: limits(&wish)?,
+            snapshot: wish.snapshot,
+            key: Value::new(&key),
+            rationale: None,
+        };
+        return change(&lead, &request, Command::StartTransfer(Box::new(start))).await;
+    }
+    let to = to.filter(|_| node.is_none()).ok_or_else(|| {
+        Refusal::field(
+            "to",
+            &wish.to,
+            "is not a cluster, and only a move with data takes a node: name a cluster",
+        )
+    })?;
     let has_data = lead.replica.read(|base| {
         let goal = base
             .goal(&slot.service)
@@ -109,4 +170,75 @@ pub(super) async fn migrate(
         .replica
         .read(|base| plan::request_move(base, &slot, &to, now.max(base.log_time_ms)))?;
     change(&lead, &request, command).await
+}
+
+/// Checks the fields about volumes.
+fn limits(wish: &MigrationRequest) -> Result<TransferLimits, Refusal> {
+    let is_snapshot = |it: &String| {
+        it == "latest"
+            || (8..=64).contains(&it.len()) && it.bytes().all(|it| it.is_ascii_hexdigit())
+    };
+    if let Some(text) = wish.snapshot.as_ref().filter(|it| !is_snapshot(it)) {
+        return Err(Refusal::field(
+            "snapshot",
+            text,
+            "is no snapshot: write latest, or an ID that restic snapshots lists",
+        ));
+    }
+    if let Some(bps) = wish.bandwidth_bps.filter(|it| *it < 100_000) {
+        return Err(Refusal::field(
+            "bandwidth_bps",
+            &bps.to_string(),
+            "is too little: use at least 100kbps, or leave it out",
+        ));
+    }
+    let max_pause_s = wish
+        .max_pause_s
+        .unwrap_or(TransferLimits::default().max_pause_s);
+    if !(1..=86_400).contains(&max_pause_s) {
+        return Err(Refusal::field(
+            "max_pause_s",
+            &max_pause_s.to_string(),
+            "is out of range: use 1 s to a day",
+        ));
+    }
+    Ok(TransferLimits {
+        bandwidth_bps: wish.bandwidth_bps.unwrap_or(0),
+        max_pause_s,
+        any_platform: wish.any_platform,
+    })
+}
+
+/// Cancels a slot's move, unless it can no longer go back.
+#[utoipa::path(delete, path = "/v1/migrations/{namespace}/{application}/{service}/{instance}", operation_id = "cancel_migration",
+    params(("namespace" = String, Path), ("application" = String, Path), ("service" = String, Path), ("instance" = u32, Path)),
+    responses((status = 200, body = Changed), (status = 409, body = Problem)))]
+pub(super) async fn cancel(State(lead): Shared, key: Key, parts: SlotParts) -> Answer<Changed> {
+    let (slot, request) = (slot(parts)?, key.request(b""));
+    lead.catch_up().await?;
+    if let Some(outcomes) = request.recall(&lead, 1)? {
+        return changed(outcomes, lead.replica.applied());
+    }
+    let target = lead.replica.read(|base| {
+        base.migrating(&slot)
+            .filter(|it| it.state != migration::State::Stopping)
+            .map(|it| it.target)
+    });
+    let Some(target) = target else {
+        return Err(command::Refusal::WrongEvent {
+            slot,
+            problem: "has no move that can be cancelled: see weft get migrations".to_owned(),
+        }
+        .into());
+    };
+    change(
+        &lead,
+        &request,
+        Command::AdvanceMigration {
+            slot,
+            target,
+            event: Event::Cancel,
+        },
+    )
+    .await
 }

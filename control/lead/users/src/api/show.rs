@@ -380,6 +380,20 @@ pub(super) fn clusters(base: &KnowledgeBase, now_ms: u64) -> Vec<Cluster> {
     let at_now = |(name, it): (&Name, &base::Cluster)| {
         let mut shown = cluster(base, name, it);
         shown.reported_ms = base.heard_ms(it, now_ms);
+        for (slot, status) in base.overdue_backups(name, now_ms) {
+            let age = status.taken_s.map(|it| {
+                weft_explain::show::units::span(now_ms.saturating_sub(it.saturating_mul(1_000)))
+            });
+            let age = age.map_or("it has no backup".to_owned(), |it| {
+                format!("its last backup is {it} old")
+            });
+            shown.overdue_backups.insert(
+                slot.to_string(),
+                status
+                    .failure
+                    .map_or(age.clone(), |it| format!("{age}: {it}")),
+            );
+        }
         let is_learnt = base.supports(Feature::Availability);
         shown.downtime_ppm = is_learnt.then(|| it.downtime_ppm(now_ms));
         for figure in &mut shown.figures {
@@ -437,6 +451,7 @@ fn cluster(base: &KnowledgeBase, name: &Name, cluster: &base::Cluster) -> Cluste
                 longitude_udeg: it.longitude_udeg,
             }),
         downtime_ppm: None,
+        overdue_backups: Default::default(),
         notices: base.declared.notices.get(name).cloned().unwrap_or_default(),
         figures: Figure::ALL.map(|it| figure(&cluster.facts, it)).into(),
     }
@@ -486,6 +501,7 @@ pub(super) fn node(base: &KnowledgeBase, cluster: &Name, name: &str, node: &base
             .and_then(|it| it.successor.as_ref())
             .is_some_and(|it| *it.node == *name),
         is_standby: host.is_standby,
+        free_disk_bytes: host.free_disk,
         pressure: host.pressure.map(|it| it.to_string()),
     }
 }
@@ -503,6 +519,7 @@ pub(super) fn migration(slot: &Slot, migration: &migration::Migration) -> Migrat
         source: migration.source,
         target: migration.target,
         state: match migration.state {
+            State::Copying => "copying",
             State::Starting => "starting",
             State::Repointing { .. } => "repointing",
             State::Draining { .. } => "draining",
@@ -514,6 +531,7 @@ pub(super) fn migration(slot: &Slot, migration: &migration::Migration) -> Migrat
         reason: word(migration.reason),
         since_ms: migration.since_ms,
         state_since_ms: migration.state_since_ms,
+        progress: known(&migration.progress),
         failure: Some(migration.failure.clone()).filter(|it| !it.is_empty()),
     }
 }

@@ -1,4 +1,4 @@
-//! Routes that list and delete volumes.
+//! Routes that list, back up and delete volumes.
 
 use axum::extract::{Path, Query, State, rejection::QueryRejection};
 use control_api::{
@@ -7,6 +7,7 @@ use control_api::{
 };
 use control_model::{
     feature::Feature,
+    mover::staging_name,
     name::{Name, Slot},
 };
 use control_state::{
@@ -35,6 +36,17 @@ fn volume(base: &KnowledgeBase, slot: &Slot, record: &VolumeRecord) -> Volume {
     let is_in_use = base.is_volume_in_use(slot, record);
     let state = match record.state {
         VolumeState::Deleting => "deleting",
+        _ if base.is_moved(record) => "moved",
+        VolumeState::Found
+            if base.transfers.iter().any(|(number, it)| {
+                record.name.as_str() == staging_name(*number)
+                    || it.to.cluster == record.cluster
+                        && it.to.node.is_empty()
+                        && base.is_copying(slot)
+            }) =>
+        {
+            "incoming"
+        }
         VolumeState::Abandoned => "abandoned",
         _ if is_in_use => "in_use",
         VolumeState::Found if base.data_of(slot).is_some_and(|it| it.name == record.name) => {
@@ -45,6 +57,7 @@ fn volume(base: &KnowledgeBase, slot: &Slot, record: &VolumeRecord) -> Volume {
     let is_wanted = base
         .goal(&slot.service)
         .is_some_and(|goal| slot.instance < goal.replicas);
+    let backup = record.backup.clone().unwrap_or_default();
     Volume {
         slot: slot.to_string(),
         name: record.name.to_string(),
@@ -54,6 +67,11 @@ fn volume(base: &KnowledgeBase, slot: &Slot, record: &VolumeRecord) -> Volume {
         state: state.to_owned(),
         keeps_slot: is_in_use && is_wanted && record.state == VolumeState::Current,
         host_path: record.host_path.clone(),
+        backup_ms: backup.taken_s.map(|it| it.saturating_mul(1_000)),
+        backup_failure: backup.failure,
+        awaits_backup: record.is_home()
+            && record.is_used
+            && ![0, backup.request].contains(&record.backup_request),
     }
 }
 
@@ -66,14 +84,11 @@ fn volume(base: &KnowledgeBase, slot: &Slot, record: &VolumeRecord) -> Volume {
 pub(super) async fn remove(
     State(lead): Shared,
     key: Key,
-    Path((namespace, application, service, instance)): Path<(String, String, String, String)>,
+    parts: SlotParts,
     query: Result<Query<VolumeQuery>, QueryRejection>,
 ) -> Answer<Changed> {
     let Query(query) = query.map_err(|error| bad_query(&error))?;
-    let text = format!("{namespace}/{application}/{service}#{instance}");
-    let slot = text
-        .parse()
-        .map_err(|error| Refusal::name("slot", &text, &error))?;
+    let slot = slot(parts)?;
     let parse = |field, text: Option<&String>| -> Result<Option<Name>, Refusal> {
         let parsed = text.map(|text| {
             text.parse()
@@ -89,4 +104,55 @@ pub(super) async fn remove(
     check_level(&lead, "volumes", Feature::Volumes.level())?;
     let request = key.request(format!("{query:?}").as_bytes());
     change(&lead, &request, command).await
+}
+
+pub(super) type SlotParts = Path<(String, String, String, String)>;
+
+pub(super) fn slot(
+    Path((namespace, application, service, instance)): SlotParts,
+) -> Result<Slot, Refusal> {
+    let text = format!("{namespace}/{application}/{service}#{instance}");
+    text.parse()
+        .map_err(|error| Refusal::name("slot", &text, &error))
+}
+
+/// Asks a slot's host for a backup. Its volumes have `awaits_backup` until that is over.
+#[utoipa::path(post, path = "/v1/volumes/{namespace}/{application}/{service}/{instance}/backups", operation_id = "back_up_volumes",
+    params(("namespace" = String, Path), ("application" = String, Path), ("service" = String, Path), ("instance" = u32, Path)),
+    responses((status = 200, body = Changed), (status = 404, body = Problem), (status = 409, body = Problem)))]
+pub(super) async fn back_up(State(lead): Shared, key: Key, parts: SlotParts) -> Answer<Changed> {
+    check_level(&lead, "backups of volumes", Feature::VolumeBackups.level())?;
+    change(
+        &lead,
+        &key.request(b""),
+        Command::RequestBackup { slot: slot(parts)? },
+    )
+    .await
+}
+
+/// The volumes that a slot's backup holds: its own, and those of the slots that share one.
+#[utoipa::path(get, path = "/v1/volumes/{namespace}/{application}/{service}/{instance}/backups", operation_id = "volume_backups",
+    params(("namespace" = String, Path), ("application" = String, Path), ("service" = String, Path), ("instance" = u32, Path), ReadQuery),
+    responses((status = 200, body = List<Volume>)))]
+pub(super) async fn backups(
+    State(lead): Shared,
+    parts: SlotParts,
+    query: Read,
+) -> Answer<List<Volume>> {
+    let slot = slot(parts)?;
+    list(&lead, query, |base| {
+        let ids = base
+            .backup_order(&slot)
+            .into_iter()
+            .flat_map(|it| it.volumes);
+        ids.filter_map(|id| {
+            Some(volume(
+                base,
+                &id.slot()?,
+                base.records_of(&id).find(|it| it.is_home())?,
+            ))
+        })
+        .collect()
+    })
+    .await
 }

@@ -84,7 +84,9 @@ impl Plant {
                 addr6: node.address(id)?,
                 serves: instance.process?.serves(inner.now),
                 is_live: inner.live.contains_key(id) && !instance.stopping,
-                is_movable: instance.run.writers == Writers::Many && !instance.has_volume(),
+                is_movable: instance.run.writers == Writers::Many
+                    && !instance.has_volume()
+                    && instance.run.mover.is_none(),
             })
         });
         attached.collect()

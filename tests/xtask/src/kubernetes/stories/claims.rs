@@ -81,9 +81,7 @@ pub(super) fn show(bed: &Testbed) -> Result<()> {
     bed.soon("an update keeps the data, one pod at a time", || {
         run(bed, "b", [3, 2])
     })?;
-    bed.check("a slot neither leaves nor loses its volume", || {
-        let moved = berlin.weft("migrate shop/ledger/one/0 --to berlin", "");
-        refuses(moved, "--abandon-data")?;
+    bed.check("a slot does not lose its volume", || {
         let deleted = berlin.weft("volume delete shop/ledger/one/0", "");
         refuses(deleted, "uses its volume")
     });

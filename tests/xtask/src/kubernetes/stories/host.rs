@@ -1,13 +1,21 @@
 //! A plain host joins as a cluster, and the site's goal file runs there unchanged.
 
+use std::{fs, path::Path};
+
 use anyhow::{Context, Result, ensure};
+use serde_json::json;
 
 use super::{
     goals::{self, SITE_PODS},
     load::{self, SITE},
     pods, says,
 };
-use crate::kubernetes::testbed::{NODE_PORT, Testbed};
+use crate::{
+    bank::{self, Bank},
+    host,
+    kubernetes::testbed::{NODE_PORT, Testbed},
+    registry::images,
+};
 
 const CLUSTER: &str = "rome";
 const SLOT: &str = "shop/site/web/0";
@@ -26,14 +34,13 @@ setsid -f weft agent --config agent.yaml --credentials agent --lead "$LEADS" --l
 setsid -f weft-netmanager run --node rome-1 --agent 127.0.0.1:7001 --credentials node --state /run/root/node &>/run/node.log
 "#;
 
-pub(super) fn show(bed: &Testbed) -> Result<()> {
-    bed.report.step("a plain host joins, and takes the site");
+fn join(bed: &Testbed, archive: &Path) -> Result<()> {
     let berlin = &bed.berlin;
     let node = berlin.get("node n1")?;
     let node = node["status"]["addresses"][0]["address"].as_str();
     let leads = format!("{}:{NODE_PORT}", node.context("n1 has no address")?);
     let join = berlin.weft(&format!("cluster join-string {CLUSTER} --at {leads}"), "")?;
-    let (programs, archive) = (bed.built.display(), bed.folder.join("nginx.tar"));
+    let programs = bed.built.display();
     let (join, archive) = (join.trim(), archive.display());
     let variables =
         format!("PATH='{programs}':$PATH JOIN='{join}' LEADS={leads} ARCHIVE='{archive}'");
@@ -45,7 +52,13 @@ pub(super) fn show(bed: &Testbed) -> Result<()> {
             .any(|it| it["cluster"] == CLUSTER && it["ready"] == true);
         ensure!(is_ready, "{}", berlin.on("plain", "tail -n 3 /run/*.log")?);
         Ok(())
-    })?;
+    })
+}
+
+pub(super) fn show(bed: &Testbed) -> Result<()> {
+    bed.report.step("a plain host joins, and takes the site");
+    let berlin = &bed.berlin;
+    join(bed, &bed.folder.join("nginx.tar"))?;
     load::under(bed, &[(SITE, 50)], || {
         berlin.weft(
             &format!("migrate --wait --no-trial {SLOT} --to {CLUSTER}"),
@@ -62,4 +75,36 @@ pub(super) fn show(bed: &Testbed) -> Result<()> {
             goals::site_is_in(bed, berlin)
         })
     })
+}
+
+/// PostgreSQL goes from the host to a claim behind another NAT, and back.
+pub(super) fn data(bed: &Testbed) -> Result<()> {
+    bed.report
+        .step("a database moves between a plain host and Kubernetes");
+    host::check(host::Needs::SOFTWARE)?;
+    host::check(host::Needs::REGISTRY)?;
+    let (folder, name) = (bed.folder.join("postgres"), "localhost/postgres:15");
+    fs::create_dir_all(&folder)?;
+    fs::write(folder.join("image.tar"), images::postgres()?.archive(name)?)?;
+    bed.paris.import(&folder)?;
+    join(bed, &folder.join("image.tar"))?;
+    // Unlike a hostPath, a local volume gets the pod's fsGroup.
+    bed.paris.on("n2", "mkdir /var/lib/containerd/bank")?;
+    let there = json!({ "key": "kubernetes.io/hostname", "operator": "In", "values": ["n2"] });
+    let volume = json!({ "apiVersion": "v1", "kind": "PersistentVolume", "metadata": { "name": "bank" }, "spec": {
+        "capacity": { "storage": "4Gi" }, "accessModes": ["ReadWriteOnce"], "storageClassName": "bank", "local": { "path": "/var/lib/containerd/bank" },
+        "nodeAffinity": { "required": { "nodeSelectorTerms": [{ "matchExpressions": [there] }] } },
+    }});
+    bed.paris.apply(&volume.to_string())?;
+    let bank = Bank {
+        weft: &|line, input| bed.berlin.weft(line, input),
+        image: name.to_owned(),
+        teller: CLUSTER,
+    };
+    bank.open(CLUSTER, bank::LARGE, "plain")?;
+    bank.tour(&bed.report, &["paris", CLUSTER]);
+    bank.run(&format!("volume delete {} --cluster paris", bank::DB))?;
+    bank.run("delete shop/bank")?;
+    bank.run(&format!("cluster leave {CLUSTER} --abandon-data"))
+        .map(drop)
 }

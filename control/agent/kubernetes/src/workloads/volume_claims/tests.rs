@@ -15,6 +15,7 @@ fn wanted(gibibytes: u64, class: &str) -> Claim {
         size: Some(Bytes::new(gibibytes << 30)),
         class: Some(class.to_owned()),
         has_data: false,
+        is_incoming: false,
     }
 }
 

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::Check;
 use crate::{
     goal::{
-        Application,
+        Application, Backup, Runtime,
         document::{ServiceDoc, SpecDoc, Text, VolumeDoc},
         runtime::{IMAGE_VOLUMES, Volume},
         size::MAX_PATH_BYTES,
@@ -122,6 +122,64 @@ impl Check {
                 problem,
             );
         }
+    }
+
+    pub(super) fn backup(
+        &mut self,
+        path: &str,
+        service: &ServiceDoc,
+        runtime: &Runtime,
+    ) -> Option<Backup> {
+        let (document, path) = (service.backup.as_ref()?, format!("{path}.backup"));
+        let (repository, line) = (
+            &document.repository.value,
+            document.repository.referenced.line(),
+        );
+        let place = repository
+            .strip_prefix("s3:")
+            .or(repository.strip_prefix('/'));
+        if place.is_none_or(|it| {
+            it.is_empty()
+                || it.starts_with("//")
+                || it.len() > MAX_PATH_BYTES
+                || it.contains(char::is_control)
+        }) {
+            self.error(&format!("{path}.repository"), line, format!("{repository:?} is no place for backups: write s3:https://HOST/BUCKET, or an absolute path"));
+        }
+        if ["s3:", "//"].iter().any(|start| {
+            ["localhost", "127.", "[::1]"]
+                .iter()
+                .any(|host| repository.contains(&format!("{start}{host}")))
+        }) {
+            self.error(&format!("{path}.repository"), line, format!("{repository:?} is on the loopback, which no restore reaches: use an address that all hosts reach"));
+        }
+        if let Some(volume) = runtime.local_volumes().find(|it| it.host_path.is_some()) {
+            self.error(&path, line, format!("would leave out volume {}, which has a hostPath: give the slot a volume of its own, or back the host up", volume.name));
+        } else if !service.keep_image_volumes
+            && runtime.local_volumes().all(|it| it.host_path.is_some())
+        {
+            self.error(
+                &path,
+                line,
+                "the service has no volume of its own: add one, or leave backup out",
+            );
+        } else if !runtime.restart.is_always() {
+            self.error(&path, line, "only a running service is backed up, and this is a job: share its volume with a service that has the backup");
+        }
+        let every_s = self.seconds(&format!("{path}.every"), &document.every, 60..=31_622_400);
+        let keep = document
+            .keep
+            .as_ref()
+            .map_or(Some(Backup::DEFAULT_KEEP), |it| {
+                self.whole(&format!("{path}.keep"), it, 1..=10_000)
+            });
+        let secret = self.parse(&format!("{path}.secret"), &document.secret);
+        Some(Backup {
+            every_s: every_s?,
+            keep: keep?,
+            repository: repository.clone(),
+            secret: secret?,
+        })
     }
 
     fn sub_path(&mut self, path: &str, text: &Text) -> Option<String> {

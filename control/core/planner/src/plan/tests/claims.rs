@@ -209,6 +209,7 @@ fn an_upload_needs_its_digest_and_an_upgraded_host() {
 
 fn report(world: &mut World, cluster: &str, volumes: &[(&str, &str)]) {
     let volume = |(slot, volume): &(&str, &str)| VolumeReport {
+        backup: None,
         id: VolumeId::of(&super::slot(slot), &name(volume)),
         bytes: 4096,
         node: world

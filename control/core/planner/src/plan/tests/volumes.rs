@@ -35,6 +35,7 @@ fn list(world: &mut World, cluster: &str, bytes: Option<u64>) {
         session: world.agent(cluster).session,
         volumes: bytes
             .map(|bytes| VolumeReport {
+                backup: None,
                 id,
                 bytes,
                 node: String::new(),

@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use control_model::name::{Atom, Name};
+use control_model::{name::Name, volume::BackupStatus};
 
 use crate::volume::{Mounted, VolumeRecord, VolumeState};
 
-/// The bytes of a slot's volumes, by name and worker; the empty one stands for the agent's own data directory.
-pub(super) type Sizes<'a> = BTreeMap<(&'a Name, &'a str), u64>;
+/// The bytes and backups of a slot's volumes, by name and worker; the empty one stands for the agent's own data directory.
+pub(super) type Sizes<'a> = BTreeMap<(&'a Name, &'a str), (u64, Option<BackupStatus>)>;
 
 /// Makes the copy of `volume` in `cluster` the slot's data, and abandons the others. Returns its record.
 pub(super) fn settle_in<'a>(
@@ -38,13 +38,9 @@ pub(super) fn settle_in<'a>(
 
 fn unused(volume: &Mounted, cluster: &Name) -> VolumeRecord {
     VolumeRecord {
-        name: volume.name.clone(),
-        cluster: cluster.clone(),
         state: VolumeState::Current,
         host_path: volume.host_path.clone(),
-        bytes: None,
-        is_used: false,
-        node: Atom::default(),
+        ..VolumeRecord::new(&volume.name, cluster)
     }
 }
 
@@ -85,7 +81,11 @@ pub(super) fn measured(
         if copy.is_none() && is_unheard(own) {
             continue;
         }
-        record.bytes = copy.and_then(|copy| sizes.remove(&copy));
+        let found = copy.and_then(|copy| sizes.remove(&copy));
+        record.bytes = found.as_ref().map(|it| it.0);
+        if let Some((_, backup)) = found {
+            record.backup = backup;
+        }
         if let Some((_, node)) = copy.filter(|_| record.bytes > Some(0)) {
             record.is_used = true;
             if record.node.is_empty() {
@@ -94,14 +94,16 @@ pub(super) fn measured(
         }
     }
     records.retain(|it| !is_listed(it) || it.bytes.is_some() || it.is_home());
-    records.extend(sizes.into_iter().map(|((name, node), bytes)| VolumeRecord {
-        name: name.clone(),
-        cluster: cluster.clone(),
-        state: VolumeState::Found,
-        host_path: None,
-        bytes: Some(bytes),
-        is_used: bytes > 0,
-        node: node.into(),
-    }));
+    records.extend(
+        sizes
+            .into_iter()
+            .map(|((name, node), (bytes, backup))| VolumeRecord {
+                bytes: Some(bytes),
+                is_used: bytes > 0,
+                node: node.into(),
+                backup,
+                ..VolumeRecord::new(name, cluster)
+            }),
+    );
     records
 }

@@ -1,0 +1,77 @@
+//! Movers as pods of Weft's own image, on the claims of the slot that moves.
+
+use std::{env, path::Path};
+
+use control_model::{
+    assignment::Run,
+    goal::{
+        Runtime,
+        runtime::{PodTemplate, Volume},
+    },
+    mover::{Mover, Role, VOLUMES_DIR},
+};
+use serde_json::json;
+
+use super::{Profile, security::Security};
+
+/// The chart gives the agent its own image in this variable.
+const IMAGE_VARIABLE: &str = "WEFT_IMAGE";
+
+/// The order for a mover's pod. That of a check is the service's own, with its claims.
+pub(crate) fn adapt(run: &Run, mover: &Mover, profile: Profile) -> Result<Run, String> {
+    let (mut run, is_sender) = (run.clone(), matches!(mover.role, Role::Send { .. }));
+    run.runtime.volumes.extend(mover.volumes.iter().map(|it| {
+        Volume {
+            name: it.id.name.clone(),
+            mount_path: Path::new(VOLUMES_DIR)
+                .join(it.id.path())
+                .display()
+                .to_string(),
+            read_only: is_sender,
+            size: it.size,
+            storage_class: it.storage_class.clone(),
+            host_path: None,
+            shared: None,
+            empty_dir: false,
+            claim_name: None,
+            sub_path: None,
+            create: false,
+            upload: None,
+        }
+    }));
+    if mover.role == Role::Check {
+        run.runtime.restart = Default::default();
+        return Ok(run);
+    }
+    if profile == Profile::Restricted {
+        return Err("a mover must run as root to keep the files' owners: lower the namespace's Pod Security to baseline for the move".to_owned());
+    }
+    let user = Runtime {
+        user: mover.user.clone(),
+        ..Runtime::default()
+    };
+    let mut order = Mover {
+        is_pod: true,
+        group: Security::of(&user, profile)?.file_group(),
+        ..mover.clone()
+    };
+    if is_sender {
+        // A change would replace its pod.
+        order.role = Role::Send { is_final: false };
+        run.existing_volumes = mover.volumes.iter().map(|it| it.id.name.clone()).collect();
+        // A ReadWriteOnce claim is shared only on one node, which may be cordoned or tainted.
+        run.runtime.pod_template = run.volume_node.as_ref().map(|node| {
+            PodTemplate(
+                json!({ "spec": { "nodeName": node, "tolerations": [{ "operator": "Exists" }] } })
+                    .to_string(),
+            )
+        });
+    }
+    run.image = Some(
+        env::var(IMAGE_VARIABLE)
+            .map_err(|_| format!("its agent has no {IMAGE_VARIABLE}: upgrade the chart"))?,
+    );
+    (run.pinned_image, run.runtime.user, run.runtime.files) =
+        (None, Some("0".to_owned()), vec![order.order_file()]);
+    Ok(run)
+}

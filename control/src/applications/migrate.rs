@@ -1,0 +1,200 @@
+//! `weft migrate`, and the wait for a copy of volumes.
+
+use std::{
+    thread::sleep,
+    time::{Duration, Instant},
+};
+
+use ::http::Method;
+use anyhow::Context;
+use clap::Args;
+use control_api::http::{Changed, List, Migration, MigrationRequest};
+use control_model::{
+    goal::Bandwidth,
+    host::NodePath,
+    name::{Name, Slot},
+};
+use serde::de::DeserializeOwned;
+
+use super::rollout::{Wait, WaitFailed};
+use crate::{
+    client::{ApiRequest, IdempotencyArgs, Leads, lacking},
+    daemon::duration,
+    user::{Common, slot},
+};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// A wait outlasts an election or a short outage.
+const OUTAGE_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// Moves a slot to another cluster.
+#[derive(Debug, Args)]
+pub(crate) struct Migrate {
+    /// The replica, as namespace/application/service/N, where N is its number.
+    #[arg(value_parser = slot)]
+    slot: Slot,
+    /// The destination cluster; for a replica with volumes also CLUSTER/NODE.
+    #[arg(long, value_name = "CLUSTER", value_parser = destination, required_unless_present = "cancel")]
+    to: Option<String>,
+    /// Move the replica without its volumes. It uses existing copies in the destination, or starts with empty volumes.
+    #[arg(long)]
+    abandon_data: bool,
+    /// Cancel the replica's move or restore.
+    #[arg(long, conflicts_with_all = ["to", "abandon_data", "wait"])]
+    cancel: bool,
+    #[command(flatten)]
+    copy: CopyArgs,
+    #[command(flatten)]
+    once: IdempotencyArgs,
+    #[command(flatten)]
+    wait: Wait,
+    #[command(flatten)]
+    common: Common,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct CopyArgs {
+    /// The most bandwidth for copying a replica's volumes, as in 50Mbps.
+    #[arg(long, value_name = "RATE")]
+    bandwidth: Option<Bandwidth>,
+    /// Give up instead of stopping a replica if the last pass over its volumes would take longer; by default 30s.
+    #[arg(long, value_name = "TIME", value_parser = duration)]
+    max_pause: Option<Duration>,
+    /// Copy volumes to another architecture, or those of a host's program to another distribution. That can corrupt a database's indexes.
+    #[arg(long)]
+    any_platform: bool,
+}
+
+impl CopyArgs {
+    /// A move to any host that fits.
+    pub(crate) fn request(&self, slot: String) -> MigrationRequest {
+        MigrationRequest {
+            slot,
+            bandwidth_bps: self.bandwidth.map(Bandwidth::as_bps),
+            max_pause_s: self
+                .max_pause
+                .map(|it| it.as_secs().try_into().unwrap_or(u32::MAX)),
+            any_platform: self.any_platform,
+            ..MigrationRequest::default()
+        }
+    }
+}
+
+pub(crate) fn destination(text: &str) -> anyhow::Result<String> {
+    Ok(if text.contains('/') {
+        text.parse::<NodePath>()?.to_string()
+    } else {
+        text.parse::<Name>()?.to_string()
+    })
+}
+
+impl Migrate {
+    pub(crate) fn run(self) -> anyhow::Result<()> {
+        let Self { slot, common, .. } = &self;
+        let Some(to) = &self.to else {
+            let path = format!("/v1/migrations/{}/{}", slot.service, slot.instance);
+            let ask = ApiRequest {
+                method: Method::DELETE,
+                key: self.once.key(),
+                ..ApiRequest::get(&path)
+            };
+            return common
+                .answer(&ask, |_: &Changed| {
+                    format!("the move of {slot} is cancelled")
+                })
+                .map_err(lacking("--cancel"));
+        };
+        let request = MigrationRequest {
+            to: to.clone(),
+            abandon_data: self.abandon_data,
+            ..self.copy.request(slot.to_string())
+        };
+        common.write(&start(&common.leads, &request, self.once.key())?, |_| {
+            format!("{slot} moves to {to}: weft get migrations")
+        })?;
+        if self.wait.wait {
+            await_copy(&common.leads, &request.slot, self.wait.timeout)?;
+        }
+        self.wait.for_move(
+            &common.leads,
+            slot,
+            &to.split('/').next().unwrap_or(to).parse()?,
+        )
+    }
+}
+
+pub(crate) fn start(
+    leads: &Leads,
+    request: &MigrationRequest,
+    key: Option<String>,
+) -> anyhow::Result<Changed> {
+    leads.ask(&ApiRequest {
+        method: Method::POST,
+        body: serde_json::to_vec(request)?.into(),
+        key,
+        ..ApiRequest::get("/v1/migrations")
+    })
+}
+
+/// Reads a list until `step` has a result; `None` after `timeout`.
+pub(crate) fn poll<T: DeserializeOwned, R>(
+    leads: &Leads,
+    path: &str,
+    timeout: Option<Duration>,
+    mut step: impl FnMut(Vec<T>) -> Option<R>,
+) -> anyhow::Result<Option<R>> {
+    let (start, mut answered) = (Instant::now(), Instant::now());
+    loop {
+        match leads
+            .ask::<List<T>>(&ApiRequest::get(path))
+            .map(|it| step(it.items))
+        {
+            Ok(None) => answered = Instant::now(),
+            Err(_) if answered.elapsed() < OUTAGE_TIMEOUT => {}
+            result => {
+                return result.context("the change goes on, but checking its progress failed");
+            }
+        }
+        if timeout.is_some_and(|it| start.elapsed() >= it) {
+            return Ok(None);
+        }
+        sleep(POLL_INTERVAL);
+    }
+}
+
+/// Shows the progress of a slot's migration for as long as it copies, and returns it then.
+pub(crate) fn await_copy(
+    leads: &Leads,
+    slot: &str,
+    timeout: Option<Duration>,
+) -> anyhow::Result<Option<Migration>> {
+    let mut shown = String::new();
+    let last = poll(leads, "/v1/migrations", timeout, |all: Vec<Migration>| {
+        let own = all.into_iter().find(|it| it.slot == slot);
+        if let Some(Migration {
+            to,
+            progress: Some(progress),
+            ..
+        }) = &own
+            && *progress != shown
+        {
+            eprintln!("replica {slot} moves to {to}: {progress}");
+            shown.clone_from(progress);
+        }
+        own.as_ref()
+            .is_none_or(|it| it.state != "copying")
+            .then_some(own)
+    });
+    let failure = match last? {
+        None => format!(
+            "the copy of {slot} goes on ({shown}): weft get migrations follows it, and weft migrate --cancel ends it"
+        ),
+        Some(Some(Migration {
+            from,
+            failure: Some(failure),
+            ..
+        })) if !shown.is_empty() => format!("{slot} stays with its data in {from}: {failure}"),
+        Some(migration) => return Ok(migration),
+    };
+    Err(WaitFailed(failure).into())
+}
