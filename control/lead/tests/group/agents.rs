@@ -34,7 +34,7 @@ use tokio::{
 };
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status, Streaming};
-use weft_testkit::wait::{Stopwatch, ensure, try_until, undisturbed};
+use weft_testkit::wait::{Stopwatch, ensure, try_until, undisturbed, wait_until};
 
 use crate::{
     apply,
@@ -519,27 +519,41 @@ async fn end_of(agent: &mut TestAgent) -> Status {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_lead_that_is_cut_off_closes_its_streams_and_another_takes_them() {
-    let mut mesh = TestMesh::start(&["a", "b", "c"]).await;
-    let leader = mesh.leader().await;
-    let [deaf, other] = mesh.others(&leader);
-    let (mut agent, welcome) = TestAgent::open(&mesh, &deaf, "edge", None).await;
-    let session = Some(welcome.session);
+    undisturbed(async || {
+        let mut mesh = TestMesh::start(&["a", "b", "c"]).await;
+        let leader = mesh.leader().await;
+        let [deaf, other] = mesh.others(&leader);
+        let (mut agent, welcome) = TestAgent::open(&mesh, &deaf, "edge", None).await;
+        let session = Some(welcome.session);
 
-    // A follower that nobody reaches cannot know what is new.
-    mesh.hears(&deaf, false);
-    let ended = end_of(&mut agent).await;
-    assert_eq!(ended.code(), Code::Unavailable, "{ended:?}");
-    assert!(ended.message().contains("lost contact"), "{ended:?}");
-    let (mut agent, _) = TestAgent::open(&mesh, &leader, "edge", session).await;
+        // A follower that nobody reaches cannot know what is new.
+        mesh.hears(&deaf, false);
+        // It still sends, so it may win an election that a stalled machine causes.
+        wait_until("its staleness or election", LIMIT, async || {
+            let it = status(&mesh, &deaf).await;
+            it.stale || it.leader.as_ref() == Some(&deaf)
+        })
+        .await;
+        ensure(
+            status(&mesh, &other).await.leader.as_ref() == Some(&leader),
+            "the leader changed",
+        )?;
+        let ended = end_of(&mut agent).await;
+        assert_eq!(ended.code(), Code::Unavailable, "{ended:?}");
+        assert!(ended.message().contains("lost contact"), "{ended:?}");
+        let (mut agent, _) = TestAgent::open(&mesh, &leader, "edge", session).await;
 
-    // A leader without a majority cannot, either.
-    agent.stay_alive();
-    mesh.stop(&other).await;
-    mesh.stop(&deaf).await;
-    let ended = end_of(&mut agent).await;
-    assert_eq!(ended.code(), Code::Unavailable, "{ended:?}");
-    assert!(ended.message().contains("lost contact"), "{ended:?}");
-    mesh.end().await;
+        // A leader without a majority cannot, either.
+        agent.stay_alive();
+        mesh.stop(&other).await;
+        mesh.stop(&deaf).await;
+        let ended = end_of(&mut agent).await;
+        assert_eq!(ended.code(), Code::Unavailable, "{ended:?}");
+        assert!(ended.message().contains("lost contact"), "{ended:?}");
+        mesh.end().await;
+        Ok(())
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
