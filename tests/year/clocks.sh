@@ -47,7 +47,7 @@ claim "the first host runs five years ahead" within 60 on a "echo x | weft secre
 set_day a 1100
 claim "all works once its clock is right" within 120 works 3
 claim "the log's time is right again" within 60 on a "echo \$RANDOM | weft secret set now
-    weft audit | tail -n 1 | grep $(date -d '+1100 days' +%Y-)"
+    weft audit --limit 1 | grep $(date -d '+1100 days' +%Y-)"
 
 all "b c" cut
 must "the worker is removed" within 60 on a weft node remove main/host-b --abandon-data --wait 60s
