@@ -227,10 +227,8 @@ fn random_prefix6() -> Result<Ipv6Net, AuthorityError> {
 /// When it gives none.
 pub fn random<const N: usize>() -> Result<[u8; N], AuthorityError> {
     let mut bytes = [0; N];
-    rustls::crypto::ring::default_provider()
-        .secure_random
-        .fill(&mut bytes)
-        .map_err(|_| AuthorityError::Random)?;
+    // Unlike ring, this calls the C library, which the simulation replaces.
+    getrandom::fill(&mut bytes).map_err(|_| AuthorityError::Random)?;
     Ok(bytes)
 }
 
