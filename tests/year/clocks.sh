@@ -7,8 +7,12 @@
 works() { ready_nodes a "$1" && on a "timeout 40 weft restart default/shop/web --wait"; }
 restart() { on "$1" "for unit in lead agent worker netmanager; do systemctl try-restart weft-\$unit; done"; }
 ends_after() { on "$1" "openssl x509 -in /etc/weft/node/tls.crt -noout -checkend $(($2 * 86400))"; }
-# The lead's clock goes first, or it would sign by the old day.
-pass_to() { set_day a "$1" && within 90 ends_after a $(($1 + 20)) && all "b c" set_day "$1"; }
+signal_agent() { on a "systemctl kill --kill-who=main --signal=$1 weft-agent"; }
+# The lead's clock goes first, or it would sign by the old day. libfaketime caches the day for up to 2 s in each process.
+pass_to() {
+    signal_agent STOP && set_day a "$1" && sleep 2 && signal_agent CONT &&
+        within 90 ends_after a $(($1 + 20)) && all "b c" set_day "$1"
+}
 stays_out() { ! within 25 on a "weft get nodes | grep '$1' | grep ' yes '"; }
 
 up
