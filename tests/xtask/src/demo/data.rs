@@ -4,7 +4,7 @@ use anyhow::{Result, ensure};
 
 use super::{mesh::Mesh, moves, report::Report};
 
-const SLOT: &str = "default/notes/store/0";
+const SLOT: &str = "default/notes/store#0";
 const GOAL: &str = "apiVersion: weft.dev/v1alpha1
 kind: MeshApplication
 metadata: { name: notes }
