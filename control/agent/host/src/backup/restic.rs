@@ -367,7 +367,7 @@ impl<'a> Restic<'a> {
     }
 }
 
-/// Whoever has the repository can put anything into a snapshot, such as a link in place of a volume, or another slot's volume.
+/// A snapshot may hold anything, such as a link in place of a volume, or another slot's volume.
 fn keep_only(dir: &Path, volumes: &[VolumeId]) -> io::Result<()> {
     let roots = roots(dir, volumes);
     let slots = BTreeSet::from_iter(volumes.iter().map(|it| (dir.join(it.slot_dir()), true)));
