@@ -5,7 +5,7 @@ use control_model::text::{listed, printable};
 
 use super::{
     table::table,
-    units::{exact, moment, signed},
+    units::{exact, moment, rounded, signed},
 };
 
 /// The decimal places between the API's units and EUR, kWh and kg.
@@ -31,34 +31,60 @@ fn amounts(it: &Consumption) -> [u64; 3] {
     [it.cost_ueur, it.energy_mwh, it.carbon_mg]
 }
 
+/// The decimal places and the unit of each amount. Energy and carbon get the unit that fits their total.
+fn units(total: &Consumption) -> [(u32, &'static str); 3] {
+    let fitting = |amount: u64, [milli, one, kilo]: [&'static str; 3]| match amount {
+        0..1_000 => (0, milli),
+        1_000..1_000_000 => (3, one),
+        _ => (PLACES, kilo),
+    };
+    [
+        (PLACES, "EUR"),
+        fitting(total.energy_mwh, ["mWh", "Wh", "kWh"]),
+        fitting(total.carbon_mg, ["mgCO2e", "gCO2e", "kgCO2e"]),
+    ]
+}
+
 fn period(it: &Period) -> String {
     format!("{} to {}", moment(it.from_ms), moment(it.to_ms))
 }
 
 /// Formats the output of `weft report`.
 pub(crate) fn report(report: &Report) -> String {
-    let mut lines = vec![format!("{} UTC", period(&report.period))];
+    let when = period(&report.period);
+    let mut lines = Vec::new();
     if report.applications.is_empty() {
-        lines.push("nothing was recorded in this period".to_owned());
+        lines.push(format!("Nothing was recorded from {when} UTC."));
     } else {
+        let units = units(&report.actual);
+        let (actual, staying_put) = (amounts(&report.actual), amounts(&report.staying_put));
+        let [cost, energy, carbon] =
+            [0_usize, 1, 2].map(|n| format!("{} {}", rounded(actual[n], units[n].0), units[n].1));
+        lines.push(format!(
+            "The applications took {cost}, {energy} and {carbon} from {when} UTC."
+        ));
+        let [cost, energy, carbon] = [0_usize, 1, 2].map(|n| {
+            let change = i128::from(actual[n]) - i128::from(staying_put[n]);
+            format!("{} {}", signed(change, units[n].0), units[n].1)
+        });
+        lines.push(format!(
+            "Compared with never moving: {cost}, {energy}, {carbon}."
+        ));
         let row = |name: &str, actual: &Consumption, staying_put: &Consumption| -> Vec<String> {
             let pairs = amounts(actual).into_iter().zip(amounts(staying_put));
-            let figures = pairs.flat_map(|(actual, staying_put)| [actual, staying_put]);
-            let cells = figures.map(|it| exact(it.saturating_add(50) / 100, PLACES - 2));
+            let cells = pairs
+                .zip(units)
+                .flat_map(|((actual, staying_put), (places, _))| {
+                    [rounded(actual, places), rounded(staying_put, places)]
+                });
             [name.to_owned()].into_iter().chain(cells).collect()
         };
         let rows = report.applications.iter();
         let rows = rows.map(|it| row(&it.name, &it.actual, &it.staying_put));
         let total = row("total", &report.actual, &report.staying_put);
         let put = "STAYING PUT";
-        let header = ["APPLICATION", "EUR", put, "kWh", put, "kgCO2e", put];
+        let header = ["APPLICATION", "EUR", put, units[1].1, put, units[2].1, put];
         lines.push(table(&header, rows.chain([total])));
-        let (actual, staying_put) = (amounts(&report.actual), amounts(&report.staying_put));
-        let [cost, energy, carbon] =
-            [0, 1, 2].map(|n| signed(i128::from(actual[n]) - i128::from(staying_put[n]), PLACES));
-        lines.push(format!(
-            "Compared with never moving: {cost} EUR, {energy} kWh, {carbon} kgCO2e."
-        ));
     }
     lines.extend(report_gaps(report));
     lines.join("\n")
@@ -137,22 +163,26 @@ mod tests {
     fn a_report_shows_losses_as_well_as_savings_and_names_its_gaps() {
         let text = report(&day());
         let lines: Vec<_> = text.lines().collect();
-        assert_eq!(lines[0], "1970-01-01 00:00:00 to 1970-01-02 00:00:00 UTC");
-        let row: Vec<_> = lines[2].split_whitespace().collect();
         assert_eq!(
-            row,
+            lines[..2],
             [
-                "shop/one", "1.2346", "1.0000", "0.0600", "0.0600", "0.0085", "0.0106"
+                "The applications took 1.23 EUR, 60 Wh and 8.52 gCO2e from 1970-01-01 00:00:00 to 1970-01-02 00:00:00 UTC.",
+                "Compared with never moving: +0.235 EUR, 0 Wh, -2.1 gCO2e."
             ]
         );
-        assert_eq!(
-            lines[4],
-            "Compared with never moving: +0.235 EUR, 0 kWh, -0.0021 kgCO2e."
-        );
+        let row: Vec<_> = lines[3].split_whitespace().collect();
+        assert_eq!(row, ["shop/one", "1.23", "1", "60", "60", "8.52", "10.6"]);
         assert!(
             lines[5].ends_with("for 1970-01-01 00:00:00 to 1970-01-01 01:00:00"),
             "{text}"
         );
+    }
+
+    #[test]
+    fn energy_and_carbon_have_the_unit_that_fits_their_total() {
+        let mut day = day();
+        (day.actual.energy_mwh, day.actual.carbon_mg) = (2_500_000, 31);
+        assert!(report(&day).contains("2.5 kWh and 31 mgCO2e"));
     }
 
     #[test]

@@ -19,7 +19,7 @@ pub struct ReportQuery {
 /// The cost, energy and carbon of a period.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Report {
-    /// The period, widened to whole hours and cut at the ledger's last entry.
+    /// The period, cut at the ledger's last entry.
     pub period: Period,
     /// The intervals without data, which the sums exclude.
     pub gaps: Vec<Period>,

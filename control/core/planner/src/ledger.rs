@@ -38,10 +38,10 @@ pub struct Amounts {
 }
 
 impl Amounts {
-    /// The part of an hour's amounts between two offsets. Rounding errors of adjacent parts cancel out.
-    fn between(self, from_ms: u64, to_ms: u64) -> Self {
-        let part = |hourly: u64| {
-            let until = |ms: u64| u128::from(hourly) * u128::from(ms) / u128::from(HOUR_MS);
+    /// The part between two offsets of amounts that accrue over `whole_ms`. Rounding errors of adjacent parts cancel out.
+    fn between(self, from_ms: u64, to_ms: u64, whole_ms: u64) -> Self {
+        let part = |whole: u64| {
+            let until = |ms: u64| u128::from(whole) * u128::from(ms) / u128::from(whole_ms);
             u64::try_from(until(to_ms) - until(from_ms)).unwrap_or(u64::MAX)
         };
         Self {
@@ -96,8 +96,28 @@ impl Hour {
     }
 
     fn covered_ms(&self) -> u64 {
+        self.covered_ms_before(u64::MAX)
+    }
+
+    fn covered_ms_before(&self, end_ms: u64) -> u64 {
         let spans = self.covered.iter();
-        spans.map(|it| it.to_ms.saturating_sub(it.from_ms)).sum()
+        spans
+            .map(|it| it.to_ms.min(end_ms).saturating_sub(it.from_ms))
+            .sum()
+    }
+
+    /// The accounts, in proportion to the covered time that lies in `period`.
+    fn accounts_in(&self, period: Span) -> impl Iterator<Item = (&AppName, Account)> {
+        let [from_ms, to_ms] = [period.from_ms, period.to_ms].map(|ms| self.covered_ms_before(ms));
+        let whole_ms = self.covered_ms();
+        let accounts = self.accounts.iter().filter(move |_| from_ms < to_ms);
+        accounts.map(move |(app, it)| {
+            let part = Account {
+                actual: it.actual.between(from_ms, to_ms, whole_ms),
+                staying_put: it.staying_put.between(from_ms, to_ms, whole_ms),
+            };
+            (app, part)
+        })
     }
 }
 
@@ -109,9 +129,8 @@ pub type Coverage = BTreeMap<u64, u64>;
 /// The sums of a period.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Report {
-    /// The start of the hour in which the requested period begins.
     pub from_ms: u64,
-    /// The end of the hour in which it ends, but not later than the present.
+    /// The requested end, but not later than the present.
     pub to_ms: u64,
     /// The parts without data, which the sums leave out.
     pub gaps: Vec<Span>,
@@ -172,7 +191,8 @@ impl Ledger {
                 Some(last) if last.to_ms == from_ms => last.to_ms = to_ms,
                 _ => hour.covered.push(Span { from_ms, to_ms }),
             }
-            let part = |hourly: Amounts| hourly.between(from_ms - start_ms, to_ms - start_ms);
+            let part =
+                |hourly: Amounts| hourly.between(from_ms - start_ms, to_ms - start_ms, HOUR_MS);
             for (app, hourly) in &rates.0 {
                 let account = Account {
                     actual: part(hourly.actual),
@@ -197,16 +217,15 @@ impl Ledger {
         }
     }
 
-    /// Sums the hours that a period touches.
+    /// Sums a period. An hour that lies only partly in it counts in proportion.
     #[must_use]
     pub fn report(&self, period: Span, now_ms: u64) -> Report {
         // The time since the last entry is not booked yet, and no gap.
         let end_ms = self
             .end_ms(now_ms)
             .filter(|it| it.abs_diff(now_ms) <= MAX_PAUSE_MS);
-        let from_ms = period.from_ms - period.from_ms % HOUR_MS;
-        let to_ms = period.to_ms.div_ceil(HOUR_MS).saturating_mul(HOUR_MS);
-        let to_ms = to_ms.min(end_ms.unwrap_or(now_ms)).max(from_ms);
+        let from_ms = period.from_ms;
+        let to_ms = period.to_ms.min(end_ms.unwrap_or(now_ms)).max(from_ms);
         let mut report = Report {
             from_ms,
             to_ms,
@@ -221,12 +240,12 @@ impl Ledger {
                     to_ms,
                 });
             }
-            reached_ms = span.to_ms;
+            reached_ms = reached_ms.max(span.to_ms);
         };
         for (_, hour) in self.hours.range(from_ms / HOUR_MS..to_ms.div_ceil(HOUR_MS)) {
             hour.covered.iter().copied().for_each(&mut skip_to);
-            for (app, account) in &hour.accounts {
-                *report.applications.entry(app.clone()).or_default() += *account;
+            for (app, account) in hour.accounts_in(Span { from_ms, to_ms }) {
+                *report.applications.entry(app.clone()).or_default() += account;
             }
         }
         skip_to(Span {
@@ -236,19 +255,20 @@ impl Ledger {
         report
     }
 
-    /// Splits a period into at most [`MAX_STEPS`] steps. The last may be shorter.
+    /// Splits a period into at most [`MAX_STEPS`] steps, which meet on the hour. The first and the last may be shorter.
     #[must_use]
     pub fn series(&self, query: &SeriesQuery) -> Vec<Step> {
         let step_ms = query.step_hours.get().saturating_mul(HOUR_MS);
         let (mut steps, mut from_ms) = (Vec::new(), query.period.from_ms);
         while from_ms < query.period.to_ms && (steps.len() as u64) < MAX_STEPS {
-            let to_ms = from_ms.saturating_add(step_ms).min(query.period.to_ms);
+            let hour_ms = from_ms - from_ms % HOUR_MS;
+            let to_ms = hour_ms.saturating_add(step_ms).min(query.period.to_ms);
             let (mut account, mut covered_ms) = (Account::default(), 0);
             for (_, hour) in self.hours.range(from_ms / HOUR_MS..to_ms.div_ceil(HOUR_MS)) {
-                covered_ms += hour.covered_ms();
-                for (app, part) in &hour.accounts {
+                covered_ms += hour.covered_ms_before(to_ms) - hour.covered_ms_before(from_ms);
+                for (app, part) in hour.accounts_in(Span { from_ms, to_ms }) {
                     if query.applications.contains(app) {
-                        account += *part;
+                        account += part;
                     }
                 }
             }

@@ -51,10 +51,29 @@ fn rates(inventory: &Inventory, loads: &Loads, origins: &mut Origins) -> Account
 fn an_hour_of_small_entries_adds_up_to_the_hourly_amounts() {
     let mut ledger = Ledger::default();
     run(&mut ledger, 50, 130);
-    let report = ledger.report(span(70 * MINUTE_MS, 80 * MINUTE_MS), 130 * MINUTE_MS);
+    let report = ledger.report(span(HOUR_MS, 2 * HOUR_MS), 130 * MINUTE_MS);
     assert_eq!((report.from_ms, report.to_ms), (HOUR_MS, 2 * HOUR_MS));
     assert_eq!(report.applications[&app()].actual, HOURLY);
     assert_eq!(report.gaps, []);
+}
+
+#[test]
+fn a_period_counts_only_its_share_of_the_hours_at_its_ends() {
+    let mut ledger = Ledger::default();
+    run(&mut ledger, 70, 80);
+    run(&mut ledger, 100, 175);
+    let period = span(110 * MINUTE_MS, 170 * MINUTE_MS);
+    let report = ledger.report(period, 175 * MINUTE_MS);
+    assert_eq!(span(report.from_ms, report.to_ms), period);
+    assert_eq!(report.applications[&app()].actual.cost_ueur, HOUR_MS);
+    assert_eq!(report.gaps, []);
+    let steps = ledger.series(&SeriesQuery {
+        period,
+        step_hours: NonZeroU64::MIN,
+        applications: [app()].into(),
+    });
+    let costs: Vec<_> = steps.iter().map(|it| it.account.actual.cost_ueur).collect();
+    assert_eq!(costs, [10 * MINUTE_MS, 50 * MINUTE_MS]);
 }
 
 #[test]
