@@ -99,7 +99,8 @@ impl Apply {
                 eprintln!("warning: {}: {warning}", application.name);
             }
         }
-        self.common.write(&answer, show::applied)?;
+        self.common
+            .write(&answer, |it| show::applied(it, self.common.output))?;
         if self.dry_run {
             return Ok(());
         }

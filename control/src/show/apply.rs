@@ -1,25 +1,28 @@
-//! Formats the result of an apply: each slot's cluster, the objective's terms, and why other clusters lost.
+//! Formats the result of an apply: each slot's cluster, and why other clusters lost. `-o wide` has the scores.
 
 use std::collections::BTreeMap;
 
 use control_api::http::{ApplyResponse, ApplyResult};
+use control_model::text::listed;
 
 use super::{
-    scores::{footprint, others, parts, term_names},
-    table::table,
+    refusals,
+    scores::{footprint, others, parts, runner_up, term_names},
+    table::{or_dash, table},
 };
+use crate::user::Format;
 
 /// Slots that are shown, of all applications together.
 const MAX_ROWS: usize = 100;
-/// Other clusters that are shown for one slot.
-const MAX_OTHERS: usize = 10;
 
-pub(crate) fn applied(answer: &ApplyResponse) -> String {
+pub(crate) fn applied(answer: &ApplyResponse, format: Format) -> String {
     let mut text = String::new();
     let score = format!("SCORE: {}", term_names(" ").to_uppercase());
-    let header = [
-        "SLOT", "CLUSTER", "EUR/h", "gCO2e/h", "RTT", &score, "OTHERS",
-    ];
+    let mut header = vec!["SLOT", "CLUSTER", "EUR/h", "gCO2e/h", "RTT"];
+    match format {
+        Format::Wide => header.extend([score.as_str(), "OTHERS"]),
+        _ => header.push("NEXT BEST"),
+    }
     let mut room = MAX_ROWS;
     for application in &answer.applications {
         let result = match application.result {
@@ -32,18 +35,28 @@ pub(crate) fn applied(answer: &ApplyResponse) -> String {
         if room == 0 {
             continue;
         }
-        let rows = application.slots.iter().take(room).map(|slot| {
-            let (parts, why) = match (&slot.cluster, &slot.decision) {
-                (Some(_), Some(decision)) => (parts(&decision.parts), others(decision)),
-                (Some(_), None) => ("-".to_owned(), String::new()),
-                (None, _) => ("-".to_owned(), pending(&slot.pending)),
-            };
+        let mut rows = Vec::new();
+        // The slots to which each note applies.
+        let mut notes: BTreeMap<String, Vec<&str>> = BTreeMap::new();
+        for slot in application.slots.iter().take(room) {
             let cluster = slot.cluster.clone().unwrap_or_else(|| "pending".to_owned());
-            let [money, carbon, rtt] = footprint(slot.footprint.as_ref());
-            let why = slot.status.iter().cloned().chain([first_clusters(&why)]);
-            let why = why.collect::<Vec<_>>().join("\n");
-            vec![slot.slot.clone(), cluster, money, carbon, rtt, parts, why]
-        });
+            let mut row = vec![slot.slot.clone(), cluster];
+            row.extend(footprint(slot.footprint.as_ref()));
+            let decision = slot.decision.as_ref().filter(|_| slot.cluster.is_some());
+            match (decision, format) {
+                (Some(it), Format::Wide) => row.extend([parts(&it.parts), others(it)]),
+                (Some(it), _) => row.push(or_dash(runner_up(it))),
+                (None, _) => row.push("-".to_owned()),
+            }
+            rows.push(row);
+            let why = slot.cluster.is_none().then(|| pending(&slot.pending));
+            for note in slot.status.iter().cloned().chain(why) {
+                notes.entry(note).or_default().push(slot.slot.as_str());
+            }
+        }
+        for (note, slots) in notes {
+            text += &format!("{}: {note}\n", listed(slots.into_iter()));
+        }
         room -= rows.len();
         text += &table(&header, rows);
         text.push('\n');
@@ -60,29 +73,15 @@ pub(crate) fn applied(answer: &ApplyResponse) -> String {
     text.trim_end().to_owned()
 }
 
-/// Cuts a text of one line per cluster short.
-fn first_clusters(text: &str) -> String {
-    let lines: Vec<_> = text.lines().collect();
-    match lines.split_at_checked(MAX_OTHERS) {
-        Some((first, more @ [_, ..])) => {
-            format!(
-                "{}\nand {} more: weft explain",
-                first.join("\n"),
-                more.len()
-            )
-        }
-        _ => text.to_owned(),
-    }
-}
-
 fn pending(clusters: &BTreeMap<String, Vec<String>>) -> String {
     if clusters.is_empty() {
         return "there is no cluster: weft get clusters".to_owned();
     }
-    let reasons = clusters
-        .iter()
-        .map(|(cluster, reasons)| format!("{cluster}: {}", reasons.join(", ")));
-    reasons.collect::<Vec<_>>().join("\n")
+    let refused = clusters.iter().map(|(name, why)| (&**name, &**why));
+    format!(
+        "pending for these reasons:\n  {}",
+        refusals::lines(refused).join("\n  ")
+    )
 }
 
 #[cfg(test)]
@@ -102,7 +101,7 @@ mod tests {
         ]);
         assert_eq!(
             pending(&reasons),
-            "edge: cpu 500m > 200m free\nfog: tier fog, region de"
+            "pending for these reasons:\n  edge: cpu 500m > 200m free\n  fog: region de, tier fog"
         );
         assert!(pending(&BTreeMap::new()).contains("no cluster"));
     }
@@ -113,10 +112,10 @@ mod tests {
         let slots = vec![json!({ "slot": "a/b/c#0", "pending": reasons }); 70];
         let application = json!({ "name": "a/b", "result": "created", "slots": slots });
         let answer = json!({ "applications": vec![application; 3], "dry_run": true, "index": 1 });
-        let text = applied(&serde_json::from_value(answer).unwrap());
+        let text = applied(&serde_json::from_value(answer).unwrap(), Format::Table);
         assert_eq!(text.matches("a/b created").count(), 3);
-        assert_eq!(text.matches("a/b/c#0").count(), MAX_ROWS);
-        assert_eq!(text.matches("and 20 more: weft explain").count(), MAX_ROWS);
+        assert_eq!(text.matches("\n a/b/c#0").count(), MAX_ROWS);
+        assert_eq!(text.matches("and 20 more: lost").count(), 2);
         let end = "and 110 more slots, 110 of them pending: -o json lists them";
         assert!(text.ends_with(end), "{text}");
     }

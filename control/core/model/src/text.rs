@@ -3,7 +3,7 @@
 //! Such text is stored and sent as it came. It is escaped where it is shown, so that it cannot move the cursor,
 //! reorder a line or pass for a line of Weft's own.
 
-use std::borrow::Cow;
+use std::{borrow::Cow, cmp::Reverse, collections::BTreeMap};
 
 /// Names that a message lists; the rest is counted.
 const LISTED: usize = 10;
@@ -71,9 +71,52 @@ pub fn listed<'a>(names: impl ExactSizeIterator<Item = &'a str>) -> String {
     }
 }
 
+/// States each reason once, behind the clusters that give it, as in `edge, fog: cluster: lost`. The most common comes first.
+#[must_use]
+pub fn grouped_refusals<'a>(
+    clusters: impl Iterator<Item = (&'a str, &'a [String])>,
+) -> Vec<String> {
+    let mut by_reason: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+    for (cluster, reasons) in clusters {
+        for reason in reasons {
+            by_reason.entry(reason.as_str()).or_default().push(cluster);
+        }
+    }
+    let mut groups: BTreeMap<_, Vec<String>> = BTreeMap::new();
+    for (reason, mut names) in by_reason {
+        names.dedup();
+        // Decisions in the log hold this text, so it is reworded only for display.
+        let reason = match reason.strip_suffix(", 0 free of 0") {
+            Some(need) => format!("{need}, but there is none"),
+            None => reason.to_owned(),
+        };
+        groups
+            .entry((Reverse(names.len()), names))
+            .or_default()
+            .push(reason);
+    }
+    let lines = groups.into_iter().map(|((_, names), reasons)| {
+        format!("{}: {}", listed(names.into_iter()), reasons.join(", "))
+    });
+    lines.collect()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_reason_of_several_clusters_stands_once_and_first() {
+        let reasons = ["drained", "gpu: needs 1, 0 free of 0"].map(str::to_owned);
+        let clusters = [("cloud", &reasons[..]), ("edge", &reasons[1..])];
+        assert_eq!(
+            grouped_refusals(clusters.into_iter()),
+            [
+                "cloud, edge: gpu: needs 1, but there is none",
+                "cloud: drained"
+            ]
+        );
+    }
 
     #[test]
     fn controls_are_escaped_and_letters_stay() {

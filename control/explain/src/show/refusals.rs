@@ -1,29 +1,15 @@
 //! Lists the clusters that cannot take an instance.
 
-use std::collections::BTreeMap;
-
-use control_model::text::listed;
+use control_model::text::grouped_refusals;
 
 /// Distinct refusals that are shown for one slot.
 const MAX_LINES: usize = 10;
 
-/// One line for the clusters that fail the same constraints, as in `edge, fog: tier is not cloud`.
+/// The first lines of [`grouped_refusals`].
 pub fn lines<'a>(clusters: impl Iterator<Item = (&'a str, &'a [String])>) -> Vec<String> {
-    let mut groups: BTreeMap<&[String], Vec<&str>> = BTreeMap::new();
-    for (cluster, reasons) in clusters {
-        groups.entry(reasons).or_default().push(cluster);
-    }
-    let mut groups: Vec<_> = groups.into_iter().collect();
-    groups.sort_by(|a, b| a.1.cmp(&b.1));
-    let line = |(reasons, clusters): &(&[String], Vec<&str>)| {
-        format!(
-            "{}: {}",
-            listed(clusters.iter().copied()),
-            reasons.join(", ")
-        )
-    };
-    let mut lines: Vec<_> = groups.iter().take(MAX_LINES).map(line).collect();
-    let hidden: usize = groups.iter().skip(MAX_LINES).map(|it| it.1.len()).sum();
+    let mut lines = grouped_refusals(clusters);
+    let hidden = lines.len().saturating_sub(MAX_LINES);
+    lines.truncate(MAX_LINES);
     if hidden > 0 {
         lines.push(format!("and {hidden} more: -o json lists them"));
     }
@@ -32,6 +18,8 @@ pub fn lines<'a>(clusters: impl Iterator<Item = (&'a str, &'a [String])>) -> Vec
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeMap;
+
     use super::*;
 
     #[test]

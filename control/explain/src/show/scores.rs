@@ -3,6 +3,7 @@
 use control_model::placement::{Decision, Footprint, Lost, Parts};
 
 use super::{
+    refusals,
     table::or_dash,
     units::{eur, exact, rtt},
 };
@@ -27,12 +28,44 @@ pub fn parts(parts: &Parts) -> String {
     format!("{}: {}", parts.total(), terms.join(" "))
 }
 
+/// One line for each runner-up, followed by the refusals.
 pub fn others(decision: &Decision) -> String {
-    let lost = decision.others.iter().map(|(cluster, lost)| match lost {
-        Lost::Refused(reasons) => format!("{cluster}: {}", reasons.join(", ")),
-        Lost::Dearer { by, .. } => format!("{cluster}: score +{by}"),
-    });
-    lost.collect::<Vec<_>>().join("\n")
+    let (mut lines, mut refused) = (Vec::new(), Vec::new());
+    for (cluster, lost) in &decision.others {
+        match lost {
+            Lost::Refused(reasons) => refused.push((cluster.as_str(), reasons.as_slice())),
+            Lost::Dearer { by, .. } => lines.push(format!("{cluster}: its score is {by} higher")),
+        }
+    }
+    lines.extend(refusals::lines(refused.into_iter()));
+    lines.join("\n")
+}
+
+/// The next best cluster and the term in which it loses most, as in `fog costs more`.
+pub fn runner_up(decision: &Decision) -> Option<String> {
+    let eligible = decision
+        .others
+        .iter()
+        .filter_map(|(cluster, lost)| match lost {
+            Lost::Dearer { parts, by } => Some((*by, cluster, parts)),
+            Lost::Refused(_) => None,
+        });
+    let (by, cluster, theirs) = eligible.min_by_key(|it| it.0)?;
+    if by == 0 {
+        return Some(format!("{cluster} is no worse"));
+    }
+    let own = &decision.parts;
+    let losses = [
+        (theirs.energy.saturating_sub(own.energy), "emits more"),
+        (theirs.cost.saturating_sub(own.cost), "costs more"),
+        (theirs.latency.saturating_sub(own.latency), "adds latency"),
+        (
+            theirs.performance.saturating_sub(own.performance),
+            "is more crowded or less reliable",
+        ),
+    ];
+    let (_, loss) = losses.into_iter().max()?;
+    Some(format!("{cluster} {loss}"))
 }
 
 #[cfg(test)]
@@ -40,6 +73,32 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn the_runner_up_is_named_with_the_term_in_which_it_loses_most() {
+        let dearer = |energy: u64, cost: u64| Lost::Dearer {
+            parts: Parts {
+                energy,
+                cost,
+                ..Parts::default()
+            },
+            by: energy + cost,
+        };
+        let others = [("cloud", dearer(9_000, 0)), ("fog", dearer(98, 3_000))];
+        let decision = Decision {
+            cluster: "edge".parse().unwrap(),
+            parts: Parts::default(),
+            others: others
+                .into_iter()
+                .map(|(name, lost)| (name.parse().unwrap(), lost))
+                .collect(),
+            objective: 0,
+            lower_bound: 0,
+            grounds: None,
+            gain: None,
+        };
+        assert_eq!(runner_up(&decision).unwrap(), "fog costs more");
+    }
 
     #[test]
     fn a_footprint_is_in_euros_grams_and_milliseconds() {

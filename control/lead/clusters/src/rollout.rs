@@ -7,6 +7,7 @@ use control_model::{
     name::{AppName, ServiceName, Slot},
     placement::Verdict,
     report::Phase,
+    text::grouped_refusals,
 };
 use control_planner::{
     placement,
@@ -374,14 +375,15 @@ fn delayed(wait: &mut WaitingSlot, base: &KnowledgeBase, delay: Option<Delay>) {
 
 /// Marks a slot as stuck, with the reasons, if no cluster can take it.
 fn look_around(wait: &mut WaitingSlot, verdicts: BTreeMap<control_model::name::Name, Verdict>) {
-    let mut reasons = Vec::new();
-    for (cluster, verdict) in verdicts {
+    let mut refused = Vec::new();
+    for (cluster, verdict) in &verdicts {
         match verdict {
-            Verdict::Refused(why) => reasons.push(format!("{cluster}: {}", why.join(", "))),
+            Verdict::Refused(why) => refused.push((cluster.as_str(), why.as_slice())),
             Verdict::Eligible(_) => return,
         }
     }
     wait.is_stuck = true;
+    let reasons = grouped_refusals(refused.into_iter());
     wait.reason = match reasons.is_empty() {
         true => "there is no cluster: see weft get clusters".to_owned(),
         false => reasons.join("; "),
