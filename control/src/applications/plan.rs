@@ -72,7 +72,8 @@ impl Plan {
         for warning in &plan.warnings {
             eprintln!("warning: {warning}");
         }
-        self.common.write(&plan, show::planned)?;
+        self.common
+            .write(&plan, |it| show::planned(it, self.common.output))?;
         verdict(&plan)
     }
 

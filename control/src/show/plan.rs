@@ -1,4 +1,4 @@
-//! Formats a plan: each application's diff and instances, the totals, and a summary.
+//! Formats a plan: a summary, each application's instances and diff, and the totals.
 
 use control_api::http::{
     ApplyResult, FieldChange, InstanceAction, InstanceChange, Plan, PlannedApplication, Totals,
@@ -9,9 +9,10 @@ use super::{
     table::{or_dash, table},
     units::{rounded, signed},
 };
+use crate::user::Format;
 
 /// Formats the output of `weft plan`.
-pub(crate) fn planned(plan: &Plan) -> String {
+pub(crate) fn planned(plan: &Plan, format: Format) -> String {
     let is_quiet = |it: &PlannedApplication| {
         it.result == ApplyResult::Unchanged && it.diff.is_empty() && it.instances.is_empty()
     };
@@ -23,27 +24,25 @@ pub(crate) fn planned(plan: &Plan) -> String {
         }
         .to_owned();
     }
-    let mut blocks = Vec::new();
+    let mut blocks = vec![summary(plan)];
     for it in plan.applications.iter().filter(|it| !is_quiet(it)) {
-        let mut lines = application(it);
+        let mut lines = application(it, format);
         if plan.applications.len() > 1 {
             lines.push(format!("  {}", totals_in_line(&it.before, &it.after)));
         }
         blocks.push(lines.join("\n"));
     }
     blocks.push(totals(&plan.before, &plan.after));
-    blocks.push(summary(plan));
     blocks.join("\n\n")
 }
 
-fn application(it: &PlannedApplication) -> Vec<String> {
+fn application(it: &PlannedApplication, format: Format) -> Vec<String> {
     let name = &it.name;
     let mut lines = vec![match it.result {
         ApplyResult::Created => format!("+ {name} would be created"),
         ApplyResult::Configured => format!("~ {name} would be configured"),
         ApplyResult::Unchanged => format!("= {name} keeps its goal"),
     }];
-    lines.extend(it.diff.iter().map(field));
     let within = format!("{name}/");
     for change in &it.instances {
         let slot = change.slot.strip_prefix(&within).unwrap_or(&change.slot);
@@ -54,6 +53,11 @@ fn application(it: &PlannedApplication) -> Vec<String> {
                 .iter()
                 .map(|it| format!("      {it}")),
         );
+    }
+    // The diff of a new application only repeats its file.
+    if !it.diff.is_empty() && (it.result != ApplyResult::Created || format == Format::Wide) {
+        lines.push("  Its goal changes:".to_owned());
+        lines.extend(it.diff.iter().map(field));
     }
     lines
 }
@@ -169,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn a_plan_has_the_diff_the_instances_the_totals_and_a_summary() {
+    fn a_plan_has_a_summary_the_instances_the_diff_and_the_totals() {
         let diff = json!([
             { "path": "services.web.replicas", "before": "2", "after": "4" },
             { "path": "links.web->db.rate", "before": null, "after": "10" },
@@ -182,41 +186,50 @@ mod tests {
             { "slot": "shop/one/web#3", "action": "pending", "from": null, "to": null, "reason": "no cluster takes it",
               "refusals": { "edge": ["lost"], "fog": ["cpu 500m > 200m free"] } },
         ]);
-        let text = planned(&plan("configured", diff, instances, 1));
+        let text = planned(&plan("configured", diff, instances, 1), Format::Table);
         let blocks: Vec<_> = text.split("\n\n").collect();
         assert_eq!(
-            blocks[0],
+            blocks[1],
             "~ shop/one would be configured
-    ~ services.web.replicas: 2 => 4
-    + links.web->db.rate: 10
-    - services.old.replicas: 1
   - old#0 stops in edge
   > web#1 moves from edge to fog: its cluster is lost
   + web#2 starts in fog: it is new
   ! web#3 stays pending: no cluster takes it
       edge: lost
-      fog: cpu 500m > 200m free"
+      fog: cpu 500m > 200m free
+  Its goal changes:
+    ~ services.web.replicas: 2 => 4
+    + links.web->db.rate: 10
+    - services.old.replicas: 1"
         );
         assert_eq!(
-            blocks[1].split_whitespace().collect::<Vec<_>>().join(" "),
+            blocks[2].split_whitespace().collect::<Vec<_>>().join(" "),
             "TOTAL BEFORE AFTER CHANGE instances 3 3 0 EUR/h 0.12 0.0905 -0.0295 gCO2e/h 9 12 +3 W 30 30 0 ms a call - 12.3 -"
         );
         assert_eq!(
-            blocks[2],
+            blocks[0],
             "Plan: 1 to start, 1 to move, 0 to replace, 1 to stop, 1 pending, 1 unchanged. Nothing was changed."
         );
     }
 
     #[test]
+    fn the_fields_of_a_new_application_are_shown_only_on_request() {
+        let diff = json!([{ "path": "services.web.replicas", "before": null, "after": "4" }]);
+        let new = plan("created", diff, json!([]), 0);
+        assert!(!planned(&new, Format::Table).contains("replicas"));
+        assert!(planned(&new, Format::Wide).contains("replicas"));
+    }
+
+    #[test]
     fn only_a_complete_plan_promises_that_nothing_changes() {
         let mut quiet = plan("unchanged", json!([]), json!([]), 0);
-        assert!(planned(&quiet).contains("every instance stays"));
+        assert!(planned(&quiet, Format::Table).contains("every instance stays"));
         quiet.warnings.push("failover is paused".to_owned());
-        assert!(planned(&quiet).contains("see the warnings"));
+        assert!(planned(&quiet, Format::Table).contains("see the warnings"));
         quiet.is_complete = false;
-        assert!(planned(&quiet).contains("the time ran out"));
+        assert!(planned(&quiet, Format::Table).contains("the time ran out"));
         quiet.pending = 2;
-        let text = planned(&quiet);
+        let text = planned(&quiet, Format::Table);
         assert!(
             text.contains("Incomplete plan") && text.contains("2 pending"),
             "{text}"
