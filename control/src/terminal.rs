@@ -3,6 +3,8 @@
 //! The macros here shadow the standard ones in the whole crate, so a new command is safe by default. Only `weft logs`
 //! and `weft exec` write bytes as they come, as kubectl does; a test keeps other modules from the raw streams.
 
+mod wrap;
+
 use std::{
     fmt,
     io::{self, Write},
@@ -10,6 +12,7 @@ use std::{
 
 use anyhow::Context;
 use control_model::text::{printable, printable_json, printable_lines};
+use rustix::termios::tcgetwinsize;
 use serde::{Serialize, de::DeserializeOwned};
 use serde_json::Value;
 use tracing_subscriber::{
@@ -53,6 +56,14 @@ pub(crate) fn write(text: &str) -> anyhow::Result<Pipe> {
         Ok(()) => Ok(Pipe::Open),
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(Pipe::Closed),
         Err(error) => Err(error).context("failed to write to standard output"),
+    }
+}
+
+/// Wraps text to the terminal's width. A pipe or a file has none, and gets whole lines.
+pub(crate) fn fitted(text: String) -> String {
+    match tcgetwinsize(io::stdout()) {
+        Ok(size) => wrap::wrapped(&text, usize::from(size.ws_col)),
+        Err(_) => text,
     }
 }
 

@@ -33,14 +33,20 @@ impl Format {
         let text = match self {
             Self::Json => terminal::json(answer)?,
             Self::Yaml => terminal::yaml(answer)?,
-            Self::Table | Self::Wide => text(&terminal::for_display(&serde_json::to_vec(answer)?)?),
+            Self::Table | Self::Wide => {
+                terminal::fitted(text(&terminal::for_display(&serde_json::to_vec(answer)?)?))
+            }
         };
         terminal::write(&format!("{text}\n")).map(drop)
     }
 
     /// Writes a result that the command made itself: `text` for people, else `fields`.
     pub(crate) fn print(self, fields: &Value, text: &str) -> anyhow::Result<()> {
-        self.write(fields, |_| text.to_owned())
+        match self.is_text() {
+            // Such text holds paths and commands to copy, so it is not wrapped.
+            true => terminal::write(&format!("{text}\n")).map(drop),
+            false => self.write(fields, |_| String::new()),
+        }
     }
 
     pub(crate) fn is_text(self) -> bool {
