@@ -1,33 +1,26 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { rank, stack } from "./layout";
+import { layOut } from "./layout";
+
+/** Each letter is a service, and each pair of letters a link. */
+const draw = (services: string, ...links: string[]) =>
+  layOut(
+    [...services],
+    links.map((it) => [it.charAt(0), it.charAt(1)]),
+    1_200,
+  );
 
 test("callers stand left of their callees", () => {
-  const positions = rank(
-    ["db", "api", "web"],
-    [
-      ["web", "api"],
-      ["api", "db"],
-      ["db", "elsewhere"],
-    ],
-  );
-  assert.deepEqual(
-    ["web", "api", "db"].map((it) => positions.get(it)?.column),
-    [0, 1, 2],
-  );
+  const order = [...draw("abc", "ba", "cb").centres].sort(([, a], [, b]) => a.x - b.x);
+  assert.equal(order.map(([name]) => name).join(""), "cba");
 });
 
-test("no two services share a cell, with cycles or without links", () => {
-  const services = [..."abcdefghij"];
-  const { cells, rows } = stack(
-    services,
-    rank(services, [
-      ["a", "b"],
-      ["b", "a"],
-      ["a", "a"],
-      ["a", "c"],
-    ]),
-  );
-  assert.equal(new Set(cells.map((it) => `${it.column},${it.row}`)).size, services.length);
-  assert.ok(cells.every((it) => it.row >= 0 && it.row <= rows - 1));
+test("only a link between two services of the page has a line", () => {
+  assert.deepEqual([...draw("ab", "aa", "ab", "ba", "bz").lines.keys()], ["a,b", "b,a"]);
+});
+
+test("services without links fill rows of the available width", () => {
+  const { centres, width } = draw("abcdefghij");
+  assert.equal(new Set([...centres.values()].map((it) => `${it.x},${it.y}`)).size, 10);
+  assert.ok(width > 1_000 && width <= 1_200);
 });

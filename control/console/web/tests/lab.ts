@@ -132,8 +132,9 @@ await claim("a dropped Compose file is planned, applied and ready", async () => 
 });
 
 await claim("the graph shows calls and refused calls", async () => {
+  await page.getByTitle(/^visitor in /).click();
   await sees(/^[1-9][\d.]*\/s$/, card("Placement"));
-  await page.getByRole("link", { name: /^absent in .* refused$/ }).waitFor();
+  await page.getByTitle(/^absent in .* refused$/).waitFor();
 });
 
 /** The visitor's last count of served and failed requests. */
@@ -152,12 +153,12 @@ await claim("a log line full of markup stays text", async () => {
 
 await claim("a move under load is seen step by step, and no request fails", async () => {
   await page.goto(SHOP);
-  await page.getByRole("link", { name: "web in cloud: 1 ready" }).waitFor();
+  await page.getByTitle("web in cloud: 1 ready").waitFor();
   const watcher = page;
   const steps = await page.evaluateHandle(() => {
     const seen = new Set<string | null | undefined>();
     new MutationObserver(() => {
-      if (document.querySelector(".wire.moving")) seen.add(document.querySelector("[aria-current=step]")?.textContent);
+      if (document.querySelector(".node.moving")) seen.add(document.querySelector("[aria-current=step]")?.textContent);
     }).observe(document.body, { subtree: true, childList: true, attributes: true });
     return seen;
   });
@@ -169,7 +170,7 @@ await claim("a move under load is seen step by step, and no request fails", asyn
   await page.close();
   page = watcher;
   await sees("Done", page.locator("[aria-current=step]"));
-  await page.getByRole("link", { name: "web in edge: 1 ready" }).waitFor();
+  await page.getByTitle("web in edge: 1 ready").waitFor();
   const seen = await steps.evaluate((it) => [...it]);
   assert.match(seen.join(), /Start the new instance.*Drain connections/);
   await sees("cloud → edge", card("Past moves"));

@@ -38,7 +38,7 @@ for (let round = 0; round < Number(rounds); round++) {
 
   await follow("Applications");
   await follow("bench/c000");
-  await sees("of 40 services");
+  await page.locator(".node").nth(39).waitFor();
   const replicas = round % 2 === 0 ? 2 : 1;
   await promisify(execFile)(weft, ["scale", "bench/c000/s0", String(replicas)]);
   start = performance.now();

@@ -7,7 +7,9 @@ import { Migrations, Moves } from "../parts/migrations";
 import { ServiceGraph } from "../parts/service-graph";
 import { figure, short } from "../text";
 
-const LIMIT = 30;
+const LIMIT = 60;
+/** An application with more services gets a filter. */
+const MAX_UNFILTERED = 30;
 
 export function Application({ name }: { name: string }) {
   const {
@@ -51,7 +53,7 @@ export function Application({ name }: { name: string }) {
             <Card
               title="Placement"
               aside={
-                it.total > LIMIT || q ? (
+                it.total > MAX_UNFILTERED || q ? (
                   <Search label="Filter services" />
                 ) : (
                   <span class="muted">

@@ -1,178 +1,107 @@
-// An application's services and calls, drawn over the clusters that they run in.
+// An application's services, their clusters, and the calls between them.
 
 import { useMemo } from "preact/hooks";
 import type { Api } from "../api/client";
-import { rank, stack } from "../layout";
-import { pageOf } from "../location";
-import { calls, counted, figure, serviceOf, short, words } from "../text";
-import { Scroller, type Tone, useWidth } from "./basics";
-import { curve } from "./mesh-map";
+import { BOX, layOut, type Point } from "../layout";
+import { pageOf, useQuery } from "../location";
+import { calls, counted, serviceOf, short, words } from "../text";
+import { type Tone, useWidth } from "./basics";
+import { isTroubled, type LinkFigures, LinkTable, linksOf } from "./link-figures";
 import { isRunning } from "./migrations";
+import { Zoom } from "./zoom";
 
-const [LABEL, WIDTH, HEIGHT, ROW, PADDING, LANE_GAP, MIN_STEP] = [170, 164, 50, 64, 16, 8, 240];
-const MAX_LANES = 12;
-const MAX_WIRES = 200;
-const TIERS = ["cloud", "fog", "edge"];
+/** A long name is cut before its last word or characters, since names often differ only at the end. */
+const NAME_TAIL = /(?<=-)[^-]{4,9}$|.{0,7}$/;
+const MAX_CLUSTERS = 2;
+/** The layout follows the width in these steps, so that resizing a window seldom repeats it. */
+const WIDTH_STEP = 50;
 
 type Status = Api["ApplicationStatus"];
 
-function arrange(status: Status, positions: ReturnType<typeof rank>, available: number) {
-  const columns = 1 + Math.max(0, ...[...positions.values()].map((it) => it.column));
-  const step = Math.max(MIN_STEP, Math.min(420, (available - LABEL - WIDTH - 2 * PADDING) / Math.max(1, columns - 1)));
-  const instancesOf = (service: string, cluster?: string) =>
-    status.instances.filter((it) => it.cluster === cluster && serviceOf(it.slot) === service);
-  const runsIn = (service: Api["Service"], cluster: string) =>
-    service.clusters.includes(cluster) || instancesOf(service.name, cluster).length > 0;
-  const clusters = status.clusters
-    .filter(({ name }) => status.services.some((it) => runsIn(it, name)))
-    .sort((a, b) => TIERS.indexOf(a.tier) - TIERS.indexOf(b.tier))
-    .slice(0, MAX_LANES);
-  const groups = clusters.map((cluster) => ({
-    cluster,
-    services: status.services.filter((it) => runsIn(it, cluster.name)),
-  }));
-  const rest = status.services.filter((it) => !groups.some(({ services }) => services.includes(it)));
-  let height = 0;
-  const lanes = [...groups, ...(rest.length > 0 ? [{ cluster: undefined, services: rest }] : [])].map(
-    ({ cluster, services }) => {
-      const { rows, cells } = stack(
-        services.map((it) => it.name),
-        positions,
-      );
-      const top = height;
-      height += rows * ROW + 2 * PADDING + LANE_GAP;
-      const nodes = cells.map(({ service, column, row }) => ({
-        service,
-        cluster: cluster?.name,
-        instances: instancesOf(service, cluster?.name),
-        x: LABEL + column * step,
-        y: top + PADDING + (row + 0.5) * ROW,
-      }));
-      return { cluster, top, height: height - top - LANE_GAP, nodes };
-    },
-  );
-  const width = Math.max(available, LABEL + (columns - 1) * step + WIDTH + 2 * PADDING);
-  return { lanes, nodes: lanes.flatMap((it) => it.nodes), width, height: height - LANE_GAP };
-}
-
-type Node = ReturnType<typeof arrange>["nodes"][number];
-
 export function ServiceGraph({ status }: { status: Status }) {
   const [element, available] = useWidth();
-  const shape = JSON.stringify([status.services.map((it) => it.name), status.links.map((it) => [it.from, it.to])]);
-  const positions = useMemo(() => rank(...(JSON.parse(shape) as Parameters<typeof rank>)), [shape]);
-  const { lanes, nodes, width, height } = arrange(status, positions, available);
-
-  const serving = (service: string) =>
-    nodes.filter(
-      (it) =>
-        it.service === service && (it.instances.length === 0 || it.instances.some(({ state }) => state === "active")),
-    );
-  const wires = status.links
-    .filter((it) => it.from !== it.to)
-    .slice(0, MAX_WIRES)
-    .flatMap((link) => {
-      const pairs = serving(link.from).flatMap((from) => serving(link.to).map((to) => ({ from, to })));
-      return pairs.map(({ from, to }, index) => {
-        const [x1, x2] = from.x < to.x ? [from.x + WIDTH, to.x - 3] : [from.x, to.x + WIDTH + 3];
-        const rate = link.measured?.milli_calls_s;
-        // The rate is that of the whole link, so one of its lines carries it.
-        const label = index === 0 && rate != null ? calls(rate) + (pairs.length > 1 ? " in all" : "") : undefined;
-        return {
-          key: `${link.from} ${link.to} ${index}`,
-          d: `M${x1},${from.y} ${curve(x1, from.y, x2, to.y)}`,
-          x: (x1 + x2) / 2,
-          y: (from.y + to.y) / 2,
-          rate,
-          label,
-        };
-      });
-    })
-    .slice(0, MAX_WIRES);
-  const moves = status.migrations.filter(isRunning).flatMap((move) => {
-    const [from, to] = [move.from, move.to].map((cluster) =>
-      nodes.find((it) => it.cluster === cluster && it.service === serviceOf(move.slot)),
-    );
-    if (!from || !to || from === to) return [];
-    const edge = Math.sign(to.y - from.y) * (HEIGHT / 2 + 3);
-    return [{ key: move.slot, d: `M${from.x + WIDTH / 2},${from.y + edge} V${to.y - edge}` }];
-  });
-
   return (
-    <div ref={element}>
-      <Scroller>
-        <div class="graph" style={{ width: `${width}px`, height: `${height}px` }}>
-          {lanes.map(({ cluster, top, height }) => (
-            <div
-              key={cluster?.name ?? ""}
-              class={`lane ${cluster?.tier ?? ""}`}
-              style={{ top: `${top}px`, height: `${height}px` }}
-            >
-              <strong>{cluster?.name ?? (status.clusters.length > MAX_LANES ? "Elsewhere" : "No instances")}</strong>
-              {cluster && (
-                <>
-                  <span>
-                    {[
-                      cluster.tier !== cluster.name && cluster.tier,
-                      cluster.region,
-                      cluster.state !== "ready" && cluster.state,
-                    ]
-                      .filter(Boolean)
-                      .join(" · ")}
-                  </span>
-                  <span>€{figure(cluster.cpu_price_ueur_h / 1e6)}/vCPU·h</span>
-                  <span>{cluster.carbon_g_kwh} g/kWh</span>
-                </>
-              )}
-            </div>
-          ))}
-          <svg aria-hidden="true">
-            {["call", "move"].map((id) => (
-              <marker
-                key={id}
-                id={id}
-                markerUnits="userSpaceOnUse"
-                markerWidth="10"
-                markerHeight="10"
-                refX="7"
-                refY="5"
-                orient="auto"
-              >
-                <path d="M0,0 L10,5 L0,10z" />
-              </marker>
-            ))}
-            {wires.map(({ key, d, rate }) => (
-              <path
-                key={key}
-                d={d}
-                class={rate ? "wire" : "wire idle"}
-                stroke-width={Math.max(1.25, Math.log10(rate || 1) - 2.5)}
-                marker-end="url(#call)"
-              />
-            ))}
-            {moves.map(({ key, d }) => (
-              <path key={key} d={d} class="wire moving" marker-end="url(#move)" />
-            ))}
-          </svg>
-          {wires.map(
-            ({ key, label, x, y }) =>
-              label && (
-                <span key={key} class="wire-label" aria-hidden="true" style={{ left: `${x}px`, top: `${y}px` }}>
-                  <b>{label}</b>
-                </span>
-              ),
-          )}
-          {nodes.map((it) => (
-            <ServiceNode key={`${it.service} ${it.cluster}`} node={it} status={status} />
-          ))}
-        </div>
-      </Scroller>
-      {status.clusters.length > MAX_LANES && (
-        <p class="muted">Not drawn: {counted(status.clusters.length - MAX_LANES, "more cluster")}.</p>
-      )}
+    <div ref={element} class="stack">
+      {available > 0 && <Graph status={status} available={available} />}
     </div>
   );
 }
+
+function Graph({ status, available }: { status: Status; available: number }) {
+  const { query, set } = useQuery();
+  const names = status.services.map((it) => it.name);
+  const shape: Parameters<typeof layOut> = [
+    names,
+    status.links.map((it): [string, string] => [it.from, it.to]).sort(),
+    available - (available % WIDTH_STEP),
+  ];
+  const layout = useMemo(() => layOut(...shape), [JSON.stringify(shape)]);
+  const chosen = names.find((it) => short(it) === query.service);
+  const links = linksOf(status);
+  const own = links.filter((it) => it.from === chosen || it.to === chosen);
+  const undrawn = links.length - layout.lines.size;
+  const caption = chosen ? (
+    <div class="spread">
+      <a class="button primary" href={pageOf(chosen)}>
+        Open {short(chosen)}
+      </a>
+      <button type="button" onClick={() => set({ service: undefined })}>
+        Clear
+      </button>
+    </div>
+  ) : (
+    <Legend />
+  );
+  return (
+    <>
+      <Zoom size={layout} available={available} caption={caption}>
+        <svg aria-hidden="true">
+          {[...new Set([...own, ...links])].reverse().map((it) => {
+            const line = layout.lines.get(it.key);
+            return (
+              line && (
+                <g key={it.key} class={`call ${it.health} ${own.includes(it) ? "chosen" : chosen ? "faded" : ""}`}>
+                  <path d={line.path} />
+                  <path d={line.arrow} />
+                </g>
+              )
+            );
+          })}
+        </svg>
+        {status.services.map((it) => (
+          <ServiceBox
+            key={it.name}
+            service={it}
+            status={status}
+            centre={layout.centres.get(it.name) as Point}
+            chosen={chosen}
+            links={it.name === chosen ? [] : own.filter(({ from, to }) => from === it.name || to === it.name)}
+          />
+        ))}
+      </Zoom>
+      {undrawn > 0 && <p class="muted">Not drawn: {counted(undrawn, "link")}. Choose a service to list its links.</p>}
+      <LinkTable
+        title={chosen ? "Its links" : "Failing or slow"}
+        links={chosen ? own : links.filter(isTroubled)}
+        application={status.name}
+      />
+    </>
+  );
+}
+
+const Legend = () => (
+  <div class="row muted call-legend">
+    {["calling", "idle", "slow", "failing"].map((it) => (
+      <span key={it}>
+        <svg aria-hidden="true" class={`call ${it}`} width="28" height="8">
+          <path d="M2,4 H28" />
+        </svg>{" "}
+        {it}
+      </span>
+    ))}
+    <span>Choose a service to see its calls.</span>
+  </div>
+);
 
 /** An instance's state in a word. */
 export function condition({ state, phase, is_pulling, exit_code }: Api["Binding"]): [Tone, string] {
@@ -183,33 +112,90 @@ export function condition({ state, phase, is_pulling, exit_code }: Api["Binding"
   return [phase === "ready" ? "good" : "bad", words(phase)];
 }
 
-function ServiceNode({ node, status }: { node: Node; status: Status }) {
-  const all = node.instances.map(condition);
-  const service = status.services.find((it) => it.name === node.service);
-  const [tone, word] = all.find(([it]) => it === "bad") ??
-    all.find(([it]) => it !== "good") ??
-    all[0] ?? ["plain", `${service?.ready}/${service?.wanted} ready`];
-  const count = all.filter(([, it]) => it === word).length;
-  const text = count === 0 ? word : count === all.length ? `${count} ${word}` : `${count} of ${all.length} ${word}`;
+/** The state of a service's worst instances. */
+function summarise({ name, ready, wanted, completed = 0 }: Api["Service"], status: Status): [Tone, string] {
+  const all = status.instances.filter((it) => serviceOf(it.slot) === name).map(condition);
+  const worst = all.find(([it]) => it === "bad") ?? all.find(([it]) => it !== "good");
+  if (worst) {
+    const count = all.filter(([, it]) => it === worst[1]).length;
+    return [worst[0], `${count}${count < all.length ? `/${all.length}` : ""} ${worst[1]}`];
+  }
+  if (ready + completed < wanted) return [ready + completed > 0 ? "warn" : "bad", `${ready}/${wanted} ready`];
+  return [wanted > 0 ? "good" : "plain", completed && !ready ? `${completed} completed` : `${ready} ready`];
+}
+
+interface BoxProps {
+  service: Api["Service"];
+  status: Status;
+  centre: Point;
+  chosen?: string;
+  /** The links between this service and the chosen one. Their figures replace the box's last lines. */
+  links: LinkFigures[];
+}
+
+function ServiceBox({ service, status, centre, chosen, links }: BoxProps) {
+  const { set } = useQuery();
+  const [name, isChosen] = [short(service.name), service.name === chosen];
+  const [tone, state] = summarise(service, status);
+  const load = status.loads.find((it) => it.service === service.name);
   const refused = status.refusals
-    .filter((it) => it.service === node.service)
+    .filter((it) => it.service === service.name)
     .reduce((sum, it) => sum + it.milli_packets_s, 0);
-  const load = status.loads.find((it) => it.service === node.service);
-  const trouble = load?.degraded ? "degraded" : load?.saturation && "saturated";
-  const alarm = refused > 0 ? `${calls(refused)} refused` : trouble;
+  const alarm = refused > 0 ? "refused" : load?.degraded ? "degraded" : load?.saturation && "saturated";
+  const move = status.migrations.find((it) => isRunning(it) && serviceOf(it.slot) === service.name);
+  const way = move && (move.from === move.to ? `replacing in ${move.to}` : `${move.from} → ${move.to}`);
+  const label = [
+    `${name} in ${service.clusters.join(", ") || "no cluster"}: ${state}`,
+    way,
+    refused > 0 ? `${calls(refused)} refused` : alarm,
+  ]
+    .filter(Boolean)
+    .join(", ");
+  const isFaded = chosen && !isChosen && links.length === 0;
   return (
-    <a
-      class={`node ${tone}`}
-      href={pageOf(node.service)}
-      style={{ left: `${node.x}px`, top: `${node.y - HEIGHT / 2}px`, width: `${WIDTH}px`, height: `${HEIGHT}px` }}
+    <button
+      type="button"
+      class={`node ${alarm && tone !== "bad" ? "warn" : tone} ${move ? "moving" : ""} ${isFaded ? "faded" : ""}`}
+      style={{ left: `${centre.x}px`, top: `${centre.y}px`, width: `${BOX.width}px`, height: `${BOX.height}px` }}
+      title={label}
+      aria-pressed={isChosen}
+      onClick={() => set({ service: isChosen ? undefined : name })}
+      onKeyDown={(it) => it.key === "Escape" && set({ service: undefined })}
     >
-      <strong title={short(node.service)}>{short(node.service)}</strong>
-      <span class="hidden">in {node.cluster ?? "no cluster"}:</span>
-      <span class="spread">
-        <span class="dot">{text}</span>
-        {tone === "good" && load?.cpu_percent != null && <span class="muted">{load.cpu_percent}% CPU</span>}
-      </span>
-      {alarm && <span class="badge bad alarm">{alarm}</span>}
-    </a>
+      <span class="hidden">{name}</span>
+      <strong aria-hidden="true">
+        <span>{name.slice(0, name.search(NAME_TAIL))}</span>
+        {name.slice(name.search(NAME_TAIL))}
+      </strong>
+      {links.length < 2 && (
+        <span class="spread">
+          <span class="dot">{state}</span>
+          {alarm ? (
+            <b>{alarm}</b>
+          ) : (
+            tone === "good" && load?.cpu_percent != null && <span class="muted">{load.cpu_percent}% CPU</span>
+          )}
+        </span>
+      )}
+      {links.map(({ key, from, health, rate, failures, median }) => (
+        <span key={key} class={`call ${health} chosen`}>
+          {from === chosen ? "in:" : "out:"}{" "}
+          {[rate, health === "failing" ? failures : median].filter(Boolean).join(" · ") || "not measured"}
+        </span>
+      ))}
+      {links.length === 0 && (way ? <b class="busy">{way}</b> : <Clusters names={service.clusters} status={status} />)}
+    </button>
   );
 }
+
+const Clusters = ({ names, status }: { names: string[]; status: Status }) => (
+  <span class="places muted">
+    {names.slice(0, MAX_CLUSTERS).map((name) => (
+      <span key={name} class={status.clusters.find((it) => it.name === name)?.tier ?? "plain"}>
+        {name}
+      </span>
+    ))}
+    {names.length > MAX_CLUSTERS && `+${names.length - MAX_CLUSTERS}`}
+    {names.length === 0 && "no cluster"}
+  </span>
+);
