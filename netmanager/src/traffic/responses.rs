@@ -76,7 +76,25 @@ impl ResponseMeter {
         for (key, sample) in &self.periods[0].1 {
             *window.entry(*key).or_default() += sample;
         }
+        discount_fallbacks(&mut window);
         Some((window, now - since))
+    }
+}
+
+/// A caller that tries IPv6 first is refused once per connection by backends that listen on IPv4 alone, and then served.
+///
+/// Both families share a counter, so this goes by the pattern: the backends that serve a caller refuse it as often.
+fn discount_fallbacks(window: &mut Samples) {
+    let mut serving: Vec<_> = window.iter_mut().filter(|(_, it)| it.served > 0).collect();
+    for link in
+        serving.chunk_by_mut(|(a, _), (b, _)| (a.endpoint, a.counter) == (b.endpoint, b.counter))
+    {
+        let served: u64 = link.iter().map(|(_, it)| it.served).sum();
+        let refused: u64 = link.iter().map(|(_, it)| it.refused).sum();
+        // Some connections straddle the window's ends.
+        if refused.abs_diff(served) <= 1 + served / 8 {
+            link.iter_mut().for_each(|(_, it)| it.refused = 0);
+        }
     }
 }
 
@@ -145,6 +163,31 @@ mod tests {
         assert_eq!(meter.take_idle(Duration::from_secs(130)), []);
         assert_eq!(meter.take_idle(Duration::from_secs(131)), [KEY]);
         assert_eq!(record(&mut meter, 132, 2), Some(2));
+    }
+
+    #[test]
+    fn a_fallback_to_ipv4_is_no_failure_and_a_refusing_backend_is() {
+        for (backends, failures) in [
+            ([(24, 27), (26, 24)], 0),
+            ([(50, 0), (0, 50)], 50),
+            ([(50, 0), (30, 20)], 20),
+        ] {
+            let mut meter = ResponseMeter::default();
+            meter.record(BTreeMap::new(), &[], Duration::ZERO);
+            let totals = (0..).zip(backends).map(|(backend, (served, refused))| {
+                (
+                    OutcomeKey { backend, ..KEY },
+                    Outcomes {
+                        served,
+                        refused,
+                        ..Outcomes::ZERO
+                    },
+                )
+            });
+            meter.record(totals.collect(), &[], PERIOD);
+            let (window, _) = meter.take_window(PERIOD).unwrap();
+            assert_eq!(window.values().map(|it| it.refused).sum::<u64>(), failures);
+        }
     }
 
     #[test]
