@@ -65,9 +65,17 @@ pub(crate) struct CopyArgs {
     any_platform: bool,
 }
 
+/// The time for which nodes let new connections wait.
+const MAX_HOLD: Duration = Duration::from_secs(30);
+
 impl CopyArgs {
     /// A move to any host that fits.
     pub(crate) fn request(&self, slot: String) -> MigrationRequest {
+        if self.max_pause > Some(MAX_HOLD) {
+            eprintln!(
+                "warning: --max-pause: new connections to {slot} wait for {MAX_HOLD:?}, and are refused for the rest of a longer pause"
+            );
+        }
         MigrationRequest {
             slot,
             bandwidth_bps: self.bandwidth.map(Bandwidth::as_bps),

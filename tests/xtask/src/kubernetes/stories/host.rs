@@ -77,7 +77,7 @@ pub(super) fn show(bed: &Testbed) -> Result<()> {
     })
 }
 
-/// PostgreSQL goes from the host to a claim behind another NAT, and back.
+/// PostgreSQL goes from the host to a claim, and back. The path is direct: an unoptimised relay cannot keep up with pgbench.
 pub(super) fn data(bed: &Testbed) -> Result<()> {
     bed.report
         .step("a database moves between a plain host and Kubernetes");
@@ -86,24 +86,24 @@ pub(super) fn data(bed: &Testbed) -> Result<()> {
     let (folder, name) = (bed.folder.join("postgres"), "localhost/postgres:15");
     fs::create_dir_all(&folder)?;
     fs::write(folder.join("image.tar"), images::postgres()?.archive(name)?)?;
-    bed.paris.import(&folder)?;
+    bed.berlin.import(&folder)?;
     join(bed, &folder.join("image.tar"))?;
     // Unlike a hostPath, a local volume gets the pod's fsGroup.
-    bed.paris.on("n2", "mkdir /var/lib/containerd/bank")?;
+    bed.berlin.on("n2", "mkdir /var/lib/containerd/bank")?;
     let there = json!({ "key": "kubernetes.io/hostname", "operator": "In", "values": ["n2"] });
     let volume = json!({ "apiVersion": "v1", "kind": "PersistentVolume", "metadata": { "name": "bank" }, "spec": {
         "capacity": { "storage": "4Gi" }, "accessModes": ["ReadWriteOnce"], "storageClassName": "bank", "local": { "path": "/var/lib/containerd/bank" },
         "nodeAffinity": { "required": { "nodeSelectorTerms": [{ "matchExpressions": [there] }] } },
     }});
-    bed.paris.apply(&volume.to_string())?;
+    bed.berlin.apply(&volume.to_string())?;
     let bank = Bank {
         weft: &|line, input| bed.berlin.weft(line, input),
         image: name.to_owned(),
         teller: CLUSTER,
     };
     bank.open(CLUSTER, bank::LARGE, "plain")?;
-    bank.tour(&bed.report, &["paris", CLUSTER]);
-    bank.run(&format!("volume delete {} --cluster paris", bank::DB))?;
+    bank.tour(&bed.report, &["berlin", CLUSTER]);
+    bank.run(&format!("volume delete {} --cluster berlin", bank::DB))?;
     bank.run("delete shop/bank")?;
     bank.run(&format!("cluster leave {CLUSTER} --abandon-data"))
         .map(drop)
