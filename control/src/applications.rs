@@ -10,6 +10,6 @@ pub(crate) mod migrate;
 pub(crate) mod plan;
 pub(crate) mod rollout;
 pub(crate) mod secret;
-mod subject;
+pub(crate) mod subject;
 pub(crate) mod upload;
 pub(crate) mod volume;

@@ -12,7 +12,7 @@ const GROUPS: [(&str, &str); 7] = [
         "Manage applications",
         "plan scale restart migrate history rollback report convert secret volume image",
     ),
-    ("Troubleshoot", "status top diagnose flows trace"),
+    ("Troubleshoot", "status events top diagnose flows trace"),
     (
         "Set up and maintain a mesh",
         "lab setup join init cluster node kubernetes backup restore",

@@ -1,6 +1,7 @@
 //! Commands that show the mesh and its traffic.
 
 pub(crate) mod diagnose;
+pub(crate) mod events;
 pub(crate) mod flows;
 pub(crate) mod get;
 mod observe_client;

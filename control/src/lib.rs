@@ -37,7 +37,7 @@ use self::{
     client::context,
     daemon::{agent, relay, worker},
     host::{image, join, setup, teardown},
-    inspect::{diagnose, flows, get, top, trace, ui},
+    inspect::{diagnose, events, flows, get, top, trace, ui},
 };
 
 /// Weft is a multi-cluster service mesh and scheduler for Kubernetes and Linux hosts.
@@ -121,6 +121,8 @@ enum Command {
     Get(get::Get),
     /// Shows calls, failures and response times by service and instance.
     Top(top::Top),
+    /// Lists restarts, scaling, updates, moves, ejections, backups and lost nodes, oldest first.
+    Events(events::Events),
     /// Opens the web console in a browser, with this client's identity.
     Ui(ui::Ui),
     /// Explains the placement of a service or of an application.
@@ -265,6 +267,7 @@ pub fn run(cli: Cli) -> anyhow::Result<()> {
         Command::Convert(convert) => convert.run(),
         Command::Plan(plan) => plan.run(),
         Command::Get(get) => get.run(),
+        Command::Events(events) => events.run(),
         Command::Top(top) => top.run(),
         Command::Ui(ui) => ui.run(),
         Command::Explain(explain) => explain.run(),

@@ -4,6 +4,7 @@ mod access;
 mod applications;
 mod apply;
 mod clusters;
+mod events;
 mod leads;
 mod load;
 mod paths;

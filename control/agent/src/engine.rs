@@ -499,7 +499,7 @@ impl<D: Driver> Engine<D> {
     }
 
     fn publish_usage(&self) {
-        let usage = Arc::new(self.cluster.usage(now()));
+        let usage = Arc::new(self.cluster.usage(&self.driver, now()));
         self.outbox.send_modify(|outbox| outbox.usage = Some(usage));
     }
 

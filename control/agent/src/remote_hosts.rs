@@ -22,6 +22,7 @@ use control_model::{
         runtime::{Restart, STOP_GRACE_MS},
     },
     name::InstanceId,
+    usage::InstanceStats,
     volume::{VolumeId, VolumeReport},
 };
 use weft_agent_driver::{Orders, State, Status, Statuses};
@@ -324,6 +325,14 @@ impl Workers {
     /// The volumes on all workers, also on those that are away.
     pub fn volumes(&self) -> impl Iterator<Item = &VolumeReport> {
         self.roster.workers.values().flat_map(|it| &it.volumes)
+    }
+
+    /// A worker speaks only of the instances that are placed on it.
+    pub fn stats(&self) -> impl Iterator<Item = &InstanceStats> {
+        self.roster.placements.iter().filter_map(|(id, placement)| {
+            let mut all = self.sessions.get(&placement.status.node)?.stats.0.iter();
+            all.find(|it| it.epoch == id.epoch)
+        })
     }
 
     /// The CPU time of the workers' serving instances, from an arbitrary start.

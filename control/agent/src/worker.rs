@@ -175,6 +175,7 @@ impl<D: Driver> Worker<D> {
         driver.publish(&kept.orders.published);
         self.revoked.set(kept.orders.revoked.clone());
         let mut sample = (BTreeMap::new(), now());
+        let mut stats = driver.stats().bounded();
         let mut samples = beat::interval(USAGE_INTERVAL);
         loop {
             let now = now();
@@ -211,6 +212,7 @@ impl<D: Driver> Worker<D> {
                     instances,
                     has_stale,
                     volumes: listed.flatten().map(|it| it.to_vec()),
+                    stats: stats.clone(),
                 },
             };
             update(&uplink.hello, Some(hello));
@@ -222,6 +224,10 @@ impl<D: Driver> Worker<D> {
                     let next = (driver.used(), weft_agent_driver::lease::now());
                     update(&uplink.usage, rates(&sample, &next));
                     sample = next;
+                    let current = driver.stats().bounded();
+                    if !stats.is_near(&current) {
+                        stats = current;
+                    }
                 }
                 Ok(()) = statuses.changed() => {}
                 () = changed(volumes.as_mut()) => {}

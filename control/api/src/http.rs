@@ -24,15 +24,16 @@ pub use self::{
         ConversionNote, ConvertRequest, Converted, ConvertedSecret, NoteSeverity, SourceFile,
         SourceFormat,
     },
-    diagnosis::{Diagnosis, Finding},
+    diagnosis::{Diagnosis, Finding, ServiceProblem},
+    events::{EventQuery, MeshEvent, ObjectKind, ObjectRef},
     explain::{ClusterScore, ExplainQuery, Explained},
     filter::{PageQuery, SearchQuery, WorkloadQuery},
     leads::{Lead, LeadAdded, LeadDisk, LeadRequest, LeadState, LeadTimers, Member},
     load::{
-        Autoscaler, Cause, ClusterFigure, DeclaredLink, Ejection, Forecast, InstanceLoad, Link,
-        PathLoss, Responses, ServiceLoad, Traffic,
+        Autoscaler, CallSeries, CallStep, Cause, ClusterFigure, DeclaredLink, Ejection, Forecast,
+        InstanceLoad, InstanceUsage, Link, PathLoss, Responses, ServiceLoad, Traffic,
     },
-    nodes::{Node, NodeDrain, NodeRemovalQuery, RemainingInstance},
+    nodes::{Node, NodeDrain, NodeRemovalQuery, NodeUsage, RemainingInstance},
     overview::{ClusterHealth, ClusterPath, ClusterSummary, Overview, OverviewQuery, TierSummary},
     paths::{NodePath, PathBreak, PathSummary, RelayedPair},
     placement::{Move, Partition, PartitionQuery, PartitionSource},
@@ -48,6 +49,7 @@ mod application_status;
 mod caller;
 mod convert;
 mod diagnosis;
+mod events;
 mod explain;
 mod filter;
 mod leads;

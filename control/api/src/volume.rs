@@ -33,6 +33,12 @@ pub struct Volume {
     /// True until a backup that a user has asked for is over.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub awaits_backup: bool,
+    /// The period of its backups, if its goal has them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub backup_every_s: Option<u32>,
+    /// The slot's last migration, unless this copy is a former one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub migration: Option<crate::http::Migration>,
 }
 
 /// Selects among a slot's volumes.

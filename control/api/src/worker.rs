@@ -20,6 +20,7 @@ use control_model::{
     host::HostFacts,
     name::InstanceId,
     publish::Publication,
+    usage::Stats,
     volume::{VolumeId, VolumeReport},
 };
 pub use generated::{workers_client::WorkersClient, workers_server};
@@ -69,6 +70,8 @@ pub struct WorkerReport {
     pub has_stale: bool,
     /// `None` while the volumes cannot be listed.
     pub volumes: Option<Vec<VolumeReport>>,
+    #[serde(default, skip_serializing_if = "Stats::is_empty")]
+    pub stats: Stats,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -1,6 +1,6 @@
 //! Stories of an operator on a lab: other people's software, and the promises that Weft makes about data and updates.
 //!
-//! `servers`, `console`, `projects`, `measured`, `stress` and those of `data.rs` each have a lab to themselves, and `imports`, `hosts` and `images` follow each other in one with a registry.
+//! `servers`, `console`, `bad-day`, `projects`, `measured`, `stress` and those of `data.rs` each have a lab to themselves, and `imports`, `hosts` and `images` follow each other in one with a registry.
 //! The others share a third, and overlap wherever they do not fail the same cluster:
 //!
 //! ```text
@@ -84,6 +84,8 @@ enum Story {
     Projects,
     /// In headless Chromium, a Compose file is deployed, watched and moved, and the leader is lost.
     Console,
+    /// Five faults are planted, and the console leads to each.
+    BadDay,
     /// Volumes, updates, jobs, spreading, names and latency limits behave as the manual says.
     Trust,
     /// PostgreSQL on a volume of its own keeps every row through a crash loop, a bad update, a drain and a reboot.
@@ -145,8 +147,12 @@ pub(crate) fn run(args: &SoftwareArgs) -> Result<()> {
     if args.has(Story::Projects) {
         result = result.and(image_lab::run(&args.lab, &binaries, projects::show));
     }
-    if args.has(Story::Console) {
-        result = result.and(image_lab::run(&args.lab, &binaries, console::show));
+    for (story, script) in [(Story::Console, "test"), (Story::BadDay, "bad-day")] {
+        if args.has(story) {
+            result = result.and(image_lab::run(&args.lab, &binaries, |stage, registry| {
+                console::show(stage, registry, script)
+            }));
+        }
     }
     if args.has(Story::Measured) {
         result = result.and(demo::in_a_lab(

@@ -37,6 +37,7 @@ const CI: &[&str] = &[
 const LONG: &[&str] = &[
     "ebpf --check",
     "console keycloak",
+    "software --only bad-day",
     "software --only images,hosts,imports",
     "software --only trust,postgres,etcd",
     "software --only servers,outages,measured",

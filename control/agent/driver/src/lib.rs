@@ -36,6 +36,7 @@ use control_model::{
     name::InstanceId,
     publish::Publication,
     report::EndpointFact,
+    usage::Stats,
     volume::{VolumeId, VolumeReport},
 };
 use futures::future::BoxFuture;
@@ -114,6 +115,11 @@ pub trait Driver: Send + Sync + 'static {
     /// The CPU time of each instance, also while it fails its probe, which overload may cause. Empty where it is not counted.
     fn used(&self) -> BTreeMap<InstanceId, Duration>;
 
+    /// The memory use and restarts of each instance.
+    fn stats(&self) -> Stats {
+        Stats::default()
+    }
+
     /// The statuses, now and whenever one changes.
     fn statuses(&self) -> watch::Receiver<Statuses>;
 
@@ -171,6 +177,10 @@ impl<D: Driver> Driver for Arc<D> {
 
     fn used(&self) -> BTreeMap<InstanceId, Duration> {
         (**self).used()
+    }
+
+    fn stats(&self) -> Stats {
+        (**self).stats()
     }
 
     fn statuses(&self) -> watch::Receiver<Statuses> {

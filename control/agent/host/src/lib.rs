@@ -46,7 +46,11 @@ use std::{
 };
 
 use control_model::{
-    assignment::Run, goal::publish::Locality, name::InstanceId, publish::Publication,
+    assignment::Run,
+    goal::publish::Locality,
+    name::InstanceId,
+    publish::Publication,
+    usage::{InstanceStats, Stats},
     volume::VolumeId,
 };
 use nix::fcntl::Flock;
@@ -286,6 +290,7 @@ impl Driver for LocalDriver {
             .is_some_and(|status| matches!(status.state, State::Gone | State::Refused));
         if is_over {
             self.supervisors().remove(id);
+            self.shared.exits().remove(id);
             if let Ok(pod) = Pod::of(&self.shared.pods, id)
                 && let Err(error) = self.shared.job(&pod).remove()
             {
@@ -295,6 +300,25 @@ impl Driver for LocalDriver {
                 .statuses
                 .send_if_modified(|statuses| statuses.remove(id).is_some());
         }
+    }
+
+    fn stats(&self) -> Stats {
+        let statuses = self.shared.statuses.borrow().clone();
+        let stats = statuses
+            .iter()
+            .filter(|(_, it)| !it.is_over())
+            .map(|(id, status)| {
+                let pod = Pod::of(&self.shared.pods, id).ok();
+                InstanceStats {
+                    epoch: id.epoch,
+                    memory_bytes: pod.and_then(|it| self.shared.cgroups.working_set(it.name())),
+                    restarts: status
+                        .life
+                        .saturating_sub((status.state != State::Restarting).into()),
+                    last_exit: self.shared.exits().get(id).cloned(),
+                }
+            });
+        Stats(stats.collect())
     }
 
     fn used(&self) -> BTreeMap<InstanceId, Duration> {

@@ -134,6 +134,7 @@ pub(crate) fn open(config: &LocalConfig, paths: AgentPaths) -> Result<Opened, Lo
         weft: paths.weft,
         egress: config.egress,
         frozen: Default::default(),
+        exits: Default::default(),
         data: data.clone(),
         pods,
     });

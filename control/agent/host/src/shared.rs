@@ -4,9 +4,10 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     path::PathBuf,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::UNIX_EPOCH,
 };
 
-use control_model::{assignment::Run, name::InstanceId};
+use control_model::{assignment::Run, name::InstanceId, usage::LastExit};
 use tokio::sync::watch;
 use weft_agent_driver::{Hosts, State, Status, Statuses};
 
@@ -37,11 +38,17 @@ pub(crate) struct Shared {
     pub(crate) hosts: watch::Sender<Hosts>,
     /// The instances that a backup has frozen. Their supervisors wait.
     pub(crate) frozen: Mutex<BTreeSet<InstanceId>>,
+    /// Each instance's last exit that led to a restart.
+    pub(crate) exits: Mutex<BTreeMap<InstanceId, LastExit>>,
 }
 
 impl Shared {
     pub(crate) fn frozen(&self) -> MutexGuard<'_, BTreeSet<InstanceId>> {
         self.frozen.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn exits(&self) -> MutexGuard<'_, BTreeMap<InstanceId, LastExit>> {
+        self.exits.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(crate) fn plugin(&self, node: &str) -> Option<&Plugin> {
@@ -61,6 +68,20 @@ impl Shared {
     }
 
     pub(crate) fn publish(&self, id: &InstanceId, status: Status) {
+        if status.state == State::Restarting
+            && self
+                .status(id)
+                .is_none_or(|it| (it.state, it.life) != (status.state, status.life))
+        {
+            let at_ms = UNIX_EPOCH.elapsed().map_or(0, |it| it.as_secs() * 1_000);
+            self.exits().insert(
+                id.clone(),
+                LastExit {
+                    at_ms,
+                    reason: status.reason.clone(),
+                },
+            );
+        }
         self.statuses.send_if_modified(|statuses| {
             statuses.insert(id.clone(), status.clone()).as_ref() != Some(&status)
         });

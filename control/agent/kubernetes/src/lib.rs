@@ -29,6 +29,7 @@ use control_model::{
     mover::Role,
     name::{InstanceId, ServiceName},
     publish::Publication,
+    usage::Stats,
     volume::VolumeId,
 };
 pub use controller::withdraw;
@@ -45,8 +46,9 @@ use weft_agent_driver::{
 use self::{
     access::{PodAccess, logs::PodLogs},
     cluster::{
+        instance_pods::InstancePods,
         prefixes,
-        usage::{self, CpuCounters},
+        usage::{self, PodMetrics},
     },
     fleet::Order,
     ports::PortPublisher,
@@ -106,7 +108,8 @@ pub struct KubernetesDriver {
     access: Arc<PodAccess>,
     hosts: watch::Receiver<Hosts>,
     published: watch::Sender<Option<Vec<Publication>>>,
-    cpu: watch::Receiver<CpuCounters>,
+    metrics: watch::Receiver<PodMetrics>,
+    pods: watch::Receiver<InstancePods>,
     terminating: watch::Receiver<BTreeSet<String>>,
     tasks: [AbortHandle; 6],
 }
@@ -153,8 +156,9 @@ impl KubernetesDriver {
         }));
         let autoscalers = autoscalers::refuse(client.clone());
         let checks = preflight::repeat(client.clone(), controller.checks.clone());
-        let (counters, cpu) = watch::channel(CpuCounters::default());
-        let usage = usage::poll(client, worker.instance_pods.subscribe(), counters);
+        let pods = worker.instance_pods.subscribe();
+        let (counters, metrics) = watch::channel(PodMetrics::default());
+        let usage = usage::poll(client, pods.clone(), counters);
         let scheduler = Scheduler {
             nodes: worker.nodes.subscribe(),
             pods: worker.pods.subscribe(),
@@ -180,7 +184,8 @@ impl KubernetesDriver {
             access,
             hosts,
             published,
-            cpu,
+            metrics,
+            pods,
             terminating,
             tasks: tasks.map(|it| it.abort_handle()),
         })
@@ -271,8 +276,12 @@ impl Driver for KubernetesDriver {
         }
     }
 
+    fn stats(&self) -> Stats {
+        self.metrics.borrow().stats(&self.pods.borrow())
+    }
+
     fn used(&self) -> BTreeMap<InstanceId, Duration> {
-        self.cpu.borrow().read(weft_agent_driver::lease::now())
+        self.metrics.borrow().read(weft_agent_driver::lease::now())
     }
 
     fn statuses(&self) -> watch::Receiver<Statuses> {

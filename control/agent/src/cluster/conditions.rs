@@ -55,12 +55,17 @@ impl Cluster {
         self.loads.measure(&used, now);
     }
 
-    /// The traffic of the cluster's callers and the CPU use of its instances.
+    /// The traffic of the cluster's callers, and the resource use and restarts of its instances.
     #[must_use]
-    pub fn usage(&self, now: Instant) -> Usage {
+    pub fn usage(&self, driver: &impl Driver, now: Instant) -> Usage {
         let nodes = self.nodes.iter();
         let nodes = nodes.map(|(name, node)| (node, self.tables.get(name).map(|it| &**it)));
-        usage(nodes, &self.cpu, now)
+        let mut stats = driver.stats();
+        stats.0.extend(self.workers.stats().cloned());
+        Usage {
+            stats: stats.bounded(),
+            ..usage(nodes, &self.cpu, now)
+        }
     }
 
     /// The coordinates and candidates of this cluster's nodes, and the load of its instances.

@@ -211,6 +211,7 @@ pub(crate) fn usage<'a>(
         refused: refused.collect(),
         peers: peers.collect(),
         counts_traffic,
+        ..Usage::default()
     };
     usage.bounded()
 }

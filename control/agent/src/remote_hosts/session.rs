@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, time::Instant};
 
 use control_api::worker::{FromWorker, Hello, InstanceStatus, Refusal, WorkerReport};
-use control_model::{host::HostFacts, name::InstanceId};
+use control_model::{host::HostFacts, name::InstanceId, usage::Stats};
 use weft_agent_driver::{State, Status};
 
 use super::{Placement, Workers};
@@ -30,6 +30,7 @@ pub(super) struct Session {
     /// True if its list of volumes is current and no stale copy can add to it.
     pub(super) lists_volumes: bool,
     pub(super) usage: BTreeMap<InstanceId, u32>,
+    pub(super) stats: Stats,
 }
 
 impl Workers {
@@ -82,6 +83,7 @@ impl Workers {
             renewal: None,
             lists_volumes: false,
             usage: BTreeMap::new(),
+            stats: std::mem::take(&mut hello.report.stats).bounded(),
         };
         self.sessions.insert(name.to_owned(), session);
         self.reported(name, node, hello.report);
@@ -177,6 +179,7 @@ impl Workers {
             }
             FromWorker::Report(mut report) => {
                 confine(name, &mut report);
+                session.stats = std::mem::take(&mut report.stats).bounded();
                 self.reported(name, node, *report);
             }
         }

@@ -129,6 +129,54 @@ pub struct ServiceLoad {
     /// Its instances, while it has calls.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub instances: Vec<InstanceLoad>,
+    /// The instances that their agents have measured.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub usage: Vec<InstanceUsage>,
+    /// The CPU request of one instance, thousandths of a vCPU.
+    #[serde(default)]
+    pub cpu_requested_milli: u64,
+    /// The memory request of one instance.
+    #[serde(default)]
+    pub memory_requested_bytes: u64,
+}
+
+/// The resource use and restarts of one instance. A null figure is not known.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct InstanceUsage {
+    /// The slot, as in its binding.
+    pub slot: String,
+    /// The binding's epoch.
+    pub epoch: u64,
+    /// Thousandths of a vCPU.
+    pub cpu_milli: Option<u64>,
+    /// Its working set: all its memory but the inactive page cache.
+    pub memory_bytes: Option<u64>,
+    /// Its restarts on its node, with one that waits for its back-off.
+    pub restarts: Option<u64>,
+    /// The cause of the last restart, such as the exit code.
+    pub last_exit: Option<String>,
+}
+
+/// The calls to a service over the last hour.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct CallSeries {
+    /// The start of that hour.
+    pub from_ms: u64,
+    /// The lead's time.
+    pub to_ms: u64,
+    /// The length of a step.
+    pub step_ms: u64,
+    /// Oldest first. Nothing was measured in a missing one.
+    pub steps: Vec<CallStep>,
+}
+
+/// One step of a series of calls.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct CallStep {
+    /// Its start.
+    pub at_ms: u64,
+    /// The mean of its rates, and the worst of its response times.
+    pub responses: Responses,
 }
 
 /// A cause, as a machine-readable code and as text. Later versions may add codes.

@@ -81,6 +81,27 @@ pub struct Node {
     pub free_disk_bytes: Option<u64>,
 }
 
+/// A node with the requests and the use of its instances. The host's other processes do not count.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct NodeUsage {
+    /// The node, without its paths and round trips.
+    pub node: Node,
+    /// True if its cluster is lost, so that its state is unknown.
+    pub is_lost: bool,
+    /// The number of instances.
+    pub instances: u32,
+    /// The first 100 of their slots. A deployer gets those of its namespaces.
+    pub slots: Vec<String>,
+    /// Thousandths of a vCPU.
+    pub cpu_requested_milli: u64,
+    /// Null if no instance is measured.
+    pub cpu_used_milli: Option<u64>,
+    /// The sum of the memory requests.
+    pub memory_requested_bytes: u64,
+    /// The sum of the working sets; null if no instance is measured.
+    pub memory_used_bytes: Option<u64>,
+}
+
 /// The progress of a node's drain.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct NodeDrain {

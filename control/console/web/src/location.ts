@@ -1,11 +1,20 @@
 // The state of a view lives in its URL.
 
 import { useLocation } from "preact-iso/router";
+import type { Api } from "./api/client";
+import { serviceOf } from "./text";
 
 type Changes = Record<string, string | number | undefined>;
 
 /** The page of an application or of a service. */
 export const pageOf = (name: string) => `/ui/applications/${name.split("/").map(encodeURIComponent).join("/")}`;
+
+/** The page that shows an object. That of a slot has its state and its logs. */
+export function linkTo({ kind, name }: Api["ObjectRef"]): string {
+  const [text, instance] = [encodeURIComponent(name), name.split("#")[1]];
+  if (kind === "service") return pageOf(serviceOf(name)) + (instance ? `?view=logs&instance=${instance}` : "");
+  return kind === "node" || kind === "volume" ? `/ui/${kind}s?q=${text}` : `/ui/nodes?q=${text}/`;
+}
 
 export function useQuery() {
   const { path, query, route } = useLocation();

@@ -7,9 +7,12 @@ import { polls } from "./api/poll";
 import { Application } from "./pages/application";
 import { Applications } from "./pages/applications";
 import { Deploy } from "./pages/deploy";
+import { Events } from "./pages/events";
 import { Footprint } from "./pages/footprint";
 import { Mesh } from "./pages/mesh";
+import { Nodes } from "./pages/nodes";
 import { Service } from "./pages/service";
+import { Volumes } from "./pages/volumes";
 import { WhatIf } from "./pages/what-if";
 import { Badge, Notice, Title } from "./parts/basics";
 import { logOut, useCaller, useRights } from "./session";
@@ -18,6 +21,9 @@ import { span } from "./text";
 const PAGES = [
   { path: "", title: "Mesh", View: Mesh },
   { path: "applications", title: "Applications", View: Applications },
+  { path: "nodes", title: "Nodes", View: Nodes },
+  { path: "volumes", title: "Volumes", View: Volumes },
+  { path: "events", title: "Events", View: Events },
   { path: "deploy", title: "Deploy", View: Deploy },
   { path: "what-if", title: "What if", View: WhatIf },
   { path: "footprint", title: "Footprint", View: Footprint },

@@ -19,6 +19,19 @@ export function bandwidth(bytesPerSecond: number): string {
   return `${figure(bits / 1e3 ** power)} ${["", "k", "M", "G"][power]}bit/s`;
 }
 
+export const cpus = (milli: number) => `${figure(milli / 1e3)} vCPU`;
+
+export function size(bytes: number): string {
+  const power = [1, 2, 3, 4].filter((it) => bytes >= 1024 ** it).length;
+  return `${figure(bytes / 1024 ** power)} ${["B", "KiB", "MiB", "GiB", "TiB"][power]}`;
+}
+
+/** The first few names, and the number of the others. */
+export const some = (names: string[], total = names.length) =>
+  [names.slice(0, 6).join(", "), total > Math.min(6, names.length) && `${total - Math.min(6, names.length)} more`]
+    .filter(Boolean)
+    .join(" and ");
+
 export function span(ms: number): string {
   const seconds = Math.max(0, Math.floor(ms / 1e3));
   if (seconds < 120) return `${seconds} s`;

@@ -20,7 +20,7 @@ services:
       - python3
       - -uc
       - |
-        import socket, time, urllib.request
+        import os, socket, time, urllib.request
         print(open("/run/secrets/greeting").read())
         served, failed, held = 0, 0, []
         for _ in range(6000):
@@ -34,6 +34,10 @@ services:
             if served % 10 == 0:
                 print("served", served, "failed", failed)
                 socket.socket().connect_ex(("absent", 80))
+            if os.path.exists("/tmp/crash"):
+                os.remove("/tmp/crash")
+                time.sleep(2)
+                os._exit(7)
             time.sleep(0.1)
   absent:
     image: ${REGISTRY}/nginx:1.27

@@ -1,90 +1,31 @@
 // The console against a real lab. `cargo xtask software --only console` runs it on one of the lab's machines.
 
 import assert from "node:assert/strict";
-import { execFileSync } from "node:child_process";
 import { once } from "node:events";
-import { mkdtempSync, readFileSync, rmSync } from "node:fs";
+import { readFileSync } from "node:fs";
 import { createServer, get } from "node:http";
 import type { AddressInfo } from "node:net";
-import { tmpdir } from "node:os";
-import axe from "axe-core";
-import type { Page } from "playwright-core";
-import { launch, serve } from "./browser";
+import {
+  audit,
+  browser,
+  button,
+  card,
+  claim,
+  confirm,
+  follow,
+  lab,
+  leader,
+  link,
+  logInAsViewer,
+  MARKUP,
+  page,
+  registry,
+  sees,
+  switchTo,
+  weft,
+} from "./harness";
 
-const [lab = "", registry = "", screenshots = ""] = process.argv.slice(2);
-const MARKUP = "<img src=x onerror=alert(1) class=injected><b class=injected>";
 const SHOP = "/ui/applications/default/shop";
-const DESKTOP = { width: 1360, height: 860 };
-const PHONE = { width: 375, height: 740 };
-
-const weft = (...args: string[]) => execFileSync("weft", args, { encoding: "utf8" });
-const leader = (): string => JSON.parse(weft("status", "-o", "json")).leader;
-const browser = await launch();
-const link = await serve("weft");
-/** Console errors, uncaught exceptions, dialogs, and requests to other origins. */
-const errors: string[] = [];
-
-async function open(url: string): Promise<Page> {
-  const context = await browser.newContext({ viewport: DESKTOP, ignoreHTTPSErrors: true, baseURL: url });
-  context.setDefaultTimeout(90_000);
-  const page = await context.newPage();
-  page.on("console", (it) => it.type() === "error" && errors.push(`${it.text()} ${it.location().url}`));
-  page.on("pageerror", (it) => errors.push(String(it)));
-  page.on("dialog", (it) => errors.push(`dialog: ${it.message()}`));
-  page.on("request", (it) => new URL(it.url()).origin === new URL(url).origin || errors.push(it.url()));
-  await page.goto(url);
-  return page;
-}
-
-let page = await open(link.href);
-const button = (name: string) => page.getByRole("button", { name, exact: true });
-const card = (name: string) => page.getByRole("region", { name, exact: true });
-const sees = (text: string | RegExp, within = page.locator("body")) => within.getByText(text).first().waitFor();
-const follow = (name: string | RegExp) => page.getByRole("link", { name, exact: true }).first().click();
-const confirm = async (verb: string) => {
-  await button(verb).click();
-  await page.getByRole("dialog").waitFor({ state: "detached" });
-};
-
-/** `expected` matches the errors that the browser logs for requests which the claim makes fail. */
-async function claim(text: string, check: () => Promise<void>, expected?: RegExp) {
-  try {
-    await check();
-    assert.deepEqual(
-      errors.splice(0).filter((it) => !expected?.test(it)),
-      [],
-    );
-    console.log(`${process.uptime().toFixed(1).padStart(6)} s  held   console: ${text}`);
-  } catch (error) {
-    console.log(`FAILED console: ${text}`, error, errors, await page.locator("body").innerText());
-    await page.screenshot({ path: `${screenshots}/failure.png`, fullPage: true });
-    process.exit(1);
-  }
-}
-
-/** Checks the view with axe, dark at a phone's width and light at a desktop's. */
-async function audit(name: string) {
-  await page.getByText("Loading…").first().waitFor({ state: "detached" });
-  assert.equal(await page.locator(".injected").count(), 0);
-  if (!(await page.evaluate("'axe' in window"))) await page.evaluate(axe.source);
-  for (const [colorScheme, size] of [
-    ["dark", PHONE],
-    ["light", DESKTOP],
-  ] as const) {
-    await page.setViewportSize(size);
-    await page.emulateMedia({ colorScheme });
-    await page.waitForFunction(() => document.documentElement.scrollWidth <= innerWidth);
-    const violations = await page.evaluate<axe.Result[]>(
-      "axe.run({ resultTypes: ['violations'], preload: false }).then((it) => it.violations)",
-    );
-    const serious = violations.filter((it) => it.impact === "serious" || it.impact === "critical");
-    await page.screenshot({ path: `${screenshots}/${name}-${colorScheme}.png`, fullPage: true, caret: "initial" });
-    assert.deepEqual(
-      serious.flatMap((it) => it.nodes.map((node) => `${name}: ${node.html} ${node.failureSummary}`)),
-      [],
-    );
-  }
-}
 
 await claim("the link logs in, with a cookie that scripts cannot read", async () => {
   await sees("cloud and edge", card("Paths"));
@@ -162,13 +103,13 @@ await claim("a move under load is seen step by step, and no request fails", asyn
     }).observe(document.body, { subtree: true, childList: true, attributes: true });
     return seen;
   });
-  page = await page.context().newPage();
+  switchTo(await page.context().newPage());
   await page.goto(`${SHOP}/web`);
   await button("Move web#0").click();
   await page.getByLabel("To cluster").fill("edge");
   await confirm("Move");
   await page.close();
-  page = watcher;
+  switchTo(watcher);
   await sees("Done", page.locator("[aria-current=step]"));
   await page.getByTitle("web in edge: 1 ready").waitFor();
   const seen = await steps.evaluate((it) => [...it]);
@@ -213,6 +154,14 @@ await claim("a service is restarted and rolled back", async () => {
     .waitFor();
 });
 
+await claim("a restart shows with its exit code, and a node with its memory use", async () => {
+  await page.goto(`${SHOP}/visitor`);
+  weft("exec", "default/shop/visitor#0", "--", "sh", "-c", ": >/tmp/crash");
+  await sees("visitor#0: its process exited with 7", card("Events"));
+  await follow("Nodes");
+  await page.getByRole("row", { name: /^edge\/edge-1.* MiB used/ }).waitFor();
+});
+
 await claim("the footprint, the lists and the mesh show the application", async () => {
   await follow("Footprint");
   await sees("default/shop", card("By application"));
@@ -228,16 +177,9 @@ await claim("the footprint, the lists and the mesh show the application", async 
 });
 
 const admin = page;
-const tokenListener = `https://${process.env.WEFT_LEAD?.split(":")[0]}:7445`;
 
 await claim("a viewer logs in at a lead by token, and sees no button that changes anything", async () => {
-  const dir = mkdtempSync(`${tmpdir()}/weft-`);
-  weft("token", "create", "guest", "--access", "viewer", "--out", `${dir}/token`);
-  page = await open(`${tokenListener}${SHOP}/web`);
-  await page.getByLabel("Token").fill(readFileSync(`${dir}/token`, "utf8").trim());
-  rmSync(dir, { recursive: true });
-  await audit("login");
-  await button("Log in").click();
+  await logInAsViewer("guest", `${SHOP}/web`, () => audit("login"));
   await sees("web#0", card("Instances"));
   assert.equal(await page.getByRole("main").getByRole("button").count(), 0);
   await follow("History");
@@ -286,7 +228,7 @@ await claim(
     await sees("Log in to Weft");
     await page.getByRole("alert").waitFor();
     await page.close();
-    page = admin;
+    switchTo(admin);
   },
   /status of 40[13]/,
 );
@@ -321,6 +263,20 @@ await claim(
     await sees("Live ·");
   },
   /status of 503/,
+);
+
+await claim(
+  "a deletion asks first, and events outlive it and the restart of all leads",
+  async () => {
+    await page.goto(SHOP);
+    await button("Delete default/shop").click();
+    await sees("This stops 3 instances", page.getByRole("dialog"));
+    assert.match(weft("get", "applications"), /shop/);
+    await confirm("Delete");
+    await sees("Nothing is deployed yet");
+    assert.equal(weft("events", "default/shop/web").match(/moved: from cloud to edge: a user moved it$/gm)?.length, 1);
+  },
+  /status of (503|404 .*default\/shop)/,
 );
 
 await browser.close();

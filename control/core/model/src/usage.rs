@@ -10,7 +10,10 @@ use netmanager_table::PolicyName;
 pub use netmanager_table::{Ejection, ResponseSummary, Responses};
 use serde::{Deserialize, Serialize};
 
+pub use self::stats::{InstanceStats, LastExit, Stats};
 use crate::name::{InstanceId, Name, ServiceName};
+
+mod stats;
 
 /// The interval between an agent's reports.
 pub const INTERVAL: Duration = Duration::from_secs(5);
@@ -73,6 +76,8 @@ pub struct Usage {
     pub entering: Vec<EnteringUsage>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub instances: Vec<InstanceUsage>,
+    #[serde(skip_serializing_if = "Stats::is_empty")]
+    pub stats: Stats,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub refused: Vec<RefusedUsage>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -219,17 +224,19 @@ impl fmt::Display for RefusalCause {
 }
 
 impl Usage {
-    /// True if the two differ only by the noise in the CPU use of idle instances.
+    /// True if the two differ only by the noise in the CPU and memory use of idle instances.
     #[must_use]
     pub fn is_near(&self, other: &Self) -> bool {
         const NOISE_MILLI: u64 = 10;
         let traffic = |it: &Self| Self {
             instances: Vec::new(),
+            stats: Stats::default(),
             ..it.clone()
         };
         let mut pairs = self.instances.iter().zip(&other.instances);
         self.instances.len() == other.instances.len()
             && pairs.all(|(a, b)| a.id == b.id && a.cpu_milli.abs_diff(b.cpu_milli) <= NOISE_MILLI)
+            && self.stats.is_near(&other.stats)
             && traffic(self) == traffic(other)
     }
 
@@ -239,6 +246,7 @@ impl Usage {
         self.links.len()
             + self.entering.len()
             + self.instances.len()
+            + self.stats.0.len()
             + self.refused.len()
             + self.peers.len()
             + self.loss.len()
@@ -261,6 +269,7 @@ impl Usage {
         keep_largest(&mut self.links, MAX_LINKS, |it| it.rate);
         keep_largest(&mut self.entering, MAX_ENTERING, |it| it.rate);
         keep_largest(&mut self.instances, MAX_INSTANCES, |it| it.cpu_milli);
+        self.stats = self.stats.bounded();
         keep_largest(&mut self.refused, MAX_REFUSED, |it| it.milli_packets_s);
         keep_largest(&mut self.peers, MAX_PEERS, |it| it.bytes_s);
         keep_largest(&mut self.loss, MAX_LOSSES, |it| it.percent);

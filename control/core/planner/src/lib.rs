@@ -4,6 +4,7 @@
 #![forbid(unsafe_code)]
 
 pub mod autoscale;
+pub mod events;
 pub mod explain;
 pub mod ledger;
 pub mod measured;

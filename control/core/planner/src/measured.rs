@@ -12,10 +12,11 @@
 pub use self::{
     calls::{Calls, Degradation, InstanceCalls, ServiceCalls},
     demand::Demands,
+    history::{CallSeries, STEP_MS, Sampler, WINDOW_MS},
     inventory::Inventory,
     load::{CallHistory, LinkLoad, Loads, Saturation, ServiceLoad},
     network::NetworkLoad,
-    readings::Readings,
+    readings::{InstanceReading, InstanceReadings, Readings},
     regressions::Regressions,
     smoother::Smoother,
 };
@@ -29,6 +30,7 @@ mod demand;
 #[cfg(test)]
 pub(crate) mod fixture;
 mod gauge;
+mod history;
 mod inventory;
 mod load;
 mod network;

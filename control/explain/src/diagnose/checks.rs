@@ -10,6 +10,7 @@ mod leads;
 mod mtu;
 mod paths;
 mod prefixes;
+mod services;
 #[cfg(test)]
 mod tests;
 mod versions;
@@ -17,7 +18,7 @@ mod versions;
 use std::collections::BTreeSet;
 
 use control_api::{
-    http::{Cluster, Node, Service, Status},
+    http::{Cluster, Node, ObjectKind, ObjectRef, Service, Status},
     rollout::Rollout,
 };
 use control_model::{feature::Feature, text::listed};
@@ -47,6 +48,7 @@ pub fn run(snapshot: &Snapshot) -> Report {
                 paths::check(mesh, &routes, &mut found);
                 calls::losses(mesh.view, &mut found);
             }
+            (Check::Services, Some(mesh)) => services::check(mesh, &mut found),
             (Check::Calls, Some(mesh)) => calls::check(mesh, &mut found),
             (Check::Mtu, Some(mesh)) => mtu::check(mesh, &mut found),
             (Check::Prefixes, Some(mesh)) => prefixes::check(mesh, &mut found),
@@ -158,7 +160,19 @@ impl Findings {
             verdict,
             message: message.into(),
             remedy: remedy.to_owned(),
+            cause: String::new(),
+            object: None,
         });
+    }
+
+    /// Names the object of the last finding.
+    fn about(&mut self, kind: ObjectKind, name: impl Into<String>) {
+        if let Some(last) = self.list.last_mut() {
+            last.object = Some(ObjectRef {
+                kind,
+                name: name.into(),
+            });
+        }
     }
 
     fn ok(&mut self, message: impl Into<String>) {

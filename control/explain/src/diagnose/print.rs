@@ -44,7 +44,7 @@ fn row(label: &str, text: &str) -> String {
 fn section(findings: &[Finding], lines: &mut Vec<String>) {
     let (shown, rest) = findings.split_at(findings.len().min(SHOWN));
     for alike in shown.chunk_by(|a, b| a.remedy == b.remedy) {
-        lines.extend(alike.iter().map(|it| row(it.verdict.name(), &it.message)));
+        lines.extend(alike.iter().map(|it| row(it.verdict.name(), &it.text())));
         if !alike[0].remedy.is_empty() {
             lines.push(row("", &format!("-> {}", alike[0].remedy)));
         }

@@ -1,5 +1,6 @@
 //! The result of the checks, as `-o json` prints it.
 
+use control_api::http::ObjectRef;
 use netmanager_api::table::PathState;
 use serde::{Deserialize, Serialize};
 
@@ -27,6 +28,21 @@ pub struct Finding {
     /// The way out; empty if there is nothing to do.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub remedy: String,
+    /// An agent's text, which may quote a command or the output of a probe.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub cause: String,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub object: Option<ObjectRef>,
+}
+
+impl Finding {
+    /// The message with its cause.
+    pub fn text(&self) -> String {
+        match self.cause.as_str() {
+            "" => self.message.clone(),
+            cause => format!("{}: {cause}", self.message),
+        }
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -40,11 +56,12 @@ pub enum Check {
     Paths,
     Mtu,
     Prefixes,
+    Services,
     Calls,
 }
 
 impl Check {
-    pub const ALL: [Self; 9] = [
+    pub const ALL: [Self; 10] = [
         Self::Leads,
         Self::Certificates,
         Self::Clocks,
@@ -53,6 +70,7 @@ impl Check {
         Self::Paths,
         Self::Mtu,
         Self::Prefixes,
+        Self::Services,
         Self::Calls,
     ];
 
@@ -66,6 +84,7 @@ impl Check {
             Self::Paths => "paths",
             Self::Mtu => "mtu",
             Self::Prefixes => "prefixes",
+            Self::Services => "services",
             Self::Calls => "calls",
         }
     }

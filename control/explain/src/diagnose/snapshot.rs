@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use control_api::{
-    http::{Cluster, Lead, List, Node, PathLoss, Service, ServiceLoad, Status},
+    http::{Cluster, Lead, List, Node, PathLoss, Service, ServiceLoad, ServiceProblem, Status},
     rollout::Rollout,
 };
 use serde::Serialize;
@@ -110,6 +110,7 @@ pub struct MeshView {
     pub clusters: Fetched<Cluster>,
     pub nodes: Fetched<Node>,
     pub services: Fetched<Service>,
+    pub problems: Fetched<ServiceProblem>,
     pub loads: Fetched<ServiceLoad>,
     pub losses: Fetched<PathLoss>,
     /// Some of the applications that lack instances; none while every node has a container runtime.

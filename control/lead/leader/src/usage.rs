@@ -28,8 +28,9 @@ use control_model::{
 };
 use control_planner::{
     autoscale::Status,
+    events::EventLog,
     ledger::{Account, Report, SeriesQuery, Span, Step},
-    measured::{Calls, Loads, NetworkLoad},
+    measured::{CallSeries, Calls, InstanceReadings, Loads, NetworkLoad},
 };
 use control_raft::{Member, PostError, Storage};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
@@ -64,6 +65,7 @@ pub struct Live {
     pub autoscalers: BTreeMap<ServiceName, Status>,
     pub network: NetworkLoad,
     pub calls: Calls,
+    pub instances: InstanceReadings,
 }
 
 impl Live {
@@ -87,6 +89,7 @@ impl Live {
                     from.is_of(app) || it.called.iter().any(|to| to.is_of(app))
                 }),
             },
+            instances: only(&self.instances, |it, _| it.is_of(app)),
             autoscalers: only(&self.autoscalers, |it, _| it.is_of(app)),
             network: NetworkLoad {
                 refused: only(&self.network.refused, |it, _| it.is_of(app)),
@@ -189,6 +192,16 @@ impl Lead {
     /// The latest measurements. A follower's copy is a few seconds old.
     pub fn measurements(&self) -> Arc<Measurements> {
         lock(&self.usage.records).learnt.measurements.clone()
+    }
+
+    /// A follower's copy is a few seconds old.
+    pub fn events(&self) -> Arc<EventLog> {
+        lock(&self.usage.records).events.clone()
+    }
+
+    /// A follower's copy is a few seconds old.
+    pub fn call_series(&self) -> CallSeries {
+        lock(&self.usage.records).calls.clone()
     }
 
     /// The measurements to plan by. They lag by one interval, so that the other leads have them before they cause a move.

@@ -141,6 +141,10 @@ fn files(report: &Report, snapshot: &Snapshot) -> Vec<(&'static str, Value)> {
     let status = snapshot.probes.iter().map(
         |it| json!({ "address": it.address, "origin": it.origin, "reply": answer(&it.outcome) }),
     );
+    let mut report = report.clone();
+    for finding in report.findings.iter_mut().filter(|it| !it.cause.is_empty()) {
+        WITHHELD.clone_into(&mut finding.cause);
+    }
     let mut files = vec![
         ("findings", json!(report)),
         ("version", about),

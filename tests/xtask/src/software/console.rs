@@ -1,4 +1,4 @@
-//! The console in headless Chromium. The claims are in `control/console/web/tests/lab.ts`.
+//! The console in headless Chromium. The claims are in `control/console/web/tests/`.
 
 use std::process::Stdio;
 
@@ -13,10 +13,15 @@ use crate::{build, console, registry::Registry};
 /// The browser runs here, so none of its packets leaves the lab.
 const MACHINE: &str = "wan";
 
-pub(super) fn show(Stage { mesh, report }: Stage<'_>, registry: &Registry) -> Result<()> {
+/// `script` is one of `package.json`.
+pub(super) fn show(
+    Stage { mesh, report }: Stage<'_>,
+    registry: &Registry,
+    script: &str,
+) -> Result<()> {
     serve_openly(mesh, registry)?;
     report.step("the console in a browser");
-    let script = console::in_a_browser("test")?;
+    let script = console::in_a_browser(script)?;
     let screenshots = build::target().join("console");
     report.check("every claim about the console holds", || {
         let mut command = mesh.command(MACHINE, &[]);

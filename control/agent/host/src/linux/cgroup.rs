@@ -180,6 +180,29 @@ impl Cgroups {
             .find_map(|hierarchy| hierarchy.used(&self.dir(hierarchy, name)))
     }
 
+    /// An instance's memory without the inactive page cache, as the kubelet and `docker stats` count it.
+    pub(crate) fn working_set(&self, name: &str) -> Option<u64> {
+        self.hierarchies.iter().find_map(|hierarchy| {
+            let (file, key) = match hierarchy.kind {
+                Kind::V2 => ("memory.current", "inactive_file "),
+                Kind::V1Memory => ("memory.usage_in_bytes", "total_inactive_file "),
+                Kind::V1Cpu | Kind::V1Usage => return None,
+            };
+            let dir = self.dir(hierarchy, name);
+            let read = |file| fs::read_to_string(dir.join(file)).ok();
+            let inactive = read("memory.stat")?
+                .lines()
+                .find_map(|it| it.strip_prefix(key)?.parse().ok())?;
+            Some(
+                read(file)?
+                    .trim()
+                    .parse::<u64>()
+                    .ok()?
+                    .saturating_sub(inactive),
+            )
+        })
+    }
+
     /// Removes an instance's groups; succeeds when there are none.
     pub(crate) fn remove(&self, name: &str) -> io::Result<()> {
         lock(&self.ended).remove(name);

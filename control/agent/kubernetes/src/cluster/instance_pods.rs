@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, net::IpAddr};
 
-use control_model::name::InstanceId;
+use control_model::{name::InstanceId, usage::LastExit};
 
 use super::observed::{CachedPod, Mirror};
 
@@ -16,6 +16,7 @@ pub(crate) struct InstancePod {
     /// The name of the service's own container.
     pub(crate) container: String,
     pub(crate) restarts: u64,
+    pub(crate) exits: Option<(u64, LastExit)>,
     pub(crate) addresses: Vec<IpAddr>,
     /// It is being deleted.
     pub(crate) leaves: bool,
@@ -31,6 +32,7 @@ pub(crate) fn instance_pods(pods: &Mirror<CachedPod>) -> InstancePods {
             name: pod.name.clone(),
             container: service.service.to_string(),
             restarts: cached.restarts,
+            exits: cached.exits.clone(),
             addresses: cached.addresses.clone(),
             leaves: pod.leaves,
         };
@@ -58,6 +60,7 @@ pub(crate) fn example(name: &str) -> (InstanceId, InstancePod) {
         name: name.to_owned(),
         container: "web".to_owned(),
         restarts: 0,
+        exits: None,
         addresses: Vec::new(),
         leaves: false,
     };

@@ -5,6 +5,7 @@ use std::{collections::BTreeMap, fmt::Debug, net::IpAddr, str::FromStr, sync::Ar
 use control_model::{
     goal::{Bytes, Cpu, Requests},
     name::ServiceName,
+    usage::LastExit,
 };
 use futures::{StreamExt, stream::BoxStream};
 use ipnet::IpNet;
@@ -109,6 +110,8 @@ impl<V> Mirror<V> {
 /// Any pod of the cluster.
 #[derive(Clone, Debug)]
 pub(crate) struct CachedPod {
+    /// The number of exits that lead to a restart, and the last of them.
+    pub(crate) exits: Option<(u64, LastExit)>,
     pub(crate) facts: Arc<PodFacts>,
     pub(crate) node: String,
     /// Its resource requests; zero once it has terminated.
@@ -186,6 +189,7 @@ pub(crate) fn pod(pod: &Pod) -> (String, CachedPod) {
     let addresses = status.filter(|_| is_isolated).into_iter();
     let addresses = addresses.flat_map(|it| it.pod_ips.iter().flatten());
     let seen = CachedPod {
+        exits: exits(pod),
         addresses: addresses.filter_map(|it| it.ip.parse().ok()).collect(),
         is_being_created: containers::is_being_created(pod),
         facts: Arc::new(PodFacts::of(pod)),
@@ -385,6 +389,30 @@ fn job_end(pod: &Pod) -> Option<(State, String)> {
     }
     (is_last && pod.metadata.deletion_timestamp.is_none())
         .then_some((State::Completed(code), ended(state)?))
+}
+
+/// The kubelet counts a restart only once the container runs again, which may be five minutes after the exit.
+fn exits(pod: &Pod) -> Option<(u64, LastExit)> {
+    let container = containers::own(pod)?;
+    let is_final = job_end(pod).is_some() || pod.metadata.deletion_timestamp.is_some();
+    let down = container
+        .state
+        .as_ref()
+        .filter(|it| it.running.is_none() && !is_final);
+    let state = down
+        .filter(|it| it.terminated.is_some())
+        .or(container.last_state.as_ref())?;
+    let at = state.terminated.as_ref()?.finished_at.as_ref();
+    let exit = LastExit {
+        at_ms: at
+            .and_then(|it| it.0.as_millisecond().try_into().ok())
+            .unwrap_or(0),
+        reason: ended(state)?,
+    };
+    Some((
+        u64::try_from(container.restart_count).ok()? + u64::from(down.is_some()),
+        exit,
+    ))
 }
 
 /// Describes a container's termination, if any.

@@ -1,4 +1,4 @@
-//! The CPU time of instances, from `metrics.k8s.io` where a cluster serves it.
+//! The CPU time and memory of instances, from `metrics.k8s.io` where a cluster serves it.
 //!
 //! That API reports a rate, and the agent expects a counter: the counter advances at the last known rate.
 
@@ -7,7 +7,10 @@ use std::{
     time::{Duration, Instant},
 };
 
-use control_model::name::InstanceId;
+use control_model::{
+    name::InstanceId,
+    usage::{InstanceStats, Stats},
+};
 use kube::{
     Api, Client, Error,
     api::{ApiResource, DynamicObject, GroupVersionKind, ListParams},
@@ -17,7 +20,7 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-use super::instance_pods::InstancePods;
+use super::{instance_pods::InstancePods, observed::bytes};
 use crate::manifest::{MANAGED_BY, MANAGER};
 
 #[cfg(test)]
@@ -31,17 +34,18 @@ const LIST_TIMEOUT: Duration = Duration::from_secs(10);
 /// A larger reading is a fault of the server.
 const MAX_CORES: f64 = 10_000.0;
 
-/// The CPUs that each instance keeps busy.
-type Rates = BTreeMap<InstanceId, f64>;
+/// The CPUs that each instance keeps busy, and its working set in bytes.
+type Rates = BTreeMap<InstanceId, (f64, Option<u64>)>;
 
 #[derive(Debug, Default)]
-pub(crate) struct CpuCounters(BTreeMap<InstanceId, Counter>);
+pub(crate) struct PodMetrics(BTreeMap<InstanceId, Counter>);
 
 #[derive(Debug)]
 struct Counter {
     used: Duration,
     at: Instant,
     cores: f64,
+    memory_bytes: Option<u64>,
 }
 
 impl Counter {
@@ -50,7 +54,7 @@ impl Counter {
     }
 }
 
-impl CpuCounters {
+impl PodMetrics {
     pub(crate) fn read(&self, now: Instant) -> BTreeMap<InstanceId, Duration> {
         let counters = self.0.iter();
         counters
@@ -58,11 +62,32 @@ impl CpuCounters {
             .collect()
     }
 
+    pub(crate) fn stats(&self, pods: &InstancePods) -> Stats {
+        let stats = pods.iter().map(|(id, pod)| {
+            let (exits, last_exit) = pod.exits.clone().unzip();
+            InstanceStats {
+                epoch: id.epoch,
+                memory_bytes: self.0.get(id).and_then(|it| it.memory_bytes),
+                restarts: exits.unwrap_or(pod.restarts),
+                last_exit,
+            }
+        });
+        Stats(stats.collect())
+    }
+
     /// Takes new rates, and forgets the instances without one.
     fn set(&mut self, rates: Rates, at: Instant) {
-        let counters = rates.into_iter().map(|(id, cores)| {
+        let counters = rates.into_iter().map(|(id, (cores, memory_bytes))| {
             let used = self.0.get(&id).map_or(Duration::ZERO, |it| it.read(at));
-            (id, Counter { used, at, cores })
+            (
+                id,
+                Counter {
+                    used,
+                    at,
+                    cores,
+                    memory_bytes,
+                },
+            )
         });
         self.0 = counters.collect();
     }
@@ -72,7 +97,7 @@ impl CpuCounters {
 pub(crate) async fn poll(
     client: Client,
     pods: watch::Receiver<InstancePods>,
-    counters: watch::Sender<CpuCounters>,
+    counters: watch::Sender<PodMetrics>,
 ) {
     loop {
         let current = pods.borrow().clone();
@@ -110,7 +135,9 @@ async fn measure(client: &Client, pods: &InstancePods) -> (Rates, Duration) {
         // Load is relative to the request of the service's container, so sidecars do not count.
         let mut containers = reading["containers"].as_array()?.iter();
         let container = containers.find(|it| it["name"] == pod.container.as_str())?;
-        Some((id.clone(), cores(container["usage"]["cpu"].as_str()?)?))
+        let usage = &container["usage"];
+        let memory = usage["memory"].as_str().map(|it| bytes(it).get());
+        Some((id.clone(), (cores(usage["cpu"].as_str()?)?, memory)))
     });
     (rates.collect(), POLL_INTERVAL)
 }

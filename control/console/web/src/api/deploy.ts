@@ -1,11 +1,23 @@
 // The steps of `weft plan -f` and `weft apply -f`, through the API.
 
-import { type Api, ApiError, api, body, idempotent, send } from "./client";
+import { type Api, ApiError, api, body, idempotent, parts, send } from "./client";
 
 export interface Review {
   converted: Api["Converted"];
   /** Absent if the files have mistakes. */
   plan?: Api["Plan"];
+}
+
+export const storedGoal = async (name: string) =>
+  (await body(api.GET("/v1/applications/{namespace}/{name}/goal", { params: { path: parts(name) } }))).text;
+
+/** Throws if somebody has changed the goal, whose change an edit of the old text would undo. */
+export async function checkUnchanged(name: string, text: string): Promise<void> {
+  if ((await storedGoal(name)) !== text)
+    throw new ApiError(409, {
+      error: `The goal of ${name} has changed since you opened it`,
+      hint: "copy your edits, and load it again",
+    });
 }
 
 export async function review(

@@ -1,10 +1,14 @@
 import { api, body, parts } from "../api/client";
 import { LIVE_MS, SLOW_MS, usePoll } from "../api/poll";
 import { pageOf, useQuery } from "../location";
+import { Alerts } from "../parts/attention";
 import { Card, Empty, Loaded, Pager, Readiness, Search, Table, Title, Warnings } from "../parts/basics";
 import { Calls } from "../parts/calls";
+import { DeleteApplication } from "../parts/delete-application";
+import { RecentEvents } from "../parts/events";
 import { Migrations, Moves } from "../parts/migrations";
 import { ServiceGraph } from "../parts/service-graph";
+import { useRights } from "../session";
 import { figure, short } from "../text";
 
 const LIMIT = 60;
@@ -17,6 +21,7 @@ export function Application({ name }: { name: string }) {
     offset,
   } = useQuery();
   const path = parts(name);
+  const { changes } = useRights(name);
   const status = usePoll(
     (signal, consistent) =>
       body(
@@ -45,7 +50,16 @@ export function Application({ name }: { name: string }) {
         <a class="button" href={`/ui/footprint?application=${name}`}>
           Footprint
         </a>
+        {changes && status.data && (
+          <>
+            <a class="button" href={`/ui/deploy?application=${name}`}>
+              Goal
+            </a>
+            <DeleteApplication status={status.data} />
+          </>
+        )}
       </Title>
+      <Alerts about={(it) => it.name.startsWith(`${name}/`)} />
       <Loaded from={status}>
         {(it) => (
           <>
@@ -93,6 +107,7 @@ export function Application({ name }: { name: string }) {
               </Card>
               <Calls status={it} />
             </div>
+            <RecentEvents workload={name} />
             <Moves name={name} />
           </>
         )}

@@ -2,12 +2,9 @@ import { api, body } from "../api/client";
 import { LIVE_MS, usePoll } from "../api/poll";
 import { pageOf, useQuery } from "../location";
 import { Empty, Loaded, Pager, Readiness, Search, Table, Tabs, Title } from "../parts/basics";
-import { short } from "../text";
+import { short, some } from "../text";
 
 const LIMIT = 25;
-
-const some = (names: string[]) =>
-  names.slice(0, 6).join(", ") + (names.length > 6 ? ` and ${names.length - 6} more` : "");
 
 export function Applications() {
   const {

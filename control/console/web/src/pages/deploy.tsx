@@ -1,9 +1,9 @@
-import { useState } from "preact/hooks";
+import { useEffect, useState } from "preact/hooks";
 import { useLocation } from "preact-iso/router";
 import { asApiError } from "../api/client";
-import { apply, type Review, review } from "../api/deploy";
-import { pageOf } from "../location";
-import { changeFailure } from "../parts/action";
+import { apply, checkUnchanged, type Review, review, storedGoal } from "../api/deploy";
+import { pageOf, useQuery } from "../location";
+import { Action, changeFailure } from "../parts/action";
 import { Badge, Card, Empty, Notice, Title } from "../parts/basics";
 import { Editor, toneOf } from "../parts/editor";
 import { Plan } from "../parts/plan";
@@ -13,11 +13,20 @@ import { decode } from "../text";
 /** Above the lead's limit, which has the better message. It only keeps the tab alive. */
 const MAX_FILE_BYTES = 16 << 20;
 const SEVERITIES = ["error", "warning", "note"];
-const EMPTY = { files: [{ name: "pasted.yaml", text: "" }], name: "", namespace: "" };
 
-/** The draft outlasts other pages and an expired session. It may hold secrets, so it is not stored. */
-let unapplied = EMPTY;
-addEventListener("beforeunload", (event) => unapplied.files.some((it) => it.text) && event.preventDefault());
+interface Draft {
+  files: { name: string; text: string }[];
+  name: string;
+  namespace: string;
+  /** The text of the stored goal from which it began. */
+  stored?: string;
+}
+const EMPTY: Draft = { files: [{ name: "pasted.yaml", text: "" }], name: "", namespace: "" };
+
+/** Drafts by application outlast other pages and an expired session. They may hold secrets, so they are not stored. */
+const unapplied = new Map<string, Draft>();
+const isEdited = (draft: Draft) => draft.files.some((it) => it.text !== (draft.stored ?? ""));
+addEventListener("beforeunload", (event) => [...unapplied.values()].some(isEdited) && event.preventDefault());
 
 async function read(file: File) {
   if (file.size > MAX_FILE_BYTES) throw new Error(`${file.name} is larger than 16 MiB`);
@@ -29,16 +38,30 @@ async function read(file: File) {
 }
 
 export function Deploy() {
+  const { application = "" } = useQuery().query;
+  if (useCaller().role === "viewer") return <Title text="Deploy">A viewer cannot deploy.</Title>;
+  return <Form key={application} application={application} />;
+}
+
+/** Edits the stored goal of `application`, or new files if that is empty. */
+function Form({ application }: { application: string }) {
   const { route } = useLocation();
-  const [draft, redraw] = useState(unapplied);
-  const setDraft = (next: typeof EMPTY) => {
-    unapplied = next;
+  const [draft, redraw] = useState(unapplied.get(application) ?? EMPTY);
+  const setDraft = (next: Draft) => {
+    unapplied.set(application, next);
     redraw(next);
   };
   const [shown, show] = useState<{ file?: string; cursor?: { line: number } }>({});
-  const [last, setLast] = useState<{ draft: typeof EMPTY; review?: Review; failure?: string }>();
+  const [last, setLast] = useState<{ draft: Draft; review?: Review; failure?: string }>();
   const [isBusy, setBusy] = useState(false);
-  if (useCaller().role === "viewer") return <Title text="Deploy">A viewer cannot deploy.</Title>;
+  const load = async () => {
+    const text = await storedGoal(application);
+    setDraft({ ...EMPTY, files: [{ name: "goal.yaml", text }], stored: text });
+    setLast(undefined);
+  };
+  useEffect(() => {
+    if (application && !isEdited(draft)) attempt(load(), (it) => asApiError(it).message);
+  }, []);
 
   const file = draft.files.find((it) => it.name === shown.file) ?? draft.files[0];
   // Only the text that was planned can be applied.
@@ -79,18 +102,31 @@ export function Deploy() {
   };
   const commit = ({ converted }: Review) => {
     const [only, second] = converted.applications;
+    const checked = draft.stored ? checkUnchanged(application, draft.stored) : Promise.resolve();
     attempt(
-      apply(converted).then(() => {
-        unapplied = EMPTY;
-        route(only && !second ? pageOf(only) : "/ui/applications");
-      }),
+      checked
+        .then(() => apply(converted))
+        .then(() => {
+          unapplied.delete(application);
+          route(only && !second ? pageOf(only) : "/ui/applications");
+        }),
       changeFailure,
     );
   };
 
   return (
     <>
-      <Title text="Deploy" above="A goal file, or files for Compose, Kubernetes, Oakestra, QONNECT or CODECO" />
+      {application ? (
+        <Title text={`Goal of ${application}`} above="The next apply of its own file replaces these edits">
+          {isEdited(draft) && (
+            <Action verb="Load again" subject="the stored goal" destroys run={load}>
+              <p>Your edits are lost.</p>
+            </Action>
+          )}
+        </Title>
+      ) : (
+        <Title text="Deploy" above="A goal file, or files for Compose, Kubernetes, Oakestra, QONNECT or CODECO" />
+      )}
       <div class="halves">
         <form class="card" onSubmit={plan} onDrop={drop} onDragOver={(it) => it.preventDefault()}>
           <div class="title">

@@ -1,12 +1,12 @@
 import { type Api, api, body } from "../api/client";
 import { LIVE_MS, SLOW_MS, usePoll } from "../api/poll";
 import { useQuery } from "../location";
+import { Attention } from "../parts/attention";
 import { Badge, Card, Empty, Loaded, Pager, Search, Stat, Table, Title, Warnings } from "../parts/basics";
 import { MeshMap } from "../parts/mesh-map";
-import { bandwidth, counted, figure, roundTrip, sentence, words } from "../text";
+import { bandwidth, counted, figure, roundTrip } from "../text";
 
 const PER_TIER = 4;
-const MAX_FINDINGS = 8;
 const STATES = ["unreachable", "relayed", "direct"];
 
 export function Mesh() {
@@ -23,6 +23,7 @@ export function Mesh() {
   return (
     <>
       <Title text="Mesh" above={overview.data?.mesh ?? "…"} />
+      <Attention />
       <Loaded from={overview}>
         {(it) => <Overview mesh={it} chosen={it.clusters.find(({ name }) => name === cluster)} />}
       </Loaded>
@@ -74,6 +75,9 @@ function Overview({ mesh, chosen }: { mesh: Api["Overview"]; chosen?: Api["Clust
                 )}
               </Empty>
             )}
+            <p class="muted">
+              The bars show what instances request. <a href="/ui/nodes">Nodes</a> shows what they use.
+            </p>
             <Pager total={Math.max(0, ...mesh.tiers.map((it) => it.matching))} limit={PER_TIER} of="per tier" />
           </Card>
           <Card title={chosen ? `Paths of ${chosen.name}` : "Paths"}>
@@ -86,7 +90,6 @@ function Overview({ mesh, chosen }: { mesh: Api["Overview"]; chosen?: Api["Clust
         </div>
         <div class="stack">
           {chosen && <Details cluster={chosen} />}
-          <Attention />
           <Leads leader={mesh.leader} />
         </div>
       </div>
@@ -140,52 +143,6 @@ function Details({ cluster: it }: { cluster: Api["ClusterSummary"] }) {
         )}
       </div>
     </Card>
-  );
-}
-
-function Attention() {
-  const diagnosis = usePoll((signal) => body(api.GET("/v1/diagnosis", { signal })), [], SLOW_MS);
-  return (
-    <Card title="Needs attention">
-      <Loaded from={diagnosis}>
-        {({ findings }) => {
-          const open = findings.filter((it) => it.verdict === "fault" || it.verdict === "warning");
-          const skipped = findings.filter((it) => it.verdict === "not_checked");
-          return (
-            <>
-              {open.length > 0 ? <Findings of={open} /> : <p class="dot good">No fault or warning.</p>}
-              {skipped.length > 0 && (
-                <details>
-                  <summary>{skipped.length} not checked</summary>
-                  <Findings of={skipped} />
-                </details>
-              )}
-            </>
-          );
-        }}
-      </Loaded>
-    </Card>
-  );
-}
-
-function Findings({ of }: { of: Api["Finding"][] }) {
-  return (
-    <ul class="list">
-      {of.slice(0, MAX_FINDINGS).map((it) => (
-        <li key={it.message}>
-          <Badge tone={it.verdict === "fault" ? "bad" : it.verdict === "warning" ? "warn" : "plain"}>
-            {words(it.verdict)}
-          </Badge>{" "}
-          {it.message}
-          {it.remedy && <p class="muted">{sentence(it.remedy)}</p>}
-        </li>
-      ))}
-      {of.length > MAX_FINDINGS && (
-        <li class="muted">
-          <code>weft diagnose</code> lists the others.
-        </li>
-      )}
-    </ul>
   );
 }
 

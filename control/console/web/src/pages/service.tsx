@@ -2,16 +2,18 @@ import { type Api, api, body, idempotent, parts } from "../api/client";
 import { LIVE_MS, usePoll } from "../api/poll";
 import { pageOf, useQuery } from "../location";
 import { Action } from "../parts/action";
+import { Alerts } from "../parts/attention";
 import { Badge, Card, Empty, Loaded, Readiness, Stat, Table, Tabs, Title, Warnings } from "../parts/basics";
 import { Calls } from "../parts/calls";
+import { RecentEvents } from "../parts/events";
 import { Explanation } from "../parts/explanation";
+import { Instances } from "../parts/instances";
+import { LastHour } from "../parts/last-hour";
 import { Logs } from "../parts/logs";
-import { isRunning, Migrations, Moves } from "../parts/migrations";
-import { ClusterPicker } from "../parts/pickers";
-import { condition } from "../parts/service-graph";
+import { Moves } from "../parts/migrations";
 import { Versions } from "../parts/versions";
 import { useRights } from "../session";
-import { counted, figure, short, span } from "../text";
+import { counted, figure, serviceOf, short } from "../text";
 
 type Props = { status: Api["ApplicationStatus"]; service: Api["Service"] };
 
@@ -45,6 +47,7 @@ export function Service({ name }: { name: string }) {
         {service && <Readiness of={service} />}
         {changes && polled.data && service && <Actions status={polled.data} service={service} />}
       </Title>
+      <Alerts about={(it) => serviceOf(it.name) === name} />
       <Tabs parameter="view" choices={["overview", "logs", "history"]} />
       <Loaded from={polled}>
         {(status) => {
@@ -67,6 +70,8 @@ export function Service({ name }: { name: string }) {
               <Warnings of={[...status.warnings, ...(service.notes ?? [])]} />
               <Load status={status} service={service} />
               <Instances status={status} service={service} />
+              <LastHour name={name} />
+              <RecentEvents workload={name} />
               {service.wanted > 0 && !isExported({ status, service }) && <Explanation service={service} />}
               <div class="halves">
                 <Addresses service={service} />
@@ -140,60 +145,6 @@ function Load({ status, service }: Props) {
         {scaler ? `autoscaled, ${scaler.min} to ${scaler.max}: ${scaler.reason?.text ?? "no decision yet"}` : "fixed"}
       </Stat>
     </div>
-  );
-}
-
-function Instances({ status, service }: Props) {
-  const { changes } = useRights(service.name);
-  const canMove = (it: Api["Binding"]) =>
-    it.state === "active" &&
-    it.phase !== "completed" &&
-    !status.migrations.some((move) => move.slot === it.slot && isRunning(move));
-  return (
-    <Card title="Instances">
-      {status.instances.length === 0 ? (
-        <Empty>Weft runs no instance of this service.</Empty>
-      ) : (
-        <Table columns={["Instance", "State", "Cluster", "Node", "Address", "Age", ...(changes ? ["Action"] : [])]}>
-          {status.instances.map((it) => (
-            <tr key={`${it.slot} ${it.epoch}`}>
-              <td>
-                <a href={`${pageOf(service.name)}?view=logs&instance=${parts(it.slot).instance}`}>{short(it.slot)}</a>
-              </td>
-              <td>
-                <Badge tone={condition(it)[0]}>{condition(it)[1]}</Badge> <span class="muted">{it.reason}</span>
-              </td>
-              <td>{it.cluster}</td>
-              <td>{it.node}</td>
-              <td>
-                <code>{it.addr4 ?? it.addr6 ?? "–"}</code>
-              </td>
-              <td>{span(status.now_ms - it.since_ms)}</td>
-              {changes && (
-                <td>
-                  {canMove(it) && (
-                    <Action
-                      verb="Move"
-                      subject={short(it.slot)}
-                      run={(form) =>
-                        api.POST("/v1/migrations", {
-                          headers: idempotent(),
-                          body: { slot: it.slot, to: String(form.get("to")).trim() },
-                        })
-                      }
-                    >
-                      <ClusterPicker name="to" except={it.cluster} />
-                      <p class="muted">It runs in {it.cluster} now. Its VIPs stay the same.</p>
-                    </Action>
-                  )}
-                </td>
-              )}
-            </tr>
-          ))}
-        </Table>
-      )}
-      <Migrations status={status} />
-    </Card>
   );
 }
 

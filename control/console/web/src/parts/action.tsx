@@ -8,6 +8,8 @@ import { Notice } from "./basics";
 interface Props {
   verb: string;
   subject: string;
+  /** True if it cannot be undone. */
+  destroys?: boolean;
   run: (form: FormData) => Promise<unknown>;
   children: ComponentChildren;
 }
@@ -30,7 +32,7 @@ export function changeFailure(thrown: unknown): string {
   return isTransient ? `${message}. The change may have taken effect: check before you repeat it.` : message;
 }
 
-function Dialog({ verb, subject, run, children, onClose }: Props & { onClose: () => void }) {
+function Dialog({ verb, subject, destroys, run, children, onClose }: Props & { onClose: () => void }) {
   const dialog = useRef<HTMLDialogElement>(null);
   const [state, setState] = useState<{ isBusy?: boolean; failure?: string }>({});
   useLayoutEffect(() => dialog.current?.showModal(), []);
@@ -57,7 +59,7 @@ function Dialog({ verb, subject, run, children, onClose }: Props & { onClose: ()
           <button type="button" disabled={state.isBusy} onClick={close}>
             Cancel
           </button>
-          <button type="submit" class="primary" disabled={state.isBusy}>
+          <button type="submit" class={destroys ? "primary danger" : "primary"} disabled={state.isBusy}>
             {verb}
           </button>
         </div>

@@ -81,7 +81,7 @@ export function Stat({ label, value, unit, children }: Parent & { label: string;
   );
 }
 
-export function Scroller({ children }: Parent) {
+function Scroller({ children }: Parent) {
   return (
     // biome-ignore lint/a11y/noNoninteractiveTabindex: a keyboard must be able to scroll it
     <div class="scroller" tabIndex={0}>

@@ -7,7 +7,8 @@ import { figure } from "../text";
 import { useWidth } from "./basics";
 
 /** A canvas does not follow the theme, so these read on both backgrounds. */
-const [INK, GRID] = ["#7d8598", "#7d859830"];
+export const [INK, GRID] = ["#7d8598", "#7d859830"];
+export const AXIS = { stroke: INK, font: "12px system-ui", ticks: { show: false } };
 
 interface Props {
   steps: Api["ReportStep"][];
@@ -22,11 +23,12 @@ export function Chart({ steps, field, scale, unit, colour }: Props) {
   useEffect(() => {
     const [first, last] = [steps[0], steps.at(-1)];
     if (!element.current || width === 0 || !first || !last) return;
-    const length = first.to_ms - first.from_ms;
+    // The first step begins within an hour, and its bar stands at that hour.
+    const length = Math.max(...steps.map((it) => it.to_ms - it.from_ms));
+    const start = first === last ? first.from_ms : first.to_ms - length;
     const values = (side: "actual" | "staying_put") =>
       steps.map((it) => (it.covered_ms > 0 ? it[side][field] / scale : null));
     const value = (_: uPlot, it: number | null) => (it == null ? "" : `${figure(it)} ${unit}`);
-    const axis = { stroke: INK, font: "12px system-ui", ticks: { show: false } };
     const plot = new uPlot(
       {
         width,
@@ -34,12 +36,12 @@ export function Chart({ steps, field, scale, unit, colour }: Props) {
         ms: 1,
         cursor: { drag: { x: false }, y: false },
         scales: {
-          x: { range: [first.from_ms - length, last.from_ms + length] },
+          x: { range: [start - length, last.from_ms + length] },
           y: { range: (_, __, most) => [0, most * 1.1 || 1] },
         },
         axes: [
-          { ...axis, grid: { show: false } },
-          { ...axis, size: 68, grid: { stroke: GRID, width: 1 }, values: (_, all) => all.map(figure) },
+          { ...AXIS, grid: { show: false } },
+          { ...AXIS, size: 68, grid: { stroke: GRID, width: 1 }, values: (_, all) => all.map(figure) },
         ],
         series: [
           { label: "From" },
@@ -61,7 +63,7 @@ export function Chart({ steps, field, scale, unit, colour }: Props) {
           },
         ],
       },
-      [steps.map((it) => it.from_ms), values("actual"), values("staying_put")],
+      [steps.map((it) => (it === first ? start : it.from_ms)), values("actual"), values("staying_put")],
       element.current,
     );
     return () => plot.destroy();

@@ -95,7 +95,7 @@ export function MeshMap({ overview, paths }: { overview: Api["Overview"]; paths:
 }
 
 /** An SVG curve that leaves and arrives horizontally. */
-export const curve = (x1: number, y1: number, x2: number, y2: number) =>
+const curve = (x1: number, y1: number, x2: number, y2: number) =>
   `C${(x1 + x2) / 2},${y1} ${(x1 + x2) / 2},${y2} ${x2},${y2}`;
 
 function Cluster({ cluster: it }: { cluster: Api["ClusterSummary"] }) {

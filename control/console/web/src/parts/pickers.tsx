@@ -45,7 +45,7 @@ export function ApplicationPicker() {
   );
 }
 
-export function ClusterPicker({ name, except }: { name: string; except: string }) {
+export function ClusterPicker({ name, except }: { name: string; except?: string }) {
   const [q, setText] = useState("");
   const id = useId();
   const { data } = usePoll(

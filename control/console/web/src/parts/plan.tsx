@@ -1,7 +1,7 @@
 // A plan: the totals before and after, and the instances that would change.
 
 import type { Api } from "../api/client";
-import { counted, figure, percent, short } from "../text";
+import { counted, figure, percent, short, some } from "../text";
 import { Badge, Card, Empty, Notice, Stat, Table, type Tone, Warnings } from "./basics";
 
 const TOTALS = [
@@ -100,11 +100,11 @@ function Changes({ application }: { application: Api["PlannedApplication"] }) {
               <td class="nowrap">{[...new Set([it.from, it.to])].filter(Boolean).join(" → ")}</td>
               <td class="muted">
                 {it.reason}
-                {Object.entries(it.refusals ?? {})
+                {grouped(it.refusals ?? {})
                   .slice(0, 6)
-                  .map(([cluster, reasons]) => (
-                    <p key={cluster}>
-                      {cluster}: {reasons.join(", ")}
+                  .map(([reason, clusters]) => (
+                    <p key={reason}>
+                      {some(clusters)}: {reason}
                     </p>
                   ))}
               </td>
@@ -130,4 +130,12 @@ function Changes({ application }: { application: Api["PlannedApplication"] }) {
       )}
     </Card>
   );
+}
+
+/** Each reason with the clusters that give it, the most common first. */
+function grouped(refusals: Record<string, string[]>) {
+  const clusters = new Map<string, string[]>();
+  for (const [cluster, reasons] of Object.entries(refusals))
+    for (const reason of reasons) clusters.set(reason, [...(clusters.get(reason) ?? []), cluster]);
+  return [...clusters].sort((a, b) => b[1].length - a[1].length);
 }

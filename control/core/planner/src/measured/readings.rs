@@ -7,8 +7,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use control_model::{
     goal::PolicyName,
     name::{Name, ServiceName},
-    usage::{Rate, Usage},
+    usage::{InstanceStats, Rate, Usage},
 };
+use serde::{Deserialize, Serialize};
 
 use super::{calls::Calls, inventory::Inventory};
 
@@ -23,6 +24,19 @@ pub struct Readings {
     /// The clusters whose report holds all of their traffic.
     counting: BTreeSet<Name>,
     pub calls: Calls,
+    pub instances: InstanceReadings,
+}
+
+pub type InstanceReadings = BTreeMap<ServiceName, Vec<InstanceReading>>;
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct InstanceReading {
+    pub number: u32,
+    pub cpu_milli: Option<u64>,
+    /// `None` if its agent is too old to report them.
+    pub stats: Option<InstanceStats>,
+    pub epoch: u64,
 }
 
 #[derive(Debug, Default)]
@@ -78,12 +92,36 @@ impl Readings {
         }
         let reports = reports.into_iter();
         let reports = Vec::from_iter(reports.filter(|it| inventory.reachable.contains(it.0)));
+        let mut stats = BTreeMap::new();
         for &(cluster, usage) in &reports {
+            let own = usage
+                .stats
+                .0
+                .iter()
+                .filter(|it| places.get(&it.epoch) == Some(&cluster));
+            stats.extend(own.map(|it| (it.epoch, it)));
             readings.add_traffic(inventory, cluster, usage);
             let instances = usage.instances.iter();
             let own = instances.filter(|it| places.get(&it.id.epoch) == Some(&cluster));
             let own = own.map(|it| (it.id.epoch, it.cpu_milli));
             readings.cpu_milli.extend(own);
+        }
+        for (service, _) in inventory.services() {
+            for instance in inventory.instances(&service) {
+                let reading = InstanceReading {
+                    number: instance.number,
+                    epoch: instance.epoch,
+                    cpu_milli: readings.cpu_milli.get(&instance.epoch).copied(),
+                    stats: stats.remove(&instance.epoch).cloned(),
+                };
+                if reading.cpu_milli.is_some() || reading.stats.is_some() {
+                    readings
+                        .instances
+                        .entry(service.clone())
+                        .or_default()
+                        .push(reading);
+                }
+            }
         }
         readings.calls = Calls::of(inventory, &readings, &reports);
         readings

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use control_api::http::ObjectKind;
+
 use super::{
     Findings, Inventory,
     paths::{sorted, title},
@@ -34,6 +36,11 @@ pub(super) fn check(mesh: &Inventory<'_>, found: &mut Findings) {
                 "read that replica's weft logs, or replace it with weft restart",
             ),
         }
+        let ejected = load.instances.iter().find(|it| !it.ejections.is_empty());
+        found.about(
+            ObjectKind::Service,
+            ejected.map_or(&load.service, |it| &it.slot),
+        );
     }
     if found.is_empty() {
         match mesh.view.losses {
@@ -63,5 +70,6 @@ pub(super) fn losses(mesh: &MeshView, found: &mut Findings) {
             format!("{title} loses packets: {percent}% of round trips fail ({} to {})", loss.from, loss.to),
             "check the link between them for congestion and errors; closest and greenest avoid it meanwhile",
         );
+        found.about(ObjectKind::Cluster, clusters[0]);
     }
 }

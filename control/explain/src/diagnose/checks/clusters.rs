@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use control_api::http::Node;
+use control_api::http::{Node, ObjectKind};
 use control_model::{declared::Severity, feature::Feature, host::ManagedBy};
 
 use super::{Findings, Inventory, is_lost, names, node_name};
@@ -48,6 +48,7 @@ pub(super) fn check(mesh: &Inventory<'_>, found: &mut Findings) {
                 format!("cluster {name} is lost since {} UTC", moment(since_ms)),
                 "start its agent and let it connect to a lead; if it is gone for good, use weft cluster forget",
             );
+            found.about(ObjectKind::Cluster, &cluster.name);
         } else if let Some(nodes) = unready.get(&cluster.name) {
             found.add(
                 verdict,
@@ -57,11 +58,13 @@ pub(super) fn check(mesh: &Inventory<'_>, found: &mut Findings) {
                 ),
                 "check that their NetManagers run and reach the agent, and read their logs",
             );
+            found.about(ObjectKind::Node, format!("{}/{}", cluster.name, nodes[0]));
         } else if cluster.nodes == 0 {
             found.warning(
                 format!("cluster {name} has no node"),
                 "start a NetManager that connects to its agent",
             );
+            found.about(ObjectKind::Cluster, &cluster.name);
         }
     }
     check_hosts(mesh, found);
@@ -80,6 +83,7 @@ pub(super) fn check(mesh: &Inventory<'_>, found: &mut Findings) {
                 format!("the backup of {slot} is overdue: {reason}"),
                 &format!("weft volume backup {} tries again", slot.replace('#', "/")),
             );
+            found.about(ObjectKind::Volume, slot);
         }
         for notice in &cluster.notices {
             let message = format!("cluster {}: {}", cluster.name, notice.message);
@@ -103,6 +107,7 @@ fn check_hosts(mesh: &Inventory<'_>, found: &mut Findings) {
                 ),
                 "free some on that host, or move services off it",
             );
+            found.about(ObjectKind::Node, node_name(node));
         }
     }
     for cluster in mesh
@@ -121,6 +126,7 @@ fn check_hosts(mesh: &Inventory<'_>, found: &mut Findings) {
                 format!("the agent of cluster {} is a single point of failure: no worker can take over", cluster.name),
                 "upgrade and restart the agent and all workers; the agent needs one node, --state and --node-credentials, and no takeover: false",
             );
+            found.about(ObjectKind::Cluster, &cluster.name);
         }
     }
 }
@@ -137,6 +143,7 @@ fn check_sources(mesh: &Inventory<'_>, found: &mut Findings) {
                     ),
                     "repair the source, or remove it from `sources` in the agent's file and restart the agent",
                 );
+                found.about(ObjectKind::Cluster, &cluster.name);
             }
         }
     }
@@ -158,6 +165,7 @@ fn check_runtimes(mesh: &Inventory<'_>, found: &mut Findings) {
             ),
             "install runc or crun there, and restart weft-agent or weft-worker",
         );
+        found.about(ObjectKind::Node, &nodes[0]);
     }
 }
 
@@ -190,6 +198,7 @@ fn check_shared_nodes(mesh: &Inventory<'_>, found: &mut Findings) {
                 format!("{count} of the {ready} ready replicas of {name} run on node {node}, and none on {free}"),
                 "Weft spreads them within minutes if their goals allow it; otherwise set spread: node, or see weft explain",
             );
+            found.about(ObjectKind::Service, name);
         }
     }
 }
@@ -221,6 +230,7 @@ fn check_published_ports(mesh: &Inventory<'_>, found: &mut Findings) {
                 ),
                 "remove the cause, or publish another port; weft get services lists them all",
             );
+            found.about(ObjectKind::Service, &service.name);
         }
         // A published port leads to the `sticky` VIP only if the service has no other.
         let mut policies = service.vips.iter().filter(|it| it.instance.is_none());
@@ -237,6 +247,7 @@ fn check_published_ports(mesh: &Inventory<'_>, found: &mut Findings) {
                 ),
                 "publish the port in a cluster of hosts, or put a proxy with session cookies in front",
             );
+            found.about(ObjectKind::Service, &service.name);
         }
     }
 }

@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use control_api::http::{Node, NodePath};
+use control_api::http::{Node, NodePath, ObjectKind};
 use netmanager_api::table::PathState;
 
 use super::{Findings, Inventory, names, node_name};
@@ -106,6 +106,7 @@ pub(super) fn check(mesh: &Inventory<'_>, routes: &Routes<'_>, found: &mut Findi
         };
         let remedy = worst.path.remedy.as_deref().unwrap_or_default();
         found.add(verdict, problem(&pair, worst), remedy);
+        found.about(ObjectKind::Cluster, &worst.from.cluster);
     }
     unmeasured(mesh, routes, found);
     let old = mesh.live.iter().filter(|it| it.version.is_none());

@@ -127,6 +127,7 @@ impl Mesh {
                 nodes: self.list(&self.nodes),
                 services: self.list(&[]),
                 loads: self.list(&[]),
+                problems: self.list(&[]),
                 losses: self.list(&[]),
                 rollouts: Vec::new(),
             }),

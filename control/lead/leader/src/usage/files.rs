@@ -1,4 +1,4 @@
-//! A lead's records on disk, in `usage/` beside the database: `learnt`, and a file per hour of the ledger.
+//! A lead's records on disk, in `usage/` beside the database: `learnt`, `events`, and a file per hour of the ledger.
 //!
 //! Storage is best effort. Nothing is written while the disk is short of space, and a file that cannot be read is left to
 //! the other leads' copies.
@@ -20,6 +20,7 @@ use crate::Lead;
 
 const FOLDER: &str = "usage";
 const LEARNT: &str = "learnt";
+const EVENTS: &str = "events";
 const HOUR: &str = "hour-";
 const TEMPORARY: &str = "new";
 /// Shorter than the lag of [`Lead::planning_measurements`].
@@ -28,6 +29,9 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(3);
 const SAVE_INTERVAL: Duration = Duration::from_secs(30);
 /// The interval doubles up to this while no measurement changes, which spares an idle lead's SD card.
 const IDLE_SAVE_INTERVAL: Duration = Duration::from_secs(600);
+
+/// The events are written whole, so each adds this to the pause between writes. A crash loop then costs about 1 kB/s.
+const PAUSE_PER_EVENT: Duration = Duration::from_millis(150);
 
 /// Runs `work` on the folder, on a storage thread; `None` without a data directory.
 async fn in_folder<R: Send + 'static>(
@@ -54,13 +58,31 @@ pub(super) async fn keep(lead: &Lead, storage: &Arc<dyn Storage>, mut saved: Rec
         return std::future::pending().await;
     }
     let (mut due, mut pause) = (Instant::now(), SAVE_INTERVAL);
+    let mut events_due = Instant::now();
     loop {
         beat::sleep(CHECK_INTERVAL).await;
-        let records = lock(&lead.usage.records).clone();
+        let mut records = lock(&lead.usage.records).clone();
+        if Instant::now() < events_due {
+            records.events = saved.events.clone();
+        }
+        let has_events = records.events.version() != saved.events.version();
         let has_learnt = !Arc::ptr_eq(&records.learnt, &saved.learnt);
         let is_short = lead.rooms.borrow().own.is_some_and(|it| it.is_short);
-        if is_short || !has_learnt && (Instant::now() < due || records.ledger == saved.ledger) {
+        if is_short
+            || !has_learnt
+                && !has_events
+                && (Instant::now() < due || records.ledger == saved.ledger)
+        {
             continue;
+        }
+        if has_events {
+            events_due = Instant::now()
+                + records
+                    .events
+                    .events()
+                    .map(|_| PAUSE_PER_EVENT)
+                    .sum::<Duration>()
+                    .max(SAVE_INTERVAL);
         }
         if has_learnt {
             pause = SAVE_INTERVAL;
@@ -92,6 +114,8 @@ fn read_all(folder: &Path) -> Records {
         let name = entry.file_name().to_string_lossy().into_owned();
         if name == LEARNT {
             records.learnt = read(&entry.path()).unwrap_or_default();
+        } else if name == EVENTS {
+            records.events = read(&entry.path()).unwrap_or_default();
         } else if let Some(number) = hour_of(&name) {
             hours.extend(read(&entry.path()).map(|hour| (number, hour)));
         }
@@ -129,6 +153,9 @@ fn write_changes(folder: &Path, old: &Records, new: &Records) -> io::Result<()> 
     }
     if new.learnt != old.learnt {
         write(folder, LEARNT, &new.learnt)?;
+    }
+    if new.events.version() != old.events.version() {
+        write(folder, EVENTS, &new.events)?;
     }
     for (number, hour) in hours {
         if old.ledger.hours().get(number) != Some(hour) {

@@ -1,4 +1,4 @@
-//! The leader's loop over usage: each interval it measures, scales, undoes harmful moves and books.
+//! The leader's loop over usage: each interval it measures, scales, undoes harmful moves, books and records events.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -6,7 +6,7 @@ use control_model::{name::AppName, usage::INTERVAL};
 use control_planner::{
     autoscale::{Autoscaler, Now},
     ledger::{Account, Rates},
-    measured::{Demands, Inventory, NetworkLoad, Readings, Regressions, Smoother},
+    measured::{Demands, Inventory, NetworkLoad, Readings, Regressions, Sampler, Smoother},
 };
 use control_raft::pieces;
 use control_state::command::Command;
@@ -30,6 +30,7 @@ struct Monitor {
     autoscaler: Autoscaler,
     regressions: Regressions,
     demands: Demands,
+    sampler: Sampler,
     live: Arc<Live>,
     learnt: Arc<Learnt>,
 }
@@ -41,6 +42,7 @@ impl Monitor {
             autoscaler: Autoscaler::resume(learnt.patterns.clone()),
             regressions: Regressions::default(),
             demands: Demands::default(),
+            sampler: Sampler::default(),
             live: Arc::default(),
             learnt,
         }
@@ -74,6 +76,7 @@ impl Monitor {
             autoscalers: decisions.statuses,
             network: NetworkLoad::of(inventory, &readings, reports),
             calls: readings.calls,
+            instances: readings.instances,
         });
         (commands, rates)
     }
@@ -103,20 +106,36 @@ pub(super) async fn run(lead: &Lead) {
             unix_ms: lead.clock.now_ms(),
         };
         let (replica, log_now_ms) = (lead.replica.clone(), lead.log_now_ms());
-        let mut ledger = lock(&lead.usage.records).ledger.clone();
+        let mut records = lock(&lead.usage.records).clone();
         let stepped = lead.workers.work(move || {
             let inventory = replica.read(|base| Inventory::of(base, log_now_ms));
             let (commands, rates) = monitor.step(&inventory, &reports, now);
-            let booked = ledger.book(&rates, now.unix_ms);
-            (monitor, ledger, booked, commands)
+            let booked = records.ledger.book(&rates, now.unix_ms);
+            let measured = (&monitor.live.calls, &monitor.live.instances);
+            let found = replica.read(|base| {
+                records
+                    .events
+                    .baseline()
+                    .observe(base, measured, now.unix_ms)
+            });
+            if let Some(events) = records.events.with(found, now.unix_ms) {
+                records.events = Arc::new(events);
+            }
+            if !reports.is_empty() {
+                records
+                    .calls
+                    .merge(monitor.sampler.add(&monitor.live.calls, now.unix_ms));
+            }
+            records.calls.expire(now.unix_ms);
+            (monitor, records, booked, commands)
         });
-        let Some((next, ledger, booked, commands)) = stepped.await else {
+        let Some((next, records, booked, commands)) = stepped.await else {
             monitor = resume();
             continue;
         };
         monitor = next;
         let learnt = monitor.learnt.clone();
-        *lock(&lead.usage.records) = Records { learnt, ledger };
+        *lock(&lead.usage.records) = Records { learnt, ..records };
         *lock(&lead.usage.live) = monitor.live.clone();
         count(&mut lock(&lead.usage.booked), booked);
         scale(lead, commands).await;

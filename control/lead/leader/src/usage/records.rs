@@ -8,7 +8,9 @@ use std::{sync::Arc, time::Duration};
 use control_model::placement::Measurements;
 use control_planner::{
     autoscale::Patterns,
+    events::EventLog,
     ledger::{Coverage, Hours, Ledger, Origins},
+    measured::CallSeries,
 };
 use control_raft::Member;
 use futures::future::join_all;
@@ -43,6 +45,9 @@ pub(super) struct Learnt {
 pub(super) struct Records {
     pub(super) learnt: Arc<Learnt>,
     pub(super) ledger: Ledger,
+    pub(super) events: Arc<EventLog>,
+    /// Not stored on disk.
+    pub(super) calls: CallSeries,
 }
 
 /// A summary of the asking lead's records.
@@ -51,6 +56,9 @@ pub(crate) struct Have {
     changed_ms: u64,
     /// `None` asks for no hours.
     coverage: Option<Coverage>,
+    /// The version of its events, and the time of its last step of calls. Older leads keep neither.
+    #[serde(default)]
+    recent: Option<(u64, u64)>,
 }
 
 /// The records that the asking lead lacks, or a first page of them.
@@ -58,6 +66,10 @@ pub(crate) struct Have {
 pub(crate) struct Missing {
     learnt: Option<Arc<Learnt>>,
     hours: Hours,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    events: Option<EventLog>,
+    #[serde(default, skip_serializing_if = "CallSeries::is_empty")]
+    calls: CallSeries,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -71,6 +83,7 @@ impl Records {
         Have {
             changed_ms: self.learnt.changed_ms,
             coverage: (scope == Scope::All).then(|| self.ledger.coverage()),
+            recent: Some((self.events.version(), self.calls.last_ms())),
         }
     }
 
@@ -82,6 +95,13 @@ impl Records {
         Missing {
             learnt: (self.learnt.changed_ms > have.changed_ms).then(|| self.learnt.clone()),
             hours: hours.unwrap_or_default(),
+            events: have
+                .recent
+                .and_then(|(version, _)| self.events.after(version)),
+            calls: have
+                .recent
+                .map(|(_, last_ms)| self.calls.after(last_ms))
+                .unwrap_or_default(),
         }
     }
 
@@ -93,6 +113,10 @@ impl Records {
         {
             self.learnt = learnt;
         }
+        if let Some(events) = missing.events {
+            self.events = Arc::new(self.events.merged(events));
+        }
+        self.calls.merge(missing.calls);
         // The last page is the one that ran out of hours before it was full.
         let is_full = missing
             .hours
@@ -112,6 +136,7 @@ impl UsageState {
 
 /// Fetches what `peer` has to add, page by page.
 async fn fetch(lead: &Lead, peer: &Member, scope: Scope, limit: Duration) {
+    lock(&lead.usage.records).calls.expire(lead.clock.now_ms());
     loop {
         let have = lock(&lead.usage.records).have(scope);
         let missing = match lead.network.post(peer, FETCH, &have, limit).await {
@@ -165,7 +190,11 @@ pub(super) mod tests {
             changed_ms,
             ..Learnt::default()
         });
-        Records { learnt, ledger }
+        Records {
+            learnt,
+            ledger,
+            ..Records::default()
+        }
     }
 
     fn copy(from: &Records, mut to: Records, scope: Scope) -> Records {

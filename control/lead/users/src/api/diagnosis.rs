@@ -1,25 +1,27 @@
 //! The route that runs the checks of `weft diagnose` on this lead's view.
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 use axum::{Json, extract::State};
 use control_api::http::{Diagnosis, Finding, List, Node};
+use control_model::name::ServiceName;
 use control_state::base::KnowledgeBase;
 use tokio::{sync::Mutex, time::Instant};
 use weft_explain::diagnose::{
     checks,
+    report::{Check, Verdict},
     snapshot::{LocalCredentials, MeshView, Origin, Probe, Reply, Snapshot, waiting_applications},
 };
 use weft_lead_access::problem::Refusal;
 use weft_lead_clusters::rollout::rollout;
 use weft_lead_leader::{Lead, Live};
 
-use super::{Answer, Freshness, Users, count, leads, measured, show};
+use super::{Answer, Freshness, Users, count, leads, measured, problems, show};
 
 /// A result is kept this many times as long as it took to compute, within the two limits below.
 const TTL_FACTOR: u32 = 20;
 const MIN_TTL: Duration = Duration::from_secs(3);
-const MAX_TTL: Duration = Duration::from_secs(20);
+const MAX_TTL: Duration = Duration::from_secs(10);
 const MAX_FINDINGS: usize = 100;
 
 /// The last result. Callers queue on the lock while the checks run, and so share one run.
@@ -33,7 +35,7 @@ struct CachedDiagnosis {
     ttl: Duration,
 }
 
-/// The findings of `weft diagnose`, without those on the caller's machine and credentials. It needs no quorum, and is cached for 3 to 20 s.
+/// The findings of `weft diagnose`, without those on the caller's machine and credentials. It needs no quorum, and is cached for 3 to 10 s.
 #[utoipa::path(get, path = "/v1/diagnosis", responses((status = 200, body = Diagnosis)))]
 pub(super) async fn diagnosis(State(users): State<Users>) -> Answer<Diagnosis> {
     let mut cached = users.diagnosis.0.lock().await;
@@ -79,11 +81,17 @@ async fn diagnose(users: Users) -> Result<CachedDiagnosis, Refusal> {
     };
     let made = Instant::now();
     let mut findings = jobs.run(job).await?;
-    findings.sort_by_key(|it| it.verdict);
+    // Within a verdict, present harm comes before risks, and a cause before its effects.
+    let is_risk = |verdict, check| {
+        verdict == Verdict::Warning
+            && ![Check::Paths, Check::Services, Check::Calls].contains(&check)
+    };
+    findings.sort_by_key(|it| (it.verdict, is_risk(it.verdict, it.check)));
     let listed = findings.iter().take(MAX_FINDINGS).map(|it| Finding {
         check: it.check.name().to_owned(),
         verdict: show::word(it.verdict),
-        message: it.message.clone(),
+        message: it.text(),
+        object: it.object.clone(),
         remedy: show::known(&it.remedy),
     });
     Ok(CachedDiagnosis {
@@ -135,7 +143,16 @@ const fn freshness(reply: &Reply) -> Freshness {
     }
 }
 
-/// The checks' input. They look only at services that publish a port, lack instances or are degraded, so the others are not converted.
+fn shares_node(base: &KnowledgeBase, service: &ServiceName) -> bool {
+    let mut nodes = BTreeSet::new();
+    let mut bindings = base
+        .slots
+        .range(service.slots())
+        .flat_map(|(_, it)| it.values());
+    bindings.any(|it| !nodes.insert((&it.cluster, &it.node)))
+}
+
+/// The checks' input. They look only at services that publish a port, lack instances, share a node or are degraded, so the others are not converted.
 fn view(
     users: &Users,
     base: &KnowledgeBase,
@@ -155,8 +172,11 @@ fn view(
     for (app, state) in &base.applications {
         let is_waiting = counts.get(app).is_some_and(|it| it.lacks_instances());
         for (name, goal) in &state.spec.services {
-            if is_waiting || !goal.published.is_empty() {
-                let name = app.service(name);
+            let name = app.service(name);
+            if is_waiting
+                || !goal.published.is_empty()
+                || goal.replicas > 1 && shares_node(base, &name)
+            {
                 services.extend(
                     base.services
                         .get(&name)
@@ -171,6 +191,7 @@ fn view(
         rollouts: waiting
             .filter_map(|it| rollout(base, &it.parse().ok()?, now_ms))
             .collect(),
+        problems: Ok(fresh.list(base, problems::find(base, &users.lead.events(), now_ms))),
         status: reply.status.clone(),
         leads: Ok(fresh.list(base, reply.leads.clone())),
         clusters: Ok(fresh.list(base, show::clusters(base, now_ms))),

@@ -2,10 +2,13 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use axum::{Json, extract::State};
+use axum::{
+    Json,
+    extract::{Path, State},
+};
 use control_api::http::{
-    Autoscaler, Cause, DeclaredLink, Ejection, Forecast, InstanceLoad, Link, List, PathLoss,
-    ReadQuery, Responses, ServiceLoad, Traffic,
+    Autoscaler, CallSeries, CallStep, Cause, DeclaredLink, Ejection, Forecast, InstanceLoad,
+    InstanceUsage, Link, List, PathLoss, ReadQuery, Responses, ServiceLoad, Traffic,
 };
 use control_model::{
     feature::Feature,
@@ -14,12 +17,16 @@ use control_model::{
     placement::Measurements,
     usage::{INTERVAL, Rate, ResponseSummary},
 };
-use control_planner::{autoscale::Status, measured::InstanceCalls};
+use control_planner::{
+    autoscale::Status,
+    measured::{InstanceCalls, STEP_MS, WINDOW_MS},
+};
 use control_state::base::{AppState, KnowledgeBase};
 use tokio::time::timeout;
+use weft_lead_access::problem::Refusal;
 use weft_lead_leader::{Lead, Live, ask::AskError};
 
-use super::{Answer, Freshness, Read, Users, list, scope::Scope, show::cause};
+use super::{Answer, Freshness, Read, Shared, Users, list, scope::Scope, show::cause};
 
 /// The wait for the leader's figures.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(2);
@@ -175,6 +182,39 @@ fn instance_load(service: &ServiceName, calls: &InstanceCalls) -> InstanceLoad {
     }
 }
 
+/// The calls to a service over the last hour, from this lead's copy. A deployer sees its namespaces.
+#[utoipa::path(get, path = "/v1/services/{namespace}/{application}/{service}/calls",
+    params(("namespace" = String, Path), ("application" = String, Path), ("service" = String, Path)),
+    responses((status = 200, body = CallSeries), (status = 404, body = control_api::http::Problem)))]
+pub(super) async fn call_series(
+    State(lead): Shared,
+    scope: Scope,
+    Path((namespace, application, service)): Path<(String, String, String)>,
+) -> Answer<CallSeries> {
+    let app = scope.application("application", &format!("{namespace}/{application}"))?;
+    let service = app.service(
+        &service
+            .parse()
+            .map_err(|error| Refusal::name("service", &service, &error))?,
+    );
+    lead.replica.read(|base| {
+        base.goal(&service)
+            .map(drop)
+            .ok_or_else(|| super::rollouts::no_service(base, &service))
+    })?;
+    let (series, to_ms) = (lead.call_series(), lead.clock.now_ms());
+    let steps = series.of(&service).map(|(at_ms, it)| CallStep {
+        at_ms,
+        responses: responses(it),
+    });
+    Ok(Json(CallSeries {
+        from_ms: to_ms.saturating_sub(WINDOW_MS),
+        to_ms,
+        step_ms: STEP_MS,
+        steps: steps.collect(),
+    }))
+}
+
 /// The paths between nodes that lose packets.
 #[utoipa::path(get, path = "/v1/losses", params(ReadQuery),
     responses((status = 200, body = List<PathLoss>)))]
@@ -235,8 +275,22 @@ pub(super) fn service_load(name: &ServiceName, goal: &goal::Service, live: &Live
     let (load, status) = (live.loads.services.get(name), live.autoscalers.get(name));
     let calls = live.calls.services.get(name);
     let instances = calls.into_iter().flat_map(|it| &it.instances);
+    let usage = live.instances.get(name).into_iter().flatten().map(|it| {
+        let stats = it.stats.as_ref();
+        InstanceUsage {
+            slot: name.slot(it.number).to_string(),
+            epoch: it.epoch,
+            cpu_milli: it.cpu_milli,
+            memory_bytes: stats.and_then(|it| it.memory_bytes),
+            restarts: stats.map(|it| it.restarts),
+            last_exit: stats.and_then(|it| Some(it.last_exit.as_ref()?.reason.clone())),
+        }
+    });
     ServiceLoad {
         service: name.to_string(),
+        usage: usage.collect(),
+        cpu_requested_milli: goal.requests.cpu.as_milli(),
+        memory_requested_bytes: goal.requests.memory.get(),
         responses: calls.and_then(|it| it.responses).map(responses),
         degraded: calls.and_then(|it| it.degraded.as_ref()).map(|it| Cause {
             code: it.code().to_owned(),

@@ -21,9 +21,9 @@ use weft_lead_access::{
 
 use super::{
     Users, application_status, applications, backup, calls, clusters, convert, description,
-    diagnosis, explain, history, leads, lists, measured, migrations, nodes, overview, partitions,
-    plan, privileges, publish, quotas, report, rollouts, scope, secrets, security, uploads,
-    volumes, watch,
+    diagnosis, events, explain, history, leads, lists, measured, migrations, node_usage, nodes,
+    overview, partitions, plan, privileges, problems, publish, quotas, report, rollouts, scope,
+    secrets, security, uploads, volumes, watch,
 };
 
 #[rustfmt::skip]
@@ -37,6 +37,10 @@ pub(super) fn all() -> Vec<(Permission, UtoipaMethodRouter<Users>)> {
         (DeployingByBody, routes!(convert::convert).layer(DefaultBodyLimit::max(plan::MAX_REQUEST_BYTES))),
         (Reading, routes!(overview::overview)),
         (Reading, routes!(diagnosis::diagnosis)),
+        (Reading, routes!(problems::problems)),
+        (Reading, routes!(events::events)),
+        (Reading, routes!(node_usage::node_usage)),
+        (Reading, routes!(measured::call_series)),
         (Reading, routes!(scope::whoami)),
         (Reading, routes!(lists::services)),
         (Reading, routes!(lists::bindings)),

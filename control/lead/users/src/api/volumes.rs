@@ -2,7 +2,7 @@
 
 use axum::extract::{Path, Query, State, rejection::QueryRejection};
 use control_api::{
-    http::{Changed, List, Problem, ReadQuery},
+    http::{Changed, List, PageQuery, Problem, ReadQuery, SearchQuery},
     volume::{Volume, VolumeQuery},
 };
 use control_model::{
@@ -17,19 +17,44 @@ use control_state::{
 };
 use weft_lead_access::problem::Refusal;
 
-use super::{Answer, Read, Shared, bad_query, change, check_level, list, show};
+use super::{
+    Answer, Read, Shared, bad_query, change, check_level, count, list, page::Page, read,
+    scope::Scope, show,
+};
 use crate::idempotency::Key;
 
-/// Every copy of a slot's volume, with its cluster and size.
-#[utoipa::path(get, path = "/v1/volumes", operation_id = "volumes", params(ReadQuery), responses((status = 200, body = List<Volume>)))]
-pub(super) async fn list_all(State(lead): Shared, query: Read) -> Answer<List<Volume>> {
-    list(&lead, query, volumes).await
-}
-
-fn volumes(base: &KnowledgeBase) -> Vec<Volume> {
-    let all = base.volumes.iter();
-    all.flat_map(|(slot, records)| records.iter().map(move |it| volume(base, slot, it)))
-        .collect()
+/// Every copy of a slot's volume, with its cluster and size. If it filters or pages, a deployer gets those of its namespaces.
+#[utoipa::path(get, path = "/v1/volumes", operation_id = "volumes", params(ReadQuery, SearchQuery, PageQuery), responses((status = 200, body = List<Volume>)))]
+pub(super) async fn list_all(
+    State(lead): Shared,
+    scope: Scope,
+    page: Page,
+    query: Read,
+) -> Answer<List<Volume>> {
+    let answer = read(&lead, query, |base, fresh| {
+        let all = base
+            .volumes
+            .iter()
+            .filter(|(slot, _)| !page.is_requested() || scope.sees(&slot.service.namespace));
+        let all = all.flat_map(|(slot, records)| records.iter().map(move |it| (slot, it)));
+        let matches: Vec<_> = all
+            .filter(|(slot, it)| {
+                page.matches(format_args!(
+                    "{slot} {} {}/{}",
+                    it.name, it.cluster, it.node
+                ))
+            })
+            .collect();
+        let items = page
+            .of(&matches)
+            .iter()
+            .map(|(slot, it)| volume(base, slot, it));
+        List {
+            total: page.is_requested().then(|| count(matches.len())),
+            ..fresh.list(base, items.collect())
+        }
+    });
+    answer.await
 }
 
 fn volume(base: &KnowledgeBase, slot: &Slot, record: &VolumeRecord) -> Volume {
@@ -69,6 +94,15 @@ fn volume(base: &KnowledgeBase, slot: &Slot, record: &VolumeRecord) -> Volume {
         host_path: record.host_path.clone(),
         backup_ms: backup.taken_s.map(|it| it.saturating_mul(1_000)),
         backup_failure: backup.failure,
+        backup_every_s: base
+            .backup_owner(slot)
+            .filter(|_| record.is_home() && record.host_path.is_none())
+            .map(|(_, it)| it.every_s),
+        migration: base
+            .migrations
+            .get(slot)
+            .filter(|_| record.is_home())
+            .map(|it| show::migration(slot, it)),
         awaits_backup: record.is_home()
             && record.is_used
             && ![0, backup.request].contains(&record.backup_request),

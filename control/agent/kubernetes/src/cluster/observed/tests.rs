@@ -173,3 +173,27 @@ fn a_new_list_takes_the_place_of_all_that_was_known() {
     assert_eq!(nodes.known.keys().collect::<Vec<_>>(), ["new"]);
     assert!(nodes.is_complete);
 }
+
+#[test]
+fn an_exit_counts_once_from_the_crash_to_the_next_start() {
+    let ended = json!({ "terminated": { "exitCode": 3, "finishedAt": "1970-01-01T00:01:00Z" } });
+    for (count, state, last) in [
+        (0, &ended, &json!({})),
+        (0, &json!({ "waiting": {} }), &ended),
+        (1, &json!({ "running": {} }), &ended),
+    ] {
+        let pod = json!({ "metadata": { "labels": { NAME: "web" } }, "status": { "containerStatuses": [
+            { "name": "web", "restartCount": count, "state": state, "lastState": last }] } });
+        let reason = "it ended with exit code 3".to_owned();
+        assert_eq!(
+            exits(&serde_json::from_value(pod).unwrap()),
+            Some((
+                1,
+                LastExit {
+                    at_ms: 60_000,
+                    reason
+                }
+            ))
+        );
+    }
+}

@@ -13,7 +13,7 @@ async fn an_instance_has_the_rate_of_its_own_container() {
         );
         let item = |name: &str, cpu: &str| {
             json!({ "metadata": { "name": name }, "window": "15s", "containers": [
-                { "name": "proxy", "usage": { "cpu": "2" } }, { "name": "web", "usage": { "cpu": cpu } },
+                { "name": "proxy", "usage": { "cpu": "2" } }, { "name": "web", "usage": { "cpu": cpu, "memory": "2048Ki" } },
             ] })
         };
         let items = [item("web-a", "250000000n"), item("other", "1")];
@@ -22,7 +22,10 @@ async fn an_instance_has_the_rate_of_its_own_container() {
     });
     let (id, pod) = example("web-a");
     let measured = measure(&client, &[(id.clone(), pod)].into()).await;
-    assert_eq!(measured, (Rates::from([(id, 0.25)]), POLL_INTERVAL));
+    assert_eq!(
+        measured,
+        (Rates::from([(id, (0.25, Some(2 << 20)))]), POLL_INTERVAL)
+    );
 }
 
 #[tokio::test]
@@ -45,9 +48,9 @@ async fn a_cluster_without_the_api_is_asked_rarely_and_only_with_instances() {
 #[test]
 fn a_counter_advances_at_the_last_rate_and_goes_with_its_reading() {
     let (id, start, seconds) = (example("web-a").0, Instant::now(), Duration::from_secs);
-    let mut counters = CpuCounters::default();
-    counters.set([(id.clone(), 0.5)].into(), start);
-    counters.set([(id.clone(), 2.0)].into(), start + seconds(10));
+    let mut counters = PodMetrics::default();
+    counters.set([(id.clone(), (0.5, None))].into(), start);
+    counters.set([(id.clone(), (2.0, None))].into(), start + seconds(10));
     assert_eq!(counters.read(start + seconds(12))[&id], seconds(9));
     counters.set(Rates::new(), start + seconds(20));
     assert!(counters.read(start + seconds(20)).is_empty());

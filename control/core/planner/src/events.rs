@@ -1,0 +1,171 @@
+//! The event log of `weft events`. Users see it, and no decision reads it.
+//!
+//! The leader derives events from the Knowledge Base and the measurements, outside the Raft log. The [`Baseline`] that it
+//! compares them with is copied along with the events, so the next leader repeats none and adds those of the election.
+
+mod observe;
+#[cfg(test)]
+mod tests;
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use control_model::text::shortened;
+use serde::{Deserialize, Serialize};
+
+pub use self::observe::Baseline;
+
+pub const MAX_EVENTS: usize = 2_000;
+/// Keeps one service, node or cluster from displacing the events of all others.
+const MAX_PER_OBJECT: usize = 100;
+const MAX_MESSAGE_BYTES: usize = 300;
+/// A repetition within this time is counted instead of listed. It is twice the kubelet's longest back-off.
+pub const REPEAT_MS: u64 = 600_000;
+/// The [`Event::reason`] of a restart.
+pub const RESTARTED: &str = "restarted";
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Kind {
+    Cluster,
+    Node,
+    /// A service, or one of its slots.
+    Service,
+    /// A kind that a later version added.
+    #[serde(other)]
+    Other,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Event {
+    pub kind: Kind,
+    pub object: String,
+    /// One word in snake case.
+    pub reason: String,
+    pub message: String,
+    pub is_warning: bool,
+    pub count: u64,
+    pub first_ms: u64,
+    pub last_ms: u64,
+}
+
+impl Event {
+    fn new(kind: Kind, object: impl ToString, at_ms: u64, reason: &str, message: &str) -> Self {
+        Self {
+            kind,
+            object: object.to_string(),
+            reason: reason.to_owned(),
+            message: shortened(message, MAX_MESSAGE_BYTES).into_owned(),
+            is_warning: false,
+            count: 1,
+            first_ms: at_ms,
+            last_ms: at_ms,
+        }
+    }
+
+    fn warning(self) -> Self {
+        Self {
+            is_warning: true,
+            ..self
+        }
+    }
+
+    fn subject(&self) -> (&str, &str, &str) {
+        (&self.object, &self.reason, &self.message)
+    }
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct EventLog {
+    /// Rises with every change. It starts from Unix time, so a leader that lacks the log still overtakes its followers.
+    version: u64,
+    /// By the version that last changed them.
+    events: BTreeMap<u64, Arc<Event>>,
+    baseline: Baseline,
+}
+
+impl EventLog {
+    #[must_use]
+    pub const fn version(&self) -> u64 {
+        self.version
+    }
+
+    #[must_use]
+    pub const fn baseline(&self) -> &Baseline {
+        &self.baseline
+    }
+
+    /// The events with their versions, in the order of their last change.
+    pub fn events(&self) -> impl DoubleEndedIterator<Item = (u64, &Event)> {
+        self.events.iter().map(|(version, it)| (*version, &**it))
+    }
+
+    /// The log with the result of [`Baseline::observe`]; `None` if that has nothing new.
+    #[must_use]
+    pub fn with(&self, (baseline, mut found): (Baseline, Vec<Event>), now_ms: u64) -> Option<Self> {
+        let mut latest: BTreeMap<_, _> = self
+            .events()
+            .map(|(_, it)| (it.subject(), (it.first_ms, it.last_ms, it.count)))
+            .collect();
+        found.sort_by_key(|it| it.last_ms);
+        let mut news = Self {
+            version: now_ms.max(self.version + 1),
+            events: BTreeMap::new(),
+            baseline,
+        };
+        for new in &found {
+            let mut event = new.clone();
+            match latest.get(&new.subject()) {
+                // Two observations overlap by a millisecond of log time.
+                Some(&(_, last_ms, _)) if last_ms == new.last_ms => continue,
+                Some(&(first_ms, last_ms, count)) if last_ms.abs_diff(new.last_ms) < REPEAT_MS => {
+                    (event.first_ms, event.count) = (first_ms, count.saturating_add(new.count));
+                }
+                _ => {}
+            }
+            latest.insert(new.subject(), (event.first_ms, event.last_ms, event.count));
+            news.version += 1;
+            news.events.insert(news.version, Arc::new(event));
+        }
+        (!news.events.is_empty() || news.baseline.supersedes(&self.baseline))
+            .then(|| self.merged(news))
+    }
+
+    /// The part that a copy at `version` lacks.
+    #[must_use]
+    pub fn after(&self, version: u64) -> Option<Self> {
+        (self.version > version).then(|| Self {
+            version: self.version,
+            events: self
+                .events
+                .range(version + 1..)
+                .map(|(at, it)| (*at, it.clone()))
+                .collect(),
+            baseline: self.baseline.clone(),
+        })
+    }
+
+    /// The union of two copies, within the limits.
+    #[must_use]
+    pub fn merged(&self, mut other: Self) -> Self {
+        if self.version > other.version {
+            (other.version, other.baseline) = (self.version, self.baseline.clone());
+        }
+        other.events.extend(self.events.clone());
+        let mut kept = BTreeMap::<_, Vec<_>>::new();
+        let newest = other.events.iter().rev().filter(|(_, it)| {
+            let others = kept
+                .entry((it.kind, it.object.split('#').next()))
+                .or_default();
+            let key = (it.subject(), it.first_ms);
+            let stays = others.len() < MAX_PER_OBJECT && !others.contains(&key);
+            others.extend(stays.then_some(key));
+            stays
+        });
+        let events = newest
+            .take(MAX_EVENTS)
+            .map(|(at, it)| (*at, it.clone()))
+            .collect();
+        Self { events, ..other }
+    }
+}

@@ -1,0 +1,333 @@
+//! Finds the events since the last observation.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use control_model::report::Phase;
+use control_state::{
+    base::{ClusterState, KnowledgeBase},
+    command::Reason,
+    migration::State,
+    update::Verdict,
+};
+use serde::{Deserialize, Serialize};
+
+use super::{Event, Kind, RESTARTED};
+use crate::measured::{Calls, InstanceReadings};
+
+/// The state at the last observation. It names only the objects that have had an event.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Baseline {
+    /// The Knowledge Base's own records are covered up to this log time.
+    log_ms: u64,
+    /// The conditions that hold, as the object and the reason of the event that began them.
+    conditions: BTreeSet<(String, String)>,
+    /// By epoch.
+    restarts: BTreeMap<u64, u64>,
+    /// The Unix time of each slot's last backup, seconds.
+    backups: BTreeMap<String, u64>,
+}
+
+impl Baseline {
+    /// The next baseline, and the events since this one. Takes linear time.
+    #[must_use]
+    pub fn observe(
+        &self,
+        kb: &KnowledgeBase,
+        (calls, readings): (&Calls, &InstanceReadings),
+        now_ms: u64,
+    ) -> (Self, Vec<Event>) {
+        let next = Self {
+            log_ms: kb.log_time_ms,
+            ..Self::default()
+        };
+        let mut observer = Observer {
+            kb,
+            now_ms,
+            last: self,
+            next,
+            events: Vec::new(),
+        };
+        observer.clusters();
+        observer.services();
+        observer.moves();
+        observer.instances(calls, readings);
+        observer.backups();
+        (observer.next, observer.events)
+    }
+
+    /// False if only time has passed, which is not worth a copy or a write.
+    pub(super) fn supersedes(&self, last: &Self) -> bool {
+        self.log_ms < last.log_ms
+            || (&self.conditions, &self.restarts, &self.backups)
+                != (&last.conditions, &last.restarts, &last.backups)
+    }
+}
+
+struct Observer<'a> {
+    kb: &'a KnowledgeBase,
+    now_ms: u64,
+    last: &'a Baseline,
+    next: Baseline,
+    events: Vec<Event>,
+}
+
+impl Observer<'_> {
+    fn is_new(&self, log_ms: u64) -> bool {
+        (self.last.log_ms.max(1)..=self.next.log_ms).contains(&log_ms)
+    }
+
+    /// Notes a condition that holds. Its event counts only if it did not hold before.
+    fn holds(&mut self, event: Event) {
+        let key = (event.object.clone(), event.reason.clone());
+        let is_known = self.last.conditions.contains(&key);
+        if self.next.conditions.insert(key) && !is_known {
+            self.events.push(event);
+        }
+    }
+
+    /// Notes a condition that does not hold. The event counts only if it did before.
+    fn ends(&mut self, reason: &str, event: Event) {
+        if self
+            .last
+            .conditions
+            .contains(&(event.object.clone(), reason.to_owned()))
+        {
+            self.events.push(event);
+        }
+    }
+
+    fn drain(&mut self, kind: Kind, name: &str, since_ms: Option<u64>) {
+        match since_ms {
+            Some(at_ms) => self.holds(Event::new(kind, name, at_ms, "drained", "it is drained")),
+            None => self.ends(
+                "drained",
+                Event::new(
+                    kind,
+                    name,
+                    self.now_ms,
+                    "undrained",
+                    "it takes instances again",
+                ),
+            ),
+        }
+    }
+
+    fn clusters(&mut self) {
+        let now_ms = self.now_ms;
+        for (name, cluster) in &self.kb.clusters {
+            let event =
+                |at_ms, reason, message| Event::new(Kind::Cluster, name, at_ms, reason, message);
+            match cluster.state {
+                ClusterState::Lost { since_ms } => {
+                    self.holds(event(since_ms, "lost", "its agent is silent").warning())
+                }
+                ClusterState::Ready => {
+                    self.ends("lost", event(now_ms, "ready", "its agent is back"))
+                }
+            }
+            self.drain(Kind::Cluster, name.as_str(), cluster.drained_since_ms);
+            // A node that has never been up is still joining.
+            for (short, node) in cluster
+                .nodes
+                .iter()
+                .filter(|(_, it)| it.report.ready || !it.report.public_key.is_empty())
+            {
+                let name = format!("{name}/{short}");
+                let event = |at_ms, reason, message: &str| {
+                    Event::new(Kind::Node, &name, at_ms, reason, message)
+                };
+                match node.not_ready_since_ms.or(node.absent_since_ms) {
+                    Some(at_ms) => self.holds(event(at_ms, "lost", "it is not ready").warning()),
+                    None => self.ends("lost", event(now_ms, "ready", "it is ready again")),
+                }
+                match node.report.host.pressure {
+                    Some(it) => self.holds(
+                        event(now_ms, "pressure", &format!("it is short of {it}")).warning(),
+                    ),
+                    None => self.ends(
+                        "pressure",
+                        event(now_ms, "no_pressure", "it has enough disk and memory again"),
+                    ),
+                }
+                self.drain(
+                    Kind::Node,
+                    &name,
+                    cluster.drained_nodes.get(short).map(|it| it.since_ms),
+                );
+            }
+        }
+    }
+
+    fn services(&mut self) {
+        for (name, service) in &self.kb.services {
+            let event = |at_ms, reason, message: String| {
+                Event::new(Kind::Service, name, at_ms, reason, &message)
+            };
+            for it in self.kb.scalings_of(name) {
+                if self.is_new(it.at_ms) {
+                    let message = format!(
+                        "from {} to {} replicas: {}",
+                        it.from, it.to, it.reason.cause
+                    );
+                    self.events.push(event(it.at_ms, "scaled", message));
+                }
+            }
+            let (versions, mut before) = (&service.versions, None);
+            let earlier = versions
+                .earlier
+                .iter()
+                .map(|it| (it.number, it.since_ms, Some(&it.verdict)));
+            for (number, at_ms, verdict) in
+                earlier.chain([(versions.current(), versions.since_ms, None)])
+            {
+                let found = self.is_new(at_ms).then(|| match before {
+                    Some(Verdict::Failed(ref why)) => {
+                        event(at_ms, "rolled_back", format!("to revision {number}: {why}"))
+                            .warning()
+                    }
+                    None if number == 1 => event(at_ms, "created", "it is deployed".to_owned()),
+                    _ => event(at_ms, "updated", format!("to revision {number}")),
+                });
+                self.events.extend(found);
+                before = verdict.cloned();
+            }
+            for (number, end) in &service.completed {
+                if self.is_new(end.at_ms) {
+                    let event = Event::new(
+                        Kind::Service,
+                        name.slot(*number),
+                        end.at_ms,
+                        "completed",
+                        &format!("it {end}"),
+                    );
+                    self.events.push(Event {
+                        is_warning: end.exit_code != Some(0),
+                        ..event
+                    });
+                }
+            }
+        }
+    }
+
+    fn moves(&mut self) {
+        // The history has only the moves between clusters.
+        for (slot, it) in &self.kb.migrations {
+            if it.from == it.to && it.reason != Reason::Update && self.is_new(it.state_since_ms) {
+                let event = |reason, rest: String| {
+                    Event::new(
+                        Kind::Service,
+                        slot,
+                        it.state_since_ms,
+                        reason,
+                        &format!("within {}{rest}", it.to),
+                    )
+                };
+                self.events.extend(match (&it.state, self.kb.live(slot)) {
+                    (State::Done, Some((_, live))) if !live.node.is_empty() => {
+                        Some(event("moved", format!(", to node {}", live.node)))
+                    }
+                    (State::Done, _) => Some(event("moved", String::new())),
+                    (State::RolledBack, _) => {
+                        Some(event("move_failed", format!(": {}", it.failure)).warning())
+                    }
+                    _ => None,
+                });
+            }
+        }
+        for it in self.kb.history.values().flat_map(|it| it.iter()) {
+            let event = |reason, rest: String| {
+                Event::new(
+                    Kind::Service,
+                    &it.slot,
+                    it.at_ms,
+                    reason,
+                    &format!("from {}{rest}", it.from),
+                )
+            };
+            let found = self.is_new(it.at_ms).then(|| match (&it.to, &it.failure) {
+                (Some(to), None) => event("moved", format!(" to {to}: {}", it.cause)),
+                (Some(to), Some(why)) => event("move_failed", format!(" to {to}: {why}")).warning(),
+                (None, _) => event("evicted", format!(": {}", it.cause)).warning(),
+            });
+            self.events.extend(found);
+        }
+    }
+
+    fn instances(&mut self, calls: &Calls, readings: &InstanceReadings) {
+        let stats = readings
+            .values()
+            .flatten()
+            .filter_map(|it| Some((it.epoch, it.stats.as_ref()?)));
+        let stats: BTreeMap<_, _> = stats.collect();
+        for (slot, bindings) in &self.kb.slots {
+            for (epoch, binding) in bindings.iter() {
+                // A count outlasts a missing report.
+                let known = self.last.restarts.get(epoch).copied().unwrap_or(0);
+                let restarts = stats.get(epoch).map_or(known, |it| it.restarts);
+                self.next
+                    .restarts
+                    .extend((restarts > 0).then_some((*epoch, restarts)));
+                if let Some(exit) = stats
+                    .get(epoch)
+                    .and_then(|it| it.last_exit.as_ref())
+                    .filter(|_| restarts > known)
+                {
+                    // A report may come hours late, and the node's clock may be wrong.
+                    let at_ms = match binding.phase {
+                        Phase::Ready => exit.at_ms.max(binding.phase_since_ms).min(self.now_ms),
+                        _ => self.now_ms,
+                    };
+                    let event = Event::new(Kind::Service, slot, at_ms, RESTARTED, &exit.reason);
+                    self.events.push(Event {
+                        count: restarts - known,
+                        ..event.warning()
+                    });
+                }
+            }
+        }
+        for (service, calls) in &calls.services {
+            for it in &calls.instances {
+                if let Some((why, _)) = it.ejections.iter().max_by_key(|(_, nodes)| **nodes) {
+                    self.holds(
+                        Event::new(
+                            Kind::Service,
+                            service.slot(it.number),
+                            self.now_ms,
+                            "ejected",
+                            &why.to_string(),
+                        )
+                        .warning(),
+                    );
+                }
+            }
+        }
+    }
+
+    fn backups(&mut self) {
+        for (slot, records) in &self.kb.volumes {
+            let statuses = records
+                .iter()
+                .filter(|it| it.is_home())
+                .filter_map(|it| it.backup.as_ref());
+            let Some(status) = statuses.max_by_key(|it| it.taken_s) else {
+                continue;
+            };
+            let event =
+                |at_ms, reason, message| Event::new(Kind::Service, slot, at_ms, reason, message);
+            if let Some(why) = &status.failure {
+                self.holds(event(self.now_ms, "backup_failed", why).warning());
+            }
+            if let Some(taken_s) = status.taken_s {
+                self.next.backups.insert(slot.to_string(), taken_s);
+                if self.last.backups.get(&slot.to_string()) != Some(&taken_s) {
+                    self.events.push(event(
+                        taken_s.saturating_mul(1_000).min(self.now_ms),
+                        "backed_up",
+                        "its volumes are backed up",
+                    ));
+                }
+            }
+        }
+    }
+}

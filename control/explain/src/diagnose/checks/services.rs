@@ -1,0 +1,39 @@
+//! Services that crash, are pending or are not ready. The lead finds them.
+
+use control_api::http::{ObjectKind, ObjectRef};
+
+use super::{Finding, Findings, Inventory, Verdict};
+
+pub(super) fn check(mesh: &Inventory<'_>, found: &mut Findings) {
+    let Ok(problems) = &mesh.view.problems else {
+        return found.not_checked(
+            "the state of the instances could not be read; leads report it from 0.3.0 on",
+            "see weft get bindings",
+        );
+    };
+    for it in &problems.items {
+        let service = it.name.split('#').next().unwrap_or_default();
+        found.list.push(Finding {
+            check: found.check,
+            verdict: if it.is_fault {
+                Verdict::Fault
+            } else {
+                Verdict::Warning
+            },
+            message: it.message.clone(),
+            cause: it.cause.clone(),
+            remedy: match it.code.as_str() {
+                "rolled_back" => "correct the goal file and apply it again".to_owned(),
+                _ if it.name == service => format!("weft explain {service} shows where it can run"),
+                _ => format!("weft logs {service} shows its output"),
+            },
+            object: Some(ObjectRef {
+                kind: ObjectKind::Service,
+                name: it.name.clone(),
+            }),
+        });
+    }
+    if found.is_empty() {
+        mesh.ok("no service crashes or lacks instances", found);
+    }
+}

@@ -1,0 +1,95 @@
+//! The route of `weft events`.
+
+use std::cmp::Reverse;
+
+use axum::{Json, extract::State};
+use control_api::http::{
+    EventQuery, List, MeshEvent, ObjectKind, ObjectRef, PageQuery, ReadQuery, SearchQuery,
+};
+use control_model::feature::Feature;
+use control_planner::events::{Event, Kind};
+
+use super::{Answer, Params, Read, Shared, count, list, page::Page, params, scope::Scope};
+
+/// The last 2,000 events, newest first. One shows within about 15 s. A deployer sees its namespaces, and all clusters and nodes.
+///
+/// `q` matches the object, the reason or the message.
+#[utoipa::path(get, path = "/v1/events", params(ReadQuery, EventQuery, SearchQuery, PageQuery), responses((status = 200, body = List<MeshEvent>)))]
+pub(super) async fn events(
+    State(lead): Shared,
+    scope: Scope,
+    page: Page,
+    filter: Params<EventQuery>,
+    query: Read,
+) -> Answer<List<MeshEvent>> {
+    let filter = params(filter)?;
+    let Json(mut answer) = list(&lead, query, |_| Vec::new()).await?;
+    if !lead
+        .replica
+        .read(|base| base.supports(Feature::ScaleHistory))
+    {
+        answer.warnings.push(
+            "events may be missing until every lead is upgraded: see weft lead list".to_owned(),
+        );
+    }
+    let (log, now_ms) = (lead.events(), lead.clock.now_ms());
+    let matches = log.events().filter(|(version, it)| {
+        is_visible(&scope, it)
+            && filter.after < Some(*version)
+            && filter
+                .workload
+                .as_ref()
+                .is_none_or(|name| is_within(it, name))
+            && filter
+                .within_s
+                .is_none_or(|limit| now_ms.saturating_sub(it.last_ms) / 1_000 < limit)
+            && (it.is_warning || filter.warnings != Some(true))
+            && page.matches(format_args!("{} {} {}", it.object, it.reason, it.message))
+    });
+    let mut matches: Vec<_> = matches.collect();
+    matches.sort_by_key(|(version, it)| Reverse((it.last_ms, *version)));
+    answer.total = Some(count(matches.len()));
+    answer.items = page
+        .of(&matches)
+        .iter()
+        .map(|(version, it)| show(*version, it))
+        .collect();
+    Ok(Json(answer))
+}
+
+fn is_visible(scope: &Scope, event: &Event) -> bool {
+    let namespace = event
+        .object
+        .split('/')
+        .next()
+        .and_then(|it| it.parse().ok());
+    matches!(event.kind, Kind::Cluster | Kind::Node) || namespace.is_some_and(|it| scope.sees(&it))
+}
+
+fn is_within(event: &Event, workload: &str) -> bool {
+    let rest = event.object.strip_prefix(workload);
+    event.kind == Kind::Service
+        && rest.is_some_and(|it| it.is_empty() || it.starts_with(['/', '#']))
+}
+
+fn show(version: u64, event: &Event) -> MeshEvent {
+    let kind = match event.kind {
+        Kind::Cluster => ObjectKind::Cluster,
+        Kind::Node => ObjectKind::Node,
+        Kind::Service => ObjectKind::Service,
+        Kind::Other => ObjectKind::Other,
+    };
+    MeshEvent {
+        version,
+        object: ObjectRef {
+            kind,
+            name: event.object.clone(),
+        },
+        reason: event.reason.clone(),
+        message: event.message.clone(),
+        is_warning: event.is_warning,
+        count: event.count,
+        first_ms: event.first_ms,
+        last_ms: event.last_ms,
+    }
+}

@@ -1,0 +1,34 @@
+//! The table of `weft events`.
+
+use control_api::http::{MeshEvent, ObjectKind};
+
+use super::{
+    Rows,
+    units::{moment, span},
+};
+
+impl Rows for MeshEvent {
+    const HEADER: &'static [&'static str] = &["TIME (UTC)", "OBJECT", "EVENT"];
+
+    fn row(&self) -> Vec<String> {
+        let kind = match self.object.kind {
+            ObjectKind::Cluster => "cluster ",
+            ObjectKind::Node => "node ",
+            _ => "",
+        };
+        let repeats = match (self.count, self.last_ms.saturating_sub(self.first_ms)) {
+            (1, _) => String::new(),
+            (count, 0) => format!(" ({count} times)"),
+            (count, ms) => format!(" ({count} times in {})", span(ms)),
+        };
+        vec![
+            moment(self.last_ms),
+            format!("{kind}{}", self.object.name),
+            format!(
+                "{}: {}{repeats}",
+                self.reason.replace('_', " "),
+                self.message
+            ),
+        ]
+    }
+}
