@@ -194,10 +194,13 @@ await claim("a viewer sees all that, and no button that changes it", async () =>
 });
 
 await claim("the next leader has the events, and adds to them", async () => {
+  assert.doesNotMatch(weft("events"), /weft-move.*created/);
+  const killed = Date.now();
   weft("lab", "kill", "--lab", lab, `lead-${leader()}`, "fog-1");
   await diagnosed(/not ready: fog-1/);
   const reasons = () => events().map((it) => it.reason);
-  const isLost = (it: Api["MeshEvent"]) => it.object.name === "fog/fog-1" && it.reason === "lost";
+  const isLost = (it: Api["MeshEvent"]) =>
+    it.object.name === "fog/fog-1" && it.reason === "lost" && it.last_ms >= killed;
   for (const end = Date.now() + 90_000; !events("--warnings").some(isLost); await setTimeout(500))
     assert.ok(Date.now() < end, weft("events"));
   for (const it of ["restarted", "scaled", "updated", "moved", "ejected", "pressure", "backup_failed", "drained"])

@@ -127,13 +127,16 @@ impl Observer<'_> {
                 }
             }
             self.drain(Kind::Cluster, name.as_str(), cluster.drained_since_ms);
-            // A node that has never been up is still joining.
-            for (short, node) in cluster
-                .nodes
-                .iter()
-                .filter(|(_, it)| it.report.ready || !it.report.public_key.is_empty())
-            {
+            for (short, node) in &cluster.nodes {
                 let name = format!("{name}/{short}");
+                let was_lost = self
+                    .last
+                    .conditions
+                    .contains(&(name.clone(), "lost".to_owned()));
+                // A node without a table is still joining, unless it returns from a reboot.
+                if !node.report.ready && node.report.applied == (0, 0) && !was_lost {
+                    continue;
+                }
                 let event = |at_ms, reason, message: &str| {
                     Event::new(Kind::Node, &name, at_ms, reason, message)
                 };
@@ -160,7 +163,19 @@ impl Observer<'_> {
     }
 
     fn services(&mut self) {
-        for (name, service) in &self.kb.services {
+        // A move has an event of its own.
+        let movers: BTreeSet<_> = self
+            .kb
+            .transfers
+            .values()
+            .map(|it| it.reporter().service.app())
+            .collect();
+        for (name, service) in self
+            .kb
+            .services
+            .iter()
+            .filter(|(it, _)| !movers.contains(&it.app()))
+        {
             let event = |at_ms, reason, message: String| {
                 Event::new(Kind::Service, name, at_ms, reason, &message)
             };

@@ -49,6 +49,25 @@ fn a_quiet_mesh_changes_nothing() {
 }
 
 #[test]
+fn a_node_that_joins_is_not_lost() {
+    let (mut world, mut log) = (plain_shop(), EventLog::default());
+    observe(&mut log, &world, &Reports::idle());
+    for node in world
+        .kb
+        .clusters
+        .values_mut()
+        .flat_map(|it| it.nodes.values_mut())
+    {
+        (
+            node.report.ready,
+            node.report.applied,
+            node.not_ready_since_ms,
+        ) = (false, (0, 0), Some(1));
+    }
+    assert!(observe(&mut log, &world, &Reports::idle()).is_empty());
+}
+
+#[test]
 fn restarts_are_counted_once_through_a_missing_report_and_only_from_their_cluster() {
     let (mut world, mut log) = (plain_shop(), EventLog::default());
     observe(&mut log, &world, &Reports::idle());
