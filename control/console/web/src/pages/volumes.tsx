@@ -1,4 +1,4 @@
-import { type Api, api, body, idempotent, parts } from "../api/client";
+import { type Api, ApiError, api, body, idempotent, parts } from "../api/client";
 import { usePoll } from "../api/poll";
 import { pageOf, useQuery } from "../location";
 import { Action } from "../parts/action";
@@ -121,6 +121,7 @@ function Actions({ volume }: Props) {
         <ClusterPicker name="to" />
         <p>
           Its volumes are copied while it serves. It then pauses for the last changes, and its open connections end.
+          Services that share a volume go with it.
         </p>
       </Action>
       {volume.backup_every_s != null && (
@@ -135,14 +136,29 @@ function Actions({ volume }: Props) {
           <Action verb="Restore" subject={slot} destroys run={(form) => migrate(form, "latest")}>
             <ClusterPicker name="to" />
             <p>
-              It restarts from its latest backup{backup_ms != null && `, of ${moment(backup_ms)},`} and lacks everything
-              that it has written since. Its present data stays on {placeOf(volume)} until you delete it.
+              All its volumes go back, and those of the services that share one. It restarts from its latest backup
+              {backup_ms != null && `, of ${moment(backup_ms)},`} and lacks everything that it has written since. Its
+              present data stays on {placeOf(volume)} until you delete it.
             </p>
           </Action>
         </>
       )}
     </>
   );
+}
+
+/** The lead deletes all of a cluster's copies that are not in use, so the latest data would go with an old copy. */
+async function checkAlone({ slot, name, cluster, state }: Api["Volume"]) {
+  if (state === "unused") return;
+  const { items } = await body(api.GET("/v1/volumes", { params: { query: { q: slot } } }));
+  const latest = items.find(
+    (it) => it.slot === slot && it.name === name && it.cluster === cluster && it.state === "unused",
+  );
+  if (latest)
+    throw new ApiError(409, {
+      error: `This would also delete the latest data, on ${placeOf(latest)}`,
+      hint: "start the service first, or delete that copy to delete both",
+    });
 }
 
 function Delete({ volume }: Props) {
@@ -153,10 +169,12 @@ function Delete({ volume }: Props) {
       subject={`${name} of ${slot} in ${cluster}`}
       destroys
       run={() =>
-        api.DELETE("/v1/volumes/{namespace}/{application}/{service}/{instance}", {
-          params: { path: parts(slot), query: { name, cluster } },
-          headers: idempotent(),
-        })
+        checkAlone(volume).then(() =>
+          api.DELETE("/v1/volumes/{namespace}/{application}/{service}/{instance}", {
+            params: { path: parts(slot), query: { name, cluster } },
+            headers: idempotent(),
+          }),
+        )
       }
     >
       {host_path ? (
@@ -164,7 +182,7 @@ function Delete({ volume }: Props) {
       ) : (
         <p>
           Its data on {placeOf(volume)}
-          {bytes != null && ` (${size(bytes)})`} is lost for good, with any other unused copy of it in {cluster}.{" "}
+          {bytes != null && ` (${size(bytes)})`} is lost for good, with any old copy of it in {cluster}.{" "}
           {backup_ms != null ? `The last backup is of ${moment(backup_ms)}.` : "Weft knows of no backup."}
         </p>
       )}

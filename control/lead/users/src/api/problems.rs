@@ -11,7 +11,10 @@ use control_model::{
     name::{AppName, ServiceName, Slot},
     report::Phase,
 };
-use control_planner::events::{Event, EventLog, REPEAT_MS, RESTARTED};
+use control_planner::{
+    events::{Event, EventLog, REPEAT_MS, RESTARTED},
+    plan::is_start_overdue,
+};
 use control_state::{
     base::{Binding, KnowledgeBase},
     update::CANARY_MS,
@@ -23,7 +26,7 @@ use super::{Answer, Freshness, Read, Users, params, readiness::Readiness};
 
 /// An instance may be pending or not ready for this long, as in a restart.
 const GRACE_MS: u64 = 5_000;
-/// The time that a first start may take.
+/// A longer start is a warning, and a fault once it is overdue.
 const START_MS: u64 = 60_000;
 const CRASH_LOOP_RESTARTS: u64 = 3;
 /// Limit on the applications whose pending slots are explained; each costs a view of the whole mesh.
@@ -65,6 +68,14 @@ pub(super) fn find(base: &KnowledgeBase, events: &EventLog, now_ms: u64) -> Vec<
         .keys()
         .map(|it| (it, Readiness::of(base, it)))
         .collect();
+    // A move reports its movers' failures itself.
+    for movers in base
+        .transfers
+        .values()
+        .map(|it| it.reporter().service.app())
+    {
+        services.retain(|(it, _)| !it.is_of(&movers));
+    }
     services.sort_by_key(|(_, it)| it.ready > 0);
     services
         .into_iter()
@@ -159,14 +170,14 @@ impl Finder<'_> {
     }
 
     fn crashes(&self, slot: &Slot, live: &Binding) -> Option<ServiceProblem> {
-        // An update ends the matter.
+        // An update or a move ends the matter.
         let updated_ms = self
             .base
             .services
             .get(&slot.service)?
             .versions
             .since_ms
-            .min(live.since_ms);
+            .max(live.since_ms);
         let mut events = self
             .restarts
             .get(slot)?
@@ -218,7 +229,10 @@ impl Finder<'_> {
             _ => GRACE_MS,
         };
         let mut problem = shortage(slot, "not_ready", counts, &live.reason);
-        problem.is_fault &= !live.is_pulling();
+        problem.is_fault &= grace_ms == GRACE_MS
+            || !live.is_withheld
+                && !live.is_pulling()
+                && is_start_overdue(self.base, live, self.now_ms);
         (self.age_ms(live.phase_since_ms) >= grace_ms).then_some(problem)
     }
 
