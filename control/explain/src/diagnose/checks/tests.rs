@@ -246,15 +246,15 @@ fn missing_or_stale_data_is_never_ok() {
         (|m| (0..3).for_each(|it| m.stop(it)), &[
             "leads FAULT: no lead answers at 192.0.2.1:7000: connection refused", "leads FAULT", "leads FAULT",
             "certificates not checked", "clocks not checked", "versions not checked", "clusters not checked",
-            "paths not checked", "mtu not checked", "prefixes not checked: no lead answers", "calls not checked",
+            "paths not checked", "mtu not checked", "prefixes not checked: no lead answers", "services not checked", "calls not checked",
         ]),
         (|m| m.status.stale = true, &[
             "leads FAULT: no quorum", "certificates not checked: in the stale view of lead a", "versions not checked",
-            "clusters not checked", "paths not checked", "mtu not checked", "prefixes not checked", "calls not checked",
+            "clusters not checked", "paths not checked", "mtu not checked", "prefixes not checked", "services not checked", "calls not checked",
         ]),
         (|m| m.last = |it| it.mesh.as_mut().unwrap().nodes = Err(refused()), &[
             "leads FAULT: lead a failed to list the nodes", "certificates not checked", "versions not checked",
-            "clusters not checked", "paths not checked", "mtu not checked", "prefixes not checked", "calls not checked",
+            "clusters not checked", "paths not checked", "mtu not checked", "prefixes not checked", "services not checked", "calls not checked",
         ]),
         (Mesh::downgrade, &[
             "certificates not checked: these leads did not report their certificate's expiry: a, b, c",
