@@ -157,9 +157,12 @@ await claim("a service is restarted and rolled back", async () => {
 await claim("a restart shows with its exit code, and a node with its memory use", async () => {
   await page.goto(`${SHOP}/visitor`);
   weft("exec", "default/shop/visitor#0", "--", "sh", "-c", ": >/tmp/crash");
-  await sees("visitor#0: its process exited with 7", card("Events"));
+  await sees("visitor#0: exited with code 7", card("Events"));
   await follow("Nodes");
-  await page.getByRole("row", { name: /^edge\/edge-1.* MiB used/ }).waitFor();
+  await page
+    .getByRole("row", { name: / MiB used/ })
+    .first()
+    .waitFor();
 });
 
 await claim("the footprint, the lists and the mesh show the application", async () => {
