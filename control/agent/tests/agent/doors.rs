@@ -287,13 +287,9 @@ async fn a_node_that_says_nothing_or_no_word_of_http2_or_too_much_is_let_go() {
         let mut answer = Vec::new();
         let _ = soon("the end", stream.read_to_end(&mut answer)).await;
     }
-    let mut long = hello("n1");
-    long.version = "x".repeat(17 << 20);
     let good = authority.issue("node/edge/n1");
-    let refused = FakeNode::dial(agent.door, &good, long).await.err().unwrap();
-    // If the write takes seconds, the server disconnects for silence first.
-    let is_let_go = [tonic::Code::OutOfRange, tonic::Code::Internal].contains(&refused.code());
-    assert!(is_let_go, "{refused:?}");
+    let refused = FakeNode::announce(agent.door, &good, 17 << 20).await;
+    assert_eq!(refused.code(), tonic::Code::OutOfRange, "{refused:?}");
     assert!(agent.dial(&good, "n1").await.is_ok());
     agent.end().await;
 }

@@ -11,6 +11,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use bytes::Bytes;
 use control_api::{
     call::{
         CHUNK, ExecQuery, Frame, LogsQuery, PortForwardQuery,
@@ -33,6 +34,7 @@ use control_model::{
     volume::VolumeId,
 };
 use futures::{Stream, StreamExt};
+use http_body_util::Full;
 use hyper_util::rt::TokioIo;
 use netmanager_api::{
     conditions::Conditions,
@@ -52,8 +54,10 @@ use tokio_rustls::{TlsAcceptor, TlsConnector};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{
     Request, Response, Status, Streaming,
-    transport::{Endpoint, Server, Uri},
+    body::Body,
+    transport::{Channel, Endpoint, Server, Uri},
 };
+use tower::ServiceExt;
 use weft_agent_driver::{
     CallChannels, CallFuture, Driver, ExternalIps, Hosts, InstanceAccess, State, Statuses,
     VolumeList,
@@ -347,6 +351,18 @@ impl FakeNode {
         credentials: &Credentials,
         hello: stream::Hello,
     ) -> Result<Self, Status> {
+        let channel = Self::connect(agent, credentials).await?;
+        let (says, receiver) = mpsc::channel(16);
+        says.try_send(FromNode::Hello(hello)).expect("room");
+        let mut door = NodeDoorClient::new(channel);
+        let response = soon("the door", door.follow(ReceiverStream::new(receiver))).await?;
+        Ok(Self {
+            says,
+            hears: response.into_inner(),
+        })
+    }
+
+    async fn connect(agent: SocketAddr, credentials: &Credentials) -> Result<Channel, Status> {
         let tls = credentials
             .client(&[b"h2"], |role| matches!(role, Role::Agent { .. }))
             .expect("TLS");
@@ -360,15 +376,25 @@ impl FakeNode {
         });
         let endpoint = Endpoint::from_static("http://weft.internal");
         let channel = soon("a connection", endpoint.connect_with_connector(connector)).await;
-        let channel = channel.map_err(|error| Status::unavailable(format!("{error:?}")))?;
-        let (says, receiver) = mpsc::channel(16);
-        says.try_send(FromNode::Hello(hello)).expect("room");
-        let mut door = NodeDoorClient::new(channel);
-        let response = soon("the door", door.follow(ReceiverStream::new(receiver))).await?;
-        Ok(Self {
-            says,
-            hears: response.into_inner(),
-        })
+        channel.map_err(|error| Status::unavailable(format!("{error:?}")))
+    }
+
+    /// Sends only the length of a message, as encoding a large one could outlast the time for a hello.
+    pub(crate) async fn announce(
+        agent: SocketAddr,
+        credentials: &Credentials,
+        bytes: u32,
+    ) -> Status {
+        let prefix = Bytes::from([&[0][..], &bytes.to_be_bytes()].concat());
+        let request = http::Request::post("/weft.node.v1.NodeDoor/Follow")
+            .header("content-type", "application/grpc")
+            .body(Body::new(Full::new(prefix)))
+            .expect("a request");
+        let channel = Self::connect(agent, credentials)
+            .await
+            .expect("a connection");
+        let response = soon("a response", channel.oneshot(request)).await;
+        Status::from_header_map(response.expect("a response").headers()).expect("a status")
     }
 
     pub(crate) async fn say(&self, message: FromNode) {
