@@ -147,18 +147,17 @@ function Actions({ volume }: Props) {
   );
 }
 
-/** The lead deletes all of a cluster's copies that are not in use, so the latest data would go with an old copy. */
-async function checkAlone({ slot, name, cluster, state }: Api["Volume"]) {
-  if (state === "unused") return;
+/** The query that selects a copy. None tells a cluster's hosts apart, so the latest data must not go with an old copy. */
+async function selection({ slot, name, cluster, state }: Api["Volume"]) {
   const { items } = await body(api.GET("/v1/volumes", { params: { query: { q: slot } } }));
-  const latest = items.find(
-    (it) => it.slot === slot && it.name === name && it.cluster === cluster && it.state === "unused",
-  );
-  if (latest)
+  const copies = items.filter((it) => it.slot === slot && it.name === name);
+  const latest = copies.find((it) => it.cluster === cluster && it.state === "unused");
+  if (latest && state !== "unused")
     throw new ApiError(409, {
       error: `This would also delete the latest data, on ${placeOf(latest)}`,
       hint: "start the service first, or delete that copy to delete both",
     });
+  return latest && copies.every((it) => it.cluster === cluster) ? { name } : { name, cluster };
 }
 
 function Delete({ volume }: Props) {
@@ -169,9 +168,9 @@ function Delete({ volume }: Props) {
       subject={`${name} of ${slot} in ${cluster}`}
       destroys
       run={() =>
-        checkAlone(volume).then(() =>
+        selection(volume).then((query) =>
           api.DELETE("/v1/volumes/{namespace}/{application}/{service}/{instance}", {
-            params: { path: parts(slot), query: { name, cluster } },
+            params: { path: parts(slot), query },
             headers: idempotent(),
           }),
         )

@@ -463,6 +463,15 @@ impl KnowledgeBase {
             && cluster.is_some()
             && named().any(is_old)
             && named().any(|it| it.is_home() && self.is_volume_in_use(slot, it));
+        if let Some(cluster) = cluster
+            && !spares_data
+            && named().any(is_old)
+            && named().any(|it| it.is_home() && it.transfer.is_some())
+        {
+            return refuse(format!(
+                "has its latest data beside an old copy in {cluster}: leave out --cluster to delete both, or repeat this while the service runs to delete only the old copy"
+            ));
+        }
         let is_meant = |it: &VolumeRecord| is_named(it) && (!spares_data || is_old(it));
         if let Some(staged) = named().find(|it| {
             records.iter().any(|home| {

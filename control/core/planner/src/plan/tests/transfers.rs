@@ -96,6 +96,25 @@ fn the_old_copy_is_deleted_after_a_day_and_only_on_its_own_host() {
 }
 
 #[test]
+fn the_command_for_an_old_copy_never_deletes_the_latest_data() {
+    let delete = |cluster: Option<&str>| Command::DeleteVolume {
+        slot: slot(SLOT),
+        name: None,
+        cluster: cluster.map(name),
+    };
+    let mut world = serving("writers: one", 4_096);
+    world.one(start("cloud")).unwrap();
+    report(&mut world, &[CaughtUp, Finished]);
+    let application = service(A).app();
+    world.one(Command::Delete { application }).unwrap();
+    world.run(10);
+    let refusal = world.refusal(delete(Some("cloud"))).to_string();
+    assert!(refusal.contains("leave out --cluster"), "{refusal}");
+    world.one(delete(None)).unwrap();
+    assert_eq!(copies(&world), [("cloud", Deleting); 2]);
+}
+
+#[test]
 fn every_failure_before_the_commit_returns_to_the_source() {
     let failures: [fn(&mut World); 3] = [
         |world| report(world, &[Failed]),
