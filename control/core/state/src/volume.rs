@@ -334,7 +334,7 @@ impl KnowledgeBase {
     /// The reason why the slot's data keeps it on a node that is away or drained, with the way out.
     #[must_use]
     pub fn node_data_wait(&self, slot: &Slot) -> Option<String> {
-        let VolumeRecord {
+        let record @ VolumeRecord {
             name,
             cluster,
             node,
@@ -350,8 +350,30 @@ impl KnowledgeBase {
                 .map(|_| ("stays with", "drained"))?
         };
         Some(format!(
-            "it {state} its volume {name} on node {cluster}/{node}, which is {which}; weft node drain {cluster}/{node} --abandon-data starts it without"
+            "it {state} its volume {name} on node {cluster}/{node}, which is {which}; {}weft node drain {cluster}/{node} --abandon-data starts it without",
+            self.way_with_data(record)
         ))
+    }
+
+    /// The advice that goes before `--abandon-data`; empty if nothing saves the data.
+    fn way_with_data(&self, record: &VolumeRecord) -> &'static str {
+        let cluster = &record.cluster;
+        let is_reachable = self.clusters.contains_key(cluster)
+            && !self.is_lost(cluster)
+            && self
+                .worker(cluster, &record.node)
+                .is_none_or(|it| it.report.ready);
+        if is_reachable && record.host_path.is_none() && self.supports(Feature::Transfers) {
+            "weft migrate moves it with its data, and "
+        } else if record
+            .backup
+            .as_ref()
+            .is_some_and(|it| it.taken_s.is_some())
+        {
+            "weft volume restore starts it with its backup, and "
+        } else {
+            ""
+        }
     }
 
     /// All copies of volumes on a node.
@@ -372,7 +394,7 @@ impl KnowledgeBase {
     /// The reason why the slot's data keeps it from failing over or from leaving a drained cluster, with the way out.
     #[must_use]
     pub fn data_wait(&self, slot: &Slot) -> Option<String> {
-        let VolumeRecord { name, cluster, .. } = self.data_of(slot)?;
+        let record @ VolumeRecord { name, cluster, .. } = self.data_of(slot)?;
         let is_unbound = self.live(slot).is_none() && self.migrating(slot).is_none();
         let (state, which) = match self.clusters.get(cluster) {
             None => ("waits for", ", which has left the mesh"),
@@ -385,7 +407,8 @@ impl KnowledgeBase {
         };
         let (service, instance) = (&slot.service, slot.instance);
         Some(format!(
-            "it {state} its volume {name} in cluster {cluster}{which}; weft migrate {service}/{instance} --to CLUSTER --abandon-data starts it without"
+            "it {state} its volume {name} in cluster {cluster}{which}; {}weft migrate {service}/{instance} --to CLUSTER --abandon-data starts it without",
+            self.way_with_data(record)
         ))
     }
 

@@ -115,6 +115,18 @@ fn the_command_for_an_old_copy_never_deletes_the_latest_data() {
 }
 
 #[test]
+fn a_drained_cluster_advises_a_move_with_the_data_and_allows_it() {
+    let mut world = serving("writers: one", 4_096);
+    let cluster = name("cloud");
+    world.one(Command::DrainCluster { cluster }).unwrap();
+    let advice = world.kb.data_wait(&slot(SLOT)).unwrap();
+    assert!(advice.contains("moves it with its data"), "{advice}");
+    world.one(start("fog")).unwrap();
+    report(&mut world, &[CaughtUp, Finished]);
+    assert_eq!(copies(&world), [("cloud", Abandoned), ("fog", Current)]);
+}
+
+#[test]
 fn every_failure_before_the_commit_returns_to_the_source() {
     let failures: [fn(&mut World); 3] = [
         |world| report(world, &[Failed]),
