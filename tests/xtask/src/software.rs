@@ -147,6 +147,9 @@ pub(crate) fn run(args: &SoftwareArgs) -> Result<()> {
     if args.has(Story::Projects) {
         result = result.and(image_lab::run(&args.lab, &binaries, projects::show));
     }
+    if args.has(Story::BadDay) {
+        host::provide(host::Needs::VOLUMES)?;
+    }
     for (story, script) in [(Story::Console, "test"), (Story::BadDay, "bad-day")] {
         if args.has(story) {
             result = result.and(image_lab::run(&args.lab, &binaries, |stage, registry| {

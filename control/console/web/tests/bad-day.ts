@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 import { execFileSync, spawnSync } from "node:child_process";
-import { readFileSync } from "node:fs";
+import { mkdirSync, readFileSync } from "node:fs";
 import { setTimeout } from "node:timers/promises";
 import type { Api } from "../src/api/client";
 import {
@@ -25,6 +25,7 @@ import {
 
 const NIGHT = "/ui/applications/default/night";
 const GOAL = readFileSync("tests/bad-day.yaml", "utf8").replaceAll("REGISTRY", registry);
+const BACKUPS = `/var/lib/weft-lab/${lab}/backups`;
 const SHOWN_WITHIN_MS = 15_000;
 
 const apply = (input: string, ...options: string[]) =>
@@ -38,6 +39,14 @@ async function diagnosed(text: RegExp) {
     const { stdout } = spawnSync("weft", ["diagnose"], { encoding: "utf8" });
     if (text.test(stdout)) return;
     assert.ok(Date.now() < end, `${text} is not in: ${stdout}`);
+  }
+}
+
+async function volumeBecomes(isWanted: (volume: Api["Volume"]) => boolean) {
+  for (const end = Date.now() + 120_000; ; await setTimeout(500)) {
+    const listed = weft("get", "volumes", "-o", "json");
+    if (JSON.parse(listed).items.some(isWanted)) return;
+    assert.ok(Date.now() < end, listed);
   }
 }
 
@@ -139,8 +148,7 @@ await claim("a full disk leads to its node", async () => {
 });
 
 await claim("an overdue backup leads to its volume, and a pending service to the reason", async () => {
-  const more =
-    "$1- { name: model, image: none, requests: { gpu: 1 } }\n$&\n$1  backup: { every: 1h, repository: /backups, secret: absent }";
+  const more = `$1- { name: model, image: none, requests: { gpu: 1 } }\n$&\n$1  backup: { every: 1h, repository: ${BACKUPS}, secret: absent }`;
   await paged(/backup of default.night.files#0 is overdue/, () => apply(stored().replace(/( *)- name: files/, more)));
   await page.getByRole("row", { name: /files#0.*secret absent is not set/ }).waitFor();
   await audit("volumes");
@@ -162,6 +170,23 @@ await claim("a lossy link leads to its nodes, and faults stand before warnings",
   );
   await audit("bad-day");
   weft("lab", "exec", "--lab", lab, "edge-1", "--", "nft", "delete table ip loss");
+});
+
+await claim("a volume is backed up, and restored after a warning", async () => {
+  mkdirSync(BACKUPS);
+  execFileSync("weft", ["secret", "set", "default/absent"], { input: "RESTIC_PASSWORD=lab" });
+  const saved = shell("files#0", "cat /data/file");
+  await follow("Volumes");
+  await button("Back up default/night/files#0").click();
+  await confirm("Back up");
+  await volumeBecomes((it) => it.backup_ms != null && !it.awaits_backup);
+  shell("files#0", "echo lost >/data/file");
+  await button("Restore default/night/files#0").click();
+  await sees(/its latest backup, of .* lacks everything/, dialog());
+  await page.getByLabel("To cluster").fill("edge");
+  await confirm("Restore");
+  await volumeBecomes((it) => it.migration?.state === "done");
+  assert.equal(shell("files#0", "cat /data/file"), `${saved}kept\n`);
 });
 
 await claim("a drain names the data that stays, and a worker's node shows its memory use", async () => {
@@ -187,7 +212,10 @@ await claim("a viewer sees all that, and no button that changes it", async () =>
     await page.goto(path);
     await page.getByRole("table").first().waitFor();
     await sees(text);
-    assert.equal(await page.getByRole("button", { name: /drain|delete|move|back up|restore/i }).count(), 0);
+    assert.equal(
+      await page.getByRole("button", { name: /^(undrain|drain|delete|move|back up|restore)\b/i }).count(),
+      0,
+    );
   }
   assert.equal(await page.getByRole("link", { name: "Goal" }).count(), 0);
   await page.close();
