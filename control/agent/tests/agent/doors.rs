@@ -28,7 +28,6 @@ use weft_testkit::{authority::Authority, log::Log};
 use crate::{
     Running,
     fake::{FakeDriver, FakeLead, FakeNode, soon},
-    node_messages::hello,
 };
 
 /// A TLS client with the certificate in `dir`, or none; it does not verify the server.

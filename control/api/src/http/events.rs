@@ -11,7 +11,7 @@ pub struct MeshEvent {
     /// The cluster, node, service or slot.
     pub object: ObjectRef,
     /// `created`, `updated`, `rolled_back`, `scaled`, `restarted`, `completed`, `ejected`, `moved`, `move_failed`, `evicted`, `backed_up`,
-    /// `backup_failed`, `lost`, `ready`, `pressure`, `no_pressure`, `drained` or `undrained`. Later versions may add reasons.
+    /// `backup_failed`, `restored`, `lost`, `ready`, `pressure`, `no_pressure`, `drained` or `undrained`. Later versions may add reasons.
     pub reason: String,
     /// A human-readable description.
     pub message: String,

@@ -239,6 +239,8 @@ await claim("the next leader has the events, and adds to them", async () => {
       .map((it) => it.count),
     [1],
   );
+  assert.match(weft("events"), /files#0 +restored: on edge/);
+  assert.doesNotMatch(weft("events"), /files#0 +moved: within/);
   console.log(weft("events"));
 });
 

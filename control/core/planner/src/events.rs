@@ -116,8 +116,10 @@ impl EventLog {
         for new in &found {
             let mut event = new.clone();
             match latest.get(&new.subject()) {
-                // Two observations overlap by a millisecond of log time.
-                Some(&(_, last_ms, _)) if last_ms == new.last_ms => continue,
+                // Two observations overlap by a millisecond of log time. Restarts come from a counter, and may share a time.
+                Some(&(_, last_ms, _)) if last_ms == new.last_ms && new.reason != RESTARTED => {
+                    continue;
+                }
                 Some(&(first_ms, last_ms, count)) if last_ms.abs_diff(new.last_ms) < REPEAT_MS => {
                     (event.first_ms, event.count) = (first_ms, count.saturating_add(new.count));
                 }

@@ -13,7 +13,7 @@ type Line = { label: string; stroke: string; field: keyof Api["Responses"] };
 type Props = { series: Api["CallSeries"]; marks: Api["MeshEvent"][]; title: string; lines: Line[] };
 
 const INTERVAL_MS = 10_000;
-const MARKED = ["moved", "updated", "rolled_back", "scaled"];
+const MARKED = ["moved", "restored", "updated", "rolled_back", "scaled"];
 /** All fields count thousandths of their chart's unit. */
 const CHARTS: Record<string, Line[]> = {
   "Calls per second": [

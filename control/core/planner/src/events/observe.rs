@@ -2,11 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use control_model::report::Phase;
+use control_model::{name::Slot, report::Phase};
 use control_state::{
     base::{ClusterState, KnowledgeBase},
     command::Reason,
     migration::State,
+    transfer::Stage,
     update::Verdict,
 };
 use serde::{Deserialize, Serialize};
@@ -225,10 +226,37 @@ impl Observer<'_> {
         }
     }
 
+    /// Notes the new restores. Returns their slots and times, as each is also recorded as a move.
+    fn restores(&mut self) -> BTreeSet<(Slot, u64)> {
+        let mut restored = BTreeSet::new();
+        for it in self.kb.transfers.values() {
+            if let Some(snapshot) = &it.request.snapshot
+                && it.stage == Stage::Done
+                && self.is_new(it.stage_since_ms)
+            {
+                let message = format!("on {}, from snapshot {snapshot}", it.to);
+                for slot in it.slots.keys() {
+                    self.events.push(
+                        Event::new(Kind::Service, slot, it.stage_since_ms, "restored", &message)
+                            .warning(),
+                    );
+                    restored.insert((slot.clone(), it.stage_since_ms));
+                }
+            }
+        }
+        restored
+    }
+
     fn moves(&mut self) {
+        let restored = self.restores();
+        let is_move = |slot: &Slot, at_ms| !restored.contains(&(slot.clone(), at_ms));
         // The history has only the moves between clusters.
         for (slot, it) in &self.kb.migrations {
-            if it.from == it.to && it.reason != Reason::Update && self.is_new(it.state_since_ms) {
+            if it.from == it.to
+                && it.reason != Reason::Update
+                && self.is_new(it.state_since_ms)
+                && is_move(slot, it.state_since_ms)
+            {
                 let event = |reason, rest: String| {
                     Event::new(
                         Kind::Service,
@@ -260,7 +288,8 @@ impl Observer<'_> {
                     &format!("from {}{rest}", it.from),
                 )
             };
-            let found = self.is_new(it.at_ms).then(|| match (&it.to, &it.failure) {
+            let is_new = self.is_new(it.at_ms) && is_move(&it.slot, it.at_ms);
+            let found = is_new.then(|| match (&it.to, &it.failure) {
                 (Some(to), None) => event("moved", format!(" to {to}: {}", it.cause)),
                 (Some(to), Some(why)) => event("move_failed", format!(" to {to}: {why}")).warning(),
                 (None, _) => event("evicted", format!(": {}", it.cause)).warning(),

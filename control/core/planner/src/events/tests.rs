@@ -68,6 +68,16 @@ fn a_node_that_joins_is_not_lost() {
 }
 
 #[test]
+fn two_restarts_with_the_same_time_both_count() {
+    let (world, mut log) = (plain_shop(), EventLog::default());
+    observe(&mut log, &world, &crashed(&world, "cloud", 1));
+    assert_eq!(
+        observe(&mut log, &world, &crashed(&world, "cloud", 2)),
+        ["default/shop/front#0 restarted 2"]
+    );
+}
+
+#[test]
 fn restarts_are_counted_once_through_a_missing_report_and_only_from_their_cluster() {
     let (mut world, mut log) = (plain_shop(), EventLog::default());
     observe(&mut log, &world, &Reports::idle());
