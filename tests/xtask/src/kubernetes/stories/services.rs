@@ -33,7 +33,7 @@ pub(super) fn show(bed: &Testbed) {
             let vip = &slices[0]["endpoints"][0]["addresses"][0];
             let subsets = berlin.get("endpoints nginx-closest")?["subsets"].take();
             ensure!(
-                subsets == json!([{ "addresses": [{ "ip": vip }] }]),
+                subsets == json!([{ "addresses": [{ "ip": vip }], "ports": [{ "port": 80, "protocol": "TCP" }] }]),
                 "{subsets}"
             );
             Ok("")
