@@ -100,6 +100,13 @@ pub(crate) fn running(id: &InstanceId) -> InstanceReport {
     }
 }
 
+/// A real agent also dials again after a handshake that timed out, which has no status code.
+fn is_transient(status: &Status) -> bool {
+    let causes = std::iter::successors(std::error::Error::source(status), |it| it.source());
+    let mut causes = causes.filter_map(|it| it.downcast_ref::<std::io::Error>());
+    status.code() == Code::Unavailable || causes.any(|it| it.kind() == std::io::ErrorKind::TimedOut)
+}
+
 /// The agent's side of a stream.
 pub(crate) struct TestAgent {
     outbound: mpsc::Sender<FromAgent>,
@@ -139,7 +146,7 @@ impl TestAgent {
         let watch = Stopwatch::start();
         loop {
             match Self::follow_now(mesh, lead, cluster, known.clone()).await {
-                Err(status) if status.code() == Code::Unavailable && watch.had() < LIMIT => {
+                Err(status) if is_transient(&status) && watch.had() < LIMIT => {
                     println!("{cluster} dials {lead} again: {status}");
                 }
                 answer => return answer,
