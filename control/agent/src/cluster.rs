@@ -298,7 +298,8 @@ impl Cluster {
 
     /// The lead stream broke. The agent continues with its last orders and tables.
     pub fn parted(&mut self) {
-        if self.charge.contact == Contact::AwaitsOrders && !self.charge.cut_off {
+        // Only a cluster that was lost has replaced instances. In another, a slow stop must not delay a failover.
+        if !self.charge.cut_off {
             self.charge.contact = Contact::Settled;
         }
     }
@@ -666,12 +667,20 @@ mod tests {
             cluster.welcomed(welcome, now);
             (before, cluster.view(&Statuses::new(), now).cut_off, cluster)
         };
-        let (_, cut_off, first) = life(LeadSession::default(), 1);
+        let (_, cut_off, mut first) = life(LeadSession::default(), 1);
         assert!(!cut_off, "it is new");
         let (before, cut_off, lost) = life(first.charge.clone(), 2);
         assert_eq!((before, cut_off), (Contact::Settled, true));
         let (before, cut_off, mut again) = life(lost.charge.clone(), 2);
         assert_eq!((before, cut_off), (Contact::StopsFirst, true));
+        for (cluster, contact) in [
+            (&mut first, Contact::Settled),
+            (&mut again, Contact::StopsFirst),
+        ] {
+            cluster.ordered(Assignments::default(), now);
+            cluster.parted();
+            assert_eq!(cluster.charge.contact, contact);
+        }
         // No stops are pending.
         again.ordered(Assignments::default(), now);
         again.observe(&Statuses::new(), now);
