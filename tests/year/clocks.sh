@@ -40,8 +40,9 @@ claim "the site is back after six months" within 120 works 3
 for day in 366 600 850 1100; do
     pass_to $day
     claim "day $day: all renew" within 90 all "a b c" ends_after $day
+    # The daemons load the files seconds later. Two leaps on one certificate exceed the grace period for renewal.
+    claim "day $day: the mesh works" within 90 works 3
 done
-claim "the mesh works in its fourth year" within 90 works 3
 claim "the database has its data" within 60 has_data 1
 
 cut a
