@@ -64,6 +64,8 @@ pub struct Lead {
     pub(crate) server: Server,
     /// Whether this lead is handing over, and takes no more changes.
     pub(crate) gives_way: AtomicBool,
+    /// Set by each probe from another lead, and cleared by [`crate::reachability`].
+    pub(crate) is_probed: AtomicBool,
     /// Requests for a leadership transfer.
     pub(crate) drain: mpsc::Sender<drain::TransferWaiter>,
     /// Proposers hold it shared, from before they check `gives_way`. A leader takes it exclusively to wait until all

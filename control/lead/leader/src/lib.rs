@@ -23,6 +23,7 @@ pub mod members;
 pub mod metrics;
 pub mod peers;
 mod probe;
+mod reachability;
 mod rendezvous;
 mod timekeeper;
 mod usage;

@@ -28,7 +28,7 @@ use crate::{
     leases::Leases,
     members,
     metrics::{CountedLog, Counters, TimedStorage},
-    probe, rendezvous, timekeeper,
+    probe, reachability, rendezvous, timekeeper,
     usage::{self, UsageState},
 };
 
@@ -130,6 +130,7 @@ pub async fn start(
         checks,
         server,
         gives_way: AtomicBool::new(false),
+        is_probed: AtomicBool::new(false),
         drain: draining,
         proposing: tokio::sync::RwLock::default(),
         in_touch: watch::Sender::new(false),
@@ -139,6 +140,7 @@ pub async fn start(
 
     let measuring = probe::run(lead.clone());
     tasks.spawn(until(shutdown.clone(), measuring));
+    tasks.spawn(until(shutdown.clone(), reachability::run(lead.clone())));
     tasks.spawn(until(shutdown.clone(), proposing));
     tasks.spawn(until(shutdown.clone(), carrying));
     tasks.spawn(until(shutdown.clone(), pace.beat(lead.group.clone())));

@@ -1,6 +1,6 @@
 //! Routes for the other leads: Raft messages and requests to the leader.
 
-use std::sync::Arc;
+use std::sync::{Arc, atomic::Ordering};
 
 use axum::{
     Extension, Router,
@@ -120,6 +120,7 @@ async fn seat(
 }
 
 async fn pulse(State(lead): State<Arc<Lead>>) -> Reply {
+    lead.is_probed.store(true, Ordering::Relaxed);
     write(&lead.pace.pulse(lead.id, lead.time_of_day.now_ms()))
 }
 

@@ -85,3 +85,17 @@ async fn a_follower_that_is_restored_from_a_disk_image_catches_up() {
     assert_eq!(names(&mesh, &restored).await, ["shop/one", "shop/two"]);
     mesh.end().await;
 }
+
+/// Its own connections carry the heartbeats, so no follower ever stands against it.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_leader_whose_port_is_blocked_hands_over() {
+    let mesh = TestMesh::start(&["a", "b", "c"]).await;
+    let leader = mesh.leader().await;
+    mesh.hears(&leader, false);
+    for follower in mesh.others(&leader) {
+        create(&mesh, &follower, &format!("by-{follower}")).await;
+    }
+    mesh.hears(&leader, true);
+    assert_eq!(names(&mesh, &leader).await.len(), 2);
+    mesh.end().await;
+}
