@@ -17,19 +17,26 @@ use crate::Lead;
 const INTERVAL: Duration = Duration::from_secs(1);
 /// Failed checks in a row before a transfer. They outlast a probe's timeout, and a pause of this process counts as one.
 const FAILURE_THRESHOLD: u32 = 5;
+/// A voter that is silent here may still reach the others, so a transfer is tried without a visible majority too. Each
+/// futile one costs an election, so their distance doubles up to this many checks.
+const MAX_BACKOFF: u32 = 300;
 
 pub(crate) async fn run(lead: Arc<Lead>) {
-    let mut failures = 0;
+    let (mut failures, mut backoff) = (0, FAILURE_THRESHOLD);
     while lead.group.wait_for_peers().await.is_ok() {
         beat::sleep(INTERVAL).await;
         let is_probed = lead.is_probed.swap(false, Ordering::Relaxed);
-        if is_probed || !lead.leads() || !is_replaceable(&lead).await {
+        if is_probed {
+            backoff = FAILURE_THRESHOLD;
+        }
+        // Among two voters, a successor needs this lead's vote.
+        if is_probed || !lead.has_majority() || Roster::of(&lead.group).voters().len() < 3 {
             failures = 0;
             continue;
         }
         failures += 1;
-        if failures == FAILURE_THRESHOLD {
-            failures = 0;
+        if failures >= backoff || (failures >= FAILURE_THRESHOLD && is_replaceable(&lead).await) {
+            (failures, backoff) = (0, MAX_BACKOFF.min(2 * backoff));
             tracing::warn!(
                 "transferring leadership: no other lead can connect to this one; check its firewall and its advertised address"
             );
@@ -39,7 +46,7 @@ pub(crate) async fn run(lead: Arc<Lead>) {
     }
 }
 
-/// Whether the other voters that answer are a majority. A successor could not ask for this lead's vote.
+/// Whether the other voters that answer are a majority.
 async fn is_replaceable(lead: &Lead) -> bool {
     let roster = Roster::of(&lead.group);
     let mut others = lead.alive(&roster).await;

@@ -35,6 +35,7 @@ mod clock;
 mod large;
 mod pace;
 mod plan;
+mod reachability;
 mod room;
 mod transfer;
 mod usage;
