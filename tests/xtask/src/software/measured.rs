@@ -76,8 +76,9 @@ fn places(slots: &[Value]) -> BTreeMap<String, Vec<String>> {
 }
 
 fn bookinfo(Stage { mesh, report }: Stage<'_>) -> Result<()> {
+    // At half this weight fog and edge tie, and a millisecond of jitter decides.
     let goal =
-        example("bookinfo/bookinfo")?.replace("cost: 8, latency: 1,", "cost: 1, latency: 20,");
+        example("bookinfo/bookinfo")?.replace("cost: 8, latency: 1,", "cost: 1, latency: 40,");
     let apply = |has_rates: bool, flags: &[&str]| {
         let edit = |goal: String, (old, new)| goal.replace(old, if has_rates { new } else { "" });
         let file = mesh.dir().join("measured.yaml");
