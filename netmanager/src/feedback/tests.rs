@@ -116,6 +116,27 @@ fn closest_stays_near_while_slow_responses_are_no_queue() {
 }
 
 #[test]
+fn closest_leaves_a_backend_that_is_slower_than_the_way_to_another() {
+    for (times_us, stays) in [([76_000, 10_000], false), ([43_000, 43_000], true)] {
+        for seed in SEEDS {
+            let run = World {
+                distances_ms: &[1, 33],
+                // A short stall makes the node try the far one.
+                work: &|second, server, _| match (second, server) {
+                    (10..20, 0) => Work::Parallel(500_000),
+                    _ => Work::Parallel(times_us[server]),
+                },
+                ..world(Policy::Closest, 1, seed)
+            }
+            .run();
+            let near = run.share(200..300, is_near);
+            let holds = if stays { near > 0.99 } else { near < 0.5 };
+            assert!(holds, "{times_us:?}, seed {seed}: {near}");
+        }
+    }
+}
+
+#[test]
 fn a_failing_backend_is_ejected_and_tried_again() {
     let faults = [
         (Work::Hang, Ejection::Silent),

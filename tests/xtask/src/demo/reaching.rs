@@ -20,9 +20,12 @@ const STRANGER: &str = "stranger";
 /// Asks for pages in every way, and in one way that must be refused.
 pub(super) fn show(mesh: &Mesh, report: &Report) -> Result<()> {
     report.step("b. the address selects the policy: any instance, or the closest");
-    // One page moves to its readers, so that near and far are different places.
-    mesh.cli(&["migrate", "shop/bookinfo/productpage/1", "--to", "edge"])?;
-    mesh.settled(TIMEOUT)?;
+    // One page moves to its readers, so that near and far are different places. With both of its callees in the cloud
+    // it would answer later than the far page, and `closest` would spill to that one.
+    for slot in ["shop/bookinfo/details/0", "shop/bookinfo/productpage/1"] {
+        mesh.cli(&["migrate", slot, "--to", "edge"])?;
+        mesh.settled(TIMEOUT)?;
+    }
     let clusters = clusters_of_pages(mesh)?;
     let (visitor, host) = ((VISITOR, "an edge pod"), ("edge-1", "an edge host"));
     for ((place, who), policy, family) in [
