@@ -13,6 +13,7 @@ use crate::{
     kubernetes::{cluster::said, testbed::Testbed},
 };
 
+const PROGRAM: &str = "weft_agent_kubernetes";
 const TEST: &str = "every_valid_goal_file_gives_a_valid_deployment";
 const GOALS: usize = 100;
 /// The agent applies its objects on the server's side too.
@@ -48,7 +49,7 @@ pub(super) fn show(bed: &Testbed) -> Result<()> {
 
 fn generate(bed: &Testbed) -> Result<Vec<Value>> {
     let programs = build::test_programs()?;
-    let agent = programs.iter().find(|it| it.name == "weft_agent");
+    let agent = programs.iter().find(|it| it.name == PROGRAM);
     let agent = agent.context("cargo built no tests of the agent")?;
     let path = bed.folder.join("generated.jsonl");
     fs::write(&path, "")?;
