@@ -46,7 +46,7 @@ pub(crate) async fn run(lead: Arc<Lead>) {
     }
 }
 
-/// Whether the other voters that answer are a majority.
+/// True if the other voters that answer are a majority.
 async fn is_replaceable(lead: &Lead) -> bool {
     let roster = Roster::of(&lead.group);
     let mut others = lead.alive(&roster).await;
