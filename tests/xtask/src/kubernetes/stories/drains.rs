@@ -23,6 +23,8 @@ const CLIENT: &str = "drains-client";
 /// The label `drains` selects the objects that the story makes.
 const OURS: &str = "drains";
 const NETMANAGERS: &str = "app.kubernetes.io/name=weft-netmanager -n weft-system";
+/// Each server's and client's request. A drain saturates the host, and a pod without one then gets no CPU for seconds.
+const CPU: &str = "100m";
 
 /// Two pods behind a VIP and a ClusterIP.
 struct Target {
@@ -131,6 +133,7 @@ fn show(bed: &Testbed, sides: Sides<'_>, goal: &str) -> Result<()> {
 fn deploy(bed: &Testbed, Sides { drained, calling }: Sides<'_>, goal: &str) -> Result<()> {
     let labels = ANNOTATED.labels();
     let container = json!({ "name": "web", "image": BOOKINFO, "command": ["bookinfo", "details"],
+        "resources": { "requests": { "cpu": CPU } },
         "readinessProbe": { "tcpSocket": { "port": 9080 }, "periodSeconds": 1 },
         "lifecycle": { "preStop": { "sleep": { "seconds": 5 } } } });
     let spec = json!({ "replicas": 2, "selector": { "matchLabels": labels }, "template": {
@@ -139,7 +142,9 @@ fn deploy(bed: &Testbed, Sides { drained, calling }: Sides<'_>, goal: &str) -> R
     let mut annotated = ANNOTATED.cluster_ip_service();
     annotated["metadata"]["annotations"] = json!({ "weft.dev/policies": "balanced" });
     calling.apply(&annotated.to_string())?;
-    bed.berlin.apply(goal)?;
+    let mut goal: Value = serde_json::from_str(goal)?;
+    goal["spec"]["services"][0]["requests"] = json!({ "cpu": CPU });
+    bed.berlin.apply(&goal.to_string())?;
     let items = [
         ANNOTATED.object(("apps/v1", "Deployment"), &spec),
         annotated,
@@ -148,14 +153,19 @@ fn deploy(bed: &Testbed, Sides { drained, calling }: Sides<'_>, goal: &str) -> R
         GOAL.budget(),
     ];
     drained.apply(&json!({ "apiVersion": "v1", "kind": "List", "items": items }).to_string())?;
-    pods::start(calling, &[pods::attached(CLIENT, "n1")])
+    start_client(calling, pods::attached(CLIENT, "n1"))
+}
+
+fn start_client(cluster: &Cluster, mut pod: Value) -> Result<()> {
+    pod["spec"]["containers"][0]["resources"]["requests"]["cpu"] = json!(CPU);
+    pods::start(cluster, &[pod])
 }
 
 fn compare(bed: &Testbed, Sides { drained, calling }: Sides<'_>) -> Result<()> {
     // Per target, the sums of the loads on its VIP and on its ClusterIP.
     let mut sums: [[Vec<Value>; 2]; 2] = Default::default();
     for (node, other) in NODES.into_iter().zip(NODES.into_iter().rev()) {
-        pods::start(drained, &[pods::idle(CLIENT, other)])?;
+        start_client(drained, pods::idle(CLIENT, other))?;
         bed.soon("VIPs and ClusterIPs answer", || {
             TARGETS.iter().try_for_each(|target| {
                 target.pods(drained)?;
