@@ -35,7 +35,7 @@ pub(crate) struct NetworkArgs {
     /// Runs only these stories.
     #[arg(long, value_name = "NAME", value_delimiter = ',')]
     only: Vec<Story>,
-    /// Fails if `every` misses a promised time, which needs an idle machine. Otherwise its times are only printed.
+    /// Builds a release, and fails if `every` misses a promised time, which needs an idle machine. Otherwise times are only printed.
     #[arg(long)]
     gate: bool,
     #[command(flatten)]
@@ -67,11 +67,12 @@ impl NetworkArgs {
     }
 }
 
-/// Builds Weft as the tests do and runs the stories; one that fails does not stop the next.
+/// Builds Weft and runs the stories; one that fails does not stop the next.
 pub(crate) fn run(args: &NetworkArgs) -> Result<()> {
     host::check(host::Needs::NETFILTER)?;
     let binaries = match &args.lab.binaries {
         Some(dir) => dir.clone(),
+        None if args.gate => build::release()?,
         None => build::debug()?,
     };
     let lab = Lab {
