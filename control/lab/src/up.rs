@@ -9,14 +9,17 @@ use std::{
 
 use nix::{
     mount::{MsFlags, mount},
-    sys::stat::{Mode, umask},
+    sys::{
+        stat::{Mode, umask},
+        statfs::{OVERLAYFS_SUPER_MAGIC, statfs},
+    },
 };
 use serde_json::Value;
 
 use crate::{
     access, down,
     error::LabError,
-    folder::{HOST_NETNS, Lab, Manifest},
+    folder::{DATA, HOST_NETNS, Lab, Manifest},
     gateway::Forwarded,
     interrupt, machines, mesh,
     process::{self, LabProcess, OWN_NETNS},
@@ -92,18 +95,8 @@ pub(crate) fn detach(lab: &Lab) -> Result<(), LabError> {
 
 fn make(lab: &Lab, manifest: &mut Manifest, lease_s: u64) -> Result<(), LabError> {
     machines::make(lab, &manifest.spec)?;
-    let bpffs = lab.folder("bpf")?;
-    mount(
-        Some("bpf"),
-        &bpffs,
-        Some("bpf"),
-        MsFlags::empty(),
-        Some("mode=0700"),
-    )
-    .map_err(LabError::system(format!(
-        "mount a bpffs on {}",
-        bpffs.display()
-    )))?;
+    mount_new("bpf", &lab.folder("bpf")?, "mode=0700")?;
+    make_data_folder(lab)?;
     manifest.programs = mesh::prepare(lab, manifest, lease_s)?;
     if manifest.host.is_some() {
         let (file, none) = (lab.path(HOST_NETNS), None::<&str>);
@@ -113,6 +106,24 @@ fn make(lab: &Lab, manifest: &mut Manifest, lease_s: u64) -> Result<(), LabError
         access::grant_to_sudo_user(lab)?;
     }
     lab.write(manifest)
+}
+
+/// A container's writable layer cannot lie on overlayfs, which is the root of most containers and live systems.
+fn make_data_folder(lab: &Lab) -> Result<(), LabError> {
+    fs::create_dir_all(&lab.data).map_err(LabError::file(&lab.data))?;
+    if statfs(&lab.data).is_ok_and(|it| it.filesystem_type() == OVERLAYFS_SUPER_MAGIC) {
+        eprintln!(
+            "note: {DATA} is on overlayfs, so the lab keeps its images and volumes in memory; mount a disk there to avoid that"
+        );
+        mount_new("tmpfs", &lab.data, "mode=0755")?;
+    }
+    Ok(())
+}
+
+fn mount_new(kind: &str, dir: &Path, options: &str) -> Result<(), LabError> {
+    let action = format!("mount a {kind} file system on {}", dir.display());
+    mount(Some(kind), dir, Some(kind), MsFlags::empty(), Some(options))
+        .map_err(LabError::system(action))
 }
 
 /// The folder that this program is in.

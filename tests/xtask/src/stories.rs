@@ -71,7 +71,7 @@ fn run_installed(rounds: u32) -> Result<()> {
             fetch(&name, &reports)?;
             let left = on(
                 HOST,
-                "weft lab list; ip netns list; pgrep -a '^weft' || true",
+                "weft lab list; ip netns list; ls /var/lib/weft-lab; pgrep -a '^weft' || true",
             )?;
             ensure!(left.is_empty(), "{name} left behind: {left}");
             failed.extend((!status.success()).then_some(name));
