@@ -92,6 +92,11 @@ fn options_keep_a_service_off_the_nodes_that_would_ignore_them() {
     assert_eq!(world.places(A), ["fog/n2"]);
 }
 
+fn outlast_all_deadlines(world: &mut World) {
+    world.step_ms = 10_000;
+    world.run(70);
+}
+
 #[test]
 fn a_service_that_may_complete_runs_once_for_each_version() {
     let seed =
@@ -100,7 +105,7 @@ fn a_service_that_may_complete_runs_once_for_each_version() {
     let first = world.kb.next_epoch;
     for version in 1..=2 {
         attempt(&mut world, &seed(version)).unwrap();
-        world.run(700);
+        outlast_all_deadlines(&mut world);
         assert!(world.kb.completion(&service(A).slot(0)).is_some());
         assert_eq!(world.kb.next_epoch - first, u64::from(version));
     }
@@ -118,7 +123,7 @@ fn an_update_whose_version_completes_has_worked() {
             let service =
                 format!("image: web:1, command: [{command}], mayComplete: true, {fields}");
             attempt(&mut world, &service).unwrap();
-            world.run(700);
+            outlast_all_deadlines(&mut world);
         }
         assert!(world.kb.updates.is_empty(), "{fields}");
         assert!(
