@@ -7,7 +7,6 @@ use std::{collections::BTreeMap, fmt::Write};
 
 use control_model::{
     fake_cluster::{Cluster, Node, Schedule},
-    feature::Feature,
     host::{ManagedBy, NodePath},
     name::ServiceName,
     placement::Load,
@@ -92,10 +91,6 @@ fn distance_us(a: &Site, b: &Site) -> u32 {
 impl Mesh {
     /// A mesh in which applications ask for so much of the clusters' processing power, percent.
     fn new(seed: u64, load_percent: u64) -> Self {
-        Self::at_level(control_model::feature::LEVEL, seed, load_percent)
-    }
-
-    fn at_level(level: u32, seed: u64, load_percent: u64) -> Self {
         let mut random = Random(seed);
         let mut mesh = Self {
             kb: founded(),
@@ -103,6 +98,7 @@ impl Mesh {
             sites: Vec::new(),
             tried: PlanCache::default(),
         };
+        let level = control_model::feature::LEVEL;
         mesh.entry(vec![Command::RaiseLevel { level }]);
         let mut capacity = 0;
         let mut node = Node::default();
@@ -406,10 +402,7 @@ impl Mesh {
                 let is_near = |to: &usize| {
                     from == to || distance_us(&self.sites[*from], &self.sites[*to]) <= limit.as_us()
                 };
-                match self.kb.supports(Feature::LinkPolicies) {
-                    true => called.iter().all(is_near),
-                    false => called.is_empty() || called.iter().any(is_near),
-                }
+                called.iter().all(is_near)
             };
             at(&app.service(&link.from)).iter().all(near)
         })
@@ -545,20 +538,6 @@ fn whatever_cluster_is_lost_or_drained_nothing_waits_that_would_fit() {
             }
         }
     }
-}
-
-/// Two services of `a006` leave together, and their target refuses one of them. The seed gives this case only with
-/// the placement of that level.
-#[test]
-#[ignore = "takes a minute: cargo xtask unit --long"]
-fn a_drain_does_not_wait_for_a_slot_whose_partner_was_refused() {
-    let mut mesh = Mesh::at_level(Feature::Declarations.level(), 5, 70);
-    mesh.run(2 * MINUTE_MS, 2_000);
-    mesh.drain(16);
-    let moves = mesh.run(5 * MINUTE_MS, 2_000);
-    mesh.check_nothing_waits("the drain");
-    let tries = moves.iter().filter(|it| it.contains("a006/s1#0"));
-    assert!(tries.count() > 1, "its first move must fail: {moves:?}");
 }
 
 #[test]

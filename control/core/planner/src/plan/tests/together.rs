@@ -108,6 +108,23 @@ fn one_that_does_not_come_up_where_both_go_takes_the_other_back() {
 }
 
 #[test]
+fn a_drain_does_not_wait_for_a_slot_whose_partner_was_refused() {
+    let mut world = pair();
+    let (a, b) = (slot("default/pair/a#0"), "default/pair/b");
+    world.agent("fog").refuses.insert(b.to_owned());
+    let cluster = name("cloud");
+    world.one(Command::DrainCluster { cluster }).unwrap();
+    let mut failures = BTreeSet::new();
+    for _ in 0..60 {
+        world.step();
+        failures.extend(world.kb.migrations.get(&a).map(|it| it.failure.clone()));
+    }
+    let failure = "what must be near it did not come to fog";
+    assert!(failures.contains(failure), "{failures:?}");
+    assert_eq!(places(&world), [["edge"], ["edge"]]);
+}
+
+#[test]
 fn a_group_of_moves_is_carried_out_to_its_end_a_few_at_a_time() {
     let mut world = world();
     let many = SHOP.replace(
