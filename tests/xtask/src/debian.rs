@@ -4,6 +4,7 @@ use std::{
     env, fs,
     path::{Path, PathBuf},
     process::{Command, Stdio},
+    sync::Mutex,
 };
 
 use anyhow::{Context, Result, ensure};
@@ -174,6 +175,9 @@ impl Apt {
 /// Debian's static busybox for `arch`.
 pub(crate) fn busybox(arch: Arch) -> Result<PathBuf> {
     const PROGRAM: &str = "bin/busybox";
+    // Guests start side by side, and apt fails on a lock that is held.
+    static DOWNLOAD: Mutex<()> = Mutex::new(());
+    let _download = DOWNLOAD.lock();
     let folder = cache("busybox")?.join(arch.to_string());
     if !folder.exists() {
         Apt::stable(arch)?.unpack(&["busybox-static"], &folder, PROGRAM)?;

@@ -5,6 +5,7 @@ mkdir -p /dev/shm /dev/pts /run/netns /run/weft "$TMPDIR"
 mount -t tmpfs tmpfs /dev/shm
 mount -t devpts -o ptmxmode=666 devpts /dev/pts
 # udev would make these.
+mkdir -p /dev/net && mknod -m 666 /dev/net/tun c 10 200
 ln -s /proc/self/fd /dev/fd
 ln -s fd/0 /dev/stdin && ln -s fd/1 /dev/stdout && ln -s fd/2 /dev/stderr
 mount -t bpf bpf /sys/fs/bpf
