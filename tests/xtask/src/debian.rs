@@ -4,7 +4,6 @@ use std::{
     env, fs,
     path::{Path, PathBuf},
     process::{Command, Stdio},
-    sync::Mutex,
 };
 
 use anyhow::{Context, Result, ensure};
@@ -25,6 +24,13 @@ pub(crate) fn cache(name: &str) -> Result<PathBuf> {
     let folder = base.join("weft").join(name);
     fs::create_dir_all(&folder).with_context(|| format!("failed to make {}", folder.display()))?;
     Ok(folder)
+}
+
+/// Locks a folder against other threads and processes until the result is dropped. Unlike apt's lock, this one waits.
+pub(crate) fn lock(folder: &Path) -> Result<fs::File> {
+    fs::File::open(folder)
+        .and_then(|file| file.lock().map(|()| file))
+        .with_context(|| format!("failed to lock {}", folder.display()))
 }
 
 /// Runs a command and returns its trimmed output.
@@ -175,10 +181,9 @@ impl Apt {
 /// Debian's static busybox for `arch`.
 pub(crate) fn busybox(arch: Arch) -> Result<PathBuf> {
     const PROGRAM: &str = "bin/busybox";
-    // Guests start side by side, and apt fails on a lock that is held.
-    static DOWNLOAD: Mutex<()> = Mutex::new(());
-    let _download = DOWNLOAD.lock();
-    let folder = cache("busybox")?.join(arch.to_string());
+    let cache = cache("busybox")?;
+    let _lock = lock(&cache)?;
+    let folder = cache.join(arch.to_string());
     if !folder.exists() {
         Apt::stable(arch)?.unpack(&["busybox-static"], &folder, PROGRAM)?;
     }

@@ -79,6 +79,7 @@ impl Kernel {
     /// No such package, or an archive that cannot be reached.
     pub(crate) fn provide(series: Series, arch: Arch) -> Result<Self> {
         let cache = debian::cache("vm")?;
+        let _lock = debian::lock(&cache)?;
         let folder = match cached(&cache, &series.package(), &series.flavour(arch))? {
             Some(folder) => folder,
             None => fetch(series, arch, &cache)?,
