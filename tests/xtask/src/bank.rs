@@ -23,13 +23,13 @@ impl Bank<'_> {
         (self.weft)(line, "")
     }
 
-    /// `fields` is one line of the database's service.
+    /// `fields` are more lines of the database's service.
     pub(crate) fn apply(&self, fields: &str) -> Result<()> {
         let goal = fs::read_to_string(build::root().join("tests/volumes/bank.yaml"))?;
         let goal = goal
             .replace("IMAGE", &self.image)
             .replace("TELLER", self.teller)
-            .replace("FIELDS", fields);
+            .replace("FIELDS", &fields.replace('\n', "\n      "));
         (self.weft)("apply -f - --wait --no-trial", &goal).map(drop)
     }
 

@@ -22,6 +22,9 @@ const LOGIN: [&str; 3] = [
     "AWS_ACCESS_KEY_ID=lab",
     "AWS_SECRET_ACCESS_KEY=lab-secret",
 ];
+/// A restored PostgreSQL listens while it replays its log, and rejects clients until that ends.
+const PROBE: &str =
+    "readiness: { exec: { command: [pg_isready, -q, -U, postgres] }, timeoutSeconds: 10 }";
 
 pub(in crate::software) fn show(stage: Stage<'_>, bank: &Bank<'_>) -> Result<()> {
     let (mesh, rclone) = (stage.mesh, cache("rclone")?.join("1.73.3"));
@@ -107,6 +110,7 @@ pub(in crate::software) fn show(stage: Stage<'_>, bank: &Bank<'_>) -> Result<()>
             "{store}/alone/shop.bank.db.0/data/data/PG_VERSION"
         ))?)
     });
+    bank.apply(&format!("{backup}\n{PROBE}"))?;
     stage.claim("all ten restore with right balances", || {
         let snapshots: Vec<Value> =
             serde_json::from_str(&restic(&["snapshots", "--json", "--tag=complete"])?)?;
