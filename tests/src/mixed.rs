@@ -31,8 +31,8 @@ use crate::{
 const ORDER: [usize; 3] = [0, 2, 1];
 /// Timeout of each step.
 const PATIENCE: Duration = Duration::from_secs(60);
-/// Timeout for the leads' state comparison, which happens after 5,000 entries.
-const COMPARES: Duration = Duration::from_secs(900);
+/// Log entries to wait for the leads' state comparison, which happens every 5,000. How long they take depends on the machine.
+const COMPARISON_ENTRIES: u64 = 10_000;
 const LOOK: Duration = Duration::from_millis(200);
 
 #[derive(Clone, Debug)]
@@ -152,7 +152,6 @@ impl Upgrade<'_> {
             Ok((this.said("level").await? == u64::from(LEVEL)).then_some(()))
         })
         .await?;
-        let end = Instant::now() + COMPARES;
         let (compared, is_same) = loop {
             self.work(crowd).await?;
             // The request fails during an election.
@@ -160,8 +159,8 @@ impl Upgrade<'_> {
                 break found;
             }
             ensure!(
-                Instant::now() < end,
-                "the leads do not compare their states in {COMPARES:?}"
+                self.status("log_index").await? < since + COMPARISON_ENTRIES,
+                "the leads did not compare their states within {COMPARISON_ENTRIES} log entries"
             );
         };
         ensure!(
