@@ -242,6 +242,10 @@ impl Peer {
         (self.id, self.network.sent.clone())
     }
 
+    pub(crate) fn name(&self) -> &str {
+        &self.member.name
+    }
+
     /// The timeout of a message without entries.
     pub(crate) fn heartbeat(&self) -> Duration {
         self.network.pace.heartbeat()

@@ -84,6 +84,7 @@ impl Election {
         match self.standing().await {
             Some(standing) if self.voter.is_bound_for().await.is_zero() => {
                 grants_pre_vote(standing, canvass, self.pace.lease())
+                    && self.voter.is_complete(canvass.last).await
             }
             _ => false,
         }
@@ -116,7 +117,11 @@ impl Election {
     /// Whether no leader is heard here, and a majority would vote for this lead.
     async fn is_needed(&self) -> bool {
         match self.standing().await {
-            Some(VoterState { last, .. }) => self.is_silent().await && self.is_wanted(last).await,
+            Some(VoterState { last, .. }) => {
+                self.is_silent().await
+                    && self.is_wanted(last).await
+                    && self.voter.is_complete(last).await
+            }
             None => false,
         }
     }

@@ -2,6 +2,10 @@
 //!
 //! Accepting a message and giving its promise are one atomic step. So are checking for a promise and voting.
 //! Interleaving the two could cast a vote against a promise.
+//!
+//! A voter also supports no candidate, itself included, that lacks an entry which a leader has called committed. Raft's own rule
+//! compares only with the voter's log, and that goes back when its disk is restored from an image. While no disk has gone back,
+//! every majority has a member with those entries, so this prevents no election.
 
 use std::{sync::Arc, time::Duration};
 
@@ -15,7 +19,7 @@ use tokio::{
 };
 
 use crate::{
-    Raft, Types,
+    LogId, Raft, Types,
     disk::{Disk, DiskError, put},
     lease::Promise,
     log::writer::UnflushedLog,
@@ -32,6 +36,8 @@ pub(crate) struct Voter {
     /// The minimum lease, also used if the leader names none.
     least: Duration,
     promise: Arc<Mutex<Promise>>,
+    /// The last entry that a leader has called committed since this lead started.
+    committed: Arc<Mutex<Option<LogId>>>,
     /// Appends hold it shared, votes exclusively.
     turn: Arc<RwLock<()>>,
 }
@@ -55,6 +61,7 @@ impl Voter {
             unflushed,
             least,
             promise: Arc::new(Mutex::new(promise)),
+            committed: Arc::default(),
             turn: Arc::default(),
         })
     }
@@ -62,6 +69,20 @@ impl Voter {
     /// Remaining time in which this lead grants no vote.
     pub(crate) async fn is_bound_for(&self) -> Duration {
         self.promise.lock().await.left(Instant::now())
+    }
+
+    /// Whether a log that ends at `last` has all entries that are known to be committed.
+    pub(crate) async fn is_complete(&self, last: Option<LogId>) -> bool {
+        let committed = *self.committed.lock().await;
+        if last < committed {
+            let [last, committed] = [last, committed].map(|it| it.map(|it| it.index));
+            tracing::warn!(
+                last,
+                committed,
+                "not supporting a candidate that lacks committed log entries: start a lead that has them, or use weft lead recover"
+            );
+        }
+        last >= committed
     }
 
     /// Promises to vote for nobody for `lease`.
@@ -95,6 +116,10 @@ impl Voter {
             let _ = self.raft.shutdown().await;
             return Err(error);
         }
+        if message.vote >= known {
+            let mut committed = self.committed.lock().await;
+            *committed = message.leader_commit.max(*committed);
+        }
         let answer = self.raft.append_entries(message).await;
         if matches!(answer, Ok(AppendEntriesResponse::Success)) {
             self.unflushed
@@ -105,13 +130,13 @@ impl Voter {
         Ok(answer)
     }
 
-    /// Handles a vote request, and refuses it while a promise runs.
+    /// Handles a vote request, and refuses it while a promise runs or if the candidate lacks committed entries.
     pub(crate) async fn vote(
         &self,
         request: VoteRequest<u64>,
     ) -> Result<VoteResponse<u64>, RaftError<u64>> {
         let _turn = self.turn.write().await;
-        if self.is_bound_for().await.is_zero() {
+        if self.is_bound_for().await.is_zero() && self.is_complete(request.last_log_id).await {
             return self.raft.vote(request).await;
         }
         let own = self.raft.with_raft_state(|state| *state.vote_ref()).await?;

@@ -88,6 +88,8 @@ impl InFlightAppend {
 pub struct Link {
     peer: Peer,
     sent: Option<InFlightAppend>,
+    /// The last entry that the follower has acknowledged on this link.
+    acknowledged: Option<LogId>,
 }
 
 impl RaftNetworkFactory<Types> for Network {
@@ -97,11 +99,30 @@ impl RaftNetworkFactory<Types> for Network {
         Link {
             peer: self.peer(id, member),
             sent: None,
+            acknowledged: None,
         }
     }
 }
 
 impl Link {
+    /// Notes the answer to the entries after `prev` up to `last`. Returns true if it takes an acknowledgement back.
+    fn has_forgotten(
+        &mut self,
+        (prev, last): (Option<LogId>, Option<LogId>),
+        answer: &AppendEntriesResponse<u64>,
+    ) -> bool {
+        let matching = match answer {
+            AppendEntriesResponse::Success => last,
+            AppendEntriesResponse::PartialSuccess(matching) => *matching,
+            AppendEntriesResponse::Conflict => {
+                return self.acknowledged.take_if(|it| prev <= Some(*it)).is_some();
+            }
+            AppendEntriesResponse::HigherVote(_) => None,
+        };
+        self.acknowledged = matching.max(self.acknowledged);
+        false
+    }
+
     /// Probes the follower's log at all of these entries in parallel. Sends the first entry if none matches.
     async fn compare(&mut self, message: Message, limit: Duration) -> Answer {
         let last = message.entries.last().map(|entry| entry.log_id);
@@ -267,16 +288,23 @@ impl RaftNetwork<Types> for Link {
         if message.entries.iter().any(later) {
             return Err(failure(&DeposedError));
         }
+        let range = (message.prev_log_id, vote_and_last(&message).1);
         let answer = async {
             match are_rungs(&message.entries) {
                 true => self.compare(message, limit).await,
                 false => self.append(message, limit).await,
             }
         };
-        match timeout(limit, answer).await {
-            Ok(answer) => answer,
-            Err(late) => Err(failure(&late)),
+        let answer = timeout(limit, answer)
+            .await
+            .map_err(|late| failure(&late))??;
+        if self.has_forgotten(range, &answer) {
+            tracing::warn!(
+                lead = self.peer.name(),
+                "a lead has lost log entries that it acknowledged, as after a restore of its disk: keep the other leads running until it has caught up"
+            );
         }
+        Ok(answer)
     }
 
     async fn install_snapshot(

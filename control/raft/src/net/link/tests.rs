@@ -115,6 +115,7 @@ fn link(follower: &Arc<SlowFollower>) -> Link {
     Link {
         peer: network.peer(2, &member),
         sent: None,
+        acknowledged: None,
     }
 }
 
@@ -300,5 +301,21 @@ fn what_is_larger_may_take_longer() {
     ] {
         let patience = LIMIT + transfer_time(size);
         assert_eq!(patience, Duration::from_millis(want), "{size}");
+    }
+}
+
+#[test]
+fn only_a_conflict_at_an_acknowledged_entry_names_a_follower() {
+    use AppendEntriesResponse::{Conflict, Success};
+    let mut link = link(&SlowFollower::new(Duration::ZERO, None));
+    for (prev, answer, want) in [
+        (7, Conflict, false),
+        (5, Success, false),
+        (9, Conflict, false),
+        (6, Conflict, true),
+        (3, Conflict, false),
+    ] {
+        let range = (Some(log(prev)), Some(log(prev + 1)));
+        assert_eq!(link.has_forgotten(range, &answer), want, "{prev}");
     }
 }

@@ -69,6 +69,28 @@ async fn a_voter_waits_as_long_as_its_leader_asked_and_wants_a_log_as_long_as_it
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_voter_whose_log_went_back_elects_nobody_who_lacks_a_committed_entry() {
+    let (_dir, lead) = follower().await;
+    lead.server.follow().await;
+    let heartbeat = json!({ "vote": leader(), "prev_log_id": entry_id(9), "entries": [], "leader_commit": entry_id(9) });
+    assert_eq!(
+        lead.server.post(APPEND, &[], heartbeat).await["Ok"],
+        "Conflict"
+    );
+    advance(Duration::from_millis(3_100)).await;
+    for (last, want) in [(8, false), (9, true)] {
+        let granted = lead.server.post(VOTE, &[], candidacy(last));
+        assert_eq!(
+            lead.server
+                .post(PRE_VOTE, &[], json!({ "last": entry_id(last) }))
+                .await,
+            want
+        );
+        assert_eq!(granted.await["Ok"]["vote_granted"], want);
+    }
+}
+
 #[tokio::test]
 async fn a_gap_and_a_deposed_leader_are_refused() {
     let (_dir, lead) = follower().await;
