@@ -253,7 +253,7 @@ impl Node {
     pub(super) async fn take_table(&mut self, table: Table) {
         match &self.received {
             Some(have) if table.revision < have.revision => {
-                tracing::debug!(revision = ?table.revision, "ignored an older table");
+                tracing::warn!(revision = ?table.revision, have = ?have.revision, "ignored a table that is older than this node's");
                 return;
             }
             Some(have) if have.revision == table.revision && **have == table => return,

@@ -20,8 +20,11 @@ pub struct Node {
     pub name: String,
     /// Its number in endpoint addresses.
     pub number: u32,
-    /// Whether its NetManager is connected and its tunnel is up.
+    /// Whether its NetManager is connected, its tunnel is up, and it applies the leads' tables.
     pub ready: bool,
+    /// True if it has a later table than the leads, and so does not apply theirs.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_ahead: bool,
     /// Allocatable CPU, thousandths of a vCPU.
     pub cpu_milli: u64,
     /// Allocatable memory, bytes.

@@ -105,6 +105,7 @@ features! {
     13 Transfers "volumes move with their slots; `move`; nodes report their free disk",
     13 VolumeBackups "`backup`; `weft volume backup` and `weft volume restore`",
     14 Generations "each copy of a volume has an identity and a generation, and the newest one starts",
+    14 LostHistory "leads that find a member ahead of them begin a new incarnation",
 }
 
 #[cfg(test)]

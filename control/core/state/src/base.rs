@@ -33,6 +33,7 @@ pub use self::{
     history::{MOVES_KEPT, MoveCause, MoveRecord},
     images::PullTime,
     jobs::Completion,
+    lost_history::{Evidence, IncarnationBackoff},
     moves::PlannedMove,
     nodes::{NodeDrain, Removal},
     numbers::Numbers,
@@ -69,6 +70,7 @@ mod gaps;
 pub mod history;
 mod images;
 mod jobs;
+mod lost_history;
 pub mod moves;
 mod nodes;
 mod numbers;
@@ -137,6 +139,9 @@ pub struct KnowledgeBase {
     /// Log time until which instances that nobody bound are adopted; 0 unless this state was restored.
     #[serde(default)]
     pub adopt_until_ms: u64,
+    /// The clusters that have shown the leads to be behind them.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub incarnation_backoffs: BTreeMap<Name, IncarnationBackoff>,
     /// Outcomes of recent requests, by idempotency key.
     #[serde(default)]
     pub memory: Memory,
@@ -496,7 +501,11 @@ impl KnowledgeBase {
             }
             Command::TakeOver(it) => self.take_over(it),
             Command::Rewind { to_ms } => self.rewind(*to_ms),
-
+            Command::Reincarnate {
+                cluster,
+                incarnation,
+                steps,
+            } => self.pass_member(cluster, *incarnation, *steps),
             Command::Unseal { hash } => self.unseal(hash),
             Command::Report {
                 cluster,

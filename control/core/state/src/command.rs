@@ -133,6 +133,12 @@ pub enum Command {
     Rewind {
         to_ms: u64,
     },
+    /// A member of `cluster` has seen more than the leads have, so `steps` new incarnations follow `incarnation`.
+    Reincarnate {
+        cluster: Name,
+        incarnation: u64,
+        steps: u64,
+    },
     /// Every lead knows the commands of this feature level.
     RaiseLevel {
         level: u32,
@@ -407,6 +413,7 @@ impl Command {
             // Services wait for the secrets that they name.
             | Self::SetSecret { .. }
             | Self::DeleteSecret { .. }
+            | Self::Reincarnate { .. }
             | Self::Restore(_)
             | Self::RestoreText(_)
             | Self::AbandonVolumes { .. }

@@ -183,7 +183,7 @@ impl Declared {
         })
     }
 
-    fn is_generated(&self, app: &AppName) -> bool {
+    pub(crate) fn is_generated(&self, app: &AppName) -> bool {
         !self.exports.is_empty() && self.parts(app).next().is_some()
     }
 

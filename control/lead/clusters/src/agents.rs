@@ -55,11 +55,13 @@ use weft_lead_leader::{
     ask::{Answer, Ask, AskError},
 };
 
+use self::lost_history::Witness;
 use crate::{Clusters, tables::SentState};
 
 mod conditions;
 mod declared;
 mod facts;
+mod lost_history;
 mod report;
 mod volumes;
 pub(crate) mod withheld;
@@ -178,6 +180,9 @@ async fn session(
     hello.session = hello.session.or(hello.term);
     hello.facts.set_details(std::mem::take(&mut hello.details));
     facts::check(&hello.facts)?;
+    let mut witness = Witness::default();
+    let in_hello = |base: &KnowledgeBase| base.evidence_in_revision(hello.revision?);
+    witness.examine(lead, cluster, in_hello).await?;
     let (mut welcome, mut sent, withheld_facts) = register(lead, cluster, hello).await?;
     welcome.relays = clusters.has_relay.load(Ordering::Relaxed);
     sent.is_old_agent = !takes_jobs;
@@ -221,7 +226,7 @@ async fn session(
         ended = noting => ended,
         ended = listen(lead, limits, cluster, inbound, &heard) => ended,
         ended = exchange.run(newest_conditions, &outbound) => ended,
-        ended = report::keep(lead, limits, (cluster, session), newest_report) => ended,
+        ended = report::keep(lead, limits, (cluster, session), newest_report, witness) => ended,
         ended = facts::keep(lead, limits, (cluster, session), newest_facts) => ended,
         ended = volumes::keep(lead, limits, (cluster, session), newest_volumes) => ended,
         () = withheld::refuse(lead, cluster, said, amended), if !takes_jobs => Ok(()),

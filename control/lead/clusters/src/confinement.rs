@@ -16,7 +16,7 @@ use control_model::{
     host::HostFacts,
     image::ImageStatus,
     name::Name,
-    report::{Report, TerminatingPod},
+    report::{Phase, Report, TerminatingPod},
 };
 use control_state::base::{KnowledgeBase, Mesh};
 
@@ -157,6 +157,13 @@ pub(crate) fn confine(base: &KnowledgeBase, cluster: &Name, report: &mut Report)
         });
     }
     for instance in &mut report.instances {
+        // The node itself stays ready in the log. Its agent would not fence the single writers that a failover replaces.
+        let node = report.nodes.get(&instance.node);
+        if instance.phase == Phase::Ready && node.is_some_and(|it| base.is_behind(it)) {
+            instance.phase = Phase::NotReady;
+            "its node has a later table than the leads, and does not apply theirs"
+                .clone_into(&mut instance.reason);
+        }
         if !base.supports(Feature::Containers) {
             instance.image = ImageStatus::default();
         }
@@ -210,7 +217,7 @@ pub(crate) fn confine(base: &KnowledgeBase, cluster: &Name, report: &mut Report)
 mod tests {
     use control_model::{
         name::InstanceId,
-        report::{EndpointFact, InstanceReport, Phase},
+        report::{EndpointFact, InstanceReport},
     };
 
     use super::*;

@@ -3,7 +3,7 @@
 //! Only tables that the Knowledge Base marks as changed are projected.
 //!
 //! A table that shows the same as the one before is not sent again, except while a migration waits for its nodes to
-//! acknowledge a newer revision.
+//! acknowledge a newer revision, and in a new incarnation.
 
 use std::{
     collections::BTreeMap,
@@ -123,6 +123,14 @@ impl SentState {
         }
         let nodes = self.changed_nodes(base, cluster).into_iter();
         let upto = state(base);
+        if self
+            .seen
+            .is_some_and(|(incarnation, _)| incarnation != upto.0)
+        {
+            // Members that were ahead have dropped what was sent, even if it still shows the same.
+            self.tables.clear();
+            self.orders = None;
+        }
         self.round = Some(Round { upto, nodes });
         let stops = self.has_much().then(|| self.new_stops(base, cluster));
         stops.flatten()

@@ -137,7 +137,7 @@ impl TestAgent {
     }
 
     /// The same, where the agent was told all up to some state.
-    async fn go_on(
+    pub(crate) async fn go_on(
         mesh: &TestMesh,
         lead: &str,
         cluster: &str,
@@ -177,7 +177,7 @@ impl TestAgent {
             facts: facts(),
             details: Default::default(),
             session,
-            revision: None,
+            revision: reached.as_ref().map(|it| it.state),
             reached,
             version: "test".to_owned(),
             // The agent of cluster fog is of an older version.

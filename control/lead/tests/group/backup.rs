@@ -1,6 +1,9 @@
 //! Backup, restore, and recovery from the loss of a majority.
 
-use control_api::http::{List, Problem, Restored, Service, Status, Vip};
+use control_api::{
+    http::{List, Node, Problem, Restored, Service, Status, Vip},
+    stream::{FromAgent, ResumePoint},
+};
 use control_model::{
     assignment::{Assignment, Want},
     feature::LEVEL,
@@ -175,4 +178,56 @@ async fn one_survivor_of_three_becomes_a_group_and_grows_again() {
     })
     .await;
     mesh.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn leads_go_past_a_node_or_an_agent_that_has_seen_more_unless_they_are_empty() {
+    undisturbed(async || {
+        let mesh = TestMesh::at_level(&["a"], LEVEL).await;
+        let (mut agent, _) = TestAgent::open(&mesh, "a", "edge", None).await;
+        agent.stay_alive();
+        let ahead = |instances| {
+            let mut said = report(instances);
+            if let FromAgent::Report(report) = &mut said {
+                report
+                    .nodes
+                    .values_mut()
+                    .for_each(|it| it.applied = (0, 1_000));
+            }
+            said
+        };
+        let states = async || {
+            let nodes: Vec<Node> = mesh.list("a", "/v1/nodes").await;
+            Vec::from_iter(nodes.iter().map(|it| (it.ready, it.is_ahead)))
+        };
+        agent.say(ahead(Vec::new())).await?;
+        agent.hear("a table", |it| !it.tables.is_empty()).await?;
+        assert_eq!(states().await, [(false, true)]);
+        assert_eq!(incarnation(&mesh, "a").await, 0, "a restore may follow");
+
+        assert_eq!(apply(&mesh, "a", "one").await.0, StatusCode::OK);
+        agent.say(ahead(Vec::new())).await?;
+        let is_later = |it: &TestAgent| it.tables["n1"].revision.incarnation == 1;
+        agent.hear("a table that the node takes", is_later).await?;
+        assert_eq!(states().await, [(true, false)]);
+        let audit = mesh.ask_ok("a", "GET", "/v1/audit", "").await;
+        assert!(audit.contains("node n1 has revision 0.1000"), "{audit}");
+
+        let reached = ResumePoint {
+            state: (2, 1),
+            by: String::new(),
+            revoked: None,
+        };
+        let (mut agent, _) = TestAgent::go_on(&mesh, "a", "fog", (None, Some(reached)))
+            .await
+            .unwrap();
+        agent
+            .hear("orders that the agent takes", |it| {
+                it.assignments.revision.0 == 3
+            })
+            .await?;
+        mesh.end().await;
+        Ok(())
+    })
+    .await;
 }

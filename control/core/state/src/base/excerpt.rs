@@ -28,6 +28,7 @@ impl KnowledgeBase {
             numbers: self.numbers.clone(),
             level: self.level,
             adopt_until_ms: self.adopt_until_ms,
+            incarnation_backoffs: BTreeMap::new(),
             memory: Memory::default(),
             security: self.security.sketch(),
             quotas: self.quotas.clone(),

@@ -29,7 +29,7 @@ use crate::{
 };
 
 /// Upper bound on the epochs issued since a backup.
-const EPOCHS: u64 = 1 << 24;
+pub(super) const EPOCHS: u64 = 1 << 24;
 /// Upper bound on the nodes that joined since a backup.
 const NODES: u32 = 1 << 16;
 /// The window for adopting unknown instances. Agents report within seconds of reaching a lead.
@@ -48,7 +48,7 @@ impl KnowledgeBase {
     }
 
     /// Begins a new incarnation.
-    fn reincarnate(&mut self) {
+    pub(super) fn reincarnate(&mut self) {
         if let Some(mesh) = &mut self.mesh {
             mesh.incarnation = mesh.incarnation.saturating_add(1);
         }

@@ -33,6 +33,10 @@ pub(super) fn check(mesh: &Inventory<'_>, found: &mut Findings) {
         unready.entry(&node.cluster).or_default().push(&node.name);
     }
     for cluster in mesh.clusters {
+        let ahead = mesh
+            .nodes
+            .iter()
+            .find(|it| it.is_ahead && it.cluster == cluster.name);
         // An operator drains a cluster in order to take it down.
         let is_drained = cluster
             .drained_since_ms
@@ -49,6 +53,12 @@ pub(super) fn check(mesh: &Inventory<'_>, found: &mut Findings) {
                 "start its agent and let it connect to a lead; if it is gone for good, use weft cluster forget",
             );
             found.about(ObjectKind::Cluster, &cluster.name);
+        } else if let Some(node) = ahead {
+            found.fault(
+                format!("node {} is not ready: it has a later table than the leads, and does not apply theirs", node_name(node)),
+                "the leads have lost changes: run weft restore with the latest backup, or apply your goal files again",
+            );
+            found.about(ObjectKind::Node, node_name(node));
         } else if let Some(nodes) = unready.get(&cluster.name) {
             found.add(
                 verdict,

@@ -13,7 +13,7 @@ use tonic::{Code, Status};
 use weft_lead_access::limits::Limits;
 use weft_lead_leader::Lead;
 
-use super::commit;
+use super::{commit, lost_history::Witness};
 use crate::confinement;
 
 /// A report that says the same is looked at again after this, and logged if something [waits](KnowledgeBase::awaits_report).
@@ -22,6 +22,8 @@ const REFRESH: Duration = Duration::from_secs(8);
 const RESYNC: Duration = Duration::from_secs(300);
 /// Maximum number of refused claims logged per report.
 const CLAIMS: usize = 10;
+/// Back-off while no leader answers.
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// Back-off while the leads' disks are full.
 const NO_ROOM: Duration = Duration::from_secs(1);
 
@@ -81,6 +83,7 @@ pub(super) async fn keep(
     limits: Option<&Limits>,
     (cluster, session): (&Name, u64),
     mut newest: watch::Receiver<Option<Arc<Report>>>,
+    mut witness: Witness,
 ) -> Result<(), Status> {
     let mut logged: Option<LoggedReport> = None;
     // Time of the last full report. The interval is jittered, so that clusters do not resync together.
@@ -98,7 +101,20 @@ pub(super) async fn keep(
         };
         let is_known =
             |(last, at): &(Arc<Report>, Instant)| *last == said && at.elapsed() < REFRESH;
-        if last.as_ref().is_some_and(is_known) {
+        let incarnation = lead.replica.read(|base| base.revision().incarnation);
+        if last.as_ref().is_some_and(is_known)
+            && logged
+                .as_ref()
+                .is_none_or(|it| it.incarnation == incarnation)
+            && !witness.is_due(lead, cluster)
+        {
+            continue;
+        }
+        let in_report = |base: &KnowledgeBase| base.evidence_in_report(cluster, &said);
+        if let Err(status) = witness.examine(lead, cluster, in_report).await {
+            tracing::debug!(%cluster, reason = status.message(), "failed to compare the cluster's status report with the leader's state; retrying");
+            tokio::time::sleep(RETRY_DELAY).await;
+            newest.mark_changed();
             continue;
         }
         let report = confined(lead, cluster, &said)?;

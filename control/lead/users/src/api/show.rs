@@ -474,11 +474,13 @@ pub(super) fn nodes(base: &KnowledgeBase) -> Vec<Node> {
 
 pub(super) fn node(base: &KnowledgeBase, cluster: &Name, name: &str, node: &base::Node) -> Node {
     let (host, drain) = (&node.report.host, base.node_drain(cluster, name));
+    let is_ahead = is_ready(node) && base.is_behind(&node.report);
     Node {
         cluster: cluster.to_string(),
         name: name.to_owned(),
         number: node.number,
-        ready: is_ready(node),
+        ready: is_ready(node) && !is_ahead,
+        is_ahead,
         cpu_milli: node.report.cpu_milli,
         memory_bytes: node.report.memory_bytes,
         gpus: node.report.gpus,

@@ -211,3 +211,60 @@ fn what_was_left_alone_is_adopted_although_nothing_changed_of_it_since() {
     back.is_adopted();
     assert!(back.kb.unsettled(&to, &report.instances).is_empty());
 }
+
+fn at_last_level() -> KnowledgeBase {
+    let mut world = World::new();
+    world.one(Command::RaiseLevel { level: LEVEL }).unwrap();
+    settled(world, SHOP).kb
+}
+
+#[test]
+fn a_cluster_that_is_ahead_is_believed_ever_more_rarely() {
+    let mut kb = at_last_level();
+    let cluster: Name = "edge".parse().unwrap();
+    let mut claim = |incarnation, steps, wait_ms| {
+        let command = Command::Reincarnate {
+            cluster: cluster.clone(),
+            incarnation,
+            steps,
+        };
+        let _ = kb.apply(
+            kb.index + 1,
+            &batch(kb.log_time_ms + wait_ms, vec![command]),
+        );
+        kb.revision().incarnation
+    };
+    assert_eq!(claim(0, u64::MAX, 0), 0);
+    assert_eq!(claim(0, 1, 0), 1);
+    assert_eq!(claim(1, 1, 9_999), 1);
+    assert_eq!(claim(0, 1, 1), 1, "that loss is dealt with");
+    assert_eq!(claim(1, 3, 0), 4);
+    assert_eq!(claim(4, 1, 59_999), 4);
+    assert_eq!(claim(4, 1, 1), 5);
+}
+
+#[test]
+fn an_epoch_that_was_never_issued_or_issued_twice_shows_lost_entries() {
+    let mut kb = at_last_level();
+    let (epoch, binding) = kb.live(&slot("default/shop/front#0")).unwrap();
+    let cluster = binding.cluster.clone();
+    let (_, honest) = kb.reported(&cluster, binding.session).unwrap();
+    let steps = |kb: &KnowledgeBase, epoch| {
+        let (mut report, mut other) = (honest.clone(), honest.instances[0].clone());
+        other.id = slot("default/lost/web#0").at(epoch);
+        report.instances.push(other);
+        kb.evidence_in_report(&cluster, &report).map(|it| it.steps)
+    };
+    assert_eq!(kb.evidence_in_report(&cluster, &honest), None);
+    let next = kb.next_epoch;
+    for (epoch, want) in [
+        (epoch, Some(1)),
+        (next, Some(1)),
+        (next + (1 << 24), Some(2)),
+        (u64::MAX, None),
+    ] {
+        assert_eq!(steps(&kb, epoch), want, "{epoch}");
+    }
+    kb.recover("a");
+    assert_eq!([steps(&kb, epoch), steps(&kb, next)], [None, None]);
+}
