@@ -241,6 +241,7 @@ fn what_a_lead_says_has_a_golden_file() {
         group: None,
         new_folders: Vec::new(),
         keeps_image_volumes: false,
+        old_uploads: Default::default(),
         own_names: Vec::new(),
         image: None,
         command: vec!["bookinfo".to_owned(), "reviews".to_owned()],

@@ -96,6 +96,9 @@ pub struct Run {
     pub new_folders: Vec<Name>,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub keeps_image_volumes: bool,
+    /// The uploads that fill only a new volume, because an existing one may have had a later upload.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub old_uploads: BTreeSet<String>,
     /// The last transfer that has left its volumes on this host. It opens the copies that this transfer has staged or locked.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub transfer: Option<u64>,

@@ -107,6 +107,7 @@ fn run(kb: &KnowledgeBase, slot: &Slot, epoch: u64, binding: &Binding) -> Run {
         group: kb.group(slot, binding).map(Box::new),
         new_folders: kb.new_folders(slot, binding),
         keeps_image_volumes: goal.is_some_and(|it| it.keeps_image_volumes),
+        old_uploads: kb.old_uploads(&slot.service, template),
         own_names: callees::own_names(kb, &slot.service),
         transfer: kb.last_transfer(slot),
         mover: None,

@@ -53,6 +53,9 @@ pub struct Versions {
     /// The current version's digest, once a node has resolved its tag.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub image: Option<Arc<ResolvedImage>>,
+    /// The current version's uploads that came back with a rollback or a restore. Volumes may have had later ones.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub old_uploads: BTreeSet<String>,
 }
 
 impl Versions {

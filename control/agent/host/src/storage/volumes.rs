@@ -215,9 +215,7 @@ impl VolumeStore {
                 return Ok(dir);
             }
         }
-        if let Some(upload) = upload
-            && let Some(warning) = sync::update(&dir, upload, owner)?
-        {
+        if let Some(warning) = sync::bring(&dir, (run, name), upload, owner)? {
             let warning = format!("volumes[{name}]: {warning}");
             tracing::warn!(
                 instance = id.service,
@@ -237,7 +235,7 @@ impl VolumeStore {
     /// True if an instance needs the upload of this volume to start: it mounts that, or the volume has not had it.
     pub(crate) fn needs_upload(&self, instance: (&InstanceId, &Run), volume: &Volume) -> bool {
         let dir = self.source(instance, volume);
-        volume.empty_dir || !dir.is_dir() || sync::digest(&dir) != volume.upload
+        volume.empty_dir || !dir.is_dir() || sync::is_due(&dir, instance.1, volume)
     }
 
     pub(crate) fn warning(&self, id: &InstanceId) -> Option<String> {

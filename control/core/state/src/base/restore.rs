@@ -55,6 +55,7 @@ impl KnowledgeBase {
         self.next_epoch = self.next_epoch.saturating_add(EPOCHS).min(LAST);
         self.numbers.last_node = self.numbers.last_node.saturating_add(NODES);
         self.count_epochs();
+        self.age_all_uploads();
         self.forget_transfers();
         self.adopt_until_ms = self.log_time_ms.saturating_add(ADOPT_MS);
         self.touch_everything();

@@ -63,6 +63,10 @@ impl KnowledgeBase {
         let has_completed = service.completed.values().any(|it| it.exit_code == Some(0));
         service.completed.clear();
         let versions = &mut service.versions;
+        let runtime = &service.template.runtime;
+        versions
+            .old_uploads
+            .retain(|old| runtime.uploads().any(|it| it == old));
         let has_worked = trial.is_none() && (versions.has_worked || serves || has_completed);
         let links = spec.links.iter().filter(|link| link.from == name.service);
         let goal = spec.services.get(&name.service);
@@ -348,8 +352,11 @@ impl KnowledgeBase {
         // Instances that still run the version stay.
         Arc::make_mut(service).restarts = version.template.restarts;
         let applied = self.respecify(&spec, ScaleCause::Goal).inspect_err(|_| {
-            self.services.insert(name.clone(), before);
+            self.services.insert(name.clone(), before.clone());
         })?;
+        self.age_uploads(name, |digest| {
+            before.template.runtime.uploads().all(|it| it != digest)
+        });
         if let (Some(service), Some(image)) = (self.services.get_mut(name), &version.image) {
             Arc::make_mut(service).versions.image = Some(image.clone());
         }

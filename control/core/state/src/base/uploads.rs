@@ -1,8 +1,9 @@
 //! Pushed images, and the uploads that goals need. Their content is in the leads' files, outside the log.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, sync::Arc};
 
 use control_model::{
+    feature::Feature,
     goal::{image_objection, is_digest},
     image::{ResolvedImage, short_name},
     name::{Name, ServiceName},
@@ -123,7 +124,7 @@ impl KnowledgeBase {
     pub fn ordered_image(
         &self,
         name: &ServiceName,
-        template: &std::sync::Arc<Template>,
+        template: &Arc<Template>,
     ) -> Option<ResolvedImage> {
         let pinned = self.services.get(name)?.pinned_image(template);
         pinned.map(|it| ResolvedImage::clone(it)).or_else(|| {
@@ -138,6 +139,45 @@ impl KnowledgeBase {
                 is_pushed: true,
             })
         })
+    }
+
+    /// Marks the uploads of a service's current version that have come back, so that they change no existing volume.
+    pub(super) fn age_uploads(
+        &mut self,
+        name: &ServiceName,
+        has_come_back: impl Fn(&String) -> bool,
+    ) {
+        let is_supported = self.supports(Feature::OldUploads);
+        let Some(service) = self.services.get_mut(name).filter(|_| is_supported) else {
+            return;
+        };
+        let template = service.template.clone();
+        for digest in template.runtime.uploads().filter(|it| has_come_back(it)) {
+            Arc::make_mut(service)
+                .versions
+                .old_uploads
+                .insert(digest.clone());
+        }
+    }
+
+    /// The same for a state that may have missed later uploads.
+    pub(super) fn age_all_uploads(&mut self) {
+        for name in Vec::from_iter(self.services.keys().cloned()) {
+            self.age_uploads(&name, |_| true);
+        }
+    }
+
+    /// The uploads of `template` that are not the last which the service's owner has applied.
+    #[must_use]
+    pub fn old_uploads(&self, name: &ServiceName, template: &Template) -> BTreeSet<String> {
+        let is_latest = |digest: &String| {
+            self.services.get(name).is_some_and(|service| {
+                !service.versions.old_uploads.contains(digest)
+                    && service.template.runtime.uploads().any(|it| it == digest)
+            })
+        };
+        let uploads = template.runtime.uploads();
+        uploads.filter(|it| !is_latest(it)).cloned().collect()
     }
 
     /// The digests of the uploads that a namespace may need, also for a rollback.

@@ -11,6 +11,8 @@
 //! If binary files of one directory have changed on both sides, they are two copies of a database, and a part of one would corrupt the
 //! other. Then only text files that the volume already has in other directories are replaced.
 //!
+//! An upload that the order calls old changes nothing: the volume's files may be those of a later one.
+//!
 //! A running instance may change the volume meanwhile, so every path is resolved beneath it and follows no link.
 
 use std::{
@@ -25,7 +27,12 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use control_model::text::{listed, printable};
+use control_model::{
+    assignment::Run,
+    goal::runtime::Volume,
+    name::Name,
+    text::{listed, printable},
+};
 use rustix::fs::{
     AtFlags, Dir, FileType, Gid, Mode, OFlags, ResolveFlags, Uid, chownat, mkdirat, openat2,
     readlinkat, renameat, syncfs, unlinkat,
@@ -61,7 +68,7 @@ fn record_path(dir: &Path, kind: &str) -> PathBuf {
 }
 
 /// The digest of the last upload that the volume has had.
-pub(super) fn digest(dir: &Path) -> Option<String> {
+fn digest(dir: &Path) -> Option<String> {
     durable::read(&record_path(dir, "digest")).ok().flatten()
 }
 
@@ -309,8 +316,30 @@ fn update_attributes(
     Ok(())
 }
 
+/// True if an existing volume is to get the changes of its upload.
+pub(super) fn is_due(dir: &Path, run: &Run, volume: &Volume) -> bool {
+    let upload = volume.upload.as_ref();
+    upload.is_some_and(|it| !run.old_uploads.contains(it)) && digest(dir).as_ref() != upload
+}
+
+/// Brings an existing volume its upload, unless that is old. Returns a warning about what it left out.
+pub(super) fn bring(
+    dir: &Path,
+    (run, name): (&Run, &Name),
+    upload: Option<(&String, &PathBuf)>,
+    user: Option<Owner>,
+) -> io::Result<Option<String>> {
+    let volume = run.runtime.volumes.iter().find(|it| it.name == *name);
+    match volume.and_then(|it| it.upload.as_ref()) {
+        Some(old) if run.old_uploads.contains(old) => Ok((digest(dir).as_ref() != Some(old)).then(|| {
+            "going back changes no data, so it keeps its files: to bring the folder's, touch the folder and apply it again".to_owned()
+        })),
+        _ => upload.map_or(Ok(None), |upload| update(dir, upload, user)),
+    }
+}
+
 /// Applies an upload unless the volume has had it. Returns a warning that names the changes which it left out.
-pub(super) fn update(
+fn update(
     dir: &Path,
     (digest, folder): (&String, &PathBuf),
     user: Option<Owner>,

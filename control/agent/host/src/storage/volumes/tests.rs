@@ -152,3 +152,43 @@ fn a_deletion_follows_no_symbolic_link() {
     assert!(outside.join("data/file").exists());
     assert!(!store.root.join("shop.app.db.0").exists());
 }
+
+#[test]
+fn an_old_upload_fills_a_new_volume_and_changes_no_existing_one() {
+    let (data, store) = store(&[]);
+    let (instance, folder) = (id(DB, 1), data.path().join("folder"));
+    fs::create_dir(&folder).unwrap();
+    let start = |content: &str, is_old: bool| {
+        let (mut run, digest) = (mounting("data", None), content.to_owned());
+        run.runtime.volumes[0].upload = Some(digest.clone());
+        run.old_uploads.extend(is_old.then(|| digest.clone()));
+        fs::write(folder.join("db"), content).unwrap();
+        let volume = &run.runtime.volumes[0];
+        let is_needed = store.needs_upload((&instance, &run), volume);
+        let seed = Seed::new(
+            fs::File::open(&folder).ok(),
+            Owner::of(&folder.metadata().unwrap()),
+        );
+        let dir = store.prepare(
+            (&instance, &run, &volume.name),
+            &Covered::Image(seed),
+            None,
+            Some((&digest, &folder)),
+        );
+        (
+            is_needed,
+            fs::read_to_string(dir.unwrap().join("db")).unwrap(),
+        )
+    };
+    assert_eq!(start("10", true), (true, "10".to_owned()));
+    assert_eq!(start("100", false), (true, "100".to_owned()));
+    assert_eq!(store.warning(&instance), None);
+    assert_eq!(start("10", true), (false, "100".to_owned()));
+    assert!(
+        store
+            .warning(&instance)
+            .unwrap()
+            .contains("keeps its files")
+    );
+    assert_eq!(start("200", false), (true, "200".to_owned()));
+}

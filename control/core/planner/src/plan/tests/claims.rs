@@ -207,6 +207,54 @@ fn an_upload_needs_its_digest_and_an_upgraded_host() {
     assert_eq!(mounts(&world), [directory("fog", A)]);
 }
 
+#[test]
+fn an_upload_that_comes_back_is_old_until_another_is_applied() {
+    let mut world = on_workers();
+    world.host("fog/n2").knows_options = true;
+    world.step();
+    let upload = |world: &mut World, digit: &str| {
+        let digest = digit.repeat(64);
+        let fields =
+            format!("volumes: [{{ name: data, mountPath: /data, upload: 'sha256:{digest}' }}]");
+        apply(world, &[("a", &fields)]);
+    };
+    let is_old = |world: &World| {
+        let orders = assignment::project(&world.kb, &name("fog"));
+        let Some(Want::Run(run)) = orders.last().map(|it| &it.want) else {
+            panic!("{orders:?}");
+        };
+        !run.old_uploads.is_empty()
+    };
+    upload(&mut world, "1");
+    let service = slot(A).service;
+    let first = world.kb.services[&service].template.clone();
+    upload(&mut world, "2");
+    assert!(!is_old(&world));
+    assert_eq!(
+        world.kb.old_uploads(&service, &first).len(),
+        1,
+        "a stand-in has it"
+    );
+    let version = Some(1);
+    for command in [
+        Command::RollBack {
+            service: service.clone(),
+            version,
+        },
+        Command::Restart { service },
+    ] {
+        world.one(command).unwrap();
+        world.settle();
+        assert!(is_old(&world));
+    }
+    for digit in ["3", "1"] {
+        upload(&mut world, digit);
+        assert!(!is_old(&world));
+    }
+    world.kb.recover("a");
+    assert!(is_old(&world));
+}
+
 fn report(world: &mut World, cluster: &str, volumes: &[(&str, &str)]) {
     let volume = |(slot, volume): &(&str, &str)| VolumeReport {
         backup: None,
