@@ -16,6 +16,17 @@ use crate::digest::DigestReader;
 pub const UPLOAD_ROOT: &str = "data";
 /// The beginning of the name of the directory in which a copy waits until it is complete.
 const STAGING: &str = ".weft-cp";
+/// The kernel's limit of symbolic links in one path.
+const MAX_LINKS: usize = 40;
+
+/// The fate of a symbolic link at which a file or directory arrives.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Links {
+    /// For an archive from an instance, which may have sent the link too.
+    Replace,
+    /// What it names is written. The caller must be confined to the files that the link's maker may change.
+    Follow,
+}
 
 fn at(path: &Path) -> impl Fn(io::Error) -> io::Error {
     move |error| io::Error::new(error.kind(), format!("{}: {error}", path.display()))
@@ -123,7 +134,12 @@ pub fn repack(source: impl Read, out: impl Write) -> io::Result<()> {
 
 /// Unpacks into `dir`, which changes only once all has arrived. A file keeps the owner of the one that it replaces, and
 /// a new one gets its directory's. `rename` is the name for the archive's top.
-pub fn unpack(source: impl Read, dir: &Path, rename: Option<&Path>) -> io::Result<()> {
+pub fn unpack(
+    source: impl Read,
+    dir: &Path,
+    rename: Option<&Path>,
+    links: Links,
+) -> io::Result<()> {
     let staging = tempfile::Builder::new().prefix(STAGING).tempdir_in(dir);
     let staging = staging.map_err(|error| at(dir)(error.kind().into()))?;
     let mut archive = Archive::new(GzDecoder::new(source));
@@ -139,22 +155,45 @@ pub fn unpack(source: impl Read, dir: &Path, rename: Option<&Path>) -> io::Resul
     for entry in fs::read_dir(staging.path())? {
         let entry = entry?;
         let name = rename.map_or_else(|| entry.file_name().into(), Path::to_owned);
-        merge(&entry.path(), &dir.join(name), &fs::metadata(dir)?)?;
+        merge(&entry.path(), &dir.join(name), links)?;
     }
     Ok(())
 }
 
-fn merge(from: &Path, to: &Path, parent: &Metadata) -> io::Result<()> {
-    let (new, old) = (fs::symlink_metadata(from)?, fs::symlink_metadata(to).ok());
-    if let Some(old) = old.as_ref().filter(|it| it.is_dir() && new.is_dir()) {
+fn merge(from: &Path, to: &Path, links: Links) -> io::Result<()> {
+    let new = fs::symlink_metadata(from)?;
+    let to = &match links {
+        Links::Follow if !new.is_symlink() => follow(to).map_err(at(to))?,
+        _ => to.to_owned(),
+    };
+    let old = fs::symlink_metadata(to);
+    if new.is_dir() && old.as_ref().is_ok_and(Metadata::is_dir) {
         let mut entries = fs::read_dir(from)?;
-        return entries
-            .try_for_each(|it| it.and_then(|it| merge(&it.path(), &to.join(it.file_name()), old)));
+        return entries.try_for_each(|it| {
+            it.and_then(|it| merge(&it.path(), &to.join(it.file_name()), links))
+        });
     }
     if rustix::process::geteuid().is_root() {
-        give(from, old.as_ref().unwrap_or(parent))?;
+        let owner = old.or_else(|_| fs::metadata(to.with_file_name("")));
+        give(from, &owner.map_err(at(to))?)?;
     }
     place(from, to).map_err(at(to))
+}
+
+/// The end of the symbolic links that begin at `path`. It need not exist.
+fn follow(path: &Path) -> io::Result<PathBuf> {
+    let mut path = path.to_owned();
+    for _ in 0..MAX_LINKS {
+        let Ok(target) = fs::read_link(&path) else {
+            return Ok(path);
+        };
+        path = path.with_file_name("").join(target).components().collect();
+        // The copy would take the place of one such as /dev/null.
+        if fs::metadata(&path).is_ok_and(|it| !it.is_file() && !it.is_dir()) {
+            return Err(io::Error::other("it is a link to a device, pipe or socket"));
+        }
+    }
+    Err(rustix::io::Errno::LOOP.into())
 }
 
 /// Renames an entry, or copies it if `to` lies in another mount or is one.
@@ -177,9 +216,15 @@ fn place(from: &Path, to: &Path) -> io::Result<()> {
         return fs::read_dir(from)?
             .try_for_each(|it| it.and_then(|it| place(&it.path(), &to.join(it.file_name()))));
     }
+    // An interrupted copy may have left it, or the instance may have made it a link.
+    let _ = fs::remove_file(&beside);
     let copied = match new.is_symlink() {
         true => std::os::unix::fs::symlink(fs::read_link(from)?, &beside),
-        false => fs::copy(from, &beside).and_then(|_| File::open(&beside)?.sync_all()),
+        false => File::create_new(&beside).and_then(|mut file| {
+            file.set_permissions(new.permissions())?;
+            io::copy(&mut File::open(from)?, &mut file)?;
+            file.sync_all()
+        }),
     };
     let placed = copied
         .and_then(|()| own(&beside))

@@ -8,7 +8,7 @@ use std::{
 
 use weft_image::{
     Error, Upload, UploadKind,
-    archive::{UPLOAD_ROOT, digest, pack, unpack},
+    archive::{Links, UPLOAD_ROOT, digest, pack, unpack},
 };
 
 use crate::Host;
@@ -94,9 +94,40 @@ fn a_name_that_a_layer_would_take_for_a_deletion_is_refused() {
 fn a_copy_that_is_cut_short_changes_nothing() {
     let (dir, (_, archive)) = (tempfile::tempdir().unwrap(), folder(b"new"));
     for length in 0..archive.len() {
-        unpack(&archive[..length], dir.path(), None).unwrap_err();
+        unpack(&archive[..length], dir.path(), None, Links::Replace).unwrap_err();
         assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 0);
     }
-    unpack(&archive[..], dir.path(), Some(Path::new("copy"))).unwrap();
+    unpack(
+        &archive[..],
+        dir.path(),
+        Some(Path::new("copy")),
+        Links::Replace,
+    )
+    .unwrap();
     assert_eq!(fs::read(dir.path().join("copy/link")).unwrap(), b"new");
+}
+
+#[test]
+fn a_copy_goes_through_links_only_where_that_is_asked_for() {
+    for (links, want) in [(Links::Follow, "new"), (Links::Replace, "old")] {
+        let (dir, (_, archive)) = (tempfile::tempdir().unwrap(), folder(b"new"));
+        let path = |name: &str| dir.path().join(name);
+        for name in ["data", "volume"] {
+            fs::create_dir(path(name)).unwrap();
+        }
+        fs::write(path("marker"), "old").unwrap();
+        for (link, target) in [
+            ("data/bin", "../volume/"),
+            ("volume/run", "next"),
+            ("volume/next", "../marker"),
+            ("data/link", "../marker"),
+        ] {
+            symlink(target, path(link)).unwrap();
+        }
+        // A directory does not replace a link.
+        let copied = unpack(&archive[..], dir.path(), None, links);
+        assert_eq!(copied.is_ok(), links == Links::Follow);
+        assert_eq!(fs::read_to_string(path("marker")).unwrap(), want);
+        assert!(path("volume/run").is_symlink());
+    }
 }

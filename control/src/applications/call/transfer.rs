@@ -24,6 +24,13 @@ use crate::{
 };
 
 const MAX_ERROR_BYTES: usize = 2_000;
+const MAX_PATH_BYTES: u64 = 4_096;
+/// Resolves the path of a file, which need not exist.
+const REAL_PATH: [&str; 3] = [
+    "sh",
+    "-c",
+    r#"{ [ -f "$0" ] || [ ! -e "$0" ]; } && readlink -f "$0""#,
+];
 
 /// Offers an upload to the leads in turn. `start` opens it, if the lead lacks it.
 pub(crate) fn upload(
@@ -167,15 +174,38 @@ impl Cp {
     }
 
     fn copy_in(&self, target: &Target, path: &str) -> anyhow::Result<()> {
+        let copy = |(dir, name): (&Path, &Path)| {
+            let files = Spool::of_files(self.source.as_ref(), name, false)?;
+            self.tar(target, (&COPY_IN, &[dir]), &files)?.map(drop)
+        };
+        // GNU tar enters no directory for an empty archive, so it would pass a file for one.
+        if !path.ends_with('/')
+            && let Some(real) = self.real_path(target, path.as_ref())
+        {
+            return copy(split(&real));
+        }
         let mut nothing = Spool::new()?;
         archive::pack_nothing(&mut nothing)?;
         let (dir, name) = match self.tar(target, (&COPY_IN, &[path.as_ref()]), &nothing)? {
             Ok(_) => (Path::new(path), split(&self.source).1),
             Err(error) if path.ends_with('/') => return Err(error),
-            Err(_) => split(path),
+            Err(_) => return copy(split(path)),
         };
-        let files = Spool::of_files(self.source.as_ref(), name, false)?;
-        self.tar(target, (&COPY_IN, &[dir]), &files)?.map(drop)
+        let is_file = Path::new(&self.source).is_file();
+        let real = is_file
+            .then(|| self.real_path(target, &dir.join(name)))
+            .flatten();
+        copy(real.as_deref().map_or((dir, name), split))
+    }
+
+    /// The path without symbolic links, which tar would replace. `None` for a directory or device, and if the instance has no
+    /// shell. A host follows a container's links by itself.
+    fn real_path(&self, target: &Target, path: &Path) -> Option<String> {
+        let output = self.tar(target, (&REAL_PATH, &[path]), &Spool::new().ok()?);
+        let text =
+            io::read_to_string(output.ok()?.ok()?.reader().ok()?.take(MAX_PATH_BYTES)).ok()?;
+        let real = text.strip_suffix('\n').filter(|it| it.starts_with('/'));
+        real.map(str::to_owned)
     }
 
     fn copy_out(&self, target: &Target, path: &str) -> anyhow::Result<()> {
@@ -198,6 +228,38 @@ impl Cp {
             files.reader()?,
             dir,
             (!is_content).then_some(name),
+            archive::Links::Replace,
         )?)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_instance_resolves_files_and_links_to_them_but_no_directory_or_device() {
+        let temp = tempfile::tempdir().unwrap();
+        let dir = temp.path().canonicalize().unwrap();
+        std::fs::write(dir.join("file"), "").unwrap();
+        for (link, target) in [("link", "file"), ("dangling", "new"), ("null", "/dev/null")] {
+            std::os::unix::fs::symlink(target, dir.join(link)).unwrap();
+        }
+        for (name, want) in [
+            ("link", Some("file")),
+            ("dangling", Some("new")),
+            ("new", Some("new")),
+            ("null", None),
+            (".", None),
+        ] {
+            let mut command = std::process::Command::new(REAL_PATH[0]);
+            let output = command
+                .args(&REAL_PATH[1..])
+                .arg(dir.join(name))
+                .output()
+                .unwrap();
+            let want = want.map(|it| format!("{}\n", dir.join(it).display()));
+            assert_eq!(output.stdout, want.unwrap_or_default().as_bytes(), "{name}");
+        }
     }
 }

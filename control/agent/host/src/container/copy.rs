@@ -1,26 +1,31 @@
 //! `weft cp` for a container, whose image may have no tar.
 //!
-//! A thread takes the container's root for its own, so no path or symbolic link leads to the host's files.
+//! A thread takes the container's root for its own, so no path or symbolic link leads to the host's files. It does without
+//! `/proc`, whose links lead to whatever a process has open, also for the runtime while that enters the container.
 
 use std::{
     fs::{self, File},
     io::{self, BufWriter, Write},
-    path::{Path, PathBuf},
+    path::PathBuf,
 };
 
 use bytes::Bytes;
 use control_api::call::{CHUNK, COPY_IN, COPY_OUT, Frame};
 use nix::{
-    sched::{CloneFlags, unshare},
+    mount::{MntFlags, umount2},
+    sched::{CloneFlags, setns, unshare},
     unistd::{chroot, fchdir},
 };
 use tokio::{runtime::Handle, sync::mpsc, task::spawn_blocking};
 use weft_agent_driver::CallChannels;
-use weft_image::archive;
+use weft_image::archive::{self, Links};
 
 use super::uploads::Input;
 use crate::{
-    instance::pod::{Pod, PodRecord},
+    instance::{
+        pod::{Pod, PodRecord},
+        sandbox::unshare_privately,
+    },
     linux::netns::on_thread,
 };
 
@@ -48,14 +53,17 @@ impl Copy {
         record: &PodRecord,
         channels: CallChannels,
     ) -> Result<i32, String> {
-        let root =
+        let (mounts, root) =
             open_root(pod, record).map_err(|error| format!("failed to open its files: {error}"))?;
         let (CallChannels { from, to }, runtime) = (channels, Handle::current());
         let _ = to.send(Frame::Taken).await;
         let output = Output(to.clone());
         let copy = move || {
             unshare(CloneFlags::CLONE_FS)?;
+            setns(mounts, CloneFlags::CLONE_NEWNS)?;
             fchdir(&root).and_then(|()| chroot("."))?;
+            unshare_privately()?;
+            umount2("/proc", MntFlags::MNT_DETACH | MntFlags::UMOUNT_NOFOLLOW)?;
             match self {
                 Self::In(dir) => archive::unpack(
                     Input {
@@ -65,6 +73,7 @@ impl Copy {
                     },
                     &dir,
                     None,
+                    Links::Follow,
                 )
                 .map(|()| None),
                 Self::Out(dir, name) => archive::pack(
@@ -88,7 +97,8 @@ impl Copy {
     }
 }
 
-fn open_root(pod: &Pod, record: &PodRecord) -> io::Result<File> {
+/// The container's mount namespace and root directory.
+fn open_root(pod: &Pod, record: &PodRecord) -> io::Result<(File, File)> {
     let (container, fence) = record
         .container
         .as_ref()
@@ -96,13 +106,16 @@ fn open_root(pod: &Pod, record: &PodRecord) -> io::Result<File> {
         .ok_or(io::ErrorKind::NotFound)?;
     // The runtime's number is one of the fence's PID namespace, which only the fence's /proc shows.
     let pid = fs::read_to_string(pod.bundle(container).dir.join("pid"))?;
-    let root = File::open(Path::new(&format!(
-        "/proc/{}/root/proc/{}/root",
-        fence.pid,
-        pid.trim()
-    )))?;
+    let open = |name| {
+        File::open(format!(
+            "/proc/{}/root/proc/{}/{name}",
+            fence.pid,
+            pid.trim()
+        ))
+    };
+    let opened = (open("ns/mnt")?, open("root")?);
     match crate::linux::process::is_alive(fence) {
-        true => Ok(root),
+        true => Ok(opened),
         false => Err(io::Error::other("it has just ended")),
     }
 }

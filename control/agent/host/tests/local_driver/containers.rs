@@ -553,3 +553,38 @@ fn each_gpu_goes_to_one_container_also_across_a_restart_of_the_agent() {
     remove(&second, &id(2));
     remove(&second, &id(3));
 }
+
+#[test]
+#[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
+fn a_copy_follows_links_only_to_the_containers_own_files() {
+    let (site, driver) = site_with(&TestImage::new());
+    serve(&driver, &id(1), &of_image("app:1"));
+    let (marker, mut archive) = (site.path("marker"), Vec::new());
+    fs::write(&marker, "new").unwrap();
+    weft_image::archive::pack(&marker, Path::new("link"), false, &mut archive).unwrap();
+    fs::write(&marker, "host").unwrap();
+    exec(&driver, &id(1), "mkdir /own; echo old >/own/file");
+    for (target, code) in [
+        ("/own/file", 0),
+        (marker.to_str().unwrap(), 2),
+        ("/proc/1/root/own/other", 2),
+        ("/dev/null", 2),
+    ] {
+        exec(&driver, &id(1), &format!("ln -sf {target} /etc/link"));
+        let command = control_api::call::COPY_IN.into_iter().chain(["/etc"]);
+        let query = ExecQuery {
+            command: command.map(str::to_owned).collect(),
+            ..ExecQuery::default()
+        };
+        let input = [Frame::Input(archive.clone().into()), Frame::InputEnds];
+        let (frames, ended) = call(&input, |ends| {
+            driver.inside().unwrap().exec(&id(1), query, ends)
+        });
+        assert_eq!(ended, Ok(code), "{target}: {frames:?}");
+    }
+    assert_eq!(
+        exec(&driver, &id(1), "cat /own/*; ls -d /proc/1"),
+        "new/proc/1\n"
+    );
+    assert_eq!(fs::read_to_string(marker).unwrap(), "host");
+}
