@@ -111,7 +111,11 @@ impl Container {
             self,
             program,
             sandbox,
-            (&self.volumes(sandbox)?, &files),
+            [
+                &self.with_parts("image", &self.image_volumes)?,
+                &self.with_parts("part", &sandbox.volumes)?,
+                &files,
+            ],
             bounding_set()?,
         );
         fs::write(self.bundle.config(), serde_json::to_vec(&config)?)?;
@@ -122,13 +126,13 @@ impl Container {
         protect_cgroups()
     }
 
-    /// The instance's volumes. A part of one is mounted here first, since its users could redirect a path.
-    fn volumes(&self, sandbox: &Sandbox) -> io::Result<Vec<Bind>> {
-        let mut binds = sandbox.volumes.clone();
+    /// Mounts the parts of volumes here first, under the name `kind`, since their users could redirect a path.
+    fn with_parts(&self, kind: &str, binds: &[Bind]) -> io::Result<Vec<Bind>> {
+        let mut binds = binds.to_vec();
         for (number, bind) in binds.iter_mut().enumerate() {
             if let Some(part) = &bind.sub_path {
                 let source = MountSource::beneath(&bind.from, part)?;
-                bind.from = self.bundle.dir.join(format!("files/part.{number}"));
+                bind.from = self.bundle.dir.join(format!("files/{kind}.{number}"));
                 source.create_and_bind(&bind.from)?;
             }
         }

@@ -1,7 +1,8 @@
 //! An image's `VOLUME`s at which the goal file has no volume.
 //!
 //! Each gets a directory that outlasts the restarts of its container, as under Docker, and is removed with the instance.
-//! With `keepImageVolumes` those that hold data lie in a volume of the slot instead, by the hashes of their paths.
+//! With `keepImageVolumes` those that hold data lie in a volume of the slot instead, by the hashes of their paths. An
+//! instance without the setting can mount that volume by its name, so a link may stand in the place of such a directory.
 
 use std::{
     fs, io,
@@ -81,18 +82,12 @@ pub(crate) fn prepare(
             continue;
         }
         // Another digest may declare other paths.
-        let mut from = private.join(format!("{}.{number}", image.resolved.digest));
+        let from = private.join(format!("{}.{number}", image.resolved.digest));
         if run.keeps_image_volumes && !is_scratch(&to) {
-            let digest = weft_image::archive::digest(to.as_os_str().as_encoded_bytes())?;
-            let kept = lasting()?.join(digest.trim_start_matches("sha256:"));
-            match (kept.is_dir(), from.is_dir()) {
-                (true, _) => {}
-                // The instance has run without the setting.
-                (false, true) => fs::rename(&from, &kept)?,
-                (false, false) => Seed::new(dir, user).create(&kept)?,
-            }
-            from = kept;
-        } else if !from.is_dir() {
+            binds.push(keep(to, (&from, lasting()?), &Seed::new(dir, user))?);
+            continue;
+        }
+        if !from.is_dir() {
             // It needs no sync, because a reboot removes it.
             let new = from.with_added_extension("new");
             remove_all(&new)?;
@@ -108,8 +103,33 @@ pub(crate) fn prepare(
     Ok(binds)
 }
 
+/// Finds or creates the directory for the mount point `to` in the slot's volume `lasting`.
+fn keep(to: PathBuf, (private, lasting): (&Path, PathBuf), seed: &Seed) -> io::Result<Bind> {
+    let digest = weft_image::archive::digest(to.as_os_str().as_encoded_bytes())?;
+    let name = digest.trim_start_matches("sha256:");
+    let kept = lasting.join(name);
+    match kept.symlink_metadata() {
+        Ok(it) if it.is_dir() => {}
+        Ok(_) => {
+            let problem = format!("{} is not a directory: remove it", kept.display());
+            return Err(io::Error::other(problem));
+        }
+        // The instance has run without the setting.
+        Err(_) if private.is_dir() => fs::rename(private, &kept)?,
+        Err(_) => seed.create(&kept)?,
+    }
+    Ok(Bind {
+        from: lasting,
+        to,
+        // The launcher opens it beneath the volume, whatever has taken its place by then.
+        sub_path: Some(name.into()),
+        ..Bind::default()
+    })
+}
+
 #[cfg(test)]
 mod tests {
+    use std::os::unix::fs::{MetadataExt, symlink};
 
     use serde_json::{from_value, json};
 
@@ -130,5 +150,29 @@ mod tests {
             let found = warning(&declared, &run).map(|it| it.contains("in /var/lib/db/data/:"));
             assert_eq!(found, is_lost.then_some(true), "{mount_path}");
         }
+    }
+
+    #[test]
+    fn a_link_in_the_place_of_a_kept_directory_is_not_followed() {
+        let temp = tempfile::tempdir().unwrap();
+        let [private, lasting, outside] =
+            ["private", "lasting", "outside"].map(|it| temp.path().join(it));
+        for dir in [&lasting, &outside] {
+            fs::create_dir(dir).unwrap();
+        }
+        let own = outside.metadata().unwrap();
+        let seed = Seed::new(
+            None,
+            Owner {
+                uid: own.uid(),
+                gid: own.gid(),
+            },
+        );
+        let bind = || keep("/data".into(), (&private, lasting.clone()), &seed);
+        let kept = lasting.join(bind().unwrap().sub_path.unwrap());
+        fs::remove_dir(&kept).unwrap();
+        symlink(&outside, &kept).unwrap();
+        assert!(bind().unwrap_err().to_string().contains("not a directory"));
+        seed.copy_to(&kept).unwrap_err();
     }
 }

@@ -41,7 +41,7 @@ pub(super) fn config(
     container: &Container,
     program: &Program<'_>,
     sandbox: &Sandbox,
-    (volumes, files): (&[Bind], &[Bind]),
+    [image_volumes, volumes, files]: [&[Bind]; 3],
     available: u64,
 ) -> Value {
     let (devices, options) = (&container.devices, &container.options);
@@ -97,7 +97,7 @@ pub(super) fn config(
     // Parents come before their children. Of two mounts at one path the later one is seen.
     added.sort_by(|a, b| a.0.cmp(&b.0));
     // Symbolic links such as /var/run give a path two names, so the order of names alone would let a mount hide another.
-    mounts.extend(container.image_volumes.iter().map(mount));
+    mounts.extend(image_volumes.iter().map(mount));
     mounts.extend(added.into_iter().map(|(_, mount)| mount));
     mounts.extend(files.iter().map(mount));
     let mut hooks = BTreeMap::<_, Vec<_>>::new();

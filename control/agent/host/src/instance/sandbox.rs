@@ -84,7 +84,7 @@ impl Sandbox {
                 file.bind(path)?;
             }
         }
-        mounts::write(&self.files, self.account.as_ref())?;
+        mounts::write(&self.files, self.account.as_ref(), &volumes.paths())?;
         // Hide other instances' data. Its own directories are already mounted.
         if self.data.exists() {
             identity_dir.bind(&self.data)?;

@@ -199,10 +199,15 @@ impl<'a> Volumes<'a> {
         sources.collect::<io::Result<_>>().map(Self)
     }
 
+    /// Their mount points.
+    pub(crate) fn paths(&self) -> Vec<&'a Path> {
+        self.0.iter().map(|(_, bind)| &*bind.to).collect()
+    }
+
     /// Mounts them in the caller's private mount namespace.
     pub(crate) fn mount(&self) -> io::Result<()> {
         for (source, bind) in &self.0 {
-            source.create_and_bind(&bind.to)?;
+            source.bind_inside(&bind.to, &self.paths())?;
             if bind.read_only {
                 read_only(&bind.to)?;
             }
@@ -218,8 +223,12 @@ pub(crate) fn read_only(path: &Path) -> io::Result<()> {
     done.map_err(|error| with_path("protect", path)(error.into()))
 }
 
-/// Writes the files and bind-mounts each at its path.
-pub(crate) fn write(files: &[MountedFile], account: Option<&Account>) -> io::Result<()> {
+/// Writes the files and bind-mounts each at its path, which may lie in one of `volumes`.
+pub(crate) fn write(
+    files: &[MountedFile],
+    account: Option<&Account>,
+    volumes: &[&Path],
+) -> io::Result<()> {
     if files.is_empty() {
         return Ok(());
     }
@@ -229,7 +238,7 @@ pub(crate) fn write(files: &[MountedFile], account: Option<&Account>) -> io::Res
     for (number, file) in files.iter().enumerate() {
         let staged = dir.join(number.to_string());
         file.write(&staged, account)?;
-        MountSource::new(&staged)?.create_and_bind(Path::new(&file.path))?;
+        MountSource::new(&staged)?.bind_inside(Path::new(&file.path), volumes)?;
     }
     // The bind mounts keep the files alive.
     fs::remove_dir_all(dir)

@@ -27,7 +27,12 @@ use nix::{
     mount::{MsFlags, mount},
     unistd::{Group, User},
 };
-use rustix::fs::{AtFlags, Gid, Mode, OFlags, ResolveFlags, Uid, chownat, mkdirat, openat2};
+use rustix::{
+    fs::{
+        AtFlags, FileType, Gid, Mode, OFlags, ResolveFlags, Uid, chownat, mkdirat, mknodat, openat2,
+    },
+    io::Errno,
+};
 
 use crate::error::with_path;
 
@@ -77,7 +82,7 @@ pub(crate) fn mount_all<'a>(
         source.bind(Path::new(path))?;
     }
     for (path, source) in named {
-        source.create_and_bind(&path)?;
+        source.bind_inside(&path, &[])?;
     }
     tmpfs(Path::new(RUN), 0o755)?;
     for (name, entry) in host_run_entries {
@@ -146,25 +151,12 @@ impl MountSource {
     /// Opens a part of a volume, to which no symbolic link may lead out of it. Missing directories are created.
     pub(crate) fn beneath(volume: &Path, part: &Path) -> io::Result<Self> {
         let root = File::open(volume).map_err(with_path("find", volume))?;
-        let open = |path: &Path| {
-            let (flags, resolve) = (
-                OFlags::PATH | OFlags::CLOEXEC,
-                ResolveFlags::BENEATH | ResolveFlags::NO_MAGICLINKS,
-            );
-            openat2(
-                &root,
-                Path::new(".").join(path),
-                flags,
-                Mode::empty(),
-                resolve,
-            )
-            .map(File::from)
-        };
+        let open = |path: &Path| open_beneath(&root, path);
         let walk = || {
             let (mut walked, mut entry) = (PathBuf::new(), open(Path::new(""))?);
             for name in part {
                 walked.push(name);
-                if matches!(open(&walked), Err(rustix::io::Errno::NOENT)) {
+                if matches!(open(&walked), Err(Errno::NOENT)) {
                     let like = entry.metadata()?;
                     mkdirat(&entry, name, Mode::from_raw_mode(like.mode()))?;
                     let owner = (
@@ -197,6 +189,53 @@ impl MountSource {
         bound.map_err(|error| with_path("mount", path)(error.into()))
     }
 
+    /// As [`MountSource::create_and_bind`], at a path that may lie in one of the instance's `volumes` or private directories.
+    /// The links that the instance has left there lead nowhere else.
+    pub(crate) fn bind_inside(&self, path: &Path, volumes: &[&Path]) -> io::Result<()> {
+        let private = ON_DISK.map(|it| it.0).into_iter().chain([WORKING_DIR]);
+        let trees = private.map(Path::new).chain(volumes.iter().copied());
+        let above = trees
+            .filter(|it| path != *it)
+            .filter_map(|it| Some((it, path.strip_prefix(it).ok()?)));
+        let Some((tree, part)) = above.min_by_key(|(_, part)| part.iter().count()) else {
+            return self.create_and_bind(path);
+        };
+        let point = self
+            .mount_point(tree, part)
+            .map_err(with_path("make", path))?;
+        self.bind(Path::new(&format!("/proc/self/fd/{}", point.as_raw_fd())))
+    }
+
+    /// Opens or creates `part` beneath `tree`, as a directory if this is one.
+    fn mount_point(&self, tree: &Path, part: &Path) -> io::Result<File> {
+        let root = File::open(tree)?;
+        let (mut walked, mut entry) = (PathBuf::new(), root.try_clone()?);
+        for name in part {
+            walked.push(name);
+            if matches!(open_beneath(&root, &walked), Err(Errno::NOENT)) {
+                // Neither call follows a link.
+                match walked != part || self.0.metadata()?.is_dir() {
+                    true => mkdirat(&entry, name, Mode::from_raw_mode(0o777))?,
+                    false => mknodat(
+                        &entry,
+                        name,
+                        FileType::RegularFile,
+                        Mode::from_raw_mode(0o666),
+                        0,
+                    )?,
+                }
+            }
+            entry = open_beneath(&root, &walked).map_err(|error| match error {
+                Errno::XDEV => io::Error::other(format!(
+                    "a symbolic link on the way is absolute or leads out of {}: remove it",
+                    tree.display()
+                )),
+                error => error.into(),
+            })?;
+        }
+        Ok(entry)
+    }
+
     /// As [`MountSource::bind`], at a path that may not be there yet.
     pub(crate) fn create_and_bind(&self, path: &Path) -> io::Result<()> {
         let make = || {
@@ -213,6 +252,21 @@ impl MountSource {
         }
         self.bind(path)
     }
+}
+
+fn open_beneath(root: &File, path: &Path) -> Result<File, Errno> {
+    let (flags, resolve) = (
+        OFlags::PATH | OFlags::CLOEXEC,
+        ResolveFlags::BENEATH | ResolveFlags::NO_MAGICLINKS,
+    );
+    openat2(
+        root,
+        Path::new(".").join(path),
+        flags,
+        Mode::empty(),
+        resolve,
+    )
+    .map(File::from)
 }
 
 pub(crate) fn tmpfs(path: &Path, mode: u32) -> io::Result<()> {
@@ -403,5 +457,32 @@ mod tests {
         ] {
             assert_eq!(TmpfilesDir::parse(line), dir, "{line}");
         }
+    }
+
+    #[test]
+    fn no_mount_point_is_made_through_a_link_that_leaves_its_volume() {
+        let temp = tempfile::tempdir().unwrap();
+        let [volume, outside, file] = ["volume", "outside", "file"].map(|it| temp.path().join(it));
+        for dir in [&volume.join("v2"), &outside] {
+            fs::create_dir_all(dir).unwrap();
+        }
+        fs::write(&file, "").unwrap();
+        symlink(&outside, volume.join("dir")).unwrap();
+        symlink("../outside/marker", volume.join("dangling")).unwrap();
+        symlink("v2", volume.join("current")).unwrap();
+        let source = MountSource::new(&file).unwrap();
+        for part in ["dir/marker", "dir/sub/marker", "dangling"] {
+            let error = source
+                .bind_inside(&volume.join(part), &[&volume])
+                .unwrap_err();
+            assert!(error.to_string().contains("symbolic link"), "{error}");
+            source.mount_point(&volume, Path::new(part)).unwrap_err();
+            MountSource::beneath(&volume, Path::new(part)).unwrap_err();
+        }
+        assert_eq!(fs::read_dir(&outside).unwrap().count(), 0);
+        source
+            .mount_point(&volume, Path::new("current/new/conf"))
+            .unwrap();
+        assert!(volume.join("v2/new/conf").is_file());
     }
 }

@@ -44,8 +44,9 @@ impl Seed {
         let new = path.with_file_name(format!(".{name}.new"));
         remove_all(&new)?;
         let created = self.copy_to(&new).and_then(|()| {
-            let dir = File::open(&new)?;
-            if fs::read_dir(&new)?.next().is_some() {
+            let dir = open_dir(&new)?;
+            // Every directory lists itself and its parent.
+            if Dir::read_from(&dir)?.nth(2).is_some() {
                 syncfs(&dir)?;
             }
             fs::rename(&new, path)?;
@@ -103,7 +104,7 @@ impl Seed {
     pub(crate) fn copy_to(&self, path: &Path) -> io::Result<()> {
         let copy = || {
             fs::create_dir_all(path)?;
-            let target = File::open(path)?;
+            let target = open_dir(path)?;
             if self.is_hidden {
                 target.set_permissions(fs::Permissions::from_mode(0o777))?;
             }
@@ -114,6 +115,12 @@ impl Seed {
         };
         copy().map_err(with_path("copy the image's files to", path))
     }
+}
+
+/// Opens a directory whose parent an instance may have mounted.
+fn open_dir(path: &Path) -> io::Result<File> {
+    let flags = OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+    Ok(openat(CWD, path, flags, Mode::empty())?.into())
 }
 
 fn copy_tree(source: File, target: File) -> io::Result<()> {
