@@ -49,23 +49,24 @@ impl Builder {
         Ok(())
     }
 
-    pub(super) fn build(&self, build: &Build) -> anyhow::Result<Archive> {
-        let (dir, mut command) = (scratch_dir()?, Command::new(self.0));
-        let tag = format!("localhost/weft/{}/{}", build.application, build.service);
-        // An attestation has the time of the build, so an unchanged image would restart its service.
+    fn build_command(&self, tag: &str, arguments: &[String]) -> Command {
+        let has_values = arguments.iter().any(|it| it.starts_with("--build-arg"));
+        let mut command = Command::new(self.0);
+        // Variables, unlike options, may go to any of the programs: podman can be installed as `docker`.
         command
+            // An attestation has the time of the build, so an unchanged image would restart its service.
             .env("BUILDX_NO_DEFAULT_ATTESTATIONS", "1")
-            .args(["build", "--tag", &tag]);
-        if self.0 != "docker" {
             // OCI's format has no HEALTHCHECK.
-            command.arg("--format=docker");
+            .env("BUILDAH_FORMAT", "docker")
             // The cache gives an unchanged image the same digest. That of buildah 1.28 misses a changed argument in an ENV.
-            let has_values = build
-                .arguments
-                .iter()
-                .any(|it| it.starts_with("--build-arg"));
-            command.arg(format!("--layers={}", !has_values));
-        }
+            .env("BUILDAH_LAYERS", (!has_values).to_string())
+            .args(["build", "--tag", tag]);
+        command
+    }
+
+    pub(super) fn build(&self, build: &Build) -> anyhow::Result<Archive> {
+        let tag = format!("localhost/weft/{}/{}", build.application, build.service);
+        let (dir, mut command) = (scratch_dir()?, self.build_command(&tag, &build.arguments));
         if let Some(text) = &build.dockerfile {
             let path = dir.path().join("Dockerfile");
             fs::write(&path, text)?;
@@ -90,5 +91,17 @@ impl Builder {
         };
         self.run(&mut command)?;
         Archive::of_image(fs::File::open(path)?)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_podman_that_is_called_docker_keeps_the_healthcheck() {
+        let command = Builder("docker").build_command("tag", &[]);
+        let format = command.get_envs().find(|it| it.0 == "BUILDAH_FORMAT");
+        assert_eq!(format.and_then(|it| it.1), Some("docker".as_ref()));
     }
 }
