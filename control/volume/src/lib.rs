@@ -18,6 +18,8 @@ mod metadata;
 mod receiver;
 mod scanner;
 mod sender;
+mod space;
+mod survey;
 #[cfg(test)]
 mod tests;
 mod wire;
@@ -31,6 +33,8 @@ pub use self::{
     receiver::{Receiver, apply_messages},
     scanner::{Pass, Progress, Size, measure},
     sender::{Sender, copy_locally},
+    space::Space,
+    survey::{Survey, dig_holes, survey},
     wire::Channel,
 };
 

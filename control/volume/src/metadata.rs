@@ -25,6 +25,8 @@ const LOCAL_XATTRS: [&[u8]; 4] = [
     b"security.ima",
     b"btrfs.compression",
 ];
+/// An NFSv4 mount lists its ACLs on every file and refuses to remove them, and no other file system takes them.
+const NFS_XATTRS: &[u8] = b"system.nfs4_";
 /// `XATTR_SIZE_MAX` and `XATTR_LIST_MAX`.
 const MAX_XATTR_BYTES: usize = 64 << 10;
 
@@ -34,7 +36,7 @@ pub(crate) struct Metadata {
     gid: u32,
     mode: u32,
     mtime: (i64, i64),
-    xattrs: Vec<(Vec<u8>, Vec<u8>)>,
+    pub(crate) xattrs: Vec<(Vec<u8>, Vec<u8>)>,
 }
 
 /// Serves the calls that take no directory descriptor.
@@ -42,6 +44,10 @@ pub(crate) fn path_at(parent: BorrowedFd<'_>, name: &[u8]) -> PathBuf {
     Path::new("/proc/self/fd")
         .join(parent.as_raw_fd().to_string())
         .join(OsStr::from_bytes(name))
+}
+
+fn is_copied(name: &[u8]) -> bool {
+    !name.is_empty() && !LOCAL_XATTRS.contains(&name) && !name.starts_with(NFS_XATTRS)
 }
 
 fn xattr_names(path: &Path) -> io::Result<Vec<Vec<u8>>> {
@@ -52,7 +58,7 @@ fn xattr_names(path: &Path) -> io::Result<Vec<Vec<u8>>> {
     let length = fs::llistxattr(path, &mut list[..])?;
     let names = list[..length]
         .split(|it| *it == 0)
-        .filter(|it| !it.is_empty() && !LOCAL_XATTRS.contains(it));
+        .filter(|it| is_copied(it));
     Ok(names.map(Vec::from).collect())
 }
 
@@ -118,5 +124,16 @@ impl Metadata {
             },
         };
         Ok(fs::utimensat(parent, name, &times, no_follow)?)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_acls_of_an_nfs_mount_stay_behind() {
+        assert!(!is_copied(b"system.nfs4_acl") && !is_copied(b"system.nfs4_dacl"));
+        assert!(is_copied(b"system.posix_acl_access"));
     }
 }

@@ -17,15 +17,15 @@ use rustix::{
 };
 
 use crate::{
-    Channel, CopyError, Progress, Root, Size,
+    Channel, CopyError, Progress, Root, Space,
     blocks::EXTENT_BYTES,
     metadata::path_at,
     scanner::{Scanner, Task, locate, open},
     wire::{Kind, Message, decode},
 };
 
-/// The space that a copy leaves free, unless that is more than a twentieth of the disk.
-const RESERVE_BYTES: u64 = 256 << 20;
+/// The bytes that are written between two looks at the free space.
+const CHECK_INTERVAL_BYTES: usize = 1 << 20;
 
 /// A connection whose sender has the key.
 pub struct Receiver(Channel);
@@ -63,64 +63,32 @@ impl Receiver {
         }
         let present = Scanner::new(Task::List, &mut self.0, &Progress::default())
             .scan(roots, &mut Vec::new())?;
-        let disks = disks(roots)?;
-        check_space(&disks, size, present)?;
+        let space = Space::of(roots)?;
+        space.admit(size, present)?;
         self.0.send(&Message::Sync { is_final: false })?;
-        let mut selected = None;
+        let (mut selected, mut unchecked) = (None, 0);
         loop {
             match self.0.receive()? {
                 (Message::Sync { is_final }, _) => {
                     if is_final {
                         finish()?;
                     }
-                    disks.iter().try_for_each(fs::syncfs)?;
+                    space.sync()?;
                     self.0.send(&Message::Sync { is_final })?;
                     if is_final {
                         return Ok(());
                     }
                 }
-                message => apply(roots, &mut selected, message)?,
+                message => {
+                    unchecked += message.1.len();
+                    if unchecked >= CHECK_INTERVAL_BYTES {
+                        unchecked = 0;
+                        space.check_reserve()?;
+                    }
+                    apply(roots, &mut selected, message)?;
+                }
             }
         }
-    }
-}
-
-/// A directory of each file system. It is opened before the writes, because `syncfs` reports only later errors.
-fn disks(roots: &[Root]) -> io::Result<Vec<File>> {
-    let mut disks = std::collections::BTreeMap::new();
-    for root in roots.iter().filter(|it| matches!(it, Root::Volume(_))) {
-        let dir = File::open(root.path())?;
-        disks.insert(fs::fstat(&dir)?.st_dev, dir);
-    }
-    Ok(disks.into_values().collect())
-}
-
-fn check_space(disks: &[File], needed: Size, mut room: Size) -> Result<(), CopyError> {
-    for disk in disks {
-        let stats = fs::fstatvfs(disk)?;
-        let reserve = RESERVE_BYTES.min(stats.f_blocks.saturating_mul(stats.f_frsize) / 20);
-        room.bytes = room.bytes.saturating_add(
-            stats
-                .f_bavail
-                .saturating_mul(stats.f_frsize)
-                .saturating_sub(reserve),
-        );
-        // Btrfs counts no inodes.
-        room.files = room.files.saturating_add(if stats.f_files == 0 {
-            u64::MAX
-        } else {
-            stats.f_ffree
-        });
-    }
-    let amounts = [
-        ("MiB", needed.bytes >> 20, room.bytes >> 20),
-        ("inodes", needed.files, room.files),
-    ];
-    match amounts.into_iter().find(|(_, needed, room)| needed > room) {
-        Some((unit, needed, room)) => Err(CopyError::Refused(format!(
-            "the copy needs {needed} {unit}, and the disk has room for {room}: free some"
-        ))),
-        None => Ok(()),
     }
 }
 

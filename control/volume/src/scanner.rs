@@ -97,6 +97,20 @@ pub(crate) fn open(parent: BorrowedFd<'_>, path: &[u8], flags: OFlags) -> io::Re
     }
 }
 
+/// The entries of a directory, in order.
+pub(crate) fn names(dir: &File) -> io::Result<Vec<Vec<u8>>> {
+    let mut names = Vec::new();
+    for entry in Dir::read_from(dir)? {
+        match entry?.file_name().to_bytes() {
+            b"." | b".." => {}
+            name => names.push(name.to_vec()),
+        }
+    }
+    names.sort_unstable();
+    names.dedup();
+    Ok(names)
+}
+
 /// A root's directory, and its name there.
 pub(crate) fn locate(root: &Root) -> io::Result<(File, &[u8])> {
     Ok(match root {
@@ -259,16 +273,8 @@ impl<'a> Scanner<'a> {
                 io::Error::other(format!("it is more than {MAX_DEPTH} directories deep")).into(),
             );
         }
-        let mut names = Vec::new();
-        for entry in Dir::read_from(dir)? {
-            match entry?.file_name().to_bytes() {
-                b"." | b".." => {}
-                b"lost+found" if self.path.is_empty() => {}
-                name => names.push(name.to_vec()),
-            }
-        }
-        names.sort_unstable();
-        names.dedup();
+        let mut names = names(dir)?;
+        names.retain(|it| it != b"lost+found" || !self.path.is_empty());
         for (name, mut gone) in node
             .children
             .extract_if(.., |name, _| names.binary_search(name).is_err())
