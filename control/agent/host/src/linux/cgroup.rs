@@ -28,6 +28,7 @@ use control_model::goal::{Requests, runtime::Limits};
 use nix::{
     mount::{MntFlags, MsFlags, mount, umount2},
     sched::{CloneFlags, unshare},
+    unistd::{AccessFlags, access},
 };
 use serde::{Deserialize, Serialize};
 
@@ -81,16 +82,7 @@ enum Kind {
 impl Cgroups {
     /// Discovers the hierarchies below `root` (`/sys/fs/cgroup`).
     pub(crate) fn find(root: &Path, run_dir: &Path) -> Self {
-        let hierarchies: Vec<_> = [
-            (root.to_owned(), "cgroup.controllers", Kind::V2),
-            (root.join("cpu"), "cpu.shares", Kind::V1Cpu),
-            (root.join("memory"), "memory.limit_in_bytes", Kind::V1Memory),
-            (root.join("cpuacct"), "cpuacct.usage", Kind::V1Usage),
-        ]
-        .into_iter()
-        .filter(|(root, file, _)| root.join(file).exists())
-        .map(|(root, _, kind)| Hierarchy { root, kind })
-        .collect();
+        let hierarchies = Hierarchy::find(root, |it| access(it, AccessFlags::W_OK).is_ok());
         let prefix = format!("weft-{:08x}", fnv1a(run_dir.as_os_str().as_encoded_bytes()));
         let cgroups = Self {
             hierarchies,
@@ -369,6 +361,29 @@ impl Group {
 }
 
 impl Hierarchy {
+    /// A system container on a host with both versions gets the controllers of v1 read-only. It may use the v2
+    /// hierarchy, which limits nothing there, but counts CPU time and freezes.
+    fn find(root: &Path, is_writable: impl Fn(&Path) -> bool) -> Vec<Self> {
+        let found = |(root, file, kind): (PathBuf, &str, Kind)| {
+            root.join(file).exists().then_some(Self { root, kind })
+        };
+        let usual = [
+            (root.to_owned(), "cgroup.controllers", Kind::V2),
+            (root.join("cpu"), "cpu.shares", Kind::V1Cpu),
+            (root.join("memory"), "memory.limit_in_bytes", Kind::V1Memory),
+            (root.join("cpuacct"), "cpuacct.usage", Kind::V1Usage),
+        ];
+        let usual = Vec::from_iter(usual.into_iter().filter_map(found));
+        match found((root.join("unified"), "cgroup.controllers", Kind::V2)) {
+            Some(unified)
+                if is_writable(&unified.root) && !usual.iter().any(|it| is_writable(&it.root)) =>
+            {
+                vec![unified]
+            }
+            _ => usual,
+        }
+    }
+
     fn has_memory(&self) -> bool {
         self.kind == Kind::V1Memory || lists(&self.root.join("cgroup.controllers"), "memory")
     }

@@ -10,6 +10,7 @@ use std::{
 };
 
 use super::{Cgroups, Kind, make_dir};
+use crate::error::with_path;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// Waits `$1` seconds or for the end of its input, and thaws the group `$2`. Under v1 that was made for the purpose.
@@ -40,7 +41,13 @@ impl Cgroups {
                 .with_file_name("freezer")
                 .join(format!("{}-{name}", self.prefix)),
         };
-        own.metadata().and_then(|_| make_dir(&dir))?;
+        own.metadata().map_err(|_| {
+            let root = hierarchy.root.display();
+            io::Error::other(format!(
+                "it has none: make {root} writable, and restart the service"
+            ))
+        })?;
+        make_dir(&dir).map_err(with_path("make", &dir))?;
         let watchdog = Command::new("sh")
             .args(["-c", THAW, "thaw", &limit.as_secs().to_string()])
             .arg(&dir)

@@ -58,6 +58,17 @@ fn written(kind: Kind, requests: Requests, limits: Limits) -> String {
 }
 
 #[test]
+fn a_container_with_read_only_controllers_of_v1_uses_the_hierarchy_of_v2() {
+    let root = FakeRoot::new(&[("cpu/cpu.shares", ""), ("unified/cgroup.controllers", "")]);
+    let kinds = |writable: &str| {
+        let found = Hierarchy::find(root.0.path(), |it| it.starts_with(root.path(writable)));
+        Vec::from_iter(found.iter().map(|it| it.kind))
+    };
+    assert_eq!(kinds("unified"), [Kind::V2]);
+    assert_eq!(kinds(""), [Kind::V1Cpu]);
+}
+
+#[test]
 fn the_instances_together_weigh_as_much_as_they_request() {
     let root = FakeRoot::new(&[
         ("cpu/cpu.shares", "1024"),
