@@ -6,37 +6,50 @@
 //!
 //! restic on the live files would mix moments, and a database restored from that starts with wrong data.
 
+mod history;
+pub(crate) mod host_network;
+mod repository;
 pub(crate) mod restic;
+pub(crate) mod restore;
+#[cfg(test)]
+mod tests;
+mod writer;
 
 use std::{
     fs::{self, File},
-    io,
+    io::{self, Read},
+    path::Path,
     sync::{
         Arc,
-        atomic::{AtomicBool, Ordering::Relaxed},
+        atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed},
     },
     thread::{self, JoinHandle},
     time::{Duration, Instant, UNIX_EPOCH},
 };
 
 use control_model::{
-    goal::runtime::Egress,
     name::InstanceId,
-    volume::{BackupOrder, BackupStatus},
+    volume::{BackupLine, BackupOrder, BackupStatus, VolumeId},
 };
-use nix::sched::{CloneFlags, setns};
+use weft_agent_driver::State;
 use weft_volume::{CopyError, Pass, Sender, copy_locally};
 
-use self::restic::Restic;
+use self::{restic::Restic, writer::Writer};
 use crate::{
     instance::pod::{Pod, PodRecord},
     shared::Shared,
-    storage::volumes::{BackupRecord, make_roots, roots},
+    storage::volumes::{BackupRecord, check_mounted, make_roots, roots},
 };
 
 const MAX_FREEZE: Duration = Duration::from_secs(30);
 /// The pause after an attempt, unless the period is shorter or the order changes.
 const RETRY_DELAY: Duration = Duration::from_secs(600);
+/// The time for which the first backup of a volume waits for the instances that start on it.
+const START_TIMEOUT: Duration = Duration::from_secs(20);
+/// The backups that a host runs at once. One that hangs delays the others by [`TURN_TIMEOUT`] at most.
+const MAX_RUNNING: usize = 2;
+const TURN_TIMEOUT: Duration = Duration::from_secs(300);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The backups of one instance.
 #[derive(Debug, Default)]
@@ -50,75 +63,75 @@ fn now_s() -> u64 {
     UNIX_EPOCH.elapsed().unwrap_or_default().as_secs()
 }
 
+fn random() -> io::Result<u128> {
+    let mut bytes = [0; 16];
+    File::open("/dev/urandom")?.read_exact(&mut bytes)?;
+    Ok(u128::from_le_bytes(bytes))
+}
+
+/// True if a volume with this record needs a backup. A restored one has none to make for a period.
+fn is_due(record: &BackupRecord, order: &BackupOrder, now_s: u64) -> bool {
+    let status = &record.status;
+    status.failure.is_some()
+        || ![0, status.request].contains(&order.request)
+        || order.repositories().all(|it| it != record.repository())
+        || status
+            .covered_s()
+            .is_none_or(|it| it.abs_diff(now_s) >= order.policy.every_s.into())
+}
+
+/// The record of each volume. One that 0.3.0 has backed up learns its repository, which must then exist.
+fn read_records(root: &Path, order: &BackupOrder) -> Vec<(VolumeId, BackupRecord)> {
+    let read = |volume: &VolumeId| {
+        let mut record = BackupRecord::read(root, volume).unwrap_or_default();
+        if record.status.line.is_none() && record.status.taken_s.is_some() {
+            record.status.line = Some(Box::new(BackupLine {
+                name: record.line_name(),
+                repository: order.policy.repository.clone(),
+                ..BackupLine::default()
+            }));
+            // The next poll tries again.
+            let _ = record.write(root, std::slice::from_ref(volume));
+        }
+        (volume.clone(), record)
+    };
+    order.volumes.iter().map(read).collect()
+}
+
 impl Schedule {
     /// Starts a backup if one is due.
     pub(crate) fn poll(&mut self, shared: &Arc<Shared>, instance: &PodRecord) {
         let is_idle = self.running.as_ref().is_none_or(JoinHandle::is_finished);
-        let Some(order) = instance
-            .run
-            .backup
-            .as_deref()
-            .filter(|it| is_idle && !it.volumes.is_empty())
-        else {
+        let Some(order) = instance.run.backup.as_deref().filter(|_| is_idle) else {
             return;
         };
+        let (root, mut order) = (shared.volumes.root(), order.clone());
+        // A service that shares a volume may have yet to start.
+        order
+            .volumes
+            .retain(|it| root.join(it.path()).symlink_metadata().is_ok());
         let every = Duration::from_secs(order.policy.every_s.into());
         if self
             .attempted
             .as_ref()
-            .is_some_and(|(last, at)| last == order && at.elapsed() < every.min(RETRY_DELAY))
+            .is_some_and(|(last, at)| *last == order && at.elapsed() < every.min(RETRY_DELAY))
         {
             return;
         }
-        let mut record = BackupRecord::of(shared.volumes.root(), &order.volumes);
-        let BackupStatus {
-            taken_s,
-            failure,
-            request,
-        } = &record.status;
-        if failure.is_none()
-            && [0, *request].contains(&order.request)
-            && taken_s.is_some_and(|it| it.abs_diff(now_s()) < every.as_secs())
-        {
+        let records = read_records(root, &order);
+        if !records.iter().any(|it| is_due(&it.1, &order, now_s())) {
             return;
         }
         self.attempted = Some((order.clone(), Instant::now()));
-        let (shared, id, order, is_cancelled) = (
-            shared.clone(),
-            instance.id.clone(),
-            order.clone(),
-            self.is_cancelled.clone(),
-        );
-        let run = move || {
-            let failure = back_up(&shared, (&id, &order), &mut record, &is_cancelled)
-                .err()
-                .map(|it| it.to_string());
-            if is_cancelled.load(Relaxed) {
-                return;
-            }
-            (record.status.failure, record.status.request) = (failure.clone(), order.request);
-            match record
-                .write(shared.volumes.root(), &order.volumes)
-                .err()
-                .map(|it| it.to_string())
-                .or(failure)
-            {
-                None => tracing::info!(
-                    service = id.service,
-                    instance = id.instance,
-                    "backed up a slot's volumes"
-                ),
-                Some(error) => tracing::warn!(
-                    service = id.service,
-                    instance = id.instance,
-                    error,
-                    "failed to back up a slot's volumes"
-                ),
-            }
+        let attempt = Attempt {
+            shared: shared.clone(),
+            id: instance.id.clone(),
+            order,
+            is_cancelled: self.is_cancelled.clone(),
         };
         self.running = thread::Builder::new()
             .name("backup".to_owned())
-            .spawn(run)
+            .spawn(move || attempt.run(&records))
             .ok();
     }
 
@@ -133,69 +146,167 @@ impl Drop for Schedule {
     }
 }
 
-fn back_up(
-    shared: &Shared,
-    (id, order): (&InstanceId, &BackupOrder),
-    record: &mut BackupRecord,
-    is_cancelled: &AtomicBool,
-) -> io::Result<()> {
-    // The supervisor's thread is in the instance's network.
-    setns(File::open("/proc/self/ns/net")?, CloneFlags::CLONE_NEWNET)?;
-    let (policy, root) = (&order.policy, shared.volumes.root());
-    let secret = order.secret.as_ref().ok_or_else(|| {
-        io::Error::other(format!(
-            "secret {} is not set: see weft secret set",
-            policy.secret
-        ))
-    })?;
-    if shared.egress == Egress::None && policy.repository.starts_with("s3:") {
-        return Err(io::Error::other(
-            "this host has egress: none, so it reaches no S3 server: use a folder",
-        ));
+/// A place among the backups that run on this host.
+struct Turn;
+
+static RUNNING: AtomicUsize = AtomicUsize::new(0);
+
+impl Turn {
+    fn try_take() -> Option<Self> {
+        let next = |count| (count < MAX_RUNNING).then_some(count + 1);
+        RUNNING
+            .fetch_update(Relaxed, Relaxed, next)
+            .ok()
+            .map(|_| Self)
     }
-    let private = Pod::of(&shared.pods, id)
-        .map_err(io::Error::other)?
-        .private(&shared.data)?;
-    let staging = private.join("backup");
-    let volumes = order.volumes.clone();
-    let copies = make_roots(&staging, &volumes)?;
-    let restic = Restic::new(
-        &policy.repository,
-        secret,
-        (&staging, &private.join("restic")),
-        is_cancelled,
-    )?;
-    if record.lineage.is_empty() {
-        record.lineage = fs::read_to_string("/proc/sys/kernel/random/uuid")?
-            .trim()
-            .to_owned();
+}
+
+impl Drop for Turn {
+    fn drop(&mut self) {
+        RUNNING.fetch_sub(1, Relaxed);
     }
-    record.write(root, &volumes)?;
-    restic.prepare(record)?;
-    let passes = |sender: &mut Sender<'_>| {
-        for _ in 0..2 {
-            sender.pass(Pass::Live)?;
-            restic.check_cancelled()?;
+}
+
+/// One backup, on a thread of its own.
+struct Attempt {
+    shared: Arc<Shared>,
+    id: InstanceId,
+    order: BackupOrder,
+    is_cancelled: Arc<AtomicBool>,
+}
+
+impl Attempt {
+    fn run(&self, records: &[(VolumeId, BackupRecord)]) {
+        if records.iter().any(|it| it.1.status.taken_s.is_none()) {
+            self.wait(START_TIMEOUT, || self.have_users_started().then_some(()));
         }
-        let users = shared.volumes.users(volumes.iter());
-        shared.frozen().extend(users.clone());
-        let passed = frozen_pass(shared, &users, sender);
-        shared.frozen().retain(|it| !users.contains(it));
-        match shared.volumes.users(volumes.iter()) == users {
-            true => passed.map(|()| now_s()),
-            false => Err(CopyError::Refused(
-                "an instance started or stopped on its volumes meanwhile".to_owned(),
-            )),
+        let _turn = self.wait(TURN_TIMEOUT, Turn::try_take);
+        let failure = self.back_up(records).err().map(|it| it.to_string());
+        let reported = self.edit_statuses(|it| {
+            (it.failure, it.request) = (failure.clone(), self.order.request);
+        });
+        let InstanceId {
+            service, instance, ..
+        } = &self.id;
+        match reported.err().map(|it| it.to_string()).or(failure) {
+            _ if self.is_cancelled.load(Relaxed) => {}
+            None => tracing::info!(service, instance, "backed up a slot's volumes"),
+            Some(error) => tracing::warn!(
+                service,
+                instance,
+                error,
+                "failed to back up a slot's volumes"
+            ),
         }
-    };
-    let taken_s = copy_locally(&roots(root, &volumes), &copies, passes).map_err(|error| {
-        // It may have filled the disk.
-        let _ = fs::remove_dir_all(&staging);
-        io::Error::other(format!("failed to make a staging copy: {error}"))
-    })?;
-    restic.back_up(record)?;
-    record.status.taken_s = Some(taken_s);
-    restic.keep_last(policy.keep)
+    }
+
+    fn wait<T>(&self, timeout: Duration, poll: impl Fn() -> Option<T>) -> Option<T> {
+        let deadline = Instant::now() + timeout;
+        while Instant::now() < deadline && !self.is_cancelled.load(Relaxed) {
+            if let Some(outcome) = poll() {
+                return Some(outcome);
+            }
+            thread::sleep(POLL_INTERVAL);
+        }
+        None
+    }
+
+    fn users(&self) -> Vec<InstanceId> {
+        self.shared.volumes.users(self.order.volumes.iter())
+    }
+
+    fn have_users_started(&self) -> bool {
+        let mut statuses = self
+            .users()
+            .into_iter()
+            .filter_map(|it| self.shared.status(&it));
+        statuses.all(|it| it.state != State::Starting)
+    }
+
+    /// Changes each volume's own record. Once the instance stops, a restore may have put another copy there.
+    fn edit_statuses(&self, edit: impl Fn(&mut BackupStatus)) -> io::Result<()> {
+        let (root, volumes) = (self.shared.volumes.root(), self.order.volumes.chunks(1));
+        for volume in volumes.take_while(|_| !self.is_cancelled.load(Relaxed)) {
+            let mut record = BackupRecord::read(root, &volume[0]).unwrap_or_default();
+            edit(&mut record.status);
+            record.write(root, volume)?;
+        }
+        Ok(())
+    }
+
+    fn back_up(&self, records: &[(VolumeId, BackupRecord)]) -> io::Result<()> {
+        let (shared, order) = (&self.shared, &self.order);
+        let (policy, root) = (&order.policy, shared.volumes.root());
+        let secret = order.secret.as_ref().ok_or_else(|| {
+            io::Error::other(format!(
+                "secret {} is not set: see weft secret set",
+                policy.secret
+            ))
+        })?;
+        host_network::check_egress(shared.egress, &policy.repository)?;
+        host_network::enter()?;
+        order
+            .volumes
+            .iter()
+            .try_for_each(|it| check_mounted(root, it))?;
+        let private = Pod::of(&shared.pods, &self.id)
+            .map_err(io::Error::other)?
+            .private(&shared.data)?;
+        let staging = private.join("backup");
+        fs::create_dir_all(&staging)?;
+        let restic = Restic::new(
+            &policy.repository,
+            secret,
+            (&staging, &private.join("restic")),
+            &self.is_cancelled,
+        )?;
+        let writer = Writer::open(&restic, order, records)?;
+        restic.check_cancelled()?;
+        for (volume, before) in records {
+            let mut record = writer.record.clone();
+            record.status = BackupStatus {
+                line: record.status.line,
+                ..before.status.clone()
+            };
+            record.write(root, std::slice::from_ref(volume))?;
+        }
+        let taken_s = self.stage(&restic).map_err(|error| {
+            // It may have filled the disk.
+            let _ = fs::remove_dir_all(&staging);
+            io::Error::other(format!("failed to make a staging copy: {error}"))
+        })?;
+        let history = writer.save()?;
+        self.edit_statuses(|status| {
+            status.taken_s = Some(taken_s);
+            if let Some(line) = &mut status.line {
+                (line.previous, line.restored_s) = (String::new(), None);
+            }
+        })?;
+        writer.prune(&history)
+    }
+
+    /// Brings the staging copy up to date, and returns the moment that it shows.
+    fn stage(&self, restic: &Restic<'_>) -> Result<u64, CopyError> {
+        let (shared, volumes) = (&self.shared, &self.order.volumes);
+        let passes = |sender: &mut Sender<'_>| {
+            for _ in 0..2 {
+                sender.pass(Pass::Live)?;
+                restic.check_cancelled()?;
+            }
+            let users = self.users();
+            shared.frozen().extend(users.clone());
+            let passed = frozen_pass(shared, &users, sender);
+            shared.frozen().retain(|it| !users.contains(it));
+            match self.users() == users {
+                true => passed.map(|()| now_s()),
+                false => Err(CopyError::Refused(
+                    "an instance started or stopped on its volumes meanwhile".to_owned(),
+                )),
+            }
+        };
+        let copies = make_roots(restic.dir, volumes)?;
+        copy_locally(&roots(shared.volumes.root(), volumes), &copies, passes)
+    }
 }
 
 fn frozen_pass(

@@ -14,7 +14,7 @@ use std::{
 };
 
 use control_model::{
-    mover::{Mover, MoverPhase, ORDER_FILE, Role, VOLUMES_DIR},
+    mover::{Mover, MoverPhase, ORDER_FILE, RestoreContext, Role, VOLUMES_DIR},
     volume::VolumeId,
 };
 use nix::sys::signal::{SigSet, Signal};
@@ -24,7 +24,7 @@ use weft_volume::Channel;
 
 use self::control::Control;
 use crate::{
-    backup::restic::Restic,
+    backup::{self, host_network, restic::Restic},
     storage::volumes::{RESTORED, make_roots, roots},
 };
 
@@ -53,7 +53,11 @@ pub fn move_volumes() -> io::Result<()> {
             Role::Restore {
                 repository,
                 snapshot,
-            } => restore(&mover, (repository, snapshot), &volumes, &control),
+                context,
+            } => {
+                let context = context.clone().unwrap_or_default();
+                restore(&mover, (repository, snapshot, &context), &volumes, &control)
+            }
             _ => send::run(&mover, &roots(dir, &volumes), &control).map_err(io::Error::other),
         };
         match outcome {
@@ -69,7 +73,7 @@ pub fn move_volumes() -> io::Result<()> {
 
 fn restore(
     mover: &Mover,
-    (repository, snapshot): (&str, &str),
+    (repository, snapshot, context): (&str, &str, &RestoreContext),
     volumes: &[VolumeId],
     control: &Control,
 ) -> io::Result<String> {
@@ -79,13 +83,16 @@ fn restore(
         AtomicBool::new(false),
     );
     let backup = fs::read_to_string(done).or_else(|_| {
+        host_network::enter_from_mover().map_err(|error| {
+            io::Error::other(format!("failed to enter the host's network: {error}"))
+        })?;
         let restic = Restic::new(
             repository,
             &mover.secret,
             (Path::new(VOLUMES_DIR), Path::new("/tmp/restic")),
             &never,
         )?;
-        let backup = restic.restore(snapshot, volumes, |it| {
+        let backup = backup::restore::restore(&restic, (snapshot, context), volumes, |it| {
             control.report(MoverPhase::Copying, format!("restoring {it}"))
         })?;
         AtomicFile::new(done, Fsync::All)

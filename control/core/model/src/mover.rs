@@ -1,13 +1,14 @@
 //! Movers: the instances of Weft's own program that carry a slot's volumes to another host.
 
-use std::path::PathBuf;
+use std::{collections::BTreeMap, path::PathBuf};
 
 use serde::{Deserialize, Serialize};
 
 use crate::{
     goal::{Bytes, runtime::ConfigFile},
+    name::Name,
     secret::Value,
-    volume::VolumeId,
+    volume::{BackupLine, VolumeId},
 };
 
 /// The receiver's service, which is also its host name, and its port.
@@ -53,7 +54,38 @@ pub enum Role {
     Restore {
         repository: String,
         snapshot: String,
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        context: Option<Box<RestoreContext>>,
     },
+}
+
+impl Role {
+    /// The repositories that a restore reads, which have one base.
+    pub fn repositories(&self) -> impl Iterator<Item = &String> {
+        let (first, context) = match self {
+            Self::Restore {
+                repository,
+                context,
+                ..
+            } => (Some(repository), context.as_deref()),
+            _ => (None, None),
+        };
+        let others = context.into_iter().flat_map(|it| &it.other_repositories);
+        first.into_iter().chain(others)
+    }
+}
+
+/// The leads' knowledge of the backups of a slot that is restored.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(default)]
+pub struct RestoreContext {
+    /// That of its present data; empty if there is none.
+    pub line: BackupLine,
+    /// They may hold backups of its volumes too.
+    pub other_repositories: Vec<String>,
+    pub claims: BTreeMap<Name, VolumeId>,
+    /// The last request for a backup, which is not meant for the restored copy.
+    pub request: u64,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]

@@ -1,6 +1,6 @@
 //! The names of slots' volumes, and agents' reports of them.
 
-use std::path::Path;
+use std::{collections::BTreeMap, path::Path};
 
 use serde::{Deserialize, Serialize};
 
@@ -41,18 +41,72 @@ pub struct BackupStatus {
     pub failure: Option<String>,
     /// The last [`BackupOrder::request`] that was attempted.
     pub request: u64,
+    /// `None` before the first backup, and from a host of 0.3.0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub line: Option<Box<BackupLine>>,
+}
+
+impl BackupStatus {
+    /// The last moment at which a backup had all of the volume's data, Unix time.
+    #[must_use]
+    pub fn covered_s(&self) -> Option<u64> {
+        let restored_s = self.line.as_ref().and_then(|it| it.restored_s);
+        restored_s.or(self.taken_s)
+    }
+}
+
+/// The backups of one copy of the data. Each restore starts a new line.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(default)]
+pub struct BackupLine {
+    /// The host name of its restic snapshots.
+    pub name: String,
+    pub repository: String,
+    /// The repository that it has left, if any.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub former: String,
+    /// The ID of the slot's last snapshot before the restore, until the line has its own.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub previous: String,
+    /// The Unix time of that restore, for as long.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub restored_s: Option<u64>,
 }
 
 /// The backups that an instance's host makes.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct BackupOrder {
-    /// With the slot's own repository.
+    /// With the slot's own repository, and the shortest period and highest `keep` of those that share its volumes.
     pub policy: Backup,
     pub secret: Option<Value>,
     /// Its volumes, and those of the slots that share one.
     pub volumes: Vec<VolumeId>,
     /// Changes when a user asks for a backup.
     pub request: u64,
+    /// The volumes of which fewer backups stay than the policy says.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub keeps: Vec<(VolumeId, u32)>,
+    /// The claims among the volumes.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub claims: BTreeMap<Name, VolumeId>,
+    /// Those of the other services that share the volumes, if they have the same base and secret.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub other_repositories: Vec<String>,
+}
+
+impl BackupOrder {
+    /// The number of a volume's backups that stay.
+    #[must_use]
+    pub fn keep(&self, volume: &VolumeId) -> u32 {
+        let own = self.keeps.iter().find(|it| it.0 == *volume);
+        own.map_or(self.policy.keep, |it| it.1)
+    }
+
+    /// The repositories that may take the backups, the preferred one first.
+    pub fn repositories(&self) -> impl Iterator<Item = &str> {
+        let all = std::iter::once(&self.policy.repository).chain(&self.other_repositories);
+        all.map(String::as_str)
+    }
 }
 
 impl Application {

@@ -160,7 +160,9 @@ impl KnowledgeBase {
                 .range(service.slots())
                 .flat_map(|(_, it)| it.values());
             let backup = self.goal(service).and_then(|it| it.backup.as_ref());
-            backup.is_some_and(|it| it.secret == *name)
+            // Its order may be for the repository of a service that it shares a volume with.
+            let order = backup.and_then(|_| self.backup_order(&service.slot(0)));
+            order.is_some_and(|it| it.policy.secret == *name)
                 || names_it(&state.template.runtime)
                 || running.any(|it| names_it(&it.template.runtime))
         });

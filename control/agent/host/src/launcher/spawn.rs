@@ -17,7 +17,7 @@ use super::{
     launch::{Launch, helper_command, send_order},
 };
 use crate::{
-    backup::restic,
+    backup::{host_network, restic},
     container::{
         Container, devices, dns, image_volumes,
         rootfs::{ImageView, reset_layer, restore_dirs},
@@ -68,7 +68,10 @@ pub(crate) fn start(
     };
     let lease = (record.run.writers == Writers::One).then(|| shared.lease.clone());
     let job = (!runtime.restart_policy().is_always()).then(|| shared.job(pod));
-    let is_fenced = lease.is_some() || job.is_some() || record.container.is_some();
+    let is_fenced = lease.is_some()
+        || job.is_some()
+        || record.container.is_some()
+        || restored_from(record).is_some();
     let verb = if is_fenced { "fence" } else { "launch" };
     let helper = helper_command(&shared.weft, verb, pod.name());
     let (mut command, socket) = helper.map_err(failed_to("make its process"))?;
@@ -137,6 +140,11 @@ pub(crate) fn start(
     Ok((child, process))
 }
 
+/// The repository of a mover that restores.
+fn restored_from(record: &PodRecord) -> Option<&String> {
+    record.run.own_mover()?.role.repositories().next()
+}
+
 /// The order for a program of the host.
 fn host_launch(
     shared: &Shared,
@@ -181,6 +189,12 @@ fn host_launch(
             content: content.into_bytes(),
             mode,
         });
+    }
+    if let Some(repository) = restored_from(record) {
+        host_network::check_egress(shared.egress, repository)
+            .map_err(|it| SpawnError::Permanent(it.to_string()))?;
+        host_network::lend(pod, &mut launch.sandbox)
+            .map_err(failed_to("give it the host's network"))?;
     }
     Ok(launch)
 }

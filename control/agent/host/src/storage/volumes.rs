@@ -46,7 +46,7 @@ use weft_agent_driver::{VolumeList, update};
 
 pub(crate) use self::{
     owner::{Covered, Owner},
-    records::{BackupRecord, make_roots, roots},
+    records::{BackupRecord, check_mounted, make_roots, roots, volume_at},
     seed::Seed,
     transfer::{Mark, RESTORED},
 };

@@ -16,6 +16,7 @@ pub struct Backup {
 
 impl Backup {
     pub const DEFAULT_KEEP: u32 = 7;
+    pub const MAX_KEEP: u32 = 10_000;
 
     /// The restic repository of one slot.
     #[must_use]

@@ -543,7 +543,8 @@ impl KnowledgeBase {
                 let mut backup = report
                     .backup
                     .clone()
-                    .filter(|_| self.supports(Feature::VolumeBackups));
+                    .filter(|_| self.supports(Feature::VolumeBackups))
+                    .map(|it| self.admit_backup_line(it));
                 if let Some(failure) = backup.as_mut().and_then(|it| it.failure.as_mut()) {
                     failure.truncate(failure.floor_char_boundary(MAX_FAILURE_BYTES));
                 }

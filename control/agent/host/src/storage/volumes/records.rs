@@ -9,6 +9,7 @@ use control_model::{
 use serde::{Deserialize, Serialize};
 use weft_volume::Root;
 
+use super::{disk, parse_slot};
 use crate::linux::durable;
 
 /// The volumes below `dir`, each with its records.
@@ -30,13 +31,31 @@ pub(crate) fn make_roots(dir: &Path, volumes: &[VolumeId]) -> io::Result<Vec<Roo
     Ok(roots(dir, volumes))
 }
 
-/// The state of a volume's backups.
-#[derive(Debug, Default, Serialize, Deserialize)]
+/// The inverse of [`VolumeId::path`].
+pub(crate) fn volume_at(path: &str) -> Option<VolumeId> {
+    let (slot, name) = path.split_once('/')?;
+    Some(VolumeId::of(&parse_slot(slot)?, &name.parse().ok()?))
+}
+
+/// Refuses the empty directory that a volume is while its disk is not mounted.
+pub(crate) fn check_mounted(root: &Path, volume: &VolumeId) -> io::Result<()> {
+    let dir = root.join(volume.path());
+    disk::check(&dir, &dir).map_err(io::Error::other)
+}
+
+/// The state of a volume's backups (`backup/history.rs`).
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct BackupRecord {
-    /// Random. It keeps a slot that has started empty from displacing the backups of its lost data.
+    /// Random, and empty until a repository has admitted the volume.
     pub(crate) lineage: String,
-    /// Raised by each restore, so that a host that was given up adds no more backups.
+    /// Tells this copy's line from the others of its lineage.
     pub(crate) generation: u64,
+    /// The number of the last backup that this copy has begun.
+    #[serde(default)]
+    pub(crate) sequence: u64,
+    /// restic's ID of the line's repository; empty if 0.3.0 wrote the record.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub(crate) repository_id: String,
     pub(crate) status: BackupStatus,
 }
 
@@ -45,11 +64,13 @@ impl BackupRecord {
         durable::read(&root.join(volume.record_path("backup"))).ok()?
     }
 
-    pub(crate) fn of(root: &Path, volumes: &[VolumeId]) -> Self {
-        volumes
-            .iter()
-            .find_map(|it| Self::read(root, it))
-            .unwrap_or_default()
+    pub(crate) fn line_name(&self) -> String {
+        format!("{}.{}", self.lineage, self.generation)
+    }
+
+    /// Empty if it has none.
+    pub(crate) fn repository(&self) -> &str {
+        self.status.line.as_ref().map_or("", |it| &it.repository)
     }
 
     pub(crate) fn write(&self, root: &Path, volumes: &[VolumeId]) -> io::Result<()> {

@@ -149,13 +149,11 @@ impl VolumeStore {
         }
         binds.dedup_by(|a, b| a.to == b.to);
         // Its private /tmp or /run may hide the folder.
-        if let Role::Restore { repository, .. } = &mover.role
-            && repository.starts_with('/')
-            && Path::new(repository).is_dir()
-        {
+        let repositories = mover.role.repositories().map(Path::new);
+        for folder in repositories.filter(|it| it.is_absolute() && it.is_dir()) {
             binds.push(Bind {
-                from: repository.into(),
-                to: repository.into(),
+                from: folder.into(),
+                to: folder.into(),
                 read_only: true,
                 ..Bind::default()
             });

@@ -151,7 +151,7 @@ impl Check {
                 .iter()
                 .any(|host| repository.contains(&format!("{start}{host}")))
         }) {
-            self.error(&format!("{path}.repository"), line, format!("{repository:?} is on the loopback, which no restore reaches: use an address that all hosts reach"));
+            self.error(&format!("{path}.repository"), line, format!("{repository:?} is on the loopback, which no other host reaches: use an address that all hosts reach"));
         }
         if let Some(volume) = runtime.local_volumes().find(|it| it.host_path.is_some()) {
             self.error(&path, line, format!("would leave out volume {}, which has a hostPath: give the slot a volume of its own, or back the host up", volume.name));
@@ -171,7 +171,7 @@ impl Check {
             .keep
             .as_ref()
             .map_or(Some(Backup::DEFAULT_KEEP), |it| {
-                self.whole(&format!("{path}.keep"), it, 1..=10_000)
+                self.whole(&format!("{path}.keep"), it, 1..=Backup::MAX_KEEP.into())
             });
         let secret = self.parse(&format!("{path}.secret"), &document.secret);
         Some(Backup {

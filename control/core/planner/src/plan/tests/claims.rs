@@ -2,7 +2,7 @@
 
 use control_model::{
     assignment::{Run, Want},
-    volume::{VolumeId, VolumeReport},
+    volume::{BackupLine, BackupOrder, BackupStatus, VolumeId, VolumeReport},
 };
 use control_state::assignment;
 
@@ -351,5 +351,70 @@ fn an_update_that_begins_to_keep_image_volumes_waits_for_their_report() {
             world.step();
         }
         assert_eq!(runs(&world, |_, run| run.runtime.args.concat())[0].1, "new");
+    }
+}
+
+fn backup_orders(world: &World) -> Vec<BackupOrder> {
+    let orders = runs(world, |_, run| run.backup.clone());
+    orders.into_iter().filter_map(|it| Some(*it.1?)).collect()
+}
+
+#[test]
+fn each_shared_volume_is_backed_up_as_often_and_kept_as_long_as_its_services_ask() {
+    let mut world = upgraded();
+    let a = "volumes: [{ name: data, mountPath: /data, claimName: site }, { name: own, mountPath: /own }],
+        backup: { every: 1h, keep: 2, repository: /nas, secret: s }";
+    let b = format!(
+        "{CLAIM}, replicas: 0, backup: {{ every: 1d, keep: 3, repository: /nas, secret: s }}"
+    );
+    apply(&mut world, &[("a", &a.replace('\n', "")), ("b", &b)]);
+    let order = &backup_orders(&world)[0];
+    assert_eq!(order.policy.every_s, 3_600);
+    assert!(
+        order.volumes.iter().map(|it| order.keep(it)).eq([72, 2]),
+        "{order:?}"
+    );
+}
+
+#[test]
+fn shared_volumes_stay_in_their_repository_when_another_service_makes_the_backups() {
+    let mut world = upgraded();
+    let fields = |base| format!("{CLAIM}, backup: {{ every: 1d, repository: /{base}, secret: s }}");
+    apply(&mut world, &[("b", &fields("first"))]);
+    let (repository, binding) = (
+        "/first/default/app/b/0",
+        world.kb.live(&service(B).slot(0)).unwrap().1,
+    );
+    let line = BackupLine {
+        repository: repository.to_owned(),
+        ..BackupLine::default()
+    };
+    let volumes = vec![VolumeReport {
+        id: directory("", B).1,
+        bytes: 4096,
+        node: binding.node.to_string(),
+        backup: Some(BackupStatus {
+            line: Some(Box::new(line)),
+            ..BackupStatus::default()
+        }),
+    }];
+    let cluster = binding.cluster.clone();
+    let session = world.kb.clusters[&cluster].session;
+    world
+        .one(Command::ReportVolumes {
+            cluster,
+            session,
+            volumes,
+        })
+        .unwrap();
+    for replicas in [1, 0] {
+        let b = format!("{}, replicas: {replicas}", fields("first"));
+        apply(&mut world, &[("a", &fields("second")), ("b", &b)]);
+        assert!(
+            backup_orders(&world)
+                .iter()
+                .map(|it| &it.policy.repository)
+                .eq([repository])
+        );
     }
 }

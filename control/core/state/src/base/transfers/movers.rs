@@ -191,18 +191,7 @@ impl KnowledgeBase {
                 }
                 (Role::Check, None)
             }
-            (_, Some(snapshot), backup) => {
-                let (repository, secret) = backup
-                    .map(|it| (it.policy.repository, it.secret))
-                    .unwrap_or_default();
-                (
-                    Role::Restore {
-                        repository,
-                        snapshot: snapshot.clone(),
-                    },
-                    secret,
-                )
-            }
+            (_, Some(snapshot), backup) => self.restore_role(backup, snapshot),
             _ if *slot == transfer.receiver() => (Role::Receive, Some(request.key.clone())),
             _ => {
                 run.transfer = self.last_transfer(&request.slot);
