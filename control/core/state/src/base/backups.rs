@@ -85,6 +85,10 @@ impl KnowledgeBase {
             .fold(own.every_s, |least, it| least.min(it.every_s));
         // A service's backups reach as far back as it has asked for, also if another wants them more often.
         let count = |it: &Backup| {
+            // A backup must not delete the one that is being fetched.
+            if self.transfer_of(slot).is_some_and(|it| it.1.is_restore()) {
+                return Backup::MAX_KEEP;
+            }
             let span_s = u64::from(it.keep) * u64::from(it.every_s);
             span_s
                 .div_ceil(every_s.max(1).into())

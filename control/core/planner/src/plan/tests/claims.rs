@@ -2,9 +2,11 @@
 
 use control_model::{
     assignment::{Run, Want},
+    goal::Backup,
+    mover::Role,
     volume::{BackupLine, BackupOrder, BackupStatus, VolumeId, VolumeReport},
 };
-use control_state::assignment;
+use control_state::{assignment, transfer::StartTransfer};
 
 use super::*;
 
@@ -226,7 +228,7 @@ fn an_upload_that_comes_back_is_old_until_another_is_applied() {
         !run.old_uploads.is_empty()
     };
     upload(&mut world, "1");
-    let service = slot(A).service;
+    let service = service(A);
     let first = world.kb.services[&service].template.clone();
     upload(&mut world, "2");
     assert!(!is_old(&world));
@@ -376,17 +378,21 @@ fn each_shared_volume_is_backed_up_as_often_and_kept_as_long_as_its_services_ask
     );
 }
 
-#[test]
-fn shared_volumes_stay_in_their_repository_when_another_service_makes_the_backups() {
+const REPOSITORY: &str = "/first/default/app/b/0";
+
+fn backed_up(base: &str) -> String {
+    format!("{CLAIM}, backup: {{ every: 1d, repository: /{base}, secret: s }}")
+}
+
+/// The service `b` has reported a backup.
+fn with_backup() -> World {
     let mut world = upgraded();
-    let fields = |base| format!("{CLAIM}, backup: {{ every: 1d, repository: /{base}, secret: s }}");
-    apply(&mut world, &[("b", &fields("first"))]);
-    let (repository, binding) = (
-        "/first/default/app/b/0",
-        world.kb.live(&service(B).slot(0)).unwrap().1,
-    );
+    apply(&mut world, &[("b", &backed_up("first"))]);
+    let binding = world.kb.live(&service(B).slot(0)).unwrap().1;
     let line = BackupLine {
-        repository: repository.to_owned(),
+        name: "l.0".to_owned(),
+        repository: REPOSITORY.to_owned(),
+        former: "/first/default/other/b/0".to_owned(),
         ..BackupLine::default()
     };
     let volumes = vec![VolumeReport {
@@ -407,14 +413,54 @@ fn shared_volumes_stay_in_their_repository_when_another_service_makes_the_backup
             volumes,
         })
         .unwrap();
+    world
+}
+
+#[test]
+fn a_restore_knows_the_slots_line_and_no_backup_expires_meanwhile() {
+    let mut world = with_backup();
+    world
+        .one(Command::SetSecret {
+            namespace: name("default"),
+            name: name("s"),
+            value: Default::default(),
+        })
+        .unwrap();
+    world
+        .one(Command::StartTransfer(Box::new(StartTransfer {
+            slot: service(B).slot(0),
+            snapshot: Some("latest".to_owned()),
+            cluster: None,
+            node: None,
+            limits: Default::default(),
+            key: Default::default(),
+            rationale: None,
+        })))
+        .unwrap();
+    world.run(4);
+    assert_eq!(backup_orders(&world)[0].policy.keep, Backup::MAX_KEEP);
+    let contexts = runs(&world, |_, run| match &run.mover.as_ref()?.role {
+        Role::Restore { context, .. } => context.clone(),
+        _ => None,
+    });
+    let context = contexts.into_iter().find_map(|it| it.1).unwrap();
+    assert_eq!(
+        (&*context.line.name, context.other_repositories.len()),
+        ("l.0", 0)
+    );
+}
+
+#[test]
+fn shared_volumes_stay_in_their_repository_when_another_service_makes_the_backups() {
+    let mut world = with_backup();
     for replicas in [1, 0] {
-        let b = format!("{}, replicas: {replicas}", fields("first"));
-        apply(&mut world, &[("a", &fields("second")), ("b", &b)]);
+        let b = format!("{}, replicas: {replicas}", backed_up("first"));
+        apply(&mut world, &[("a", &backed_up("second")), ("b", &b)]);
         assert!(
             backup_orders(&world)
                 .iter()
                 .map(|it| &it.policy.repository)
-                .eq([repository])
+                .eq([REPOSITORY])
         );
     }
 }
