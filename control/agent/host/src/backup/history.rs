@@ -146,7 +146,7 @@ impl History {
         records: &[(VolumeId, BackupRecord)],
         random: u128,
     ) -> Result<BackupRecord, &Snapshot> {
-        let known = records
+        let mut known = records
             .iter()
             .map(|it| &it.1)
             .filter(|it| !it.lineage.is_empty());
@@ -175,7 +175,7 @@ impl History {
             .0
             .iter()
             .any(|it| it.line == line && is_of_other_copy(it))
-            || known.into_iter().any(|it| it.line_name() != line)
+            || known.any(|it| it.line_name() != line)
         {
             next.generation = self.new_generation(next.generation, random as u64);
         }

@@ -6,10 +6,7 @@ use std::{fs, io, path::Path};
 use control_model::goal::runtime::Egress;
 
 use crate::{
-    instance::{
-        pod::Pod,
-        sandbox::{Sandbox, unshare_privately},
-    },
+    instance::{pod::Pod, sandbox::unshare_privately},
     linux::netns::{self, on_thread},
     network::mount_resolv_conf,
     storage::mounts::{Bind, MountedFile},
@@ -36,21 +33,20 @@ pub(super) fn enter() -> io::Result<()> {
 }
 
 /// Gives a mover the means for [`enter_from_mover`]. It needs a fence, since its restic leaves the pod's network.
-pub(crate) fn lend(pod: &Pod, sandbox: &mut Sandbox) -> io::Result<()> {
+pub(crate) fn lend(pod: &Pod) -> io::Result<([Bind; 1], [MountedFile; 2])> {
     on_thread(|| enter().and_then(|()| pod.keep_node_netns()))?;
-    sandbox.volumes.push(Bind {
+    let netns = Bind {
         from: pod.node_netns(),
         to: NETNS.into(),
         ..Bind::default()
+    };
+    let files = [("/etc/hosts", HOSTS), ("/etc/resolv.conf", RESOLV_CONF)];
+    let files = files.map(|(own, path)| MountedFile {
+        path: path.to_owned(),
+        content: fs::read(own).unwrap_or_default(),
+        mode: 0o444,
     });
-    for (own, path) in [("/etc/hosts", HOSTS), ("/etc/resolv.conf", RESOLV_CONF)] {
-        sandbox.files.push(MountedFile {
-            path: path.to_owned(),
-            content: fs::read(own).unwrap_or_default(),
-            mode: 0o444,
-        });
-    }
-    Ok(())
+    Ok(([netns], files))
 }
 
 /// Moves a thread of a mover there. An agent of 0.3.0 whose program was replaced has lent nothing.
@@ -70,4 +66,41 @@ pub(crate) fn enter_from_mover() -> io::Result<()> {
         netns::bind(&copy(HOSTS)?, hosts)?;
     }
     mount_resolv_conf(&copy(RESOLV_CONF)?)
+}
+
+#[cfg(test)]
+mod tests {
+    use nix::sched::{CloneFlags, unshare};
+
+    use super::*;
+    use crate::storage::{
+        mounts::{self, Volumes},
+        private_dirs::{RUN, tmpfs},
+    };
+
+    #[test]
+    #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
+    fn a_mover_gets_the_network_and_the_names_that_a_backup_has() {
+        let view = || {
+            let files =
+                ["/etc/hosts", "/etc/resolv.conf"].map(|it| fs::read(it).unwrap_or_default());
+            (fs::read_link("/proc/thread-self/ns/net").unwrap(), files)
+        };
+        let (host, dir) = (view(), tempfile::tempdir().unwrap());
+        let pod = Pod::named(dir.path(), String::new());
+        let mover = on_thread(|| {
+            unshare_privately()?;
+            unshare(CloneFlags::CLONE_NEWNET)?;
+            let (binds, files) = lend(&pod)?;
+            fs::write(pod.hosts(), "an instance's")?;
+            netns::bind(&pod.hosts(), Path::new("/etc/hosts"))?;
+            mount_resolv_conf(&pod.hosts())?;
+            let volumes = Volumes::open(&binds)?;
+            tmpfs(Path::new(RUN), 0o755)?;
+            volumes.mount()?;
+            mounts::write(&files, None, &[])?;
+            enter_from_mover().map(|()| view())
+        });
+        assert_eq!(mover.unwrap(), host);
+    }
 }

@@ -193,8 +193,10 @@ fn host_launch(
     if let Some(repository) = restored_from(record) {
         host_network::check_egress(shared.egress, repository)
             .map_err(|it| SpawnError::Permanent(it.to_string()))?;
-        host_network::lend(pod, &mut launch.sandbox)
-            .map_err(failed_to("give it the host's network"))?;
+        let (binds, files) =
+            host_network::lend(pod).map_err(failed_to("give it the host's network"))?;
+        launch.sandbox.volumes.extend(binds);
+        launch.sandbox.files.extend(files);
     }
     Ok(launch)
 }
