@@ -24,7 +24,7 @@ use weft_agent_driver::{
     update,
 };
 
-use self::worker_streams::WorkerStreams;
+use self::{old_copies::OldCopies, worker_streams::WorkerStreams};
 use crate::{
     cluster::Cluster,
     event::{Event, TableSender},
@@ -37,6 +37,7 @@ use crate::{
     store::Store,
 };
 
+mod old_copies;
 mod worker_streams;
 
 /// Interval for sampling load and publishing changed conditions.
@@ -357,18 +358,18 @@ impl<D: Driver> Engine<D> {
             Event::Ordered(assignments) => {
                 let revision = assignments.revision;
                 let revoked = assignments.revoked.clone();
-                let unwanted = assignments.delete_volumes.clone();
-                let copies = assignments.delete_copies.clone();
+                let old_copies = OldCopies::of(&assignments);
                 let published = assignments.published.clone();
                 if self.cluster.ordered(assignments, now) {
-                    workers.ordered(unwanted, copies);
                     let own = self
                         .cluster
                         .nodes
                         .iter()
                         .filter(|(_, it)| it.worker.is_none());
-                    self.driver
-                        .delete_volumes(&workers.unwanted_on(own.map(|it| it.0.as_str())));
+                    let own = Vec::from_iter(own.map(|it| it.0.as_str()).chain([""]));
+                    self.driver.delete_volumes(&old_copies.deletions(&own));
+                    self.driver.retire_copies(&old_copies.retirements(&own));
+                    workers.ordered(old_copies);
                     self.driver.publish(&published);
 
                     self.revoked.set(revoked);

@@ -245,6 +245,7 @@ impl<D: Driver> Worker<D> {
             AgentEvent::Granted(ends) => return reconciler.granted(ends, now()),
             AgentEvent::Ordered(orders) => {
                 self.driver.delete_volumes(&orders.delete_volumes);
+                self.driver.retire_copies(&orders.retirements);
                 if let Some(failover) = &self.failover {
                     failover.leads.replace(orders.leads.clone());
                 }

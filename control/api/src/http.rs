@@ -451,7 +451,7 @@ pub struct Migration {
 pub struct MigrationRequest {
     /// `namespace/application/service#instance`.
     pub slot: String,
-    /// The target cluster. For a slot with volumes it may be `CLUSTER/NODE`, or empty for any host that fits.
+    /// The target cluster. For a slot with volumes it may be `CLUSTER/NODE`, or empty for any host that fits or with `copy`.
     pub to: String,
     /// The most bits per second for copying its volumes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -468,6 +468,9 @@ pub struct MigrationRequest {
     /// Move it although its volumes stay behind. It takes the copies that are in `to`, or starts empty.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub abandon_data: bool,
+    /// Start it on this copy of its volumes, as `GET /v1/volumes` names it. Its present data is kept as an old copy.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub copy: Option<String>,
 }
 
 /// A change was made.

@@ -25,6 +25,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use control_model::{
     assignment::Assignment,
+    copy_order::Retirement,
     facts::{ClusterFacts, FactDetails},
     host::NodeOrder,
     name::InstanceId,
@@ -181,6 +182,9 @@ pub struct Assignments {
     /// The same for one node each. Another host has a copy that stays.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub delete_copies: BTreeMap<String, Vec<VolumeId>>,
+    /// The orders for copies that are no slot's data, by node. The empty name stands for the agent's own host.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub retirements: BTreeMap<String, Vec<Retirement>>,
     /// The nodes that are drained or being removed.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub nodes: BTreeMap<String, NodeOrder>,

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
-/// The copy of a slot's volume in one cluster.
+/// One copy of a slot's volume.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Volume {
     /// `namespace/application/service#instance`.
@@ -15,9 +15,19 @@ pub struct Volume {
     /// That host, once it is known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node: Option<String>,
+    /// Names it among its volume's copies: `CLUSTER` for a claim, `CLUSTER/NODE`, or `CLUSTER/NODE@N` if it is set aside.
+    /// Left out below feature level 14.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub copy: Option<String>,
+    /// The time of its last start or write, by its host's clock; of a claim, its last start. A host leaves it out while an instance has it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub used_ms: Option<u64>,
+    /// The reason why the slot's data is not there as recorded.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub problem: Option<String>,
     /// Space on disk, measured about once a minute; null for a `hostPath`, and while its agent does not list it.
     pub bytes: Option<u64>,
-    /// `in_use`, `unused`, `incoming`, `moved`, `abandoned` or `deleting`.
+    /// `in_use`, `unused`, `missing`, `incoming`, `moved`, `abandoned`, `diverged` or `deleting`.
     pub state: String,
     /// True if the volume pins its slot to this location.
     pub keeps_slot: bool,
@@ -50,6 +60,8 @@ pub struct VolumeQuery {
     pub name: Option<String>,
     /// Only the copy in this cluster; needed if several have one.
     pub cluster: Option<String>,
+    /// Only this copy, as the field `copy` of a volume names it.
+    pub copy: Option<String>,
 }
 
 /// Options for draining a cluster.

@@ -15,6 +15,7 @@
 
 use control_model::{
     assignment::Run,
+    copy_order::Retirement,
     facts::ClusterFacts,
     goal::Requests,
     host::HostFacts,
@@ -102,6 +103,8 @@ pub struct WorkerOrders {
     pub instances: Vec<Order>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub delete_volumes: Vec<VolumeId>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub retirements: Vec<Retirement>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub published: Vec<Publication>,
     /// Revoked certificates of the agent and the leads.

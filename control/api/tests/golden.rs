@@ -120,6 +120,7 @@ fn what_an_agent_says_has_a_golden_file() {
     golden("from_agent_facts", &FromAgent::Facts(facts));
     let (id, bytes) = (volume(), 4096);
     let volumes = vec![VolumeReport {
+        copy: Default::default(),
         backup: None,
         id,
         bytes,
@@ -270,6 +271,7 @@ fn what_a_lead_says_has_a_golden_file() {
         spread: None,
         pinned_image: None,
         volume_node: None,
+        copies: Vec::new(),
     };
     let order = |epoch, want| Assignment {
         id: id(epoch),
@@ -285,6 +287,7 @@ fn what_a_lead_says_has_a_golden_file() {
             revoked: netmanager_api::identity::Revoked::default(),
             delete_volumes: vec![volume()],
             delete_copies: Default::default(),
+            retirements: Default::default(),
             nodes: Default::default(),
             published: Vec::new(),
         }),
@@ -439,4 +442,41 @@ fn golden_worker_stream() {
         { "refused": { "reason": "node pi was removed", "is_displaced": true } },
     ]);
     golden::<Vec<ToWorker>>("to_worker", &from_value(answered).expect("messages"));
+}
+
+#[test]
+fn copies_of_volumes() {
+    use control_model::{
+        copy::{Aside, CopyFacts, Mark, Stamp},
+        copy_order::{CopyOrder, Expected, Retirement},
+    };
+    let stamp = Stamp {
+        id: 7,
+        generation: 3,
+        replaces: vec![(5, 2)],
+    };
+    let facts = CopyFacts {
+        stamp: Some(stamp.clone()),
+        mark: Some(Mark::Locked(12)),
+        aside: Some(Aside::Before {
+            name: volume().name,
+            number: 9,
+        }),
+        used_s: Some(1_700_000_000),
+        is_terminating: true,
+    };
+    let order = CopyOrder {
+        volume: volume(),
+        stamp,
+        expected: Expected::Generation(2),
+        transfer: Some(9),
+    };
+    let retirement = Retirement::Mark {
+        volume: volume(),
+        id: 5,
+        number: 10,
+    };
+    golden("copy_facts", &facts);
+    golden("copy_order", &order);
+    golden("retirement", &retirement);
 }

@@ -36,7 +36,7 @@ pub(crate) struct Migrate {
     /// The destination cluster; for a replica with volumes also CLUSTER/NODE.
     #[arg(long, value_name = "CLUSTER", value_parser = destination, required_unless_present = "cancel")]
     to: Option<String>,
-    /// Move the replica without its volumes. It uses existing copies in the destination, or starts with empty volumes.
+    /// Move the replica without its volumes. It uses existing copies at the destination, or starts with empty volumes.
     #[arg(long)]
     abandon_data: bool,
     /// Cancel the replica's move or restore.

@@ -5,10 +5,11 @@ use std::time::Duration;
 use ::http::Method;
 use clap::{Args, Subcommand};
 use control_api::{
-    http::{Changed, MigrationRequest},
+    http::{Changed, List, MigrationRequest},
     volume::Volume,
 };
 use control_model::{
+    copy::CopyName,
     goal::Bytes,
     name::{Name, Slot},
 };
@@ -20,7 +21,7 @@ use super::{
     rollout::{Wait, WaitFailed},
 };
 use crate::{
-    client::{ApiRequest, IdempotencyArgs, lacking},
+    client::{ApiRequest, IdempotencyArgs, Leads, lacking},
     daemon::duration,
     show::{Rows, or_dash},
     user::{Common, slot},
@@ -34,6 +35,8 @@ pub(crate) enum Volumes {
     Backup(Backup),
     /// Starts a slot from a backup, and waits for that. Its present data is set aside, not deleted.
     Restore(Restore),
+    /// Starts a slot on another copy of its volumes, and waits for that. Its present data is kept as an old copy.
+    Use(Use),
 }
 
 impl Volumes {
@@ -42,6 +45,7 @@ impl Volumes {
             Self::Delete(delete) => delete.run(),
             Self::Backup(backup) => backup.run(),
             Self::Restore(restore) => restore.run(),
+            Self::Use(choice) => choice.run(),
         }
     }
 }
@@ -57,6 +61,9 @@ pub(crate) struct Delete {
     /// Only the volume's copy in this cluster; needed if several have one.
     #[arg(long)]
     cluster: Option<Name>,
+    /// Only this copy, as weft get volumes names it.
+    #[arg(long)]
+    copy: Option<CopyName>,
     #[command(flatten)]
     once: IdempotencyArgs,
     #[command(flatten)]
@@ -70,7 +77,11 @@ impl Delete {
         let given = options
             .iter()
             .filter_map(|(key, value)| Some(format!("{key}={}", value.as_ref()?)));
-        let query = given.collect::<Vec<_>>().join("&");
+        if let Some(copy) = &self.copy {
+            check_listed(&self.common.leads, slot, copy)?;
+        }
+        let copy = self.copy.as_ref().map(|it| format!("copy={it}"));
+        let query = given.chain(copy).collect::<Vec<_>>().join("&");
         let path = format!("/v1/volumes/{}/{}?{query}", slot.service, slot.instance);
         let ask = ApiRequest {
             method: Method::DELETE,
@@ -83,6 +94,77 @@ impl Delete {
             )
         };
         self.common.answer(&ask, text)
+    }
+}
+
+fn volumes_of(leads: &Leads, slot: &Slot) -> anyhow::Result<Vec<Volume>> {
+    let path = format!("/v1/volumes?q={}", slot.service);
+    let mut listed: List<Volume> = leads.ask(&ApiRequest::get(&path))?;
+    listed.items.retain(|it| it.slot == slot.to_string());
+    Ok(listed.items)
+}
+
+/// Describes the slot's volumes that nothing mounts and that are not on the host of the others.
+fn left_behind(slot: &Slot, listed: &[Volume]) -> Vec<String> {
+    let Some(own) = listed
+        .iter()
+        .find_map(|it| it.copy.as_ref().filter(|_| it.state == "in_use"))
+    else {
+        return Vec::new();
+    };
+    let unused = listed
+        .iter()
+        .filter(|it| it.state == "unused" && it.host_path.is_none());
+    let describe = |it: &Volume| {
+        let (name, other) = (&it.name, it.copy.as_ref().filter(|it| *it != own)?);
+        Some(format!(
+            "volume {name} is not mounted, and stays on {other}: before a version needs it, fetch it with weft migrate {} --to {own}",
+            slot.path()
+        ))
+    };
+    unused.filter_map(describe).collect()
+}
+
+/// Leads before 0.4.0 name no copies. They would ignore the option, and delete them all.
+fn check_listed(leads: &Leads, slot: &Slot, copy: &CopyName) -> anyhow::Result<()> {
+    anyhow::ensure!(
+        volumes_of(leads, slot)?.iter().all(|it| it.copy.is_some()),
+        "--copy {copy}: the leads name copies only once all have 0.4.0: upgrade them, or choose with --cluster"
+    );
+    Ok(())
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct Use {
+    /// The replica, as namespace/application/service/N, where N is its number.
+    #[arg(value_parser = slot)]
+    slot: Slot,
+    /// The copy, as weft get volumes names it.
+    #[arg(long)]
+    copy: CopyName,
+    #[command(flatten)]
+    once: IdempotencyArgs,
+    #[command(flatten)]
+    wait: Wait,
+    #[command(flatten)]
+    common: Common,
+}
+
+impl Use {
+    fn run(mut self) -> anyhow::Result<()> {
+        let (slot, copy, leads) = (&self.slot, &self.copy, &self.common.leads);
+        check_listed(leads, slot, copy)?;
+        let request = MigrationRequest {
+            slot: slot.to_string(),
+            copy: Some(copy.to_string()),
+            ..MigrationRequest::default()
+        };
+        let changed = start(leads, &request, self.once.key())?;
+        self.wait.wait = true;
+        self.wait.for_move(leads, slot, &copy.cluster)?;
+        self.common.write(&changed, |_| {
+            format!("{slot} runs on the copy that was {copy}")
+        })
     }
 }
 
@@ -164,6 +246,10 @@ impl Restore {
             .ok_or_else(|| WaitFailed(format!("{slot} was deleted meanwhile")))?;
         self.wait.wait = true;
         self.wait.for_move(leads, slot, &restored.to.parse()?)?;
+        let listed = volumes_of(leads, slot).unwrap_or_default();
+        for warning in left_behind(slot, &listed) {
+            eprintln!("warning: {warning}");
+        }
         self.common.write(&restored, |it| {
             format!(
                 "{slot} runs in {}: {}",
@@ -175,8 +261,16 @@ impl Restore {
 }
 
 impl Rows for Volume {
-    const HEADER: &'static [&'static str] =
-        &["SLOT", "VOLUME", "CLUSTER", "SIZE", "STATE", "HOST PATH"];
+    const HEADER: &'static [&'static str] = &[
+        "SLOT",
+        "VOLUME",
+        "CLUSTER",
+        "SIZE",
+        "STATE",
+        "HOST PATH",
+        "COPY",
+        "LAST USE",
+    ];
     const IS_NAMESPACED: bool = true;
 
     fn row(&self) -> Vec<String> {
@@ -189,7 +283,12 @@ impl Rows for Volume {
             self.cluster.clone(),
             size.unwrap_or_else(|| "-".to_owned()),
             self.state.clone(),
-            self.host_path.clone().unwrap_or_default(),
+            or_dash(self.host_path.as_ref()),
+            or_dash(self.copy.as_ref()),
+            match self.used_ms {
+                _ if self.state == "in_use" => "now".to_owned(),
+                used_ms => or_dash(used_ms.map(moment).as_ref()),
+            },
         ]
     }
 
@@ -204,6 +303,10 @@ impl Rows for Volume {
         );
         notes
             .filter(|_| self.state == "in_use")
+            .chain(self.problem.clone())
+            .chain((self.state == "diverged").then(|| {
+                "has copies that may each have writes of their own: choose one with weft volume use, or delete one with weft volume delete --copy".to_owned()
+            }))
             .map(|it| format!("volume {} of {} {it}", self.name, self.slot))
             .collect()
     }
@@ -212,5 +315,30 @@ impl Rows for Volume {
 
     fn wide_row(&self) -> Vec<String> {
         vec![or_dash(self.node.as_ref())]
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{from_value, json};
+
+    use super::*;
+
+    #[test]
+    fn a_restore_names_the_unmounted_volumes_that_it_leaves_on_another_host() {
+        let listed = [
+            ("data", "in_use", "fog/b"),
+            ("data", "abandoned", "fog/a"),
+            ("near", "unused", "fog/b"),
+            ("logs", "unused", "fog/a"),
+        ];
+        let listed = listed.map(|(name, state, copy)| {
+            from_value(json!({ "slot": "a/b/c#0", "name": name, "cluster": "fog", "state": state, "copy": copy, "keeps_slot": false })).unwrap()
+        });
+        let warnings = left_behind(&"a/b/c#0".parse().unwrap(), &listed);
+        assert!(
+            matches!(&warnings[..], [it] if it.contains("logs") && it.ends_with("a/b/c/0 --to fog/b")),
+            "{warnings:?}"
+        );
     }
 }

@@ -31,6 +31,7 @@ use control_api::call::{ExecQuery, Frame, LogsQuery, PortForwardQuery, UploadOff
 pub use control_api::worker::{Families, State, Status};
 use control_model::{
     assignment::{Assignment, Run},
+    copy_order::Retirement,
     goal::Requests,
     host::HostFacts,
     name::InstanceId,
@@ -136,6 +137,9 @@ pub trait Driver: Send + Sync + 'static {
     /// Deletes these volumes, each once no instance has it mounted. Replaces the previous order.
     fn delete_volumes(&self, _volumes: &[VolumeId]) {}
 
+    /// The same for the orders about copies that are no slot's data.
+    fn retire_copies(&self, _orders: &[Retirement]) {}
+
     /// The nodes' external addresses, now and whenever they change; `None` if the driver knows of none. With the
     /// tunnel's port they become a node's first candidates.
     fn external_ips(&self) -> Option<watch::Receiver<ExternalIps>> {
@@ -197,6 +201,10 @@ impl<D: Driver> Driver for Arc<D> {
 
     fn delete_volumes(&self, volumes: &[VolumeId]) {
         (**self).delete_volumes(volumes);
+    }
+
+    fn retire_copies(&self, orders: &[Retirement]) {
+        (**self).retire_copies(orders);
     }
 
     fn external_ips(&self) -> Option<watch::Receiver<ExternalIps>> {

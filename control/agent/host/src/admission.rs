@@ -45,12 +45,8 @@ pub(crate) fn admit(
             "this node has no {path:?}, which it or a service that shares its volumes needs"
         ));
     }
-    if let Some(transfer) = run.transfer {
-        shared
-            .volumes
-            .unstage(transfer)
-            .map_err(|error| format!("volumes: {error}"))?;
-    }
+    let placed = shared.volumes.place_copies(id, run);
+    placed.map_err(|error| format!("volumes: {error}"))?;
     if !program::is_container(&shared.volumes, id, run) {
         if run.mover.as_ref().is_some_and(|it| it.role == Role::Check) {
             program::check(&shared.volumes, id, run)?;

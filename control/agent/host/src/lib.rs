@@ -47,6 +47,7 @@ use std::{
 
 use control_model::{
     assignment::Run,
+    copy_order::Retirement,
     goal::publish::Locality,
     name::InstanceId,
     publish::Publication,
@@ -365,6 +366,10 @@ impl Driver for LocalDriver {
     fn delete_volumes(&self, volumes: &[VolumeId]) {
         self.shared.volumes.set_unwanted(volumes);
     }
+
+    fn retire_copies(&self, orders: &[Retirement]) {
+        self.shared.volumes.set_retirements(orders);
+    }
 }
 
 impl Drop for LocalDriver {
@@ -372,6 +377,7 @@ impl Drop for LocalDriver {
     fn drop(&mut self) {
         self.shared.recorder.close();
         self.shared.volumes.set_unwanted(&[]);
+        self.shared.volumes.set_retirements(&[]);
         let handles = std::mem::take(&mut *self.supervisors());
         let threads: Vec<_> = handles
             .into_values()

@@ -230,8 +230,12 @@ impl Supervisor {
         (ours.group, ours.publishes_unready) = (run.group, run.publishes_unready);
         (ours.transfer, ours.mover, ours.backup) = (run.transfer, run.mover, run.backup);
         ours.keeps_image_volumes |= run.keeps_image_volumes;
+        ours.copies = run.copies;
         if *ours == before {
             return;
+        }
+        if ours.copies != before.copies && ours.mover.is_none() {
+            self.shared.volumes.restamp(&self.record.id, ours);
         }
         if ours.keeps_image_volumes
             && !before.keeps_image_volumes

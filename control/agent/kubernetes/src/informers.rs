@@ -49,6 +49,7 @@ impl Informers {
             statuses: watch::Sender::default(),
             volumes: watch::Sender::default(),
             unwanted_volumes: watch::Sender::default(),
+            retirements: watch::Sender::default(),
             pod_template_namespaces: config.pod_template_namespaces.clone(),
         });
         let rules = NamespaceRules::new(config, client.default_namespace());

@@ -26,6 +26,7 @@ use std::{
 
 use control_model::{
     assignment::Run,
+    copy_order::Retirement,
     mover::Role,
     name::{InstanceId, ServiceName},
     publish::Publication,
@@ -290,6 +291,12 @@ impl Driver for KubernetesDriver {
 
     fn volumes(&self) -> Option<watch::Receiver<VolumeList>> {
         Some(self.shared.volumes.subscribe())
+    }
+
+    fn retire_copies(&self, orders: &[Retirement]) {
+        if self.shared.retirements.send_replace(orders.to_vec()) != orders {
+            self.shared.ordered.notify_one();
+        }
     }
 
     fn delete_volumes(&self, volumes: &[VolumeId]) {

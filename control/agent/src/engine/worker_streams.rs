@@ -6,9 +6,9 @@ use control_api::{
     stream::Call,
     worker::{Hello, WorkerOrders},
 };
-use control_model::volume::VolumeId;
 use tokio::sync::{mpsc, watch};
 
+use super::old_copies::OldCopies;
 use crate::{
     cluster::Cluster,
     event::{Downlink, WorkerSenders},
@@ -22,9 +22,8 @@ pub(super) struct WorkerStreams {
     streams: BTreeMap<String, (u64, WorkerSenders)>,
     /// The roster that the store was given last.
     kept: Roster,
-    /// The volumes to delete, by the leads' word to this process. A stored order may be out of date.
-    unwanted: Vec<VolumeId>,
-    unwanted_copies: BTreeMap<String, Vec<VolumeId>>,
+    /// By the leads' word to this process. A stored order may be out of date.
+    old_copies: OldCopies,
     /// True if the workers' orders may have changed.
     is_stale: bool,
 }
@@ -34,8 +33,7 @@ impl WorkerStreams {
         Self {
             streams: BTreeMap::new(),
             kept: cluster.workers.roster().clone(),
-            unwanted: Vec::new(),
-            unwanted_copies: BTreeMap::new(),
+            old_copies: OldCopies::default(),
             is_stale: true,
         }
     }
@@ -44,23 +42,8 @@ impl WorkerStreams {
         self.is_stale = true;
     }
 
-    /// The volumes to delete on the host of these nodes.
-    pub(super) fn unwanted_on<'a>(
-        &self,
-        nodes: impl IntoIterator<Item = &'a str>,
-    ) -> Vec<VolumeId> {
-        let own = nodes
-            .into_iter()
-            .filter_map(|it| self.unwanted_copies.get(it));
-        self.unwanted.iter().chain(own.flatten()).cloned().collect()
-    }
-
-    pub(super) fn ordered(
-        &mut self,
-        unwanted: Vec<VolumeId>,
-        copies: BTreeMap<String, Vec<VolumeId>>,
-    ) {
-        (self.unwanted, self.unwanted_copies) = (unwanted, copies);
+    pub(super) fn ordered(&mut self, old_copies: OldCopies) {
+        self.old_copies = old_copies;
         self.invalidate();
     }
 
@@ -134,7 +117,8 @@ impl WorkerStreams {
         let assignments = cluster.charge().orders.as_ref()?;
         Some(WorkerOrders {
             instances: cluster.worker_orders(node),
-            delete_volumes: self.unwanted_on([node]),
+            delete_volumes: self.old_copies.deletions(&[node]),
+            retirements: self.old_copies.retirements(&[node]),
             published: assignments.published.clone(),
             revoked: for_nodes(&assignments.revoked),
             leads: cluster.relays.leads(),

@@ -99,6 +99,7 @@ impl Reconciler {
             .join(std::mem::take(&mut state.orders.revoked));
         // A deletion is not stored: after a restart it might hit a new volume of that name.
         orders.delete_volumes.clear();
+        orders.retirements.clear();
         state.orders = orders;
         self.contact = Contact::Ordered;
     }

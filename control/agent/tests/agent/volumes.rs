@@ -19,6 +19,7 @@ fn list(bytes: u64) -> Vec<VolumeReport> {
         name: "data".parse().unwrap(),
     };
     vec![VolumeReport {
+        copy: Default::default(),
         backup: None,
         id,
         bytes,

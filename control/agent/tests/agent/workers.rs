@@ -162,6 +162,7 @@ async fn next((frames, _): &mut CallEnds) -> Frame {
 async fn volumes_ports_labels_and_load_pass_through_a_worker() {
     let mut hosts = Hosts::start(Writers::Many).await;
     let volume = VolumeReport {
+        copy: Default::default(),
         backup: None,
         id: VolumeId {
             service: id(1).service,

@@ -38,9 +38,9 @@ pub struct Finding {
 pub struct ServiceProblem {
     /// `namespace/application/service`, with `#instance` if that instance's logs may tell more.
     pub name: String,
-    /// `crash_loop`, `restarts`, `pending`, `not_ready`, `failed_job` or `rolled_back`. Later versions may add codes.
+    /// `crash_loop`, `restarts`, `pending`, `not_ready`, `failed_job`, `rolled_back` or `volume`. Later versions may add codes.
     pub code: String,
-    /// True for a crash loop, and if no instance is ready.
+    /// True for a crash loop or a volume, and if no instance is ready.
     pub is_fault: bool,
     /// A sentence that names the service.
     pub message: String,

@@ -8,6 +8,7 @@ use std::{
 use serde::{Deserialize, Serialize};
 
 use crate::{
+    copy_order::CopyOrder,
     goal::{
         Port, Requests, Runtime, Writers,
         runtime::{IMAGE_VOLUMES, ProgramSource},
@@ -102,6 +103,10 @@ pub struct Run {
     /// The last transfer that has left its volumes on this host. It opens the copies that this transfer has staged or locked.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub transfer: Option<u64>,
+    /// The copies that it runs on, and those of its slots' other volumes on the same host. From feature level 14 on they
+    /// take the place of `transfer`, which older agents still read.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub copies: Vec<CopyOrder>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mover: Option<Box<Mover>>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -133,6 +138,11 @@ impl Run {
                 instance: id.instance,
                 name: name.clone(),
             })
+    }
+
+    #[must_use]
+    pub fn copy_order(&self, volume: &VolumeId) -> Option<&CopyOrder> {
+        self.copies.iter().find(|it| it.volume == *volume)
     }
 
     /// True if an earlier instance of the slot may still write to its data.

@@ -5,6 +5,8 @@
 #![forbid(unsafe_code)]
 
 pub mod assignment;
+pub mod copy;
+pub mod copy_order;
 pub mod declared;
 pub mod facts;
 #[cfg(any(test, feature = "testing"))]

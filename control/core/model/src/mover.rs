@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     goal::{Bytes, runtime::ConfigFile},
-    name::Name,
+    name::{Name, ServiceName},
     secret::Value,
     volume::{BackupLine, VolumeId},
 };
@@ -146,10 +146,17 @@ impl Mover {
     }
 }
 
-/// The name of the volume in which a host stages a transfer's copies. It belongs to the slot of the first.
+/// A transfer's number follows it in the name of its movers' application.
+pub const MOVERS_PREFIX: &str = "weft-move-";
+
+/// True if the service, or its objects on Kubernetes, which are named `APPLICATION-SERVICE`, could be a mover's.
 #[must_use]
-pub fn staging_name(transfer: u64) -> String {
-    format!("incoming-{transfer}")
+pub fn is_reserved(service: &ServiceName) -> bool {
+    let joined = format!("{}-{}", service.application, service.service);
+    let rest = joined
+        .strip_prefix(MOVERS_PREFIX)
+        .and_then(|it| it.split_once('-'));
+    rest.is_some_and(|(number, _)| number.parse::<u64>().is_ok())
 }
 
 impl VolumeId {

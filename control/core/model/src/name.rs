@@ -193,6 +193,12 @@ impl Slot {
         }
     }
 
+    /// Its name as people type it in commands: `namespace/application/service/instance`.
+    #[must_use]
+    pub fn path(&self) -> String {
+        format!("{}/{}", self.service, self.instance)
+    }
+
     /// The slot of a reported instance; an error when its service is no name.
     pub fn of(id: &InstanceId) -> Result<Self, NameError> {
         Ok(Self {

@@ -5,6 +5,7 @@ use std::{collections::BTreeMap, path::Path};
 use serde::{Deserialize, Serialize};
 
 use crate::{
+    copy::CopyFacts,
     goal::{Application, Backup, Runtime, runtime::Volume},
     name::{Name, ServiceName, Slot},
     secret::Value,
@@ -30,6 +31,23 @@ pub struct VolumeReport {
     pub node: String,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backup: Option<BackupStatus>,
+    /// If it lies aside, `id` has its [alias](crate::copy::Aside::alias).
+    #[serde(default, skip_serializing_if = "CopyFacts::is_default")]
+    pub copy: CopyFacts,
+}
+
+impl VolumeReport {
+    /// A copy in the agent's own data directory, of which nothing more is known.
+    #[must_use]
+    pub fn new(id: VolumeId, bytes: u64) -> Self {
+        Self {
+            id,
+            bytes,
+            node: String::new(),
+            backup: None,
+            copy: CopyFacts::default(),
+        }
+    }
 }
 
 /// The outcome of a volume's last backups.

@@ -7,6 +7,7 @@ use control_model::{
     placement::{Explanation, Reservation, Verdict},
 };
 use control_state::{
+    activity::Activity,
     base::{KnowledgeBase, Service},
     eligibility::{PlacementState, Unfit, View, place_of, stay},
 };
@@ -74,10 +75,13 @@ fn status(kb: &KnowledgeBase, slot: &Slot) -> Option<String> {
             let claim = claim
                 .map(|it| format!("it starts in {it} once other instances have freed capacity"));
             let preemption = || kb.preemption(slot).map(ToString::to_string);
-            let copy = kb
-                .migrating(slot)
-                .filter(|_| kb.is_copying(slot))
-                .map(|it| format!("it moves from {} with its data: {}", it.from, it.progress));
+            let copy = match kb.activity(slot) {
+                Activity::Transferring(it) => Some(format!(
+                    "it moves from {} with its data: {}",
+                    it.from, it.progress
+                )),
+                Activity::Idle | Activity::Migrating(_) | Activity::Mover(_) => None,
+            };
             copy.or_else(|| kb.data_wait(slot))
                 .or(claim)
                 .or_else(preemption)

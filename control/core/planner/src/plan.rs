@@ -279,9 +279,7 @@ pub fn request_move(
             replicas: goal.replicas,
         });
     }
-    if kb.migrating(slot).is_some() {
-        return Err(Refusal::Migrating(slot.clone()));
-    }
+    kb.check_idle(slot)?;
     let Some((source, _)) = kb.live(slot) else {
         return Err(Refusal::WrongEvent {
             slot: slot.clone(),

@@ -60,7 +60,7 @@ pub struct Agent {
 
 pub struct World {
     pub kb: KnowledgeBase,
-    replica: KnowledgeBase,
+    pub replica: KnowledgeBase,
     index: u64,
     pub now_ms: u64,
     pub step_ms: u64,

@@ -110,6 +110,7 @@ fn run(kb: &KnowledgeBase, slot: &Slot, epoch: u64, binding: &Binding) -> Run {
         old_uploads: kb.old_uploads(&slot.service, template),
         own_names: callees::own_names(kb, &slot.service),
         transfer: kb.last_transfer(slot),
+        copies: kb.copy_orders(slot, binding),
         mover: None,
         backup: kb
             .makes_backups(slot)

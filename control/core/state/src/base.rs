@@ -27,6 +27,7 @@ use ipnet::{Ipv4Net, Ipv6Net};
 use litemap::LiteMap;
 use serde::{Deserialize, Serialize};
 
+use self::volumes::IfMissing;
 pub use self::{
     downtime::Downtime,
     failback::ReplacedInstance,
@@ -59,6 +60,7 @@ use crate::{
     volume::VolumeRecord,
 };
 
+mod admission;
 mod backups;
 mod claims;
 mod cluster;
@@ -553,7 +555,10 @@ impl KnowledgeBase {
                 slot,
                 name,
                 cluster,
-            } => self.delete_volume(slot, name.as_ref(), cluster.as_ref()),
+                copy,
+            } => self.delete_volume(slot, name.as_ref(), cluster.as_ref(), copy.as_ref()),
+            Command::MoveToHost { slot, to } => self.choose_copy(slot, to, IfMissing::StartEmpty),
+            Command::UseCopy { slot, copy } => self.choose_copy(slot, copy, IfMissing::Refuse),
             Command::EndUpdate {
                 service,
                 version,
@@ -580,6 +585,9 @@ impl KnowledgeBase {
                     self.count_epochs();
                 }
                 self.record_running_volumes();
+                if before < Feature::Generations.level() {
+                    self.stamp_volumes();
+                }
                 if before < Feature::Rollouts.level() {
                     self.try_unfinished_updates();
                 }

@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 
 use control_model::{
+    copy::CopyName,
     facts::ClusterFacts,
     goal::{Application, InvalidField},
     host::NodePath,
@@ -310,6 +311,18 @@ pub enum Command {
         name: Option<Name>,
         /// Only the copy in this cluster.
         cluster: Option<Name>,
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        copy: Option<CopyName>,
+    },
+    /// As [`Command::MoveWithoutData`], to one host.
+    MoveToHost {
+        slot: Slot,
+        to: CopyName,
+    },
+    /// A user makes this copy of a slot's volumes its data.
+    UseCopy {
+        slot: Slot,
+        copy: CopyName,
     },
     /// A version has proven itself, or has failed and is undone.
     EndUpdate {
@@ -419,6 +432,8 @@ impl Command {
             | Self::AbandonVolumes { .. }
             | Self::MoveWithoutData { .. }
             | Self::DeleteVolume { .. }
+            | Self::MoveToHost { .. }
+            | Self::UseCopy { .. }
             | Self::EndUpdate { .. }
             | Self::RollBack { .. }
             | Self::Autoscale { .. }

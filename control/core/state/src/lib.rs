@@ -10,6 +10,7 @@
 //! names one service until it is released and drained, and a slot has one live binding outside its migration.
 #![forbid(unsafe_code)]
 
+pub mod activity;
 pub mod assignment;
 pub mod backup;
 pub mod base;

@@ -71,6 +71,9 @@ pub struct Migration {
     /// The last word of its transfer.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub progress: String,
+    /// True for that of a transfer.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub copies_data: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -143,11 +146,14 @@ pub struct EventTime {
 }
 
 impl Migration {
-    /// True if it was rolled back with a failed update, or for its image's platforms, which placement knows by now.
-    /// Neither says anything against the slot's next move.
+    /// True if its rollback delays the slot's next move or update. One with a failed update does not, nor one for its
+    /// image's platforms, which placement knows by now. A transfer has tried no other version.
     #[must_use]
-    pub fn is_undone(&self) -> bool {
-        self.failure.starts_with(UPDATE_UNDONE) || self.failure.starts_with(WRONG_PLATFORM)
+    pub fn holds_back(&self) -> bool {
+        self.state == State::RolledBack
+            && !self.copies_data
+            && !self.failure.starts_with(UPDATE_UNDONE)
+            && !self.failure.starts_with(WRONG_PLATFORM)
     }
 }
 

@@ -6,18 +6,20 @@
 //!     '-------------------'---------------------------'--(any failure)--> RolledBack --(movers gone)--> forgotten
 //! ```
 //!
-//! The movers are the services of a generated application, which gives them their addresses, link and peers. Each slot's
-//! migration is [`State::Copying`](crate::migration::State::Copying) throughout, so the planner leaves it alone.
+//! The movers are the services of a generated application, which gives them their addresses, link and peers. The
+//! [activity](crate::activity) of the slots and the movers keeps the planner and users away from both.
 //!
-//! At most one copy can start. On hosts, the target's is staged, and the source's is locked before the final pass. An instance opens
-//! either only by the transfer's number, which the commit writes to the target's records and a rollback to the source's.
+//! At most one copy can start. On hosts, the target's is staged, and the source's is locked before the final pass. The commit
+//! gives the target's a new [identity](control_model::copy), and a rollback gives the source's record the number that opens its lock.
 
 use std::{collections::BTreeMap, fmt, sync::Arc};
 
 use control_model::{
-    mover::{MovedVolume, MoverStatus, TransferLimits},
+    copy::CopyName,
+    mover::{MOVERS_PREFIX, MovedVolume, MoverStatus, TransferLimits},
     name::{AppName, Atom, Name, Slot},
     secret::Value,
+    volume::VolumeId,
 };
 use serde::{Deserialize, Serialize};
 
@@ -25,9 +27,6 @@ use crate::{
     base::{KnowledgeBase, Template},
     volume::{VolumeRecord, VolumeState},
 };
-
-/// A transfer's number follows it in the name of its movers' application.
-pub(crate) const MOVERS_PREFIX: &str = "weft-move-";
 
 /// A request by a user or by the planner.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -69,6 +68,15 @@ pub struct Host {
     pub node: Atom,
 }
 
+impl From<&CopyName> for Host {
+    fn from(copy: &CopyName) -> Self {
+        Self {
+            cluster: copy.cluster.clone(),
+            node: copy.node.clone().unwrap_or_default(),
+        }
+    }
+}
+
 impl fmt::Display for Host {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &*self.node {
@@ -95,6 +103,11 @@ impl Transfer {
     pub fn is_restore(&self) -> bool {
         self.request.snapshot.is_some()
     }
+
+    #[must_use]
+    pub fn moves(&self, volume: &VolumeId) -> bool {
+        self.volumes.iter().any(|it| it.id == *volume)
+    }
 }
 
 impl KnowledgeBase {
@@ -107,7 +120,7 @@ impl KnowledgeBase {
 
     /// The transfer whose movers an application holds.
     #[must_use]
-    pub fn transfer_by(&self, app: &AppName) -> Option<(u64, &Transfer)> {
+    pub(crate) fn transfer_by(&self, app: &AppName) -> Option<(u64, &Transfer)> {
         let number = app
             .name
             .as_str()
@@ -125,11 +138,22 @@ impl KnowledgeBase {
     pub fn is_moved(&self, record: &VolumeRecord) -> bool {
         let transfer = record.transfer.and_then(|it| self.transfers.get(&it));
         record.state == VolumeState::Abandoned
+            && !record.is_aside()
             && transfer.is_some_and(|it| {
                 matches!(it.stage, Stage::Committed | Stage::Done)
                     && !it.is_restore()
                     && self.is_on(record, &it.from)
             })
+    }
+
+    /// True for a copy that a transfer is bringing, or has brought for a slot that has yet to start.
+    #[must_use]
+    pub fn is_incoming(&self, slot: &Slot, record: &VolumeRecord) -> bool {
+        let id = VolumeId::of(slot, &record.name);
+        self.transfers.iter().any(|(number, it)| {
+            let is_claim = it.to.node.is_empty() && it.stage < Stage::Committed && it.moves(&id);
+            record.cluster == it.to.cluster && (is_claim || record.is_staging(*number))
+        })
     }
 
     /// An agent's own nodes share their volumes, and so do those of a Kubernetes cluster.

@@ -8,10 +8,17 @@
 //!  bound here --> Current --(drain --abandon-data)--> Released --(bound elsewhere)--> Abandoned
 //!  reported ----> Found --(bound here)--> Current          any --(volume delete)--> Deleting --> gone
 //! ```
+//!
+//! The records can be older than the disks, as after a restore of the leads. `volume/copies.rs` therefore also compares
+//! the copies' [stamps](control_model::copy).
+
+mod carried;
+mod copies;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use control_model::{
+    copy::{CopyFacts, Stamp},
     feature::Feature,
     goal::runtime::{IMAGE_VOLUMES, Volume},
     host::NodePath,
@@ -22,7 +29,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::base::{Binding, KnowledgeBase, Node, Template};
 
-/// The copy of a slot's volume in one cluster.
+/// One copy of a slot's volume.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VolumeRecord {
     pub name: Name,
@@ -45,6 +52,18 @@ pub struct VolumeRecord {
     /// The last request for a backup, which is an epoch; 0 if there was none.
     #[serde(default, skip_serializing_if = "crate::base::is_zero")]
     pub backup_request: u64,
+    /// The stamp that instances are ordered with. A former home keeps it, as the most that its disk can have.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stamp: Option<Stamp>,
+    /// The highest generation that its disk has shown since it became the slot's data; 0 if none.
+    #[serde(default, skip_serializing_if = "crate::base::is_zero")]
+    pub confirmed: u64,
+    /// As last reported.
+    #[serde(default, skip_serializing_if = "CopyFacts::is_default")]
+    pub copy: CopyFacts,
+    /// The other slots whose volumes it was last mounted with. They move together, even after the goal has parted them.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub beside: BTreeSet<Slot>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -99,6 +118,17 @@ impl Mounted {
         VolumeId::of(&self.holder, &self.name)
     }
 
+    /// A volume without `hostPath`, whether or not an instance mounts it.
+    pub(crate) fn held(holder: &Slot, name: &Name) -> Self {
+        Self {
+            holder: holder.clone(),
+            name: name.clone(),
+            host_path: None,
+            own_name: name.clone(),
+            is_of_image: false,
+        }
+    }
+
     pub(crate) fn of(slot: &Slot, template: &Template, volume: &Volume) -> Self {
         let held = template.borrowed.get(&volume.name);
         Self {
@@ -127,6 +157,10 @@ impl VolumeRecord {
             transfer: None,
             backup: None,
             backup_request: 0,
+            stamp: None,
+            confirmed: 0,
+            copy: CopyFacts::default(),
+            beside: BTreeSet::new(),
         }
     }
 
@@ -136,9 +170,9 @@ impl VolumeRecord {
         matches!(self.state, VolumeState::Current | VolumeState::Released)
     }
 
-    /// True if it is a copy of that volume, given that it is a record of its holder.
+    /// True if it is a copy of that volume which an instance could mount, given that it is a record of its holder.
     pub(crate) fn is_of(&self, volume: &Mounted) -> bool {
-        self.name == volume.name && self.host_path == volume.host_path
+        self.name == volume.name && self.host_path == volume.host_path && !self.is_aside()
     }
 
     /// True if a binding that mounts its volume sees this copy.
@@ -148,7 +182,7 @@ impl VolumeRecord {
     }
 
     pub(crate) fn is_of_image(&self) -> bool {
-        self.name.as_str() == IMAGE_VOLUMES && self.host_path.is_none()
+        self.name.as_str() == IMAGE_VOLUMES && self.host_path.is_none() && !self.is_aside()
     }
 
     /// True if it may hold files that no user has given up.
@@ -159,7 +193,7 @@ impl VolumeRecord {
     }
 
     /// Whether it may hold files.
-    fn may_hold_data(&self) -> bool {
+    pub(crate) fn may_hold_data(&self) -> bool {
         self.bytes.map_or(self.is_used, |bytes| bytes > 0)
     }
 }
@@ -175,15 +209,34 @@ pub enum Objection {
     )]
     Elsewhere { volume: Name, cluster: Name },
     #[error(
-        "its volume {volume} has copies in several clusters: see weft get volumes, and choose one with weft migrate --to CLUSTER --abandon-data"
+        "its volume {volume} has several copies: see weft get volumes, and choose one with weft migrate --to CLUSTER/NODE --abandon-data"
     )]
     Ambiguous { volume: Name },
     #[error(
-        "an abandoned copy of its volume {volume} is there: remove it with weft volume delete, or go back to it with weft migrate --abandon-data"
+        "an abandoned copy of its volume {volume} is there: go back to it with weft migrate --abandon-data, or see weft get volumes and weft volume delete"
     )]
     Stale { volume: Name },
     #[error("its volume {volume} is being deleted there")]
     Deleting { volume: Name },
+    #[error(
+        "its volume {volume} has diverged, and the copies {own} and {other} may each have writes that the other lacks: see weft get volumes, and choose one with weft volume use {slot} --copy COPY"
+    )]
+    Diverged {
+        slot: String,
+        volume: Name,
+        own: String,
+        other: String,
+    },
+    #[error(
+        "its volume {volume} is on {host}, and {other} on {other_host}: weft migrate {slot} --to {host} brings them together, and with --abandon-data starts {other} empty"
+    )]
+    Split {
+        slot: String,
+        volume: Name,
+        host: String,
+        other: Name,
+        other_host: String,
+    },
 }
 
 impl KnowledgeBase {
@@ -197,11 +250,8 @@ impl KnowledgeBase {
     pub(crate) fn mounted(&self, slot: &Slot, template: &Template) -> Vec<Mounted> {
         let declared = template.runtime.local_volumes();
         let of_image = self.image_volumes(slot).next().map(|it| Mounted {
-            holder: slot.clone(),
-            name: it.name.clone(),
-            host_path: None,
-            own_name: it.name.clone(),
             is_of_image: true,
+            ..Mounted::held(slot, &it.name)
         });
         declared
             .map(|it| Mounted::of(slot, template, it))
@@ -259,9 +309,10 @@ impl KnowledgeBase {
     pub fn volume_objection(&self, slot: &Slot, cluster: &Name) -> Option<Objection> {
         let volumes = self.wanted_volumes(slot);
         volumes.first()?;
-        let own = volumes
-            .iter()
-            .find_map(|it| objection(self.volumes_of(&it.holder), it, cluster));
+        let own = self.conflict(slot, &volumes).or_else(|| {
+            let mut volumes = volumes.iter();
+            volumes.find_map(|it| objection(self.volumes_of(&it.holder), it, cluster))
+        });
         own.or_else(|| {
             let data = self.data_of(slot).filter(|it| it.cluster != *cluster)?;
             Some(Objection::Elsewhere {
@@ -286,10 +337,11 @@ impl KnowledgeBase {
     pub fn volume_node(&self, slot: &Slot, binding: &Binding) -> Option<String> {
         let is_located =
             |it: &&VolumeRecord| it.is_home() && !it.node.is_empty() && it.is_seen_by(binding);
-        let own = self
-            .copies(&self.mounted(slot, &binding.template))
+        let own = self.copies(&self.mounted(slot, &binding.template));
+        let own = own
             .into_iter()
-            .find(is_located);
+            .filter(is_located)
+            .min_by_key(|it| !it.is_used);
         let shared = || {
             self.partners(slot)
                 .first()
@@ -357,13 +409,11 @@ impl KnowledgeBase {
 
     /// The advice that goes before `--abandon-data`; empty if nothing saves the data.
     fn way_with_data(&self, record: &VolumeRecord) -> &'static str {
-        let cluster = &record.cluster;
-        let is_reachable = self.clusters.contains_key(cluster)
-            && !self.is_lost(cluster)
-            && self
-                .worker(cluster, &record.node)
-                .is_none_or(|it| it.report.ready);
-        if is_reachable && record.host_path.is_none() && self.supports(Feature::Transfers) {
+        if self.is_reachable(record)
+            && !record.is_gone()
+            && record.host_path.is_none()
+            && self.supports(Feature::Transfers)
+        {
             "weft migrate moves it with its data, and "
         } else if record
             .backup
@@ -401,7 +451,10 @@ impl KnowledgeBase {
             Some(_) if self.is_lost(cluster) => ("waits for", ", which is lost"),
             Some(it) if it.drained_since_ms.is_some() => ("stays with", ", which is drained"),
             Some(_) => match self.node_data_wait(slot) {
-                None if is_unbound => ("waits to start beside", ""),
+                None if is_unbound => match self.data_problem(slot) {
+                    None => ("waits to start beside", ""),
+                    problem => return problem,
+                },
                 wait => return wait,
             },
         };
@@ -492,7 +545,7 @@ impl KnowledgeBase {
     pub fn volumes_to_delete(&self, cluster: &Name) -> Vec<VolumeId> {
         self.volumes_in(cluster)
             .filter(|(slot, record)| {
-                record.state == VolumeState::Deleting && !self.has_kept_twin(slot, record)
+                record.is_deleted_by_name() && !self.has_kept_twin(slot, record)
             })
             .map(|(slot, record)| VolumeId::of(slot, &record.name))
             .collect()
@@ -502,11 +555,15 @@ impl KnowledgeBase {
     #[must_use]
     pub fn copies_to_delete(&self, cluster: &Name) -> BTreeMap<String, Vec<VolumeId>> {
         let mut copies = BTreeMap::<_, Vec<_>>::new();
-        for (slot, record) in self.volumes_in(cluster).filter(|(slot, it)| {
-            it.state == VolumeState::Deleting && !it.node.is_empty() && self.has_kept_twin(slot, it)
-        }) {
+        for (slot, record) in self
+            .volumes_in(cluster)
+            .filter(|(slot, it)| it.is_deleted_by_name() && self.has_kept_twin(slot, it))
+        {
+            let Some(node) = self.copy_name(record).node else {
+                continue;
+            };
             copies
-                .entry(record.node.to_string())
+                .entry(node.to_string())
                 .or_default()
                 .push(VolumeId::of(slot, &record.name));
         }
@@ -518,7 +575,7 @@ impl KnowledgeBase {
             (&it.name, &it.cluster, &it.host_path)
                 == (&record.name, &record.cluster, &record.host_path)
         });
-        twins.any(|it| it.state != VolumeState::Deleting)
+        twins.any(|it| it.state != VolumeState::Deleting && !it.is_aside())
     }
 
     /// All copies of volumes in a cluster.

@@ -342,11 +342,7 @@ fn wait(
         });
     }
     Some(match migration {
-        Some(it)
-            if it.state == Step::RolledBack
-                && it.state_since_ms >= app.changed_ms
-                && !it.is_undone() =>
-        {
+        Some(it) if it.holds_back() && it.state_since_ms >= app.changed_ms => {
             let refused = service.refused_by.get(&it.to);
             let reason = refused.map_or(&it.failure, |refused| &refused.reason);
             WaitingSlot {

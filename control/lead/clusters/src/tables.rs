@@ -193,13 +193,17 @@ impl SentState {
         list.retain(|order| !self.is_old_agent || withheld::reason(base, order).is_none());
         let delete_volumes = base.volumes_to_delete(cluster);
         let delete_copies = base.copies_to_delete(cluster);
+        let retirements = base.retirements(cluster);
         let nodes = base.node_orders(cluster);
         let published = control_state::publish::project(base, cluster);
-        let hash =
-            Some(
-                self.keys
-                    .hash_one((&published, &list, &nodes, &delete_volumes, &delete_copies)),
-            );
+        let hash = Some(self.keys.hash_one((
+            &published,
+            &list,
+            &nodes,
+            &delete_volumes,
+            &delete_copies,
+            &retirements,
+        )));
         if let Some(last) = &mut self.orders
             && knows
             && last.hash == hash
@@ -218,6 +222,7 @@ impl SentState {
             revoked: revoked.revoked.clone(),
             delete_volumes,
             delete_copies,
+            retirements,
             nodes,
             published,
         })

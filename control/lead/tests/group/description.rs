@@ -292,6 +292,7 @@ async fn use_application(api: &Checker<'_>, agent: &mut TestAgent) -> Result<(),
     api.ok("DELETE /v1/applications/shop/two", "").await;
     let id = VolumeId::of(&"shop/two/web#0".parse().unwrap(), &"data".parse().unwrap());
     let volumes = vec![VolumeReport {
+        copy: Default::default(),
         backup: None,
         id,
         bytes: 4096,

@@ -47,6 +47,7 @@ async fn a_listed_volume_is_logged_once_the_feature_level_allows_it() {
             name: "data".parse().unwrap(),
         };
         let list = vec![VolumeReport {
+            copy: Default::default(),
             backup: None,
             id,
             bytes: 4096,

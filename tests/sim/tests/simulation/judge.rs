@@ -273,8 +273,8 @@ impl ClusterChecker {
                 let here = binding.cluster.as_str() == name && base.migrating(slot).is_none();
                 let one = binding.template.writers == Writers::One;
                 // A slot with a volume waits for its cluster.
-                let may_move = binding.template.runtime.volumes.is_empty()
-                    && base.transfer_by(&slot.service.app()).is_none();
+                let may_move =
+                    binding.template.runtime.volumes.is_empty() && !base.activity(slot).is_mover();
                 (here && may_move).then(|| (slot.clone(), (one, epoch)))
             });
             bound.collect::<Vec<_>>()

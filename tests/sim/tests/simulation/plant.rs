@@ -553,6 +553,7 @@ impl Driver for Plant {
         {
             (known.run.env, known.run.hosts) = (run.env.clone(), run.hosts.clone());
             (known.run.transfer, known.run.mover) = (run.transfer, run.mover.clone());
+            known.run.copies.clone_from(&run.copies);
             return;
         }
         let lives = inner.instances.get(id).map_or(0, |it| it.lives);

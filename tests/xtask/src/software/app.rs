@@ -41,7 +41,7 @@ impl<'a> App<'a> {
     }
 
     /// Replaces the single occurrence of `old` in the goal file.
-    pub(super) fn change(&mut self, old: &str, new: &str) -> Result<()> {
+    pub(crate) fn change(&mut self, old: &str, new: &str) -> Result<()> {
         self.goal = replace_once(&self.goal, old, new)?;
         Ok(())
     }
@@ -139,7 +139,7 @@ impl<'a> App<'a> {
     }
 
     /// Runs a shell script inside a slot's instance; returns its trimmed output.
-    pub(super) fn shell(&self, slot: &str, script: &str) -> Result<String> {
+    pub(crate) fn shell(&self, slot: &str, script: &str) -> Result<String> {
         let outcome = self
             .mesh
             .attempt(&["exec", slot, "--", "sh", "-ec", script])?;

@@ -129,7 +129,11 @@ pub(super) fn short(stage: Stage<'_>) -> Result<()> {
         "the old copy is kept, and is deleted without the new one",
         || {
             ensure!(find(&mesh.get("volumes")?, "state", "moved")?["node"] == node);
-            weft(&format!("volume delete {a} --cluster fog"))?.succeeded()?;
+            eventually("the new one is confirmed", || {
+                weft(&format!("volume delete {a} --cluster fog"))?
+                    .succeeded()
+                    .map(drop)
+            })?;
             eventually("one copy is left", || {
                 let all = mesh.get("volumes")?;
                 ensure!(all.len() == 1, "{all:?}");
@@ -152,6 +156,13 @@ pub(super) fn short(stage: Stage<'_>) -> Result<()> {
             has_note()
         },
     );
+    stage.claim("one command undoes the restore", || {
+        let all = mesh.get("volumes")?;
+        let copy = text(find(&all, "state", "abandoned")?, "copy");
+        weft(&format!("volume use {a} --copy {copy} --timeout 2m"))?.succeeded()?;
+        app.shell(&a, "test -e /mnt/noise -a ! -e /mnt/note")
+            .map(drop)
+    });
     Ok(())
 }
 

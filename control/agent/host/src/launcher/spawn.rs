@@ -183,7 +183,7 @@ fn host_launch(
         } = mover.order_file();
         launch.command[0] = shared.weft.to_string_lossy().into_owned();
         launch.env.extend(restic::host_variables());
-        launch.sandbox.volumes = shared.volumes.lend(mover, run)?;
+        launch.sandbox.volumes = shared.volumes.lend(mover, (&record.id, run))?;
         launch.sandbox.files.push(MountedFile {
             path,
             content: content.into_bytes(),

@@ -10,13 +10,14 @@ use std::{
 };
 
 use control_model::{
+    copy::Mark,
     goal::Bytes,
     mover::{Mover, MoverPhase, RECEIVER, VOLUMES_DIR},
 };
 use weft_volume::{CopyError, Pass, Root, Sender};
 
 use super::{channel, control::Control, platform};
-use crate::storage::volumes::Mark;
+use crate::storage::volumes::read_mark;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 const RETRY_DELAY: Duration = Duration::from_millis(500);
@@ -101,7 +102,7 @@ fn copy(mut sender: Sender<'_>, mover: &Mover, control: &Control) -> Result<Stri
         }
     }
     let is_locked =
-        |id| Mark::read(Path::new(VOLUMES_DIR), id) == Some(Mark::Locked(mover.transfer));
+        |id| read_mark(Path::new(VOLUMES_DIR), id) == Some(Mark::Locked(mover.transfer));
     while !mover.is_pod && !mover.volumes.iter().all(|it| is_locked(&it.id)) {
         sleep(LOCK_POLL_INTERVAL);
     }

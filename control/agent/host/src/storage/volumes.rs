@@ -8,14 +8,22 @@
 //!      .NAME.disk     exists if the volume was a mount point (disk.rs)
 //!      .NAME.upload   the files that the last upload had (sync.rs)
 //!      .NAME.backup   its last backup (records.rs)
-//!      .NAME.move     locks a copy that has moved away (transfer.rs)
-//!      incoming-N/    the copies that transfer N brings, until it commits
+//!      .NAME.stamp    the identity and generation of this copy (facts.rs)
+//!      .NAME.move     locks a copy that another has replaced (facts.rs)
+//!      .incoming-N/   the copies that transfer N brings, until their slots start (transfer.rs)
+//!      .before-N/     the copies that a restore or a user's choice has set aside (copies.rs)
 //! ```
+//!
+//! The last two have the layout of `DATA_DIR/volumes`. No volume's name starts with a dot, so no instance can mount or
+//! write anything but `NAME/`.
 //!
 //! An instance claims its directories before it mounts them, until nothing of it is left. A claimed directory is never
 //! deleted, and a directory that is to be deleted cannot be claimed.
 
+mod copies;
 mod disk;
+mod facts;
+mod listing;
 mod owner;
 mod records;
 mod seed;
@@ -36,21 +44,25 @@ use std::{
 
 use control_model::{
     assignment::Run,
+    copy::Aside,
+    copy_order::Retirement,
     goal::runtime::{IMAGE_VOLUMES, Volume},
     name::{InstanceId, Name, Slot},
-    volume::{VolumeId, VolumeReport},
+    volume::VolumeId,
 };
 use nix::fcntl::{Flock, FlockArg};
 use tokio::sync::watch;
-use weft_agent_driver::{VolumeList, update};
+use weft_agent_driver::VolumeList;
 
+use self::listing::{Copy, Measured};
 pub(crate) use self::{
+    facts::read_mark,
     owner::{Covered, Owner},
     records::{BackupRecord, check_mounted, make_roots, roots, volume_at},
     seed::Seed,
-    transfer::{Mark, RESTORED},
+    transfer::RESTORED,
 };
-use crate::error::{SpawnError, with_path};
+use crate::error::{SpawnError, failed_to, with_path};
 
 /// Interval for listing the volumes, which reads one entry of each.
 const LIST_INTERVAL: Duration = Duration::from_secs(2);
@@ -58,17 +70,13 @@ const LIST_INTERVAL: Duration = Duration::from_secs(2);
 const MEASURE_INTERVAL: Duration = Duration::from_secs(60);
 /// Delay of the second measurement of a new volume, by which its program has usually set it up.
 const SETUP_TIME: Duration = Duration::from_secs(5);
-/// The size of a volume that holds something and is not measured yet: one block.
-const LEAST_BYTES: u64 = 4 << 10;
-/// A size is reported anew when it has changed by this, and by a sixteenth. Each report is a log entry.
-const NOISE_BYTES: u64 = 64 << 10;
 
 #[derive(Debug)]
 pub(crate) struct VolumeStore {
     root: PathBuf,
     usage: Mutex<Usage>,
     /// The last measured sizes. Held while listing, so that an older list never replaces a newer one.
-    sizes: Mutex<BTreeMap<VolumeId, u64>>,
+    sizes: Mutex<BTreeMap<Copy, Measured>>,
     list: watch::Sender<VolumeList>,
     wake: SyncSender<()>,
 }
@@ -79,6 +87,7 @@ struct Usage {
     claims: BTreeMap<InstanceId, Vec<PathBuf>>,
     /// The volumes that the leads want deleted.
     unwanted: BTreeSet<VolumeId>,
+    retirements: Vec<Retirement>,
     /// The volume whose deletion is under way.
     deleting: Option<VolumeId>,
     /// The changes of uploads that each instance's start has left out.
@@ -89,6 +98,7 @@ impl VolumeStore {
     /// Opens the volumes below the data directory. A thread lists, measures and deletes them until the store is dropped.
     pub(crate) fn open(data: &Path) -> io::Result<Arc<Self>> {
         let (store, woken) = Self::new(data);
+        store.take_over_stagings();
         let store = Arc::new(store);
         let weak = Arc::downgrade(&store);
         std::thread::Builder::new()
@@ -121,20 +131,31 @@ impl VolumeStore {
         }
     }
 
+    /// Replaces the orders about copies that are no slot's data.
+    pub(crate) fn set_retirements(&self, orders: &[Retirement]) {
+        lock(&self.usage).retirements = orders.to_vec();
+        if !orders.is_empty() {
+            self.wake();
+        }
+    }
+
     /// Claims the directories of an instance that is about to start.
     ///
     /// # Errors
-    /// If one of them is to be deleted, or has held data and is missing.
+    /// If one of them is to be deleted, is not the ordered copy, or has held data and is missing.
     pub(crate) fn claim(&self, id: &InstanceId, run: &Run) -> Result<(), SpawnError> {
         let mut usage = lock(&self.usage);
         let own = run
             .runtime
             .local_volumes()
             .filter(|it| it.host_path.is_none());
-        let of_image = run
-            .existing_volumes
-            .iter()
-            .filter(|it| it.as_str() == IMAGE_VOLUMES);
+        let of_image = run.existing_volumes.iter().chain(
+            run.copies
+                .iter()
+                .map(|it| &it.volume.name)
+                .filter(|_| run.keeps_image_volumes),
+        );
+        let of_image = of_image.filter(|it| it.as_str() == IMAGE_VOLUMES).take(1);
         for name in own.map(|it| &it.name).chain(of_image) {
             let volume = run.volume_id(id, name);
             let is_unwanted = usage.unwanted.contains(&volume) && !usage.claims.contains_key(id);
@@ -143,24 +164,25 @@ impl VolumeStore {
                     "volumes[{name}]: its previous data is being deleted"
                 )));
             }
-            self.unlock(&volume, run)?;
-            let dir = self.dir(&volume);
-            if run.existing_volumes.contains(name) && !dir.is_dir() {
-                return Err(SpawnError::Permanent(format!(
-                    "volumes[{name}]: {} is missing: mount or restore it, or start without its data: weft migrate {}#{} --to \
-                     CLUSTER --abandon-data",
-                    dir.display(),
-                    id.service,
-                    id.instance,
-                )));
+            self.open_copy(&usage, &volume, (id, run))?;
+            // The leads expect it from now on, even if the image declares no volume.
+            if name.as_str() == IMAGE_VOLUMES
+                && run.runtime.volumes.iter().all(|it| it.name != *name)
+            {
+                fs::create_dir_all(self.dir(&volume)).map_err(failed_to("make its volume"))?;
             }
         }
         usage.claims.insert(id.clone(), self.mounted(id, run));
+        drop(usage);
+        self.restamp(id, run);
         Ok(())
     }
 
     /// Claims the directories of an instance that already runs.
     pub(crate) fn adopt(&self, id: &InstanceId, run: &Run) {
+        if let Some(mover) = run.own_mover() {
+            self.take_over_staging(mover);
+        }
         let mounted = self.mounted(id, run);
         lock(&self.usage).claims.insert(id.clone(), mounted);
     }
@@ -290,106 +312,25 @@ impl VolumeStore {
         let _ = self.wake.try_send(());
     }
 
-    /// Every volume, and whether it holds anything. One that cannot be read counts as holding something.
-    fn find(&self) -> io::Result<BTreeMap<VolumeId, bool>> {
-        let mut found = BTreeMap::new();
-        let slots = match fs::read_dir(&self.root) {
-            Err(error) if is_missing(&error) && self.root.symlink_metadata().is_err() => {
-                // No volume was ever made, unless the data directory itself is gone.
-                return fs::metadata(self.root.with_file_name("")).map(|_| found);
-            }
-            slots => slots.map_err(with_path("list", &self.root))?,
-        };
-        for entry in slots {
-            let entry = entry?;
-            let slot = entry.file_name().to_str().and_then(parse_slot);
-            let (Some(slot), false) = (slot, entry.file_type()?.is_file()) else {
-                continue;
-            };
-            for entry in fs::read_dir(entry.path()).map_err(with_path("list", &entry.path()))? {
-                let entry = entry?;
-                let name = entry.file_name().to_str().and_then(|it| it.parse().ok());
-                if let (Some(name), false) = (name, entry.file_type()?.is_file()) {
-                    let is_empty =
-                        fs::read_dir(entry.path()).is_ok_and(|mut it| it.next().is_none());
-                    found.insert(VolumeId::of(&slot, &name), !is_empty);
-                }
-            }
-        }
-        Ok(found)
-    }
-
-    /// Publishes the current list with the last measured sizes. Returns the volumes that lack one.
-    fn publish(&self) -> Vec<VolumeId> {
-        let mut sizes = lock(&self.sizes);
-        let found = match self.find() {
-            Ok(found) => found,
-            Err(error) => {
-                if self.list.send_replace(None).is_some() {
-                    tracing::warn!(%error, "failed to list the volumes in this host's data directory");
-                }
-                return Vec::new();
-            }
-        };
-        sizes.retain(|id, _| found.get(id) == Some(&true));
-        let mut unmeasured = Vec::new();
-        let mut list = Vec::new();
-        for (id, has_content) in found {
-            let bytes = match sizes.get(&id) {
-                Some(bytes) => *bytes,
-                None if has_content => {
-                    unmeasured.push(id.clone());
-                    LEAST_BYTES
-                }
-                None => 0,
-            };
-            list.push(VolumeReport {
-                backup: BackupRecord::read(&self.root, &id).map(|it| it.status),
-                id,
-                bytes,
-                node: String::new(),
-            });
-        }
-        update(&self.list, Some(list.into()));
-        unmeasured
-    }
-
-    fn measure(&self, volumes: Vec<VolumeId>) {
-        for volume in volumes {
-            let dir = self.dir(&volume);
-            let bytes = tree::size(&dir).inspect_err(|error| {
-                tracing::debug!(dir = %dir.display(), %error, "failed to measure a volume");
-            });
-            let mut sizes = lock(&self.sizes);
-            let size = sizes.entry(volume).or_insert(0);
-            *size = steady(*size, bytes.unwrap_or(*size).max(LEAST_BYTES));
-        }
-        self.publish();
-    }
-
-    /// Deletes the unwanted volumes that nobody has claimed, except those in `failed`, to which it adds.
-    fn delete_unwanted(&self, failed: &mut BTreeSet<VolumeId>) {
-        let unwanted = lock(&self.usage).unwanted.clone();
-        for volume in unwanted {
+    /// Deletes the unwanted copies that nobody has claimed, except those in `failed`, to which it adds.
+    fn delete_unwanted(&self, failed: &mut BTreeSet<Copy>) {
+        for copy in self.unwanted_copies() {
             // The service's name becomes a path.
-            if volume.slot().is_none() || failed.contains(&volume) || !self.begin_deletion(&volume)
+            if copy.volume.slot().is_none() || failed.contains(&copy) || !self.begin_deletion(&copy)
             {
                 continue;
             }
-            let dir = self.dir(&volume);
-            match tree::remove(&self.root, &volume.slot_dir(), volume.name.as_str()) {
-                Ok(()) => {
-                    tracing::info!(dir = %dir.display(), "deleted a volume");
-                    self.forget_records(&volume);
-                }
+            let dir = copy.dir(&self.root);
+            match self.remove(&copy) {
+                Ok(()) => tracing::info!(dir = %dir.display(), "deleted a volume"),
                 Err(error) => {
                     tracing::warn!(dir = %dir.display(), %error, "failed to delete a volume");
-                    failed.insert(volume);
+                    failed.insert(copy.clone());
                 }
             }
             let mut usage = lock(&self.usage);
             usage.deleting = None;
-            let slot = dir.with_file_name("");
+            let slot = self.root.join(copy.volume.slot_dir());
             if !usage.is_claimed(&resolve(&slot)) {
                 // It stays while it has other volumes.
                 let _ = fs::remove_dir(slot);
@@ -397,14 +338,68 @@ impl VolumeStore {
         }
     }
 
-    fn begin_deletion(&self, volume: &VolumeId) -> bool {
-        let dir = self.dir(volume);
+    fn unwanted_copies(&self) -> Vec<Copy> {
+        let usage = lock(&self.usage);
+        let listed = Vec::from_iter(
+            self.list
+                .borrow()
+                .iter()
+                .flat_map(|it| it.iter())
+                .filter(|it| usage.unwanted.contains(&it.id))
+                .map(Copy::of),
+        );
+        // Older leads name a copy that lies aside by its alias.
+        let by_name = usage.unwanted.iter().map(|volume| {
+            let mut aside = listed
+                .iter()
+                .filter(|it| it.aside.is_some() && it.listed_id() == *volume);
+            let aside = aside
+                .next()
+                .filter(|_| self.dir(volume).symlink_metadata().is_err());
+            aside.cloned().unwrap_or_else(|| Copy::in_place(volume))
+        });
+        let aside = usage.retirements.iter().filter_map(|order| {
+            let (volume, aside) = match order.clone() {
+                Retirement::Mark { .. } => return None,
+                Retirement::DeleteIncoming { volume, number } => (volume, Aside::Incoming(number)),
+                Retirement::DeleteBefore { volume, number } => {
+                    let name = volume.name.clone();
+                    (volume, Aside::Before { name, number })
+                }
+            };
+            Some(Copy {
+                volume,
+                aside: Some(aside),
+            })
+        });
+        by_name.chain(aside).collect()
+    }
+
+    fn begin_deletion(&self, copy: &Copy) -> bool {
+        let dir = copy.dir(&self.root);
         let mut usage = lock(&self.usage);
-        let may = usage.unwanted.contains(volume)
+        let may = (copy.aside.is_some() || usage.unwanted.contains(&copy.volume))
             && dir.symlink_metadata().is_ok()
             && !usage.is_claimed(&resolve(&dir));
-        usage.deleting = may.then(|| volume.clone());
+        usage.deleting = (may && copy.aside.is_none()).then(|| copy.volume.clone());
         may
+    }
+
+    fn remove(&self, copy: &Copy) -> io::Result<()> {
+        let (root, volume) = (copy.root(&self.root), &copy.volume);
+        if let Some(Aside::Incoming(number)) = copy.aside {
+            return tree::remove(
+                &self.root,
+                &volume.slot_dir(),
+                &transfer::staging_name(number),
+            );
+        }
+        tree::remove(&root, &volume.slot_dir(), volume.name.as_str())?;
+        facts::forget(&root, volume);
+        if copy.aside.is_some() {
+            copies::remove_if_empty(&root, volume);
+        }
+        Ok(())
     }
 }
 
@@ -422,6 +417,7 @@ fn maintain(store: &Weak<VolumeStore>, woken: &Receiver<()>) {
     let mut measure_at = Instant::now() + MEASURE_INTERVAL;
     while let Some(store) = store.upgrade() {
         store.delete_unwanted(&mut failed);
+        store.mark_replaced();
         store.empty_trash();
         let unmeasured = store.publish();
         if !unmeasured.is_empty() {
@@ -437,12 +433,6 @@ fn maintain(store: &Weak<VolumeStore>, woken: &Receiver<()>) {
         // A timeout is the regular turn; a closed channel ends the loop above.
         let _ = woken.recv_timeout(LIST_INTERVAL);
     }
-}
-
-/// The size to report, given the one reported before (0 if none).
-fn steady(reported: u64, measured: u64) -> u64 {
-    let is_noise = reported > 0 && reported.abs_diff(measured) < NOISE_BYTES.max(reported / 16);
-    if is_noise { reported } else { measured }
 }
 
 /// The inverse of [`VolumeId::slot_dir`]; `None` for any other name.

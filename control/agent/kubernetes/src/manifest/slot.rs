@@ -5,11 +5,13 @@
 
 use control_model::{
     assignment::Run,
+    copy_order::CopyOrder,
     goal::{
         Bytes,
         runtime::{Restart, Volume},
     },
     name::{Name, ServiceName},
+    volume::VolumeId,
 };
 use serde_json::{Map, Value, json};
 
@@ -28,9 +30,11 @@ const DEFAULT_SIZE: &str = "1Gi";
 pub(crate) struct Slot {
     pub(crate) instance: u32,
     pub(crate) epoch: u64,
-    pub(crate) claims: Vec<Claim>,
+    pub(crate) claims: Box<[Claim]>,
     /// The service and instance that the claims belong to. For a mover, that is the slot which moves.
     pub(crate) holder: (ServiceName, u32),
+    /// The orders for its claims, and for the slot's other claims.
+    pub(crate) copies: Box<[CopyOrder]>,
     pub(crate) restart: Restart,
     pub(crate) startup_s: Option<u32>,
 }
@@ -45,6 +49,7 @@ pub(crate) struct Claim {
     pub(crate) has_data: bool,
     /// A mover overwrites it, so it must be one that Weft has made.
     pub(crate) is_incoming: bool,
+    pub(crate) copy: Option<CopyOrder>,
 }
 
 /// The name of a slot's StatefulSet. Its pod's name ends in a further `-0`.
@@ -136,12 +141,16 @@ impl Slot {
                 .as_ref()
                 .is_some_and(|it| it.role == control_model::mover::Role::Receive),
             has_data: run.existing_volumes.contains(&volume.name),
+            copy: run
+                .copy_order(&VolumeId::of(&holder.0.slot(holder.1), &volume.name))
+                .cloned(),
         };
         Ok(Some(Self {
             instance,
             epoch,
             claims: runtime.local_volumes().map(claim).collect(),
             holder,
+            copies: run.copies.as_slice().into(),
             restart: runtime.restart,
             startup_s: runtime.startup_s,
         }))

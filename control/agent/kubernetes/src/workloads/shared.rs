@@ -5,7 +5,7 @@ use std::{
     sync::{Mutex, MutexGuard, PoisonError},
 };
 
-use control_model::{name::InstanceId, volume::VolumeId};
+use control_model::{copy_order::Retirement, name::InstanceId, volume::VolumeId};
 use tokio::sync::{Notify, watch};
 use weft_agent_driver::{Families, State, Status, Statuses, VolumeList};
 
@@ -27,6 +27,7 @@ pub(crate) struct Shared {
     pub(crate) volumes: watch::Sender<VolumeList>,
     /// The volumes that the leads want deleted.
     pub(crate) unwanted_volumes: watch::Sender<BTreeSet<VolumeId>>,
+    pub(crate) retirements: watch::Sender<Vec<Retirement>>,
     /// The namespaces whose services may have a `podTemplate`.
     pub(crate) pod_template_namespaces: BTreeSet<String>,
 }

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use control_model::name::ServiceName;
+use control_model::{copy::CopyFacts, name::ServiceName};
 use k8s_openapi::{api::core::v1::Pod, apimachinery::pkg::apis::meta::v1::ObjectMeta};
 use kube::{
     Api, Client, Error,
@@ -63,6 +63,17 @@ impl SlotActions {
         let deleted = timeout(ANSWER, claim.delete(self.client.clone())).await;
         let deleted = deleted.map_err(|_| no_answer())?;
         deleted.map_err(|error| judge(&claim.service, &error))
+    }
+
+    pub(crate) async fn annotate_claim(
+        &self,
+        claim: &CachedClaim,
+        facts: &CopyFacts,
+    ) -> Result<(), Failure> {
+        let patched = timeout(ANSWER, claim.annotate(self.client.clone(), facts)).await;
+        patched
+            .map_err(|_| no_answer())?
+            .map_err(|error| judge(&claim.service, &error))
     }
 
     async fn apply(

@@ -3,7 +3,11 @@
 //! A claim that has a volume is deleted only on a user's order, and one that the leads know as used is never made anew.
 //! A claim that a user has prepared for a slot is only labelled: Weft neither expands nor deletes it.
 
+mod stamps;
+
 use control_model::{
+    copy::{CopyFacts, Mark},
+    copy_order::{CopyOrder, Mismatch, Retirement},
     goal::Bytes,
     name::ServiceName,
     volume::{VolumeId, VolumeReport},
@@ -38,7 +42,9 @@ pub(crate) struct CachedClaim {
     uid: String,
     /// The capacity of its volume; `None` while it has none.
     capacity: Option<Bytes>,
-    pub(crate) is_terminating: bool,
+    pub(crate) copy: CopyFacts,
+    /// Its `resourceVersion`.
+    version: Option<String>,
     is_prepared: bool,
 }
 
@@ -77,7 +83,8 @@ pub(crate) fn cached(claim: &PersistentVolumeClaim) -> (String, Option<CachedCla
             uid: metadata.uid.clone().unwrap_or_default(),
             capacity: capacity(claim),
             is_prepared: is_prepared(claim),
-            is_terminating: metadata.deletion_timestamp.is_some(),
+            copy: stamps::read(metadata),
+            version: metadata.resource_version.clone(),
         })
     };
     (format!("{namespace}/{name}"), read())
@@ -118,12 +125,40 @@ pub(crate) fn latest_message<'a>(events: &'a Mirror<ClaimEvent>, uid: &str) -> O
 impl CachedClaim {
     /// Weft cannot look into a volume, so any counts as holding data.
     pub(crate) fn report(&self) -> VolumeReport {
+        let bytes = self.capacity.map_or(0, |it| it.get().max(1));
         VolumeReport {
-            backup: None,
-            id: self.id.clone(),
-            bytes: self.capacity.map_or(0, |it| it.get().max(1)),
-            node: String::new(),
+            copy: self.copy.clone(),
+            ..VolumeReport::new(self.id.clone(), bytes)
         }
+    }
+
+    /// The facts that these orders give it; `None` if it has them.
+    pub(crate) fn due_facts(
+        &self,
+        order: Option<&CopyOrder>,
+        retirements: &[Retirement],
+    ) -> Option<CopyFacts> {
+        if let Some(order) = order {
+            return stamps::accept(order, Some(&self.copy)).ok()?;
+        }
+        let find = |volume: &VolumeId| (*volume == self.id).then(|| self.copy.clone());
+        let (_, mark) = retirements.iter().find_map(|it| it.mark(find))?;
+        Some(CopyFacts {
+            mark: Some(mark),
+            ..self.copy.clone()
+        })
+    }
+
+    /// Fails if the claim has changed since it was cached.
+    pub(crate) async fn annotate(&self, client: Client, facts: &CopyFacts) -> Result<(), Error> {
+        let claims =
+            Api::<PersistentVolumeClaim>::namespaced(client, self.service.namespace.as_str());
+        let mut patch = json!({ "metadata": { "resourceVersion": self.version } });
+        stamps::write(&mut patch, facts);
+        let patched = claims
+            .patch(&self.name, &PatchParams::default(), &Patch::Merge(patch))
+            .await;
+        gone_is_done(patched.map(drop))
     }
 
     /// The default time for which its slot waits for a volume; `None` if it stays here in any case.
@@ -185,20 +220,44 @@ pub(crate) async fn provide(
     let claims = Api::<PersistentVolumeClaim>::namespaced(client, service.namespace.as_str());
     let (name, volume) = (&wanted.name, &wanted.volume);
     let failed = |error: Error| judge(service, &error);
-    let object = wanted.object(service, instance);
+    let mut object = wanted.object(service, instance);
+    let accept = |found: Option<&CopyFacts>| {
+        let accepted = wanted.copy.as_ref().map(|it| stamps::accept(it, found));
+        accepted.unwrap_or(Ok(None)).map_err(|why| {
+            let advice = why.advice(&format!("{service}/{instance}"));
+            Failure::Denied(format!("volumes.{volume}: claim {name} {advice}"))
+        })
+    };
     let Some(found) = claims.get_opt(name).await.map_err(failed)? else {
         if wanted.has_data {
+            let advice = Mismatch::Missing.advice(&format!("{service}/{instance}"));
             return Err(Failure::Denied(format!(
-                "volumes.{volume}: claim {name} is missing: restore it, or start without its data: weft migrate \
-                 {service}/{instance} --to CLUSTER --abandon-data"
+                "volumes.{volume}: claim {name} {advice}"
             )));
         }
+        accept(None)?.inspect(|it| stamps::write(&mut object, it));
         let claim = serde_json::from_value(object).expect("the manifest is a claim");
         let created = claims.create(&PostParams::default(), &claim).await;
         return created.map(drop).map_err(failed);
     };
     let mut patch = json!({ "metadata": { "labels": object["metadata"]["labels"] } });
-    match change(wanted, &found)? {
+    let change = change(wanted, &found)?;
+    let own = stamps::read(&found.metadata);
+    // A user who prepares a claim, as from a snapshot, has chosen it.
+    let is_chosen = is_prepared(&found) && own.stamp.is_none();
+    let facts = match &wanted.copy {
+        _ if change == Change::Replace => None,
+        Some(order) if is_chosen => Some(stamps::started(
+            Some(order.stamp.clone()),
+            order.transfer.map(Mark::Open),
+        )),
+        _ => accept(Some(&own))?,
+    };
+    if let Some(facts) = facts {
+        stamps::write(&mut patch, &facts);
+        patch["metadata"]["uid"] = json!(found.metadata.uid);
+    }
+    match change {
         Change::Label => {}
         Change::Grow => patch["spec"] = json!({ "resources": object["spec"]["resources"] }),
         Change::Replace => {
@@ -221,7 +280,7 @@ fn change(wanted: &Claim, found: &PersistentVolumeClaim) -> Result<Change, Failu
     if found.metadata.deletion_timestamp.is_some() {
         return Err(Failure::Passes(format!("claim {name} is being deleted")));
     }
-    if wanted.is_incoming && is_prepared(found) {
+    if wanted.is_incoming && (is_prepared(found) || stamps::read(&found.metadata).stamp.is_some()) {
         return Err(Failure::Denied(format!(
             "volumes.{volume}: claim {name} exists, and the move would overwrite it: delete it first"
         )));

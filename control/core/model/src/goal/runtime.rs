@@ -96,6 +96,24 @@ pub struct Runtime {
 #[serde(transparent)]
 pub struct PodTemplate(pub String);
 
+impl PodTemplate {
+    /// The part that chooses a pod's node; `None` if it has none.
+    #[must_use]
+    pub fn scheduling(&self) -> Option<Self> {
+        const FIELDS: [&str; 5] = [
+            "affinity",
+            "nodeName",
+            "nodeSelector",
+            "schedulerName",
+            "tolerations",
+        ];
+        let template: serde_json::Value = serde_json::from_str(&self.0).ok()?;
+        let mut spec = template.get("spec")?.as_object()?.clone();
+        spec.retain(|field, _| FIELDS.contains(&field.as_str()));
+        (!spec.is_empty()).then(|| Self(serde_json::json!({ "spec": spec }).to_string()))
+    }
+}
+
 /// An instance's access to networks outside the mesh.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]

@@ -165,17 +165,11 @@ impl Observer<'_> {
 
     fn services(&mut self) {
         // A move has an event of its own.
-        let movers: BTreeSet<_> = self
-            .kb
-            .transfers
-            .values()
-            .map(|it| it.reporter().service.app())
-            .collect();
-        for (name, service) in self
-            .kb
+        let kb = self.kb;
+        for (name, service) in kb
             .services
             .iter()
-            .filter(|(it, _)| !movers.contains(&it.app()))
+            .filter(|(it, _)| !kb.activity(&it.slot(0)).is_mover())
         {
             let event = |at_ms, reason, message: String| {
                 Event::new(Kind::Service, name, at_ms, reason, &message)

@@ -11,6 +11,7 @@ use control_model::{
     placement::Measurements,
 };
 use control_state::{
+    activity::Activity,
     base::{AppState, ClusterState, KnowledgeBase},
     eligibility::View,
 };
@@ -78,8 +79,7 @@ pub fn lost_slots((kb, inputs, now_ms): (&KnowledgeBase, &Inputs, u64)) -> Vec<S
         let all = services.flat_map(|service| kb.slots.range(service.slots()));
         let lost = all.map(|(slot, _)| slot).filter(|slot| {
             kb.live(slot).is_some_and(|(_, it)| it.cluster == *name)
-                && kb.migrating(slot).is_none()
-                && kb.transfer_by(&slot.service.app()).is_none()
+                && matches!(kb.activity(slot), Activity::Idle)
                 && claim(kb, slot).is_none()
                 && !kb.is_tied(slot, name)
                 && kb.fence_wait(slot, now_ms) == 0

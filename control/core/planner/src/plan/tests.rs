@@ -16,6 +16,7 @@ use crate::{explain, world::World};
 
 mod calm;
 mod claims;
+mod copies;
 mod data;
 mod drains;
 mod footprint;

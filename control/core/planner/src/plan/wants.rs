@@ -12,6 +12,7 @@ use control_model::{
     report::Phase,
 };
 use control_state::{
+    activity::Activity,
     base::{AppState, Binding, KnowledgeBase, MoveCause},
     command::Reason,
     migration::{Migration, PARTNER_FAILED, State},
@@ -95,9 +96,6 @@ pub(super) fn wants(
     (kb, inputs, now_ms): (&KnowledgeBase, &Inputs, u64),
     (app, state): (&AppName, &AppState),
 ) -> (PlacementNeeds, u64) {
-    if kb.transfer_by(app).is_some() {
-        return (PlacementNeeds::default(), u64::MAX);
-    }
     let mut wants = PlacementNeeds {
         is_planned: kb.planned(app).next().is_some(),
         ..PlacementNeeds::default()
@@ -109,6 +107,7 @@ pub(super) fn wants(
     let joined = joined(kb, &state.spec);
     let exposure = Exposure::of(kb, (app, state));
     let undone = undone(kb, state, now_ms);
+    let mut is_copying = false;
     for (name, goal) in &state.spec.services {
         let service = app.service(name);
         let pace = LazyCell::new(|| Pace::of(kb, &service, now_ms));
@@ -116,13 +115,19 @@ pub(super) fn wants(
             if kb.completion(&slot).is_some() {
                 continue;
             }
-            if kb.migrating(&slot).is_some() {
-                (wants.ages, until_ms) = (true, now_ms);
+            match kb.activity(&slot) {
+                Activity::Idle => {}
+                Activity::Migrating(_) => {
+                    (wants.ages, until_ms) = (true, now_ms);
+                    wants.moving.push(slot);
+                    continue;
+                }
                 // A copy may take hours, for which the other slots must not wait.
-                wants
-                    .moving
-                    .extend(Some(slot).filter(|it| !kb.is_copying(it)));
-                continue;
+                Activity::Transferring(_) => {
+                    (wants.ages, until_ms, is_copying) = (true, now_ms, true);
+                    continue;
+                }
+                Activity::Mover(_) => return (PlacementNeeds::default(), u64::MAX),
             }
             let fenced = kb.fence_wait(&slot, now_ms) == 0;
             let live = kb.live(&slot);
@@ -175,11 +180,6 @@ pub(super) fn wants(
         let slots = services.filter_map(|it| piled((kb, inputs, now_ms), &it, &wants.task));
         wants.piled = slots.collect();
     }
-    let is_copying = kb
-        .transfers
-        .values()
-        .flat_map(|it| it.slots.keys())
-        .any(|it| it.service.is_of(app) && kb.is_copying(it));
     if is_copying || !wants.is_choice() || !wants.moving.is_empty() {
         wants.with_data.clear();
     }
@@ -468,10 +468,9 @@ pub(super) fn just_rolled_back(
     };
     let drained_ms = drained_ms.unwrap_or(0);
     kb.migrations.get(slot).is_some_and(|migration| {
-        migration.state == State::RolledBack
+        migration.holds_back()
             && !kb.is_lost(&migration.to)
             && !goes_on(migration)
-            && !migration.is_undone()
             && migration.state_since_ms >= state.changed_ms.max(drained_ms)
             && now_ms.saturating_sub(migration.state_since_ms) < COOL_DOWN_MS
     })

@@ -79,6 +79,7 @@ pub(super) fn act(kb: &mut KnowledgeBase, now_ms: u64) -> bool {
 
 /// Lets each transfer's copy reach its next phase. Returns true if one did.
 fn copy_volumes(kb: &mut KnowledgeBase, log_time_ms: u64) -> bool {
+    kb.assume_incoming_copies();
     let commands = Vec::from_iter(kb.transfers.iter().filter_map(|(number, it)| {
         let phase = match it.stage {
             Stage::Copying => MoverPhase::CaughtUp,

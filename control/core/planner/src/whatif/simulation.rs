@@ -7,6 +7,7 @@ use control_model::{
     placement::STALE_MS,
 };
 use control_state::{
+    activity::Activity,
     base::KnowledgeBase,
     command::{Batch, Command, Reason, Refusal},
 };
@@ -134,8 +135,8 @@ impl<'a> Simulation<'a> {
         let is_under_way = !kb.moves.is_empty()
             || kb
                 .migrations
-                .iter()
-                .any(|(slot, it)| it.state.is_running() && !kb.is_copying(slot))
+                .keys()
+                .any(|slot| matches!(kb.activity(slot), Activity::Migrating(_)))
             || kb.index().draining().next().is_some();
         let timer_ms = waits.into_iter().filter(|ms| *ms > 0).min();
         timer_ms.or(is_under_way.then_some(STEP_MS))

@@ -142,14 +142,14 @@ impl KnowledgeBase {
         let records = id.slot().map_or(&[][..], |slot| self.volumes_of(&slot));
         records
             .iter()
-            .filter(|it| it.name == id.name && it.host_path.is_none())
+            .filter(|it| it.name == id.name && it.host_path.is_none() && !it.is_aside())
     }
 
     fn has_records(&self, id: &VolumeId) -> bool {
         self.records_of(id).next().is_some()
     }
 
-    fn volumes_of_app<'a>(
+    pub(crate) fn volumes_of_app<'a>(
         &'a self,
         app: &'a AppName,
     ) -> impl Iterator<Item = (&'a Slot, &'a VolumeRecord)> {

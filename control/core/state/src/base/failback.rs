@@ -14,7 +14,7 @@ use control_model::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::{Binding, KnowledgeBase};
+use super::{Binding, KnowledgeBase, admission::Origin};
 use crate::{
     command::Reason,
     eligibility::View,
@@ -201,13 +201,16 @@ impl KnowledgeBase {
         let Some((source, from)) = live.map(|(source, it)| (source, it.cluster.clone())) else {
             return;
         };
+        let Ok(admission) = self.admit(&slot, &to, Origin::Running(&binding.node)) else {
+            return;
+        };
         self.forgive_stop(&to, &slot.at(epoch));
         let binding = Binding {
             state: BindingState::Probing,
             since_ms: now_ms,
             ..Arc::unwrap_or_clone(binding)
         };
-        self.put_binding(&slot, epoch, binding);
+        self.put_binding(admission, epoch, binding);
         self.touch_service(&slot.service, Touch::Bindings);
         if let Some(service) = self.services.get_mut(&slot.service).map(Arc::make_mut) {
             service.decisions.remove(&slot.instance);
@@ -223,6 +226,7 @@ impl KnowledgeBase {
             state_since_ms: now_ms,
             failure: String::new(),
             progress: String::new(),
+            copies_data: false,
         };
         self.migrations.insert(slot.clone(), migration);
         self.mark(ObjectKey::Migration(slot));

@@ -26,6 +26,9 @@ impl Service {
 impl KnowledgeBase {
     /// Replaces all running instances. Clusters that refused the service are tried again.
     pub(super) fn restart(&mut self, name: &ServiceName) -> Outcome {
+        if self.activity(&name.slot(0)).is_mover() {
+            self.check_idle(&name.slot(0))?;
+        }
         let unknown = || Refusal::UnknownService(name.clone());
         let service = self.services.get_mut(name).ok_or_else(unknown)?;
         let service = Arc::make_mut(service);

@@ -20,7 +20,9 @@ use control_model::{
     table::BindingState,
 };
 
-use super::{Binding, Cluster, ClusterState, Downtime, KnowledgeBase, LAST, REST_MS};
+use super::{
+    Binding, Cluster, ClusterState, Downtime, KnowledgeBase, LAST, REST_MS, admission::Origin,
+};
 use crate::{
     command::{Applied, Outcome, Refusal},
     declared::Declared,
@@ -57,13 +59,18 @@ impl KnowledgeBase {
         self.count_epochs();
         self.age_all_uploads();
         self.forget_transfers();
+        self.doubt_copies();
         self.adopt_until_ms = self.log_time_ms.saturating_add(ADOPT_MS);
         self.touch_everything();
     }
 
     pub(super) fn restore(&mut self, backup: &Self) -> Outcome {
         self.may_restore(backup)?;
-        if let Some(slot) = self.migrations.keys().find(|it| self.is_copying(it)) {
+        if let Some(slot) = self
+            .migrations
+            .keys()
+            .find(|it| self.activity(it).is_transfer())
+        {
             return Err(Refusal::WrongEvent {
                 slot: slot.clone(),
                 problem:
@@ -125,6 +132,9 @@ impl KnowledgeBase {
             {
                 Arc::make_mut(service).scalings = None;
             }
+        }
+        if !self.supports(Feature::Generations) {
+            self.clear_stamps();
         }
         let has_downtime = self.supports(Feature::Availability);
         let has_take_over = self.supports(Feature::TakeOver);
@@ -279,6 +289,9 @@ impl KnowledgeBase {
         else {
             return false;
         };
+        let Ok(admission) = self.admit(slot, cluster, Origin::Running(&report.node)) else {
+            return false;
+        };
         if let Some((epoch, _)) = self.live(slot) {
             self.stop_binding(slot, epoch);
         }
@@ -299,7 +312,7 @@ impl KnowledgeBase {
             pull: None,
             terminating: Vec::new(),
         };
-        self.put_binding(slot, report.id.epoch, binding);
+        self.put_binding(admission, report.id.epoch, binding);
         self.report_image(slot, report);
         self.locate_volumes(slot, report.id.epoch);
         self.touch_service(&slot.service, Touch::Bindings);

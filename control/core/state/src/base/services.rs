@@ -10,6 +10,7 @@ use control_model::{
     declared::Vip,
     feature::Feature,
     goal::{self, Application, PolicyName},
+    mover::{MOVERS_PREFIX, is_reserved},
     name::{AppName, ServiceName, Slot},
     table::BindingState,
 };
@@ -39,8 +40,24 @@ impl KnowledgeBase {
         self.check_privileges(spec)?;
         self.check_bandwidths(spec)?;
         self.check_claims(spec)?;
+        self.check_reserved_names(spec)?;
         self.numbered_all(&self.scaled(spec), &self.claims_for(spec))
             .map(|_| ())
+    }
+
+    /// Refuses a new service whose name, or whose objects' names on Kubernetes, a mover may need.
+    fn check_reserved_names(&self, spec: &Application) -> Result<(), Refusal> {
+        let mut names = spec.services.keys().map(|it| spec.name.service(it));
+        match names.find(|it| is_reserved(it) && !self.services.contains_key(it)) {
+            Some(name) if self.supports(Feature::Generations) => Err(Refusal::Invalid {
+                path: "metadata.name".to_owned(),
+                problem: format!(
+                    "{}-{} begins with {MOVERS_PREFIX} and a number, as the movers of volumes do: rename the application",
+                    name.application, name.service
+                ),
+            }),
+            _ => Ok(()),
+        }
     }
 
     /// Refuses an excessive bandwidth, unless the link has it already.
@@ -79,6 +96,7 @@ impl KnowledgeBase {
         self.check_privileges(spec)?;
         self.check_bandwidths(spec)?;
         self.check_claims(spec)?;
+        self.check_reserved_names(spec)?;
         self.respecify(spec, cause)
     }
 

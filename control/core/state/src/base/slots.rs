@@ -8,7 +8,7 @@ use std::{ops::RangeInclusive, sync::Arc};
 use control_model::{
     feature::Feature,
     goal::{Writers, runtime::STOP_GRACE_MS},
-    name::{Atom, InstanceId, Name, Slot},
+    name::{InstanceId, Name, Slot},
     placement::{Load, Reservation},
     report::Phase,
     table::BindingState,
@@ -16,11 +16,13 @@ use control_model::{
 
 use super::{
     BARRED_MS, Binding, Cluster, ClusterState, DRAIN_MS, KnowledgeBase, LAST, Node, RefusedBy,
-    Service, SlotBindings, Template,
+    Service, Template,
+    admission::{Admission, Origin},
 };
 use crate::{
+    activity::Activity,
     command::{Applied, Bind, Outcome, Reason, Refusal, StartMigration},
-    eligibility::{Unfit, View},
+    eligibility::View,
     index::{ObjectKey, Touch},
     migration::{self, Action, Event, EventTime, Migration, State},
     publish::{self, Obstacle},
@@ -32,9 +34,7 @@ impl KnowledgeBase {
         let slot = &bind.slot;
         self.wanted(slot, bind.generation)?;
         self.session(&bind.cluster, bind.session)?;
-        if self.migrating(slot).is_some() {
-            return Err(Refusal::Migrating(slot.clone()));
-        }
+        self.check_idle(slot)?;
         self.check_incomplete(slot)?;
         let live = self.live(slot);
         let current = live.map(|(epoch, _)| epoch);
@@ -51,14 +51,8 @@ impl KnowledgeBase {
         {
             return Err(Refusal::StillServing(slot.clone()));
         }
-        let wait_ms = self.fence_wait(slot, self.log_time_ms);
-        if wait_ms > 0 {
-            return Err(Refusal::NotFenced {
-                slot: slot.clone(),
-                wait_ms,
-            });
-        }
-        self.eligible(slot, &bind.cluster, Reservation::New)?;
+        self.check_fenced(slot)?;
+        let admission = self.admit(slot, &bind.cluster, Origin::Placement(Reservation::New))?;
         let stand_in = self.stand_in(slot, &bind.cluster);
         self.record_rebinding(bind);
         if let Some(epoch) = current {
@@ -74,9 +68,8 @@ impl KnowledgeBase {
                 self.stop_binding(&slot, epoch);
             }
         }
-        let epoch = self.next_epoch;
-        self.next_epoch += 1;
-        self.insert_binding((slot, epoch), &bind.cluster, BindingState::Active, stand_in);
+        let epoch = self.take_epoch();
+        self.insert_binding(admission, epoch, BindingState::Active, stand_in);
         if let Some(service) = self.services.get_mut(&slot.service).map(Arc::make_mut) {
             let decision = bind.decision.clone();
             service.decisions.insert(slot.instance, decision);
@@ -123,9 +116,7 @@ impl KnowledgeBase {
         let slot = &start.slot;
         self.wanted(slot, start.generation)?;
         self.session(&start.to, start.session)?;
-        if self.migrating(slot).is_some() {
-            return Err(Refusal::Migrating(slot.clone()));
-        }
+        self.check_idle(slot)?;
         let (source, from) = match self.live(slot) {
             Some((epoch, binding)) if epoch == start.source => (epoch, binding.cluster.clone()),
             live => {
@@ -147,24 +138,27 @@ impl KnowledgeBase {
             true => Reservation::Already,
             false => self.held_by_move(slot, &start.to),
         };
-        self.eligible(slot, &start.to, held)?;
+        let admission = self.admit(slot, &start.to, Origin::Placement(held))?;
         if start.reason == Reason::NotReady {
             self.bar_if_not_ready(slot, source);
         }
-        Ok(self.begin_migration(start, from))
+        Ok(self.begin_migration(start, from, admission))
     }
 
-    /// Begins a migration that has passed its checks.
-    pub(super) fn begin_migration(&mut self, start: &StartMigration, from: Name) -> Applied {
+    pub(super) fn begin_migration(
+        &mut self,
+        start: &StartMigration,
+        from: Name,
+        admission: Admission,
+    ) -> Applied {
         let (slot, source) = (&start.slot, start.source);
-        let target = self.next_epoch;
-        self.next_epoch += 1;
+        let target = self.take_epoch();
         let state = if start.stops_first || self.must_stop_first(slot) {
             self.begin_gap(slot);
             self.stop_binding(slot, source);
             State::Stopping
         } else {
-            self.insert_binding((slot, target), &start.to, BindingState::Probing, None);
+            self.insert_binding(admission, target, BindingState::Probing, None);
             State::Starting
         };
         let migration = Migration {
@@ -178,6 +172,7 @@ impl KnowledgeBase {
             state_since_ms: self.log_time_ms,
             failure: String::new(),
             progress: String::new(),
+            copies_data: false,
         };
         self.migrations.insert(slot.clone(), migration);
         self.mark(ObjectKey::Migration(slot.clone()));
@@ -252,11 +247,12 @@ impl KnowledgeBase {
 
     /// Rolls a migration back, unless its source is stopping already or a transfer decides.
     pub(super) fn cancel_migration(&mut self, slot: &Slot, failure: &str) {
-        let running = self
-            .migrating(slot)
-            .filter(|it| !matches!(it.state, State::Stopping | State::Copying));
-        let Some(mut migration) = running.cloned() else {
-            return;
+        let mut migration = match self.activity(slot) {
+            Activity::Migrating(it) if it.state != State::Stopping => it.clone(),
+            Activity::Idle
+            | Activity::Migrating(_)
+            | Activity::Transferring(_)
+            | Activity::Mover(_) => return,
         };
         migration.state = State::RolledBack;
         migration.state_since_ms = self.log_time_ms;
@@ -350,9 +346,9 @@ impl KnowledgeBase {
                 // If the target can no longer take it, the slot becomes pending and is bound anew.
                 let bound = self.live(slot).is_some();
                 let is_due = !bound && self.completion(slot).is_none();
-                if is_due && self.eligible(slot, &migration.to, Reservation::New).is_ok() {
-                    let (epoch, to) = (migration.target, &migration.to);
-                    self.insert_binding((slot, epoch), to, BindingState::Active, None);
+                let origin = Origin::Placement(Reservation::New);
+                if is_due && let Ok(admission) = self.admit(slot, &migration.to, origin) {
+                    self.insert_binding(admission, migration.target, BindingState::Active, None);
                 }
             }
         }
@@ -556,88 +552,6 @@ impl KnowledgeBase {
             true => Reservation::Already,
             false => Reservation::New,
         }
-    }
-
-    /// Checks that a slot may be bound in a cluster. The reservation for its planned move is ignored, and released on
-    /// success.
-    pub(super) fn eligible(
-        &mut self,
-        slot: &Slot,
-        cluster: &Name,
-        held: Reservation,
-    ) -> Result<(), Refusal> {
-        let planned = self.moves.remove(slot);
-        let view = View::around(self, self.log_time_ms, slot, cluster);
-        let mut reasons = view.refusals(slot, cluster, held);
-        // This view lacks the application's other slots.
-        reasons.retain(|it| !matches!(it, Unfit::Budget { .. }));
-        if reasons.is_empty() {
-            return Ok(());
-        }
-        if let Some(planned) = planned {
-            self.moves.insert(slot.clone(), planned);
-        }
-        Err(Refusal::Ineligible {
-            slot: slot.clone(),
-            cluster: cluster.clone(),
-            reasons: reasons.iter().map(ToString::to_string).collect(),
-        })
-    }
-
-    /// Binds the current version, or else `stand_in`, which waits for no dependency.
-    pub(super) fn insert_binding(
-        &mut self,
-        (slot, epoch): (&Slot, u64),
-        cluster: &Name,
-        state: BindingState,
-        stand_in: Option<Arc<Template>>,
-    ) {
-        let (Some(service), Some(app), Some(to)) = (
-            self.services.get(&slot.service),
-            self.applications.get(&slot.service.app()),
-            self.clusters.get(cluster),
-        ) else {
-            return;
-        };
-        let wait = self
-            .dependency_wait(&slot.service)
-            .filter(|_| stand_in.is_none());
-        let binding = Binding {
-            is_withheld: wait.is_some(),
-            cluster: cluster.clone(),
-            session: to.session,
-            generation: app.generation,
-            template: stand_in.unwrap_or_else(|| service.template.clone()),
-            state,
-            since_ms: self.log_time_ms,
-            phase: Phase::Starting,
-            phase_since_ms: self.log_time_ms,
-            reason: wait.as_deref().map_or_else(Atom::default, Atom::from),
-            node: Atom::default(),
-            endpoint: None,
-            digest: Atom::default(),
-            pull: None,
-            terminating: Vec::new(),
-        };
-        self.put_binding(slot, epoch, binding);
-        // No table shows it before it has an endpoint.
-        self.lookup.touch_service(&slot.service, Touch::Bindings);
-    }
-
-    pub(super) fn put_binding(&mut self, slot: &Slot, epoch: u64, binding: Binding) {
-        self.record_volumes(slot, &binding.cluster, &binding.template);
-        self.end_preemption(slot);
-        let cluster = binding.cluster.clone();
-        let bindings = self.slots.entry(slot.clone());
-        // A slot seldom has two bindings.
-        let bindings = bindings.or_insert_with(|| SlotBindings::with_capacity(1));
-        if let Some(replaced) = bindings.insert(epoch, Arc::new(binding)) {
-            self.lookup.unbind(&replaced.cluster);
-            self.mark(ObjectKey::Cluster(replaced.cluster.clone()));
-        }
-        self.lookup.bind(&cluster);
-        self.mark(ObjectKey::Binding(slot.clone(), epoch));
-        self.mark(ObjectKey::Cluster(cluster));
     }
 
     pub(super) fn set_state(&mut self, slot: &Slot, epoch: u64, state: BindingState) {

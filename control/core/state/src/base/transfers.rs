@@ -3,25 +3,28 @@
 use std::sync::Arc;
 
 use control_model::{
-    mover::{MoverPhase, MoverStatus, staging_name},
+    feature::Feature,
+    mover::{MoverPhase, MoverStatus},
     name::Slot,
     report::Phase,
     table::BindingState,
     text::shortened,
 };
 
-use super::KnowledgeBase;
+use super::{KnowledgeBase, admission::Origin};
 use crate::{
+    activity::Activity,
     command::{Applied, Outcome, Refusal},
     index::ObjectKey,
     migration::State,
     transfer::{Stage, Transfer},
     update::Pace,
-    volume::{VolumeRecord, VolumeState},
 };
 
+mod copies;
 mod movers;
 mod start;
+mod target;
 
 /// The time for which a copy waits for movers that are silent, or have yet to start.
 const SILENCE_MS: u64 = 600_000;
@@ -90,16 +93,16 @@ impl KnowledgeBase {
     fn advance_transfer(&mut self, number: u64, transfer: &Transfer) {
         let now_ms = self.log_time_ms;
         if transfer.stage < Stage::Committed {
-            if let Some(failure) = self.transfer_failure(transfer) {
+            if let Some(failure) = self.transfer_failure(number, transfer) {
                 return self.roll_back_transfer(number, transfer, &failure);
             }
-            self.show_progress(transfer);
+            self.show_progress(number, transfer);
         }
         let mut slots = transfer.slots.keys();
         match transfer.stage {
             Stage::Copying
                 if transfer.status.phase == MoverPhase::CaughtUp
-                    && self.pause_obstacle(transfer).is_none() =>
+                    && self.pause_obstacle(number, transfer).is_none() =>
             {
                 for slot in slots {
                     self.begin_gap(slot);
@@ -143,32 +146,27 @@ impl KnowledgeBase {
         }
     }
 
-    /// True if the slot's migration is part of a transfer.
-    #[must_use]
-    pub fn is_copying(&self, slot: &Slot) -> bool {
-        self.migrating(slot)
-            .is_some_and(|it| it.state == State::Copying)
-    }
-
     /// The reason why a transfer that is not committed must be rolled back.
-    fn transfer_failure(&self, transfer: &Transfer) -> Option<String> {
+    fn transfer_failure(&self, number: u64, transfer: &Transfer) -> Option<String> {
         let (slot, now_ms) = (&transfer.request.slot, self.log_time_ms);
         if transfer.status.phase == MoverPhase::Failed {
             return Some(transfer.status.message.clone());
         }
         if self.transfer_members(slot) != transfer.slots
-            || !transfer.slots.keys().all(|it| self.is_copying(it))
+            || !transfer
+                .slots
+                .keys()
+                .all(|it| self.activity(it).is_transfer())
         {
             return Some("its service was changed, restarted or deleted meanwhile".to_owned());
         }
-        if !transfer.is_restore()
-            && self.moved_volumes(slot, &transfer.from).ok().as_ref() != Some(&transfer.volumes)
-        {
+        if !transfer.is_restore() && !self.has_same_volumes(transfer) {
             return Some("its volumes were changed or abandoned meanwhile".to_owned());
         }
         if let Some(reason) = self
             .broken_constraint(transfer)
             .or_else(|| self.mover_refusal(transfer))
+            .or_else(|| self.copy_failure(number, transfer))
         {
             return Some(reason);
         }
@@ -194,7 +192,7 @@ impl KnowledgeBase {
     }
 
     /// The reason why the slots may not stop yet.
-    fn pause_obstacle(&self, transfer: &Transfer) -> Option<String> {
+    fn pause_obstacle(&self, number: u64, transfer: &Transfer) -> Option<String> {
         let hold = |slot: &Slot| {
             self.live(slot).filter(|(_, it)| self.is_ready(it))?;
             Some(format!(
@@ -206,14 +204,24 @@ impl KnowledgeBase {
         };
         self.lost_mover(transfer)
             .or_else(|| self.mover_wait(transfer))
+            .or_else(|| {
+                let is_awaited = !self.is_copy_listed(number, transfer);
+                is_awaited.then(|| format!("{} has yet to list the new copy", transfer.to))
+            })
+            .or_else(|| {
+                Some(format!(
+                    "{} still has its volumes",
+                    self.other_user(transfer)?
+                ))
+            })
             .or_else(|| transfer.slots.keys().find_map(hold))
     }
 
-    fn show_progress(&mut self, transfer: &Transfer) {
+    fn show_progress(&mut self, number: u64, transfer: &Transfer) {
         let MoverStatus { phase, message } = &transfer.status;
         let progress = match transfer.stage {
             Stage::Copying if *phase == MoverPhase::CaughtUp || message.is_empty() => {
-                self.pause_obstacle(transfer)
+                self.pause_obstacle(number, transfer)
             }
             Stage::Copying => self.lost_mover(transfer),
             Stage::Stopping => Some("the service stops".to_owned()),
@@ -242,40 +250,19 @@ impl KnowledgeBase {
                 .filter(|(_, it)| it.phase == Phase::Stopped && self.is_in_touch(it))
             {
                 let cluster = binding.cluster.clone();
-                self.stop_binding(&slot, epoch);
-                let epoch = self.take_epoch();
-                self.insert_binding((&slot, epoch), &cluster, BindingState::Active, None);
+                if let Ok(admission) = self.admit(&slot, &cluster, Origin::Transfer) {
+                    self.stop_binding(&slot, epoch);
+                    let epoch = self.take_epoch();
+                    self.insert_binding(admission, epoch, BindingState::Active, None);
+                }
             }
         }
     }
 
-    pub(super) fn take_epoch(&mut self) -> u64 {
-        self.next_epoch += 1;
-        self.next_epoch - 1
-    }
-
     fn commit(&mut self, number: u64, transfer: &Transfer) {
-        for volume in self.group_volumes(&transfer.request.slot) {
-            let mut records = self.volumes_of(&volume.holder).to_vec();
-            let old = records.iter().find(|it| it.is_of(&volume) && it.is_home());
-            let new = VolumeRecord {
-                state: VolumeState::Current,
-                is_used: transfer.volumes.iter().any(|it| it.id == volume.id()),
-                node: transfer.to.node.clone(),
-                transfer: Some(number),
-                backup_request: old.map_or(0, |it| it.backup_request),
-                ..VolumeRecord::new(&volume.name, &transfer.to.cluster)
-            };
-            records.retain(|it| !it.is_of(&volume) || !self.is_on(it, &transfer.to));
-            for old in records
-                .iter_mut()
-                .filter(|it| it.is_of(&volume) && it.is_home())
-            {
-                // With the number, a user can still go back to it by --abandon-data.
-                (old.state, old.transfer) = (VolumeState::Abandoned, Some(number));
-            }
-            records.push(new);
-            self.put_volumes(&volume.holder, records);
+        self.commit_copies(number, transfer);
+        if transfer.is_restore() {
+            self.abandon_empty_volumes(&transfer.request.slot, &transfer.to);
         }
         let _ = self.delete_application(&transfer.movers);
         self.enter_stage(number, Stage::Committed);
@@ -298,98 +285,25 @@ impl KnowledgeBase {
 
     fn end_migrations(&mut self, transfer: &Transfer, state: State, failure: &str) {
         for slot in transfer.slots.keys() {
-            let Some(mut migration) = self
-                .migrating(slot)
-                .filter(|it| it.state == State::Copying)
-                .cloned()
-            else {
-                continue;
+            let mut migration = match self.activity(slot) {
+                Activity::Transferring(it) => it.clone(),
+                Activity::Idle | Activity::Migrating(_) | Activity::Mover(_) => continue,
             };
+            migration.copies_data = self.supports(Feature::Generations);
             (migration.state, migration.state_since_ms, migration.failure) =
                 (state, self.log_time_ms, failure.to_owned());
             if state == State::Done && !self.is_lost(&migration.to) {
                 migration.target = self.take_epoch();
-                self.insert_binding(
-                    (slot, migration.target),
-                    &migration.to,
-                    BindingState::Active,
-                    None,
-                );
+                // Otherwise the planner binds it when it can.
+                if let Ok(admission) = self.admit(slot, &migration.to, Origin::Transfer) {
+                    self.insert_binding(admission, migration.target, BindingState::Active, None);
+                }
                 self.note_hand(slot, &migration);
             }
             self.record_migration(slot, &migration);
             self.migrations.insert(slot.clone(), migration);
             self.mark(ObjectKey::Migration(slot.clone()));
         }
-    }
-
-    /// Lets `edit` change every copy of the transfer's volumes.
-    fn edit_copies(&mut self, transfer: &Transfer, edit: impl Fn(&Self, &mut VolumeRecord)) {
-        for (slot, name) in transfer
-            .volumes
-            .iter()
-            .filter_map(|it| Some((it.id.slot()?, &it.id.name)))
-        {
-            let mut records = self.volumes_of(&slot).to_vec();
-            records
-                .iter_mut()
-                .filter(|it| it.name == *name && it.host_path.is_none())
-                .for_each(|it| edit(self, it));
-            self.put_volumes(&slot, records);
-        }
-    }
-
-    /// Orders the deletion of the partial copies: a host's staging volume, or the claims on Kubernetes.
-    fn discard_copies(&mut self, number: u64, transfer: &Transfer) {
-        let (to, is_staged) = (&transfer.to, !transfer.to.node.is_empty());
-        for volume in transfer
-            .volumes
-            .iter()
-            .take(if is_staged { 1 } else { usize::MAX })
-        {
-            let name = staging_name(number)
-                .parse()
-                .ok()
-                .filter(|_| is_staged)
-                .unwrap_or_else(|| volume.id.name.clone());
-            let Some(slot) = volume
-                .id
-                .slot()
-                .filter(|_| self.clusters.contains_key(&to.cluster))
-            else {
-                continue;
-            };
-            let mut records = self.volumes_of(&slot).to_vec();
-            let is_it = |it: &VolumeRecord| it.name == name && it.cluster == to.cluster;
-            if !records.iter().any(is_it) {
-                records.push(VolumeRecord::new(&name, &to.cluster));
-            }
-            records
-                .iter_mut()
-                .filter(|it| is_it(it) && !it.is_home())
-                .for_each(|it| it.state = VolumeState::Deleting);
-            self.put_volumes(&slot, records);
-        }
-    }
-
-    /// Deletes the old copies if the slots serve from their successors. Otherwise they stay, as abandoned.
-    fn expire_copies(&mut self, number: u64, transfer: &Transfer) {
-        let serves = transfer
-            .slots
-            .keys()
-            .all(|slot| self.live(slot).is_some_and(|(_, it)| self.is_ready(it)));
-        let has_successors = transfer.volumes.iter().all(|volume| {
-            self.records_of(&volume.id)
-                .any(|it| it.state == VolumeState::Current && it.transfer == Some(number))
-        });
-        if serves && has_successors && !transfer.slots.keys().any(|it| self.is_copying(it)) {
-            self.edit_copies(transfer, |kb, it| {
-                if it.transfer == Some(number) && kb.is_moved(it) {
-                    it.state = VolumeState::Deleting
-                }
-            });
-        }
-        self.transfers.remove(&number);
     }
 
     /// Ends the transfers of a state that may have missed their commits. So no copy is deleted, and none is unlocked.

@@ -1,33 +1,35 @@
 //! Commands about volumes, and the records that bindings leave ([`crate::volume`]).
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{collections::BTreeSet, sync::Arc};
 
 use control_model::{
     feature::Feature,
     goal::runtime::Volume,
     host::NodePath,
-    mover::staging_name,
-    name::{Atom, Name, ServiceName, Slot, is_node_name},
-    placement::Reservation,
+    name::{Name, ServiceName, Slot},
     report::Phase,
     table::BindingState,
-    volume::VolumeReport,
 };
 
-use self::records::{Sizes, leave_node, measured, settle_in};
+use self::records::{leave_node, settle_in};
+pub(super) use self::{
+    choice::IfMissing,
+    stamps::{designate, keep_moved},
+};
 use super::{Binding, KnowledgeBase, Template};
 use crate::{
-    command::{Applied, Outcome, Reason, Refusal, StartMigration},
-    eligibility::Unfit,
+    command::{Applied, Outcome},
     index::ObjectKey,
     migration::State,
-    transfer::Stage,
+    transfer::Host,
     volume::{Mounted, VolumeRecord, VolumeState},
 };
 
+mod choice;
+mod deletion;
+mod listing;
 mod records;
-
-const MAX_FAILURE_BYTES: usize = 500;
+mod stamps;
 
 impl KnowledgeBase {
     /// Makes `cluster` the place of the volumes that an instance with `template` mounts.
@@ -35,11 +37,57 @@ impl KnowledgeBase {
         if !self.supports(Feature::Volumes) {
             return;
         }
-        self.edit_records(self.mounted(slot, template), |records, volumes| {
+        let mounted = self.mounted(slot, template);
+        let seed = self.stamp_seed();
+        self.edit_records(mounted.clone(), |records, volumes| {
             for volume in volumes {
+                let home = records.iter().find(|it| it.is_of(volume) && it.is_home());
+                let before = home.and_then(|it| Some(it.stamp.as_ref()?.id));
                 leave_node(records, volume, cluster);
-                settle_in(records, volume, cluster);
+                let home = settle_in(records, volume, cluster);
+                match (seed, home.stamp.as_mut().filter(|it| Some(it.id) == before)) {
+                    (None, _) => {}
+                    (Some(_), Some(stamp)) => stamp.generation = stamp.generation.saturating_add(1),
+                    (Some(seed), None) => {
+                        designate(records, volume, seed);
+                        keep_moved(records, volume);
+                    }
+                }
             }
+        });
+        self.note_neighbours(slot, mounted);
+    }
+
+    /// Notes the slots whose volumes an instance mounts together.
+    fn note_neighbours(&mut self, slot: &Slot, mounted: Vec<Mounted>) {
+        if !self.supports(Feature::Generations) {
+            return;
+        }
+        let holders = mounted.iter().map(|it| &it.holder).chain([slot]);
+        let holders = BTreeSet::from_iter(holders.cloned());
+        self.edit_records(mounted, |records, volumes| {
+            for record in records.iter_mut().filter(|it| it.is_home()) {
+                if let Some(volume) = volumes.iter().find(|it| record.is_of(it)) {
+                    record.beside.clone_from(&holders);
+                    record.beside.remove(&volume.holder);
+                }
+            }
+        });
+    }
+
+    /// Gives up the empty volumes that a slot has left on other hosts. They would keep a version that mounts them from starting.
+    pub(super) fn abandon_empty_volumes(&mut self, slot: &Slot, to: &Host) {
+        let mut volumes = self.unmounted_volumes(slot);
+        volumes.retain(|volume| {
+            self.data_copy(volume).is_some_and(|it| {
+                it.bytes == Some(0) && (to.node.is_empty() || !self.is_on(it, to))
+            })
+        });
+        self.edit_records(volumes, |records, volumes| {
+            let homes = records
+                .iter_mut()
+                .filter(|it| it.is_home() && volumes.iter().any(|volume| it.is_of(volume)));
+            homes.for_each(|it| it.state = VolumeState::Abandoned);
         });
     }
 
@@ -53,10 +101,14 @@ impl KnowledgeBase {
         for held in volumes.chunk_by(|a, b| a.holder == b.holder) {
             let mut records = self.volumes_of(&held[0].holder).to_vec();
             edit(&mut records, held);
-            // Only a report tells that an image has volumes.
+            // Only a report tells that an image has volumes, or the old copies that the record replaces.
             let has_image = held.iter().any(|it| it.is_of_image);
-            records
-                .retain(|it| !(has_image && it.is_of_image()) || it.is_used || it.bytes.is_some());
+            let is_known = |it: &VolumeRecord| {
+                it.is_used
+                    || it.bytes.is_some()
+                    || it.stamp.as_ref().is_some_and(|it| !it.replaces.is_empty())
+            };
+            records.retain(|it| !(has_image && it.is_of_image()) || is_known(it));
             self.put_volumes(&held[0].holder, records);
         }
     }
@@ -99,7 +151,25 @@ impl KnowledgeBase {
         let is_drained = self.is_on_drained_node(&binding);
         let has_run =
             binding.endpoint.is_some() || matches!(binding.phase, Phase::Ready | Phase::Completed);
-        self.edit_records(self.mounted(slot, &binding.template), |records, volumes| {
+        // An instance on the wrong host must not make the leads forget where the data is.
+        let volumes = self.mounted(slot, &binding.template);
+        let host = Host {
+            cluster: binding.cluster.clone(),
+            node: binding.node.clone(),
+        };
+        let is_elsewhere = |it: &VolumeRecord| {
+            let is_worker = self.worker(&it.cluster, &it.node).is_some();
+            it.is_home() && it.bytes > Some(0) && is_worker && !self.is_on(it, &host)
+        };
+        if self.supports(Feature::Generations)
+            && volumes
+                .iter()
+                .filter_map(|it| self.data_copy(it))
+                .any(is_elsewhere)
+        {
+            return;
+        }
+        self.edit_records(volumes, |records, volumes| {
             let is_mounted = |it: &VolumeRecord| is_among(it, volumes, &binding);
             let is_left =
                 |it: &VolumeRecord| !it.is_home() && it.node == binding.node && is_mounted(it);
@@ -247,6 +317,8 @@ impl KnowledgeBase {
         for (slot, records) in &present.volumes {
             if records.iter().any(VolumeRecord::is_home) || !self.volumes.contains_key(slot) {
                 self.volumes.insert(slot.clone(), records.clone());
+            } else if self.supports(Feature::Generations) {
+                self.relist(slot, records);
             }
         }
     }
@@ -312,278 +384,6 @@ impl KnowledgeBase {
             self.put_volumes(slot, records.collect());
         }
         !slots.is_empty()
-    }
-
-    /// Moves the slot, and with it the slots that share its volumes and run where it does.
-    pub(super) fn move_without_data(&mut self, slot: &Slot, to: &Name) -> Outcome {
-        self.settle();
-        let mut slots = self.partners(slot);
-        let place = |it: &Slot| self.data_of(it).map(|it| it.cluster.clone());
-        slots.retain(|it| place(it) == place(slot));
-        slots.push(slot.clone());
-        let mut services = BTreeMap::new();
-        let mut records = BTreeMap::new();
-        let mut starts = Vec::new();
-        for slot in &slots {
-            // A job that has run is not repeated for its partner's sake.
-            match self.check_move(slot, to) {
-                Err(_) if self.completion(slot).is_some() && Some(slot) != slots.last() => {}
-                start => starts.push(start?),
-            }
-            services.extend(
-                self.services
-                    .get(&slot.service)
-                    .map(|it| (slot.service.clone(), it.clone())),
-            );
-            for volume in self.wanted_volumes(slot) {
-                records.insert(
-                    volume.holder.clone(),
-                    self.volumes_of(&volume.holder).to_vec(),
-                );
-            }
-        }
-        for slot in &slots {
-            self.edit_records(self.wanted_volumes(slot), |records, volumes| {
-                for volume in volumes {
-                    let record = settle_in(records, volume, to);
-                    // A directory that has gone missing is made anew.
-                    record.is_used &= record.bytes.is_some();
-                    if record.bytes.is_none() && record.host_path.is_none() {
-                        (record.node, record.transfer) = (Atom::default(), None);
-                    }
-                }
-            });
-            if let Some(service) = self.services.get_mut(&slot.service) {
-                Arc::make_mut(service).refused_by.remove(to);
-            }
-        }
-        for (start, _) in &starts {
-            let held = match self.live(&start.slot) {
-                Some((_, it)) if it.cluster == *to && !it.has_ended() => Reservation::Already,
-                _ => Reservation::New,
-            };
-            if let Err(refusal) = self.eligible(&start.slot, to, held) {
-                self.services.extend(services);
-                for (holder, before) in records {
-                    self.put_volumes(&holder, before);
-                }
-                return Err(refusal);
-            }
-        }
-        let begun = starts
-            .into_iter()
-            .map(|(start, from)| self.begin_migration(&start, from));
-        Ok(begun.fold(Applied::Unchanged, |_, last| last))
-    }
-
-    /// The migration that starts a slot in `to` without its data, and the cluster that it leaves.
-    fn check_move(&self, slot: &Slot, to: &Name) -> Result<(StartMigration, Name), Refusal> {
-        let app = self.applications.get(&slot.service.app());
-        let generation = app.map_or(0, |app| app.generation);
-        self.wanted(slot, generation)?;
-        let cluster = self.clusters.get(to);
-        let cluster = cluster.ok_or_else(|| Refusal::UnknownCluster(to.clone()))?;
-        if cluster.drained_since_ms.is_some() && !self.is_tied(slot, to) {
-            return Err(Refusal::Ineligible {
-                slot: slot.clone(),
-                cluster: to.clone(),
-                reasons: [Unfit::Drained.to_string()].into(),
-            });
-        }
-        self.check_incomplete(slot)?;
-        self.check_repeatable(slot)?;
-        if self.migrating(slot).is_some() {
-            return Err(Refusal::Migrating(slot.clone()));
-        }
-        let records = self.volumes_of(slot);
-        if let Some(it) = records
-            .iter()
-            .find(|it| it.cluster == *to && it.state == VolumeState::Deleting)
-        {
-            return Err(Refusal::WrongEvent {
-                slot: slot.clone(),
-                problem: format!(
-                    "its volume {} is being deleted in {to}: wait for that",
-                    it.name
-                ),
-            });
-        }
-        let home = records
-            .iter()
-            .find(|it| it.is_home())
-            .map_or(to, |it| &it.cluster);
-        // No binding has epoch 0.
-        let (source, from) = self
-            .live(slot)
-            .map_or((0, home), |(epoch, it)| (epoch, &it.cluster));
-        let start = StartMigration {
-            slot: slot.clone(),
-            source,
-            to: to.clone(),
-            session: cluster.session,
-            generation,
-            reason: Reason::User,
-            decision: None,
-            stops_first: true,
-        };
-        Ok((start, from.clone()))
-    }
-
-    pub(super) fn delete_volume(
-        &mut self,
-        slot: &Slot,
-        name: Option<&Name>,
-        cluster: Option<&Name>,
-    ) -> Outcome {
-        let refuse = |problem: String| {
-            let slot = slot.clone();
-            Err(Refusal::WrongEvent { slot, problem })
-        };
-        if self.transfers.values().any(|it| {
-            it.stage <= Stage::Committed
-                && it
-                    .volumes
-                    .iter()
-                    .any(|it| it.id.slot().as_ref() == Some(slot))
-        }) {
-            return refuse(
-                "is moving with its data: wait for that, or end it with weft migrate --cancel"
-                    .to_owned(),
-            );
-        }
-        let is_named = |it: &VolumeRecord| {
-            name.is_none_or(|name| it.name == *name)
-                && cluster.is_none_or(|cluster| it.cluster == *cluster)
-        };
-        let mut records = self.volumes_of(slot).to_vec();
-        // No option tells two hosts of a cluster apart, so beside a copy in use only the abandoned ones are meant.
-        let is_old = |it: &VolumeRecord| it.state == VolumeState::Abandoned;
-        let named = || records.iter().filter(|it| is_named(it));
-        let spares_data = self.supports(Feature::Transfers)
-            && cluster.is_some()
-            && named().any(is_old)
-            && named().any(|it| it.is_home() && self.is_volume_in_use(slot, it));
-        if let Some(cluster) = cluster
-            && !spares_data
-            && named().any(is_old)
-            && named().any(|it| it.is_home() && it.transfer.is_some())
-        {
-            return refuse(format!(
-                "has its latest data beside an old copy in {cluster}: leave out --cluster to delete both, or repeat this while the service runs to delete only the old copy"
-            ));
-        }
-        let is_meant = |it: &VolumeRecord| is_named(it) && (!spares_data || is_old(it));
-        if let Some(staged) = named().find(|it| {
-            records.iter().any(|home| {
-                home.is_home()
-                    && home.bytes.is_none()
-                    && home
-                        .transfer
-                        .is_some_and(|number| staging_name(number) == it.name.as_str())
-            })
-        }) && name.is_some()
-        {
-            return refuse(format!(
-                "has its data in {} until it has started once: see weft explain",
-                staged.name
-            ));
-        }
-        let meant: Vec<&VolumeRecord> = records.iter().filter(|it| is_meant(it)).collect();
-        let Some(first) = meant.first() else {
-            return refuse("has no such volume: see weft get volumes".to_owned());
-        };
-        if let Some(other) = meant.iter().find(|it| it.cluster != first.cluster) {
-            let (a, b) = (&first.cluster, &other.cluster);
-            return refuse(format!("has volumes in {a} and {b}: choose with --cluster"));
-        }
-        if let Some(it) = meant.iter().find(|it| self.is_volume_in_use(slot, it)) {
-            return refuse(format!(
-                "uses its volume {} in {}: delete the application, scale it down or remove the volume from the goal file, and wait until the instance has stopped",
-                it.name, it.cluster
-            ));
-        }
-        // Weft deletes no directory of the host's, and cannot in a cluster that has left.
-        let is_deletable =
-            |it: &VolumeRecord| it.host_path.is_none() && self.clusters.contains_key(&it.cluster);
-        records.retain(|it| !is_meant(it) || is_deletable(it));
-        for record in records.iter_mut().filter(|it| is_meant(it)) {
-            record.state = VolumeState::Deleting;
-        }
-        self.put_volumes(slot, records);
-        Ok(Applied::Changed)
-    }
-
-    pub(super) fn report_volumes(&mut self, cluster: &Name, reports: &[VolumeReport]) -> Outcome {
-        let changed = self.reported_volumes(cluster, reports);
-        if changed.is_empty() {
-            return Ok(Applied::Unchanged);
-        }
-        for (slot, records) in changed {
-            self.put_volumes(&slot, records);
-        }
-        Ok(Applied::Changed)
-    }
-
-    /// The new records of the slots that an agent's complete list of volumes changes.
-    pub(crate) fn reported_volumes(
-        &self,
-        cluster: &Name,
-        reports: &[VolumeReport],
-    ) -> BTreeMap<Slot, Vec<VolumeRecord>> {
-        let mut sizes: BTreeMap<Slot, Sizes<'_>> = BTreeMap::new();
-        for (slot, _) in self.volumes_in(cluster) {
-            sizes.entry(slot.clone()).or_default();
-        }
-        for report in reports
-            .iter()
-            .filter(|it| it.node.is_empty() || is_node_name(&it.node))
-        {
-            if let Some(slot) = report.id.slot() {
-                let volumes = sizes.entry(slot).or_default();
-                let mut backup = report
-                    .backup
-                    .clone()
-                    .filter(|_| self.supports(Feature::VolumeBackups))
-                    .map(|it| self.admit_backup_line(it));
-                if let Some(failure) = backup.as_mut().and_then(|it| it.failure.as_mut()) {
-                    failure.truncate(failure.floor_char_boundary(MAX_FAILURE_BYTES));
-                }
-                volumes.insert((&report.id.name, &report.node), (report.bytes, backup));
-            }
-        }
-        let changed = sizes.into_iter().filter_map(|(slot, sizes)| {
-            let before = self.volumes_of(&slot);
-            let is_worker = |node: &str| self.worker(cluster, node).is_some();
-            let mut after = measured(
-                before.to_vec(),
-                cluster,
-                sizes,
-                (is_worker, |node: &str| {
-                    self.clusters
-                        .get(cluster)
-                        .is_some_and(|it| it.is_unheard(node))
-                }),
-            );
-            // The instance has made it for the volumes of its image.
-            if self
-                .goal(&slot.service)
-                .is_some_and(|it| it.keeps_image_volumes)
-                && !after.iter().any(|it| it.is_of_image() && it.is_home())
-                && let Some((_, live)) = self.live(&slot).filter(|(_, it)| it.cluster == *cluster)
-                && let Some(found) = after.iter_mut().find(|it| {
-                    it.is_of_image()
-                        && (&it.cluster, it.state) == (cluster, VolumeState::Found)
-                        && (it.node.is_empty() || live.node.is_empty() || it.node == live.node)
-                })
-            {
-                found.state = VolumeState::Current;
-                if found.node.is_empty() {
-                    found.node = live.node.clone();
-                }
-            }
-            (after != before).then_some((slot, after))
-        });
-        changed.collect()
     }
 
     /// Replaces a slot's records, and marks the assignments and placement that depend on them.

@@ -102,6 +102,13 @@ impl Command {
                 }
             }
             Self::RequestBackup { slot } => format!("back up the volumes of {slot}"),
+            Self::MoveToHost { slot, to } => format!("move {slot} to {to}, abandoning its data"),
+            Self::UseCopy { slot, copy } => format!("start {slot} on the copy {copy}"),
+            Self::DeleteVolume {
+                slot,
+                copy: Some(copy),
+                ..
+            } => format!("delete the copy {copy} of {slot}"),
             Self::DeleteVolume { slot, .. } => format!("delete a volume of {slot}"),
             Self::RollBack { service, .. } => format!("roll back {service}"),
             Self::Declare { declaration, .. } => declaration.what(),

@@ -17,6 +17,7 @@ use control_model::{
 use ebpf_common::addr::Policy;
 
 use crate::{
+    activity::Activity,
     base::{Binding, KnowledgeBase, Template},
     migration::State,
 };
@@ -115,7 +116,10 @@ impl<'a> Pace<'a> {
         let mut is_replacing = false;
         for slot in (0..replicas).map(|instance| name.slot(instance)) {
             let live = kb.live(&slot).map(|(_, binding)| binding);
-            let migration = kb.migrating(&slot).filter(|it| it.state != State::Copying);
+            let migration = match kb.activity(&slot) {
+                Activity::Migrating(it) => Some(it),
+                Activity::Idle | Activity::Transferring(_) | Activity::Mover(_) => None,
+            };
             let is_stopped =
                 migration.is_some_and(|it| it.state == State::Stopping) && live.is_none();
             is_replacing |= is_stopped;

@@ -24,6 +24,7 @@ pub(super) fn check(mesh: &Inventory<'_>, found: &mut Findings) {
             cause: it.cause.clone(),
             remedy: match it.code.as_str() {
                 "rolled_back" => "correct the goal file and apply it again".to_owned(),
+                "volume" => "weft get volumes shows each copy with its last use".to_owned(),
                 _ if it.name == service => format!("weft explain {service} shows where it can run"),
                 _ => format!("weft logs {service} shows its output"),
             },

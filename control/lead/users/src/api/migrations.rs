@@ -6,6 +6,7 @@ use axum::{
 };
 use control_api::http::{Changed, List, Migration, MigrationRequest, Move, Problem, ReadQuery};
 use control_model::{
+    copy::CopyName,
     feature::Feature,
     host::NodePath,
     mover::TransferLimits,
@@ -26,7 +27,7 @@ use super::{
     rollouts::no_application,
     scope::Scope,
     show,
-    volumes::{SlotParts, slot},
+    volumes::{SlotParts, copy_name, slot},
 };
 use crate::idempotency::Key;
 
@@ -116,10 +117,12 @@ pub(super) async fn migrate(
         format!(
             "{slot} {}{abandon}{}",
             wish.to,
-            wish.snapshot
-                .as_ref()
-                .map(|it| format!(" {it}"))
-                .unwrap_or_default()
+            String::from_iter(
+                wish.snapshot
+                    .iter()
+                    .chain(&wish.copy)
+                    .map(|it| format!(" {it}"))
+            )
         )
         .as_bytes(),
     );
@@ -128,10 +131,21 @@ pub(super) async fn migrate(
     if let Some(outcomes) = request.recall(&lead, 1)? {
         return changed(outcomes, lead.replica.applied());
     }
+    if let Some(text) = &wish.copy {
+        if to.is_some() || wish.snapshot.is_some() {
+            return Err(Refusal::field(
+                "copy",
+                text,
+                "says where the slot starts, and on what: leave to empty, and snapshot out",
+            ));
+        }
+        let copy = copy_name(&lead, text)?;
+        return change(&lead, &request, Command::UseCopy { slot, copy }).await;
+    }
     let leaves_data = lead.replica.read(|base| {
-        base.data_of(&slot)
-            .is_some_and(|it| node.is_some() || Some(&it.cluster) != to.as_ref())
-            && base.supports(Feature::Transfers)
+        base.data_of(&slot).is_some_and(|it| {
+            node.is_some() || Some(&it.cluster) != to.as_ref() || base.is_split(&slot)
+        }) && base.supports(Feature::Transfers)
     });
     if wish.snapshot.is_some() || leaves_data && !wish.abandon_data {
         check_level(&lead, "backups of volumes", Feature::VolumeBackups.level())?;
@@ -148,13 +162,6 @@ pub(super) async fn migrate(
         };
         return change(&lead, &request, Command::StartTransfer(Box::new(start))).await;
     }
-    let to = to.filter(|_| node.is_none()).ok_or_else(|| {
-        Refusal::field(
-            "to",
-            &wish.to,
-            "is not a cluster, and only a move with data takes a node: name a cluster",
-        )
-    })?;
     let has_data = lead.replica.read(|base| {
         let goal = base
             .goal(&slot.service)
@@ -162,6 +169,26 @@ pub(super) async fn migrate(
         goal.is_some_and(|goal| goal.runtime.local_volumes().next().is_some())
             || base.has_image_volumes(&slot)
     });
+    if let (Some(cluster), Some(_), true) = (&to, &node, wish.abandon_data && has_data) {
+        check_level(
+            &lead,
+            "moves to a node without data",
+            Feature::Generations.level(),
+        )?;
+        let to = CopyName {
+            cluster: cluster.clone(),
+            node,
+            aside: None,
+        };
+        return change(&lead, &request, Command::MoveToHost { slot, to }).await;
+    }
+    let to = to.filter(|_| node.is_none()).ok_or_else(|| {
+        Refusal::field(
+            "to",
+            &wish.to,
+            "is not a cluster, and only a replica with volumes takes a node: name a cluster",
+        )
+    })?;
     if wish.abandon_data && has_data {
         return change(&lead, &request, Command::MoveWithoutData { slot, to }).await;
     }

@@ -69,13 +69,7 @@ pub(super) fn find(base: &KnowledgeBase, events: &EventLog, now_ms: u64) -> Vec<
         .map(|it| (it, Readiness::of(base, it)))
         .collect();
     // A move reports its movers' failures itself.
-    for movers in base
-        .transfers
-        .values()
-        .map(|it| it.reporter().service.app())
-    {
-        services.retain(|(it, _)| !it.is_of(&movers));
-    }
+    services.retain(|(it, _)| !base.activity(&it.slot(0)).is_mover());
     services.sort_by_key(|(_, it)| it.ready > 0);
     services
         .into_iter()
@@ -149,7 +143,15 @@ impl Finder<'_> {
                 (None, None) => (self.age_ms(app.changed_ms) >= GRACE_MS)
                     .then(|| shortage(name, "pending", counts, &self.obstacle(&slot))),
             };
-            found.extend(problem.filter(|new| found.iter().all(|it| it.code != new.code)));
+            let data = base.data_problem(&slot).map(|cause| ServiceProblem {
+                is_fault: true,
+                ..warning(&slot, "volume", "may lack data that it has had", &cause)
+            });
+            for new in data.into_iter().chain(problem) {
+                if found.iter().all(|it| it.code != new.code) {
+                    found.push(new);
+                }
+            }
         }
         if goal.replicas == 0 && counts.lacks_instances() {
             found.push(shortage(

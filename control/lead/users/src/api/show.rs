@@ -224,7 +224,7 @@ fn updates(base: &KnowledgeBase, name: &ServiceName) -> Vec<String> {
                     reason => format!("{text}: {reason}"),
                 }
             }
-            Some(it) if it.state == State::RolledBack && !it.is_undone() => {
+            Some(it) if it.holds_back() => {
                 format!("its update was abandoned: {}", it.failure)
             }
             _ => "its update is waiting: weft explain shows why".to_owned(),

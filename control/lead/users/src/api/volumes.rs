@@ -6,8 +6,8 @@ use control_api::{
     volume::{Volume, VolumeQuery},
 };
 use control_model::{
+    copy::CopyName,
     feature::Feature,
-    mover::staging_name,
     name::{Name, Slot},
 };
 use control_state::{
@@ -16,6 +16,7 @@ use control_state::{
     volume::{VolumeRecord, VolumeState},
 };
 use weft_lead_access::problem::Refusal;
+use weft_lead_leader::Lead;
 
 use super::{
     Answer, Read, Shared, bad_query, change, check_level, count, list, page::Page, read,
@@ -41,7 +42,9 @@ pub(super) async fn list_all(
             .filter(|(slot, it)| {
                 page.matches(format_args!(
                     "{slot} {} {}/{}",
-                    it.name, it.cluster, it.node
+                    it.listed_name(),
+                    it.cluster,
+                    it.node
                 ))
             })
             .collect();
@@ -62,16 +65,10 @@ fn volume(base: &KnowledgeBase, slot: &Slot, record: &VolumeRecord) -> Volume {
     let state = match record.state {
         VolumeState::Deleting => "deleting",
         _ if base.is_moved(record) => "moved",
-        VolumeState::Found
-            if base.transfers.iter().any(|(number, it)| {
-                record.name.as_str() == staging_name(*number)
-                    || it.to.cluster == record.cluster
-                        && it.to.node.is_empty()
-                        && base.is_copying(slot)
-            }) =>
-        {
-            "incoming"
-        }
+        VolumeState::Found if base.is_incoming(slot, record) => "incoming",
+        _ if base.is_diverged(slot, record) => "diverged",
+        _ if record.is_home() && record.is_gone() => "missing",
+        _ if record.is_aside() => "abandoned",
         VolumeState::Abandoned => "abandoned",
         _ if is_in_use => "in_use",
         VolumeState::Found if base.data_of(slot).is_some_and(|it| it.name == record.name) => {
@@ -85,7 +82,12 @@ fn volume(base: &KnowledgeBase, slot: &Slot, record: &VolumeRecord) -> Volume {
     let backup = record.backup.clone().unwrap_or_default();
     Volume {
         slot: slot.to_string(),
-        name: record.name.to_string(),
+        name: record.listed_name().to_string(),
+        copy: base
+            .supports(Feature::Generations)
+            .then(|| base.copy_name(record).to_string()),
+        used_ms: record.copy.used_s.map(|it| it.saturating_mul(1_000)),
+        problem: base.copy_problem(slot, record).map(str::to_owned),
         cluster: record.cluster.to_string(),
         node: show::known(&record.node),
         bytes: record.bytes,
@@ -95,9 +97,9 @@ fn volume(base: &KnowledgeBase, slot: &Slot, record: &VolumeRecord) -> Volume {
         backup_ms: backup.taken_s.map(|it| it.saturating_mul(1_000)),
         backup_failure: backup.failure,
         backup_every_s: base
-            .backup_owner(slot)
+            .backup_order(slot)
             .filter(|_| record.is_home() && record.host_path.is_none())
-            .map(|(_, it)| it.every_s),
+            .map(|it| it.policy.every_s),
         migration: base
             .migrations
             .get(slot)
@@ -130,7 +132,13 @@ pub(super) async fn remove(
         });
         parsed.transpose()
     };
+    let copy = query
+        .copy
+        .as_deref()
+        .map(|it| copy_name(&lead, it))
+        .transpose()?;
     let command = Command::DeleteVolume {
+        copy,
         slot,
         name: parse("name", query.name.as_ref())?,
         cluster: parse("cluster", query.cluster.as_ref())?,
@@ -138,6 +146,16 @@ pub(super) async fn remove(
     check_level(&lead, "volumes", Feature::Volumes.level())?;
     let request = key.request(format!("{query:?}").as_bytes());
     change(&lead, &request, command).await
+}
+
+pub(super) fn copy_name(lead: &Lead, text: &str) -> Result<CopyName, Refusal> {
+    check_level(
+        lead,
+        "copies of volumes by name",
+        Feature::Generations.level(),
+    )?;
+    text.parse()
+        .map_err(|error| Refusal::field("copy", text, error))
 }
 
 pub(super) type SlotParts = Path<(String, String, String, String)>;

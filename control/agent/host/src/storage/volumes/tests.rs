@@ -3,7 +3,12 @@ use std::os::unix::fs::symlink;
 use control_model::goal::runtime::Volume;
 use tempfile::TempDir;
 
-use super::*;
+use super::{
+    listing::{LEAST_BYTES, steady},
+    *,
+};
+
+mod copies;
 
 const DB: &str = "shop/app/db";
 
@@ -57,7 +62,7 @@ fn mounting(name: &str, host_path: Option<&Path>) -> Run {
 
 /// The published sizes by volume name, after a full measurement.
 fn sizes(store: &VolumeStore) -> Option<BTreeMap<String, u64>> {
-    store.measure(store.find().unwrap_or_default().into_keys().collect());
+    store.measure(store.find().unwrap_or_default());
     let list = store.list.borrow().clone()?;
     let sizes = list.iter().map(|it| (it.id.name.to_string(), it.bytes));
     Some(sizes.collect())

@@ -1,65 +1,61 @@
 //! The host's part of a transfer: it stages arriving copies and locks departing ones, so that at most one can start.
 
 use std::{
-    fs::{self, File},
-    io,
-    os::unix::fs::{MetadataExt, symlink},
+    fs, io,
+    os::unix::fs::MetadataExt,
     path::{Path, PathBuf},
 };
 
 use control_model::{
     assignment::Run,
-    mover::{Mover, RECORDS, Role, VOLUMES_DIR, staging_name},
-    name::{InstanceId, Name},
+    copy::{Aside, Mark, Stamp},
+    mover::{Mover, RECORDS, Role, VOLUMES_DIR},
+    name::{InstanceId, ServiceName},
     volume::VolumeId,
 };
 
-use super::{VolumeStore, disk, is_missing, lock, parse_slot, resolve};
+use super::{
+    Usage, VolumeStore, copies::relocate, disk, facts, is_missing, lock, parse_slot, resolve,
+};
 use crate::{
     error::{SpawnError, failed_to, with_path},
     storage::mounts::Bind,
 };
 
+/// A transfer's number follows it in the name of its staging directory, which lies in that of its first volume's slot.
+pub(super) const INCOMING: &str = ".incoming-";
 /// Starts the name of a staging directory that has served. Its removal may take long, so no start waits for it.
 const TRASH: &str = ".trash-";
 /// A file in the staging directory of a restore that is complete.
 pub(crate) const RESTORED: &str = ".restored";
 
-/// The last transfer that has touched a volume. It is kept in a symbolic link, which a full disk still takes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Mark {
-    /// Another host may have newer data.
-    Locked(u64),
-    Open(u64),
+pub(super) fn staging_name(transfer: u64) -> String {
+    format!("{INCOMING}{transfer}")
 }
 
-impl Mark {
-    const RECORD: &str = "move";
+/// True for a directory, and not for a link to one.
+fn is_real_dir(path: &Path) -> bool {
+    path.symlink_metadata().is_ok_and(|it| it.is_dir())
+}
 
-    pub(crate) fn read(root: &Path, volume: &VolumeId) -> Option<Self> {
-        let text = fs::read_link(root.join(volume.record_path(Self::RECORD))).ok()?;
-        let (state, number) = text.to_str()?.split_once('-')?;
-        number.parse().ok().map(if state == "open" {
-            Self::Open
-        } else {
-            Self::Locked
-        })
+/// The volumes that a staging directory holds.
+fn staged(staging: &Path) -> io::Result<Vec<VolumeId>> {
+    let mut volumes = Vec::new();
+    for dir in names(staging)? {
+        if let Some(slot) = parse_slot(&dir).filter(|_| is_real_dir(&staging.join(&dir))) {
+            let names = names(&staging.join(dir))?
+                .into_iter()
+                .filter_map(|it| it.parse().ok());
+            let all = names.map(|it| VolumeId::of(&slot, &it));
+            volumes.extend(all.filter(|it| is_real_dir(&staging.join(it.path()))));
+        }
     }
+    Ok(volumes)
+}
 
-    fn write(self, root: &Path, volume: &VolumeId) -> io::Result<()> {
-        let path = root.join(volume.record_path(Self::RECORD));
-        let new = path.with_added_extension("new");
-        let _ = fs::remove_file(&new);
-        symlink(
-            match self {
-                Self::Locked(number) => format!("locked-{number}"),
-                Self::Open(number) => format!("open-{number}"),
-            },
-            &new,
-        )?;
-        fs::rename(new, path)?;
-        File::open(root.join(volume.slot_dir()))?.sync_all()
-    }
+fn is_same_application(a: &str, b: &str) -> bool {
+    let application = |service: &str| service.parse::<ServiceName>().ok().map(|it| it.app());
+    application(a).is_some_and(|it| Some(it) == application(b))
 }
 
 /// The names in a directory; none if it is missing.
@@ -103,7 +99,11 @@ impl VolumeStore {
     }
 
     /// The mounts of a mover.
-    pub(crate) fn lend(&self, mover: &Mover, run: &Run) -> Result<Vec<Bind>, SpawnError> {
+    pub(crate) fn lend(
+        &self,
+        mover: &Mover,
+        (id, run): (&InstanceId, &Run),
+    ) -> Result<Vec<Bind>, SpawnError> {
         let (staging, mut binds) = (self.staging_dir(mover), Vec::<Bind>::new());
         for volume in mover.volumes.iter().map(|it| &it.id) {
             let dir = self.dir(volume);
@@ -118,8 +118,8 @@ impl VolumeStore {
             let from = self.root.join(volume.slot_dir());
             let Some(staging) = &staging else {
                 fs::metadata(&dir).map_err(|it| refuse(&it.to_string()))?;
-                if Mark::read(&self.root, volume) != Some(Mark::Locked(mover.transfer)) {
-                    self.unlock(volume, run)?;
+                if facts::read_mark(&self.root, volume) != Some(Mark::Locked(mover.transfer)) {
+                    self.open_copy(&lock(&self.usage), volume, (id, run))?;
                 }
                 disk::check(&dir, &dir).map_err(|it| refuse(&it.to_string()))?;
                 binds.push(Bind {
@@ -147,7 +147,10 @@ impl VolumeStore {
                 ));
             }
         }
+        binds.sort_by(|a, b| a.to.cmp(&b.to));
         binds.dedup_by(|a, b| a.to == b.to);
+        // The leads wait for the staging directory to be listed.
+        self.wake();
         // Its private /tmp or /run may hide the folder.
         let repositories = mover.role.repositories().map(Path::new);
         for folder in repositories.filter(|it| it.is_absolute() && it.is_dir()) {
@@ -166,72 +169,87 @@ impl VolumeStore {
         Ok(binds)
     }
 
-    pub(super) fn forget_records(&self, volume: &VolumeId) {
-        disk::forget(&self.dir(volume));
-        for kind in RECORDS.into_iter().chain([Mark::RECORD]) {
-            let _ = fs::remove_file(self.root.join(volume.record_path(kind)));
-        }
-    }
-
     /// Locks a sender's volumes unless an instance has them, or a rollback has opened them again.
     pub(crate) fn lock_for(&self, mover: &Mover) -> io::Result<()> {
         let (usage, number) = (lock(&self.usage), mover.transfer);
         for volume in mover.volumes.iter().map(|it| &it.id) {
-            let is_marked = matches!(Mark::read(&self.root, volume), Some(Mark::Locked(it) | Mark::Open(it)) if it == number);
-            if !is_marked && !usage.is_claimed(&resolve(&self.dir(volume))) {
-                Mark::Locked(number).write(&self.root, volume)?;
+            let is_marked =
+                facts::read_mark(&self.root, volume).is_some_and(|it| it.number() == number);
+            if !is_marked && self.check_unclaimed(&usage, volume).is_ok() {
+                facts::write_mark(&self.root, volume, Mark::Locked(number))?;
             }
         }
         Ok(())
     }
 
-    /// Refuses a locked copy, unless the order shows that the leads have chosen it since.
-    pub(super) fn unlock(&self, volume: &VolumeId, run: &Run) -> Result<(), SpawnError> {
-        match Mark::read(&self.root, volume) {
-            Some(Mark::Locked(number))
-                if run.transfer >= Some(number) || !self.dir(volume).exists() =>
-            {
-                Mark::Open(number)
-                    .write(&self.root, volume)
-                    .map_err(failed_to("unlock its volume"))
-            }
-            Some(Mark::Locked(_)) => Err(SpawnError::Permanent(format!(
-                "volumes[{}]: it has moved away, and this copy may be old: see weft get volumes, or remove {} to use it anyway",
-                volume.name,
-                self.root.join(volume.record_path(Mark::RECORD)).display()
-            ))),
-            _ => Ok(()),
-        }
+    /// The staging directories of a transfer of this service's application. There is one, unless it is used up.
+    fn stagings(&self, service: &str, transfer: u64) -> io::Result<Vec<PathBuf>> {
+        let mut holders = names(&self.root)?;
+        holders.retain(|it| {
+            parse_slot(it).is_some_and(|it| is_same_application(&it.service.to_string(), service))
+        });
+        let all = holders
+            .iter()
+            .map(|it| self.root.join(it).join(staging_name(transfer)));
+        Ok(all.filter(|it| is_real_dir(it)).collect())
     }
 
-    /// Puts the copies of a committed transfer in their places. A second call finishes an interrupted one.
-    pub(crate) fn unstage(&self, transfer: u64) -> io::Result<()> {
-        let _alone = lock(&self.usage);
-        for holder in names(&self.root)?
-            .into_iter()
-            .filter(|it| parse_slot(it).is_some())
-        {
-            let staging = self.root.join(holder).join(staging_name(transfer));
-            if !staging.is_dir() {
-                continue;
-            }
-            for (slot, dir) in names(&staging)?
-                .into_iter()
-                .filter_map(|it| Some((parse_slot(&it)?, it)))
+    /// Puts all copies of a committed transfer in their places, for leads that name none.
+    pub(super) fn unstage_all(
+        &self,
+        usage: &Usage,
+        service: &str,
+        transfer: u64,
+    ) -> io::Result<()> {
+        for staging in self.stagings(service, transfer)? {
+            for volume in staged(&staging)?
+                .iter()
+                .filter(|it| is_same_application(&it.service, service))
             {
-                for name in names(&staging.join(dir))?
-                    .iter()
-                    .filter_map(|it| it.parse::<Name>().ok())
-                {
-                    let volume = VolumeId::of(&slot, &name);
-                    self.replace(&volume, &staging, transfer)
-                        .map_err(with_path("replace", &self.dir(&volume)))?;
-                }
+                self.unstage(usage, volume, (transfer, None))
+                    .map_err(with_path("replace", &self.dir(volume)))?;
             }
+        }
+        Ok(())
+    }
+
+    /// Puts a volume's copy of a committed transfer in its place. Returns false if that has none.
+    pub(super) fn unstage(
+        &self,
+        usage: &Usage,
+        volume: &VolumeId,
+        (transfer, stamp): (u64, Option<&Stamp>),
+    ) -> io::Result<bool> {
+        let mut stagings = self.stagings(&volume.service, transfer)?.into_iter();
+        let Some(staging) = stagings.find(|it| staged(it).is_ok_and(|it| it.contains(volume)))
+        else {
+            return Ok(false);
+        };
+        let (dir, discarded) = (self.dir(volume), staging.join(volume.record_path("old")));
+        match facts::read(&self.root, volume).and_then(|it| it.mark) {
+            // A mover with an outdated order has staged it once more.
+            Some(Mark::Open(number)) if number == transfer => {
+                fs::rename(staging.join(volume.path()), discarded)?
+            }
+            mark => {
+                if matches!(mark, Some(Mark::Locked(_))) && !staging.join(RESTORED).exists() {
+                    // It has come back. The copy that it left goes with the staging directory.
+                    self.check_unclaimed(usage, volume)?;
+                    fs::rename(&dir, discarded)?;
+                }
+                self.vacate(usage, volume, transfer)?;
+                // Only an order gives a copy its identity.
+                let _ = fs::remove_file(staging.join(volume.record_path(facts::STAMP)));
+                relocate(volume, (&staging, &self.root), || {
+                    facts::write_mark(&self.root, volume, Mark::Open(transfer))?;
+                    stamp.map_or(Ok(()), |it| facts::write_stamp(&self.root, volume, it))
+                })?;
+            }
+        }
+        if staged(&staging)?.is_empty() {
             fs::rename(&staging, self.root.join(format!("{TRASH}{transfer}")))?;
         }
-        self.wake();
-        Ok(())
+        Ok(true)
     }
 
     pub(super) fn empty_trash(&self) {
@@ -245,37 +263,54 @@ impl VolumeStore {
         }
     }
 
-    fn replace(&self, volume: &VolumeId, staging: &Path, transfer: u64) -> io::Result<()> {
-        let (dir, mark) = (self.dir(volume), Mark::Open(transfer));
-        // A mover with an outdated order has staged it once more.
-        if Mark::read(&self.root, volume) == Some(mark) && dir.exists() {
-            return Ok(());
+    /// Renames the staging directory of a mover that 0.3.0 has started. Its mount follows.
+    pub(super) fn take_over_staging(&self, mover: &Mover) {
+        if let Some(staging) = self.staging_dir(mover).filter(|it| !it.exists()) {
+            let old = staging.with_file_name(Aside::Incoming(mover.transfer).alias().as_str());
+            rename_staging(&old, &staging);
         }
-        let slot = self.root.join(volume.slot_dir());
-        fs::create_dir_all(&slot)?;
-        if matches!(Mark::read(&self.root, volume), Some(Mark::Locked(_)))
-            && dir.exists()
-            && !staging.join(RESTORED).exists()
-        {
-            // It has come back. The copy that it left goes with the staging directory.
-            fs::rename(&dir, staging.join(volume.record_path("old")))?;
-        } else if fs::remove_dir(&dir).is_err_and(|it| !is_missing(&it)) {
-            // It is listed as a volume of its own, for the user to delete.
-            fs::rename(
-                &dir,
-                slot.join(format!("{:.38}-before-{transfer}", volume.name.as_str())),
-            )?;
-        }
-        self.forget_records(volume);
-        for record in RECORDS
-            .map(|it| volume.record_path(it))
+    }
+
+    /// The same for those whose movers are gone. They have the name of a volume, but none of its records.
+    pub(super) fn take_over_stagings(&self) {
+        for copy in self
+            .find()
             .into_iter()
-            .filter(|it| staging.join(it).exists())
+            .flatten()
+            .filter(|it| it.aside.is_none())
         {
-            fs::hard_link(staging.join(&record), self.root.join(record))?;
+            let (volume, old) = (&copy.volume, self.dir(&copy.volume));
+            let number = volume
+                .name
+                .as_str()
+                .strip_prefix("incoming-")
+                .and_then(|it| it.parse().ok());
+            let Some(number) = number.filter(|it| Aside::Incoming(*it).alias() == volume.name)
+            else {
+                continue;
+            };
+            let mut records = RECORDS.into_iter().chain([facts::MARK, facts::STAMP]);
+            let held = staged(&old).unwrap_or_default();
+            if records.all(|it| {
+                self.root
+                    .join(volume.record_path(it))
+                    .symlink_metadata()
+                    .is_err()
+            }) && held.iter().any(|it| it.slot() == volume.slot())
+                && held
+                    .iter()
+                    .all(|it| is_same_application(&it.service, &volume.service))
+            {
+                rename_staging(&old, &old.with_file_name(staging_name(number)));
+            }
         }
-        mark.write(&self.root, volume)?;
-        fs::rename(staging.join(volume.path()), dir)?;
-        File::open(slot)?.sync_all()
+    }
+}
+
+fn rename_staging(old: &Path, new: &Path) {
+    if is_real_dir(old)
+        && let Err(error) = fs::rename(old, new)
+    {
+        tracing::warn!(dir = %old.display(), %error, "failed to rename the staging directory of a move");
     }
 }

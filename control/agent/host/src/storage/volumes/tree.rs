@@ -93,17 +93,19 @@ fn is_skipped(error: &io::Error) -> bool {
     matches!(error.kind(), NotFound | CrossesDevices)
 }
 
-/// The space on disk of everything below `dir`, bytes.
-pub(super) fn size(dir: &Path) -> io::Result<u64> {
+/// The space on disk of everything below `dir` in bytes, and the Unix time of its last change up to `now_s`.
+pub(super) fn survey(dir: &Path, now_s: u64) -> io::Result<(u64, u64)> {
     let mut linked = BTreeSet::new();
-    let mut bytes = 0;
+    let (mut bytes, mut written_s) = (0, 0);
     walk(&File::open(dir)?, |_, Entry { metadata, .. }| {
         if metadata.is_dir() || metadata.nlink() < 2 || linked.insert(metadata.ino()) {
             bytes += metadata.blocks() * BLOCK;
         }
+        let own_s = u64::try_from(metadata.mtime()).ok();
+        written_s = written_s.max(own_s.filter(|it| *it <= now_s).unwrap_or(0));
         Ok(())
     })?;
-    Ok(bytes)
+    Ok((bytes, written_s))
 }
 
 /// Removes `root/slot/name` with its content. Of a symbolic link only the link goes; a mount point is an error.

@@ -163,8 +163,8 @@ pub(super) struct Claimed {
     actions: SlotActions,
     /// The instances that have, or had, an order with claims or a StatefulSet.
     records: BTreeMap<InstanceId, Record>,
-    /// The next try to delete claims, after one that failed.
-    deletion: Option<Backoff>,
+    /// The next try to change or delete claims, after one that failed.
+    claims_retry: Option<Backoff>,
 }
 
 #[derive(Debug, Default)]
@@ -190,14 +190,14 @@ impl Claimed {
         Self {
             actions,
             records: BTreeMap::new(),
-            deletion: None,
+            claims_retry: None,
         }
     }
 
     /// The times at which failed steps are due again, and waits end.
     pub(super) fn retries(&self) -> impl Iterator<Item = Instant> {
         let failed = self.records.values().filter_map(|it| it.failed.as_ref());
-        let backoffs = failed.map(|it| it.2).chain(self.deletion);
+        let backoffs = failed.map(|it| it.2).chain(self.claims_retry);
         let waits = self.records.values().filter_map(|it| Some(it.pending?.1));
         backoffs.map(|it| it.due).chain(waits)
     }
@@ -234,7 +234,7 @@ impl Worker {
         while let Some((task, outcome)) = done.next().await {
             self.conclude(task, outcome, &orders);
         }
-        self.keep_claims().await;
+        self.keep_claims(&orders).await;
         let records = &self.claimed.records;
         for (service, pods) in pods {
             pods.retain(|pod| {
@@ -344,24 +344,35 @@ impl Worker {
         self.publish(&service, orders, plan, failure.as_ref());
     }
 
-    /// Lists the claims for the leads, and deletes those that a user has given up.
-    async fn keep_claims(&mut self) {
+    /// Lists the claims for the leads, keeps their stamps and marks current, and deletes those that a user has given up.
+    async fn keep_claims(&mut self, orders: &BTreeMap<InstanceId, Order>) {
         let claims = || self.seen.claimed.claims.known.values().flatten();
         let reports = claims().map(CachedClaim::report).collect();
         update(&self.shared.volumes, Some(reports));
         let now = Instant::now();
-        if self.claimed.deletion.is_some_and(|it| now < it.due) {
+        if self.claimed.claims_retry.is_some_and(|it| now < it.due) {
             return;
         }
         let unwanted = self.shared.unwanted_volumes.borrow().clone();
-        let due = claims().filter(|it| !it.is_terminating && unwanted.contains(&it.id));
-        let due: Vec<_> = due.collect();
-        let before = self.claimed.deletion.take();
-        for claim in due {
-            if let Err(failure) = self.claimed.actions.delete_claim(claim).await {
-                tracing::warn!(service = %claim.service, %failure, "failed to delete a PersistentVolumeClaim");
+        let retirements = self.shared.retirements.borrow().clone();
+        let slots = orders.values().filter_map(|it| match it {
+            Order::Run(manifest) => manifest.slot(),
+            _ => None,
+        });
+        let copies =
+            BTreeMap::from_iter(slots.flat_map(|it| &it.copies).map(|it| (&it.volume, it)));
+        let before = self.claimed.claims_retry.take();
+        let actions = &self.claimed.actions;
+        for claim in claims().filter(|it| !it.copy.is_terminating) {
+            let outcome = match claim.due_facts(copies.get(&claim.id).copied(), &retirements) {
+                _ if unwanted.contains(&claim.id) => actions.delete_claim(claim).await,
+                Some(facts) => actions.annotate_claim(claim, &facts).await,
+                None => continue,
+            };
+            if let Err(failure) = outcome {
+                tracing::warn!(service = %claim.service, %failure, "failed to change or delete a PersistentVolumeClaim");
                 let now = Instant::now();
-                self.claimed.deletion = Some(before.unwrap_or(Backoff::new(now)).next(now));
+                self.claimed.claims_retry = Some(before.unwrap_or(Backoff::new(now)).next(now));
                 // The API server may be away: each further claim would wait for its own timeout.
                 if matches!(failure, Failure::Passes(_)) {
                     return;

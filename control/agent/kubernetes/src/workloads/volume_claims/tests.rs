@@ -16,6 +16,7 @@ fn wanted(gibibytes: u64, class: &str) -> Claim {
         class: Some(class.to_owned()),
         has_data: false,
         is_incoming: false,
+        copy: None,
     }
 }
 
@@ -103,4 +104,81 @@ async fn a_claim_that_a_user_prepared_is_neither_expanded_nor_deleted() {
         });
         cached(&claim).1.unwrap().delete(client).await.unwrap();
     }
+}
+
+#[tokio::test]
+async fn a_pod_starts_on_no_other_claim_than_the_ordered_one() {
+    use control_model::{
+        copy::{Mark, Stamp},
+        copy_order::Expected,
+    };
+    let order = CopyOrder {
+        volume: VolumeId::of(&service().slot(2), &"data".parse().unwrap()),
+        stamp: Stamp {
+            id: 7,
+            generation: 3,
+            replaces: Vec::new(),
+        },
+        expected: Expected::Generation(2),
+        transfer: None,
+    };
+    for (stamp, mark, refusal) in [
+        (Some((7, 2)), None, ""),
+        (Some((7, 1)), None, "is older"),
+        (Some((7, 2)), Some(Mark::Replaced(0)), "has been replaced"),
+        (Some((8, 2)), None, "is another copy"),
+        (None, None, "is another copy"),
+    ] {
+        let stamp = stamp.map(|(id, generation)| Stamp {
+            id,
+            generation,
+            replaces: Vec::new(),
+        });
+        let mut claim = bound();
+        stamps::write(
+            &mut claim,
+            &CopyFacts {
+                stamp,
+                mark,
+                ..CopyFacts::default()
+            },
+        );
+        let known = cached(&parsed(claim.clone())).1.unwrap();
+        let due = known.due_facts(Some(&order), &[]).and_then(|it| it.stamp);
+        assert_eq!(due, refusal.is_empty().then(|| order.stamp.clone()));
+        let client = fake_api::client(move |_| (200, claim.to_string()));
+        let wanted = Claim {
+            copy: Some(order.clone()),
+            has_data: true,
+            ..wanted(2, "fast")
+        };
+        let failure = provide(client, (&service(), 2), &wanted)
+            .await
+            .err()
+            .map(|it| it.to_string());
+        assert_eq!(failure.is_none(), refusal.is_empty(), "{failure:?}");
+        assert!(failure.unwrap_or_default().contains(refusal));
+    }
+    let mut prepared = bound();
+    prepared["metadata"]["annotations"] = json!({});
+    let client = fake_api::client(move |_| (200, prepared.to_string()));
+    let wanted = Claim {
+        copy: Some(order),
+        ..wanted(2, "fast")
+    };
+    provide(client, (&service(), 2), &wanted).await.unwrap();
+}
+
+#[test]
+fn a_claim_that_is_being_deleted_is_reported_so() {
+    let mut claim = bound();
+    claim["metadata"]["deletionTimestamp"] = json!("2027-01-01T00:00:00Z");
+    assert!(
+        cached(&parsed(claim))
+            .1
+            .unwrap()
+            .report()
+            .copy
+            .is_terminating
+    );
 }

@@ -22,7 +22,7 @@ fn goal(services: &[(&str, &str)]) -> String {
     )
 }
 
-fn upgraded() -> World {
+pub(super) fn upgraded() -> World {
     let mut world = on_workers();
     let nodes = world
         .agents
@@ -259,6 +259,7 @@ fn an_upload_that_comes_back_is_old_until_another_is_applied() {
 
 fn report(world: &mut World, cluster: &str, volumes: &[(&str, &str)]) {
     let volume = |(slot, volume): &(&str, &str)| VolumeReport {
+        copy: Default::default(),
         backup: None,
         id: VolumeId::of(&super::slot(slot), &name(volume)),
         bytes: 4096,
@@ -396,6 +397,7 @@ fn with_backup() -> World {
         ..BackupLine::default()
     };
     let volumes = vec![VolumeReport {
+        copy: Default::default(),
         id: directory("", B).1,
         bytes: 4096,
         node: binding.node.to_string(),

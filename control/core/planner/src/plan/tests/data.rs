@@ -29,6 +29,7 @@ fn find_data(world: &mut World, cluster: &str, instance: u32) {
         cluster: name(cluster),
         session: world.agent(cluster).session,
         volumes: vec![VolumeReport {
+            copy: Default::default(),
             backup: None,
             id,
             bytes: 4096,

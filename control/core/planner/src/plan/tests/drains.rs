@@ -52,6 +52,7 @@ fn copies(world: &World) -> Vec<(&str, VolumeState)> {
 
 fn list(world: &mut World, nodes: &[&str]) {
     let volumes = nodes.iter().map(|node| VolumeReport {
+        copy: Default::default(),
         backup: None,
         id: VolumeId::of(&slot(SLOT), &name("data")),
         bytes: 4096,

@@ -26,6 +26,7 @@ fn serving(fields: &str, bytes: u64) -> World {
     }
     deploy(&mut world, &format!("{DB}, {fields}"));
     let volumes = vec![VolumeReport {
+        copy: Default::default(),
         id: VolumeId::of(&slot(SLOT), &name("data")),
         bytes,
         node: "n1".to_owned(),
@@ -58,6 +59,8 @@ fn start(to: &str) -> Command {
 fn report(world: &mut World, phases: &[MoverPhase]) {
     for phase in phases {
         world.run(4);
+        world.kb.assume_incoming_copies();
+        world.replica.assume_incoming_copies();
         let (transfer, _) = world.kb.transfer_of(&slot(SLOT)).unwrap();
         world
             .one(Command::ReportTransfer {
@@ -77,22 +80,11 @@ fn copies(world: &World) -> Vec<(&str, VolumeState)> {
         .kb
         .volumes_of(&slot(SLOT))
         .iter()
+        .filter(|it| {
+            it.name.as_str() == "data" || it.state == Deleting && it.cluster.as_str() == "fog"
+        })
         .map(|it| (it.cluster.as_str(), it.state))
         .collect()
-}
-
-#[test]
-fn the_old_copy_is_deleted_after_a_day_and_only_on_its_own_host() {
-    let mut world = serving("writers: one", 4_096);
-    world.one(start("cloud")).unwrap();
-    report(&mut world, &[CaughtUp, Finished]);
-    assert_eq!(copies(&world), [("cloud", Abandoned), ("cloud", Current)]);
-    assert_eq!(world.kb.applications.len(), 1);
-    world.now_ms += 86_400_000;
-    world.run(2);
-    assert_eq!(world.places(A), ["cloud/n2"]);
-    assert_eq!(world.kb.volumes_to_delete(&name("cloud")), []);
-    assert!(world.kb.copies_to_delete(&name("cloud")).keys().eq(["n1"]));
 }
 
 #[test]
@@ -101,6 +93,7 @@ fn the_command_for_an_old_copy_never_deletes_the_latest_data() {
         slot: slot(SLOT),
         name: None,
         cluster: cluster.map(name),
+        copy: None,
     };
     let mut world = serving("writers: one", 4_096);
     world.one(start("cloud")).unwrap();
@@ -188,7 +181,11 @@ fn data_moves_by_itself_only_if_its_goal_says_so_and_the_gain_pays() {
             .unwrap_or_default();
         assert_eq!(status.contains("pays back in"), mode == "auto", "{status}");
         world.run(3);
-        assert_eq!(world.kb.is_copying(&slot(SLOT)), moves, "{status}");
+        assert_eq!(
+            world.kb.activity(&slot(SLOT)).is_transfer(),
+            moves,
+            "{status}"
+        );
         if moves {
             report(&mut world, &[Failed]);
             pass(&mut world, 3_600_000);

@@ -35,6 +35,7 @@ fn list(world: &mut World, cluster: &str, bytes: Option<u64>) {
         session: world.agent(cluster).session,
         volumes: bytes
             .map(|bytes| VolumeReport {
+                copy: Default::default(),
                 backup: None,
                 id,
                 bytes,
@@ -63,6 +64,7 @@ fn delete(cluster: Option<&str>) -> Command {
         slot: slot(SLOT),
         name: None,
         cluster: cluster.map(name),
+        copy: None,
     }
 }
 

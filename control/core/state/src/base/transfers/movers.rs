@@ -16,7 +16,7 @@ use control_model::{
 use ebpf_common::addr::Policy;
 
 use crate::{
-    base::{Binding, KnowledgeBase, ScaleCause, Template},
+    base::{Binding, KnowledgeBase, ScaleCause, Template, admission::Origin},
     command::Refusal,
     transfer::{Host, Stage, Transfer},
 };
@@ -66,13 +66,12 @@ impl KnowledgeBase {
         let spec = self.movers(transfer);
         self.respecify(&spec, ScaleCause::Goal)?;
         for service in spec.services.keys().map(|it| spec.name.service(it)) {
-            let epoch = self.take_epoch();
-            self.insert_binding(
-                (&service.slot(0), epoch),
-                &transfer.host_of(&service).cluster,
-                BindingState::Active,
-                None,
-            );
+            let cluster = &transfer.host_of(&service).cluster;
+            // Without a binding, the transfer is rolled back.
+            if let Ok(admission) = self.admit(&service.slot(0), cluster, Origin::Transfer) {
+                let epoch = self.take_epoch();
+                self.insert_binding(admission, epoch, BindingState::Active, None);
+            }
         }
         Ok(())
     }
@@ -192,9 +191,16 @@ impl KnowledgeBase {
                 (Role::Check, None)
             }
             (_, Some(snapshot), backup) => self.restore_role(backup, snapshot),
-            _ if *slot == transfer.receiver() => (Role::Receive, Some(request.key.clone())),
+            _ if *slot == transfer.receiver() => {
+                // Kubernetes makes a volume where its first pod is scheduled.
+                let mut templates = transfer.slots.values();
+                run.runtime.pod_template =
+                    templates.find_map(|it| it.runtime.pod_template.as_ref()?.scheduling());
+                (Role::Receive, Some(request.key.clone()))
+            }
             _ => {
                 run.transfer = self.last_transfer(&request.slot);
+                run.copies = self.orders_for(transfer.volumes.iter().map(|it| it.id.clone()));
                 (
                     Role::Send {
                         is_final: transfer.stage == Stage::Finishing,

@@ -1,24 +1,21 @@
-//! Checks a request for a transfer, and chooses its target.
+//! Checks a request for a transfer, and finds the volumes that it takes.
 
 use std::{collections::BTreeMap, sync::Arc};
 
 use control_model::{
-    goal::{Bytes, Requests},
-    host::NodePath,
-    mover::{MovedVolume, MoverStatus},
-    name::{Atom, Name, Slot},
-    placement::{Load, Reservation},
-    text::listed,
+    copy::Aside,
+    feature::Feature,
+    mover::{MOVERS_PREFIX, MovedVolume, MoverStatus},
+    name::{AppName, Slot},
 };
 
 use crate::{
-    base::{KnowledgeBase, MoveCause, MoveRecord, Node, Template},
+    base::{KnowledgeBase, MoveCause, MoveRecord, Template, volumes::designate},
     command::{Applied, Outcome, Reason, Refusal},
-    eligibility::{Unfit, View},
     index::ObjectKey,
     migration::{Migration, State},
-    transfer::{Host, MOVERS_PREFIX, Stage, StartTransfer, Transfer},
-    volume::{Mounted, VolumeState},
+    transfer::{Host, Stage, StartTransfer, Transfer},
+    volume::{Mounted, VolumeRecord, VolumeState},
 };
 
 /// Each keeps one of its source cluster's 64 calls open.
@@ -73,9 +70,12 @@ impl KnowledgeBase {
     /// The space of the volumes that would move with the slot; `None` if one is a `hostPath` or is not measured.
     #[must_use]
     pub fn data_bytes(&self, slot: &Slot) -> Option<u64> {
+        let unmounted = self.unmounted_volumes(slot);
+        let unmounted = unmounted.iter().filter_map(|it| self.data_copy(it)?.bytes);
+        let unmounted = unmounted.fold(0, u64::saturating_add);
         self.group_volumes(slot)
             .iter()
-            .try_fold(0, |sum: u64, volume| {
+            .try_fold(unmounted, |sum: u64, volume| {
                 Some(
                     sum.saturating_add(
                         self.volumes_of(&volume.holder)
@@ -89,7 +89,7 @@ impl KnowledgeBase {
 
     fn begin_transfer(&mut self, request: &StartTransfer) -> Outcome {
         self.settle();
-        let (slot, number) = (&request.slot, self.next_epoch);
+        let (slot, number) = (&request.slot, self.free_number(&request.slot));
         self.wanted(
             slot,
             self.applications
@@ -104,7 +104,15 @@ impl KnowledgeBase {
                     problem,
                 })?;
         transfer.to = self.choose_target(&transfer)?;
-        self.start_movers(&transfer)?;
+        if transfer.to.node.is_empty() && self.supports(Feature::Generations) {
+            // A mover on Kubernetes mounts the claims of one slot.
+            let first = transfer.volumes[0].id.slot();
+            transfer.volumes.retain(|it| it.id.slot() == first);
+        }
+        let next_epoch = std::mem::replace(&mut self.next_epoch, number);
+        self.start_movers(&transfer)
+            .inspect_err(|_| self.next_epoch = next_epoch)?;
+        self.settle_found(&transfer);
         for slot in transfer.slots.keys() {
             let migration = Migration {
                 source: self.live(slot).map_or(0, |(epoch, _)| epoch),
@@ -120,6 +128,7 @@ impl KnowledgeBase {
                 state_since_ms: self.log_time_ms,
                 failure: String::new(),
                 progress: String::new(),
+                copies_data: self.supports(Feature::Generations),
             };
             if let Some(service) = self.services.get_mut(&slot.service) {
                 Arc::make_mut(service).decisions.remove(&slot.instance);
@@ -153,14 +162,78 @@ impl KnowledgeBase {
         BTreeMap::from_iter(volumes).into_values().collect()
     }
 
-    /// The volumes that exist, or the reason why they cannot be copied from `from`.
-    pub(super) fn moved_volumes(
+    /// The next epoch whose names, as movers and hosts of 0.3.0 use them, no user has.
+    fn free_number(&self, slot: &Slot) -> u64 {
+        let volumes = [self.group_volumes(slot), self.unmounted_volumes(slot)].concat();
+        let is_taken = |number: &u64| {
+            let is_volume = |volume: &Mounted| {
+                let (name, number) = (volume.name.clone(), *number);
+                let aliases =
+                    [Aside::Incoming(number), Aside::Before { name, number }].map(|it| it.alias());
+                self.volumes_of(&volume.holder)
+                    .iter()
+                    .any(|it| aliases.contains(&it.name))
+            };
+            movers_name(slot, *number).is_some_and(|it| self.applications.contains_key(&it))
+                || volumes.iter().any(is_volume)
+        };
+        let mut numbers = (self.next_epoch..u64::MAX)
+            .skip_while(|it| self.supports(Feature::Generations) && is_taken(it));
+        numbers.next().unwrap_or(self.next_epoch)
+    }
+
+    /// Makes the moved copies that were only found the slots' data, so that the commit leaves them as old ones.
+    fn settle_found(&mut self, transfer: &Transfer) {
+        let Some(seed) = self.stamp_seed().filter(|_| !transfer.is_restore()) else {
+            return;
+        };
+        let mut volumes = self.unmounted_volumes(&transfer.request.slot);
+        volumes.retain(|it| {
+            transfer.moves(&it.id()) && self.data_copy(it).is_some_and(|it| !it.is_home())
+        });
+        self.edit_records(volumes, |records, volumes| {
+            for volume in volumes {
+                for record in records
+                    .iter_mut()
+                    .filter(|it| it.is_of(volume) && it.is_kept_data())
+                {
+                    record.state = VolumeState::Current;
+                }
+                designate(records, volume, seed);
+            }
+        });
+    }
+
+    /// The host whose volumes a request moves. If it names the host of the slot's data, that is another one that has some.
+    fn source(&self, request: &StartTransfer, data: &VolumeRecord) -> Host {
+        let volumes = [
+            self.group_volumes(&request.slot),
+            self.unmounted_volumes(&request.slot),
+        ]
+        .concat();
+        let mut homes = volumes.iter().filter_map(|it| self.data_copy(it));
+        let gathers = self.supports(Feature::Generations)
+            && request.snapshot.is_none()
+            && self.is_at_target(request, data);
+        let other = homes
+            .find(|it| gathers && it.is_used && it.is_home() && !self.is_at_target(request, it));
+        other.unwrap_or(data).host()
+    }
+
+    /// True if the request names the host of this copy.
+    fn is_at_target(&self, request: &StartTransfer, record: &VolumeRecord) -> bool {
+        let place = self.copy_name(record);
+        request.cluster == Some(place.cluster) && request.node == place.node
+    }
+
+    /// The mounted volumes that exist, or the reason why they cannot be copied from `from`.
+    fn moved_volumes(
         &self,
-        slot: &Slot,
+        request: &StartTransfer,
         from: &Host,
     ) -> Result<Vec<MovedVolume>, String> {
         let mut volumes = Vec::new();
-        for volume in self.group_volumes(slot) {
+        for volume in self.group_volumes(&request.slot) {
             match self
                 .volumes_of(&volume.holder)
                 .iter()
@@ -173,28 +246,97 @@ impl KnowledgeBase {
                     ));
                 }
                 Some(it) if !it.is_used && it.bytes.is_none() => {}
-                Some(it) if !self.is_on(it, from) => {
+                Some(it) if self.is_on(it, from) => volumes.push(self.moved_volume(&volume)),
+                Some(it)
+                    if self.supports(Feature::Generations) && self.is_at_target(request, it) => {}
+                Some(it) => {
                     return Err(format!(
                         "its volume {} is not on {from}: see weft get volumes -o wide",
                         it.name
                     ));
                 }
-                Some(_) => volumes.push(self.moved_volume(&volume)),
                 None => {}
             }
         }
         Ok(volumes)
     }
 
+    /// True if the slots mount the volumes that they did at the start, and the others are still unused and at the source.
+    pub(super) fn has_same_volumes(&self, transfer: &Transfer) -> bool {
+        let Ok(mounted) = self.moved_volumes(&transfer.request, &transfer.from) else {
+            return false;
+        };
+        let is_left_alone = |volume: &MovedVolume| {
+            let mut records = self.records_of(&volume.id);
+            let home = records
+                .find(|it| it.state == VolumeState::Current && self.is_on(it, &transfer.from));
+            home.zip(volume.id.slot())
+                .is_some_and(|(home, holder)| !self.is_volume_in_use(&holder, home))
+        };
+        match transfer.volumes.strip_prefix(&mounted[..]) {
+            Some(rest) if self.supports(Feature::Generations) => rest.iter().all(is_left_alone),
+            rest => rest.is_some_and(<[_]>::is_empty),
+        }
+    }
+
     fn moved_volume(&self, volume: &Mounted) -> MovedVolume {
-        let declared = self
-            .goal(&volume.holder.service)
-            .and_then(|it| it.runtime.volumes.iter().find(|it| it.name == volume.name));
+        let service = &volume.holder.service;
+        let versions = self
+            .services
+            .get(service)
+            .filter(|_| self.supports(Feature::Generations));
+        let earlier = versions
+            .into_iter()
+            .flat_map(|it| it.versions.earlier.iter().rev());
+        let runtimes = self
+            .goal(service)
+            .map(|it| &it.runtime)
+            .into_iter()
+            .chain(earlier.map(|it| &it.template.runtime));
+        let declared = runtimes
+            .flat_map(|it| &it.volumes)
+            .find(|it| it.name == volume.name);
         MovedVolume {
             id: volume.id(),
             size: declared.and_then(|it| it.size),
             storage_class: declared.and_then(|it| it.storage_class.clone()),
         }
+    }
+
+    /// The volumes that a move takes from `from`: the mounted ones, and then the others.
+    fn volumes_to_move(
+        &self,
+        request: &StartTransfer,
+        from: &Host,
+    ) -> Result<Vec<MovedVolume>, String> {
+        let slot = &request.slot;
+        for volume in self
+            .group_volumes(slot)
+            .iter()
+            .take_while(|_| self.supports(Feature::Generations))
+        {
+            // A claim that is being deleted can still be saved while its pod has it.
+            let is_readable = self
+                .data_copy(volume)
+                .is_some_and(|it| it.copy.is_terminating)
+                && self.live(slot).is_some();
+            if let Some(problem) = self.home_problem(slot, volume).filter(|_| !is_readable) {
+                return Err(problem);
+            }
+        }
+        let mut volumes = self.moved_volumes(request, from)?;
+        let is_there = |volume: &Mounted| {
+            self.data_copy(volume).is_some_and(|it| {
+                it.state != VolumeState::Released
+                    && self.is_on(it, from)
+                    && (it.bytes.is_some()
+                        || it.is_used && it.confirmed == 0 && it.transfer.is_some())
+                    && self.copy_problem(&volume.holder, it).is_none()
+            })
+        };
+        let unmounted = self.unmounted_volumes(slot).into_iter().filter(is_there);
+        volumes.extend(unmounted.map(|it| self.moved_volume(&it)));
+        Ok(volumes)
     }
 
     /// The transfer without its target.
@@ -211,7 +353,7 @@ impl KnowledgeBase {
             ));
         }
         for (slot, template) in &slots {
-            if self.migrating(slot).is_some()
+            if self.check_idle(slot).is_err()
                 || self.moves.contains_key(slot)
                 || self
                     .transfers
@@ -224,9 +366,8 @@ impl KnowledgeBase {
             }
             if !is_restore
                 && (!template.runtime.restart.is_always()
-                    || self
-                        .live(slot)
-                        .is_some_and(|(_, it)| it.template != *template))
+                    // An update that needs volumes of two hosts waits for this move.
+                    || self.live(slot).is_some_and(|(_, it)| it.template != *template) && !self.is_split(slot))
             {
                 return Err(format!(
                     "{slot} is being updated, or is a job that has not completed: wait for that"
@@ -234,10 +375,10 @@ impl KnowledgeBase {
             }
         }
         let data = self.data_of(slot).ok_or(NO_DATA)?;
-        let from = Host {
-            cluster: data.cluster.clone(),
-            node: data.node.clone(),
-        };
+        if let Some(divergence) = self.blocking_divergence(slot, &all) {
+            return Err(divergence.to_string());
+        }
+        let from = self.source(request, data);
         let volumes = if is_restore {
             let backup = self
                 .backup_order(slot)
@@ -265,7 +406,7 @@ impl KnowledgeBase {
                     data.name
                 ));
             }
-            self.moved_volumes(slot, &from)?
+            self.volumes_to_move(request, &from)?
         };
         volumes.first().ok_or(NO_DATA)?;
         if self
@@ -279,12 +420,11 @@ impl KnowledgeBase {
                 "{MAX_TRANSFERS} moves with data are under way: wait for one to end"
             ));
         }
-        let name = format!("{}/{MOVERS_PREFIX}{number}", slot.service.namespace);
-        let movers = name
-            .parse()
-            .ok()
-            .filter(|it| !self.applications.contains_key(it))
-            .ok_or_else(|| format!("its movers need the name {name}: rename that application"))?;
+        let movers = movers_name(slot, number).filter(|it| !self.applications.contains_key(it));
+        let movers = movers.ok_or_else(|| {
+            let namespace = &slot.service.namespace;
+            format!("its movers need the name {namespace}/{MOVERS_PREFIX}{number}: rename that application")
+        })?;
         let now_ms = self.log_time_ms;
         Ok(Transfer {
             request: request.clone(),
@@ -299,223 +439,10 @@ impl KnowledgeBase {
             heard_ms: now_ms,
         })
     }
+}
 
-    fn choose_target(&self, transfer: &Transfer) -> Result<Host, Refusal> {
-        let (request, own) = (&transfer.request, &transfer.from.cluster);
-        let cluster = request.cluster.as_ref().unwrap_or(own);
-        // A claim needs a user's word: it may cost money, and only its cluster knows whether it can be had.
-        let mut others = self
-            .clusters
-            .keys()
-            .filter(|it| request.cluster.is_none() && !self.is_kubernetes(it));
-        self.target_in(transfer, cluster).or_else(|refusal| {
-            others
-                .find_map(|it| self.target_in(transfer, it).ok())
-                .ok_or(refusal)
-        })
-    }
-
-    fn target_in(&self, transfer: &Transfer, name: &Name) -> Result<Host, Refusal> {
-        let cluster = self
-            .clusters
-            .get(name)
-            .ok_or_else(|| Refusal::UnknownCluster(name.clone()))?;
-        let refuse = |slot: &Slot, reasons: Vec<String>| {
-            Err(Refusal::Ineligible {
-                slot: slot.clone(),
-                cluster: name.clone(),
-                reasons: reasons.into(),
-            })
-        };
-        let (slot, wanted, from) = (
-            &transfer.request.slot,
-            transfer.request.node.as_ref(),
-            &transfer.from.cluster,
-        );
-        if let Some(node) = wanted.filter(|it| !cluster.nodes.contains_key(*it)) {
-            return Err(Refusal::UnknownNode(NodePath {
-                cluster: name.clone(),
-                node: node.clone(),
-            }));
-        }
-        for slot in transfer.slots.keys() {
-            let held = if name == from {
-                Reservation::Already
-            } else {
-                Reservation::New
-            };
-            let mut reasons =
-                View::around(self, self.log_time_ms, slot, name).refusals(slot, name, held);
-            let moves_along = |service: &Name| {
-                transfer
-                    .slots
-                    .keys()
-                    .any(|it| it.service.service == *service)
-            };
-            reasons.retain(|it| match it {
-                Unfit::Latency { from, to, .. } | Unfit::Unmeasured { from, to, .. } => {
-                    from == to || !moves_along(from) || !moves_along(to)
-                }
-                other => !matches!(other, Unfit::Volume(_) | Unfit::Budget { .. }),
-            });
-            if !reasons.is_empty() {
-                return refuse(slot, reasons.iter().map(ToString::to_string).collect());
-            }
-        }
-        if !transfer.is_restore() && self.paths.is_broken(from, name) {
-            return refuse(
-                slot,
-                vec![format!("path: {from} does not reach it: see weft diagnose")],
-            );
-        }
-        let is_kubernetes = self.is_kubernetes(name);
-        if is_kubernetes && (wanted.is_some() || transfer.is_restore()) {
-            return refuse(slot, vec!["Kubernetes chooses the node itself, and restores no backup: name the cluster alone, or a plain host".to_owned()]);
-        }
-        let (mut fit, mut objections) = (Vec::new(), Vec::new());
-        for (node_name, node) in cluster
-            .nodes
-            .iter()
-            .filter(|(it, _)| wanted.is_none_or(|wanted| wanted == *it))
-        {
-            let host = Host {
-                cluster: name.clone(),
-                node: node_name.clone(),
-            };
-            let has_copy = self
-                .records_of(&transfer.volumes[0].id)
-                .any(|it| self.is_on(it, &host));
-            match self
-                .copy_objection(transfer, &host)
-                .or_else(|| self.node_objection(transfer, &host, node))
-            {
-                Some(objection) => objections.push(format!("node {node_name} {objection}")),
-                None => fit.push(((has_copy, node.report.host.free_disk), host)),
-            }
-        }
-        match fit.into_iter().rev().max_by_key(|it| it.0) {
-            Some((_, host)) if is_kubernetes => Ok(Host {
-                node: Atom::default(),
-                ..host
-            }),
-            Some((_, host)) => Ok(host),
-            None => refuse(slot, vec![listed(objections.iter().map(String::as_str))]),
-        }
-    }
-
-    /// A commit replaces no copy but the one that an earlier transfer has left on a host. A restore sets the others aside.
-    fn copy_objection(&self, transfer: &Transfer, host: &Host) -> Option<String> {
-        let records = transfer
-            .volumes
-            .iter()
-            .flat_map(|it| self.records_of(&it.id));
-        records
-            .filter(|it| self.is_on(it, host))
-            .find_map(|it| match it.state {
-                VolumeState::Deleting => Some(format!(
-                    "is deleting a copy of volume {}: wait for that",
-                    it.name
-                )),
-                _ if transfer.is_restore() || self.is_moved(it) && !self.is_kubernetes(&host.cluster) => None,
-                _ if it.is_home() => Some(format!("has volume {} already", it.name)),
-                _ => (it.bytes != Some(0)).then(|| {
-                    format!(
-                        "has another copy of volume {}: if that is the old one, remove it with weft volume delete",
-                        it.name
-                    )
-                }),
-            })
-    }
-
-    fn node_objection(&self, transfer: &Transfer, host: &Host, node: &Node) -> Option<String> {
-        let facts = &node.report.host;
-        let view = View::around(
-            self,
-            self.log_time_ms,
-            &transfer.request.slot,
-            &host.cluster,
-        );
-        let mut others = self.bindings_on(&NodePath {
-            cluster: host.cluster.clone(),
-            node: host.node.clone(),
-        });
-        others.retain(|(slot, _, it)| !it.has_ended() && !transfer.slots.contains_key(slot));
-        let templates = others
-            .iter()
-            .map(|it| &it.2.template)
-            .chain(transfer.slots.values());
-        let requests = templates.fold(Requests::default(), |sum, it| sum.plus(it.requests));
-        let arriving = self
-            .transfers
-            .values()
-            .filter(|it| it.stage <= Stage::Committed && it.to == *host)
-            .flat_map(|it| it.slots.keys());
-        let mut neighbours = others.iter().map(|it| it.0).chain(arriving);
-        let has_sibling = neighbours.any(|other| {
-            transfer
-                .slots
-                .iter()
-                .any(|(slot, it)| it.one_per_node && slot.service == other.service)
-        });
-        // The receiver checks the space that the files take.
-        let new = transfer
-            .volumes
-            .iter()
-            .filter(|volume| !self.records_of(&volume.id).any(|it| self.is_on(it, host)));
-        let size = new
-            .filter_map(|it| it.size)
-            .fold(0, |sum: u64, it| sum.saturating_add(it.get()));
-        let objections = [
-            (!node.report.ready, "is not ready"),
-            (!facts.knows_options, "is older than 0.3.0"),
-            (
-                self.node_drain(&host.cluster, &host.node).is_some(),
-                "is drained",
-            ),
-            (facts.pressure.is_some(), "is short of disk or memory"),
-            (
-                transfer
-                    .slots
-                    .keys()
-                    .filter_map(|it| view.node_needs(&it.service))
-                    .any(|it| !it.admits(facts)),
-                "lacks the architecture, labels or container runtime",
-            ),
-            (
-                !node.report.capacity().covers(Load::of(&requests)),
-                "has no room for its requests",
-            ),
-            (has_sibling, "has another replica (spread: node)"),
-        ];
-        objections
-            .into_iter()
-            .find(|it| it.0)
-            .map(|it| it.1.to_owned())
-            .or_else(|| {
-                let free = facts.free_disk.filter(|free| *free < size)?;
-                Some(format!(
-                    "has {} of disk free, and volumes[].size asks for {}",
-                    Bytes::new(free).rounded(),
-                    Bytes::new(size)
-                ))
-            })
-    }
-
-    /// A constraint, such as `residency`, that rules the target out by now.
-    pub(super) fn broken_constraint(&self, transfer: &Transfer) -> Option<String> {
-        let (slot, to) = (&transfer.request.slot, &transfer.to.cluster);
-        let (view, mut reasons) = (View::around(self, self.log_time_ms, slot, to), Vec::new());
-        for goal in transfer
-            .slots
-            .keys()
-            .filter_map(|it| self.goal(&it.service))
-        {
-            view.constraints(goal, to, &mut reasons);
-        }
-        // A round trip may be unknown for a while.
-        reasons
-            .into_iter()
-            .find(|it| !matches!(it, Unfit::Ingress { .. }))
-            .map(|it| format!("{to} no longer fits: {it}"))
-    }
+fn movers_name(slot: &Slot, number: u64) -> Option<AppName> {
+    format!("{}/{MOVERS_PREFIX}{number}", slot.service.namespace)
+        .parse()
+        .ok()
 }
