@@ -1,11 +1,14 @@
 //! Rolling upgrade of a whole mesh under load: leads, agents and NetManagers are replaced one at a time and keep their
 //! data.
 
+mod volumes;
+
 use std::{collections::BTreeMap, fs, path::Path, time::Duration};
 
 use anyhow::{Context, Result, ensure};
 use clap::Args;
 
+use self::volumes::Store;
 use crate::{
     build,
     checkout::git,
@@ -50,6 +53,7 @@ pub(crate) struct UpgradeArgs {
 /// Builds both versions and upgrades a lab from one to the other.
 pub(crate) fn run(args: &UpgradeArgs) -> Result<()> {
     host::check(host::Needs::NETFILTER)?;
+    host::check(host::Needs::VOLUMES)?;
     let commit = mixed::base(args.base.as_deref())?;
     let older = mixed::older(&commit)?;
     let newer = build::debug()?;
@@ -80,7 +84,11 @@ fn steps(mesh: &Mesh, report: &Report, goal: &str, (newer, folder): (&Path, &Pat
     let level = mesh.cli(&["status"])?["level"].as_u64();
     let keeper = (level >= Some(VOLUME_LEVEL)).then(|| App::new(mesh, "keeper", KEEPER));
     keeper.iter().try_for_each(App::apply)?;
+    let store = (level >= Some(volumes::LEVEL))
+        .then(|| Store::open(mesh))
+        .transpose()?;
     mesh.settled(BACK)?;
+    store.iter().try_for_each(Store::begin_move)?;
     let url = mesh.page("balanced", 4)?;
     let load = Load::run(mesh, "upgrade", VISITOR, WITHIN, &[&url, "--rate", RATE])?;
     let (before, mark) = (instances(mesh)?, load.mark());
@@ -137,6 +145,7 @@ fn steps(mesh: &Mesh, report: &Report, goal: &str, (newer, folder): (&Path, &Pat
             is_held(mesh, keeper)
         });
     }
+    store.iter().for_each(|it| it.check(report));
     let mark = load.mark();
     let [old, new] = [
         "- name: ratings\n",
