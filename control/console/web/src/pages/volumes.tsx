@@ -16,6 +16,9 @@ type Props = { volume: Api["Volume"] };
 
 const placeOf = (it: Api["Volume"]) => (it.node ? `${it.cluster}/${it.node}` : it.cluster);
 
+const toneOf = (it: Api["Volume"]) =>
+  it.problem || it.state === "diverged" ? "bad" : it.state === "in_use" ? "good" : "plain";
+
 export function Volumes() {
   const {
     query: { q },
@@ -55,10 +58,12 @@ export function Volumes() {
                     <td class="nowrap">
                       {placeOf(it)}
                       <p class="muted">{it.host_path}</p>
+                      {it.used_ms != null && it.state !== "in_use" && <p class="muted">used {moment(it.used_ms)}</p>}
                     </td>
                     <td class="nowrap">{it.bytes != null ? size(it.bytes) : "–"}</td>
                     <td class="prose">
-                      <Badge tone={it.state === "in_use" ? "good" : "plain"}>{words(it.state)}</Badge>
+                      <Badge tone={toneOf(it)}>{words(it.state)}</Badge>
+                      {it.problem && <p class="muted">It {it.problem}.</p>}
                       {it.migration && (it.migration.progress || it.migration.failure) && (
                         <p class="muted">
                           {it.migration.from} → {it.migration.to}:{" "}
@@ -81,7 +86,7 @@ export function Volumes() {
                       <td>
                         <div class="row">
                           {it.keeps_slot && !it.host_path && <Actions volume={it} />}
-                          {["unused", "moved", "abandoned"].includes(it.state) && <Delete volume={it} />}
+                          {["unused", "moved", "abandoned", "diverged"].includes(it.state) && <Delete volume={it} />}
                         </div>
                       </td>
                     )}
@@ -147,8 +152,9 @@ function Actions({ volume }: Props) {
   );
 }
 
-/** The query that selects a copy. None tells a cluster's hosts apart, so the latest data must not go with an old copy. */
-async function selection({ slot, name, cluster, state }: Api["Volume"]) {
+/** The query that selects a copy. Below feature level 14 none tells hosts apart, and the latest data must not go along. */
+async function selection({ slot, name, cluster, state, copy }: Api["Volume"]) {
+  if (copy) return { name, copy };
   const { items } = await body(api.GET("/v1/volumes", { params: { query: { q: slot } } }));
   const copies = items.filter((it) => it.slot === slot && it.name === name);
   const latest = copies.find((it) => it.cluster === cluster && it.state === "unused");
@@ -161,7 +167,7 @@ async function selection({ slot, name, cluster, state }: Api["Volume"]) {
 }
 
 function Delete({ volume }: Props) {
-  const { slot, name, cluster, bytes, backup_ms, host_path } = volume;
+  const { slot, name, cluster, bytes, backup_ms, host_path, copy } = volume;
   return (
     <Action
       verb="Delete"
@@ -181,7 +187,7 @@ function Delete({ volume }: Props) {
       ) : (
         <p>
           Its data on {placeOf(volume)}
-          {bytes != null && ` (${size(bytes)})`} is lost for good, with any old copy of it in {cluster}.{" "}
+          {bytes != null && ` (${size(bytes)})`} is lost for good{!copy && `, with any old copy of it in ${cluster}`}.{" "}
           {backup_ms != null ? `The last backup is of ${moment(backup_ms)}.` : "Weft knows of no backup."}
         </p>
       )}
