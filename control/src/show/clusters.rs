@@ -129,7 +129,7 @@ impl Rows for Node {
             or_dash(self.runtime.as_ref()),
             match (self.is_leaving, self.drained_since_ms, &self.pressure) {
                 (true, ..) => "leaving".to_owned(),
-                _ if self.is_ahead => "ahead-of-leads".to_owned(),
+                _ if self.table_failure.is_some() => "table-failed".to_owned(),
                 (false, Some(_), _) => "drained".to_owned(),
                 (false, None, Some(resource)) => format!("{resource}-pressure"),
                 (false, None, None) => "active".to_owned(),

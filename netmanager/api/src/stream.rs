@@ -112,6 +112,9 @@ pub struct Measured {
     /// `None` from a NetManager that has just started, or that is too old to count.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub traffic: Option<NodeTraffic>,
+    /// The reason why the kernel lacks the newest table; empty if it has that.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub table_failure: String,
 }
 
 /// The traffic of a node's callers over the last five seconds.

@@ -131,7 +131,14 @@ impl Node {
                 })
                 .collect(),
         };
+        let applied = self.parts.outbox.borrow().applied;
+        let lacks_table = applied != self.table.as_ref().map(|it| it.revision);
         let measured = Measured {
+            table_failure: self
+                .trouble
+                .clone()
+                .filter(|_| lacks_table)
+                .unwrap_or_default(),
             rtt_us: self.sight.rtt_us.clone(),
             unreachable: self.sight.unreachable.iter().copied().collect(),
             reached: self.reached.iter().cloned().collect(),
@@ -146,7 +153,6 @@ impl Node {
         };
         let hello = self.hello();
         let endpoints = self.attachments.endpoints();
-        let applied = self.parts.outbox.borrow().applied;
         self.parts.gauges.send_modify(|gauges| {
             gauges.endpoints = endpoints.len() as u64;
             gauges.vips = self.planner.have().vips.len() as u64;

@@ -236,6 +236,18 @@ fn a_node_passes_on_its_paths_with_their_causes() {
 }
 
 #[test]
+fn a_node_passes_on_why_it_lacks_its_table() {
+    let measured = Measured {
+        table_failure: "a map is full".to_owned(),
+        ..Measured::default()
+    };
+    assert_eq!(
+        after(&mut Scene::new(), 0, measured).host.table_failure,
+        "a map is full"
+    );
+}
+
+#[test]
 fn a_dead_peer_changes_the_report_once() {
     let mut scene = Scene::new();
     assert_eq!(after(&mut scene, 0, answering(2)).rtt_us.len(), 1);

@@ -22,9 +22,9 @@ pub struct Node {
     pub number: u32,
     /// Whether its NetManager is connected, its tunnel is up, and it applies the leads' tables.
     pub ready: bool,
-    /// True if it has a later table than the leads, and so does not apply theirs.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub is_ahead: bool,
+    /// The reason why its kernel lacks its newest table.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub table_failure: Option<String>,
     /// Allocatable CPU, thousandths of a vCPU.
     pub cpu_milli: u64,
     /// Allocatable memory, bytes.

@@ -52,6 +52,9 @@ pub struct HostFacts {
     /// The bytes that are free for volumes, to within an eighth; `None` on Kubernetes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub free_disk: Option<u64>,
+    /// The reason why its kernel lacks its newest table; empty if it has that.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub table_failure: String,
 }
 
 /// The resource that a host is short of.

@@ -146,6 +146,10 @@ pub(crate) fn confine(base: &KnowledgeBase, cluster: &Name, report: &mut Report)
         if !base.supports(Feature::Hosts) {
             node.host = HostFacts::default();
         }
+        if base.supports(Feature::LostHistory) && base.is_behind(node) {
+            "it has a later one than the leads, which have lost changes: run weft restore with the latest backup, or apply your goal files again"
+                .clone_into(&mut node.host.table_failure);
+        }
         let refused = paths::confine(node).into_iter();
         let refused = refused.chain(host::confine(&mut node.host));
         left_out.extend(refused.map(|claim| format!("node {name} reports {claim}")));

@@ -198,18 +198,28 @@ async fn leads_go_past_a_node_or_an_agent_that_has_seen_more_unless_they_are_emp
         };
         let states = async || {
             let nodes: Vec<Node> = mesh.list("a", "/v1/nodes").await;
-            Vec::from_iter(nodes.iter().map(|it| (it.ready, it.is_ahead)))
+            Vec::from_iter(
+                nodes
+                    .iter()
+                    .map(|it| (it.ready, it.table_failure.is_some())),
+            )
         };
         agent.say(ahead(Vec::new())).await?;
         agent.hear("a table", |it| !it.tables.is_empty()).await?;
-        assert_eq!(states().await, [(false, true)]);
+        wait_until("the node is not ready", LIMIT, async || {
+            states().await == [(false, true)]
+        })
+        .await;
         assert_eq!(incarnation(&mesh, "a").await, 0, "a restore may follow");
 
         assert_eq!(apply(&mesh, "a", "one").await.0, StatusCode::OK);
         agent.say(ahead(Vec::new())).await?;
         let is_later = |it: &TestAgent| it.tables["n1"].revision.incarnation == 1;
         agent.hear("a table that the node takes", is_later).await?;
-        assert_eq!(states().await, [(true, false)]);
+        wait_until("the node is ready", LIMIT, async || {
+            states().await == [(true, false)]
+        })
+        .await;
         let audit = mesh.ask_ok("a", "GET", "/v1/audit", "").await;
         assert!(audit.contains("node n1 has revision 0.1000"), "{audit}");
 

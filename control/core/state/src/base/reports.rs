@@ -243,6 +243,9 @@ impl KnowledgeBase {
             .host
             .free_disk
             .take_if(|_| !self.supports(Feature::Transfers));
+        if !self.supports(Feature::LostHistory) {
+            facts.host.table_failure.clear();
+        }
         facts.host.knows_options &= self.supports(Feature::ContainerOptions);
         match nodes.get_mut(name) {
             Some(node) => {

@@ -33,10 +33,8 @@ pub(super) fn check(mesh: &Inventory<'_>, found: &mut Findings) {
         unready.entry(&node.cluster).or_default().push(&node.name);
     }
     for cluster in mesh.clusters {
-        let ahead = mesh
-            .nodes
-            .iter()
-            .find(|it| it.is_ahead && it.cluster == cluster.name);
+        let mut own = mesh.nodes.iter().filter(|it| it.cluster == cluster.name);
+        let failed = own.find_map(|it| Some((it, it.table_failure.as_ref()?)));
         // An operator drains a cluster in order to take it down.
         let is_drained = cluster
             .drained_since_ms
@@ -53,10 +51,10 @@ pub(super) fn check(mesh: &Inventory<'_>, found: &mut Findings) {
                 "start its agent and let it connect to a lead; if it is gone for good, use weft cluster forget",
             );
             found.about(ObjectKind::Cluster, &cluster.name);
-        } else if let Some(node) = ahead {
+        } else if let Some((node, failure)) = failed {
             found.fault(
-                format!("node {} is not ready: it has a later table than the leads, and does not apply theirs", node_name(node)),
-                "the leads have lost changes: run weft restore with the latest backup, or apply your goal files again",
+                format!("node {} is not ready: it fails to apply its table: {failure}", node_name(node)),
+                "it forwards by the table that it had: remove that cause, and read its NetManager's log",
             );
             found.about(ObjectKind::Node, node_name(node));
         } else if let Some(nodes) = unready.get(&cluster.name) {

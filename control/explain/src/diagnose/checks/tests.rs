@@ -304,6 +304,7 @@ fn versions_clusters_and_prefixes_are_checked() {
         (|m| (m.clusters, m.nodes) = (vec![], vec![]), &["clusters warning: the mesh has no cluster", "paths not checked", "mtu not checked"]),
         // Paths to a dead peer are not a second fault.
         (|m| { m.nodes[1].ready = false; m.damage(2, "cloud/n2", PathCause::NoAnswer); }, &["clusters FAULT: cluster cloud has nodes that are not ready: n2"]),
+        (|m| (m.nodes[1].ready, m.nodes[1].table_failure) = (false, Some("a map is full".to_owned())), &["clusters FAULT: node cloud/n2 is not ready: it fails to apply its table: a map is full"]),
         (|m| { m.clusters[1].lost_since_ms = Some(NOW); m.damage(0, "edge/n1", PathCause::NoAnswer); }, &["clusters FAULT: cluster edge is lost since 2027", "paths not checked: not measured, for lack of a ready node: edge"]),
         (|m| (m.clusters[1].lost_since_ms, m.clusters[1].drained_since_ms) = (Some(NOW), Some(NOW)), &["clusters warning: cluster edge (drained) is lost", "paths not checked"]),
         (|m| m.nodes[2].underlay.push([10, 31, 0, 1].into()), &["prefixes FAULT: node edge/n1 has the address 10.31.0.1, inside the mesh's 10.16.0.0/12"]),

@@ -41,6 +41,7 @@ pub(super) fn confine(host: &mut HostFacts) -> Vec<String> {
             "more than {MAX_LABELS} labels or {MAX_LABEL_BYTES} bytes of them"
         ));
     }
+    shorten(&mut host.table_failure, MAX_ERROR_BYTES);
     let reported = host.ports.len();
     host.ports.retain(is_bounded);
     host.ports.truncate(MAX_PORTS);

@@ -474,13 +474,13 @@ pub(super) fn nodes(base: &KnowledgeBase) -> Vec<Node> {
 
 pub(super) fn node(base: &KnowledgeBase, cluster: &Name, name: &str, node: &base::Node) -> Node {
     let (host, drain) = (&node.report.host, base.node_drain(cluster, name));
-    let is_ahead = is_ready(node) && base.is_behind(&node.report);
+    let table_failure = known(&host.table_failure).filter(|_| is_ready(node));
     Node {
         cluster: cluster.to_string(),
         name: name.to_owned(),
         number: node.number,
-        ready: is_ready(node) && !is_ahead,
-        is_ahead,
+        ready: is_ready(node) && table_failure.is_none(),
+        table_failure,
         cpu_milli: node.report.cpu_milli,
         memory_bytes: node.report.memory_bytes,
         gpus: node.report.gpus,
