@@ -488,6 +488,14 @@ mod tests {
 
     #[test]
     fn a_command_that_ends_by_a_signal_without_a_name_has_ended() {
+        // `reap` waits for every child, so it cannot share a process with other tests.
+        if std::env::var_os("WEFT_TEST_ALONE").is_none() {
+            let mut again = Command::new(std::env::current_exe().unwrap());
+            again.arg("a_command_that_ends_by_a_signal_without_a_name");
+            let output = again.env("WEFT_TEST_ALONE", "1").output().unwrap();
+            let stdout = String::from_utf8_lossy(&output.stdout);
+            return assert!(stdout.contains("1 passed"), "{output:?}");
+        }
         let mut child = Command::new("sh")
             .args(["-c", "kill -40 $$"])
             .spawn()
