@@ -24,7 +24,7 @@ const MAX_LINKS: usize = 40;
 pub enum Links {
     /// For an archive from an instance, which may have sent the link too.
     Replace,
-    /// What it names is written. The caller must be confined to the files that the link's maker may change.
+    /// The link's target is written. The caller must be confined to the files that the link's maker may change.
     Follow,
 }
 

@@ -47,7 +47,7 @@ impl Stamp {
     }
 }
 
-/// Whether a copy may start, with the number of the decision that says so. Numbers are epochs, so a later one wins.
+/// A copy's permission to start, with the number of the decision that says so. Numbers are epochs, so a later one wins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Mark {

@@ -71,7 +71,7 @@ impl Voter {
         self.promise.lock().await.left(Instant::now())
     }
 
-    /// Whether a log that ends at `last` has all entries that are known to be committed.
+    /// True if a log that ends at `last` has all entries that are known to be committed.
     pub(crate) async fn is_complete(&self, last: Option<LogId>) -> bool {
         let committed = *self.committed.lock().await;
         if last < committed {
