@@ -210,7 +210,7 @@ Lab {id} stays up. Try next:
         Ok(took.saturating_sub(AT_REST))
     }
 
-    /// The bindings, if they are all active and ready, and as many as are wanted.
+    /// The bindings, if they are all active and ready or completed, and as many as are wanted.
     fn at_rest(&self) -> Result<Vec<Value>> {
         let applications = self.get("applications")?;
         let wanted: u64 = applications
@@ -219,7 +219,8 @@ Lab {id} stays up. Try next:
             .sum();
         let bindings = self.get("bindings")?;
         let at_rest = |binding: &&Value| {
-            text(binding, "state") == "active" && text(binding, "phase") == "ready"
+            text(binding, "state") == "active"
+                && matches!(text(binding, "phase"), "ready" | "completed")
         };
         let restless: Vec<String> = bindings
             .iter()
