@@ -272,7 +272,9 @@ impl KnowledgeBase {
                 && !it.is_gone()
                 && it.state != VolumeState::Deleting
         });
-        let way_out = match copies.max_by_key(|it| (it.is_home(), it.copy.used_s)) {
+        // A directory that was made anew has none of the data.
+        let is_new = |it: &VolumeRecord| it.confirmed > 0 && it.copy.stamp.is_none();
+        let way_out = match copies.max_by_key(|it| (!is_new(it), it.is_home(), it.copy.used_s)) {
             Some(it) => format!(
                 "see weft get volumes; weft volume use {path} --copy {} starts it on that copy as it is",
                 self.copy_name(it)
@@ -285,9 +287,10 @@ impl KnowledgeBase {
         Some(format!("its volume {name} on {place} {problem}: {way_out}"))
     }
 
+    /// The copy's place on its disk. A chosen copy keeps its number until its host has put it in place of the former.
     #[must_use]
     pub fn copy_name(&self, record: &VolumeRecord) -> CopyName {
-        let aside = record.copy.aside.as_ref().filter(|_| !record.is_home());
+        let aside = record.copy.aside.as_ref();
         let node = match &*record.node {
             _ if self.is_kubernetes(&record.cluster) => None,
             // The agent's own host lists its copies without a name.

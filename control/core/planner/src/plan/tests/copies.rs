@@ -288,6 +288,25 @@ fn restored_leads_follow_the_newest_copy() {
 }
 
 #[test]
+fn restored_leads_see_no_rival_in_a_copy_that_the_slot_has_come_back_from() {
+    for (snapshot, restarts) in [(None, 0), (None, 3), (Some("latest"), 0)] {
+        let mut mesh = Mesh::new();
+        (0..restarts).for_each(|_| mesh.run(restart()));
+        let backup = mesh.world.kb.clone();
+        mesh.run(transfer("cloud/n2", snapshot));
+        mesh.run(choose("cloud/n1"));
+        mesh.write("data", 100);
+        mesh.restore_leads(&backup, &["cloud"]);
+        mesh.run(restart());
+        assert_eq!(
+            (mesh.read("data"), mesh.problem()),
+            (Some(100), String::new()),
+            "{snapshot:?} {restarts}"
+        );
+    }
+}
+
+#[test]
 fn a_copy_that_was_given_up_does_not_start_while_the_newer_one_is_away() {
     let mut mesh = Mesh::new();
     let backup = mesh.world.kb.clone();
@@ -365,6 +384,36 @@ fn a_restore_stays_on_its_host_and_is_undone_by_one_command() {
     }
     assert_eq!((mesh.read("data"), mesh.old_copies().len()), (Some(10), 0));
     assert!(mesh.refusal(choose("cloud/n1")).contains("has no copy"));
+}
+
+#[test]
+fn a_chosen_copy_keeps_its_own_name_until_it_is_in_place() {
+    for (changes_mind, count) in [(false, 100), (true, 10)] {
+        let mut mesh = Mesh::new();
+        mesh.write("data", 100);
+        mesh.run(transfer("", Some("latest")));
+        let scale = |replicas| Command::Scale {
+            service: service(A),
+            replicas,
+        };
+        let aside = mesh.old_copies().remove(0);
+        mesh.world.one(choose(&aside)).unwrap();
+        mesh.run(scale(0));
+        assert_eq!(mesh.old_copies(), ["cloud/n1"]);
+        assert!(
+            mesh.refusal(delete("cloud/n1"))
+                .contains("about to replace")
+        );
+        mesh.world.one(scale(1)).unwrap();
+        if changes_mind {
+            mesh.world.one(choose("cloud/n1")).unwrap();
+        }
+        mesh.settle();
+        assert_eq!(
+            (mesh.read("data"), mesh.old_copies().len()),
+            (Some(count), 1)
+        );
+    }
 }
 
 #[test]

@@ -309,14 +309,15 @@ impl VolumeRecord {
             self.stamp.take_if(|it| it.id != seen.id);
             if self.is_home() {
                 self.confirmed = self.confirmed.max(seen.generation);
-                // Leads that these do not know of have ordered it. The next start must still raise it.
-                if let Some(own) = self
-                    .stamp
-                    .as_mut()
-                    .filter(|it| it.generation < seen.generation)
-                {
-                    own.absorb(seen);
-                    own.generation = seen.generation + 1;
+                // Leads that these do not know of may have ordered it, and have let it replace other copies.
+                if let Some(own) = &mut self.stamp {
+                    let mut merged = seen.clone();
+                    merged.absorb(own);
+                    own.replaces = merged.replaces;
+                    // The next start must still raise it.
+                    if own.generation < seen.generation {
+                        own.generation = seen.generation + 1;
+                    }
                 }
             } else if self.state == VolumeState::Abandoned && seen.generation > known {
                 // It was started after it had been given up.
