@@ -63,10 +63,13 @@ async fn who_guesses_tokens_is_told_to_wait() {
     assert_eq!(guess(0).await, 401);
     let refused = async {
         let mut number = 0;
-        while guess(number).await == 401 {
-            number += 1;
+        // A further guess may find the limit refilled.
+        loop {
+            match guess(number).await {
+                401 => number += 1,
+                status => return status,
+            }
         }
-        guess(number).await
     };
     assert_eq!(tokio::time::timeout(LIMIT, refused).await.unwrap(), 429);
     mesh.end().await;
