@@ -107,6 +107,7 @@ features! {
     14 BackupLines "the leads know the line and the repository of each volume's backups",
     14 Generations "each copy of a volume has an identity and a generation, and the newest one starts",
     14 LostHistory "leads that find a member ahead of them begin a new incarnation; nodes report a table that they fail to apply",
+    14 FailureRecords "the leads record since when an instance keeps failing, and a code for each failed migration",
     14 OldUploads "an upload that comes back with a rollback or a restore changes no existing volume",
 }
 

@@ -31,6 +31,7 @@ use self::volumes::IfMissing;
 pub use self::{
     downtime::Downtime,
     failback::ReplacedInstance,
+    failures::FailureStreak,
     history::{MOVES_KEPT, MoveCause, MoveRecord},
     images::PullTime,
     jobs::Completion,
@@ -68,6 +69,7 @@ mod dependencies;
 mod downtime;
 mod excerpt;
 mod failback;
+mod failures;
 mod gaps;
 pub mod history;
 mod images;
@@ -448,6 +450,8 @@ pub struct Binding {
     /// True if it is kept from its agent until its service's `dependsOn` is met.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_withheld: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub failures: Option<Box<FailureStreak>>,
 }
 
 impl Binding {

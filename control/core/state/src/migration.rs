@@ -39,14 +39,30 @@ pub const AWAY_MS: u64 = 30_000;
 /// services.
 pub const ACKNOWLEDGE_MS: u64 = 60_000;
 
-/// The start of [`Migration::failure`] when the target was ready but a latency-joined slot failed to move with it.
-pub const PARTNER_FAILED: &str = "what must be near it did not come";
+/// The cause of a rollback, as far as decisions depend on it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum FailureCode {
+    /// The target was ready, but a latency-joined slot failed to move with it.
+    PartnerFailed,
+    /// The target was given up with the rest of a failed update.
+    UpdateUndone,
+    /// The target's cluster has no node for the image that it resolved.
+    WrongPlatform,
+    Other,
+}
 
-/// The start of [`Migration::failure`] when the target was given up with the rest of a failed update.
-pub(crate) const UPDATE_UNDONE: &str = "the update was undone";
-
-/// The start of [`Migration::failure`] when the target's cluster has no node for the image that it resolved.
-pub(crate) const WRONG_PLATFORM: &str = "its image is for other nodes";
+impl FailureCode {
+    /// The start of [`Migration::failure`]. Before feature level 14, a record had nothing else to tell its code by.
+    pub(crate) const fn phrase(self) -> &'static str {
+        match self {
+            Self::PartnerFailed => "what must be near it did not come",
+            Self::UpdateUndone => "the update was undone",
+            Self::WrongPlatform => "its image is for other nodes",
+            Self::Other => "",
+        }
+    }
+}
 
 /// The last move of one slot.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -68,6 +84,9 @@ pub struct Migration {
     /// The human-readable reason for a rollback; otherwise empty.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub failure: String,
+    /// Read it by [`Migration::failure_code`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) code: Option<FailureCode>,
     /// The last word of its transfer.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub progress: String,
@@ -152,8 +171,18 @@ impl Migration {
     pub fn holds_back(&self) -> bool {
         self.state == State::RolledBack
             && !self.copies_data
-            && !self.failure.starts_with(UPDATE_UNDONE)
-            && !self.failure.starts_with(WRONG_PLATFORM)
+            && !matches!(
+                self.failure_code(),
+                FailureCode::UpdateUndone | FailureCode::WrongPlatform
+            )
+    }
+
+    #[must_use]
+    pub fn failure_code(&self) -> FailureCode {
+        use FailureCode::{Other, PartnerFailed, UpdateUndone, WrongPlatform};
+        let mut phrased = [PartnerFailed, UpdateUndone, WrongPlatform].into_iter();
+        let of_old_record = || phrased.find(|it| self.failure.starts_with(it.phrase()));
+        self.code.or_else(of_old_record).unwrap_or(Other)
     }
 }
 

@@ -154,7 +154,7 @@ impl KnowledgeBase {
     }
 
     fn is_unproven(&self, name: &ServiceName, now_ms: u64) -> bool {
-        let needed_ms = self.min_ready_ms(name).unwrap_or(CANARY_MS);
+        let needed_ms = self.trial_ms(name);
         let has_lasted = |it: &Binding| self.is_ready(it) && it.phase_age_ms(now_ms) >= needed_ms;
         self.updates.contains_key(name) && !self.current_bindings(name).any(has_lasted)
     }
@@ -189,6 +189,12 @@ impl KnowledgeBase {
             && secrets.all(|it| self.secrets.get(&name.namespace, it).is_some())
             && View::around(self, now_ms, slot, cluster).has_room_for(version, cluster);
         may_start.then(|| old.clone())
+    }
+
+    /// The time for which an instance must stay ready to prove its version.
+    #[must_use]
+    pub fn trial_ms(&self, name: &ServiceName) -> u64 {
+        self.min_ready_ms(name).unwrap_or(CANARY_MS)
     }
 
     fn min_ready_ms(&self, name: &ServiceName) -> Option<u64> {

@@ -15,7 +15,7 @@ use control_state::{
     activity::Activity,
     base::{AppState, Binding, KnowledgeBase, MoveCause},
     command::Reason,
-    migration::{Migration, PARTNER_FAILED, State},
+    migration::{FailureCode, Migration, State},
     update::Pace,
 };
 
@@ -464,7 +464,8 @@ pub(super) fn just_rolled_back(
     let goes_on = |migration: &Migration| {
         let refused = refused_by.and_then(|all| all.get(&migration.to));
         let was_refused = refused.is_some_and(|it| it.counts(now_ms));
-        drained_ms.is_some() && (was_refused || migration.failure.starts_with(PARTNER_FAILED))
+        drained_ms.is_some()
+            && (was_refused || migration.failure_code() == FailureCode::PartnerFailed)
     };
     let drained_ms = drained_ms.unwrap_or(0);
     kb.migrations.get(slot).is_some_and(|migration| {

@@ -123,6 +123,7 @@ impl KnowledgeBase {
         let wait = self.dependency_wait(&name).filter(|_| stand_in.is_none());
         let binding = Binding {
             is_withheld: wait.is_some(),
+            failures: None,
             cluster: admission.cluster.clone(),
             session: to.session,
             generation: app.generation,

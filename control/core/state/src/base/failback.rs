@@ -19,7 +19,7 @@ use crate::{
     command::Reason,
     eligibility::View,
     index::{ObjectKey, Touch},
-    migration::{Migration, State},
+    migration::{FailureCode, Migration, State},
 };
 
 /// An instance in a lost cluster whose stop is owed, and which may still be serving there.
@@ -196,7 +196,11 @@ impl KnowledgeBase {
         if self.migrating(&slot).is_some_and(|it| it.to == to) {
             return;
         }
-        self.cancel_migration(&slot, &format!("its instance in {to} is back"));
+        self.cancel_migration(
+            &slot,
+            FailureCode::Other,
+            &format!("its instance in {to} is back"),
+        );
         let live = self.live(&slot).filter(|_| self.migrating(&slot).is_none());
         let Some((source, from)) = live.map(|(source, it)| (source, it.cluster.clone())) else {
             return;
@@ -225,6 +229,7 @@ impl KnowledgeBase {
             since_ms: now_ms,
             state_since_ms: now_ms,
             failure: String::new(),
+            code: None,
             progress: String::new(),
             copies_data: false,
         };

@@ -502,6 +502,7 @@ impl KnowledgeBase {
             self.locate_volumes(&slot, id.epoch);
         }
         if let Some(before) = before {
+            self.note_failure(&slot, id.epoch, &before);
             self.note_volume_use(&slot, &before, report.phase);
             if is_refused && !is_obsolete {
                 self.note_missing_folders(&slot);
@@ -625,7 +626,7 @@ impl KnowledgeBase {
         if !(keeps_jobs && binding.runs_once()) {
             binding.node = Atom::default();
         }
-        binding.endpoint = None;
+        (binding.endpoint, binding.failures) = (None, None);
         binding.terminating.clear();
         self.touch_service(&slot.service, Touch::Backends);
         self.mark(ObjectKey::Binding(slot.clone(), epoch));

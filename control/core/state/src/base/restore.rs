@@ -297,6 +297,7 @@ impl KnowledgeBase {
         }
         let binding = Binding {
             is_withheld: false,
+            failures: None,
             cluster: cluster.clone(),
             session,
             generation,

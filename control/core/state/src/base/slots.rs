@@ -24,7 +24,7 @@ use crate::{
     command::{Applied, Bind, Outcome, Reason, Refusal, StartMigration},
     eligibility::View,
     index::{ObjectKey, Touch},
-    migration::{self, Action, Event, EventTime, Migration, State},
+    migration::{self, Action, Event, EventTime, FailureCode, Migration, State},
     publish::{self, Obstacle},
 };
 
@@ -171,6 +171,7 @@ impl KnowledgeBase {
             since_ms: self.log_time_ms,
             state_since_ms: self.log_time_ms,
             failure: String::new(),
+            code: None,
             progress: String::new(),
             copies_data: false,
         };
@@ -216,18 +217,19 @@ impl KnowledgeBase {
                 migration.state
             ));
         }
-        let failure = match state {
+        let (code, failure) = match state {
             State::RolledBack if self.supports(Feature::JointMoves) => {
                 self.failure(slot, migration, event)
             }
-            _ => String::new(),
+            _ => (FailureCode::Other, String::new()),
         };
         let is_versions_fault = event == Event::TargetFailed && self.is_failed_trial(slot, target);
         let mut migration = migration.clone();
-        migration.failure = match is_versions_fault {
-            true => format!("{}: {failure}", migration::UPDATE_UNDONE),
-            false => failure.clone(),
-        };
+        if is_versions_fault {
+            self.fail(&mut migration, FailureCode::UpdateUndone, &failure);
+        } else if state == State::RolledBack {
+            self.fail(&mut migration, code, &failure);
+        }
         migration.state = state;
         migration.state_since_ms = self.log_time_ms;
         if let Some(action) = action {
@@ -245,8 +247,16 @@ impl KnowledgeBase {
         Ok(Applied::Changed)
     }
 
+    fn fail(&self, migration: &mut Migration, code: FailureCode, failure: &str) {
+        migration.failure = match code {
+            FailureCode::UpdateUndone => format!("{}: {failure}", code.phrase()),
+            _ => failure.to_owned(),
+        };
+        migration.code = self.supports(Feature::FailureRecords).then_some(code);
+    }
+
     /// Rolls a migration back, unless its source is stopping already or a transfer decides.
-    pub(super) fn cancel_migration(&mut self, slot: &Slot, failure: &str) {
+    pub(super) fn cancel_migration(&mut self, slot: &Slot, code: FailureCode, failure: &str) {
         let mut migration = match self.activity(slot) {
             Activity::Migrating(it) if it.state != State::Stopping => it.clone(),
             Activity::Idle
@@ -256,7 +266,7 @@ impl KnowledgeBase {
         };
         migration.state = State::RolledBack;
         migration.state_since_ms = self.log_time_ms;
-        failure.clone_into(&mut migration.failure);
+        self.fail(&mut migration, code, failure);
         self.act(slot, &migration, Action::RollBack);
         self.record_migration(slot, &migration);
         self.migrations.insert(slot.clone(), migration);
@@ -278,40 +288,42 @@ impl KnowledgeBase {
         }
     }
 
-    /// The human-readable reason for a rollback.
-    fn failure(&self, slot: &Slot, migration: &Migration, event: Event) -> String {
+    /// The code and the human-readable reason of a rollback.
+    fn failure(&self, slot: &Slot, migration: &Migration, event: Event) -> (FailureCode, String) {
+        use FailureCode::{Other, PartnerFailed, WrongPlatform};
         let Migration { target, to, .. } = migration;
         let bindings = self.slots.get(slot);
         let target = bindings.and_then(|bindings| bindings.get(target));
         let Some(target) = target.filter(|_| event != Event::Cancel) else {
-            return "it was cancelled".to_owned();
+            return (Other, "it was cancelled".to_owned());
         };
         let seconds = self.log_time_ms.saturating_sub(migration.since_ms) / 1_000;
-        let what = match target.phase {
-            _ if self.is_lost(to) => return format!("cluster {to} was lost"),
-            Phase::Refused if self.lacks_platform(&slot.service, target) => {
-                format!("{}: {to} refused it", migration::WRONG_PLATFORM)
-            }
-            Phase::Refused => format!("{to} refused it"),
-            Phase::Stopped | Phase::Completed => format!("it stopped in {to}"),
+        let (code, what) = match target.phase {
+            _ if self.is_lost(to) => return (Other, format!("cluster {to} was lost")),
+            Phase::Refused if self.lacks_platform(&slot.service, target) => (
+                WrongPlatform,
+                format!("{}: {to} refused it", WrongPlatform.phrase()),
+            ),
+            Phase::Refused => (Other, format!("{to} refused it")),
+            Phase::Stopped | Phase::Completed => (Other, format!("it stopped in {to}")),
             Phase::Ready => {
                 if let Some(obstacle) = publish::obstacle(self, &slot.service, migration) {
                     let (Obstacle::Pending(reason) | Obstacle::Refused(reason)) = obstacle;
-                    return reason;
+                    return (Other, reason);
                 }
                 let view = View::around(self, self.log_time_ms, slot, to);
                 return match view.breaks(slot, to).first() {
-                    Some(cut) => cut.to_string(),
-                    None => format!("{} to {to}", migration::PARTNER_FAILED),
+                    Some(cut) => (Other, cut.to_string()),
+                    None => (PartnerFailed, format!("{} to {to}", PartnerFailed.phrase())),
                 };
             }
             Phase::Starting | Phase::NotReady => {
-                format!("it was not ready in {to} after {seconds} s")
+                (Other, format!("it was not ready in {to} after {seconds} s"))
             }
         };
         match &*target.reason {
-            "" => what,
-            reason => format!("{what}: {reason}"),
+            "" => (code, what),
+            reason => (code, format!("{what}: {reason}")),
         }
     }
 

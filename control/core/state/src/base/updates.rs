@@ -18,7 +18,7 @@ use super::{AppState, Binding, KnowledgeBase, ScaleCause, Template};
 use crate::{
     command::{Applied, Outcome, Reason, Refusal},
     index::ObjectKey,
-    migration::{Migration, UPDATE_UNDONE},
+    migration::{FailureCode, Migration},
     update::{FailedUpdates, HISTORY, Update, Verdict, Version, Versions},
 };
 
@@ -241,7 +241,7 @@ impl KnowledgeBase {
         };
         let migrations = self.migrations.range(name.slots());
         for slot in migrations.filter_map(is_trying).collect::<Vec<_>>() {
-            self.cancel_migration(&slot, &format!("{UPDATE_UNDONE}: {reason}"));
+            self.cancel_migration(&slot, FailureCode::UpdateUndone, reason);
         }
     }
 

@@ -20,7 +20,7 @@ use super::{Binding, KnowledgeBase, Template};
 use crate::{
     command::{Applied, Outcome},
     index::ObjectKey,
-    migration::State,
+    migration::{FailureCode, State},
     transfer::Host,
     volume::{Mounted, VolumeRecord, VolumeState},
 };
@@ -229,6 +229,7 @@ impl KnowledgeBase {
             {
                 self.cancel_migration(
                     &slot,
+                    FailureCode::Other,
                     "an instance with volumes stops before the next starts",
                 );
             }

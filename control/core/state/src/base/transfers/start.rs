@@ -127,6 +127,7 @@ impl KnowledgeBase {
                 since_ms: self.log_time_ms,
                 state_since_ms: self.log_time_ms,
                 failure: String::new(),
+                code: None,
                 progress: String::new(),
                 copies_data: self.supports(Feature::Generations),
             };
