@@ -162,7 +162,11 @@ impl Leads {
                 }
                 // A lead that failed to answer before may have done it.
                 Ok((status, body)) if status.is_client_error() && failures.is_empty() => {
-                    return Err(Refused::new(&body).into());
+                    let mut refused = Refused::new(&body);
+                    if status == StatusCode::UNAUTHORIZED {
+                        refused.0 += &self.variable_hint();
+                    }
+                    return Err(refused.into());
                 }
                 Ok((_, body)) => bail!("{}", explain(&body)),
                 Err(error) => {
@@ -290,9 +294,9 @@ fn lines(problem: &Problem) -> String {
     if let Some(line) = problem.line {
         text += &format!("line {line}: ");
     }
-    if let Some(field) = &problem.field {
-        text += &format!("{field}: ");
-    }
+    // The refusals of the Knowledge Base begin with their field.
+    let field = problem.field.as_ref().map(|it| format!("{it}: "));
+    text.extend(field.filter(|it| !problem.error.starts_with(it)));
     text += &problem.error;
     if let Some(hint) = &problem.hint {
         text += &format!(" ({hint})");
@@ -311,6 +315,14 @@ mod tests {
 
     use super::*;
     use crate::client::target::tests::by_token;
+
+    #[test]
+    fn an_error_names_its_field_once() {
+        for error in ["revision: is unknown", "is unknown"] {
+            let body = serde_json::json!({ "field": "revision", "error": error });
+            assert_eq!(explain(body.to_string().as_bytes()), "revision: is unknown");
+        }
+    }
 
     #[test]
     fn every_lead_is_shown_the_same_key_for_one_change() {

@@ -155,6 +155,11 @@ pub(crate) fn read(inputs: &[Input], options: &Options, report: &Report) -> Opti
             options,
         ));
     }
+    if applications.is_empty() {
+        for object in objects.of_kind("CronJob") {
+            object.root.refuse(objects::NO_SCHEDULES);
+        }
+    }
     objects.sweep(&UNREAD);
     Some(
         applications

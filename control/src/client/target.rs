@@ -8,7 +8,7 @@ use std::{
     sync::Arc,
 };
 
-use anyhow::{Context as _, bail};
+use anyhow::{Context as _, anyhow, bail};
 use clap::{ArgMatches, Args, Command, FromArgMatches, error::ErrorKind, parser::ValueSource};
 use http::HeaderValue;
 use netmanager_api::{
@@ -22,6 +22,9 @@ use rustls::ClientConfig;
 use weft_lab::HostAccess;
 
 use crate::client::context::{Context, Contexts, address_book};
+
+const TOKEN_VARIABLE: &str = "WEFT_TOKEN";
+const CREDENTIALS_VARIABLE: &str = "WEFT_CREDENTIALS";
 
 /// Lead addresses and credentials.
 #[derive(Clone, Debug)]
@@ -70,11 +73,11 @@ struct Flags {
     )]
     leads: Vec<HostPort>,
     /// The folder with tls.crt, tls.key and ca.crt, role user.
-    #[arg(long, value_name = "DIR", env = "WEFT_CREDENTIALS")]
+    #[arg(long, value_name = "DIR", env = CREDENTIALS_VARIABLE)]
     credentials: Option<PathBuf>,
     /// A file with a token (weft token create, or an identity token) to use instead of a certificate; it is read for
     /// each request. --lead must be the leads' token address. The variable may hold the token itself.
-    #[arg(long, value_name = "FILE", env = "WEFT_TOKEN", hide_env_values = true)]
+    #[arg(long, value_name = "FILE", env = TOKEN_VARIABLE, hide_env_values = true)]
     token: Option<PathBuf>,
     /// The mesh's ca.crt, for a token.
     #[arg(long, value_name = "FILE", env = "WEFT_CA")]
@@ -186,6 +189,7 @@ impl Flags {
                     false => Token::File(token.clone()),
                 };
                 self.by_token(token, named.or(current))
+                    .map_err(|error| anyhow!("{error}{}", unset_hint(TOKEN_VARIABLE)))
             }
             (None, Some(dir)) => certificate(dir),
             (None, None) => of_context(current),
@@ -202,6 +206,11 @@ impl Flags {
         let ca = ca.context("a token needs the mesh's ca.crt: --ca FILE, or WEFT_CA=FILE")?;
         Ok(CredentialSource::Token { token, ca })
     }
+}
+
+/// A variable outranks the current context, and is easily forgotten.
+fn unset_hint(variable: &str) -> String {
+    format!("; {variable} is set, and without it the current context is used")
 }
 
 fn context_of_lab(lab: &HostAccess) -> Context {
@@ -283,8 +292,35 @@ impl Leads {
         Ok(prints.into_iter().collect())
     }
 
+    /// The end of an error about credentials that a variable has named; else empty.
+    pub(crate) fn variable_hint(&self) -> String {
+        let (variable, path) = match &self.asker {
+            CredentialSource::Token {
+                token: Token::Text(_),
+                ..
+            } => return unset_hint(TOKEN_VARIABLE),
+            CredentialSource::Token {
+                token: Token::File(path),
+                ..
+            } => (TOKEN_VARIABLE, path),
+            CredentialSource::Certificate(dir) => (CREDENTIALS_VARIABLE, dir),
+        };
+        match std::env::var_os(variable).is_some_and(|it| it == path.as_os_str()) {
+            true => unset_hint(variable),
+            false => String::new(),
+        }
+    }
+
     /// Loads the credentials.
     pub(crate) fn proof(&self) -> anyhow::Result<RequestAuth> {
+        self.load_credentials()
+            .map_err(|error| match self.variable_hint() {
+                hint if hint.is_empty() => error,
+                hint => anyhow!("{error:#}{hint}"),
+            })
+    }
+
+    fn load_credentials(&self) -> anyhow::Result<RequestAuth> {
         let is_lead = |role: &Role| matches!(role, Role::Lead { .. });
         match &self.asker {
             CredentialSource::Token { token, ca } => {

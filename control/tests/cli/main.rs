@@ -633,3 +633,21 @@ fn control_characters_reach_neither_a_result_nor_an_error() {
         assert!(text.contains(shown) && !text.contains('\x1b'), "{text:?}");
     }
 }
+
+#[test]
+fn an_error_names_the_variable_that_has_outranked_the_context() {
+    let dir = tempfile::tempdir().unwrap();
+    let token = format!("old.{}", "0".repeat(32));
+    for (variable, value) in [("WEFT_TOKEN", &*token), ("WEFT_CREDENTIALS", "gone")] {
+        let output = Command::new(env!("CARGO_BIN_EXE_weft"))
+            .current_dir(dir.path())
+            .args(words("get nodes --lead 127.0.0.1:1"))
+            .env_clear()
+            .env("WEFT_CONFIG", "config.yaml")
+            .env(variable, value)
+            .output()
+            .unwrap();
+        let error = text(&output.stderr);
+        assert!(error.contains(&format!("{variable} is set")), "{error}");
+    }
+}

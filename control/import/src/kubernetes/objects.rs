@@ -11,6 +11,9 @@ use crate::{
     tree::{self, NODE_BYTES, Node, Value},
 };
 
+pub(super) const NO_SCHEDULES: &str =
+    "Weft has no schedules: make it a Job, and run weft restart from a timer";
+
 pub(crate) struct Object<'a> {
     pub(crate) root: Field<'a>,
     pub(crate) kind: &'a str,
@@ -145,7 +148,7 @@ impl<'a> Objects<'a> {
                 "Ingress" | "Gateway" | "HTTPRoute" | "Route" | "VirtualService" => "Weft does no HTTP routing: give the Service the type LoadBalancer to publish its ports",
                 "NetworkPolicy" => "all services of the application may call each other: replace links: all in the goal file",
                 "ServiceAccount" | "Role" | "RoleBinding" | "ClusterRole" | "ClusterRoleBinding" => "instances get no access to a Kubernetes API",
-                "CronJob" => "Weft has no schedules: make it a Job, and run weft restart from a timer",
+                "CronJob" => NO_SCHEDULES,
                 "PodDisruptionBudget" => "maxUnavailable in the goal file bounds updates and moves",
                 "PersistentVolume" | "StorageClass" => "each cluster provides its own storage",
                 _ => "Weft has no objects of this kind",

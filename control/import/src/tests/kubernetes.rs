@@ -163,6 +163,7 @@ fn a_refusal_names_the_field_and_the_way_out() {
         "kind: Pod\nmetadata:\n  name: {{ .Release.Name }}",
         "helm template",
     );
+    assert_refused("kind: CronJob\nmetadata: { name: a }", "no schedules");
     assert_refused("kind: Kustomization", "kubectl kustomize");
     assert_refused("kind: Service\nmetadata: { name: a }", "nothing to run");
 }
