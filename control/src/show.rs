@@ -4,6 +4,7 @@ mod access;
 mod applications;
 mod apply;
 mod clusters;
+mod conditions;
 mod events;
 mod leads;
 mod load;
@@ -19,6 +20,7 @@ use weft_explain::show::{footprint, refusals, scores, units};
 
 pub(crate) use self::{
     apply::applied,
+    conditions::JudgedApplication,
     leads::{lead_added, status},
     load::LoadedService,
     plan::planned,

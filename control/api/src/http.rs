@@ -24,7 +24,7 @@ pub use self::{
         ConversionNote, ConvertRequest, Converted, ConvertedSecret, NoteSeverity, SourceFile,
         SourceFormat,
     },
-    diagnosis::{Diagnosis, Finding, ServiceProblem},
+    diagnosis::{Condition, Diagnosis, Finding, ServiceCondition, ServiceProblem, Severity},
     events::{EventQuery, MeshEvent, ObjectKind, ObjectRef},
     explain::{ClusterScore, ExplainQuery, Explained},
     filter::{PageQuery, SearchQuery, WorkloadQuery},

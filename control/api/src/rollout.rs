@@ -24,8 +24,8 @@ pub struct Rollout {
     /// The instances of jobs that have run to their end; of many the first 16, the failed ones before the others.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub completed: Vec<CompletedSlot>,
-    /// The slots without a readiness probe whose instances have yet to stay up, outside an update; of many the first 16,
-    /// the failing ones before the others. They do not count as waiting while they are ready.
+    /// The slots whose instances have yet to stay up outside an update, because they have no readiness probe or have kept
+    /// crashing; of many the first 16, the failing ones before the others. They do not count as waiting while they are ready.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub on_trial: Vec<TrialSlot>,
     /// The links that cross an unreachable pair of nodes or one that is not measured yet, whose callers count as
@@ -39,11 +39,34 @@ pub struct Rollout {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub notes: Vec<String>,
     /// One warning for each caller from outside the application that misses an instance: an `ingress` cluster, another
-    /// application or a grantee; of many the first 16. They do not hold up the rollout.
+    /// application or a grantee; of many the first 16. Also one for each service that may lack data. They do not hold up the rollout.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
     /// Index of the last log entry that the answer shows.
     pub index: u64,
+}
+
+impl Rollout {
+    /// Counts the slots on trial as waiting. The application is then ready if and only if no slot waits.
+    pub fn await_trials(&mut self) {
+        for trial in &self.on_trial {
+            let reason = match trial.reason.is_empty() {
+                true => format!("it must stay up for {} s", trial.min_ready_ms / 1_000),
+                false => trial.reason.clone(),
+            };
+            // A full list may have left out a slot that is counted already.
+            if self.waiting.len() < NAMED && self.waiting.iter().all(|it| it.slot != trial.slot) {
+                self.updated = self.updated.saturating_sub(1);
+                self.waiting.push(WaitingSlot {
+                    slot: trial.slot.clone(),
+                    state: SlotState::Starting,
+                    cluster: None,
+                    reason,
+                    is_stuck: false,
+                });
+            }
+        }
+    }
 }
 
 /// A slot whose instance has yet to stay up.
@@ -58,6 +81,12 @@ pub struct TrialSlot {
     /// The reason why its instance is down again, such as its exit code.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failure: Option<String>,
+    /// True once it has kept failing for `crash_loop_ms`. Leads before 0.4.0 give no verdict.
+    #[serde(default)]
+    pub has_failed: bool,
+    /// The reason why it is on trial, or why it has failed.
+    #[serde(default)]
+    pub reason: String,
 }
 
 /// A link or an `ingress` that holds up a rollout.

@@ -15,7 +15,6 @@ use control_model::{
 use tokio::time::{Instant, sleep};
 
 pub(crate) use self::budget::Budget;
-use self::trial::TrialClock;
 use crate::{
     applications::call::last_lines,
     client::{
@@ -27,13 +26,15 @@ use crate::{
 };
 
 mod budget;
-mod trial;
 
 /// Time that a slot may be stuck before the wait fails; clusters return and capacity frees up within seconds.
 const PENDING_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// The interval of polls while only other applications change.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The interval of polls during a trial.
+const TRIAL_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The failed instances whose logs are shown.
 const MAX_LOGS: usize = 3;
@@ -195,7 +196,7 @@ struct RolloutProgress {
     rollout: Option<Rollout>,
     /// The time at which a slot became stuck.
     stuck: Option<Instant>,
-    trial: TrialClock,
+    started: Instant,
     awaits_only_trials: bool,
     polled: Instant,
     is_done: bool,
@@ -208,7 +209,7 @@ impl RolloutProgress {
             shown: String::new(),
             rollout: None,
             stuck: None,
-            trial: TrialClock::default(),
+            started: Instant::now(),
             awaits_only_trials: false,
             polled: Instant::now(),
             is_done: false,
@@ -225,7 +226,7 @@ impl RolloutProgress {
     /// Records and prints progress; fails if the rollout will not complete.
     fn take(&mut self, mut rollout: Rollout, now: Instant) -> Result<(), WaitFailed> {
         self.awaits_only_trials = rollout.waiting.is_empty() && !rollout.on_trial.is_empty();
-        trial::count_as_waiting(&mut rollout);
+        rollout.await_trials();
         self.polled = now;
         let text = progress(&rollout);
         if text != self.shown {
@@ -257,10 +258,23 @@ impl RolloutProgress {
                 rollout.name,
                 reasons(&rollout)
             ))),
-            false => self.trial.judge(&rollout, now),
+            false => check_trials(&rollout, now.duration_since(self.started)),
         };
         self.rollout = Some(rollout);
         refused
+    }
+}
+
+/// Fails on the leads' verdict. One from before this wait counts only once the instance has had its time again, since
+/// the user may have mended the cause elsewhere.
+fn check_trials(rollout: &Rollout, waited: Duration) -> Result<(), WaitFailed> {
+    let mut failed = rollout
+        .on_trial
+        .iter()
+        .filter(|it| it.has_failed && it.failure.is_some());
+    match failed.find(|it| waited >= Duration::from_millis(it.crash_loop_ms)) {
+        Some(it) => Err(WaitFailed(format!("{} {}", it.slot, it.reason))),
+        None => Ok(()),
     }
 }
 
@@ -364,7 +378,7 @@ impl Listener<Application> for Rollouts<'_> {
         self.poll(&told).await?;
         // A trial ends without an event, and the next heartbeat may be seconds away.
         while self.waits.iter().any(|it| it.awaits_only_trials) {
-            sleep(trial::POLL_INTERVAL).await;
+            sleep(TRIAL_POLL_INTERVAL).await;
             self.poll(&[]).await?;
         }
         Ok(match self.waits.iter().all(|wait| wait.is_done) {
@@ -389,7 +403,7 @@ impl Move<'_> {
     /// Waits while a link or an `ingress` of the moved service has no path, or none that is known, and for the slot's trial.
     async fn wait_until_settled(&mut self) -> anyhow::Result<()> {
         let path = format!("/v1/rollouts/{}", self.slot.service.app());
-        let (slot, mut trial) = (self.slot.to_string(), TrialClock::default());
+        let (slot, started) = (self.slot.to_string(), Instant::now());
         loop {
             let mut rollout: Rollout = match self.leads.ask_within(&ApiRequest::get(&path)).await {
                 // Leads of the first release have no such route, and know no paths.
@@ -399,7 +413,7 @@ impl Move<'_> {
             rollout
                 .on_trial
                 .retain(|it| self.has_trial && it.slot == slot);
-            if let Err(failure) = trial.judge(&rollout, Instant::now()) {
+            if let Err(failure) = check_trials(&rollout, started.elapsed()) {
                 return Err(failure.with_logs(self.leads, [&*slot]).await.into());
             }
             let mut blocked = blocked_links(&rollout, &self.slot.service);
@@ -592,6 +606,26 @@ mod tests {
         let other = [("shop/busy".to_owned(), None)];
         assert!(!wait.is_due(&other, wait.polled));
         assert!(wait.is_due(&other, wait.polled + POLL_INTERVAL));
+    }
+
+    #[test]
+    fn a_wait_fails_on_the_verdict_of_the_leads_once_the_instance_has_had_its_time() {
+        for (has_failed, failure, waited_s, fails) in [
+            (true, Some("it exited"), 20, true),
+            (true, Some("it exited"), 19, false),
+            (true, None, 20, false),
+            (false, Some("it exited"), 60, false),
+        ] {
+            let trial = serde_json::json!({
+                "slot": "a/b/c#0", "min_ready_ms": 10_000, "crash_loop_ms": 20_000, "failure": failure, "has_failed": has_failed,
+            });
+            let rollout = serde_json::json!({
+                "name": "a/b", "generation": 1, "wanted": 1, "updated": 1, "waiting": [], "index": 1, "on_trial": [trial],
+            });
+            let rollout = serde_json::from_value(rollout).unwrap();
+            let verdict = check_trials(&rollout, Duration::from_secs(waited_s));
+            assert_eq!(verdict.is_err(), fails, "{trial} {waited_s}");
+        }
     }
 
     #[test]

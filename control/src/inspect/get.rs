@@ -1,8 +1,8 @@
 //! `weft get`.
 
-use std::collections::BTreeMap;
+use std::{cmp::Reverse, collections::BTreeMap};
 
-use anyhow::{bail, ensure};
+use anyhow::{Context, bail, ensure};
 use clap::{Args, ValueEnum};
 use control_api::http::{self, List};
 use control_model::{
@@ -13,10 +13,10 @@ use serde::{Serialize, de::DeserializeOwned};
 
 use crate::{
     client::{
-        ApiRequest, Leads, lacking,
+        ApiRequest, Leads, is_too_old, lacking,
         watch::{self, Form},
     },
-    show::{self, LoadedService, Rows},
+    show::{self, JudgedApplication, LoadedService, Rows},
     terminal,
     user::Format,
 };
@@ -98,15 +98,14 @@ impl Get {
             !self.suggest || self.kind == Kind::Links,
             "--suggest is about links: use weft get links --suggest"
         );
-        if let Some(name) = &self.name {
-            return self.application(name);
+        if self.output == Output::Goal {
+            return self.goal();
         }
-        ensure!(
-            self.output != Output::Goal,
-            "-o goal prints one application: use weft get application NAME -o goal"
-        );
         match self.kind {
-            Kind::Applications => self.list::<http::Application>("applications"),
+            Kind::Applications if self.watch || self.stale => {
+                self.list::<http::Application>("applications")
+            }
+            Kind::Applications => self.applications(),
             // The load is in the leader's memory, outside the log that watches and stale reads show.
             Kind::Services if self.watch || self.stale => self.list::<http::Service>("services"),
             Kind::Services => self.services(),
@@ -134,23 +133,18 @@ impl Get {
         }
     }
 
-    fn application(&self, name: &str) -> anyhow::Result<()> {
-        ensure!(
-            self.kind == Kind::Applications,
-            "only an application can be named: leave {name} out"
-        );
-        let name = application_name(name, self.prefix())?;
-        if self.output != Output::Goal {
-            let mut found = self.fetch::<http::Application>("applications", "")?;
-            found
-                .items
-                .retain(|it| it.row().first() == Some(&name.to_string()));
-            ensure!(
-                !found.items.is_empty(),
-                "there is no application {name}: see weft get applications"
-            );
-            return self.write(found);
-        }
+    fn application(&self) -> anyhow::Result<Option<AppName>> {
+        let name = self.name.as_ref();
+        name.map(|it| application_name(it, self.prefix()))
+            .transpose()
+    }
+
+    fn goal(&self) -> anyhow::Result<()> {
+        let name = self
+            .application()?
+            .filter(|_| self.kind == Kind::Applications);
+        let name =
+            name.context("-o goal prints one application: use weft get application NAME -o goal")?;
         let path = format!("/v1/applications/{name}/goal?consistent={}", !self.stale);
         let stored = self.leads.ask(&ApiRequest::get(&path));
         let http::StoredGoal { text, .. } = stored.map_err(lacking("-o goal"))?;
@@ -166,6 +160,9 @@ impl Get {
             self.namespace.is_none() || T::IS_NAMESPACED,
             "{kind} are not namespaced: omit --namespace"
         );
+        if let Some(name) = self.name.as_ref().filter(|_| !T::IS_NAMESPACED) {
+            bail!("{kind} belong to no application: leave {name} out");
+        }
         if !self.watch {
             return self.write(self.fetch::<T>(kind, "")?);
         }
@@ -191,9 +188,39 @@ impl Get {
         if let Some(warning) = found.warnings.first() {
             bail!("no links can be suggested: {warning}");
         }
-        let within = self.prefix().unwrap_or_default();
+        let application = self.application()?.map(|it| format!("{it}/"));
+        let within = application.or(self.prefix()).unwrap_or_default();
         found.items.retain(|it| it.from.starts_with(&within));
         self.format().write(&found, show::suggested_links)
+    }
+
+    fn applications(&self) -> anyhow::Result<()> {
+        let mut found = self.fetch::<JudgedApplication>("applications", "")?;
+        let mut conditions = self.conditions(&mut found);
+        for it in &mut found.items {
+            let services = it.application.services.iter();
+            let own = services.filter_map(|it| conditions.remove(it));
+            // A job that has completed says little about the services beside it.
+            it.condition = own.min_by_key(|it| (Reverse(it.severity), it.code == "completed"));
+        }
+        self.write(found)
+    }
+
+    /// The services' conditions by name. Leads before 0.4.0 have none, and another failure is a warning of `list`.
+    fn conditions<T>(&self, list: &mut List<T>) -> BTreeMap<String, http::Condition> {
+        if list.items.is_empty() {
+            return BTreeMap::new();
+        }
+        let found = self
+            .leads
+            .ask::<List<http::ServiceCondition>>(&ApiRequest::get("/v1/conditions"));
+        if let Some(error) = found.as_ref().err().filter(|it| !is_too_old(it)) {
+            list.warnings
+                .push(format!("failed to read the conditions: {error:#}"));
+        }
+        let all = found.into_iter().flat_map(|it| it.items);
+        all.map(|it| (it.service.name.clone(), it.service))
+            .collect()
     }
 
     /// Lists the services even if their load is not to be had.
@@ -201,6 +228,10 @@ impl Get {
         let mut found = self.fetch::<LoadedService>("services", "")?;
         if found.items.is_empty() {
             return self.write(found);
+        }
+        let mut conditions = self.conditions(&mut found);
+        for it in &mut found.items {
+            it.condition = conditions.remove(&it.service.name);
         }
         let loads = self
             .leads
@@ -257,6 +288,21 @@ impl Get {
         if let Some(within) = self.prefix() {
             let is_within = |item: &T| item.row().first().is_some_and(|it| it.starts_with(&within));
             found.items.retain(is_within);
+        }
+        if let Some(name) = self.application()? {
+            let (name, prefix) = (name.to_string(), format!("{name}/"));
+            let is_own = |first: &String| *first == name || first.starts_with(&prefix);
+            found
+                .items
+                .retain(|it| it.row().first().is_some_and(is_own));
+            // Volumes outlast their application.
+            if found.items.is_empty() {
+                let all = self.fetch::<http::Application>("applications", "")?.items;
+                ensure!(
+                    all.iter().any(|it| it.name == name),
+                    "there is no application {name}: see weft get applications"
+                );
+            }
         }
         match self.format() {
             Format::Wide => self.format().write(&found, show::wide_list::<T>),

@@ -1,9 +1,10 @@
 //! The tables of measurements: the traffic of links and the load of services.
 
-use control_api::http::{Autoscaler, Forecast, Link, Service, ServiceLoad, Traffic};
+use control_api::http::{Autoscaler, Condition, Forecast, Link, Service, ServiceLoad, Traffic};
 use serde::{Deserialize, Serialize};
 
 use super::{
+    conditions::{status, with_condition},
     table::{Rows, or_dash},
     units::{bandwidth, rounded},
 };
@@ -74,17 +75,19 @@ fn traffic(it: &Traffic) -> String {
     )
 }
 
-/// A service of `GET /v1/services` with its entry of `GET /v1/loads`.
+/// A service of `GET /v1/services` with its entries of `GET /v1/loads` and `GET /v1/conditions`.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct LoadedService {
     #[serde(flatten)]
     pub(crate) service: Service,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) load: Option<ServiceLoad>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) condition: Option<Condition>,
 }
 
 impl Rows for LoadedService {
-    // Scripts count the columns of a service from the left, so the load comes last.
+    // Scripts count the columns of a service from the left, so later ones come last.
     const HEADER: &'static [&'static str] = &[
         "SERVICE",
         "READY",
@@ -93,6 +96,7 @@ impl Rows for LoadedService {
         "VIPS",
         "LOAD",
         "AUTOSCALE",
+        "STATUS",
     ];
     const IS_NAMESPACED: bool = true;
 
@@ -103,10 +107,17 @@ impl Rows for LoadedService {
         row.push(or_dash(
             load.and_then(|it| it.autoscaler.as_ref()).map(autoscaler),
         ));
+        row.push(status(self.condition.as_ref()));
         row
     }
 
     fn notes(&self) -> Vec<String> {
+        with_condition(self.own_notes(), self.condition.as_ref())
+    }
+}
+
+impl LoadedService {
+    fn own_notes(&self) -> Vec<String> {
         let mut notes = self.service.notes();
         let Some(load) = &self.load else {
             return notes;
@@ -236,7 +247,8 @@ mod tests {
             it.row()[5..],
             [
                 "cpu 133%, 50 calls/s, saturated",
-                "2 => 4 of 1..8, 190% of target"
+                "2 => 4 of 1..8, 190% of target",
+                "-"
             ]
         );
         assert_eq!(

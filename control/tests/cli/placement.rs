@@ -83,6 +83,37 @@ impl Mesh {
 }
 
 #[test]
+fn get_and_diagnose_name_a_service_that_runs_against_its_residency() {
+    let mesh = Mesh::start();
+    for name in ["one", "two"] {
+        mesh.goal(name, "      minReadySeconds: 0\n");
+        mesh.shows(&format!("apply -f {name}.yaml --wait"), 0, &[]);
+    }
+    mesh.goal(
+        "one",
+        "      minReadySeconds: 0\n      constraints: { residency: [jp] }\n",
+    );
+    mesh.shows("apply -f one.yaml", 0, &[]);
+    let finding = "shop/one/web#0 is misplaced: its placement violates its constraints: residency";
+    mesh.shows(
+        "get applications",
+        0,
+        &["2 misplaced", "1 healthy", finding],
+    );
+    mesh.shows("diagnose", 1, &[finding]);
+    for kind in ["services", "bindings"] {
+        let shown = mesh.shows(&format!("get {kind} shop/two"), 0, &["shop/two/web"]);
+        assert!(!shown.contains("shop/one"), "{shown}");
+    }
+    mesh.shows(
+        "get bindings shop/tw",
+        1,
+        &["there is no application shop/tw"],
+    );
+    mesh.shows("get nodes shop/two", 1, &["leave shop/two out"]);
+}
+
+#[test]
 fn a_plan_follows_its_assumptions_changes_nothing_and_exits_with_3_if_something_stays_pending() {
     let mesh = Mesh::start();
     mesh.goal("one", "");

@@ -33,6 +33,9 @@ pub struct ApplicationStatus {
     pub weights: GoalWeights,
     /// The page, by name. The other lists are about these services.
     pub services: Vec<Service>,
+    /// One for each service.
+    #[serde(default)]
+    pub conditions: Vec<super::Condition>,
     /// At most 500 bindings.
     pub instances: Vec<Binding>,
     /// The last move of each slot: at most 500, running ones first.

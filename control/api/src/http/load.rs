@@ -37,6 +37,9 @@ pub struct Responses {
     pub milli_calls_s: u64,
     /// The connections among them that were refused, or ended without any response. An error response is no failure.
     pub milli_failures_s: u64,
+    /// True if so many fail that a service would be degraded.
+    #[serde(default)]
+    pub is_failing: bool,
     /// The median time from a request's last byte to its response's first, microseconds.
     pub median_us: Option<u64>,
     /// The 99th percentile of that time.

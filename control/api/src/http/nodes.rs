@@ -20,7 +20,7 @@ pub struct Node {
     pub name: String,
     /// Its number in endpoint addresses.
     pub number: u32,
-    /// Whether its NetManager is connected, its tunnel is up, and it applies the leads' tables.
+    /// True if its NetManager is connected, its tunnel is up, and it applies the leads' tables.
     pub ready: bool,
     /// The reason why its kernel lacks its newest table.
     #[serde(default, skip_serializing_if = "Option::is_none")]

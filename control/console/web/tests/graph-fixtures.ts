@@ -34,6 +34,7 @@ function application(callees: Record<string, string>): Api["ApplicationStatus"] 
     const responses = {
       milli_calls_s,
       milli_failures_s: to === "ads" ? milli_calls_s / 8 : 0,
+      is_failing: to === "ads",
       median_us,
       p99_us: 3 * median_us,
     };
@@ -55,6 +56,7 @@ function application(callees: Record<string, string>): Api["ApplicationStatus"] 
     completed: 0,
     weights: { cost: 1, energy: 1, latency: 1, performance: 1 },
     services,
+    conditions: [{ name: full("payment"), code: "not_ready", severity: "fault", message: "", cause: "" }],
     instances,
     links,
     loads: names.map((it) => ({

@@ -1,4 +1,4 @@
-//! The event log of `weft events`. Users see it, and no decision reads it.
+//! The event log of `weft events`. Users see it, and no decision reads it; [health](crate::health) counts its restarts.
 //!
 //! The leader derives events from the Knowledge Base and the measurements, outside the Raft log. The [`Baseline`] that it
 //! compares them with is copied along with the events, so the next leader repeats none and adds those of the election.
@@ -13,15 +13,16 @@ use control_model::text::shortened;
 use serde::{Deserialize, Serialize};
 
 pub use self::observe::Baseline;
+use crate::health::{History, Restarts};
 
 pub const MAX_EVENTS: usize = 2_000;
 /// Keeps one service, node or cluster from displacing the events of all others.
 const MAX_PER_OBJECT: usize = 100;
 const MAX_MESSAGE_BYTES: usize = 300;
 /// A repetition within this time is counted instead of listed. It is twice the kubelet's longest back-off.
-pub const REPEAT_MS: u64 = 600_000;
+const REPEAT_MS: u64 = 600_000;
 /// The [`Event::reason`] of a restart.
-pub const RESTARTED: &str = "restarted";
+const RESTARTED: &str = "restarted";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -98,6 +99,26 @@ impl EventLog {
     /// The events with their versions, in the order of their last change.
     pub fn events(&self) -> impl DoubleEndedIterator<Item = (u64, &Event)> {
         self.events.iter().map(|(version, it)| (*version, &**it))
+    }
+
+    /// The part that the judge of health reads.
+    #[must_use]
+    pub fn history(&self) -> History<'_> {
+        let mut history = History::default();
+        for (_, it) in self.events() {
+            if it.reason == RESTARTED
+                && let Ok(slot) = it.object.parse()
+            {
+                let (count, last_ms) = (it.count, it.last_ms);
+                let restarts = history.restarts.entry(slot).or_default();
+                restarts.push((Restarts { count, last_ms }, &it.message));
+            } else if it.is_warning && self.baseline.holds(it) {
+                history
+                    .began_ms
+                    .insert((&it.object, &it.reason), it.last_ms);
+            }
+        }
+        history
     }
 
     /// The log with the result of [`Baseline::observe`]; `None` if that has nothing new.

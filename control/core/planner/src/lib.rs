@@ -6,6 +6,7 @@
 pub mod autoscale;
 pub mod events;
 pub mod explain;
+pub mod health;
 pub mod ledger;
 pub mod measured;
 pub mod partition;

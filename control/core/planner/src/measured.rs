@@ -10,7 +10,7 @@
 //! [`usage::INTERVAL`](control_model::usage::INTERVAL).
 
 pub use self::{
-    calls::{Calls, Degradation, InstanceCalls, ServiceCalls},
+    calls::{Calls, Degradation, InstanceCalls, ServiceCalls, failing_percent},
     demand::Demands,
     history::{CallSeries, STEP_MS, Sampler, WINDOW_MS},
     inventory::Inventory,

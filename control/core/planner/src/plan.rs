@@ -24,7 +24,7 @@ pub use self::{
     batch::{Draft, Part},
     cache::PlanCache,
     evictions::drain_obstacle,
-    lookahead::{Lookahead, Unsettled},
+    lookahead::Lookahead,
     planner::{Planner, Step},
     preview::{preview, preview_measured},
     reservations::claim,
@@ -254,6 +254,20 @@ fn fails_over(
 ) -> bool {
     is_given_up(kb, inputs.failover, cluster)
         && tolerated_until_ms(kb, &slot.service, cluster, now_ms).is_none()
+}
+
+/// True if a user's move to `to` would only restart the slot: it is there, and a user has moved it there before or it
+/// would have to stop first.
+#[must_use]
+pub fn has_arrived(kb: &KnowledgeBase, slot: &Slot, to: &Name, now_ms: u64) -> bool {
+    let service = kb.services.get(&slot.service);
+    kb.live(slot)
+        .is_some_and(|(_, it)| it.cluster == *to && !it.has_ended())
+        && !kb.is_lost(to)
+        && kb.check_idle(slot).is_ok()
+        && (service.is_some_and(|it| it.by_hand.contains(&slot.instance))
+            || kb.must_stop_first(slot)
+            || Pace::of(kb, &slot.service, now_ms).way(slot) == Ok(Way::StopFirst))
 }
 
 /// The command by which a user moves a slot to `to`; refused where that cluster cannot take it.

@@ -28,4 +28,8 @@ mod rendezvous;
 mod timekeeper;
 mod usage;
 
-pub use crate::{lead::Lead, rendezvous::Rendezvous, usage::Live};
+pub use crate::{
+    lead::Lead,
+    rendezvous::Rendezvous,
+    usage::{Live, Observations},
+};

@@ -19,6 +19,7 @@ use std::{
 
 use axum::http::StatusCode;
 use control_model::report::Phase;
+use control_planner::health::Judge;
 use control_raft::{Boxed, DiskError, DiskReserve, GroupStatus, Log, ProposeError, Space, Storage};
 use control_state::{
     base::{ClusterState, KnowledgeBase, SlotBindings},
@@ -238,6 +239,8 @@ struct Gauges {
     database_bytes: Option<u64>,
     room: Option<DiskReserve>,
     census: Census,
+    /// The numbers of services by code and severity.
+    conditions: BTreeMap<[&'static str; 2], u64>,
     usage: UsageMetrics,
     certificate_left: Option<Duration>,
 }
@@ -320,6 +323,16 @@ impl Exporter {
             booked: lead.usage.booked(),
             live: lead.usage.live(None),
         };
+        let (observed, now_ms) = (lead.observations(), lead.log_now_ms());
+        let evidence = observed.evidence(Some(&usage.live));
+        let mut conditions = BTreeMap::new();
+        for it in lead
+            .replica
+            .read(|base| Judge::of_mesh(base, evidence, now_ms).services())
+        {
+            let labels = [it.condition.code.name(), it.condition.severity.name()];
+            *conditions.entry(labels).or_default() += 1;
+        }
         let known = lead.group.see(|standing| Gauges {
             leads: standing.leads(),
             term: standing.term(),
@@ -328,6 +341,7 @@ impl Exporter {
             database_bytes: database.ok().map(|file| file.len()),
             room: lead.rooms.borrow().own,
             census,
+            conditions,
             usage,
             certificate_left: Some(self.credentials.shown().expires_in()),
         });
@@ -403,6 +417,11 @@ fn render(lead: &str, known: &Gauges, counters: &Counters) -> String {
     text.single(&families::STREAMS, load(&counters.streams));
     text.family(&families::CLUSTERS, by_state(&known.census.clusters));
     text.family(&families::INSTANCES, by_state(&known.census.instances));
+    let conditions = known.conditions.iter();
+    text.family(
+        &families::SERVICES,
+        conditions.map(|(labels, count)| (labels.map(str::to_owned), *count)),
+    );
     known.census.paths.render(&mut text);
     known.usage.render(&mut text);
     text.maybe(

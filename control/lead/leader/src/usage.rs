@@ -29,6 +29,7 @@ use control_model::{
 use control_planner::{
     autoscale::Status,
     events::EventLog,
+    health::Evidence,
     ledger::{Account, Report, SeriesQuery, Span, Step},
     measured::{CallSeries, Calls, InstanceReadings, Loads, NetworkLoad},
 };
@@ -66,6 +67,23 @@ pub struct Live {
     pub network: NetworkLoad,
     pub calls: Calls,
     pub instances: InstanceReadings,
+}
+
+/// The facts outside the log that every lead has, for the judge of health.
+#[derive(Debug)]
+pub struct Observations {
+    events: Arc<EventLog>,
+    pub measurements: Arc<Measurements>,
+}
+
+impl Observations {
+    pub fn evidence<'a>(&'a self, live: Option<&'a Live>) -> Evidence<'a> {
+        Evidence {
+            history: self.events.history(),
+            measurements: &self.measurements,
+            calls: live.map(|it| &it.calls),
+        }
+    }
 }
 
 impl Live {
@@ -197,6 +215,13 @@ impl Lead {
     /// A follower's copy is a few seconds old.
     pub fn events(&self) -> Arc<EventLog> {
         lock(&self.usage.records).events.clone()
+    }
+
+    pub fn observations(&self) -> Observations {
+        Observations {
+            events: self.events(),
+            measurements: self.measurements(),
+        }
     }
 
     /// A follower's copy is a few seconds old.

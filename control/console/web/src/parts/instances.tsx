@@ -3,12 +3,11 @@
 import { type Api, api, idempotent } from "../api/client";
 import { linkTo } from "../location";
 import { useRights } from "../session";
-import { calls, cpus, percent, roundTrip, short, size, span } from "../text";
+import { calls, cpus, percent, roundTrip, short, size, span, words } from "../text";
 import { Action } from "./action";
-import { Badge, Card, Empty, Table } from "./basics";
+import { Badge, Card, Empty, Table, type Tone } from "./basics";
 import { isRunning, Migrations } from "./migrations";
 import { ClusterPicker } from "./pickers";
-import { condition } from "./service-graph";
 
 export function Instances({ status, service }: { status: Api["ApplicationStatus"]; service: Api["Service"] }) {
   const { changes } = useRights(service.name);
@@ -41,7 +40,7 @@ export function Instances({ status, service }: { status: Api["ApplicationStatus"
                 <p class="muted">{it.addr4 ?? it.addr6}</p>
               </td>
               <td>
-                <Badge tone={condition(it)[0]}>{condition(it)[1]}</Badge> <span class="muted">{it.reason}</span>
+                <Badge tone={stateOf(it)[0]}>{stateOf(it)[1]}</Badge> <span class="muted">{it.reason}</span>
               </td>
               <td class="nowrap">
                 <a href={linkTo({ kind: "node", name: `${it.cluster}/${it.node}` })}>
@@ -111,4 +110,13 @@ function Figures({ load, instance }: { load?: Api["ServiceLoad"]; instance: Api[
       </td>
     </>
   );
+}
+
+/** An instance's state in a word. */
+function stateOf({ state, phase, is_pulling, exit_code }: Api["Binding"]): [Tone, string] {
+  if (phase === "completed") return exit_code === 0 ? ["good", phase] : ["bad", "failed"];
+  if (state === "draining" || state === "stopping") return ["plain", state];
+  if (phase === "starting" || (phase === "ready" && state === "probing"))
+    return ["busy", is_pulling ? "pulling" : "starting"];
+  return [phase === "ready" ? "good" : "bad", words(phase)];
 }

@@ -5,7 +5,7 @@ import { calls, figure, roundTrip, short } from "../text";
 import { Badge, Table } from "./basics";
 
 // The thresholds are fixed, since a link's `maxLatency` limits the network's round trip and not the response time.
-const [FAILING_PERCENT, SLOW_MEDIAN_US, SLOW_P99_US] = [1, 250_000, 1_000_000];
+const [SLOW_MEDIAN_US, SLOW_P99_US] = [250_000, 1_000_000];
 /** Best first. */
 const HEALTHS = ["idle", "calling", "slow", "failing"] as const;
 
@@ -19,7 +19,7 @@ function figuresOf({ from, to, measured, responses }: Api["Link"], status: Api["
   const { median_us, p99_us } = responses ?? {};
   let health: (typeof HEALTHS)[number] = rate ? "calling" : "idle";
   if ((median_us ?? 0) >= SLOW_MEDIAN_US || (p99_us ?? 0) >= SLOW_P99_US) health = "slow";
-  if (isRefused || (failed ?? 0) >= FAILING_PERCENT) health = "failing";
+  if (isRefused || responses?.is_failing) health = "failing";
   return {
     key: `${from},${to}`,
     from,

@@ -103,25 +103,14 @@ const Legend = () => (
   </div>
 );
 
-/** An instance's state in a word. */
-export function condition({ state, phase, is_pulling, exit_code }: Api["Binding"]): [Tone, string] {
-  if (phase === "completed") return exit_code === 0 ? ["good", phase] : ["bad", "failed"];
-  if (state === "draining" || state === "stopping") return ["plain", state];
-  if (phase === "starting" || (phase === "ready" && state === "probing"))
-    return ["busy", is_pulling ? "pulling" : "starting"];
-  return [phase === "ready" ? "good" : "bad", words(phase)];
-}
+const TONES: Record<Api["Severity"], Tone> = { ok: "good", progressing: "busy", warning: "warn", fault: "bad" };
 
-/** The state of a service's worst instances. */
+/** The lead's verdict on a service, or its counts while that is good or only about its calls. */
 function summarise({ name, ready, wanted, completed = 0 }: Api["Service"], status: Status): [Tone, string] {
-  const all = status.instances.filter((it) => serviceOf(it.slot) === name).map(condition);
-  const worst = all.find(([it]) => it === "bad") ?? all.find(([it]) => it !== "good");
-  if (worst) {
-    const count = all.filter(([, it]) => it === worst[1]).length;
-    return [worst[0], `${count}${count < all.length ? `/${all.length}` : ""} ${worst[1]}`];
-  }
-  if (ready + completed < wanted) return [ready + completed > 0 ? "warn" : "bad", `${ready}/${wanted} ready`];
-  return [wanted > 0 ? "good" : "plain", completed && !ready ? `${completed} completed` : `${ready} ready`];
+  const { code, severity = "ok" } = status.conditions?.find((it) => it.name === name) ?? {};
+  const tone = severity === "ok" && wanted === 0 ? "plain" : TONES[severity];
+  if (code && severity !== "ok" && code !== "degraded") return [tone, words(code)];
+  return [tone, completed && !ready ? `${completed} completed` : `${ready} ready`];
 }
 
 interface BoxProps {

@@ -13,7 +13,13 @@ use control_state::{
 use serde::{Deserialize, Serialize};
 
 use super::{Event, Kind, RESTARTED};
-use crate::measured::{Calls, InstanceReadings};
+use crate::{
+    health::{Code, ServiceHealth, Severity},
+    measured::{Calls, InstanceReadings},
+};
+
+/// Marks a service from the event of a condition until it is healthy again.
+const UNHEALTHY: &str = "unhealthy";
 
 /// The state at the last observation. It names only the objects that have had an event.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -36,6 +42,7 @@ impl Baseline {
         &self,
         kb: &KnowledgeBase,
         (calls, readings): (&Calls, &InstanceReadings),
+        health: &[ServiceHealth],
         now_ms: u64,
     ) -> (Self, Vec<Event>) {
         let next = Self {
@@ -54,7 +61,14 @@ impl Baseline {
         observer.moves();
         observer.instances(calls, readings);
         observer.backups();
+        health.iter().for_each(|it| observer.condition(it));
         (observer.next, observer.events)
+    }
+
+    /// True if the condition that this event began still holds.
+    pub(super) fn holds(&self, event: &Event) -> bool {
+        self.conditions
+            .contains(&(event.object.clone(), event.reason.clone()))
     }
 
     /// False if only time has passed, which is not worth a copy or a write.
@@ -217,6 +231,35 @@ impl Observer<'_> {
                     });
                 }
             }
+        }
+    }
+
+    fn condition(&mut self, service: &ServiceHealth) {
+        let (condition, now_ms) = (&service.condition, self.now_ms);
+        let has_other_event = match condition.code {
+            Code::Restarts | Code::RolledBack | Code::FailedJob | Code::ClusterLost => true,
+            Code::Degraded => condition.severity < Severity::Fault,
+            _ => false,
+        };
+        let event = |reason, message: &str| {
+            Event::new(Kind::Service, &service.name, now_ms, reason, message)
+        };
+        let mark = (service.name.to_string(), UNHEALTHY.to_owned());
+        if condition.needs_attention() && !has_other_event {
+            let message = match (service.instance, &*condition.cause) {
+                (None, cause) => cause.to_owned(),
+                (Some(number), "") => format!("replica {number}"),
+                (Some(number), cause) => format!("replica {number}: {cause}"),
+            };
+            self.holds(event(condition.code.name(), &message).warning());
+            self.next.conditions.insert(mark);
+        } else if condition.severity == Severity::Ok || condition.code == Code::Restarts {
+            self.ends(
+                UNHEALTHY,
+                event(Code::Healthy.name(), "it runs as its goal says again"),
+            );
+        } else if self.last.conditions.contains(&mark) {
+            self.next.conditions.insert(mark);
         }
     }
 

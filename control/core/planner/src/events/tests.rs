@@ -12,6 +12,7 @@ fn observe(log: &mut EventLog, world: &World, reports: &Reports) -> Vec<String> 
     let found = log.baseline().observe(
         &world.kb,
         (&readings.calls, &readings.instances),
+        &[],
         world.now_ms,
     );
     let known = log.version();

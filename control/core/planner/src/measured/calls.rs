@@ -91,6 +91,17 @@ impl std::fmt::Display for Degradation {
     }
 }
 
+/// The percentage of failed calls, if it is so high that a service or a link counts as failing.
+#[must_use]
+pub fn failing_percent(calls: ResponseSummary) -> Option<u64> {
+    let percent = calls
+        .milli_failures_s
+        .saturating_mul(100)
+        .checked_div(calls.milli_calls_s)?;
+    (calls.milli_failures_s >= MIN_MILLI_FAILURES_S && percent >= FAILING_PERCENT)
+        .then_some(percent)
+}
+
 /// A service's rows, added up by instance number and epoch.
 #[derive(Default)]
 struct Sums {
@@ -182,9 +193,7 @@ impl Sums {
             ..it
         });
         let (instances, responses): (Vec<_>, _) = (instances.collect(), self.total.summary());
-        let failing = responses.filter(|it| it.milli_failures_s >= MIN_MILLI_FAILURES_S);
-        let percent = failing.map(|it| it.milli_failures_s.saturating_mul(100) / it.milli_calls_s);
-        let failing = percent.filter(|it| *it >= FAILING_PERCENT);
+        let failing = responses.and_then(failing_percent);
         let ejected = instances.iter().find_map(|it| {
             let (reason, _) = it.ejections.iter().max_by_key(|(_, nodes)| **nodes)?;
             Some(Degradation::Ejected(it.number, *reason))

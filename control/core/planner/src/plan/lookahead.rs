@@ -1,15 +1,15 @@
-//! Finds the running slots of an application that are not where they will stay.
+//! Finds the running slots of an application that are about to move.
 
 use std::collections::BTreeMap;
 
 use control_model::{
     name::{AppName, Name, Slot},
-    placement::{Measurements, Reservation},
+    placement::Measurements,
 };
 use control_state::{
     base::{KnowledgeBase, LAST},
     command::Command,
-    eligibility::{PlacementState, Unfit, View},
+    eligibility::{PlacementState, View},
 };
 
 use super::{
@@ -17,20 +17,6 @@ use super::{
     wants::{PlacementNeeds, wants},
     widening::place_in_partition,
 };
-
-/// The reason why a running slot has not settled.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Unsettled {
-    /// The leader's next round moves it to this cluster.
-    Moves(Name),
-    /// It breaks constraints where it runs.
-    Misplaced {
-        cluster: Name,
-        reasons: Vec<String>,
-        /// Whether moves of other slots may yet mend that.
-        may_change: bool,
-    },
-}
 
 /// A copy of one application's placement inputs, so that the search runs without the Knowledge Base.
 #[derive(Debug)]
@@ -43,12 +29,6 @@ pub struct Lookahead {
 }
 
 impl Lookahead {
-    /// [`Lookahead::measured`] by the declared figures alone.
-    #[must_use]
-    pub fn of(kb: &KnowledgeBase, app: &AppName, now_ms: u64) -> Option<Self> {
-        Self::measured(kb, app, now_ms, &Measurements::default())
-    }
-
     /// `None` if there is no such application.
     #[must_use]
     pub fn measured(
@@ -68,54 +48,23 @@ impl Lookahead {
         })
     }
 
-    /// Runs placement once.
+    /// Runs placement once. Returns the slots that it moves, with their targets.
     #[must_use]
-    pub fn unsettled(self) -> BTreeMap<Slot, Unsettled> {
+    pub fn moves(self) -> BTreeMap<Slot, Name> {
         let (kb, app) = (&self.excerpt, &self.app);
         let Some(state) = kb.applications.get(app) else {
             return BTreeMap::new();
         };
-        let view = View::on_top_of(self.places, kb, self.now_ms);
-        let is_moving = !self.needs.moving.is_empty();
         let placed = place_in_partition(
-            &mut view.clone(),
+            &mut View::on_top_of(self.places, kb, self.now_ms),
             (kb, &Inputs::default()),
             (app, state),
             self.needs,
         );
-        let mut unsettled = BTreeMap::new();
-        for command in placed.commands {
-            if let Command::StartMigration(start) = command {
-                unsettled.insert(start.slot, Unsettled::Moves(start.to));
-            }
-        }
-        let may_change = is_moving || !unsettled.is_empty();
-        for slot in kb.slots.keys() {
-            let Some((_, live)) = kb.live(slot).filter(|(_, it)| !it.has_ended()) else {
-                continue;
-            };
-            let reasons = view.refusals(slot, &live.cluster, Reservation::Already);
-            let is_broken = |it: &&Unfit| {
-                !matches!(
-                    it,
-                    Unfit::Drained | Unfit::Unmeasured { .. } | Unfit::Ingress { rtt: None, .. }
-                )
-            };
-            let reasons: Vec<_> = reasons
-                .iter()
-                .filter(is_broken)
-                .map(Unfit::to_string)
-                .collect();
-            if !reasons.is_empty() {
-                unsettled
-                    .entry(slot.clone())
-                    .or_insert(Unsettled::Misplaced {
-                        cluster: live.cluster.clone(),
-                        reasons,
-                        may_change,
-                    });
-            }
-        }
-        unsettled
+        let moves = placed.commands.into_iter().filter_map(|it| match it {
+            Command::StartMigration(start) => Some((start.slot, start.to)),
+            _ => None,
+        });
+        moves.collect()
     }
 }

@@ -1,6 +1,6 @@
 //! Services that are degraded, and paths that lose packets. Both are the leader's measurements.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use control_api::http::ObjectKind;
 
@@ -17,8 +17,15 @@ pub(super) fn check(mesh: &Inventory<'_>, found: &mut Findings) {
     if let Some(warning) = loads.warnings.first() {
         return found.not_checked(warning, "");
     }
+    let problems = mesh.view.problems.iter().flat_map(|it| &it.items);
+    let causes = problems.filter(|it| it.effect.is_some());
+    let explained = BTreeSet::from_iter(causes.filter_map(|it| it.name.split('#').next()));
     for load in &loads.items {
-        let Some(cause) = &load.degraded else {
+        let Some(cause) = load
+            .degraded
+            .as_ref()
+            .filter(|_| !explained.contains(&*load.service))
+        else {
             continue;
         };
         let message = format!("{} is degraded: {}", load.service, cause.text);
@@ -44,6 +51,7 @@ pub(super) fn check(mesh: &Inventory<'_>, found: &mut Findings) {
     }
     if found.is_empty() {
         match mesh.view.losses {
+            Ok(_) if !explained.is_empty() => mesh.ok("no other service is degraded", found),
             Ok(_) => mesh.ok("no service is degraded", found),
             // Leads that lack that route measure no failures either.
             Err(_) => found.not_checked(

@@ -1,4 +1,4 @@
-//! Services that crash, are pending or are not ready. The lead finds them.
+//! The conditions of services that are warnings or faults. The lead judges them.
 
 use control_api::http::{ObjectKind, ObjectRef};
 
@@ -20,11 +20,17 @@ pub(super) fn check(mesh: &Inventory<'_>, found: &mut Findings) {
             } else {
                 Verdict::Warning
             },
-            message: it.message.clone(),
+            message: match &it.effect {
+                Some(effect) => format!("{}, so {}", it.message, effect.text),
+                None => it.message.clone(),
+            },
             cause: it.cause.clone(),
             remedy: match it.code.as_str() {
                 "rolled_back" => "correct the goal file and apply it again".to_owned(),
                 "volume" => "weft get volumes shows each copy with its last use".to_owned(),
+                "misplaced" | "outdated" => {
+                    format!("weft explain {service} shows where it can run")
+                }
                 _ if it.name == service => format!("weft explain {service} shows where it can run"),
                 _ => format!("weft logs {service} shows its output"),
             },

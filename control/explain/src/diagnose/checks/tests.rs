@@ -477,3 +477,23 @@ fn degraded_services_and_lossy_paths_are_named() {
         ]
     );
 }
+
+#[test]
+fn a_service_whose_calls_fail_because_it_crashes_is_listed_once() {
+    let mut mesh = Mesh::new(&["edge/a"]);
+    mesh.last = |snapshot| {
+        let view = snapshot.mesh.as_mut().unwrap();
+        let effect = json!({ "code": "failing_calls", "text": "its calls fail" });
+        view.loads.as_mut().unwrap().items =
+            parse(json!([{ "service": "a/b/c", "degraded": effect }]));
+        view.problems.as_mut().unwrap().items = parse(json!([{
+            "name": "a/b/c#0", "code": "crash_loop", "is_fault": true, "message": "it keeps crashing", "cause": "", "effect": effect,
+        }]));
+    };
+    let findings = mesh.report().findings;
+    let faults = findings.iter().filter(|it| it.verdict == Verdict::Fault);
+    assert_eq!(
+        Vec::from_iter(faults.map(|it| &*it.message)),
+        ["it keeps crashing, so its calls fail"]
+    );
+}

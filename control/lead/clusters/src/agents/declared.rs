@@ -6,7 +6,7 @@
 use std::{sync::Arc, time::Duration};
 
 use control_api::{
-    declared::{Exports, Goals, MAX_OBJECTS},
+    declared::{Exports, GoalPhase, Goals, MAX_OBJECTS},
     stream::ToAgent,
 };
 use control_model::{
@@ -36,6 +36,8 @@ const PACE: Duration = Duration::from_millis(250);
 const RETRY: Duration = Duration::from_secs(30);
 /// The back-off while there is no leader, and the longest wait for the own replica.
 const PAUSE: Duration = Duration::from_secs(1);
+/// The interval of rounds while a goal is not ready.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The most declarations in one proposal.
 const BATCH: usize = 64;
 /// The most namespaces with attached pods in one cluster: as many as Kubernetes supports.
@@ -122,6 +124,7 @@ pub(super) async fn keep(
         }
         applied.mark_unchanged();
         let now_ms = lead.log_now_ms();
+        let observed = lead.observations();
         let (answers, due) = lead.replica.read(|base| {
             let mut round = Round {
                 base,
@@ -142,7 +145,7 @@ pub(super) async fn keep(
                 }
                 addresses
             });
-            let states = parsed.compare(&mut round, now_ms);
+            let states = parsed.compare(&mut round, observed.evidence(None), now_ms);
             (
                 [
                     addresses.map(ToAgent::Addresses),
@@ -152,6 +155,10 @@ pub(super) async fn keep(
                 ],
                 round.due,
             )
+        });
+        // Trials and grace periods end without a log entry.
+        let is_settling = answers.iter().flatten().any(|it| {
+            matches!(it, ToAgent::GoalStates(all) if all.values().any(|it| matches!(it.phase, GoalPhase::Progressing | GoalPhase::Stalled)))
         });
         for (answer, sent) in answers.into_iter().zip(&mut sent) {
             if let Some(answer) = answer.filter(|it| sent.as_ref() != Some(it)) {
@@ -170,6 +177,7 @@ pub(super) async fn keep(
                 changed = newest.changed() => if changed.is_err() { return Ok(()) },
                 _ = async { sleep(PACE).await; applied.changed().await } => {}
                 () = sleep_until(retry_at) => {}
+                () = sleep(POLL_INTERVAL), if is_settling => {}
             }
         }
     }

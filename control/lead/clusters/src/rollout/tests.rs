@@ -4,11 +4,14 @@ use control_model::{
     facts::ClusterFacts,
     feature::LEVEL,
     goal::{self, Tier},
-    name::Name,
-    report::{EndpointFact, InstanceReport, NodeReport, PathCause, PeerPath, Report},
+    report::{EndpointFact, InstanceReport, NodeReport, PathCause, PeerPath, Phase, Report},
 };
-use control_planner::plan::Inputs;
+use control_planner::{
+    health::{Evidence, caller_warnings as warnings},
+    plan::{self, Inputs},
+};
 use control_state::{
+    base::Binding,
     command::{Batch, Command},
     paths::LASTING_MS,
 };
@@ -19,27 +22,27 @@ use crate::fixture;
 const CLIENT: &str = "{ name: client, command: [c], constraints: { tier: [edge] } }";
 const INGRESS: &str = "ingress: [{ cluster: edge, rate: 1 }]";
 
-fn application(name: &str, services: &str, rest: &str) -> String {
+pub(crate) fn application(name: &str, services: &str, rest: &str) -> String {
     format!(
         "apiVersion: weft.dev/v1alpha1\nkind: MeshApplication\nmetadata: {{ name: {name} }}\nspec: {{ services: [{services}], {rest} }}\n"
     )
 }
 
 /// A service in the cloud.
-fn web(rest: &str) -> String {
+pub(crate) fn web(rest: &str) -> String {
     format!(
         "{{ name: web, command: [w], ports: [{{ name: p, port: 80 }}], constraints: {{ tier: [cloud] }}, {rest} }}"
     )
 }
 
 /// Clusters `cloud` and `edge` with nodes `n1` and `n2` each. Every instance is ready on an `n1`.
-struct Mesh {
-    base: KnowledgeBase,
-    now_ms: u64,
+pub(crate) struct Mesh {
+    pub(crate) base: KnowledgeBase,
+    pub(crate) now_ms: u64,
 }
 
 impl Mesh {
-    fn serving(goals: &[String]) -> Self {
+    pub(crate) fn serving(goals: &[String]) -> Self {
         let mut mesh = Self {
             base: fixture::base(),
             now_ms: 1_000,
@@ -61,7 +64,7 @@ impl Mesh {
         mesh
     }
 
-    fn apply(&mut self, commands: Vec<Command>) {
+    pub(crate) fn apply(&mut self, commands: Vec<Command>) {
         let batch = Batch {
             log_time_ms: self.now_ms,
             commands,
@@ -124,8 +127,22 @@ impl Mesh {
         }
     }
 
+    pub(crate) fn judged<T>(&self, read: impl FnOnce(&Judge<'_>, &AppName) -> T) -> T {
+        let name: AppName = "default/app".parse().unwrap();
+        let evidence = Evidence {
+            history: Default::default(),
+            measurements: &Default::default(),
+            calls: None,
+        };
+        read(
+            &Judge::around(&self.base, evidence, self.now_ms, vec![name.clone()]),
+            &name,
+        )
+    }
+
     fn rollout(&self) -> Rollout {
-        rollout(&self.base, &"default/app".parse().unwrap(), self.now_ms).unwrap()
+        self.judged(|judge, name| rollout(&self.base, judge, name))
+            .unwrap()
     }
 
     /// The warnings of a complete rollout, without their causes.

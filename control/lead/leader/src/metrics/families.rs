@@ -37,6 +37,8 @@ families! {
         "Clusters in the mesh, by state: ready, or lost after the agent's lease expired.";
     INSTANCES: "weft_lead_instances" "gauge" ["state"]
         "Service instances in the mesh, by state; `pending` instances are not yet scheduled to a cluster.";
+    SERVICES: "weft_lead_services" "gauge" ["condition", "severity"]
+        "Services in the mesh, by the code and the severity of their condition; absent if there are none. Only the leader knows of failed calls.";
     PATHS: "weft_lead_paths" "gauge" ["state"]
         "Pairs of ready nodes, by the state of the network path between them: direct, relayed or unreachable.";
     CLUSTER_PATHS: "weft_lead_cluster_paths" "gauge" ["cluster", "peer_cluster", "state"]

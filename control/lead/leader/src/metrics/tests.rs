@@ -29,6 +29,7 @@ fn known() -> Gauges {
             is_short: false,
         }),
         census: Census::of(&base()),
+        conditions: [(["healthy", "ok"], 1)].into(),
         usage: UsageMetrics {
             booked: [("a/shop".parse().unwrap(), account)].into(),
             live: Arc::default(),

@@ -5,6 +5,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use control_model::{name::AppName, usage::INTERVAL};
 use control_planner::{
     autoscale::{Autoscaler, Now},
+    health::{Evidence, Judge},
     ledger::{Account, Rates},
     measured::{Demands, Inventory, NetworkLoad, Readings, Regressions, Sampler, Smoother},
 };
@@ -112,12 +113,14 @@ pub(super) async fn run(lead: &Lead) {
             let (commands, rates) = monitor.step(&inventory, &reports, now);
             let booked = records.ledger.book(&rates, now.unix_ms);
             let measured = (&monitor.live.calls, &monitor.live.instances);
-            let found = replica.read(|base| {
-                records
-                    .events
-                    .baseline()
-                    .observe(base, measured, now.unix_ms)
-            });
+            let evidence = Evidence {
+                history: records.events.history(),
+                measurements: &monitor.learnt.measurements,
+                calls: Some(&monitor.live.calls),
+            };
+            let health = replica.read(|base| Judge::of_mesh(base, evidence, log_now_ms).services());
+            let baseline = records.events.baseline();
+            let found = replica.read(|base| baseline.observe(base, measured, &health, now.unix_ms));
             if let Some(events) = records.events.with(found, now.unix_ms) {
                 records.events = Arc::new(events);
             }

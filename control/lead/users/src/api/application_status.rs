@@ -15,12 +15,13 @@ use control_model::{
     name::{AppName, Name, ServiceName},
     placement::Measurements,
 };
+use control_planner::health::Judge;
 use control_state::base::{AppState, KnowledgeBase};
 use weft_lead_access::problem::Refusal;
 use weft_lead_leader::Live;
 
 use super::{
-    Answer, Freshness, Params, Read, Users, count,
+    Answer, Freshness, Params, Read, Users, conditions, count,
     measured::{from_leader, links_of, service_load},
     overview::summary,
     page::{Page, optional_name},
@@ -57,6 +58,7 @@ pub(super) async fn application_status(
     let mut warnings = Vec::new();
     let live = from_leader(&lead, fresh, lead.live(Some(app.clone())), &mut warnings).await;
     let now_ms = lead.clock.now_ms();
+    let (observed, log_now_ms) = (lead.observations(), lead.log_now_ms());
     let (mut status, selection) = lead.replica.read(|base| {
         let selection = Selection::of(base, &app, &page, only.as_ref())?;
         let counts = readiness
@@ -67,6 +69,9 @@ pub(super) async fn application_status(
         let services = selection.services.iter();
         let services =
             services.filter_map(|it| Some(show::service(base, it, base.services.get(it)?)));
+        let evidence = observed.evidence(Some(&live));
+        let mut health = Judge::around(base, evidence, log_now_ms, vec![app.clone()]).services();
+        health.retain(|it| selection.services.contains(&it.name));
         let mut status = ApplicationStatus {
             name: app.to_string(),
             generation: selection.state.generation,
@@ -76,6 +81,10 @@ pub(super) async fn application_status(
             total: selection.total,
             weights: weights(selection.state.spec.weights),
             services: services.collect(),
+            conditions: health
+                .iter()
+                .map(|it| conditions::of_service(it, log_now_ms))
+                .collect(),
             instances: Vec::new(),
             migrations: Vec::new(),
             links: Vec::new(),
@@ -90,7 +99,7 @@ pub(super) async fn application_status(
         selection.add_placement(base, &mut status);
         Ok::<_, Refusal>((status, selection))
     })?;
-    selection.add_traffic(&scope, &live, &lead.measurements(), &mut status);
+    selection.add_traffic(&scope, &live, &observed.measurements, &mut status);
     Ok(Json(status))
 }
 

@@ -5,6 +5,7 @@ use std::{collections::BTreeSet, time::Duration};
 use axum::{Json, extract::State};
 use control_api::http::{Diagnosis, Finding, List, Node};
 use control_model::name::ServiceName;
+use control_planner::health::Judge;
 use control_state::base::KnowledgeBase;
 use tokio::{sync::Mutex, time::Instant};
 use weft_explain::diagnose::{
@@ -16,7 +17,7 @@ use weft_lead_access::problem::Refusal;
 use weft_lead_clusters::rollout::rollout;
 use weft_lead_leader::{Lead, Live};
 
-use super::{Answer, Freshness, Users, count, leads, measured, problems, show};
+use super::{Answer, Freshness, Users, conditions, count, leads, measured, show};
 
 /// A result is kept this many times as long as it took to compute, within the two limits below.
 const TTL_FACTOR: u32 = 20;
@@ -161,6 +162,9 @@ fn view(
     (live, warnings): (&Live, Vec<String>),
 ) -> MeshView {
     let (fresh, now_ms) = (freshness(reply), users.lead.clock.now_ms());
+    let (observed, log_now_ms) = (users.lead.observations(), users.lead.log_now_ms());
+    let judge = || Judge::of_mesh(base, observed.evidence(Some(live)), log_now_ms);
+    let problems = conditions::find_problems(judge().services(), log_now_ms);
     let degraded = live
         .calls
         .services
@@ -187,11 +191,12 @@ fn view(
     }
     let (nodes, services) = (Ok(fresh.list(base, nodes)), Ok(fresh.list(base, services)));
     let waiting = waiting_applications(&nodes, &services).into_iter();
+    let judge = judge();
     MeshView {
         rollouts: waiting
-            .filter_map(|it| rollout(base, &it.parse().ok()?, now_ms))
+            .filter_map(|it| rollout(base, &judge, &it.parse().ok()?))
             .collect(),
-        problems: Ok(fresh.list(base, problems::find(base, &users.lead.events(), now_ms))),
+        problems: Ok(fresh.list(base, problems)),
         status: reply.status.clone(),
         leads: Ok(fresh.list(base, reply.leads.clone())),
         clusters: Ok(fresh.list(base, show::clusters(base, now_ms))),

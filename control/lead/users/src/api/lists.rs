@@ -8,13 +8,13 @@ use control_api::http::{
     WorkloadQuery,
 };
 use control_model::name::{Name, ServiceName};
+use control_planner::health::Readiness;
 use control_state::base::KnowledgeBase;
 
 use super::{
     Answer, Params, Read, Shared, Users, count, list,
     page::{Page, optional_name},
     params, read,
-    readiness::Readiness,
     scope::Scope,
     show,
 };

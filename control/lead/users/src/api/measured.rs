@@ -158,10 +158,11 @@ pub(super) fn links_of(
     links
 }
 
-const fn responses(summary: ResponseSummary) -> Responses {
+fn responses(summary: ResponseSummary) -> Responses {
     Responses {
         milli_calls_s: summary.milli_calls_s,
         milli_failures_s: summary.milli_failures_s,
+        is_failing: control_planner::measured::failing_percent(summary).is_some(),
         median_us: summary.median_us,
         p99_us: summary.p99_us,
     }

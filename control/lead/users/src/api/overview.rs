@@ -8,6 +8,7 @@ use control_api::http::{
     SearchQuery, TierSummary,
 };
 use control_model::{goal::Tier, name::Name, report::PathState};
+use control_planner::health::Readiness;
 use control_state::base::{Cluster, KnowledgeBase};
 
 use super::{
@@ -15,7 +16,6 @@ use super::{
     measured::from_leader,
     page::{Page, optional_name},
     params,
-    readiness::Readiness,
     scope::Scope,
     show,
 };

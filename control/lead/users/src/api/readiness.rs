@@ -6,43 +6,12 @@ use std::{
 };
 
 use control_api::watch::Kind;
-use control_model::name::{AppName, ServiceName};
+use control_model::name::AppName;
+use control_planner::health::Readiness;
 use control_state::{base::KnowledgeBase, index::ObjectKey};
 
 use super::show;
 use crate::watches::feed::concerned;
-
-#[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Readiness {
-    pub(super) services: u32,
-    pub(super) wanted: u32,
-    pub(super) ready: u32,
-    pub(super) completed: u32,
-}
-
-impl Readiness {
-    pub(super) fn of(base: &KnowledgeBase, service: &ServiceName) -> Self {
-        Self {
-            services: 1,
-            wanted: show::wanted(base, service),
-            ready: show::ready(base, service),
-            completed: show::completed(base, service),
-        }
-    }
-
-    pub(super) fn sum(parts: impl Iterator<Item = Self>) -> Self {
-        parts.fold(Self::default(), |a, b| Self {
-            services: a.services + b.services,
-            wanted: a.wanted + b.wanted,
-            ready: a.ready + b.ready,
-            completed: a.completed + b.completed,
-        })
-    }
-
-    pub(super) fn lacks_instances(self) -> bool {
-        self.ready + self.completed < self.wanted
-    }
-}
 
 #[derive(Debug, Default)]
 pub(super) struct ReadinessCache(Mutex<Counted>);

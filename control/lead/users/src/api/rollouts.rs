@@ -12,10 +12,13 @@ use control_model::{
     feature::Feature,
     name::{AppName, ServiceName},
 };
-use control_planner::plan::Lookahead;
+use control_planner::{
+    health::{Judge, caller_warnings},
+    plan::Lookahead,
+};
 use control_state::{base::KnowledgeBase, command::Command};
 use weft_lead_access::problem::Refusal;
-use weft_lead_clusters::rollout::{add_unsettled, rollout, warnings};
+use weft_lead_clusters::rollout::{add_moves, rollout};
 use weft_lead_leader::Lead;
 
 use super::{Answer, Read, Shared, Users, change, check_level, read};
@@ -37,23 +40,23 @@ pub(super) async fn show(
     let name: AppName = text
         .parse()
         .map_err(|error| Refusal::name("application", &text, &error))?;
-    let (now_ms, measurements) = (lead.clock.now_ms(), lead.measurements());
+    let (now_ms, observed) = (lead.log_now_ms(), lead.observations());
     let shown = read(&lead, query, |base, _| {
-        let mut rollout = rollout(base, &name, now_ms)?;
-        rollout.warnings = warnings(base, &name);
+        let judge = Judge::around(base, observed.evidence(None), now_ms, vec![name.clone()]);
+        let mut rollout = rollout(base, &judge, &name)?;
+        rollout.warnings.extend(caller_warnings(base, &name));
         let looks_done = rollout.waiting.is_empty();
         Some((
             rollout,
             looks_done
-                .then(|| Lookahead::measured(base, &name, now_ms, &measurements))
+                .then(|| Lookahead::measured(base, &name, now_ms, &observed.measurements))
                 .flatten(),
         ))
     });
     let Json(shown) = shown.await?;
     let (mut rollout, lookahead) = shown.ok_or_else(|| no_application(&name))?;
     if let Some(lookahead) = lookahead {
-        let unsettled = jobs.run(|_| lookahead.unsettled()).await?;
-        add_unsettled(&mut rollout, unsettled);
+        add_moves(&mut rollout, jobs.run(|_| lookahead.moves()).await?);
     }
     Ok(Json(rollout))
 }

@@ -20,10 +20,10 @@ use weft_lead_access::{
 };
 
 use super::{
-    Users, application_status, applications, backup, calls, clusters, convert, description,
-    diagnosis, events, explain, history, leads, lists, measured, migrations, node_usage, nodes,
-    overview, partitions, plan, privileges, problems, publish, quotas, report, rollouts, scope,
-    secrets, security, uploads, volumes, watch,
+    Users, application_status, applications, backup, calls, clusters, conditions, convert,
+    description, diagnosis, events, explain, history, leads, lists, measured, migrations,
+    node_usage, nodes, overview, partitions, plan, privileges, publish, quotas, report, rollouts,
+    scope, secrets, security, uploads, volumes, watch,
 };
 
 #[rustfmt::skip]
@@ -37,7 +37,8 @@ pub(super) fn all() -> Vec<(Permission, UtoipaMethodRouter<Users>)> {
         (DeployingByBody, routes!(convert::convert).layer(DefaultBodyLimit::max(plan::MAX_REQUEST_BYTES))),
         (Reading, routes!(overview::overview)),
         (Reading, routes!(diagnosis::diagnosis)),
-        (Reading, routes!(problems::problems)),
+        (Reading, routes!(conditions::conditions)),
+        (Reading, routes!(conditions::problems)),
         (Reading, routes!(events::events)),
         (Reading, routes!(node_usage::node_usage)),
         (Reading, routes!(measured::call_series)),

@@ -17,7 +17,7 @@ use control_model::{
     report::Phase,
     table::BindingState,
 };
-use control_planner::plan::Failover;
+use control_planner::{health::Readiness, plan::Failover};
 use control_raft::GroupStatus;
 use control_state::{
     base::{self, AppState, ClusterState, KnowledgeBase, Template},
@@ -123,26 +123,20 @@ pub(super) fn applications(base: &KnowledgeBase) -> Vec<Application> {
 pub(super) fn application(base: &KnowledgeBase, name: &AppName, app: &AppState) -> Application {
     let services = app.spec.services.keys();
     let services: Vec<ServiceName> = services.map(|it| app.spec.name.service(it)).collect();
+    let counts = Readiness::sum(services.iter().map(|it| Readiness::of(base, it)));
     Application {
         name: name.to_string(),
         generation: app.generation,
-        wanted: services.iter().map(|it| wanted(base, it)).sum(),
-        ready: services.iter().map(|it| ready(base, it)).sum(),
+        wanted: counts.wanted,
+        ready: counts.ready,
         services: services.iter().map(ToString::to_string).collect(),
         changed_ms: app.changed_ms,
-        completed: services.iter().map(|it| completed(base, it)).sum(),
+        completed: counts.completed,
         updates: services
             .iter()
             .flat_map(|it| [notes(base, it), updates(base, it)].concat())
             .collect(),
     }
-}
-
-/// The instances of a job that have succeeded.
-pub(super) fn completed(base: &KnowledgeBase, name: &ServiceName) -> u32 {
-    let service = base.services.get(name);
-    let completed = service.into_iter().flat_map(|it| it.completed.values());
-    u32::try_from(completed.filter(|it| it.exit_code == Some(0)).count()).unwrap_or(u32::MAX)
 }
 
 /// A service's undone update, failed jobs, slots that wait for their data or image or were preempted, and broken links.
@@ -234,25 +228,6 @@ fn updates(base: &KnowledgeBase, name: &ServiceName) -> Vec<String> {
     (0..replicas).filter_map(update).collect()
 }
 
-/// The slots of a service, or the pods of an exported one.
-pub(super) fn wanted(base: &KnowledgeBase, service: &ServiceName) -> u32 {
-    let pods = u32::try_from(base.declared.pods(service).count()).unwrap_or(u32::MAX);
-    base.goal(service).map_or(0, |goal| goal.replicas.max(pods))
-}
-
-/// The ready ones among them.
-pub(super) fn ready(base: &KnowledgeBase, service: &ServiceName) -> u32 {
-    let replicas = base.goal(service).map_or(0, |goal| goal.replicas);
-    let is_ready = |instance: &u32| {
-        base.live(&service.slot(*instance))
-            .is_some_and(|(_, binding)| base.is_ready(binding))
-    };
-    let pods = base.declared.pods(service);
-    let pods = pods.filter(|(cluster, pod)| pod.is_ready && !base.is_lost(cluster));
-    let count = (0..replicas).filter(is_ready).count() + pods.count();
-    u32::try_from(count).unwrap_or(u32::MAX)
-}
-
 pub(super) fn services(base: &KnowledgeBase) -> Vec<Service> {
     let services = base.services.iter();
     services.map(|(name, it)| service(base, name, it)).collect()
@@ -264,7 +239,12 @@ pub(super) fn service(
     service: &base::Service,
 ) -> Service {
     let goal = base.goal(name);
-    let wanted = wanted(base, name);
+    let Readiness {
+        wanted,
+        ready,
+        completed,
+        ..
+    } = Readiness::of(base, name);
     let clusters: BTreeSet<String> = (0..wanted)
         .filter_map(|instance| base.live(&name.slot(instance)))
         .map(|(_, binding)| binding.cluster.to_string())
@@ -279,8 +259,8 @@ pub(super) fn service(
         name: name.to_string(),
         number: service.number6,
         wanted,
-        ready: ready(base, name),
-        completed: completed(base, name),
+        ready,
+        completed,
         notes: notes(base, name),
         clusters: clusters.into_iter().collect(),
         nodes: (0..wanted)

@@ -13,6 +13,7 @@ use control_model::{
     goal::{self, Application, GoalError},
     name::AppName,
 };
+use control_planner::health::{Evidence, Judge};
 use control_state::{base::KnowledgeBase, declared::Declaration};
 
 use super::Round;
@@ -53,7 +54,12 @@ impl ParsedGoals {
     }
 
     /// Notes the declarations that are due; returns the states, or `None` before the agent's first word.
-    pub(super) fn compare(&self, round: &mut Round<'_>, now_ms: u64) -> Option<GoalStates> {
+    pub(super) fn compare(
+        &self,
+        round: &mut Round<'_>,
+        evidence: Evidence<'_>,
+        now_ms: u64,
+    ) -> Option<GoalStates> {
         let (base, goals) = (round.base, self.said.as_ref()?);
         for (name, owner) in &base.declared.owners {
             // An object that is merely missing deletes nothing: the cluster's etcd may be an old copy.
@@ -62,6 +68,7 @@ impl ParsedGoals {
                 let _ = round.propose(Declaration::Release(name.clone()));
             }
         }
+        let judge = Judge::around(base, evidence, now_ms, goals.keys().cloned().collect());
         let mut states = GoalStates::new();
         for (name, goal) in &**goals {
             let is_own = base.declared.owners.get(name) == Some(round.cluster);
@@ -75,7 +82,7 @@ impl ParsedGoals {
                 granted: BTreeMap::new(),
             };
             if is_own {
-                observe(base, name, now_ms, &mut state);
+                observe(base, &judge, name, &mut state);
                 list_granted(round, name, &mut state);
             }
             let step = match self.specs.get(name) {
@@ -192,24 +199,28 @@ fn list_granted(round: &Round<'_>, name: &AppName, state: &mut GoalState) {
     }
 }
 
-/// Fills in the progress of an application.
-fn observe(base: &KnowledgeBase, name: &AppName, now_ms: u64, state: &mut GoalState) {
-    let Some(rollout) = rollout(base, name, now_ms) else {
+/// Fills in the progress of an application, with the verdict of `weft apply --wait`.
+fn observe(base: &KnowledgeBase, judge: &Judge<'_>, name: &AppName, state: &mut GoalState) {
+    let Some(mut rollout) = rollout(base, judge, name) else {
         return;
     };
+    rollout.await_trials();
     (state.ready, state.wanted) = (rollout.updated, rollout.wanted);
     state.clusters = base.clusters_of(name).cloned().collect();
     let describe = |wait: &WaitingSlot| {
         let text = format!("{} {}: {}", wait.slot, wait.state.words(), wait.reason);
         text.trim_end_matches(": ").to_owned()
     };
-    let lost = state.clusters.iter().find(|it| base.is_lost(it));
-    (state.phase, state.message) = match (rollout.waiting.first(), lost) {
+    let failed = rollout.on_trial.iter().find(|it| it.has_failed);
+    (state.phase, state.message) = match (rollout.waiting.first(), failed) {
         (Some(wait), _) if wait.is_stuck => (GoalPhase::Stalled, describe(wait)),
-        (Some(wait), _) => (GoalPhase::Progressing, describe(wait)),
-        (None, Some(cluster)) => (GoalPhase::Progressing, format!("cluster {cluster} is lost")),
+        (_, Some(it)) => (GoalPhase::Stalled, format!("{} {}", it.slot, it.reason)),
+        (Some(wait), None) => (GoalPhase::Progressing, describe(wait)),
         (None, None) => (GoalPhase::Running, "all instances are ready".to_owned()),
     };
+    for warning in &rollout.warnings {
+        state.message = format!("{}; {warning}", state.message);
+    }
     let application = base.applications.get(name);
     for warning in application.iter().flat_map(|it| it.spec.warnings()) {
         state.message = format!("{}; {warning}", state.message);
@@ -219,9 +230,34 @@ fn observe(base: &KnowledgeBase, name: &AppName, now_ms: u64, state: &mut GoalSt
 #[cfg(test)]
 mod tests {
     use control_model::feature::Feature;
+    use control_state::command::Command;
 
     use super::*;
-    use crate::fixture;
+    use crate::{
+        fixture,
+        rollout::tests::{Mesh, application, web},
+    };
+
+    #[test]
+    fn a_goal_runs_only_after_its_trial_and_within_its_constraints() {
+        let phase = |mesh: &Mesh| {
+            let state = r#"{ "version": "", "phase": "refused", "message": "", "ready": 0, "wanted": 0, "clusters": [] }"#;
+            let mut state: GoalState = serde_json::from_str(state).unwrap();
+            mesh.judged(|judge, name| observe(&mesh.base, judge, name, &mut state));
+            state.phase
+        };
+        let goal = application("app", &web(""), "");
+        let mut mesh = Mesh::serving(std::slice::from_ref(&goal));
+        let settled_ms = std::mem::replace(&mut mesh.now_ms, 2_000);
+        assert_eq!(phase(&mesh), GoalPhase::Progressing);
+        mesh.now_ms = settled_ms;
+        assert_eq!(phase(&mesh), GoalPhase::Running);
+
+        let spec = goal::parse(&goal.replace("tier: [cloud]", "residency: [jp]"));
+        mesh.apply(vec![Command::Apply(Box::new(spec.unwrap().remove(0)))]);
+        mesh.now_ms += 10_000;
+        assert_eq!(phase(&mesh), GoalPhase::Stalled);
+    }
 
     #[test]
     fn a_goal_is_not_proposed_before_the_level_of_its_fields() {

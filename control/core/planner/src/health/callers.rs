@@ -8,7 +8,6 @@ use std::{
     collections::{BTreeMap, BTreeSet},
 };
 
-use control_api::rollout::NAMED;
 use control_model::{
     feature::Feature,
     goal::Grantee,
@@ -20,6 +19,8 @@ use control_state::{
     paths::{NodePair, NodeRef, link_paths},
 };
 
+use super::MAX_NAMED;
+
 /// Ready nodes by number.
 type Nodes<'a> = BTreeMap<u32, NodeRef<'a>>;
 
@@ -30,11 +31,11 @@ pub(super) struct IngressFault {
 }
 
 /// The faults of a service's `ingress`. A path that is not measured yet is no fault.
-pub(super) fn ingress_faults(base: &KnowledgeBase, service: &ServiceName) -> Vec<IngressFault> {
+pub(super) fn ingress_faults(kb: &KnowledgeBase, service: &ServiceName) -> Vec<IngressFault> {
     let fault = |from: &Name| {
-        let hosts = hosts(base, slots(base, service));
+        let hosts = hosts(kb, slots(kb, service));
         let breaks = hosts.values().map(|host| {
-            let found = base.paths.unreachable.get(from, host.cluster);
+            let found = kb.paths.unreachable.get(from, host.cluster);
             found.map(|it| (host.cluster, it))
         });
         let breaks = breaks.collect::<Option<Vec<_>>>()?;
@@ -49,52 +50,52 @@ pub(super) fn ingress_faults(base: &KnowledgeBase, service: &ServiceName) -> Vec
         })
     };
     // A break outlives the nodes that reported it.
-    let clusters = ingress(base, service).filter(|it| !ready_nodes(base, it).is_empty());
+    let clusters = ingress(kb, service).filter(|it| !ready_nodes(kb, it).is_empty());
     clusters.filter_map(fault).collect()
 }
 
 /// One warning for each service and each caller from outside the application that misses an instance of it; of many
-/// the first [`NAMED`], with grants last.
+/// the first 16, with grants last.
 #[must_use]
-pub fn warnings(base: &KnowledgeBase, name: &AppName) -> Vec<String> {
-    let app = base.applications.get(name);
-    let Some(app) = app.filter(|_| base.supports(Feature::Paths)) else {
+pub fn caller_warnings(kb: &KnowledgeBase, name: &AppName) -> Vec<String> {
+    let app = kb.applications.get(name);
+    let Some(app) = app.filter(|_| kb.supports(Feature::Paths)) else {
         return Vec::new();
     };
     let (mut named, mut granted) = (Vec::new(), Vec::new());
     let mut grantees = BTreeMap::new();
     for short in app.spec.services.keys() {
         let service = name.service(short);
-        let hosts = hosts(base, slots(base, &service));
+        let hosts = hosts(kb, slots(kb, &service));
         if hosts.is_empty() {
             continue;
         }
-        for cluster in ingress(base, &service) {
-            let nodes = ready_nodes(base, cluster);
+        for cluster in ingress(kb, &service) {
+            let nodes = ready_nodes(kb, cluster);
             let effect = match nodes.is_empty() {
                 true => Some("fail: it has no ready node; see weft get clusters".to_owned()),
                 false => effect(&nodes, &hosts),
             };
             named.extend(effect.map(|it| format!("calls from ingress {cluster} to {short} {it}")));
         }
-        named.extend(container_warning(base, &service));
-        named.extend(foreign_links(base, &service));
+        named.extend(container_warning(kb, &service));
+        named.extend(foreign_links(kb, &service));
         let grants = app.spec.grants.iter();
         for grant in grants.filter(|it| it.services.is_empty() || it.services.contains(short)) {
             let entry = grantees.entry(&grant.to);
-            let (from, nodes) = entry.or_insert_with(|| grantee(base, &grant.to));
+            let (from, nodes) = entry.or_insert_with(|| grantee(kb, &grant.to));
             let effect = effect(nodes, &hosts);
             granted.extend(effect.map(|it| format!("calls from {from} to {short} {it}")));
         }
     }
-    named.into_iter().chain(granted).take(NAMED).collect()
+    named.into_iter().chain(granted).take(MAX_NAMED).collect()
 }
 
 /// The first warning that a ready instance of an image reports, such as one of data outside its volumes.
-fn container_warning(base: &KnowledgeBase, service: &ServiceName) -> Option<String> {
-    base.goal(service)?.image.as_ref()?;
-    base.slots.range(service.slots()).find_map(|(slot, _)| {
-        let (_, live) = base.live(slot)?;
+fn container_warning(kb: &KnowledgeBase, service: &ServiceName) -> Option<String> {
+    kb.goal(service)?.image.as_ref()?;
+    kb.slots.range(service.slots()).find_map(|(slot, _)| {
+        let (_, live) = kb.live(slot)?;
         let reason = &*live.reason;
         (live.phase == Phase::Ready && !reason.is_empty())
             .then(|| format!("{}: {reason}", service.service))
@@ -102,11 +103,11 @@ fn container_warning(base: &KnowledgeBase, service: &ServiceName) -> Option<Stri
 }
 
 /// The broken links from the namespace's other applications. A link from another namespace counts under its grant.
-fn foreign_links(base: &KnowledgeBase, service: &ServiceName) -> Vec<String> {
+fn foreign_links(kb: &KnowledgeBase, service: &ServiceName) -> Vec<String> {
     let mut texts = Vec::new();
-    let callers = base.callers_of(service).into_iter();
+    let callers = kb.callers_of(service).into_iter();
     for caller in callers.filter(|it| it.app() != service.app()) {
-        let paths = link_paths(base, &caller).into_iter();
+        let paths = link_paths(kb, &caller).into_iter();
         let broken = paths.filter(|it| it.link.to == *service && it.pair.is_unreachable());
         let to = &service.service;
         texts.extend(broken.map(|it| format!("calls from {caller} to {to} may fail: {}", it.pair)));
@@ -115,12 +116,12 @@ fn foreign_links(base: &KnowledgeBase, service: &ServiceName) -> Vec<String> {
 }
 
 /// The description of a grantee, and the nodes that it calls from.
-fn grantee<'a>(base: &'a KnowledgeBase, to: &Grantee) -> (String, Nodes<'a>) {
+fn grantee<'a>(kb: &'a KnowledgeBase, to: &Grantee) -> (String, Nodes<'a>) {
     match to {
-        Grantee::HostsOf(name) => (format!("the hosts of {name}"), ready_nodes(base, name)),
+        Grantee::HostsOf(name) => (format!("the hosts of {name}"), ready_nodes(kb, name)),
         Grantee::Namespace(name) => {
-            let slots = base.slots.keys().filter(|it| it.service.namespace == *name);
-            (format!("namespace {name}"), hosts(base, slots))
+            let slots = kb.slots.keys().filter(|it| it.service.namespace == *name);
+            (format!("namespace {name}"), hosts(kb, slots))
         }
     }
 }
@@ -159,36 +160,36 @@ fn unreachable<'a>(reporters: &Nodes<'a>, peers: &Nodes<'a>) -> impl Iterator<It
 }
 
 /// The clusters that users call from: those of `ingress`, and those that a published port names.
-fn ingress<'a>(base: &'a KnowledgeBase, service: &ServiceName) -> impl Iterator<Item = &'a Name> {
-    let entries = base.goal(service).into_iter().flat_map(|it| &it.ingress);
+fn ingress<'a>(kb: &'a KnowledgeBase, service: &ServiceName) -> impl Iterator<Item = &'a Name> {
+    let entries = kb.goal(service).into_iter().flat_map(|it| &it.ingress);
     let mut clusters: Vec<_> = entries.map(|it| &it.cluster).collect();
-    let ports = base.goal(service).into_iter().flat_map(|it| &it.published);
+    let ports = kb.goal(service).into_iter().flat_map(|it| &it.published);
     let named: BTreeSet<_> = ports.flat_map(|it| &it.clusters).collect();
     clusters.retain(|it| !named.contains(it));
     clusters.into_iter().chain(named)
 }
 
 pub(super) fn slots<'a>(
-    base: &'a KnowledgeBase,
+    kb: &'a KnowledgeBase,
     service: &ServiceName,
 ) -> impl Iterator<Item = &'a Slot> {
-    let serving = base.members(service).chain([service.clone()]);
+    let serving = kb.members(service).chain([service.clone()]);
     serving
-        .flat_map(|it| base.slots.range(it.slots()))
+        .flat_map(|it| kb.slots.range(it.slots()))
         .map(|(slot, _)| slot)
 }
 
 /// The ready nodes on which these slots are ready.
-fn hosts<'a>(base: &'a KnowledgeBase, slots: impl Iterator<Item = &'a Slot>) -> Nodes<'a> {
-    let lives = slots.filter_map(|slot| base.live(slot));
-    let ready = lives.filter(|(_, it)| base.is_ready(it));
-    by_number(ready.filter_map(|(_, it)| base.node(&it.cluster, &it.node)))
+fn hosts<'a>(kb: &'a KnowledgeBase, slots: impl Iterator<Item = &'a Slot>) -> Nodes<'a> {
+    let lives = slots.filter_map(|slot| kb.live(slot));
+    let ready = lives.filter(|(_, it)| kb.is_ready(it));
+    by_number(ready.filter_map(|(_, it)| kb.node(&it.cluster, &it.node)))
 }
 
-fn ready_nodes<'a>(base: &'a KnowledgeBase, cluster: &Name) -> Nodes<'a> {
-    let known = base.clusters.get(cluster).into_iter();
+fn ready_nodes<'a>(kb: &'a KnowledgeBase, cluster: &Name) -> Nodes<'a> {
+    let known = kb.clusters.get(cluster).into_iter();
     let names = known.flat_map(|it| it.nodes.keys());
-    by_number(names.filter_map(|name| base.node(cluster, name)))
+    by_number(names.filter_map(|name| kb.node(cluster, name)))
 }
 
 fn by_number<'a>(nodes: impl Iterator<Item = NodeRef<'a>>) -> Nodes<'a> {

@@ -1,0 +1,137 @@
+//! The links, `ingress` clusters and published ports that hold up ready slots.
+
+use control_model::name::{ServiceName, Slot};
+use control_state::{
+    base::{AppState, KnowledgeBase},
+    paths::{LinkPath, link_paths, unknown_links},
+    publish::port_states,
+};
+
+use super::{
+    Code, MAX_NAMED, Wait,
+    callers::{ingress_faults, slots},
+    is_moving,
+    waits::Waits,
+};
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct BlockedLink {
+    pub services: Vec<ServiceName>,
+    pub reason: String,
+}
+
+/// The links of an application that are not known to be direct, and the faults of its `ingress` and its ports.
+#[derive(Default)]
+pub(super) struct LinkReport {
+    /// The slots that wait for a path or a port.
+    pub(super) callers: Waits,
+    pub(super) blocked: Vec<BlockedLink>,
+    pub(super) relayed: Vec<String>,
+}
+
+impl LinkReport {
+    pub(super) fn of(kb: &KnowledgeBase, app: &AppState, waits: &Waits) -> Self {
+        let (mut report, name) = (Self::default(), &app.spec.name);
+        let services = || app.spec.services.keys().map(|it| name.service(it));
+        for path in services().flat_map(|it| link_paths(kb, &it)) {
+            if !path.pair.is_unreachable() {
+                let has_room = report.relayed.len() < MAX_NAMED;
+                report.relayed.extend(has_room.then(|| path.to_string()));
+                continue;
+            }
+            let (reason, is_stuck) = (path.to_string(), is_final(kb, app, &path));
+            for slot in path.callers {
+                report.hold(kb, slot, (Code::Unreachable, &reason), is_stuck);
+            }
+            report.block([&name.service(&path.link.from), &path.link.to], reason);
+        }
+        for service in services() {
+            report.add_ingress(kb, &service, waits);
+            report.add_ports(kb, &service);
+        }
+        report
+    }
+
+    /// Holds the callers of links whose paths are not measured yet.
+    pub(super) fn add_unmeasured(&mut self, kb: &KnowledgeBase, app: &AppState, now_ms: u64) {
+        let services = app.spec.services.keys().map(|it| app.spec.name.service(it));
+        for (slot, reason) in services.flat_map(|it| unknown_links(kb, &it, now_ms)) {
+            let caller = slot.service.clone();
+            let links = app.spec.links.iter().filter(|it| it.from == caller.service);
+            self.hold(kb, slot, (Code::Starting, &reason), false);
+            self.block([&caller].into_iter().chain(links.map(|it| &it.to)), reason);
+        }
+    }
+
+    fn add_ingress(&mut self, kb: &KnowledgeBase, service: &ServiceName, waits: &Waits) {
+        for fault in ingress_faults(kb, service) {
+            // A slot that still waits may come up within reach.
+            let is_stuck = fault.is_lasting
+                && !is_moving(kb, &service.app())
+                && waits.range(service.slots()).next().is_none();
+            let is_ready = |slot: &&Slot| kb.live(slot).is_some_and(|(_, it)| kb.is_ready(it));
+            for slot in slots(kb, service).filter(is_ready) {
+                self.hold(
+                    kb,
+                    slot.clone(),
+                    (Code::Unreachable, &fault.reason),
+                    is_stuck,
+                );
+            }
+            self.block([service], fault.reason);
+        }
+    }
+
+    /// Holds the service's ready slots until each of its ports is open on every ready node.
+    fn add_ports(&mut self, kb: &KnowledgeBase, service: &ServiceName) {
+        let mut states = port_states(kb, service);
+        if states.is_empty() {
+            return;
+        }
+        let live = slots(kb, service).filter_map(|slot| Some((slot, kb.live(slot)?.1)));
+        let ready: Vec<_> = live.filter(|(_, it)| kb.is_ready(it)).collect();
+        // A port that follows the service does not matter where it only starts or stops.
+        states.retain(|state| {
+            !state.port.clusters.is_empty()
+                || ready.iter().any(|(_, it)| it.cluster == state.cluster)
+        });
+        let problem = states.iter().find_map(|it| it.problems().next());
+        let (code, reason) = match (problem, states.iter().find(|it| it.is_pending)) {
+            (Some(problem), _) => (Code::PortClosed, problem),
+            (None, Some(it)) => {
+                let reason = format!("port {} is being opened in {}", it.port.label(), it.cluster);
+                (Code::Starting, reason)
+            }
+            (None, None) => return,
+        };
+        for (slot, _) in ready {
+            self.hold(kb, slot.clone(), (code, &reason), code == Code::PortClosed);
+        }
+        self.block([service], reason);
+    }
+
+    fn block<'a>(&mut self, ends: impl IntoIterator<Item = &'a ServiceName>, reason: String) {
+        let services = ends.into_iter().cloned().collect();
+        self.blocked.push(BlockedLink { services, reason });
+    }
+
+    fn hold(
+        &mut self,
+        kb: &KnowledgeBase,
+        slot: Slot,
+        (code, reason): (Code, &str),
+        is_stuck: bool,
+    ) {
+        let wait = Wait::new(code, kb.live(&slot).map(|(_, it)| it));
+        let wait = wait.because(reason.to_owned()).stuck_if(is_stuck);
+        self.callers.entry(slot).or_insert(wait);
+    }
+}
+
+/// True if a link's break has lasted, and placement moves neither end.
+fn is_final(kb: &KnowledgeBase, app: &AppState, path: &LinkPath<'_>) -> bool {
+    let (a, b) = (path.pair.reporter.cluster, path.pair.peer.cluster);
+    kb.paths.has_lasting_break(a, b)
+        && !is_moving(kb, &app.spec.name)
+        && !is_moving(kb, &path.link.to.app())
+}
