@@ -117,9 +117,15 @@ impl Migrate {
             abandon_data: self.abandon_data,
             ..self.copy.request(slot.to_string())
         };
-        common.write(&start(&common.leads, &request, self.once.key())?, |_| {
-            format!("{slot} moves to {to}: weft get migrations")
+        let started = start(&common.leads, &request, self.once.key())?;
+        common.write(&started, |it| match it.changed {
+            true => format!("{slot} moves to {to}: weft get migrations"),
+            false => format!("{slot} is in {to} already"),
         })?;
+        if !started.changed {
+            let application = slot.service.app().to_string();
+            return self.wait.for_applications(&common.leads, vec![application]);
+        }
         if self.wait.wait {
             await_copy(&common.leads, &request.slot, self.wait.timeout)?;
         }
@@ -176,33 +182,70 @@ pub(crate) fn await_copy(
     slot: &str,
     timeout: Option<Duration>,
 ) -> anyhow::Result<Option<Migration>> {
-    let mut shown = String::new();
+    let mut seen = CopyProgress::default();
     let last = poll(leads, "/v1/migrations", timeout, |all: Vec<Migration>| {
         let own = all.into_iter().find(|it| it.slot == slot);
+        seen.was_listed |= own.is_some();
         if let Some(Migration {
             to,
             progress: Some(progress),
             ..
         }) = &own
-            && *progress != shown
+            && *progress != seen.shown
         {
             eprintln!("replica {slot} moves to {to}: {progress}");
-            shown.clone_from(progress);
+            seen.shown.clone_from(progress);
         }
         own.as_ref()
             .is_none_or(|it| it.state != "copying")
             .then_some(own)
     });
-    let failure = match last? {
-        None => format!(
-            "the copy of {slot} goes on ({shown}): weft get migrations follows it, and weft migrate --cancel ends it"
-        ),
-        Some(Some(Migration {
-            from,
-            failure: Some(failure),
-            ..
-        })) if !shown.is_empty() => format!("{slot} stays with its data in {from}: {failure}"),
-        Some(migration) => return Ok(migration),
-    };
-    Err(WaitFailed(failure).into())
+    Ok(seen.verdict(slot, last?)?)
+}
+
+/// The part of a copy that a wait has seen.
+#[derive(Default)]
+struct CopyProgress {
+    shown: String,
+    was_listed: bool,
+}
+
+impl CopyProgress {
+    /// `last` is `None` after a timeout, and otherwise the slot's migration once that no longer copies.
+    fn verdict(
+        self,
+        slot: &str,
+        last: Option<Option<Migration>>,
+    ) -> Result<Option<Migration>, WaitFailed> {
+        let Self { shown, was_listed } = self;
+        let failure = match last {
+            None => format!(
+                "the copy of {slot} goes on ({shown}): weft get migrations follows it, and weft migrate --cancel ends it"
+            ),
+            Some(Some(Migration {
+                from,
+                failure: Some(failure),
+                ..
+            })) if !shown.is_empty() => format!("{slot} stays with its data in {from}: {failure}"),
+            Some(None) if was_listed => format!(
+                "the copy of {slot} was given up, as when its service is deleted: weft get volumes shows where its data is"
+            ),
+            Some(migration) => return Ok(migration),
+        };
+        Err(WaitFailed(failure))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_copy_that_vanishes_has_not_finished() {
+        for was_listed in [false, true] {
+            let shown = String::new();
+            let verdict = CopyProgress { shown, was_listed }.verdict("a/b/c#0", Some(None));
+            assert_eq!(verdict.is_err(), was_listed);
+        }
+    }
 }

@@ -193,6 +193,12 @@ pub(super) async fn migrate(
         return change(&lead, &request, Command::MoveWithoutData { slot, to }).await;
     }
     let now = lead.clock.now_ms();
+    if lead
+        .replica
+        .read(|base| plan::has_arrived(base, &slot, &to, now.max(base.log_time_ms)))
+    {
+        return changed(Vec::new(), lead.replica.applied());
+    }
     let command = lead
         .replica
         .read(|base| plan::request_move(base, &slot, &to, now.max(base.log_time_ms)))?;
