@@ -122,18 +122,14 @@ impl Migrate {
             true => format!("{slot} moves to {to}: weft get migrations"),
             false => format!("{slot} is in {to} already"),
         })?;
+        let cluster = to.split('/').next().unwrap_or(to).parse()?;
         if !started.changed {
-            let application = slot.service.app().to_string();
-            return self.wait.for_applications(&common.leads, vec![application]);
+            return self.wait.for_arrival(&common.leads, slot, &cluster);
         }
         if self.wait.wait {
             await_copy(&common.leads, &request.slot, self.wait.timeout)?;
         }
-        self.wait.for_move(
-            &common.leads,
-            slot,
-            &to.split('/').next().unwrap_or(to).parse()?,
-        )
+        self.wait.for_move(&common.leads, slot, &cluster)
     }
 }
 

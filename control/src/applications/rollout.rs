@@ -122,6 +122,21 @@ impl Wait {
 
     /// With `--wait`, waits until a slot has moved to a cluster and its application's links have paths.
     pub(crate) fn for_move(&self, leads: &Leads, slot: &Slot, to: &Name) -> anyhow::Result<()> {
+        self.follow(leads, slot, to, MoveStage::Migration)
+    }
+
+    /// The same for a slot that is in that cluster already.
+    pub(crate) fn for_arrival(&self, leads: &Leads, slot: &Slot, to: &Name) -> anyhow::Result<()> {
+        self.follow(leads, slot, to, MoveStage::Instance)
+    }
+
+    fn follow(
+        &self,
+        leads: &Leads,
+        slot: &Slot,
+        to: &Name,
+        first: MoveStage,
+    ) -> anyhow::Result<()> {
         if !self.wait {
             return Ok(());
         }
@@ -136,7 +151,9 @@ impl Wait {
         };
         let heard = runtime()?.block_on(async {
             let heard = async {
-                listen::<Migration, _>(leads, "migrations", &mut arrival).await?;
+                if matches!(first, MoveStage::Migration) {
+                    listen::<Migration, _>(leads, "migrations", &mut arrival).await?;
+                }
                 // A slot that stopped first is only bound when its migration is done.
                 "waiting for an instance".clone_into(&mut arrival.state);
                 listen::<Binding, _>(leads, "bindings", &mut arrival).await?;
@@ -386,6 +403,12 @@ impl Listener<Application> for Rollouts<'_> {
             false => WatchControl::More,
         })
     }
+}
+
+#[derive(Clone, Copy)]
+enum MoveStage {
+    Migration,
+    Instance,
 }
 
 /// A slot on its way to a cluster.

@@ -82,7 +82,8 @@ impl Judge<'_> {
     /// Adds the slots that wait for nothing else, and break a constraint where they run.
     pub(super) fn add_misplaced(&self, app: &AppState, waits: &mut Waits) {
         let kb = self.kb;
-        let is_at_rest = !is_moving(kb, &app.spec.name);
+        // Slots may move one after the other, each once the last is ready.
+        let is_at_rest = !is_moving(kb, &app.spec.name) && waits.values().all(Wait::is_stuck);
         let has_had_time = self.age_ms(app.changed_ms) >= GRACE_MS;
         for slot in wanted_slots(app) {
             let live = kb.live(&slot).map(|(_, it)| it);

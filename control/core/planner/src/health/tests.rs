@@ -257,6 +257,20 @@ fn a_slot_that_runs_against_its_residency_is_a_fault_with_an_event() {
 }
 
 #[test]
+fn a_misplaced_slot_is_not_stuck_while_another_one_starts() {
+    let fields = format!("{PROBE}, replicas: 2");
+    let mut mesh = Mesh::of(&fields);
+    let forbidden = goal(&format!("{fields}, constraints: {{ residency: [jp] }}"));
+    mesh.world.apply(&forbidden).unwrap();
+    mesh.world.now_ms += GRACE_MS;
+    for (phase, is_stuck) in [(Phase::Ready, true), (Phase::Starting, false)] {
+        mesh.report(phase);
+        let wait = mesh.health().slots.remove(1).wait.unwrap();
+        assert_eq!((wait.code, wait.is_stuck()), (Code::Misplaced, is_stuck));
+    }
+}
+
+#[test]
 fn a_missing_instance_is_a_fault_only_if_no_other_serves() {
     for (replicas, severity) in [(1, Severity::Fault), (2, Severity::Warning)] {
         let mut mesh = Mesh::of(&format!("{PROBE}, replicas: {replicas}"));

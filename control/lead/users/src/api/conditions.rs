@@ -7,7 +7,10 @@ use control_api::{
     http::{self, Cause, List, ReadQuery, ServiceCondition, ServiceProblem},
     rollout::NAMED,
 };
-use control_planner::health::{Code, Condition, Judge, ServiceHealth, Severity};
+use control_planner::{
+    health::{Code, Condition, Judge, ServiceHealth, Severity},
+    measured::Degradation,
+};
 use weft_explain::show::units::span;
 
 use super::{Answer, Freshness, Read, Users, measured::from_leader, params};
@@ -85,13 +88,17 @@ fn problems_of(service: &ServiceHealth, now_ms: u64) -> Vec<ServiceProblem> {
             continue;
         }
         let name = subject(service, instance, it);
+        let effect = effect.take_if(|it| match it {
+            Degradation::Ejected(number, _) => instance == Some(*number),
+            _ => true,
+        });
         found.push(ServiceProblem {
             message: format!("{name} {}", predicate(service, it, now_ms)),
             name,
             code: it.code.name().to_owned(),
             is_fault: it.severity == Severity::Fault,
             cause: it.cause.clone(),
-            effect: effect.take().map(|it| Cause {
+            effect: effect.map(|it| Cause {
                 code: it.code().to_owned(),
                 text: it.to_string(),
             }),
