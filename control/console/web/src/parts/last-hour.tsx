@@ -9,7 +9,7 @@ import { Card, Empty, Loaded, useWidth } from "./basics";
 import { AXIS, GRID, INK } from "./chart";
 import { useEvents } from "./events";
 
-type Line = { label: string; stroke: string; field: keyof Api["Responses"] };
+type Line = { label: string; stroke: string; field: Exclude<keyof Api["Responses"], "is_failing"> };
 type Props = { series: Api["CallSeries"]; marks: Api["MeshEvent"][]; title: string; lines: Line[] };
 
 const INTERVAL_MS = 10_000;
