@@ -105,7 +105,7 @@ impl<D: Driver> Agent<D> {
         shutdown: CancellationToken,
     ) -> Result<(), AgentError> {
         let identity = self.credentials.identity.clone();
-        let cluster = self.config.cluster.clone();
+        let (cluster, settings) = (self.config.cluster.clone(), self.config.restrictions());
         if !matches!(&identity.role, Role::Agent { cluster: named } if *named == cluster) {
             return Err(AgentError::Role {
                 found: identity,
@@ -212,6 +212,7 @@ impl<D: Driver> Agent<D> {
         };
         let mut state = Cluster::new(capacity, kept, now);
         state.silent_node = succession.silent_node;
+        state.await_leads();
         state.is_successor = succession.term.is_some();
         state.policy = self.config.accepts;
         state.strategy = self.config.placement;
@@ -222,6 +223,7 @@ impl<D: Driver> Agent<D> {
             labels: own.map(|it| (it.name.clone(), it.labels.clone())).collect(),
             agent_port: listens.map(|it| it.port()),
             standby: self.standby,
+            settings,
         };
         // Workers' NetManagers may connect before the engine's first turn.
         members.send_replace(state.capacity());

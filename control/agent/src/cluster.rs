@@ -38,7 +38,7 @@ use crate::{
     node_allocator::NodeStrategy,
     nodes::{EXPECTATION, LastNodeState, Node, NodeAvailability, Nodes},
     policy::Policy,
-    reconcile::{Action, Contact, Ledger, Verdict, View, may_start, reconcile},
+    reconcile::{Action, Contact, Ledger, RESTORE_DELAY, Verdict, View, may_start, reconcile},
     relays::Relays,
     remote_hosts::{Roster, Workers},
     report::report,
@@ -97,6 +97,9 @@ pub struct Cluster {
     pub silent_node: Option<String>,
     /// True if this agent has taken over from another host's, and has no nodes of its own.
     pub is_successor: bool,
+    /// Set from the agent's start until a lead welcomes it. The stored orders may be outdated, as on a disk from an image, so
+    /// nothing starts by them before this time.
+    restore_at: Option<Instant>,
     /// See [`Conditions::lead_connections`].
     pub lead_connections: u32,
     /// True if the lead does not repeat its conditions.
@@ -179,6 +182,7 @@ impl Cluster {
             has_scheduler: false,
             silent_node: None,
             is_successor: false,
+            restore_at: None,
             lead_connections: 0,
             is_quiet: false,
             external_ips: ExternalIps::new(),
@@ -253,6 +257,7 @@ impl Cluster {
     pub fn welcomed(&mut self, welcome: Welcome, sent: Instant) {
         let before = self.charge.session.replace(welcome.session);
         self.charge.cut_off |= before.is_some_and(|before| before != welcome.session);
+        self.restore_at = None;
         self.hurried.clear();
         self.relays.welcomed(welcome.relays);
         self.is_quiet = welcome.is_quiet;
@@ -294,6 +299,17 @@ impl Cluster {
             ends: self.lease_ends,
             cut_off: away.collect(),
         }
+    }
+
+    /// Lets the leads answer before anything starts by the stored orders.
+    pub fn await_leads(&mut self) {
+        self.restore_at = Some(self.started + RESTORE_DELAY);
+    }
+
+    /// The leads have a session that this agent's state lacks, so its orders are outdated. They admit it once that has expired.
+    pub fn outdated(&mut self, now: Instant) {
+        let until = now + RESTORE_DELAY + self.charge.lease.unwrap_or_default();
+        self.restore_at = self.restore_at.and(Some(until));
     }
 
     /// The lead stream broke. The agent continues with its last orders and tables.
@@ -386,9 +402,13 @@ impl Cluster {
             ledger: &self.ledger,
             seen: &self.seen,
             started: self.started,
+            restore_at: self.restore_at,
             lease_ends: self.lease_ends,
             lease: self.charge.lease,
-            contact: self.charge.contact,
+            contact: match self.restore_at.is_some_and(|it| now < it) {
+                true => Contact::AwaitsOrders,
+                false => self.charge.contact,
+            },
             cut_off: self.charge.cut_off,
             hurried: &self.hurried,
             now,

@@ -171,6 +171,32 @@ fn load(path: &Path) -> Result<String, ConfigError> {
 }
 
 impl Config {
+    /// The settings that keep work away from this cluster or its workers, as a JSON object; empty if there are none.
+    pub(crate) fn restrictions(&self) -> String {
+        let Policy {
+            namespaces,
+            cpu,
+            memory,
+            gpus,
+            host_paths,
+            host_programs,
+            privileges,
+        } = &self.accepts;
+        let accepts = serde_json::json!({
+            "namespaces": namespaces, "cpu": cpu.map(|it| it.to_string()), "memory": memory.map(|it| it.to_string()), "gpus": gpus,
+            "host_paths": host_paths, "host_programs": host_programs, "privileges": privileges,
+        });
+        let mut accepts = accepts.as_object().cloned().unwrap_or_default();
+        accepts.retain(|_, it| !it.is_null());
+        let accepts = (!accepts.is_empty()).then(|| ("accepts".to_owned(), accepts.into()));
+        let takeover = self.takeover.map(|it| ("takeover".to_owned(), it.into()));
+        let all = serde_json::Map::from_iter(accepts.into_iter().chain(takeover));
+        match all.is_empty() {
+            true => String::new(),
+            false => serde_json::Value::Object(all).to_string(),
+        }
+    }
+
     pub fn load(path: &Path) -> Result<Self, ConfigError> {
         Self::parse(&load(path)?, path)
     }
@@ -324,6 +350,19 @@ driver:
         assert_eq!(config.driver.run_dir(), Path::new("/run/weft/agent"));
         let error = parse(&format!("{head}driver: {{ kubernetes: {{ nodes: [] }} }}")).unwrap_err();
         assert!(error.contains("nodes"), "{error}");
+    }
+
+    #[test]
+    fn the_restrictions_read_back_as_lines_of_the_file() {
+        assert_eq!(parse(GOOD).unwrap().restrictions(), "");
+        let lines = "accepts: { namespaces: [shop], cpu: 500m, memory: 1Gi, host_paths: false }\ntakeover: false\ndriver:";
+        let config = parse(&GOOD.replace("driver:", lines)).unwrap();
+        let saved: Value = serde_json::from_str(&config.restrictions()).unwrap();
+        let lines = format!(
+            "accepts: {}\ntakeover: {}\ndriver:",
+            saved["accepts"], saved["takeover"]
+        );
+        assert_eq!(parse(&GOOD.replace("driver:", &lines)).unwrap(), config);
     }
 
     #[test]

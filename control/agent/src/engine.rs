@@ -397,6 +397,7 @@ impl<D: Driver> Engine<D> {
                 workers.invalidate();
             }
             Event::Parted => self.cluster.parted(),
+            Event::Outdated => self.cluster.outdated(now),
             Event::Connected {
                 node,
                 stream,

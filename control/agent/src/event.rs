@@ -59,6 +59,8 @@ pub enum Event {
     LeadAddresses(Vec<String>),
     /// The lead stream ended.
     Parted,
+    /// A lead has refused the stream, because the cluster has a later session.
+    Outdated,
     /// A node's stream is up.
     Connected {
         node: String,

@@ -132,6 +132,10 @@ impl LeadClient {
             } else {
                 tracing::debug!(%lead, reason = %parting, cause, "the agent failed to connect to or was disconnected from a lead");
             }
+            let is_outdated = matches!(&parting, DisconnectReason::Refused(it) if it.code() == tonic::Code::AlreadyExists);
+            if is_outdated && self.events.send(Event::Outdated).await.is_err() {
+                return;
+            }
             failures += 1;
             let mut wait = Duration::ZERO;
             if let Some(followed) = followed {

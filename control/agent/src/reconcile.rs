@@ -4,7 +4,7 @@
 //!  orders (leads) + statuses (driver) + nodes + ledger --reconcile--> [Stop.., Forget.., GiveUp.., Run..]
 //! ```
 //!
-//! Stops come first. After a lost contact nothing starts until they are done, so that an instance has one live binding.
+//! Stops come first. In a cluster that was lost nothing starts until they are done, so that an instance has one live binding.
 //! An instance whose node is away moves to another node under the same epoch only after the driver reports it gone. A
 //! single-writer instance stops when the lease expires, or when its node has been away for a whole lease. Instances
 //! that no order names are left alone. A job stays on its node, because a move would run it again. An instance with a
@@ -40,6 +40,9 @@ pub const NODE_GRACE: Duration = Duration::from_secs(2);
 pub const START_PATIENCE: Duration = Duration::from_secs(10);
 /// A copy that was cut off must be gone within two seconds of contact; this leaves time to observe that.
 pub const CUT_OFF_GRACE: Duration = Duration::from_millis(1500);
+
+/// Time that a process waits for new orders at its start, before it starts instances by the stored ones.
+pub const RESTORE_DELAY: Duration = Duration::from_secs(3);
 
 /// The agent's final decisions; persisted across restarts.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -78,7 +81,7 @@ pub enum Contact {
     Settled,
     /// A stream has just come up: the orders are not here yet.
     AwaitsOrders,
-    /// The first orders after a contact: their stops are carried out first.
+    /// The first orders after a contact: if the cluster was lost, their stops are carried out first.
     StopsFirst,
 }
 
@@ -102,6 +105,8 @@ pub struct View<'a> {
     /// The process generation in which each instance last served on a ready node.
     pub seen: &'a BTreeMap<InstanceId, u64>,
     pub started: Instant,
+    /// The time at which stored orders are followed without a lead.
+    pub restore_at: Option<Instant>,
     /// Lease expiry; `None` without a lease.
     pub lease_ends: Option<Instant>,
     /// Lease duration; `None` before the first lease.
@@ -271,7 +276,11 @@ impl View<'_> {
             .map(|(id, status)| self.patience_ends(id, status));
         nodes
             .chain(instances)
-            .chain([self.lease_ends, Some(self.started + EXPECTATION)])
+            .chain([
+                self.lease_ends,
+                self.restore_at,
+                Some(self.started + EXPECTATION),
+            ])
             .flatten()
             .filter(|at| *at > self.now)
             .min()
@@ -355,6 +364,8 @@ pub fn may_start(view: &View<'_>, orders: &Orders) -> bool {
     match view.contact {
         Contact::Settled => true,
         Contact::AwaitsOrders => false,
+        // Only a cluster that was lost has replaced instances.
+        Contact::StopsFirst if !view.cut_off => true,
         Contact::StopsFirst => orders
             .iter()
             .filter(|(_, order)| order.want == Want::Stop && !view.is_out_of_reach(order))

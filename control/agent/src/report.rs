@@ -194,6 +194,7 @@ fn running(view: &View<'_>, id: &InstanceId, status: Option<&Status>) -> Instanc
             ),
             endpoint if view.serves(id, status) => InstanceReport {
                 endpoint,
+                is_listening: status.is_listening,
                 ..told(id, node, Phase::Ready, ready_note(status))
             },
             endpoint => InstanceReport {
@@ -232,6 +233,7 @@ fn told(id: &InstanceId, node: String, phase: Phase, reason: &str) -> InstanceRe
         exit_code: None,
         image: Default::default(),
         terminating: Vec::new(),
+        is_listening: false,
     }
 }
 

@@ -36,7 +36,7 @@ pub use self::{
     command::{WorkerArgs, WorkerError, run},
     failover::{AgentRecord, Appointment, Failover, StandbyAgent, step_down},
     locator::Locator,
-    reconciler::{RESTORE_DELAY, Reconciler},
+    reconciler::Reconciler,
 };
 use self::{
     client::{AgentClient, AgentContact, AgentEvent},

@@ -158,6 +158,7 @@ fn a_report_has_a_golden_file() {
         exit_code: None,
         image: Default::default(),
         terminating: Vec::new(),
+        is_listening: false,
     };
     let refused = InstanceReport {
         id: id(5),
@@ -168,6 +169,7 @@ fn a_report_has_a_golden_file() {
         exit_code: None,
         image: Default::default(),
         terminating: Vec::new(),
+        is_listening: false,
     };
     let changes = Changes {
         nodes: BTreeMap::new(),
@@ -232,6 +234,9 @@ fn what_a_lead_says_has_a_golden_file() {
     };
     golden("to_agent_renewed", &renewed);
     let run = Run {
+        has_begun: false,
+        must_listen: false,
+        preferred_node: None,
         transfer: None,
         mover: None,
         backup: None,

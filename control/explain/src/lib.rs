@@ -3,3 +3,4 @@
 
 pub mod diagnose;
 pub mod show;
+pub mod wait;

@@ -1,18 +1,19 @@
 //! `weft restart`, `weft scale` and `--wait`.
 
-use std::{cell::Cell, convert::Infallible, fmt::Write, time::Duration};
+use std::{cell::Cell, convert::Infallible, time::Duration};
 
 use ::http::Method;
 use clap::{Args, builder::FalseyValueParser};
 use control_api::{
     http::{Application, Binding, Changed, Explained, List, Migration},
-    rollout::{Rollout, ScaleRequest, SlotState, WaitingSlot},
+    rollout::{Rollout, ScaleRequest, SlotState},
 };
 use control_model::{
     name::{AppName, Name, ServiceName, Slot},
     placement::Verdict,
 };
 use tokio::time::{Instant, sleep};
+use weft_explain::wait::{RolloutWait, check_trials, progress, reasons};
 
 pub(crate) use self::budget::Budget;
 use crate::{
@@ -26,9 +27,6 @@ use crate::{
 };
 
 mod budget;
-
-/// Time that a slot may be stuck before the wait fails; clusters return and capacity frees up within seconds.
-const PENDING_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// The interval of polls while only other applications change.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -211,8 +209,7 @@ struct RolloutProgress {
     shown: String,
     /// The last answer.
     rollout: Option<Rollout>,
-    /// The time at which a slot became stuck.
-    stuck: Option<Instant>,
+    verdict: RolloutWait,
     started: Instant,
     awaits_only_trials: bool,
     polled: Instant,
@@ -225,7 +222,7 @@ impl RolloutProgress {
             name,
             shown: String::new(),
             rollout: None,
-            stuck: None,
+            verdict: RolloutWait::default(),
             started: Instant::now(),
             awaits_only_trials: false,
             polled: Instant::now(),
@@ -251,11 +248,6 @@ impl RolloutProgress {
             self.shown = text;
         }
         self.is_done = rollout.waiting.is_empty();
-        let is_stuck = rollout.waiting.iter().any(|slot| slot.is_stuck);
-        let mut ends = rollout.waiting.iter();
-        let mut jobs = rollout.completed.iter();
-        let is_over = ends.any(|slot| slot.state == SlotState::RolledBack)
-            || jobs.any(|it| it.exit_code != Some(0));
         for job in rollout
             .completed
             .iter()
@@ -266,32 +258,11 @@ impl RolloutProgress {
         if self.is_done {
             print_notes(&rollout);
         }
-        let since = is_stuck.then(|| self.stuck.unwrap_or(now));
-        self.stuck = since;
-        let waits = since.is_some_and(|since| now.duration_since(since) < PENDING_TIMEOUT);
-        let refused = match is_over || (is_stuck && !waits) {
-            true => Err(WaitFailed(format!(
-                "the rollout of {} cannot complete:{}",
-                rollout.name,
-                reasons(&rollout)
-            ))),
-            false => check_trials(&rollout, now.duration_since(self.started)),
-        };
+        let verdict = self
+            .verdict
+            .check(&rollout, now.duration_since(self.started));
         self.rollout = Some(rollout);
-        refused
-    }
-}
-
-/// Fails on the leads' verdict. One from before this wait counts only once the instance has had its time again, since
-/// the user may have mended the cause elsewhere.
-fn check_trials(rollout: &Rollout, waited: Duration) -> Result<(), WaitFailed> {
-    let mut failed = rollout
-        .on_trial
-        .iter()
-        .filter(|it| it.has_failed && it.failure.is_some());
-    match failed.find(|it| waited >= Duration::from_millis(it.crash_loop_ms)) {
-        Some(it) => Err(WaitFailed(format!("{} {}", it.slot, it.reason))),
-        None => Ok(()),
+        verdict.map_err(WaitFailed)
     }
 }
 
@@ -310,38 +281,6 @@ fn blocked_links<'a>(rollout: &'a Rollout, service: &ServiceName) -> Vec<&'a str
     let links = rollout.blocked_links.iter();
     let own = links.filter(|it| it.services.contains(&service));
     own.map(|it| it.reason.as_str()).collect()
-}
-
-fn progress(rollout: &Rollout) -> String {
-    let (name, updated, wanted) = (&rollout.name, rollout.updated, rollout.wanted);
-    let first = rollout.waiting.first().map(line);
-    let first = first.map_or_else(String::new, |first| format!("; {first}"));
-    let done = if rollout.completed.is_empty() {
-        ""
-    } else {
-        " or have completed"
-    };
-    format!("{name}: {updated} of {wanted} instances are ready{done}{first}")
-}
-
-fn line(slot: &WaitingSlot) -> String {
-    let mut text = format!("{} {}", slot.slot, slot.state.words());
-    if let Some(cluster) = &slot.cluster {
-        text += &format!(" in {cluster}");
-    }
-    if !slot.reason.is_empty() {
-        text += &format!(" ({})", slot.reason);
-    }
-    text
-}
-
-fn reasons(rollout: &Rollout) -> String {
-    let mut text = String::new();
-    for slot in &rollout.waiting {
-        // Writing to a `String` cannot fail.
-        let _ = write!(text, "\n  {}", line(slot));
-    }
-    text
 }
 
 /// Rollouts in progress.
@@ -437,7 +376,10 @@ impl Move<'_> {
                 .on_trial
                 .retain(|it| self.has_trial && it.slot == slot);
             if let Err(failure) = check_trials(&rollout, started.elapsed()) {
-                return Err(failure.with_logs(self.leads, [&*slot]).await.into());
+                return Err(WaitFailed(failure)
+                    .with_logs(self.leads, [&*slot])
+                    .await
+                    .into());
             }
             let mut blocked = blocked_links(&rollout, &self.slot.service);
             blocked.extend(rollout.on_trial.first().map(|_| "it to stay up"));
@@ -629,26 +571,6 @@ mod tests {
         let other = [("shop/busy".to_owned(), None)];
         assert!(!wait.is_due(&other, wait.polled));
         assert!(wait.is_due(&other, wait.polled + POLL_INTERVAL));
-    }
-
-    #[test]
-    fn a_wait_fails_on_the_verdict_of_the_leads_once_the_instance_has_had_its_time() {
-        for (has_failed, failure, waited_s, fails) in [
-            (true, Some("it exited"), 20, true),
-            (true, Some("it exited"), 19, false),
-            (true, None, 20, false),
-            (false, Some("it exited"), 60, false),
-        ] {
-            let trial = serde_json::json!({
-                "slot": "a/b/c#0", "min_ready_ms": 10_000, "crash_loop_ms": 20_000, "failure": failure, "has_failed": has_failed,
-            });
-            let rollout = serde_json::json!({
-                "name": "a/b", "generation": 1, "wanted": 1, "updated": 1, "waiting": [], "index": 1, "on_trial": [trial],
-            });
-            let rollout = serde_json::from_value(rollout).unwrap();
-            let verdict = check_trials(&rollout, Duration::from_secs(waited_s));
-            assert_eq!(verdict.is_err(), fails, "{trial} {waited_s}");
-        }
     }
 
     #[test]

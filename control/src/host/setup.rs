@@ -15,7 +15,10 @@ use std::{
 use anyhow::{Context as _, ensure};
 use clap::Args;
 use control_api::http::Status;
-use control_model::{feature::LEVEL, name::Name};
+use control_model::{
+    feature::{Feature, LEVEL},
+    name::Name,
+};
 use netmanager_api::{
     dial::HostPort,
     identity::{Credentials, Identity, KeyRequest, Role, files::Files, fingerprints_of_file},
@@ -68,7 +71,7 @@ pub(crate) struct Setup {
 }
 
 impl Setup {
-    pub(crate) fn run(self) -> anyhow::Result<()> {
+    pub(crate) fn run(mut self) -> anyhow::Result<()> {
         let host = &self.host;
         host.check()?;
         let address = self.checked_address()?;
@@ -84,6 +87,10 @@ impl Setup {
             "--restore needs the CA of the backup's mesh: copy its directory to {}",
             host.path(CA).display()
         );
+        let restored = restore
+            .as_ref()
+            .and_then(|it| agent_settings(&it.body, &self.cluster_name));
+        self.cluster.restored = restored.clone().unwrap_or_default();
         let held = host.node_name(&authorities, &self.cluster_name)?;
         let node = self.cluster.node.name(held.as_deref())?;
         // On a later run the routes are the mesh's own.
@@ -137,10 +144,19 @@ impl Setup {
                         .ask(&restore)
                         .context("failed to restore the backup")?,
                 );
-                eprintln!(
-                    "warning: a backup has no host settings. If the old agent.yaml had accepts or takeover: false, put them into {} and restart weft-agent",
-                    host.path("agent.yaml").display()
-                );
+                let file = host.path("agent.yaml");
+                match &restored {
+                    Some(lines) if fs::read_to_string(&file).is_ok_and(|it| it.contains(lines)) => {
+                    }
+                    Some(lines) => eprintln!(
+                        "warning: {} is kept as it is. The old one had:{lines}",
+                        file.display()
+                    ),
+                    None => eprintln!(
+                        "warning: this backup has no host settings. If the old agent.yaml had accepts or takeover: false, put them into {} and restart weft-agent",
+                        file.display()
+                    ),
+                }
             }
         } else {
             host.progress("start weft-lead first, and empty FIRST_START in lead.env once it runs");
@@ -271,6 +287,23 @@ impl Setup {
         }
         Ok(())
     }
+}
+
+/// The lines of the old agent's file that a backup holds; `None` if it is too old for that, or lacks the cluster.
+fn agent_settings(backup: &[u8], cluster: &Name) -> Option<String> {
+    let (_, base) = control_state::backup::read(str::from_utf8(backup).ok()?).ok()?;
+    let cluster = base
+        .clusters
+        .get(cluster)
+        .filter(|_| base.supports(Feature::HostSettings))?;
+    let mut hosts = cluster.nodes.values().map(|it| &it.report.host);
+    let settings = hosts
+        .find_map(|it| serde_json::from_str::<serde_json::Value>(&it.agent_settings).ok())
+        .unwrap_or_default();
+    let lines = ["accepts", "takeover"]
+        .into_iter()
+        .filter_map(|key| Some(format!("\n{key}: {}\n", settings.get(key)?)));
+    Some(lines.collect())
 }
 
 fn lead_role() -> Role {

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use control_model::{assignment::Run, goal::runtime::ProgramSource, mover::Role, name::InstanceId};
+use control_model::{assignment::Run, goal::runtime::ProgramSource, name::InstanceId};
 
 use super::shared::Shared;
 use crate::{
@@ -48,7 +48,7 @@ pub(crate) fn admit(
     let placed = shared.volumes.place_copies(id, run);
     placed.map_err(|error| format!("volumes: {error}"))?;
     if !program::is_container(&shared.volumes, id, run) {
-        if run.mover.as_ref().is_some_and(|it| it.role == Role::Check) {
+        if run.is_check() {
             program::check(&shared.volumes, id, run)?;
         }
         return match run.command.is_empty() {

@@ -16,8 +16,9 @@ mod tests;
 mod writer;
 
 use std::{
-    fs::{self, File},
-    io::{self, Read},
+    fs,
+    hash::{BuildHasher, RandomState},
+    io,
     path::Path,
     sync::{
         Arc,
@@ -29,6 +30,7 @@ use std::{
 
 use control_model::{
     name::InstanceId,
+    secret::Value,
     volume::{BackupLine, BackupOrder, BackupStatus, VolumeId},
 };
 use weft_agent_driver::State;
@@ -59,14 +61,14 @@ pub(crate) struct Schedule {
     attempted: Option<(BackupOrder, Instant)>,
 }
 
-fn now_s() -> u64 {
+pub(crate) fn now_s() -> u64 {
     UNIX_EPOCH.elapsed().unwrap_or_default().as_secs()
 }
 
-fn random() -> io::Result<u128> {
-    let mut bytes = [0; 16];
-    File::open("/dev/urandom")?.read_exact(&mut bytes)?;
-    Ok(u128::from_le_bytes(bytes))
+/// A number that only has to be unique.
+fn random() -> u128 {
+    let half = || u128::from(RandomState::new().hash_one(0));
+    half() << 64 | half()
 }
 
 /// True if a volume with this record needs a backup. A restored one has none to make for a period.
@@ -105,24 +107,10 @@ impl Schedule {
         let Some(order) = instance.run.backup.as_deref().filter(|_| is_idle) else {
             return;
         };
-        let (root, mut order) = (shared.volumes.root(), order.clone());
-        // A service that shares a volume may have yet to start.
-        order
-            .volumes
-            .retain(|it| root.join(it.path()).symlink_metadata().is_ok());
-        let every = Duration::from_secs(order.policy.every_s.into());
-        if self
-            .attempted
-            .as_ref()
-            .is_some_and(|(last, at)| *last == order && at.elapsed() < every.min(RETRY_DELAY))
-        {
+        let Some((order, records)) = self.take_due(shared.volumes.root(), order, Instant::now())
+        else {
             return;
-        }
-        let records = read_records(root, &order);
-        if !records.iter().any(|it| is_due(&it.1, &order, now_s())) {
-            return;
-        }
-        self.attempted = Some((order.clone(), Instant::now()));
+        };
         let attempt = Attempt {
             shared: shared.clone(),
             id: instance.id.clone(),
@@ -133,6 +121,34 @@ impl Schedule {
             .name("backup".to_owned())
             .spawn(move || attempt.run(&records))
             .ok();
+    }
+
+    /// The order and the records of a backup that is due, which then counts as attempted.
+    pub(crate) fn take_due(
+        &mut self,
+        root: &Path,
+        order: &BackupOrder,
+        now: Instant,
+    ) -> Option<(BackupOrder, Vec<(VolumeId, BackupRecord)>)> {
+        let mut order = order.clone();
+        // A service that shares a volume may have yet to start.
+        order
+            .volumes
+            .retain(|it| root.join(it.path()).symlink_metadata().is_ok());
+        let pause = RETRY_DELAY.min(Duration::from_secs(order.policy.every_s.into()));
+        if self
+            .attempted
+            .as_ref()
+            .is_some_and(|(last, at)| *last == order && now < *at + pause)
+        {
+            return None;
+        }
+        let records = read_records(root, &order);
+        if !records.iter().any(|it| is_due(&it.1, &order, now_s())) {
+            return None;
+        }
+        self.attempted = Some((order.clone(), now));
+        Some((order, records))
     }
 
     pub(crate) fn cancel(&self) {
@@ -167,6 +183,70 @@ impl Drop for Turn {
     }
 }
 
+/// The steps of a backup that need only the volumes and the repository.
+#[derive(Clone, Copy)]
+pub(crate) struct Backup<'a> {
+    pub(crate) root: &'a Path,
+    pub(crate) order: &'a BackupOrder,
+    pub(crate) is_cancelled: &'a AtomicBool,
+}
+
+impl<'a> Backup<'a> {
+    pub(crate) fn secret(self) -> io::Result<&'a Value> {
+        self.order.secret.as_ref().ok_or_else(|| {
+            let name = &self.order.policy.secret;
+            io::Error::other(format!("secret {name} is not set: see weft secret set"))
+        })
+    }
+
+    /// `stage` copies the volumes to restic's directory, and returns the moment that the copy shows.
+    pub(crate) fn write(
+        self,
+        restic: &Restic<'_>,
+        records: &[(VolumeId, BackupRecord)],
+        stage: impl FnOnce() -> Result<u64, CopyError>,
+    ) -> io::Result<()> {
+        let writer = Writer::open(restic, self.order, records)?;
+        restic.check_cancelled()?;
+        for (volume, before) in records {
+            let mut record = writer.record.clone();
+            record.status = BackupStatus {
+                line: record.status.line,
+                ..before.status.clone()
+            };
+            record.write(self.root, std::slice::from_ref(volume))?;
+        }
+        let taken_s = stage().map_err(|error| {
+            // It may have filled the disk.
+            let _ = fs::remove_dir_all(restic.dir);
+            io::Error::other(format!("failed to make a staging copy: {error}"))
+        })?;
+        let history = writer.save()?;
+        self.edit_statuses(|status| {
+            status.taken_s = Some(taken_s);
+            if let Some(line) = &mut status.line {
+                (line.previous, line.restored_s) = (String::new(), None);
+            }
+        })?;
+        writer.prune(&history)
+    }
+
+    pub(crate) fn record_outcome(self, failure: Option<&String>) -> io::Result<()> {
+        self.edit_statuses(|it| (it.failure, it.request) = (failure.cloned(), self.order.request))
+    }
+
+    /// Changes each volume's own record. Once the instance stops, a restore may have put another copy there.
+    fn edit_statuses(self, edit: impl Fn(&mut BackupStatus)) -> io::Result<()> {
+        let volumes = self.order.volumes.chunks(1);
+        for volume in volumes.take_while(|_| !self.is_cancelled.load(Relaxed)) {
+            let mut record = BackupRecord::read(self.root, &volume[0]).unwrap_or_default();
+            edit(&mut record.status);
+            record.write(self.root, volume)?;
+        }
+        Ok(())
+    }
+}
+
 /// One backup, on a thread of its own.
 struct Attempt {
     shared: Arc<Shared>,
@@ -182,9 +262,7 @@ impl Attempt {
         }
         let _turn = self.wait(TURN_TIMEOUT, Turn::try_take);
         let failure = self.back_up(records).err().map(|it| it.to_string());
-        let reported = self.edit_statuses(|it| {
-            (it.failure, it.request) = (failure.clone(), self.order.request);
-        });
+        let reported = self.backup().record_outcome(failure.as_ref());
         let InstanceId {
             service, instance, ..
         } = &self.id;
@@ -223,26 +301,18 @@ impl Attempt {
         statuses.all(|it| it.state != State::Starting)
     }
 
-    /// Changes each volume's own record. Once the instance stops, a restore may have put another copy there.
-    fn edit_statuses(&self, edit: impl Fn(&mut BackupStatus)) -> io::Result<()> {
-        let (root, volumes) = (self.shared.volumes.root(), self.order.volumes.chunks(1));
-        for volume in volumes.take_while(|_| !self.is_cancelled.load(Relaxed)) {
-            let mut record = BackupRecord::read(root, &volume[0]).unwrap_or_default();
-            edit(&mut record.status);
-            record.write(root, volume)?;
+    fn backup(&self) -> Backup<'_> {
+        Backup {
+            root: self.shared.volumes.root(),
+            order: &self.order,
+            is_cancelled: &self.is_cancelled,
         }
-        Ok(())
     }
 
     fn back_up(&self, records: &[(VolumeId, BackupRecord)]) -> io::Result<()> {
         let (shared, order) = (&self.shared, &self.order);
         let (policy, root) = (&order.policy, shared.volumes.root());
-        let secret = order.secret.as_ref().ok_or_else(|| {
-            io::Error::other(format!(
-                "secret {} is not set: see weft secret set",
-                policy.secret
-            ))
-        })?;
+        let secret = self.backup().secret()?;
         host_network::check_egress(shared.egress, &policy.repository)?;
         host_network::enter()?;
         order
@@ -260,29 +330,8 @@ impl Attempt {
             (&staging, &private.join("restic")),
             &self.is_cancelled,
         )?;
-        let writer = Writer::open(&restic, order, records)?;
-        restic.check_cancelled()?;
-        for (volume, before) in records {
-            let mut record = writer.record.clone();
-            record.status = BackupStatus {
-                line: record.status.line,
-                ..before.status.clone()
-            };
-            record.write(root, std::slice::from_ref(volume))?;
-        }
-        let taken_s = self.stage(&restic).map_err(|error| {
-            // It may have filled the disk.
-            let _ = fs::remove_dir_all(&staging);
-            io::Error::other(format!("failed to make a staging copy: {error}"))
-        })?;
-        let history = writer.save()?;
-        self.edit_statuses(|status| {
-            status.taken_s = Some(taken_s);
-            if let Some(line) = &mut status.line {
-                (line.previous, line.restored_s) = (String::new(), None);
-            }
-        })?;
-        writer.prune(&history)
+        self.backup()
+            .write(&restic, records, || self.stage(&restic))
     }
 
     /// Brings the staging copy up to date, and returns the moment that it shows.

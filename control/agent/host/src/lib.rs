@@ -33,6 +33,8 @@ mod setup;
 mod shared;
 mod storage;
 mod supervisor;
+#[cfg(feature = "testing")]
+pub mod testing;
 
 use std::{
     collections::BTreeMap,
@@ -138,6 +140,7 @@ impl LocalDriver {
             reason: lifecycle.reason().to_owned(),
             families: record.families,
             image: record.image_status(),
+            is_listening: false,
         };
         let failed = |error| {
             let reason = format!("failed to start the instance's supervisor: {error}");
@@ -169,6 +172,7 @@ impl LocalDriver {
             local_ports: Default::default(),
             backups: Default::default(),
             has_frozen_probes: false,
+            is_listening: false,
             signalled,
         };
         self.shared.publish(&id, status);
@@ -198,6 +202,7 @@ impl LocalDriver {
             reason,
             families: Families::BOTH,
             image: Default::default(),
+            is_listening: false,
         };
         self.shared.publish(id, status);
     }
@@ -261,6 +266,7 @@ impl Driver for LocalDriver {
                 reason: String::new(),
                 families: Families::BOTH,
                 image: Default::default(),
+                is_listening: false,
             };
             return self.shared.publish(id, gone);
         };

@@ -75,6 +75,8 @@ pub(crate) struct Supervisor {
     pub(crate) backups: Schedule,
     /// True while probes run that a backup has frozen.
     pub(crate) has_frozen_probes: bool,
+    /// True once a process without probes has listened on one of its ports.
+    pub(crate) is_listening: bool,
 }
 
 impl Supervisor {
@@ -190,6 +192,7 @@ impl Supervisor {
             self.record.is_serving = false;
             self.save_record();
             self.probes.clear();
+            self.is_listening = false;
             match exit.filter(|exit| exit.completes(self.record.run.runtime.restart_policy())) {
                 Some(exit) => self.complete(exit.code, reason),
                 None => self.lifecycle.on(Event::Ended(reason), Instant::now()),
@@ -230,7 +233,7 @@ impl Supervisor {
         (ours.group, ours.publishes_unready) = (run.group, run.publishes_unready);
         (ours.transfer, ours.mover, ours.backup) = (run.transfer, run.mover, run.backup);
         ours.keeps_image_volumes |= run.keeps_image_volumes;
-        ours.copies = run.copies;
+        (ours.copies, ours.must_listen) = (run.copies, run.must_listen);
         if *ours == before {
             return;
         }
@@ -279,6 +282,7 @@ impl Supervisor {
             reason: self.lifecycle.reason().to_owned(),
             families: self.record.families,
             image: self.image_status(),
+            is_listening: self.is_listening,
         };
         if is_serving
             && status.reason.is_empty()
@@ -359,13 +363,7 @@ impl Supervisor {
         if let Some(event) = self.prepare_container() {
             return event;
         }
-        if self
-            .record
-            .run
-            .mover
-            .as_ref()
-            .is_some_and(|it| it.role == Role::Check)
-        {
+        if self.record.run.is_check() {
             return Event::Completed {
                 code: 0,
                 reason: "it can run here".to_owned(),

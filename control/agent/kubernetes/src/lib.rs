@@ -27,7 +27,6 @@ use std::{
 use control_model::{
     assignment::Run,
     copy_order::Retirement,
-    mover::Role,
     name::{InstanceId, ServiceName},
     publish::Publication,
     usage::Stats,
@@ -228,12 +227,14 @@ impl Driver for KubernetesDriver {
                     .transpose()?;
                 let variants =
                     Variants::of(&service, mover.as_ref().unwrap_or(run), &self.shared.attach)?;
-                Ok(variants.choose(&self.shared.orders(), id, wanted))
+                let manifest = variants.choose(&self.shared.orders(), id, wanted);
+                let node = run.volume_node.as_ref().or(run.preferred_node.as_ref());
+                Ok(match run.is_check() {
+                    true => manifest.into_check(&service, id, node),
+                    false => manifest,
+                })
             });
         match manifest {
-            Ok(_) if run.mover.as_ref().is_some_and(|it| it.role == Role::Check) => self
-                .shared
-                .publish(id, status(State::Completed(0), String::new())),
             Ok(manifest) => {
                 self.shared
                     .orders()

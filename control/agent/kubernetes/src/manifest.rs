@@ -24,13 +24,13 @@ use serde_json::{Map, Value, json};
 pub(super) use self::{
     image::login_name,
     security::{ImageUser, Profile},
-    slot::{Claim, REQUEST, SLOT, VOLUME, claim_name, set_name, slot_secret_name},
+    slot::{
+        Claim, REQUEST, SLOT, Slot, VOLUME, check_name, claim_name, set_name, slot_secret_name,
+    },
 };
-use self::{
-    security::Security,
-    slot::{Slot, slot_labels},
-};
+use self::{security::Security, slot::slot_labels};
 
+mod check;
 pub(crate) mod host_aliases;
 mod image;
 pub(crate) mod mover;
@@ -360,7 +360,7 @@ impl Manifest {
             "apiVersion": slot.kind().0,
             "kind": slot.kind().1,
             "metadata": {
-                "name": set_name(service, slot.instance),
+                "name": slot.workload_name(service),
                 "namespace": service.namespace,
                 "labels": labels,
                 "annotations": { VERSION: self.version, INSTANCE: instance },
@@ -433,7 +433,7 @@ impl Manifest {
 
     fn owned_secret(&self, service: &ServiceName, (name, uid): (&str, &str), data: Value) -> Value {
         let ((version, kind), owner) = match &self.slot {
-            Some(slot) => (slot.kind(), set_name(service, slot.instance)),
+            Some(slot) => (slot.kind(), slot.workload_name(service)),
             None => (("apps/v1", "Deployment"), object_name(service)),
         };
         json!({

@@ -30,6 +30,8 @@ pub struct OwnHost {
     pub agent_port: Option<u16>,
     /// Set if a worker may take over from this agent.
     pub standby: Option<StandbySettings>,
+    /// As [`HostFacts::agent_settings`].
+    pub settings: String,
 }
 
 impl Cluster {
@@ -50,6 +52,7 @@ impl Cluster {
                 true => facts.unwrap_or_default(),
                 false => HostFacts {
                     agent_port: self.own_host.agent_port,
+                    agent_settings: self.own_host.settings.clone(),
                     managed_by: Some(ManagedBy::Agent),
                     is_standby: true,
                     ..host_facts(name, facts, self.own_host.labels.get(name))

@@ -90,6 +90,7 @@ mod tests {
             exit_code: None,
             image: Default::default(),
             terminating: Vec::new(),
+            is_listening: false,
         };
         Arc::new(Report {
             instances: (0..).zip(phases).map(instance).collect(),

@@ -17,6 +17,7 @@ fn instance(phase: Phase) -> InstanceReport {
         exit_code: None,
         image: Default::default(),
         terminating: Vec::new(),
+        is_listening: false,
     }
 }
 

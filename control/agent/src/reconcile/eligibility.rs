@@ -94,6 +94,9 @@ impl<'a> View<'a> {
                 eligibility.preferred.insert(name.clone());
             }
         }
+        if eligibility.preferred.is_empty() {
+            eligibility.preferred.extend(run.preferred_node.clone());
+        }
         eligibility
     }
 
@@ -146,8 +149,13 @@ impl<'a> View<'a> {
             Want::Run(run) => self.data_host(&order.id, run),
             Want::Stop => None,
         };
+        let cluster = match &order.want {
+            Want::Run(run) => run.env.get("WEFT_CLUSTER"),
+            Want::Stop => None,
+        };
+        let cluster = cluster.map_or("CLUSTER", String::as_str);
         let way_out =
-            |node| format!("weft node drain CLUSTER/{node} --abandon-data starts it without");
+            |node| format!("weft node drain {cluster}/{node} --abandon-data starts it without");
         match data {
             Some(DataHost::Removed(node)) => Some(format!(
                 "it waits for its volumes on node {node}, which has left the cluster; {}",
@@ -241,6 +249,8 @@ fn mismatch(needs: &NodeNeeds<'_>, host: &HostFacts) -> Option<String> {
         "is too old for the container's options: upgrade it".to_owned()
     } else if let Some(field) = needs.host_field.filter(|_| !host.is_current_host()) {
         format!("is too old for {field}: upgrade it")
+    } else if !host.runtime_failure.is_empty() {
+        format!("has no working container runtime: {}", host.runtime_failure)
     } else {
         "has no container runtime: install runc or crun".to_owned()
     })

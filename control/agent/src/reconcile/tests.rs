@@ -57,6 +57,7 @@ impl Scene {
 
     pub(crate) fn view(&self) -> View<'_> {
         View {
+            restore_at: None,
             orders: Some(&self.orders),
             statuses: &self.statuses,
             nodes: &self.nodes,
@@ -96,6 +97,7 @@ impl Scene {
             reason: "why".to_owned(),
             families: Families::BOTH,
             image: Default::default(),
+            is_listening: false,
         };
         self.statuses.insert(id.clone(), status);
     }
@@ -179,7 +181,7 @@ fn orders_to_run_are_spread_over_the_ready_nodes() {
 }
 
 #[test]
-fn after_a_contact_nothing_starts_before_the_stops_are_done() {
+fn in_a_cluster_that_was_lost_nothing_starts_before_the_stops_are_done() {
     let mut scene = Scene::new();
     let (old, new) = (id("s", 1), id("t", 2));
     scene.order(&old, Want::Stop);
@@ -188,7 +190,10 @@ fn after_a_contact_nothing_starts_before_the_stops_are_done() {
     scene.contact = Contact::AwaitsOrders;
     assert_eq!(scene.does(), [stops(&old, 5000)]);
     scene.contact = Contact::StopsFirst;
-    assert_eq!(scene.does(), [stops(&old, 5000)]);
+    assert_eq!(scene.does(), [stops(&old, 5000), starts(&new, "n1")]);
+    scene.cut_off = true;
+    assert_eq!(scene.does(), [stops(&old, 1500)]);
+    scene.hurried.insert(old.clone());
     scene.has(&old, "n1", State::Stopping);
     assert_eq!(scene.does(), []);
     scene.has(&old, "n1", State::Gone);
@@ -453,6 +458,7 @@ fn scenes() -> impl Strategy<Value = Scene> {
         scene.lease_ends = lease.then(|| scene.now + Duration::from_secs(1));
         scene.contact =
             [Contact::Settled, Contact::AwaitsOrders, Contact::StopsFirst][usize::from(contact)];
+        scene.cut_off = scene.contact == Contact::StopsFirst;
         scene
     })
 }

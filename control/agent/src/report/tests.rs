@@ -117,6 +117,7 @@ fn only_an_agent_that_spreads_replicas_over_its_nodes_says_so() {
         (NodeStrategy::Pack, false, false),
     ] {
         let view = View {
+            restore_at: None,
             strategy,
             has_scheduler,
             ..scene.view()

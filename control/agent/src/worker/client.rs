@@ -319,7 +319,11 @@ impl AgentClient {
                             it.answered = now();
                             it.leased = if left.is_zero() { it.leased } else { it.answered };
                         });
-                        let Some(ends) = ends.filter(|_| !left.is_zero()) else { continue };
+                        let Some(ends) = ends.filter(|_| !left.is_zero()) else {
+                            // There is no lease left to save.
+                            interval = RENEW_INTERVAL;
+                            continue;
+                        };
                         interval = (left / 8).clamp(MIN_RENEW_INTERVAL, RENEW_INTERVAL);
                         renew_at = renew_at.min(time::Instant::now() + interval);
                         AgentEvent::Granted(ends)

@@ -18,10 +18,11 @@ use control_model::{
 };
 use weft_agent_driver::{Driver, State, Status, Statuses};
 
-use crate::{cluster::show, reconcile::CUT_OFF_GRACE, store::WorkerState};
-
-/// Time that a worker waits for its agent before it restores instances by itself.
-pub const RESTORE_DELAY: Duration = Duration::from_secs(3);
+use crate::{
+    cluster::show,
+    reconcile::{CUT_OFF_GRACE, RESTORE_DELAY},
+    store::WorkerState,
+};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Contact {

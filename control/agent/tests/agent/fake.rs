@@ -526,6 +526,7 @@ impl FakeDriver {
                     reason: String::new(),
                     families: weft_agent_driver::Families::BOTH,
                     image: Default::default(),
+                    is_listening: false,
                 });
             status.state = state;
             if let Some(node) = node {

@@ -57,6 +57,9 @@ pub struct Node {
     /// Its container runtime and version, if it has one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub runtime: Option<String>,
+    /// The reason why it has none, with the way out.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub runtime_failure: Option<String>,
     /// Its labels, for `nodeSelector`.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub labels: BTreeMap<String, String>,

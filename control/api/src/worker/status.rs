@@ -18,6 +18,9 @@ pub struct Status {
     pub families: Families,
     #[serde(default, skip_serializing_if = "ImageStatus::is_default")]
     pub image: ImageStatus,
+    /// True if it lacks probes, and listens on one of its ports.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_listening: bool,
 }
 
 impl Status {
@@ -31,6 +34,7 @@ impl Status {
             reason: reason.to_owned(),
             families: Families::BOTH,
             image: ImageStatus::default(),
+            is_listening: false,
         }
     }
 

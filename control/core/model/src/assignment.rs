@@ -76,6 +76,15 @@ pub struct Run {
     /// The node that has the slot's data. The instance starts only where it sees that data, even on a drained node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub volume_node: Option<String>,
+    /// The node that it takes if that has room: the one of its predecessor, or the one that has pulled its image.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub preferred_node: Option<String>,
+    /// True for a job with `restart: never` that has had a node. A driver that finds no trace of it must not start it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_begun: bool,
+    /// True if it [lacks probes](Runtime::lacks_probes), and is ready only once it listens on one of its ports.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub must_listen: bool,
     /// The names in `hosts` that a container resolves to its own addresses instead, so that it can bind to them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub own_names: Vec<String>,
@@ -153,6 +162,12 @@ impl Run {
                 .existing_volumes
                 .iter()
                 .any(|it| it.as_str() == IMAGE_VOLUMES)
+    }
+
+    /// True if its driver only pulls its image and checks that it could start.
+    #[must_use]
+    pub fn is_check(&self) -> bool {
+        self.mover.as_ref().is_some_and(|it| it.role == Role::Check)
     }
 
     /// Its order, if it runs Weft's own program.

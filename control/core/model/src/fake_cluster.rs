@@ -198,6 +198,7 @@ impl Cluster {
             exit_code: None,
             image: Default::default(),
             terminating: Vec::new(),
+            is_listening: false,
         };
         let running = self.running.iter().map(|(id, (name, _))| {
             let node = &self.nodes[name];

@@ -109,6 +109,11 @@ features! {
     14 LostHistory "leads that find a member ahead of them begin a new incarnation; nodes report a table that they fail to apply",
     14 FailureRecords "the leads record since when an instance keeps failing, and a code for each failed migration",
     14 OldUploads "an upload that comes back with a rollback or a restore changes no existing volume",
+    14 Checks "an image is pulled, and a program checked, before the instance that it replaces is stopped; a published port stays open meanwhile",
+    14 Listeners "an instance without probes is ready only once it listens, if its predecessor did",
+    14 ImageRollbacks "`weft rollback` tells versions apart by their digests",
+    14 HostSettings "the leads know each cluster's kind, its agent's `accepts` and `takeover`, and why a node runs no containers",
+    14 Duplicates "after a restore, an unknown instance is stopped if another serves its slot",
 }
 
 #[cfg(test)]

@@ -28,6 +28,12 @@ pub struct HostFacts {
     /// The container runtime and its version. A node with a known architecture and no runtime takes no images.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub runtime: String,
+    /// The reason why it runs no containers, with the way out.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub runtime_failure: String,
+    /// The agent's `accepts` and `takeover` as a JSON object, if it runs here and has either. `weft setup --restore` reads them.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub agent_settings: String,
     /// The published ports that the node was ordered to open.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub ports: Vec<PortStatus>,
@@ -57,6 +63,14 @@ pub struct HostFacts {
     pub table_failure: String,
 }
 
+/// The kind of driver that runs a cluster's instances.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum ClusterKind {
+    Hosts,
+    Kubernetes,
+}
+
 /// The resource that a host is short of.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -78,6 +92,17 @@ impl HostFacts {
     #[must_use]
     pub fn is_default(&self) -> bool {
         *self == Self::default()
+    }
+
+    /// `None` if its agent has not described it.
+    #[must_use]
+    pub fn kind(&self) -> Option<ClusterKind> {
+        match self.managed_by {
+            Some(_) => Some(ClusterKind::Hosts),
+            None => {
+                (self.knows_options || !self.arch.is_empty()).then_some(ClusterKind::Kubernetes)
+            }
+        }
     }
 
     /// True for a plain host that knows shared volumes, uploads and restricted ports.

@@ -119,6 +119,9 @@ pub struct InstanceReport {
     /// Its earlier pods that still finish their requests.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub terminating: Vec<TerminatingPod>,
+    /// True if it is ready, [lacks probes](crate::goal::Runtime::lacks_probes) and listens on one of its ports.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_listening: bool,
 }
 
 /// A pod that Kubernetes deletes while its instance goes on in another. It keeps its flows and gets no new ones.

@@ -157,6 +157,13 @@ fn advance(kb: &KnowledgeBase, inputs: &Inputs, now_ms: u64) -> Vec<Command> {
     running
         .filter_map(|(slot, migration)| {
             let event = match migration::observe(kb, slot, migration, now_ms) {
+                Some(Event::TargetReady)
+                    if (migration.state, migration.reason) == (State::Checking, Reason::Update) =>
+                {
+                    Pace::of(kb, &slot.service, now_ms)
+                        .may_stop(slot)
+                        .then_some(Event::TargetReady)
+                }
                 Some(Event::TargetReady) => company::event(kb, slot, migration, now_ms),
                 Some(Event::Drained) => updates::release_source(kb, slot, migration, now_ms),
                 None if is_late(kb, inputs, slot, migration, now_ms) => Some(Event::TargetFailed),
@@ -183,7 +190,7 @@ fn is_late(
     let target = bindings.and_then(|bindings| bindings.get(&migration.target));
     let limit_ms = target.map_or(inputs.start_ms, |target| start_limit_ms(inputs, target));
     let pulled_ms = target.map_or(0, |target| kb.pulled_ms(target, now_ms));
-    migration.state == State::Starting
+    matches!(migration.state, State::Starting | State::Checking)
         && now_ms.saturating_sub(migration.state_since_ms) >= limit_ms.saturating_add(pulled_ms)
 }
 

@@ -98,8 +98,11 @@ fn run(kb: &KnowledgeBase, slot: &Slot, epoch: u64, binding: &Binding) -> Run {
         spread: template.one_per_node.then_some(NodeSpread {
             restarts: template.restarts,
         }),
-        pinned_image: kb.ordered_image(&slot.service, template),
+        pinned_image: kb.ordered_image(&slot.service, binding.version()),
         volume_node: kb.volume_node(slot, binding),
+        preferred_node: kb.preferred_node(slot, epoch, binding),
+        has_begun: binding.runs_once() && !binding.node.is_empty(),
+        must_listen: kb.must_listen(slot, binding),
         instance_hosts,
         any_port: goal.is_some_and(|it| it.any_port),
         publishes_unready: goal.is_some_and(|it| it.publishes_unready),
@@ -119,5 +122,6 @@ fn run(kb: &KnowledgeBase, slot: &Slot, epoch: u64, binding: &Binding) -> Run {
             .map(Box::new),
     };
     kb.order_mover(slot, &mut run);
+    kb.order_check(slot, epoch, binding, &mut run);
     run
 }

@@ -16,6 +16,7 @@ use control_model::{
     facts::ClusterFacts,
     feature::Feature,
     goal::{Application, Port, Requests, Runtime, Writers},
+    host::ClusterKind,
     name::{AppName, Atom, InstanceId, Name, ServiceName, Slot},
     paths::{ClusterPairs, ClusterPaths},
     placement::Decision,
@@ -63,6 +64,7 @@ use crate::{
 
 mod admission;
 mod backups;
+mod checks;
 mod claims;
 mod cluster;
 mod dependencies;
@@ -85,7 +87,7 @@ mod replicas;
 mod reports;
 mod restarts;
 mod restore;
-mod rewind;
+pub(crate) mod rewind;
 mod scalings;
 mod services;
 mod slots;
@@ -256,6 +258,9 @@ pub struct Cluster {
     /// `None` while the agent that has joined serves it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub successor: Option<Successor>,
+    /// The kind that its nodes last showed, which holds while it has none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub kind: Option<ClusterKind>,
     pub nodes: BTreeMap<Atom, Node>,
 }
 
@@ -361,6 +366,9 @@ pub struct Service {
     /// The instances that were stopped on purpose while ready, and whose successors have not been ready yet.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub gaps: BTreeSet<u32>,
+    /// The clusters that they were stopped in, which keep their published ports open meanwhile.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub gap_clusters: BTreeMap<u32, Name>,
     /// The last [`SCALINGS_KEPT`] changes of its replicas.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub scalings: Option<Arc<VecDeque<Scaling>>>,
@@ -450,6 +458,9 @@ pub struct Binding {
     /// True if it is kept from its agent until its service's `dependsOn` is met.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_withheld: bool,
+    /// The version that it only checks, before the slot's live instance stops for that.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub checks: Option<Arc<Template>>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failures: Option<Box<FailureStreak>>,
 }

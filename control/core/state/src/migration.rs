@@ -8,6 +8,7 @@
 //!     `---------> RolledBack <------------------'                           ' the target is bound when the source is gone
 //!
 //!  SourceLost, in each state before Stopping: the target takes over at once, the stop is owed.
+//!  Checking comes before Stopping where the source must stop first. It ends like Starting, or goes on with SourceLost.
 //! ```
 //!
 //! The state is in the Knowledge Base and deadlines are in log time, so a new leader resumes a migration. Rollback is
@@ -15,7 +16,7 @@
 
 use control_model::{
     feature::Feature,
-    name::{InstanceId, Name, Slot},
+    name::{Atom, InstanceId, Name, Slot},
     report::Phase,
     table::BindingState,
 };
@@ -93,6 +94,9 @@ pub struct Migration {
     /// True for that of a transfer.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub copies_data: bool,
+    /// The node that has checked the target, and so has its image.
+    #[serde(default, skip_serializing_if = "str::is_empty")]
+    pub checked_node: Atom,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -117,6 +121,8 @@ pub enum State {
     RolledBack,
     /// A [transfer](crate::transfer) moves it, and no event applies.
     Copying,
+    /// The source serves on, and will stop first. The target is a check, which pulls the image.
+    Checking,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -151,6 +157,8 @@ pub enum Action {
     TakeOver,
     /// The source takes new flows again; the target stops.
     RollBack,
+    /// The check and the source stop, and the target gets an epoch of its own.
+    StopFirst,
     /// The target is bound, where it is not yet (`writers: one`).
     BindTarget,
 }
@@ -207,9 +215,12 @@ pub fn step(state: State, event: Event, at: EventTime) -> (State, Option<Action>
             (State::Draining { deadline_ms }, Some(Action::Drain))
         }
         (State::Draining { .. }, Event::Drained) => (State::Stopping, Some(Action::StopSource)),
+        (State::Checking, Event::TargetReady | Event::SourceLost) => {
+            (State::Stopping, Some(Action::StopFirst))
+        }
         (State::Stopping, Event::SourceGone) => (State::Done, Some(Action::BindTarget)),
         (
-            State::Starting | State::Repointing { .. } | State::Draining { .. },
+            State::Checking | State::Starting | State::Repointing { .. } | State::Draining { .. },
             Event::TargetFailed | Event::Cancel,
         ) => (State::RolledBack, Some(Action::RollBack)),
         (
@@ -254,6 +265,16 @@ pub fn observe(
             Event::SourceLost
         });
     };
+    if migration.state == State::Checking {
+        return match target.phase {
+            // Only a restore changes the version under a check.
+            _ if !kb.is_current(&slot.service, target) => Some(Event::Cancel),
+            Phase::Completed | Phase::Ready => Some(Event::TargetReady),
+            _ => source
+                .filter(|it| !kb.is_ready(it))
+                .map(|_| Event::SourceLost),
+        };
+    }
     if migration.state == State::Starting && target.phase == Phase::Ready {
         match publish::obstacle(kb, &slot.service, migration) {
             Some(Obstacle::Pending(_)) => return None,
@@ -285,7 +306,9 @@ pub fn observe(
         State::Draining { deadline_ms } => {
             now_ms >= deadline_ms || concerned.drained(&slot.at(migration.source))
         }
-        State::Stopping | State::Done | State::RolledBack | State::Copying => false,
+        State::Stopping | State::Done | State::RolledBack | State::Copying | State::Checking => {
+            false
+        }
     };
     let event = match migration.state {
         State::Starting => Event::TargetReady,

@@ -129,7 +129,7 @@ fn ports_in<'a>(
 ) -> Vec<&'a PublishedPort> {
     let ports = kb.goal(service).into_iter().flat_map(|it| &it.published);
     let is_here = |port: &&PublishedPort| match port.clusters.is_empty() {
-        true => index.is_bound_in(service, cluster),
+        true => index.is_present_in(kb, service, cluster),
         false => port.clusters.contains(cluster),
     };
     ports.filter(is_here).collect()

@@ -41,6 +41,8 @@ pub struct Secret {
 #[serde(transparent)]
 pub struct Secrets(BTreeMap<Name, BTreeMap<Name, Secret>>);
 
+crate::base::rewind::log_times! { Secrets: 0; }
+
 impl Secrets {
     #[must_use]
     pub fn is_empty(&self) -> bool {

@@ -16,6 +16,8 @@ use std::{collections::BTreeMap, fmt, sync::Arc};
 
 use control_model::{
     copy::CopyName,
+    feature::Feature,
+    host::{ClusterKind, HostFacts},
     mover::{MOVERS_PREFIX, MovedVolume, MoverStatus, TransferLimits},
     name::{AppName, Atom, Name, Slot},
     secret::Value,
@@ -171,14 +173,20 @@ impl KnowledgeBase {
             && (record.node == host.node || is_shared(&record.node) && is_shared(&host.node))
     }
 
-    /// Also true for an agent before 0.2.0.
     #[must_use]
     pub fn is_kubernetes(&self, cluster: &Name) -> bool {
-        self.clusters.get(cluster).is_some_and(|it| {
-            it.nodes
-                .values()
-                .all(|it| it.report.host.managed_by.is_none())
-        })
+        let Some(cluster) = self.clusters.get(cluster) else {
+            return false;
+        };
+        let mut hosts = cluster.nodes.values().map(|it| &it.report.host);
+        match self.supports(Feature::HostSettings) {
+            true => {
+                cluster.kind.or_else(|| hosts.find_map(HostFacts::kind))
+                    == Some(ClusterKind::Kubernetes)
+            }
+            // That is also true of an agent before 0.2.0, and of a cluster without nodes.
+            false => hosts.all(|it| it.managed_by.is_none()),
+        }
     }
 
     /// The transfers without their keys.

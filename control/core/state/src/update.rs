@@ -56,6 +56,9 @@ pub struct Versions {
     /// The current version's uploads that came back with a rollback or a restore. Volumes may have had later ones.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub old_uploads: BTreeSet<String>,
+    /// The slots that have listened on a port although they lack probes, in this version or those that it follows.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub listeners: BTreeSet<u32>,
 }
 
 impl Versions {
@@ -91,6 +94,9 @@ pub struct Version {
     /// Its digest, if a node has resolved its tag.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub image: Option<Arc<ResolvedImage>>,
+    /// As [`Versions::listeners`].
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub listeners: BTreeSet<u32>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -212,11 +218,26 @@ impl KnowledgeBase {
         self.min_ready_ms(name).unwrap_or_else(by_default)
     }
 
-    /// Whether the binding runs the service's current version.
+    /// Whether the binding runs or checks the service's current version.
     #[must_use]
     pub fn is_current(&self, name: &ServiceName, binding: &Binding) -> bool {
         let service = self.services.get(name);
-        service.is_some_and(|it| it.template == binding.template)
+        service.is_some_and(|it| it.template == *binding.version())
+    }
+
+    /// True if a binding lacks probes, and its slot has listened before. It would refuse calls until it does so too.
+    pub(crate) fn must_listen(&self, slot: &Slot, binding: &Binding) -> bool {
+        let Some(service) = self.services.get(&slot.service) else {
+            return false;
+        };
+        let mut earlier = service.versions.earlier.iter();
+        let listeners = match service.template == binding.template {
+            true => Some(&service.versions.listeners),
+            false => earlier
+                .find(|it| it.template == binding.template)
+                .map(|it| &it.listeners),
+        };
+        listeners.is_some_and(|it| it.contains(&slot.instance))
     }
 
     /// Whether a binding's failure says something about the service: that of a replaced version does not.

@@ -276,7 +276,7 @@ async fn register(
     let now_ms = lead.log_now_ms();
     let admits = |base: &KnowledgeBase| base.admits(cluster, hello.session, now_ms);
     if !lead.replica.read(admits) {
-        return Err(Status::unavailable(format!(
+        return Err(Status::already_exists(format!(
             "cluster {cluster} already has another agent: if that one is gone, wait until its lease expires; an agent restarted with the same --state reconnects at once"
         )));
     }

@@ -244,6 +244,7 @@ mod tests {
             exit_code: None,
             image: Default::default(),
             terminating: Vec::new(),
+            is_listening: false,
         }
     }
 

@@ -378,6 +378,7 @@ spec:
                 exit_code: None,
                 image: Default::default(),
                 terminating: Vec::new(),
+                is_listening: false,
             }
         };
         let report = Report {
@@ -605,6 +606,7 @@ spec:
             exit_code: None,
             image: Default::default(),
             terminating: Vec::new(),
+            is_listening: false,
         };
         let command = Command::Report {
             cluster: edge(),

@@ -183,6 +183,7 @@ pub(crate) mod tests {
                 downtime: control_state::base::Downtime::default(),
                 drained_nodes: BTreeMap::new(),
                 nodes: BTreeMap::new(),
+                kind: None,
             };
             (format!("c{number}").parse().unwrap(), cluster)
         };

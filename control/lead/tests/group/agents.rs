@@ -97,6 +97,7 @@ pub(crate) fn running(id: &InstanceId) -> InstanceReport {
         exit_code: None,
         image: Default::default(),
         terminating: Vec::new(),
+        is_listening: false,
     }
 }
 
@@ -104,7 +105,8 @@ pub(crate) fn running(id: &InstanceId) -> InstanceReport {
 fn is_transient(status: &Status) -> bool {
     let causes = std::iter::successors(std::error::Error::source(status), |it| it.source());
     let mut causes = causes.filter_map(|it| it.downcast_ref::<std::io::Error>());
-    status.code() == Code::Unavailable || causes.any(|it| it.kind() == std::io::ErrorKind::TimedOut)
+    matches!(status.code(), Code::Unavailable | Code::AlreadyExists)
+        || causes.any(|it| it.kind() == std::io::ErrorKind::TimedOut)
 }
 
 /// The agent's side of a stream.

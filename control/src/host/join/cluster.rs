@@ -31,6 +31,9 @@ pub(crate) struct ClusterOptions {
     listen: Option<SocketAddr>,
     #[command(flatten)]
     pub(crate) node: NodeOptions,
+    /// Further lines of the agent's file, from a backup.
+    #[arg(skip)]
+    pub(crate) restored: String,
 }
 
 impl ClusterOptions {
@@ -54,7 +57,7 @@ impl ClusterOptions {
         let renewal = ("--node-credentials", "/etc/weft/node".to_owned());
         settings.env(AGENT_ENV, &values, &[renewal])?;
 
-        let text = self.agent_yaml(cluster, node)?;
+        let text = self.agent_yaml(cluster, node)? + &self.restored;
         Config::parse(&text, AGENT_YAML.name.as_ref())?;
         let mut expected = self.node.expected(node);
         expected.push(Expected::new(&["cluster"], cluster.as_str()));

@@ -291,7 +291,7 @@ impl Host {
         })?;
         if container_runtime.is_empty() {
             eprintln!(
-                "warning: this node cannot run container images: install runc or crun, and restart weft-{}",
+                "warning: this node cannot run container images: install runc or crun, or else see the cause in journalctl -u weft-{0}; then restart weft-{0}",
                 units[0]
             );
         }

@@ -76,24 +76,26 @@ impl LeadConnector for SimConnector {
     }
 }
 
-pub(crate) fn facts() -> ClusterFacts {
+pub(crate) fn facts(position: AgentPosition) -> ClusterFacts {
+    let (tier, region, price) = match position.cluster {
+        1 if position.is_of_users => (Tier::Cloud, "fr", 10_000),
+        2 if position.is_of_users => (Tier::Fog, "de", 30_000),
+        _ => (Tier::Edge, "de", 20_000),
+    };
     ClusterFacts {
-        cpu_price_ueur_h: 20_000,
+        cpu_price_ueur_h: price,
         memory_price_ueur_h: 2_000,
         egress_price_ueur_gib: 10_000,
         cpu_power_mw: 5_000,
         carbon_g_kwh: 300,
-        ..ClusterFacts::new(Tier::Edge, "de")
+        ..ClusterFacts::new(tier, region)
     }
 }
 
-fn node_names(
-    AgentPosition {
-        host, has_standbys, ..
-    }: AgentPosition,
-) -> impl Iterator<Item = String> {
+fn node_names(position: AgentPosition) -> impl Iterator<Item = String> {
+    let has_one = position.has_standbys || position.is_of_users;
     // A second agent by the same name has machines of its own, which call themselves alike.
-    (0..if has_standbys { 1 } else { NODES }).map(move |node| format!("n{node}-{host}"))
+    (0..if has_one { 1 } else { NODES }).map(move |node| format!("n{node}-{}", position.host))
 }
 
 /// The capacity of each node of a first host.
@@ -114,6 +116,8 @@ pub(crate) struct AgentPosition {
     pub(crate) workers: usize,
     /// True if workers may take over. The first host then has one node.
     pub(crate) has_standbys: bool,
+    /// True in the profile `users`, whose clusters differ and have one node per host.
+    pub(crate) is_of_users: bool,
 }
 
 impl AgentHost {
@@ -224,7 +228,8 @@ impl AgentHost {
     pub(crate) fn step(&mut self, now: u64, serving: &Serving) {
         for place in 0..=self.workers.len() {
             let machine = self.machines().nth(place).expect("it has been counted");
-            let agent = match self.position.has_standbys {
+            let changes = Some(machine.shelf.changes());
+            let agent = match self.position.has_standbys && changes != machine.agent_read {
                 true => takeover::agent_of(machine),
                 false => machine.agent,
             };
@@ -238,7 +243,7 @@ impl AgentHost {
             let machine = place
                 .checked_sub(1)
                 .map_or(&mut self.machine, |it| &mut self.workers[it].machine);
-            machine.agent = agent;
+            (machine.agent, machine.agent_read) = (agent, changes);
             machine.step(now, events.as_ref(), serving);
         }
     }
@@ -315,7 +320,7 @@ impl Seat {
             term: succession.as_ref().map(|(term, _)| *term),
             lines: self.connector(false),
             cluster: name,
-            facts: watch::channel(facts()).1,
+            facts: watch::channel(facts(self.position)).1,
             outbox: outgoing,
             conditions: telling,
             events: said,
@@ -324,9 +329,10 @@ impl Seat {
         let nodes = node_names(self.position).filter(|_| succession.is_none());
         let mut cluster = Cluster::new(nodes.map(|it| (it, capacity())).collect(), kept, now);
         cluster.is_successor = succession.is_some();
+        cluster.await_leads();
         cluster.silent_node = succession.and_then(|(_, node)| node);
         if self.position.has_standbys {
-            cluster.own_host.standby = Some(takeover::settings());
+            cluster.own_host.standby = Some(takeover::settings(self.position));
             cluster.own_host.agent_port = Some(AGENT_PORT);
         }
         let engine = Engine {

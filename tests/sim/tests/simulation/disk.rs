@@ -113,6 +113,11 @@ impl Disk {
         platter.durable.clone()
     }
 
+    /// The synced bytes, as a snapshot of the machine has them.
+    pub(crate) fn image(&self) -> Vec<u8> {
+        self.platter().durable.clone()
+    }
+
     /// Flips a bit in the first non-zero durable byte at or after `from`, modulo the disk's size. Returns its offset.
     pub(crate) fn rot(&self, from: usize, bit: u32) -> Option<usize> {
         let mut platter = self.platter();

@@ -1,6 +1,6 @@
 //! A simulated lead host: its own runtime with a paused clock, a disk and a wall clock.
 //!
-//! Hosts run one after the other, each for a [`HOP`]; what one sends arrives at another in a later turn. A crash
+//! Hosts run one after the other, each for a hop; what one sends arrives at another in a later turn. A crash
 //! drops the runtime with all its tasks at whatever await they are.
 
 use std::{
@@ -32,16 +32,19 @@ use weft_lead::{Clock, Join, Running, Settings, WorkerPool, World};
 use crate::{
     disk::Disk,
     line::{Lines, NODE_LINE, SimSegment},
-    network::{Answer, HOP, HostId, HostWire, Network, ReplySlot, SimMessage, address},
+    network::{Answer, HostId, HostWire, Network, ReplySlot, SimMessage, address},
     random::Random,
     time::HostClock,
     worker::{first_host, node_name},
 };
 
 /// The time of day when a simulation begins, milliseconds.
-const MORNING: u64 = 1_800_000_000_000;
+pub(crate) const MORNING: u64 = 1_800_000_000_000;
 /// The largest answer that is read, bytes.
 const LIMIT: usize = 64 << 20;
+
+/// The host numbers that are reserved for leads. The clients have the next one.
+pub(crate) const LEADS: usize = 3;
 
 /// Maximum number of clusters; one lost cluster is less than a third.
 pub(crate) const CLUSTERS: usize = 4;
@@ -181,6 +184,12 @@ impl LeadHost {
         self.settings.join = Join { leads, advertised };
     }
 
+    /// Cuts the power, and puts an earlier image on its disk.
+    pub(crate) fn revert(&mut self, image: Vec<u8>) {
+        self.crash();
+        self.disk = Disk::new(image, 0, self.random.fork());
+    }
+
     /// Lets nothing on the machine run until `until`.
     pub(crate) fn sleep(&mut self, until: u64) {
         self.asleep = Some(until);
@@ -220,12 +229,12 @@ impl LeadHost {
         }
     }
 
-    /// Runs the machine from `now` for a [`HOP`].
+    /// Runs the machine from `now` for a hop.
     pub(crate) fn step(&mut self, now: u64) {
         if self.asleep.is_some_and(|until| until > now) {
             return;
         }
-        let arrivals = self.network.arrivals(self.id, now + HOP);
+        let arrivals = self.network.arrivals(self.id, now + self.network.hop());
         let Some(runtime) = &self.runtime else {
             for (at, parcel) in arrivals {
                 match parcel {
@@ -255,7 +264,6 @@ impl LeadHost {
                 let due = start + Duration::from_millis(at.saturating_sub(now));
                 let receive = InboundHandler {
                     host: self.id,
-                    leads: self.leads,
                     stage: self.stage.clone(),
                     clock: self.clock.clone(),
                     network: self.network.clone(),
@@ -267,7 +275,7 @@ impl LeadHost {
                     receive.parcel(parcel).await;
                 });
             }
-            sleep_until(start + Duration::from_millis(HOP)).await;
+            sleep_until(start + Duration::from_millis(self.network.hop())).await;
         });
     }
 }
@@ -293,7 +301,6 @@ async fn live(settings: Settings, world: World, stage: SharedStage) {
 /// A host's handler of incoming messages.
 struct InboundHandler {
     host: HostId,
-    leads: usize,
     stage: SharedStage,
     clock: HostClock,
     network: Network,
@@ -338,15 +345,15 @@ impl InboundHandler {
 
     /// The identity in a host's certificate.
     fn identity(&self, from: HostId, is_node: bool) -> Identity {
-        let role = if from < self.leads {
+        let role = if from < LEADS {
             Role::Lead { name: name(from) }
-        } else if from == self.leads {
+        } else if from == LEADS {
             Role::User {
                 name: "user".to_owned(),
                 access: Access::Admin,
             }
         } else {
-            let cluster = cluster_name((first_host(from) - agent_host(self.leads, 0)) % CLUSTERS);
+            let cluster = cluster_name((first_host(from) - agent_host(LEADS, 0)) % CLUSTERS);
             match is_node {
                 true => Role::Node {
                     cluster,
@@ -447,9 +454,9 @@ impl ClientHost {
         self.runtime.spawn(client);
     }
 
-    /// Runs the machine from `now` for a [`HOP`].
+    /// Runs the machine from `now` for a hop.
     pub(crate) fn step(&self, now: u64) {
-        let arrivals = self.network.arrivals(self.id, now + HOP);
+        let arrivals = self.network.arrivals(self.id, now + self.network.hop());
         self.runtime.block_on(async {
             let start = Instant::now();
             self.clock.set(now, start);
@@ -462,7 +469,7 @@ impl ClientHost {
                     });
                 }
             }
-            sleep_until(start + Duration::from_millis(HOP)).await;
+            sleep_until(start + Duration::from_millis(self.network.hop())).await;
         });
     }
 }

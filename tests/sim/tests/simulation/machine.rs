@@ -13,7 +13,7 @@ use weft_agent::event::Event;
 use crate::{
     host::runtime,
     line::{End, Lines},
-    network::{HOP, HostId, Network, SimMessage},
+    network::{HostId, Network, SimMessage},
     plant::{Plant, Serving},
     random::Random,
     state_dir::SimStateDir,
@@ -65,6 +65,8 @@ pub(crate) struct Machine {
     pub(crate) port: AgentPort,
     /// The host whose agent its nodes follow.
     pub(crate) agent: HostId,
+    /// The changes of the state directory when `agent` was read from it.
+    pub(crate) agent_read: Option<u64>,
     asleep: Option<u64>,
     pub(crate) has_power: bool,
 }
@@ -85,12 +87,13 @@ impl Machine {
             ran: 0,
             shelf: SimStateDir::new(random.fork(), own.clone()),
             own,
-            plant: Plant::new(nodes.iter().cloned(), random.fork()),
+            plant: Plant::new(id, nodes.iter().cloned(), random.fork()),
             nodes,
             fence_grace: 0,
             lines: Lines::new(id, HostClock::default(), network.clone()),
             port: AgentPort::default(),
             agent: id,
+            agent_read: None,
             network,
             asleep: None,
             has_power: true,
@@ -155,7 +158,7 @@ impl Machine {
         self.asleep = Some(until);
     }
 
-    /// Runs the machine from `now` for a [`HOP`]. `events` leads to the agent while the nodes reach it.
+    /// Runs the machine from `now` for a hop. `events` leads to the agent while the nodes reach it.
     pub(crate) fn step(
         &mut self,
         now: u64,
@@ -174,7 +177,7 @@ impl Machine {
             return;
         }
         self.asleep = None;
-        let arrivals = self.network.arrivals(self.id, now + HOP);
+        let arrivals = self.network.arrivals(self.id, now + self.network.hop());
         let Some(runtime) = &self.runtime else {
             if self.has_power {
                 self.clock.stop(now);
@@ -187,8 +190,8 @@ impl Machine {
             return;
         };
         let missed = self.own_time(self.ran);
-        let hop = Duration::from_millis(self.own_time(now + HOP) - own);
-        self.ran = now + HOP;
+        let hop = Duration::from_millis(self.own_time(now + self.network.hop()) - own);
+        self.ran = now + self.network.hop();
         runtime.block_on(async {
             if missed < own {
                 advance(Duration::from_millis(own - missed)).await;

@@ -26,12 +26,13 @@ mod network;
 #[path = "../../../../control/agent/tests/agent/node_messages.rs"]
 mod node_messages;
 mod plant;
+mod restic;
 mod run;
 mod state_dir;
 mod takeover;
 mod time;
 mod trace;
-mod transfers;
+mod users;
 mod watch;
 mod worker;
 
@@ -39,6 +40,7 @@ use std::{
     fs,
     ops::Range,
     panic,
+    path::PathBuf,
     process::Command,
     sync::{
         Mutex, MutexGuard, PoisonError,
@@ -54,6 +56,7 @@ use weft_history::random;
 use crate::{
     run::{Profile, Report, run},
     trace::Trace,
+    users::{generate, shrink::shrink, story::Story},
 };
 
 /// Seeds in an ordinary test run.
@@ -71,6 +74,16 @@ const QUIET: &str = "WEFT_SIM_QUIET";
 const FIRST: &str = "WEFT_SIM_FIRST";
 /// Overrides the profile, which otherwise depends on the seed.
 const PROFILE: &str = "WEFT_SIM_PROFILE";
+
+/// A story to run in place of the seed's.
+const STORY: &str = "WEFT_SIM_STORY";
+/// The folder for the stories that fail, once they are shrunk. Without it, none is.
+const FOUND: &str = "WEFT_SIM_FOUND";
+
+/// The seeds of generated users in an ordinary test run.
+const USER_SEEDS: u64 = 12;
+/// The failing stories of one run that are shrunk.
+const MAX_SHRUNK: usize = 3;
 
 /// Records a panic in any task, since tokio swallows them.
 static PANIC: Mutex<Option<String>> = Mutex::new(None);
@@ -94,10 +107,22 @@ fn play(seed: u64, trace: Trace) -> Report {
     panic::set_hook(Box::new(|panic| {
         *lock(&PANIC) = Some(panic.to_string());
     }));
+    let story = match std::env::var(STORY) {
+        Ok(text) => Some(text.parse::<Story>().expect("a story has numbers")),
+        Err(_) => (profile_of(seed) == Profile::Users).then(|| generate::story(seed)),
+    };
+    // The hosts sync each record of a volume, which costs nothing in memory.
+    let disks = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir());
+    let disks = disks.expect("there is a temporary directory");
+    std::env::set_current_dir(&disks).expect("it has just been made");
     let play = move || {
-        entropy::seed(seed);
+        entropy::seed(story.as_ref().map_or(seed, |it| it.seed));
+        entropy::set_time(0);
         // The receiver may have given up.
-        let _ = sender.send(run(seed, profile_of(seed), trace));
+        let _ = sender.send(match story {
+            Some(story) => users::run(&story, &trace),
+            None => run(seed, profile_of(seed), trace),
+        });
     };
     thread::Builder::new()
         .spawn(play)
@@ -115,12 +140,21 @@ fn play(seed: u64, trace: Trace) -> Report {
 
 /// Runs a seed in a process of its own.
 fn play_apart(seed: u64) -> Report {
+    play_with(seed, None)
+}
+
+fn play_story(story: &Story) -> Report {
+    play_with(story.seed, Some((STORY, &story.to_string())))
+}
+
+fn play_with(seed: u64, variable: Option<(&str, &str)>) -> Report {
     let program = std::env::current_exe().expect("a test program has a path");
     let output = Command::new(program)
         .args(["--exact", "the_given_seeds_keep_the_invariants"])
         .args(["--ignored", "--nocapture"])
         .env(SEED, seed.to_string())
         .env(QUIET, "1")
+        .envs(variable)
         .output()
         .expect("a test program can be started");
     let output = String::from_utf8_lossy(&output.stdout);
@@ -188,6 +222,15 @@ fn play_all(seeds: Range<u64>) -> (u64, u64) {
         began.elapsed(),
         processor_time() / reports.len() as f64
     );
+    let failing = reports
+        .iter()
+        .filter_map(|(seed, it)| Some((*seed, it.broken.as_ref()?)));
+    for (seed, violation) in failing
+        .filter(|it| profile_of(it.0) == Profile::Users)
+        .take(MAX_SHRUNK)
+    {
+        keep(seed, violation);
+    }
     let broken: Vec<_> = reports
         .into_iter()
         .filter(|(_, report)| report.broken.is_some())
@@ -198,6 +241,48 @@ fn play_all(seeds: Range<u64>) -> (u64, u64) {
         "seeds {broken:?}: cargo xtask sim --seed N prints a run"
     );
     (moved, offline)
+}
+
+/// Shrinks a seed's story, and writes it to the folder of findings.
+fn keep(seed: u64, violation: &str) {
+    let Some(folder) = std::env::var_os(FOUND).map(PathBuf::from) else {
+        return;
+    };
+    let (story, violation) = shrink(generate::story(seed), violation, |it| play_story(it).broken);
+    let (file, text) = (
+        folder.join(format!("{seed}.story")),
+        format!("# {violation}\n{story}"),
+    );
+    fs::create_dir_all(folder)
+        .and_then(|()| fs::write(&file, &text))
+        .expect("the folder is writable");
+    println!("\n{}:\n{text}", file.display());
+}
+
+#[test]
+fn generated_users_find_no_fault() {
+    let reports = Vec::from_iter((0..USER_SEEDS).map(|it| play_story(&generate::story(it))));
+    for (seed, report) in reports.iter().enumerate() {
+        assert_eq!(
+            report.broken, None,
+            "cargo xtask sim --profile users --seed {seed}"
+        );
+    }
+    assert!(reports.iter().any(|it| it.takeovers > 0) && reports.iter().any(|it| it.transfers > 0));
+}
+
+#[test]
+fn the_stories_of_past_faults_hold() {
+    for entry in fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/stories")).unwrap() {
+        let path = entry.unwrap().path();
+        let report = play_story(&fs::read_to_string(&path).unwrap().parse().unwrap());
+        assert_eq!(
+            report.broken,
+            None,
+            "cargo xtask sim --story {}",
+            path.display()
+        );
+    }
 }
 
 #[test]

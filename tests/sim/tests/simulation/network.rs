@@ -1,6 +1,6 @@
 //! The simulated network: requests, responses and connections, with delay, loss and partitions.
 //!
-//! A message takes at least [`HOP`], so that hosts can be run one after the other for that long without missing
+//! A message takes at least a hop, so that hosts can be run one after the other for that long without missing
 //! anything. A lost message is silence; messages may overtake each other, and openraft's own may arrive twice (the
 //! others travel over TCP, which does not repeat them). What belongs to a connection is sent again where it is lost.
 
@@ -24,7 +24,7 @@ use crate::{
     trace::Trace,
 };
 
-/// Minimum latency between hosts, milliseconds.
+/// The usual minimum latency between hosts, milliseconds.
 pub(crate) const HOP: u64 = 8;
 /// Retransmission timeout, milliseconds.
 const AGAIN: u64 = 250;
@@ -69,6 +69,7 @@ pub(crate) struct LinkQuality {
 struct Inner {
     /// Start of the current turn.
     turn: u64,
+    hop: u64,
     random: Random,
     weather: LinkQuality,
     /// Cut links, as (from, to).
@@ -80,12 +81,14 @@ struct Inner {
 }
 
 #[derive(Clone)]
-pub(crate) struct Network(Arc<Mutex<Inner>>);
+pub(crate) struct Network(Arc<Mutex<Inner>>, u64);
 
 impl Network {
-    pub(crate) fn new(random: Random, trace: Trace) -> Self {
+    /// A longer `hop` makes a run faster.
+    pub(crate) fn new(hop: u64, random: Random, trace: Trace) -> Self {
         let inner = Inner {
             turn: 0,
+            hop,
             random,
             weather: LinkQuality::default(),
             cut: BTreeSet::new(),
@@ -94,7 +97,12 @@ impl Network {
             lines: 0,
             trace,
         };
-        Self(Arc::new(Mutex::new(inner)))
+        Self(Arc::new(Mutex::new(inner)), hop)
+    }
+
+    /// The minimum latency between hosts, and the length of a turn, milliseconds.
+    pub(crate) fn hop(&self) -> u64 {
+        self.1
     }
 
     fn inner(&self) -> MutexGuard<'_, Inner> {
@@ -199,7 +207,7 @@ impl Network {
             piece => format!("#{line} {piece:?}"),
         };
         let weather = inner.weather;
-        let mut delay = HOP + inner.random.within(0, weather.delay + 1);
+        let mut delay = inner.hop + inner.random.within(0, weather.delay + 1);
         while inner.random.chance(weather.loss) {
             delay += AGAIN;
         }
@@ -226,6 +234,9 @@ impl Network {
     /// Messages that reach `to` before `until`, with their arrival times.
     pub(crate) fn arrivals(&self, to: HostId, until: u64) -> Vec<(u64, SimMessage)> {
         let mut inner = self.inner();
+        if inner.under_way.is_empty() {
+            return Vec::new();
+        }
         let due: Vec<_> = inner
             .under_way
             .range(..(until, 0))
@@ -260,7 +271,7 @@ impl Inner {
     ) {
         let weather = self.weather;
         let lost = self.cut.contains(&(from, to)) || self.random.chance(weather.loss);
-        let delay = HOP + self.random.within(0, weather.delay + 1);
+        let delay = self.hop + self.random.within(0, weather.delay + 1);
         let fate = if lost { "lost" } else { "arrives" };
         let sum = Trace::sum(body);
         self.trace.note(

@@ -5,14 +5,19 @@
 //!    '--tables--> nodes (attach, apply, measure) --events--> agent
 //! ```
 //!
+//! The volumes are directories below the working directory, which the host driver's own code keeps.
 //! Processes and nodes go on while the agent is away. The node fences a single writer when the stored lease expires.
 
-mod copies;
+mod movers;
 mod node;
+pub(crate) mod programs;
+mod start;
 mod view;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    fs,
+    path::PathBuf,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::{Duration, Instant},
 };
@@ -20,20 +25,36 @@ use std::{
 use control_api::stream::{Assignments, Welcome};
 use control_model::{
     assignment::{Run, Want},
-    goal::Writers,
-    mover::Role,
+    copy_order::Retirement,
+    goal::{Writers, runtime::Restart},
+    host::HostFacts,
+    image::ImageStatus,
+    mover::{MoverStatus, Role},
     name::InstanceId,
+    publish::{PortStatus, Publication},
+    volume::VolumeId,
 };
 use tokio::sync::{mpsc, watch};
 use weft_agent::event;
 use weft_agent_driver::{
     Driver, Families, Hosts, State, Status, Statuses, VolumeList,
-    lifecycle::{Event, Lifecycle, LifecycleAction},
+    health::{Check, Plan},
+    lifecycle::{Event, GRACE, Lifecycle, LifecycleAction},
+    update,
 };
+use weft_agent_host::testing::{BackupSchedule, HostVolumes};
 
-use self::node::{Node, NodeContext};
-pub(crate) use self::view::Attached;
-use crate::random::Random;
+pub(crate) use self::view::{Attached, ProcessView};
+use self::{
+    node::{Node, NodeContext},
+    programs::Site,
+};
+use crate::{network::HostId, random::Random};
+
+/// The interval at which the driver lists its volumes and looks for due backups, milliseconds.
+const TIDY_INTERVAL: u64 = 2_000;
+/// The exit code of a process that was killed.
+const KILLED: i32 = 137;
 
 #[derive(Clone, Copy, Debug)]
 struct Process {
@@ -41,6 +62,8 @@ struct Process {
     answers_at: u64,
     /// When it is gone, if it was told to end.
     ends_at: Option<u64>,
+    /// The time and the code of its own exit.
+    exit: Option<(u64, i32)>,
 }
 
 /// The supervisor's operation in progress.
@@ -63,9 +86,39 @@ struct Instance {
     /// Orders to stop that the keeper has not read.
     stops: Vec<Duration>,
     stopping: bool,
+    is_listening: bool,
+    /// The exit code of its last process, as a job's record has it.
+    exit_code: Option<i32>,
+    image: ImageStatus,
+    /// The end of the pull that runs.
+    pulled_at: Option<u64>,
+    volumes: Vec<(VolumeId, PathBuf)>,
+    backups: BackupSchedule,
+    mover: MoverStatus,
 }
 
 impl Instance {
+    fn supervise(&mut self, life: Lifecycle) {
+        let runtime = &self.run.runtime;
+        let grace = runtime
+            .grace_s
+            .map_or(GRACE, |it| Duration::from_secs(it.into()));
+        self.life = life.with_probes(Plan::of(runtime), grace);
+    }
+
+    /// The event of a job that has ended for good.
+    fn completion(&self) -> Option<Event> {
+        let code = self
+            .exit_code
+            .filter(|code| match self.run.runtime.restart_policy() {
+                Restart::Always => false,
+                Restart::OnFailure => *code == 0,
+                Restart::Never => true,
+            })?;
+        let reason = format!("exited with code {code}");
+        Some(Event::Completed { code, reason })
+    }
+
     fn has_volume(&self) -> bool {
         !self.run.runtime.volumes.is_empty()
     }
@@ -116,7 +169,16 @@ struct Inner {
     statuses: watch::Sender<Statuses>,
     /// `None` unless the machine lists its volumes.
     volumes: watch::Sender<VolumeList>,
-    copies: copies::Copies,
+    /// The data directory.
+    data: PathBuf,
+    store: HostVolumes,
+    stored: watch::Receiver<VolumeList>,
+    tidied_at: u64,
+    /// `None` if it runs only the program `x`.
+    site: Option<Site>,
+    /// The digests of the images that it has pulled.
+    images: BTreeSet<String>,
+    published: Vec<Publication>,
     hosts: Option<watch::Sender<Hosts>>,
     instances: BTreeMap<InstanceId, Instance>,
     nodes: BTreeMap<String, Node>,
@@ -139,14 +201,23 @@ pub(crate) struct Plant(Arc<Mutex<Inner>>);
 pub(crate) type Serving = BTreeSet<InstanceId>;
 
 impl Plant {
-    pub(crate) fn new(nodes: impl Iterator<Item = String>, random: Random) -> Self {
+    pub(crate) fn new(host: HostId, nodes: impl Iterator<Item = String>, random: Random) -> Self {
+        let data = PathBuf::from(format!("host{host}"));
+        fs::create_dir_all(&data).expect("the working directory is the run's own");
+        let store = HostVolumes::open(&data);
         let inner = Inner {
             base: Instant::now(),
             now: 0,
             random,
             statuses: watch::Sender::default(),
             volumes: watch::Sender::default(),
-            copies: Default::default(),
+            data,
+            stored: store.subscribe(),
+            store,
+            tidied_at: 0,
+            site: None,
+            images: BTreeSet::new(),
+            published: Vec::new(),
             hosts: None,
             instances: BTreeMap::new(),
             nodes: nodes.map(|name| (name, Node::default())).collect(),
@@ -170,20 +241,48 @@ impl Plant {
         let inner = &mut *self.inner();
         let at = inner.at();
         inner.is_kept = true;
-        inner.instances.retain(|_, instance| {
+        inner.store = HostVolumes::open(&inner.data);
+        inner.stored = inner.store.subscribe();
+        inner.instances.retain(|id, instance| {
             if matches!(instance.life.state(), State::Gone | State::Refused) {
                 return false;
             }
+            inner.store.adopt(id, &instance.run);
             let served = instance.life.state() == State::Serving;
-            instance.life = match instance.process {
-                Some(_) => Lifecycle::adopted(served, at),
-                None => Lifecycle::dead(at),
-            };
+            let completion = instance.completion();
+            instance.supervise(match instance.process.is_some() || completion.is_some() {
+                true => Lifecycle::adopted(served, at),
+                false => Lifecycle::dead(at),
+            });
+            if let Some(event) = completion.filter(|_| instance.process.is_none()) {
+                instance.life.on(event, at);
+            }
+            (instance.backups, instance.pulled_at) = Default::default();
             (instance.doing, instance.stopping) = (None, false);
             instance.stops.clear();
             true
         });
+        inner.tidy();
         inner.publish();
+    }
+
+    /// Makes it a plain host that pulls images, moves and backs up volumes, and opens ports.
+    pub(crate) fn equip(&self, site: Site) {
+        let inner = &mut *self.inner();
+        let facts = HostFacts {
+            arch: "amd64".to_owned(),
+            runtime: "runc".to_owned(),
+            knows_options: true,
+            ..HostFacts::default()
+        };
+        let hosts = inner.nodes.keys().map(|it| (it.clone(), facts.clone()));
+        inner.hosts = Some(watch::Sender::new(hosts.collect()));
+        inner.volumes.send_replace(Some([].into()));
+        inner.site = Some(site);
+    }
+
+    pub(crate) fn data_dir(&self) -> PathBuf {
+        self.inner().data.clone()
     }
 
     pub(crate) fn list_volumes(&self) {
@@ -249,6 +348,7 @@ impl Plant {
         self.leave();
         let mut inner = self.inner();
         inner.has_changed = true;
+        inner.published.clear();
         for instance in inner.instances.values_mut() {
             instance.process = None;
         }
@@ -322,8 +422,10 @@ impl Plant {
             let Some(process) = instance.process else {
                 continue;
             };
-            if process.ends_at.is_some_and(|ends| ends <= now) {
+            let exit = process.exit.filter(|(at, _)| *at <= now);
+            if exit.is_some() || process.ends_at.is_some_and(|ends| ends <= now) {
                 instance.process = None;
+                instance.exit_code = exit.map(|it| it.1).or(instance.exit_code);
                 inner.has_changed = true;
             }
             inner.has_changed |= (before + 1..=now).contains(&process.answers_at);
@@ -336,6 +438,10 @@ impl Plant {
                 is_moved |= inner.keep(id, instance, at);
             }
             inner.instances = instances;
+            if inner.store.take_wake_up() || now >= inner.tidied_at + TIDY_INTERVAL {
+                inner.tidy();
+            }
+            inner.list_volumes();
             if is_moved {
                 inner.publish();
             }
@@ -348,6 +454,32 @@ impl Plant {
 impl Inner {
     fn at(&self) -> Instant {
         self.base + Duration::from_millis(self.now)
+    }
+
+    /// Does the work of the store's thread, and makes the backups that are due.
+    fn tidy(&mut self) {
+        let at = self.at();
+        self.tidied_at = self.now;
+        for instance in self
+            .instances
+            .values_mut()
+            .filter(|it| it.life.state() == State::Serving)
+        {
+            if let Some((order, site)) = instance.run.backup.as_ref().zip(self.site.as_ref()) {
+                let recorded = self
+                    .store
+                    .back_up(&mut instance.backups, order, &*site.restic, at);
+                recorded.expect("the disk has room");
+            }
+        }
+        self.store.tidy();
+        self.list_volumes();
+    }
+
+    fn list_volumes(&mut self) {
+        if self.stored.has_changed().unwrap_or(false) && self.volumes.borrow().is_some() {
+            update(&self.volumes, self.stored.borrow_and_update().clone());
+        }
     }
 
     fn runs(&self, id: &InstanceId) -> bool {
@@ -379,7 +511,9 @@ impl Inner {
         let Some(stops) = &self.contact.stops else {
             return Some("it does not know its orders yet".to_owned());
         };
-        let left = stops.iter().find(|id| self.runs(id))?;
+        let left = stops
+            .iter()
+            .find(|id| self.contact.was_lost && self.runs(id))?;
         Some(format!("{left:?} still runs"))
     }
 
@@ -387,10 +521,24 @@ impl Inner {
     fn keep(&mut self, id: &InstanceId, instance: &mut Instance, at: Instant) -> bool {
         let mut is_moved = false;
         if instance.life.has_process() && instance.process.is_none() {
-            let how = "its process ended".to_owned();
-            instance.life.on(Event::Ended(how), at);
+            let ended = || Event::Ended("its process ended".to_owned());
+            instance
+                .life
+                .on(instance.completion().unwrap_or_else(ended), at);
             instance.life.on(Event::Cleared, at);
             is_moved = true;
+        }
+        if instance.lacks_pinned_image() && instance.run.runtime.restart.is_always() {
+            instance
+                .life
+                .on(Event::Outdated("it has another digest".to_owned()), at);
+        }
+        if let Some(mover) = instance
+            .run
+            .own_mover()
+            .filter(|it| it.role == Role::Send { is_final: true })
+        {
+            self.store.lock_for(mover).expect("the disk has room");
         }
         if let Some((done, doing)) = instance.doing {
             if self.now < done {
@@ -413,18 +561,30 @@ impl Inner {
                 LifecycleAction::Detach { .. } => (120, PendingOperation::Detach),
                 LifecycleAction::Probe(check) => {
                     let process = instance.process;
-                    let answers = process.is_some_and(|it| it.answers_at <= self.now);
-                    let result = match answers {
+                    let listens = process.is_some_and(|it| it.answers_at <= self.now);
+                    let is_probed = check == Check::Liveness || instance.is_probed();
+                    let is_listening =
+                        listens && instance.run.runtime.lacks_probes(&instance.run.ports);
+                    is_moved |=
+                        std::mem::replace(&mut instance.is_listening, is_listening) != is_listening;
+                    let result = match listens || !is_probed {
                         true => Ok(()),
                         false => Err("it takes no connection".to_owned()),
                     };
+                    let before = (
+                        instance.life.state(),
+                        result.is_ok() || !instance.life.reason().is_empty(),
+                    );
                     instance.life.on(Event::Probed(check, result), at);
-                    is_moved = true;
+                    is_moved |= before != (instance.life.state(), true);
                     continue;
                 }
                 LifecycleAction::Terminate => {
                     // Some end at once, some take their time, some never listen.
-                    let takes = *self.random.pick(&[0, 200, 1_000, 3_000, 60_000]);
+                    let takes = *self.random.pick(match self.site {
+                        Some(_) => &programs::STOP_TIMES[..],
+                        None => &[0, 200, 1_000, 3_000, 60_000],
+                    });
                     if let Some(process) = &mut instance.process {
                         process.ends_at.get_or_insert(self.now + takes);
                     }
@@ -461,41 +621,14 @@ impl Inner {
                 true => Event::Attached,
                 false => Event::AttachFailed("its node has no table".to_owned()),
             },
-            PendingOperation::Start
-                if instance
-                    .run
-                    .mover
-                    .as_ref()
-                    .is_some_and(|it| it.role == Role::Check) =>
-            {
-                Event::Completed {
-                    code: 0,
-                    reason: String::new(),
-                }
-            }
-            PendingOperation::Start => {
-                if let Err(reason) = self.open_volume(id, &instance.run) {
-                    return Event::StartRefused(reason);
-                }
-                instance.lives += 1;
-                self.has_changed = true;
-                let takes = *self.random.pick(&[10, 200, 1_500]);
-                let crashes = instance.has_volume() && self.now < self.crashes_until;
-                instance.process = Some(Process {
-                    answers_at: self.now + takes,
-                    ends_at: crashes.then_some(self.now + takes / 2),
-                });
-                if instance.has_volume() && self.hosts.is_none() {
-                    self.deeds.push(PlantEvent::StartedOnVolume(id.clone()));
-                }
-                Event::Started
-            }
+            PendingOperation::Start => self.start(id, instance),
             PendingOperation::Detach => {
                 instance.process = None;
                 self.has_changed = true;
                 if let Some(node) = node {
                     node.detach(id);
                 }
+                self.store.release(id);
                 Event::Detached
             }
         }
@@ -522,7 +655,8 @@ impl Inner {
                     life: instance.lives,
                     reason: instance.life.reason().to_owned(),
                     families: Families::BOTH,
-                    image: Default::default(),
+                    image: instance.image.clone(),
+                    is_listening: instance.is_listening,
                 };
                 statuses.insert(id.clone(), status);
             }
@@ -539,7 +673,7 @@ impl Inner {
             serving,
         };
         for (name, node) in &mut self.nodes {
-            node.step(name, &mut around);
+            self.has_changed |= node.step(name, &mut around);
         }
     }
 }
@@ -553,14 +687,24 @@ impl Driver for Plant {
         {
             (known.run.env, known.run.hosts) = (run.env.clone(), run.hosts.clone());
             (known.run.transfer, known.run.mover) = (run.transfer, run.mover.clone());
-            known.run.copies.clone_from(&run.copies);
+            (known.run.backup, known.run.group) = (run.backup.clone(), run.group.clone());
+            known.run.must_listen = run.must_listen;
+            known.run.existing_volumes.clone_from(&run.existing_volumes);
+            known.run.pinned_image = run.pinned_image.clone().or(known.run.pinned_image.take());
+            if known.run.copies != run.copies {
+                known.run.copies.clone_from(&run.copies);
+                if run.mover.is_none() {
+                    inner.store.restamp(id, &known.run);
+                }
+            }
             return;
         }
         let lives = inner.instances.get(id).map_or(0, |it| it.lives);
         if let Some(why) = inner.is_too_soon() {
             inner.deeds.push(PlantEvent::TooSoon(id.clone(), why));
         }
-        let instance = Instance {
+        inner.store.admit(id, run).expect("the disk has room");
+        let mut instance = Instance {
             node: node.to_owned(),
             run: run.clone(),
             life: Lifecycle::new(inner.at()),
@@ -569,7 +713,15 @@ impl Driver for Plant {
             doing: None,
             stops: Vec::new(),
             stopping: false,
+            is_listening: false,
+            exit_code: None,
+            image: ImageStatus::default(),
+            pulled_at: None,
+            volumes: Vec::new(),
+            backups: BackupSchedule::default(),
+            mover: MoverStatus::default(),
         };
+        instance.supervise(Lifecycle::new(inner.at()));
         inner.instances.insert(id.clone(), instance);
         inner.publish();
     }
@@ -594,6 +746,7 @@ impl Driver for Plant {
                 reason: String::new(),
                 families: Families::BOTH,
                 image: Default::default(),
+                is_listening: false,
             };
             inner.statuses.send_if_modified(|statuses| {
                 statuses.insert(id.clone(), gone.clone()).as_ref() != Some(&gone)
@@ -628,5 +781,30 @@ impl Driver for Plant {
 
     fn volumes(&self) -> Option<watch::Receiver<VolumeList>> {
         Some(self.inner().volumes.subscribe())
+    }
+
+    fn delete_volumes(&self, volumes: &[VolumeId]) {
+        self.inner().store.set_unwanted(volumes);
+    }
+
+    fn retire_copies(&self, orders: &[Retirement]) {
+        self.inner().store.set_retirements(orders);
+    }
+
+    fn publish(&self, ports: &[Publication]) {
+        let inner = &mut *self.inner();
+        (inner.published, inner.has_changed) = (ports.to_vec(), true);
+        let open = Vec::from_iter(ports.iter().map(|it| PortStatus {
+            service: it.service.clone(),
+            protocol: it.protocol,
+            port: it.port,
+            addresses: Vec::new(),
+            error: String::new(),
+        }));
+        if let Some(sender) = &inner.hosts {
+            let mut hosts = sender.borrow().clone();
+            hosts.values_mut().for_each(|it| it.ports.clone_from(&open));
+            update(sender, hosts);
+        }
     }
 }

@@ -13,19 +13,18 @@ use weft_lead::{Compaction, Join, Settings, Timers};
 use crate::{
     agent::{AgentHost, AgentPosition},
     clients::{Admin, Caller, Client, Owner, REGISTERS},
+    entropy,
     faults::{self, AgentEvent, CALM, Event, Plan, Span, WorkerEvent},
-    host::{CLUSTERS, ClientHost, LeadHost, MESH, agent_host, name, peers},
+    host::{CLUSTERS, ClientHost, LEADS, LeadHost, MESH, agent_host, name, peers},
     judge::{ClusterChecker, LeadStability},
     network::{HOP, Network},
     random::Random,
     takeover,
     trace::Trace,
-    transfers::{self, Transfers},
     watch::Watch,
     worker::WORKERS,
 };
 
-const LEADS: usize = 3;
 /// Delay from the last fault until everything is healed, milliseconds.
 const CALM_AFTER: u64 = 500;
 /// Recovery deadline of the leads, milliseconds. With agents, entries are so large that a lost one gets a slow link's
@@ -57,8 +56,8 @@ pub(crate) enum Profile {
     Workers,
     /// The same clusters, whose workers take over from an agent that is dead or cut off.
     Takeover,
-    /// The faults of `Workers` and of the leads, while slots move with their volumes.
-    Transfers,
+    /// A [generated user](crate::users).
+    Users,
 }
 
 impl Profile {
@@ -69,7 +68,7 @@ impl Profile {
             3 if seed % 20 == 3 => Self::Workers,
             3 => Self::Takeover,
             5 => Self::Returns,
-            6 if seed % 20 == 6 => Self::Transfers,
+            6 => Self::Users,
             7 => Self::Rot,
             _ => Self::Leads,
         }
@@ -80,7 +79,7 @@ impl Profile {
         match self {
             Self::Leads | Self::Rot => 1_500..7_500,
             Self::Mesh | Self::Twins => 8_000..40_000,
-            Self::Returns | Self::Workers | Self::Takeover | Self::Transfers => 8_000..55_000,
+            Self::Returns | Self::Workers | Self::Takeover | Self::Users => 8_000..55_000,
         }
     }
 
@@ -88,13 +87,13 @@ impl Profile {
         match self {
             Self::Leads | Self::Rot => 0,
             Self::Mesh | Self::Returns | Self::Twins => CLUSTERS,
-            Self::Workers | Self::Takeover | Self::Transfers => 2,
+            Self::Workers | Self::Takeover | Self::Users => 2,
         }
     }
 
     /// Number of workers per cluster.
     fn workers(self) -> usize {
-        if matches!(self, Self::Workers | Self::Takeover | Self::Transfers) {
+        if matches!(self, Self::Workers | Self::Takeover) {
             WORKERS
         } else {
             0
@@ -124,11 +123,7 @@ impl Profile {
                 faults::join(&mut plan, faults::at_agents(random, hosts, &span));
                 plan
             }
-            Self::Transfers => {
-                let mut plan = faults::at_workers(random, hosts, &span);
-                faults::join(&mut plan, faults::among_leads(random, LEADS, &span, 20_000));
-                plan
-            }
+            Self::Users => Plan::new(),
             Self::Workers => faults::at_workers(random, hosts, &span),
             Self::Takeover => takeover::faults(random, LEADS, &span),
             Self::Twins => faults::twins(random, CLUSTERS, &span),
@@ -158,9 +153,9 @@ impl std::str::FromStr for Profile {
             "twins" => Ok(Self::Twins),
             "workers" => Ok(Self::Workers),
             "takeover" => Ok(Self::Takeover),
-            "transfers" => Ok(Self::Transfers),
+            "users" => Ok(Self::Users),
             other => Err(format!(
-                "{other:?} is no profile: leads, rot, mesh, returns, twins, workers, takeover or transfers"
+                "{other:?} is no profile: leads, rot, mesh, returns, twins, workers, takeover or users"
             )),
         }
     }
@@ -235,7 +230,6 @@ struct Simulation {
     leads: Vec<LeadHost>,
     agents: Vec<AgentHost>,
     judge: ClusterChecker,
-    transfers: Transfers,
     calm: LeadStability,
     clients: ClientHost,
     plan: Plan,
@@ -273,14 +267,14 @@ pub(crate) fn run(seed: u64, profile: Profile, trace: Trace) -> Report {
         replaced: simulation.replaced,
         failovers: simulation.judge.failovers.counts,
         takeovers: simulation.judge.terms.len() as u64,
-        transfers: simulation.transfers.committed.len() as u64,
+        transfers: 0,
     }
 }
 
-fn settings(host: usize, random: &mut Random) -> Settings {
+pub(crate) fn settings(host: usize, leads: usize, random: &mut Random) -> Settings {
     Settings {
         name: name(host),
-        peers: peers(LEADS),
+        peers: peers(leads),
         join: Join::default(),
         timers: Timers::default(),
         compaction: Compaction {
@@ -303,11 +297,11 @@ fn settings(host: usize, random: &mut Random) -> Settings {
 impl Simulation {
     fn new(seed: u64, profile: Profile, trace: Trace) -> Self {
         let mut random = Random::new(seed);
-        let network = Network::new(random.fork(), trace.clone());
+        let network = Network::new(HOP, random.fork(), trace.clone());
         let plan = profile.plan(&mut random);
         let leads = (0..LEADS)
             .map(|host| {
-                let settings = settings(host, &mut random);
+                let settings = settings(host, LEADS, &mut random);
                 LeadHost::new(host, settings, network.clone(), random.fork())
             })
             .collect();
@@ -319,6 +313,7 @@ impl Simulation {
                     leads: LEADS,
                     workers: profile.workers(),
                     has_standbys: profile == Profile::Takeover,
+                    is_of_users: false,
                 };
                 AgentHost::new(seat, network.clone(), random.fork(), trace.clone())
             })
@@ -328,7 +323,6 @@ impl Simulation {
             now: 0,
             agents,
             judge: ClusterChecker::default(),
-            transfers: Transfers::default(),
             calm: LeadStability { leads: None },
             clients: ClientHost::new(LEADS, network.clone()),
             network,
@@ -364,14 +358,6 @@ impl Simulation {
     }
 
     fn live(&mut self) -> Result<(), String> {
-        if self.profile == Profile::Transfers {
-            self.agents
-                .iter()
-                .flat_map(AgentHost::plants)
-                .for_each(|it| it.offer_movers());
-            let user = transfers::user(self.caller(), self.profile.span().end);
-            self.clients.spawn(user);
-        }
         for host in 0..LEADS {
             self.happen(Event::Start(host));
         }
@@ -382,7 +368,7 @@ impl Simulation {
         let (operations, pause) = match self.profile {
             Profile::Leads | Profile::Rot => (36, 320),
             Profile::Mesh | Profile::Twins => (15, end / 10),
-            Profile::Returns | Profile::Workers | Profile::Takeover | Profile::Transfers => {
+            Profile::Returns | Profile::Workers | Profile::Takeover | Profile::Users => {
                 (5, end / 5)
             }
         };
@@ -503,6 +489,7 @@ impl Simulation {
     fn go_on(&mut self, until: u64) -> Result<(), String> {
         while self.now < until {
             self.network.set_turn(self.now);
+            entropy::set_time(self.now);
             while let Some(due) = self.plan.first_entry().filter(|it| *it.key() <= self.now) {
                 for event in due.remove() {
                     if matches!(event, Event::ExpectSuccessor) && self.judge.terms.is_empty() {
@@ -530,11 +517,6 @@ impl Simulation {
         }
         for agent in &mut self.agents {
             agent.step(self.now, self.judge.serving());
-        }
-        if self.profile == Profile::Transfers && self.now % transfers::INTERVAL < HOP {
-            let lead = &self.leads[self.random.within(0, LEADS as u64) as usize];
-            self.transfers
-                .step(&self.agents, lead, &self.network, &mut self.random)?;
         }
         let leads_up = self.leads.iter().all(LeadHost::is_well);
         let is_calm = leads_up && self.network.is_calm_among(|host| host <= LEADS);

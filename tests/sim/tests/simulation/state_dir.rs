@@ -16,7 +16,7 @@ use crate::{random::Random, time::HostClock};
 /// Milliseconds in which a power cut may undo a rename: file systems write their directories every few seconds.
 const DIRECTORY: u64 = 5_000;
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct File {
     bytes: Vec<u8>,
     /// The previous content.
@@ -30,11 +30,17 @@ struct Inner {
     random: Random,
     files: BTreeMap<String, File>,
     boot: u64,
+    /// Rises whenever a file changes, other than the lease.
+    changes: u64,
     /// The lease that was kept last, as fences read it.
     lease: Option<serde_json::Value>,
     /// The longest that work waits for the disk, milliseconds.
     slowness: u64,
 }
+
+/// The files of a state directory at one moment.
+#[derive(Debug)]
+pub(crate) struct StateImage(BTreeMap<String, File>);
 
 /// The state directory of one machine.
 #[derive(Clone, Debug)]
@@ -55,6 +61,7 @@ impl SimStateDir {
             random,
             files: BTreeMap::new(),
             boot: 0,
+            changes: 0,
             lease: None,
         };
         Self {
@@ -88,9 +95,25 @@ impl SimStateDir {
 
     /// Deletes the files whose paths `is_gone` picks.
     pub(crate) fn remove(&self, is_gone: impl Fn(&str) -> bool) {
-        self.inner()
+        let mut inner = self.inner();
+        inner.changes += 1;
+        inner
             .files
             .retain(|name, _| name == "lease.json" || !is_gone(name));
+    }
+
+    pub(crate) fn changes(&self) -> u64 {
+        self.inner().changes
+    }
+
+    pub(crate) fn image(&self) -> StateImage {
+        StateImage(self.inner().files.clone())
+    }
+
+    pub(crate) fn revert(&self, image: &StateImage) {
+        let mut inner = self.inner();
+        inner.changes += 1;
+        inner.files.clone_from(&image.0);
     }
 
     fn inner(&self) -> MutexGuard<'_, Inner> {
@@ -108,7 +131,7 @@ impl SimStateDir {
 
     /// Deletes everything but the lease, which is in the run directory.
     pub(crate) fn clear(&self) {
-        self.inner().files.retain(|name, _| name == "lease.json");
+        self.remove(|_| true);
     }
 
     /// The power goes at `now` by the machine's clock.
@@ -126,6 +149,7 @@ impl SimStateDir {
             true
         });
         inner.boot += 1;
+        inner.changes += 1;
     }
 }
 
@@ -156,6 +180,8 @@ impl StateStorage for SimStateDir {
         let mut inner = self.inner();
         if name == "lease.json" {
             inner.lease = serde_json::from_slice(bytes).ok();
+        } else {
+            inner.changes += 1;
         }
         let before = inner.files.remove(name).map(|file| file.bytes);
         let file = File {

@@ -17,7 +17,7 @@ use weft_agent::{
 use weft_agent_driver::Driver;
 
 use crate::{
-    agent::{Seat, capacity, facts},
+    agent::{AgentPosition, Seat, capacity, facts},
     faults::{AgentEvent, DirectedLinks, Event, Plan, Span, WorkerEvent},
     host::agent_host,
     machine::Machine,
@@ -30,10 +30,10 @@ use crate::{
 /// Deadline for a take-over from a dead host while all else is well, milliseconds.
 const TAKEOVER: u64 = 10_000;
 
-pub(crate) fn settings() -> StandbySettings {
+pub(crate) fn settings(position: AgentPosition) -> StandbySettings {
     StandbySettings {
         port: AGENT_PORT,
-        facts: facts(),
+        facts: facts(position),
         rules: serde_json::Value::Null,
     }
 }
@@ -139,7 +139,7 @@ pub(crate) async fn first_host(seat: Seat) {
         let statuses = seat.plant.statuses().borrow().clone();
         step_down(
             (&seat.shelf, &shelf),
-            (&statuses, &Policy::default(), Some(settings())),
+            (&statuses, &Policy::default(), Some(settings(seat.position))),
             &location,
         )
         .expect("the simulated disk has room");

@@ -6,41 +6,45 @@ use std::{
     sync::{Arc, Mutex, PoisonError},
 };
 
-#[derive(Debug, Default)]
-struct Inner {
-    hash: DefaultHasher,
-    lines: u64,
-    print: bool,
-}
-
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Trace(Arc<Mutex<Inner>>);
+pub(crate) struct Trace {
+    hash: Arc<Mutex<DefaultHasher>>,
+    prints: bool,
+}
 
 impl Trace {
     /// A trace that is printed too.
     pub(crate) fn printed() -> Self {
-        let trace = Self::default();
-        trace.0.lock().unwrap_or_else(PoisonError::into_inner).print = true;
-        trace
+        Self {
+            prints: true,
+            ..Self::default()
+        }
+    }
+
+    /// The same trace, for lines that are only hashed.
+    pub(crate) fn without_printing(&self) -> Self {
+        Self {
+            prints: false,
+            ..self.clone()
+        }
     }
 
     /// Adds a line.
     pub(crate) fn note(&self, now: u64, what: Arguments<'_>) {
         let line = format!("{now:>6} {what}");
-        let mut inner = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        inner.hash.write(line.as_bytes());
-        inner.lines += 1;
-        if inner.print {
+        self.hash
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .write(line.as_bytes());
+        if self.prints {
             println!("{line}");
         }
     }
 
-    /// Hash of the trace.
     pub(crate) fn hash(&self) -> u64 {
-        self.0
+        self.hash
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
-            .hash
             .finish()
     }
 

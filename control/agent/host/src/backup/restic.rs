@@ -95,6 +95,17 @@ pub(crate) struct Restic<'a> {
     is_cancelled: &'a AtomicBool,
     /// It is stopped before it fills this.
     pub(super) space: Option<&'a Space>,
+    #[cfg(feature = "testing")]
+    pub(crate) fake: Option<&'a dyn FakeRestic>,
+}
+
+#[cfg(feature = "testing")]
+pub trait FakeRestic: Sync {
+    /// The standard output of `restic ARGS` in `dir`.
+    ///
+    /// # Errors
+    /// Where restic would fail.
+    fn run(&self, repository: &str, dir: &Path, args: &[&str]) -> io::Result<String>;
 }
 
 impl<'a> Restic<'a> {
@@ -133,6 +144,8 @@ impl<'a> Restic<'a> {
             scratch: scratch.to_owned(),
             is_cancelled,
             space: None,
+            #[cfg(feature = "testing")]
+            fake: None,
         })
     }
 
@@ -186,6 +199,10 @@ impl<'a> Restic<'a> {
     /// Returns its standard output. Another process's lock gives [`io::ErrorKind::WouldBlock`].
     pub(super) fn run(&self, args: &[&str], timeout: Duration) -> io::Result<String> {
         self.check_cancelled()?;
+        #[cfg(feature = "testing")]
+        if let Some(fake) = self.fake {
+            return fake.run(self.repository, self.dir, args);
+        }
         let (output, errors, deadline) = (
             self.scratch.join("output"),
             self.scratch.join("errors"),

@@ -100,7 +100,7 @@ pub(crate) fn restore(
     let last = own.unwrap_or(chosen);
     let mut record = BackupRecord {
         lineage: last.lineage().to_owned(),
-        generation: history.new_generation(0, random()? as u64),
+        generation: history.new_generation(0, random() as u64),
         sequence: history.last_sequence(),
         repository_id: restic.at(&last.repository).id()?,
         status: BackupStatus::default(),

@@ -60,7 +60,7 @@ impl<'a> Writer<'a> {
                 &io::Error::other("another one is in its place"),
             ));
         }
-        let mut record = history.next_record(records, random()?).map_err(|last| {
+        let mut record = history.next_record(records, random()).map_err(|last| {
             io::Error::other(format!(
                 "{path} holds other data, last {}: get that back with weft volume restore, or choose another backup.repository",
                 describe(last)

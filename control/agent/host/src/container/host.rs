@@ -122,6 +122,7 @@ impl ContainerHost {
         self.hosts.send_modify(|hosts| {
             for facts in hosts.values_mut() {
                 facts.runtime.clone_from(&runtime);
+                facts.runtime_failure = found.as_ref().err().cloned().unwrap_or_default();
             }
         });
     }

@@ -135,6 +135,7 @@ impl Job {
             reason: exit.reason,
             families: Families::BOTH,
             image: Default::default(),
+            is_listening: false,
         };
         Ok(Some((start.id, status)))
     }

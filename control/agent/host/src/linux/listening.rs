@@ -95,6 +95,15 @@ pub(crate) fn listening_families(
     check_ports(&tcp, unprobed, addresses, &listeners()?)
 }
 
+/// True if one of the TCP ports takes connections to `addresses` in the calling thread's network namespace.
+pub(crate) fn is_any_open(ports: &[Port], addresses: &[IpAddr]) -> Result<bool, PortCheckError> {
+    let (all, mut tcp) = (
+        listeners()?,
+        ports.iter().filter(|it| it.protocol == Protocol::Tcp),
+    );
+    Ok(tcp.any(|it| check_ports(&[it.target_port], &BTreeSet::new(), addresses, &all).is_ok()))
+}
+
 fn check_ports(
     ports: &[u16],
     unprobed: &BTreeSet<u16>,

@@ -107,7 +107,8 @@ impl VolumeStore {
         Ok(store)
     }
 
-    fn new(data: &Path) -> (Self, Receiver<()>) {
+    /// A store without its thread, and the channel that would wake that.
+    pub(crate) fn new(data: &Path) -> (Self, Receiver<()>) {
         let (wake, woken) = sync_channel(1);
         let store = Self {
             root: data.join("volumes"),
@@ -312,6 +313,20 @@ impl VolumeStore {
         let _ = self.wake.try_send(());
     }
 
+    /// Carries out the leads' orders and lists the copies. Returns those that are not measured.
+    fn tidy(&self, failed: &mut BTreeSet<Copy>) -> Vec<Copy> {
+        self.delete_unwanted(failed);
+        self.mark_replaced();
+        self.empty_trash();
+        self.publish()
+    }
+
+    /// A turn of the store's thread, without the measurement, which reads the files' times.
+    #[cfg(feature = "testing")]
+    pub(crate) fn tidy_once(&self) {
+        self.tidy(&mut BTreeSet::new());
+    }
+
     /// Deletes the unwanted copies that nobody has claimed, except those in `failed`, to which it adds.
     fn delete_unwanted(&self, failed: &mut BTreeSet<Copy>) {
         for copy in self.unwanted_copies() {
@@ -416,10 +431,7 @@ fn maintain(store: &Weak<VolumeStore>, woken: &Receiver<()>) {
     let mut failed = BTreeSet::new();
     let mut measure_at = Instant::now() + MEASURE_INTERVAL;
     while let Some(store) = store.upgrade() {
-        store.delete_unwanted(&mut failed);
-        store.mark_replaced();
-        store.empty_trash();
-        let unmeasured = store.publish();
+        let unmeasured = store.tidy(&mut failed);
         if !unmeasured.is_empty() {
             store.measure(unmeasured);
             measure_at = measure_at.min(Instant::now() + SETUP_TIME);

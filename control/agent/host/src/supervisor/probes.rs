@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use control_model::goal::Protocol;
 use weft_agent_driver::{
-    Families,
+    Families, State,
     health::{Check, Plan},
     lifecycle::Event,
 };
@@ -80,7 +80,9 @@ impl Supervisor {
                 tracing::debug!(pod = self.pod.name(), %error, "failed to rotate a log");
             }
             if probe.is_none() {
-                let families = self.listening_families();
+                let families = self
+                    .await_listener()
+                    .and_then(|()| self.listening_families());
                 let result = families.map(|families| self.record.families = families);
                 return Some(Event::Probed(check, result));
             }
@@ -96,6 +98,22 @@ impl Supervisor {
                 let reason = format!("failed to start its probe: {error}");
                 Some(Event::Probed(check, Err(reason)))
             }
+        }
+    }
+
+    /// Notes whether an instance without probes listens. Fails while it must, and has not been ready yet.
+    fn await_listener(&mut self) -> Result<(), String> {
+        let run = &self.record.run;
+        if self.is_listening || !run.runtime.lacks_probes(&run.ports) {
+            return Ok(());
+        }
+        let Ok(is_open) = listening::is_any_open(&run.ports, &self.record.addresses) else {
+            return Ok(());
+        };
+        self.is_listening = is_open;
+        match !is_open && run.must_listen && self.lifecycle.state() == State::Starting {
+            true => Err("it listens on none of its ports, unlike the instance before it: if that is intended, remove them or add a readiness probe".to_owned()),
+            false => Ok(()),
         }
     }
 

@@ -37,6 +37,10 @@ pub(crate) struct Slot {
     pub(crate) copies: Box<[CopyOrder]>,
     pub(crate) restart: Restart,
     pub(crate) startup_s: Option<u32>,
+    /// True for a Job that only pulls the images.
+    pub(crate) is_check: bool,
+    /// As [`Run::has_begun`].
+    pub(crate) has_begun: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -57,6 +61,11 @@ pub(crate) fn set_name(service: &ServiceName, instance: u32) -> String {
     format!("{}-{instance}", object_name(service))
 }
 
+/// The name of a check's Job. Its slot's own name is taken while it runs, and no goal can have this one.
+pub(crate) fn check_name(epoch: u64) -> String {
+    format!("{}{epoch}-check", control_model::mover::MOVERS_PREFIX)
+}
+
 /// The name of an instance's Secret. The garbage collector may still be deleting that of the previous epoch.
 pub(crate) fn slot_secret_name(service: &ServiceName, (instance, epoch): (u32, u64)) -> String {
     format!("{}.{instance}.{epoch}", object_name(service))
@@ -75,6 +84,13 @@ pub(super) fn slot_labels(service: &ServiceName, instance: u32) -> Map<String, V
 }
 
 impl Slot {
+    pub(crate) fn workload_name(&self, service: &ServiceName) -> String {
+        match self.is_check {
+            true => check_name(self.epoch),
+            false => set_name(service, self.instance),
+        }
+    }
+
     /// The API version and kind of its workload.
     pub(crate) fn kind(&self) -> (&'static str, &'static str) {
         match self.restart {
@@ -153,6 +169,8 @@ impl Slot {
             copies: run.copies.as_slice().into(),
             restart: runtime.restart,
             startup_s: runtime.startup_s,
+            is_check: false,
+            has_begun: run.has_begun,
         }))
     }
 }

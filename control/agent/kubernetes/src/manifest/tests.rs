@@ -355,3 +355,27 @@ fn grpc_and_headers_are_fields_of_a_kubernetes_probe() {
     let header = &get.http_get.unwrap().http_headers.unwrap()[0];
     assert_eq!((&*header.name, &*header.value), ("Cookie", "a=b"));
 }
+
+#[test]
+fn a_check_pulls_with_the_login_and_runs_nothing_of_the_service() {
+    let mut run = with_claim();
+    run.runtime.image_pull_secrets = vec!["hub".parse().unwrap()];
+    let login = control_model::secret::Value::new(b"ann:hush");
+    run.secrets.insert("hub".parse().unwrap(), login);
+    let (instance, node) = (of(&run).unwrap(), "n1".to_owned());
+    let image = instance.template["spec"]["containers"][0]["image"].clone();
+    let check = instance.into_check(&service(), &service().slot(0).at(7), Some(&node));
+    let (spec, slot) = (&check.template["spec"], check.slot().unwrap());
+    assert_eq!(spec["containers"][0]["image"], image);
+    assert_eq!(
+        spec["containers"][0]["command"],
+        json!(["/weft-check-pulls-the-image-only"])
+    );
+    assert_eq!(spec["nodeName"], "n1");
+    assert_eq!(
+        spec["imagePullSecrets"][0]["name"],
+        check.login(&service(), "uid").0
+    );
+    assert!(spec.get("volumes").is_none() && slot.claims.is_empty());
+    assert_ne!(slot.workload_name(&service()), set_name(&service(), 0));
+}

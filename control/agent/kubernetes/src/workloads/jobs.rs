@@ -40,7 +40,8 @@ pub(crate) fn cached(job: &Job) -> (String, Option<CachedSet>) {
 
 #[derive(Debug, Default)]
 pub(crate) struct JobRecord {
-    has_begun_once: bool,
+    /// True if a Job with `restart: never` has been there, by this agent's or the leads' knowledge.
+    pub(crate) has_begun_once: bool,
     node: String,
     result: Option<PodInstanceStatus>,
 }

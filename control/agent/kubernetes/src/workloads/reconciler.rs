@@ -394,6 +394,7 @@ impl Worker {
                 resolved: None,
                 is_pulling,
             },
+            is_listening: false,
         }
     }
 

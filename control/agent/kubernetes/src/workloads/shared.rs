@@ -45,6 +45,7 @@ pub(crate) fn status(state: State, reason: String) -> Status {
         reason,
         families: Families::BOTH,
         image: Default::default(),
+        is_listening: false,
     }
 }
 

@@ -24,7 +24,7 @@ use crate::{
     },
     cluster::{namespaces::OpenNamespaces, observed::life},
     fleet::InstanceKey,
-    manifest::{INSTANCE, Manifest, NAME, SLOT, set_name, slot_secret_name},
+    manifest::{INSTANCE, Manifest, NAME, SLOT, check_name, set_name, slot_secret_name},
     metadata,
 };
 
@@ -83,7 +83,7 @@ impl SlotActions {
         manifest: &Manifest,
     ) -> Result<Written, Failure> {
         let slot = manifest.slot().expect("only orders with a slot come here");
-        let (namespace, name) = (service.namespace.as_str(), set_name(service, key.0));
+        let (namespace, name) = (service.namespace.as_str(), slot.workload_name(service));
         let (sets, (_, kind)) = (self.workloads(namespace, slot.kind()), slot.kind());
         let secrets = Secrets::new(&self.client, namespace);
         let failed = |error: Error| judge(service, &error);
@@ -150,6 +150,12 @@ impl SlotActions {
         for kind in [("apps/v1", "StatefulSet"), ("batch/v1", "Job")] {
             delete_own(&self.workloads(namespace, kind), &name, is_own).await?;
         }
+        delete_own(
+            &self.workloads(namespace, ("batch/v1", "Job")),
+            &check_name(key.1),
+            is_own,
+        )
+        .await?;
         // The garbage collector would do it later, and never for a pod that a user has orphaned.
         let pods = Api::<Pod>::namespaced(self.client.clone(), namespace);
         let of_slot =

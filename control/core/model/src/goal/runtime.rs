@@ -153,6 +153,17 @@ impl Restart {
 }
 
 impl Runtime {
+    /// True if an instance has TCP ports, and neither they nor a probe decide whether it is ready.
+    #[must_use]
+    pub fn lacks_probes(&self, ports: &[super::Port]) -> bool {
+        let mut tcp = ports
+            .iter()
+            .filter(|it| it.protocol == super::Protocol::Tcp);
+        self.readiness.is_none()
+            && !self.unprobed_ports.is_empty()
+            && tcp.all(|it| self.unprobed_ports.contains(&it.target_port))
+    }
+
     /// Whether the goal file sets none of these.
     #[must_use]
     pub fn is_default(&self) -> bool {

@@ -217,8 +217,10 @@ impl Site {
                 any_of(built),
                 architectures(&left)
             ),
-            None => "image: no node that fits has a container runtime (install runc or crun there)"
-                .to_owned(),
+            None => {
+                "image: no node that fits has a working container runtime (weft diagnose says why)"
+                    .to_owned()
+            }
         })
     }
 }

@@ -1,6 +1,9 @@
 //! The links, `ingress` clusters and published ports that hold up ready slots.
 
-use control_model::name::{ServiceName, Slot};
+use control_model::{
+    goal::Grantee,
+    name::{Name, ServiceName, Slot},
+};
 use control_state::{
     base::{AppState, KnowledgeBase},
     paths::{LinkPath, link_paths, unknown_links},
@@ -44,6 +47,26 @@ impl LinkReport {
                 report.hold(kb, slot, (Code::Unreachable, &reason), is_stuck);
             }
             report.block([&name.service(&path.link.from), &path.link.to], reason);
+        }
+        for link in app
+            .spec
+            .links
+            .iter()
+            .filter(|it| lacks_grant(kb, &name.namespace, &it.to))
+        {
+            let (caller, to, namespace) = (name.service(&link.from), &link.to, &name.namespace);
+            let reason = format!(
+                "link {} -> {to}: its calls are refused until {} has grants: [{{ service: {}, toNamespace: {namespace} }}]",
+                link.from,
+                to.app(),
+                to.service
+            );
+            for slot in
+                slots(kb, &caller).filter(|it| kb.live(it).is_some_and(|(_, it)| kb.is_ready(it)))
+            {
+                report.hold(kb, slot.clone(), (Code::Unreachable, &reason), true);
+            }
+            report.block([&caller], reason);
         }
         for service in services() {
             report.add_ingress(kb, &service, waits);
@@ -126,6 +149,22 @@ impl LinkReport {
         let wait = wait.because(reason.to_owned()).stuck_if(is_stuck);
         self.callers.entry(slot).or_insert(wait);
     }
+}
+
+/// True if a service of another namespace exists, and `namespace` may not call it.
+fn lacks_grant(kb: &KnowledgeBase, namespace: &Name, to: &ServiceName) -> bool {
+    let owner = kb
+        .applications
+        .get(&to.app())
+        .filter(|_| to.namespace != *namespace && kb.goal(to).is_some());
+    owner.is_some_and(|owner| {
+        let mut grants = owner
+            .spec
+            .grants
+            .iter()
+            .filter(|it| it.services.is_empty() || it.services.contains(&to.service));
+        !grants.any(|it| matches!(&it.to, Grantee::Namespace(it) if it == namespace))
+    })
 }
 
 /// True if a link's break has lasted, and placement moves neither end.

@@ -105,6 +105,7 @@ impl Mesh {
                 exit_code: None,
                 image: Default::default(),
                 terminating: Vec::new(),
+                is_listening: false,
             }
         });
         let nodes = kb.clusters[&cluster].nodes.iter();

@@ -112,7 +112,7 @@ fn of_slot(
     }
     // Once every node has repointed, the source only finishes its connections.
     let moving = kb.migrating(slot).filter(|it| match it.state {
-        State::Starting | State::Repointing { .. } => true,
+        State::Checking | State::Starting | State::Repointing { .. } => true,
         _ => live.is_none(),
     });
     if let Some(migration) = moving {

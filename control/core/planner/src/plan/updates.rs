@@ -172,6 +172,9 @@ pub(super) fn verdicts(kb: &KnowledgeBase, inputs: &Inputs, now_ms: u64) -> Vec<
                 is_done = false;
             } else if pace.is_available(name, binding, now_ms) {
                 is_proven = true;
+            } else if binding.node.is_empty() && kb.node_data_wait(&slot).is_some() {
+                // No version could start there.
+                is_done = false;
             } else if kb.is_in_touch(binding) && binding.phase != Phase::Refused {
                 let was_ready = update.was_ready.contains(&epoch);
                 let waited_ms = if was_ready {

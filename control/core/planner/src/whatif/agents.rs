@@ -196,6 +196,7 @@ fn reports(kb: &KnowledgeBase, cluster: &Name, bindings: &[(Slot, u64)]) -> Vec<
         exit_code: None,
         image: Default::default(),
         terminating: Vec::new(),
+        is_listening: false,
     };
     let owed = kb.owed_stops.get(cluster).into_iter().flatten().cloned();
     let mut reports: Vec<_> = owed.map(|id| report(id, Phase::Stopped, "", "")).collect();

@@ -112,17 +112,27 @@ impl KnowledgeBase {
         state: BindingState,
         stand_in: Option<Arc<Template>>,
     ) {
-        let name = admission.slot.service.clone();
-        let (Some(service), Some(app), Some(to)) = (
-            self.services.get(&name),
-            self.applications.get(&name.app()),
-            self.clusters.get(&admission.cluster),
-        ) else {
-            return;
-        };
-        let wait = self.dependency_wait(&name).filter(|_| stand_in.is_none());
-        let binding = Binding {
+        if let Some(binding) = self.new_binding(&admission, state, stand_in) {
+            self.put_new_binding(admission, epoch, binding);
+        }
+    }
+
+    pub(super) fn new_binding(
+        &self,
+        admission: &Admission,
+        state: BindingState,
+        stand_in: Option<Arc<Template>>,
+    ) -> Option<Binding> {
+        let name = &admission.slot.service;
+        let (service, app) = (
+            self.services.get(name)?,
+            self.applications.get(&name.app())?,
+        );
+        let to = self.clusters.get(&admission.cluster)?;
+        let wait = self.dependency_wait(name).filter(|_| stand_in.is_none());
+        Some(Binding {
             is_withheld: wait.is_some(),
+            checks: None,
             failures: None,
             cluster: admission.cluster.clone(),
             session: to.session,
@@ -138,7 +148,11 @@ impl KnowledgeBase {
             digest: Atom::default(),
             pull: None,
             terminating: Vec::new(),
-        };
+        })
+    }
+
+    pub(super) fn put_new_binding(&mut self, admission: Admission, epoch: u64, binding: Binding) {
+        let name = admission.slot.service.clone();
         self.put_binding(admission, epoch, binding);
         // No table shows it before it has an endpoint.
         self.lookup.touch_service(&name, Touch::Bindings);
@@ -146,7 +160,9 @@ impl KnowledgeBase {
 
     pub(super) fn put_binding(&mut self, admission: Admission, epoch: u64, binding: Binding) {
         let Admission { slot, cluster } = admission;
-        self.record_volumes(&slot, &cluster, &binding.template);
+        if binding.checks.is_none() {
+            self.record_volumes(&slot, &cluster, &binding.template);
+        }
         self.end_preemption(&slot);
         let bindings = self.slots.entry(slot.clone());
         // A slot seldom has two bindings.

@@ -238,7 +238,10 @@ impl KnowledgeBase {
         let overdue = slots
             .filter(|it| self.makes_backups(it))
             .filter_map(|slot| {
-                let (_, live) = self.live(slot).filter(|(_, it)| it.cluster == *cluster)?;
+                // Only a ready slot is backed up, and one that is not has a condition of its own.
+                let (_, live) = self
+                    .live(slot)
+                    .filter(|(_, it)| it.cluster == *cluster && self.is_ready(it))?;
                 let BackupOrder {
                     policy, volumes, ..
                 } = self.backup_order(slot)?;

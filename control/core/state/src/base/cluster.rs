@@ -174,6 +174,7 @@ impl KnowledgeBase {
             replaced: Vec::new(),
             successor: self.clusters.get(name).and_then(|it| it.successor.clone()),
             nodes,
+            kind: None,
         };
         let before = self.clusters.insert(name.clone(), cluster);
         if before
@@ -380,7 +381,10 @@ impl KnowledgeBase {
             } else if self.live(slot).is_some_and(|(_, it)| it.runs_once()) {
                 format!("job {slot} may still run there: weft cluster drain {name} gives it up")
             } else {
-                format!("{slot} is bound there: wait until it is placed elsewhere")
+                format!(
+                    "{slot} is bound there: wait until it is placed elsewhere; weft explain {} says what keeps it",
+                    slot.service
+                )
             });
         }
         if let Some(owed) = self.owed_stops.get(name).filter(|_| !abandon) {

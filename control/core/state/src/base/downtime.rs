@@ -27,6 +27,8 @@ pub struct Downtime {
     is_excused: bool,
 }
 
+super::rewind::log_times! { Downtime: at_ms; }
+
 impl Downtime {
     pub(super) fn is_default(&self) -> bool {
         *self == Self::default()

@@ -93,6 +93,7 @@ impl KnowledgeBase {
             && matches!(binding.state, BindingState::Active | BindingState::Probing)
             && !binding.has_ended()
             && !binding.is_withheld
+            && binding.checks.is_none()
             && self.services.contains_key(&slot.service);
         let name = binding.cluster.clone();
         if let Some(cluster) = self.clusters.get_mut(&name).filter(|_| may_return) {
@@ -232,6 +233,7 @@ impl KnowledgeBase {
             code: None,
             progress: String::new(),
             copies_data: false,
+            checked_node: Default::default(),
         };
         self.migrations.insert(slot.clone(), migration);
         self.mark(ObjectKey::Migration(slot));

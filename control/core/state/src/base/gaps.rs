@@ -11,6 +11,7 @@ use control_model::{
 };
 
 use super::KnowledgeBase;
+use crate::index::Touch;
 
 impl KnowledgeBase {
     /// True if a slot of the service is in a planned gap. A job has none: it may complete without ever being ready.
@@ -21,11 +22,16 @@ impl KnowledgeBase {
 
     /// Begins a gap if the slot still serves. The caller stops its instance, which marks the tables dirty.
     pub(super) fn begin_gap(&mut self, slot: &Slot) {
+        let cluster = self.live(slot).map(|(_, it)| it.cluster.clone());
+        let cluster = cluster.filter(|_| self.supports(Feature::Checks));
         if self.supports(Feature::Holds)
             && self.serves(slot)
-            && let Some(service) = self.services.get_mut(&slot.service)
+            && let Some(service) = self.services.get_mut(&slot.service).map(Arc::make_mut)
         {
-            Arc::make_mut(service).gaps.insert(slot.instance);
+            service.gaps.insert(slot.instance);
+            service
+                .gap_clusters
+                .extend(cluster.map(|it| (slot.instance, it)));
         }
     }
 
@@ -35,7 +41,11 @@ impl KnowledgeBase {
             && let Some(service) = self.services.get_mut(&slot.service)
             && service.gaps.contains(&slot.instance)
         {
-            Arc::make_mut(service).gaps.remove(&slot.instance);
+            let service = Arc::make_mut(service);
+            service.gaps.remove(&slot.instance);
+            if service.gap_clusters.remove(&slot.instance).is_some() {
+                self.lookup.touch_service(&slot.service, Touch::Bindings);
+            }
         }
     }
 

@@ -31,6 +31,8 @@ pub struct PullTime {
     before_phase_ms: u64,
 }
 
+super::rewind::log_times! { PullTime: since_ms; }
+
 impl PullTime {
     fn total_ms(&self, now_ms: u64) -> u64 {
         let running_ms = self.since_ms.map(|since| now_ms.saturating_sub(since));
@@ -86,7 +88,7 @@ impl KnowledgeBase {
     /// The digest that a binding must run.
     #[must_use]
     pub fn pinned_image(&self, name: &ServiceName, binding: &Binding) -> Option<&ResolvedImage> {
-        let pinned = self.services.get(name)?.pinned_image(&binding.template);
+        let pinned = self.services.get(name)?.pinned_image(binding.version());
         pinned.map(|it| &**it)
     }
 
@@ -186,7 +188,7 @@ impl KnowledgeBase {
             return;
         }
         let is_wanted = binding.state != BindingState::Stopping;
-        let template = binding.template.clone();
+        let template = binding.version().clone();
         if *binding.digest != *resolved.digest {
             Arc::make_mut(binding).digest = (&*resolved.digest).into();
             self.mark(ObjectKey::Binding(slot.clone(), epoch));

@@ -41,6 +41,8 @@ pub struct IncarnationBackoff {
     until_ms: u64,
 }
 
+super::rewind::log_times! { IncarnationBackoff: until_ms; }
+
 impl KnowledgeBase {
     /// True if a node has a later table than any of this state, so that it drops those.
     #[must_use]

@@ -43,6 +43,26 @@ pub struct Pool {
     former: RedBlackTreeSetSync<(Owner, u32)>,
 }
 
+impl super::rewind::LogTimes for Pool {
+    fn shift(&mut self, by: super::rewind::Rewind) {
+        let rests = self.resting.iter().map(|(number, it)| {
+            (
+                *number,
+                Quarantine {
+                    until_ms: by.apply(it.until_ms),
+                    ..it.clone()
+                },
+            )
+        });
+        self.resting = rests.collect();
+        self.until = self
+            .until
+            .iter()
+            .map(|(until_ms, number)| (by.apply(*until_ms), *number))
+            .collect();
+    }
+}
+
 /// A service, or one slot of it.
 pub(super) type Owner = (ServiceName, Option<u32>);
 

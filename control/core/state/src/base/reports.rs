@@ -71,6 +71,7 @@ impl KnowledgeBase {
                 exit_code: None,
                 image: self.reported_image(&slot, binding),
                 terminating: binding.terminating.clone(),
+                is_listening: false,
             })
         };
         let report = Report {
@@ -196,7 +197,10 @@ impl KnowledgeBase {
             }
         }
         let has_deltas = self.supports(Feature::Base);
+        let kind = reports.values().find_map(|it| it.host.kind());
+        let kind = kind.filter(|_| self.supports(Feature::HostSettings));
         if let Some(cluster) = self.clusters.get_mut(name) {
+            cluster.kind = kind.or(cluster.kind);
             if has_deltas {
                 let is_second = match cluster.reported_index {
                     0 => cluster.reported_ms == self.log_time_ms,
@@ -245,6 +249,9 @@ impl KnowledgeBase {
             .take_if(|_| !self.supports(Feature::Transfers));
         if !self.supports(Feature::LostHistory) {
             facts.host.table_failure.clear();
+        }
+        if !self.supports(Feature::HostSettings) {
+            (facts.host.runtime_failure, facts.host.agent_settings) = Default::default();
         }
         facts.host.knows_options &= self.supports(Feature::ContainerOptions);
         match nodes.get_mut(name) {
@@ -480,6 +487,11 @@ impl KnowledgeBase {
         let is_news = binding.phase != report.phase;
         let is_shown = changed || *binding.reason != *report.reason;
         let before = is_news.then(|| binding.clone());
+        let listens = report.is_listening
+            && self
+                .services
+                .get(&slot.service)
+                .is_some_and(|it| it.template == binding.template);
         if is_shown {
             let binding = Arc::make_mut(binding);
             if is_news {
@@ -491,6 +503,9 @@ impl KnowledgeBase {
             binding.reason = (&*report.reason).into();
         }
         self.report_image(&slot, report);
+        if listens {
+            self.note_listening(&slot);
+        }
         let is_obsolete = |it: &Arc<Binding>| !self.speaks_for_service(&slot.service, it);
         let is_obsolete = before.as_ref().is_some_and(is_obsolete);
         if is_refused && !is_obsolete && (is_news || !self.supports(Feature::Base)) {
@@ -576,7 +591,7 @@ impl KnowledgeBase {
 
     /// Handles a reported instance that is not bound there, as after a power failure that lost the agent's last
     /// assignments. It is stopped if this Knowledge Base ended its binding, and left alone if it is unknown (after a
-    /// restore).
+    /// restore) and no other serves its slot.
     fn report_unbound(&mut self, cluster: &Name, slot: &Slot, report: &InstanceReport) {
         let gone = matches!(report.phase, Phase::Stopped | Phase::Refused);
         let bound_later = self
@@ -590,7 +605,16 @@ impl KnowledgeBase {
         let is_ended = known.is_some_and(|it| {
             it.first_epoch > 0 && (it.first_epoch..self.next_epoch).contains(&report.id.epoch)
         });
-        if !gone && (bound_later || is_ended) {
+        // No table lists it, and no command would ever stop it.
+        let is_duplicate = self.supports(Feature::Duplicates)
+            && self.live(slot).is_some_and(|(_, it)| {
+                self.is_ready(it)
+                    && self
+                        .clusters
+                        .get(&it.cluster)
+                        .is_some_and(|it| it.first_epoch > 0)
+            });
+        if !gone && (bound_later || is_ended || is_duplicate) {
             let known = self.services.get(&slot.service);
             let grace_ms = known.map_or(0, |it| it.template.runtime.fence_grace_ms());
             self.owe_stop(cluster, report.id.clone(), grace_ms);

@@ -110,7 +110,8 @@ impl KnowledgeBase {
             new.clear_paths();
         }
         for service in new.services.values_mut().filter(|it| !it.gaps.is_empty()) {
-            Arc::make_mut(service).gaps.clear();
+            let service = Arc::make_mut(service);
+            (service.gaps, service.gap_clusters) = Default::default();
         }
         new.clear_unsupported_records();
         new.record_running_volumes();
@@ -297,6 +298,7 @@ impl KnowledgeBase {
         }
         let binding = Binding {
             is_withheld: false,
+            checks: None,
             failures: None,
             cluster: cluster.clone(),
             session,

@@ -304,6 +304,10 @@ impl KnowledgeBase {
                 kept.map(|(slot, it)| (*slot, it.clone())).collect()
             }),
             scalings: known.and_then(|known| known.scalings.clone()),
+            gap_clusters: known.map_or_else(BTreeMap::new, |known| {
+                let kept = known.gap_clusters.range(..goal.replicas);
+                kept.map(|(slot, it)| (*slot, it.clone())).collect()
+            }),
             gaps: known.map_or_else(BTreeSet::new, |known| {
                 known.gaps.range(..goal.replicas).copied().collect()
             }),

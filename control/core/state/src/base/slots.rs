@@ -142,7 +142,8 @@ impl KnowledgeBase {
         if start.reason == Reason::NotReady {
             self.bar_if_not_ready(slot, source);
         }
-        Ok(self.begin_migration(start, from, admission))
+        let may_check = self.may_check(slot, &start.to);
+        Ok(self.begin_migration(start, from, admission, may_check))
     }
 
     pub(super) fn begin_migration(
@@ -150,10 +151,15 @@ impl KnowledgeBase {
         start: &StartMigration,
         from: Name,
         admission: Admission,
+        may_check: bool,
     ) -> Applied {
         let (slot, source) = (&start.slot, start.source);
         let target = self.take_epoch();
-        let state = if start.stops_first || self.must_stop_first(slot) {
+        let stops_first = start.stops_first || self.must_stop_first(slot);
+        let state = if stops_first && may_check {
+            self.insert_check(slot, &start.to, admission, target);
+            State::Checking
+        } else if stops_first {
             self.begin_gap(slot);
             self.stop_binding(slot, source);
             State::Stopping
@@ -174,6 +180,7 @@ impl KnowledgeBase {
             code: None,
             progress: String::new(),
             copies_data: false,
+            checked_node: Default::default(),
         };
         self.migrations.insert(slot.clone(), migration);
         self.mark(ObjectKey::Migration(slot.clone()));
@@ -233,7 +240,7 @@ impl KnowledgeBase {
         migration.state = state;
         migration.state_since_ms = self.log_time_ms;
         if let Some(action) = action {
-            self.act(slot, &migration, action);
+            self.act(slot, &mut migration, action);
         }
         if state == State::Done {
             self.note_hand(slot, &migration);
@@ -267,7 +274,7 @@ impl KnowledgeBase {
         migration.state = State::RolledBack;
         migration.state_since_ms = self.log_time_ms;
         self.fail(&mut migration, code, failure);
-        self.act(slot, &migration, Action::RollBack);
+        self.act(slot, &mut migration, Action::RollBack);
         self.record_migration(slot, &migration);
         self.migrations.insert(slot.clone(), migration);
         self.mark(ObjectKey::Migration(slot.clone()));
@@ -317,6 +324,10 @@ impl KnowledgeBase {
                     None => (PartnerFailed, format!("{} to {to}", PartnerFailed.phrase())),
                 };
             }
+            Phase::Starting | Phase::NotReady if target.checks.is_some() => (
+                Other,
+                format!("{to} could not prepare it within {seconds} s"),
+            ),
             Phase::Starting | Phase::NotReady => {
                 (Other, format!("it was not ready in {to} after {seconds} s"))
             }
@@ -327,7 +338,7 @@ impl KnowledgeBase {
         }
     }
 
-    fn act(&mut self, slot: &Slot, migration: &Migration, action: Action) {
+    fn act(&mut self, slot: &Slot, migration: &mut Migration, action: Action) {
         let deadline_ms = self.log_time_ms + DRAIN_MS;
         match action {
             Action::Repoint => {
@@ -346,6 +357,17 @@ impl KnowledgeBase {
                 );
             }
             Action::StopSource => self.stop_binding(slot, migration.source),
+            Action::StopFirst => {
+                let check = self
+                    .slots
+                    .get(slot)
+                    .and_then(|it| it.get(&migration.target));
+                migration.checked_node = check.map(|it| it.node.clone()).unwrap_or_default();
+                self.stop_binding(slot, migration.target);
+                migration.target = self.take_epoch();
+                self.begin_gap(slot);
+                self.stop_binding(slot, migration.source);
+            }
             Action::TakeOver => {
                 self.set_state(slot, migration.target, BindingState::Active);
                 self.stop_binding(slot, migration.source);

@@ -17,7 +17,7 @@ use control_model::{
 use super::{AppState, Binding, KnowledgeBase, ScaleCause, Template};
 use crate::{
     command::{Applied, Outcome, Reason, Refusal},
-    index::ObjectKey,
+    index::{ObjectKey, Touch},
     migration::{FailureCode, Migration},
     update::{FailedUpdates, HISTORY, Update, Verdict, Version, Versions},
 };
@@ -50,6 +50,7 @@ impl KnowledgeBase {
         if trial.is_some() {
             self.cancel_trials(name, &before, "another version replaced it");
         }
+        self.cancel_outdated_checks(name);
         let slots = self.slots.range(name.slots());
         let mut bindings = slots.flat_map(|(_, bindings)| bindings.values());
         let is_kept =
@@ -77,6 +78,7 @@ impl KnowledgeBase {
             published: goal.map(|it| it.published.clone()).unwrap_or_default(),
             since_ms: versions.since_ms,
             image: versions.image.take(),
+            listeners: versions.listeners.clone(),
             verdict: if has_worked {
                 Verdict::Worked
             } else {
@@ -97,6 +99,13 @@ impl KnowledgeBase {
         versions.number = again
             .as_ref()
             .map_or(next.saturating_add(1), |it| it.number);
+        match &again {
+            Some(it) if it.verdict == Verdict::Worked => {
+                versions.listeners.clone_from(&it.listeners)
+            }
+            _ if runtime.lacks_probes(&service.template.ports) => {}
+            _ => versions.listeners.clear(),
+        }
         // A version that is applied again resolves its tag anew, unless instances of it stay.
         versions.image = again.filter(|_| has_instances).and_then(|it| it.image);
         versions.since_ms = self.log_time_ms;
@@ -189,6 +198,23 @@ impl KnowledgeBase {
         self.undo_update(name, failure.trim_end_matches(": "));
     }
 
+    /// Records that an instance without probes listens.
+    pub(super) fn note_listening(&mut self, slot: &Slot) {
+        let is_new = |it: &Arc<super::Service>| {
+            it.template.runtime.lacks_probes(&it.template.ports)
+                && !it.versions.listeners.contains(&slot.instance)
+        };
+        if self.supports(Feature::Listeners)
+            && let Some(service) = self.services.get_mut(&slot.service).filter(|it| is_new(it))
+        {
+            Arc::make_mut(service)
+                .versions
+                .listeners
+                .insert(slot.instance);
+            self.lookup.touch_service(&slot.service, Touch::Bindings);
+        }
+    }
+
     fn note_working(&mut self, name: &ServiceName) {
         let service = self.services.get_mut(name);
         if let Some(service) = service.filter(|it| !it.versions.has_worked) {
@@ -237,7 +263,7 @@ impl KnowledgeBase {
     fn cancel_trials(&mut self, name: &ServiceName, version: &Arc<Template>, reason: &str) {
         let is_trying = |(slot, migration): (&Slot, &Migration)| {
             let target = self.slots.get(slot)?.get(&migration.target)?;
-            (target.template == *version).then(|| slot.clone())
+            (target.version() == version).then(|| slot.clone())
         };
         let migrations = self.migrations.range(name.slots());
         for slot in migrations.filter_map(is_trying).collect::<Vec<_>>() {
@@ -302,13 +328,24 @@ impl KnowledgeBase {
             self.forget_failures(&name.app());
             return Ok(Applied::Unchanged);
         }
+        let state = self.applications.get(&name.app()).ok_or_else(unknown)?;
         let is_other = |it: &Version| {
             let restarts = service.template.restarts;
-            *service.template
+            let has_other_template = *service.template
                 != Template {
                     restarts,
                     ..(*it.template).clone()
-                }
+                };
+            if !self.supports(Feature::ImageRollbacks) {
+                return has_other_template;
+            }
+            let digest = service.versions.image.as_ref().map(|it| &it.digest);
+            // Scaling makes a version too, if the replicas share a claim.
+            it.image
+                .as_ref()
+                .is_some_and(|it| Some(&it.digest) != digest)
+                || has_other_template
+                    && with_version(state, name, it, &service.template) != *state.written()
         };
         let mut earlier = service.versions.earlier.iter().rev();
         let version = match number {
@@ -324,7 +361,6 @@ impl KnowledgeBase {
                 }
             },
         })?;
-        let state = self.applications.get(&name.app()).ok_or_else(unknown)?;
         let spec = with_version(state, name, &version, &service.template);
         self.check_quota(&spec)?;
         self.check_published(&spec)?;

@@ -143,7 +143,9 @@ impl KnowledgeBase {
     pub(super) fn locate_volumes(&mut self, slot: &Slot, epoch: u64) {
         let binding = self.slots.get(slot).and_then(|it| it.get(&epoch));
         let binding = binding.filter(|it| {
-            matches!(it.state, BindingState::Active | BindingState::Probing) && !it.node.is_empty()
+            matches!(it.state, BindingState::Active | BindingState::Probing)
+                && !it.node.is_empty()
+                && it.checks.is_none()
         });
         let Some(binding) = binding.cloned() else {
             return;

@@ -36,6 +36,16 @@ impl PublishedServices {
     }
 }
 
+fn gap_clusters<'a>(
+    kb: &'a KnowledgeBase,
+    service: &ServiceName,
+) -> impl Iterator<Item = &'a Name> + use<'a> {
+    kb.services
+        .get(service)
+        .into_iter()
+        .flat_map(|it| it.gap_clusters.values())
+}
+
 impl Index {
     /// The services with published ports in a cluster.
     pub(crate) fn published_in(
@@ -53,29 +63,38 @@ impl Index {
         self.published.clusters.get(service).into_iter().flatten()
     }
 
-    pub(crate) fn is_bound_in(&self, service: &ServiceName, cluster: &Name) -> bool {
+    /// True if the service has a binding or a planned gap there.
+    pub(crate) fn is_present_in(
+        &self,
+        kb: &KnowledgeBase,
+        service: &ServiceName,
+        cluster: &Name,
+    ) -> bool {
         let first = (cluster.clone(), Atom::default());
         let places = self.places.get(service);
         let next = places.and_then(|places| places.range(first..).next());
         next.is_some_and(|((next, _), _)| next == cluster)
+            || gap_clusters(kb, service).any(|it| it == cluster)
     }
 
-    /// The clusters that a port names, or else those with bindings of its service.
+    /// The clusters that a port names, or else those in which its service [is present](Self::is_present_in).
     pub(crate) fn clusters_of_port<'a>(
         &'a self,
+        kb: &'a KnowledgeBase,
         service: &ServiceName,
         port: &'a PublishedPort,
     ) -> BTreeSet<&'a Name> {
         let places = self.places.get(service);
         let places = places.filter(|_| port.clusters.is_empty()).into_iter();
         let bound = places.flat_map(BTreeMap::keys).map(|(cluster, _)| cluster);
-        port.clusters.iter().chain(bound).collect()
+        let left = gap_clusters(kb, service).filter(|_| port.clusters.is_empty());
+        port.clusters.iter().chain(bound).chain(left).collect()
     }
 
     fn clusters_to_publish_in(&self, kb: &KnowledgeBase, service: &ServiceName) -> BTreeSet<Name> {
         let ports = kb.goal(service).into_iter().flat_map(|it| &it.published);
         let ports = ports.filter(|_| kb.may_publish(&service.namespace));
-        let clusters = ports.flat_map(|port| self.clusters_of_port(service, port));
+        let clusters = ports.flat_map(|port| self.clusters_of_port(kb, service, port));
         clusters.cloned().collect()
     }
 

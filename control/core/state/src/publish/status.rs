@@ -94,7 +94,7 @@ pub fn port_states<'a>(kb: &'a KnowledgeBase, service: &ServiceName) -> Vec<Port
     let mut states = Vec::new();
     for port in kb.goal(service).into_iter().flat_map(|it| &it.published) {
         let index = kb.index();
-        for cluster in index.clusters_of_port(service, port) {
+        for cluster in index.clusters_of_port(kb, service, port) {
             states.push(state(kb, &index, (service, port), cluster));
         }
     }

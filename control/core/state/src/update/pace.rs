@@ -122,11 +122,15 @@ impl<'a> Pace<'a> {
             };
             let is_stopped =
                 migration.is_some_and(|it| it.state == State::Stopping) && live.is_none();
+            // It counts as stopped already, or all replicas would stop as soon as their checks have passed.
+            let is_stopped = is_stopped || migration.is_some_and(|it| it.state == State::Checking);
             is_replacing |= is_stopped;
             pace.surging += u32::from(migration.is_some() && !is_stopped);
             // The source of a surge stands by until its target is available.
             let stands_by = migration.is_some() && live.is_some_and(|it| kb.is_ready(it));
-            if !stands_by && !live.is_some_and(|it| pace.is_available(name, it, now_ms)) {
+            if is_stopped
+                || !stands_by && !live.is_some_and(|it| pace.is_available(name, it, now_ms))
+            {
                 pace.unavailable.push(slot);
             }
         }
@@ -214,6 +218,15 @@ impl<'a> Pace<'a> {
             0 => Err(Hold::NoRoom),
             limit => self.within(slot, limit),
         }
+    }
+
+    /// True if a slot whose check has passed may stop. Another replica may have failed meanwhile.
+    #[must_use]
+    pub fn may_stop(&self, slot: &Slot) -> bool {
+        self.is_free(slot)
+            || self
+                .within(slot, self.max_unavailable.unwrap_or(1).max(1))
+                .is_ok()
     }
 
     /// Whether replacing the slot takes nothing away from its service.

@@ -556,6 +556,7 @@ fn a_copy_that_was_ended_while_nobody_looked_is_stopped() {
         exit_code: None,
         image: Default::default(),
         terminating: Vec::new(),
+        is_listening: false,
     };
     let report = Report {
         nodes: BTreeMap::new(),

@@ -163,6 +163,10 @@ fn check_runtimes(mesh: &Inventory<'_>, found: &mut Findings) {
     let waiting = waiting.filter(|it| it.reason.contains("container runtime"));
     let slots: Vec<_> = waiting.map(|it| &it.slot).collect();
     let nodes = mesh.live.iter().filter(|it| takes_no_images(it));
+    let failure = nodes
+        .clone()
+        .next()
+        .and_then(|it| it.runtime_failure.as_deref());
     let nodes: Vec<_> = nodes.map(|it| node_name(it)).collect();
     if !slots.is_empty() && !nodes.is_empty() {
         found.warning(
@@ -171,7 +175,15 @@ fn check_runtimes(mesh: &Inventory<'_>, found: &mut Findings) {
                 names(&nodes),
                 names(&slots)
             ),
-            "install runc or crun there, and restart weft-agent or weft-worker",
+            &match failure {
+                Some(failure) => format!(
+                    "on {}, {failure}; then restart weft-agent or weft-worker",
+                    nodes[0]
+                ),
+                None => {
+                    "install runc or crun there, and restart weft-agent or weft-worker".to_owned()
+                }
+            },
         );
         found.about(ObjectKind::Node, &nodes[0]);
     }

@@ -124,6 +124,7 @@ fn with_refusals(mut report: Arc<Report>, refusals: &Refusals) -> Arc<Report> {
         exit_code: None,
         image: Default::default(),
         terminating: Vec::new(),
+        is_listening: false,
     }));
     instances.sort_by(|a, b| a.id.cmp(&b.id));
     report

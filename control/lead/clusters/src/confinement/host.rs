@@ -14,6 +14,8 @@ const MAX_ADDRESSES: usize = 16;
 /// A DNS name with a port, or a service's full name.
 const MAX_NAME_BYTES: usize = 260;
 const MAX_ERROR_BYTES: usize = 512;
+/// Room for a few hundred namespaces in `accepts`.
+const MAX_SETTINGS_BYTES: usize = 16 << 10;
 
 /// Removes or shortens illegitimate values, and returns their descriptions, which quote none of them.
 pub(super) fn confine(host: &mut HostFacts) -> Vec<String> {
@@ -26,6 +28,13 @@ pub(super) fn confine(host: &mut HostFacts) -> Vec<String> {
         claims.push(format!(
             "a container runtime name of more than {MAX_RUNTIME_BYTES} bytes"
         ));
+    }
+    shorten(&mut host.runtime_failure, MAX_ERROR_BYTES);
+    if host.agent_settings.len() > MAX_SETTINGS_BYTES {
+        claims.push(format!(
+            "agent settings of more than {MAX_SETTINGS_BYTES} bytes"
+        ));
+        host.agent_settings.clear();
     }
     let (reported, mut count, mut bytes) = (host.labels.len(), 0, 0);
     host.labels.retain(|key, value| {

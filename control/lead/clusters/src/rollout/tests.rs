@@ -113,6 +113,7 @@ impl Mesh {
                     exit_code: None,
                     image: Default::default(),
                     terminating: Vec::new(),
+                    is_listening: false,
                 })
             };
             let report = Box::new(Report {

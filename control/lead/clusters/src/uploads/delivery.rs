@@ -62,7 +62,7 @@ fn waiting(base: &KnowledgeBase, stored: &BTreeSet<Key>, namespace: &Name) -> Ve
                 && (it.is_pulling() || it.endpoint.is_none())
         }) {
             let image = base
-                .ordered_image(&slot.service, &binding.template)
+                .ordered_image(&slot.service, binding.version())
                 .filter(|it| it.is_pushed);
             let digests = binding
                 .template

@@ -473,6 +473,7 @@ pub(super) fn node(base: &KnowledgeBase, cluster: &Name, name: &str, node: &base
         tunnel_mtu: Some(node.report.tunnel_mtu).filter(|mtu| *mtu > 0),
         arch: known(&host.arch),
         runtime: known(&host.runtime),
+        runtime_failure: known(&host.runtime_failure),
         labels: host.labels.clone(),
         managed_by: host.managed_by,
         drained_since_ms: drain.map(|it| it.since_ms),
@@ -502,7 +503,7 @@ pub(super) fn migration(slot: &Slot, migration: &migration::Migration) -> Migrat
         target: migration.target,
         state: match migration.state {
             State::Copying => "copying",
-            State::Starting => "starting",
+            State::Checking | State::Starting => "starting",
             State::Repointing { .. } => "repointing",
             State::Draining { .. } => "draining",
             State::Stopping => "stopping",

@@ -217,6 +217,7 @@ fn report(base: &KnowledgeBase, at: usize, ready: u8) -> Command {
             exit_code: None,
             image: Default::default(),
             terminating: Vec::new(),
+            is_listening: false,
         }
     };
     let here = bindings.filter(|(_, _, binding)| binding.cluster == name);

@@ -106,9 +106,12 @@ impl Node {
         self.next = None;
     }
 
-    pub(super) fn step(&mut self, name: &str, around: &mut NodeContext<'_>) {
+    /// Returns true if it has applied a table.
+    pub(super) fn step(&mut self, name: &str, around: &mut NodeContext<'_>) -> bool {
         let now = around.now;
-        if let Some((_, table)) = self.next.take_if(|(at, _)| *at <= now) {
+        let due = self.next.take_if(|(at, _)| *at <= now);
+        let has_applied = due.is_some();
+        if let Some((_, table)) = due {
             let revision = table.revision;
             self.model.apply(&table);
             self.table = Some(table);
@@ -130,12 +133,18 @@ impl Node {
             }
             Some((_, tables)) if tables.has_changed().unwrap_or(false) => {
                 if let Some(table) = tables.borrow_and_update().clone() {
-                    self.next = Some((now + around.random.within(1, APPLIES), table));
+                    // A newer table does not put off the turn that is due.
+                    let at = self.next.as_ref().map(|(at, _)| *at);
+                    self.next = Some((
+                        at.unwrap_or_else(|| now + around.random.within(1, APPLIES)),
+                        table,
+                    ));
                 }
             }
             _ => {}
         }
         self.speak(name, around);
+        has_applied
     }
 
     fn connect(&mut self, name: &str, around: &mut NodeContext<'_>) {

@@ -1,11 +1,12 @@
 //! The state of a simulated machine, as the checks read it.
 
-use std::{collections::BTreeMap, net::Ipv6Addr, sync::Arc};
+use std::{collections::BTreeMap, net::Ipv6Addr, path::PathBuf, sync::Arc};
 
-use control_model::{goal::Writers, name::InstanceId};
+use control_model::{assignment::Run, goal::Writers, name::InstanceId, volume::VolumeId};
 use netmanager_api::table::Table;
 
-use super::{Plant, Process};
+use super::{Plant, Process, programs::Program};
+use crate::network::HostId;
 
 #[derive(Clone, Debug)]
 pub(crate) struct Running {
@@ -25,6 +26,22 @@ pub(crate) struct Attached {
     pub(crate) is_live: bool,
     /// It has neither a volume nor a single writer.
     pub(crate) is_movable: bool,
+}
+
+/// A process, as someone on its host sees it.
+#[derive(Clone, Debug)]
+pub(crate) struct ProcessView {
+    pub(crate) id: InstanceId,
+    pub(crate) host: HostId,
+    /// Tells the successive processes of an instance apart.
+    pub(crate) life: u64,
+    pub(crate) addr6: Option<Ipv6Addr>,
+    pub(crate) accepts: bool,
+    pub(crate) is_ending: bool,
+    pub(crate) program: Program,
+    pub(crate) run: Run,
+    pub(crate) digest: String,
+    pub(crate) volumes: Vec<(VolumeId, PathBuf)>,
 }
 
 impl Process {
@@ -69,6 +86,39 @@ impl Plant {
             })
         });
         running.collect()
+    }
+
+    pub(crate) fn processes(&self, host: HostId) -> Vec<ProcessView> {
+        let inner = self.inner();
+        let all = inner.instances.iter().filter_map(|(id, it)| {
+            let process = it.process?;
+            Some(ProcessView {
+                id: id.clone(),
+                host,
+                life: it.lives,
+                addr6: inner.nodes.get(&it.node)?.address(id),
+                accepts: process.answers_at <= inner.now,
+                is_ending: process.ends_at.is_some(),
+                program: Program::of(&it.run),
+                run: it.run.clone(),
+                digest: it
+                    .image
+                    .resolved
+                    .as_ref()
+                    .map_or(String::new(), |it| it.digest.clone()),
+                volumes: it.volumes.clone(),
+            })
+        });
+        all.collect()
+    }
+
+    /// The services that have an open port here.
+    pub(crate) fn published(&self) -> Vec<String> {
+        self.inner()
+            .published
+            .iter()
+            .map(|it| it.service.clone())
+            .collect()
     }
 
     pub(crate) fn attached(&self) -> Vec<Attached> {

@@ -74,7 +74,7 @@ impl VolumeStore {
     }
 
     /// Only the movers at the target have one.
-    pub(super) fn staging_dir(&self, mover: &Mover) -> Option<PathBuf> {
+    pub(crate) fn staging_dir(&self, mover: &Mover) -> Option<PathBuf> {
         let first = mover
             .volumes
             .first()

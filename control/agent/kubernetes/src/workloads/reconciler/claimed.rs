@@ -31,10 +31,13 @@ use super::{
 use crate::{
     api::{backoff::Backoff, request::AT_ONCE},
     cluster::observed::{Mirror, follow, follow_by},
-    fleet::{InstanceKey, Order, Plan, Pod, PodInstanceStatus},
-    manifest::{MANAGED_BY, MANAGER, set_name},
+    fleet::{Order, Plan, Pod, PodInstanceStatus},
+    manifest::{MANAGED_BY, MANAGER, Slot, check_name, set_name},
     workloads::volume_claims::{self, CachedClaim, ClaimEvent},
 };
+
+/// The time for which a check waits for a pod that gets no further, such as one that a quota refuses.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(40);
 
 /// A watch event for one object.
 pub(crate) enum ClaimedChange {
@@ -99,8 +102,8 @@ impl ClaimedCache {
         self.sets.is_complete && self.jobs.is_complete && self.claims.is_complete
     }
 
-    fn workload(&self, service: &ServiceName, instance: u32) -> Option<&CachedSet> {
-        let key = format!("{}/{}", service.namespace, set_name(service, instance));
+    fn workload(&self, service: &ServiceName, name: &str) -> Option<&CachedSet> {
+        let key = format!("{}/{name}", service.namespace);
         let mut found = [&self.sets, &self.jobs]
             .into_iter()
             .filter_map(|it| it.known.get(&key)?.as_ref());
@@ -130,10 +133,10 @@ impl ClaimedCache {
     }
 
     /// The API server's last reason for refusing an instance's pod: a quota, Pod Security or a webhook.
-    fn refusal(&self, service: &ServiceName, instance: InstanceKey) -> Option<&str> {
+    fn refusal(&self, service: &ServiceName, slot: &Slot) -> Option<&str> {
         let set = self
-            .workload(service, instance.0)
-            .filter(|it| it.instance == instance)?;
+            .workload(service, &slot.workload_name(service))
+            .filter(|it| it.instance == (slot.instance, slot.epoch))?;
         volume_claims::latest_message(&self.refusals, &set.state.uid)
     }
 
@@ -141,7 +144,7 @@ impl ClaimedCache {
     fn explain(&self, service: &ServiceName, order: &Order, standing: &mut PodInstanceStatus) {
         let Order::Run(manifest) = order else { return };
         let Some(slot) = manifest.slot() else { return };
-        let refusal = self.refusal(service, (slot.instance, slot.epoch));
+        let refusal = self.refusal(service, slot);
         if let Some(refusal) = refusal.filter(|_| standing.pod.is_none()) {
             refusal.clone_into(&mut standing.reason);
         }
@@ -171,6 +174,9 @@ pub(super) struct Claimed {
 struct Record {
     written: Written,
     job: JobRecord,
+    is_check: bool,
+    /// True for a check that has pulled its image, or is given up.
+    has_passed: bool,
     /// The start and the end of the wait for its claims.
     pending: Option<(Instant, Instant)>,
     /// The step that failed last. The same one waits for its back-off.
@@ -273,17 +279,28 @@ impl Worker {
     ) -> Option<Task> {
         let service: ServiceName = id.service.parse().ok()?;
         let (seen, key) = (&self.seen.claimed, (id.instance, id.epoch));
-        let prefix = format!("{}-", set_name(&service, id.instance));
+        let slot = match order {
+            Order::Run(manifest) => manifest.slot(),
+            _ => None,
+        };
+        let record = self.claimed.records.get_mut(id)?;
+        record.is_check |= slot.is_some_and(|it| it.is_check)
+            || seen.workload(&service, &check_name(id.epoch)).is_some();
+        let name = match record.is_check {
+            true => check_name(id.epoch),
+            false => set_name(&service, id.instance),
+        };
+        let prefix = format!("{name}-");
         let pods = pods
             .get(&service)
             .into_iter()
             .flatten()
             .filter(|it| it.name.starts_with(&prefix));
         let objects = SlotObjects {
-            set: seen.workload(&service, id.instance),
+            set: seen.workload(&service, &name),
             pod: pods.max_by_key(|it| (it.instance == Some(key), !it.leaves)),
         };
-        let record = self.claimed.records.get_mut(id)?;
+        record.job.has_begun_once |= slot.is_some_and(|it| it.has_begun);
         let (mut step, mut standing) = slots::plan((key, order), objects, &record.written);
         seen.explain(&service, order, &mut standing);
         let job = objects
@@ -297,11 +314,26 @@ impl Worker {
         }
         let now = Instant::now();
         let since = record.pending.map_or(now, |it| it.0);
+        let is_waiting = record.is_check && slot.is_some() && standing.state == State::Starting;
+        let is_creating = standing
+            .pod
+            .as_ref()
+            .and_then(|it| self.seen.pods.known.get(it))
+            .is_some_and(|it| it.is_being_created);
+        let unstarted = (is_waiting && !is_creating).then_some(CHECK_TIMEOUT);
         record.pending = seen
             .pending_timeout(&service, order)
+            .or(unstarted)
             .map(|it| (since, since + it));
         if record.pending.take_if(|it| it.1 <= now).is_some() {
             (step, standing.state) = (None, State::Refused);
+            record.has_passed = record.is_check;
+        }
+        // Only a failed pull fails a check. The instance's own pod may well pass a quota or a policy that this one does not.
+        record.has_passed |= record.is_check && matches!(standing.state, State::Completed(_));
+        if record.has_passed && *order != Order::Stop {
+            (step, standing.state, record.pending) = (None, State::Completed(0), None);
+            standing.reason.clear();
         }
         Some(Task {
             service,

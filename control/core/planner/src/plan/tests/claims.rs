@@ -350,7 +350,8 @@ fn an_update_that_begins_to_keep_image_volumes_waits_for_their_report() {
             report(&mut world, "cloud", &[("default/app/a#0", "image-volumes")]);
         }
         for _ in 0..40 {
-            assert!(!has_volumes || runs(&world, |_, _| ()).len() < 2);
+            let orders = runs(&world, |_, run| run.is_check());
+            assert!(!has_volumes || orders.iter().filter(|it| !it.1).count() < 2);
             world.step();
         }
         assert_eq!(runs(&world, |_, run| run.runtime.args.concat())[0].1, "new");

@@ -34,7 +34,7 @@ fn each_demand_chooses_its_nodes_and_names_what_the_others_lack() {
         (
             "image: web:1",
             "fog/n1",
-            "image: no node that fits has a container runtime (install runc or crun there)",
+            "image: no node that fits has a working container runtime (weft diagnose says why)",
             "",
         ),
         (

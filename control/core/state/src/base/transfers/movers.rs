@@ -4,8 +4,9 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use control_model::{
     assignment::Run,
+    feature::Feature,
     goal::{
-        self, Application, Link, PolicyName, Port, Protocol, Requests, Restart, Runtime, Weights,
+        self, Application, Link, PolicyName, Port, Protocol, Requests, Runtime, Weights,
         runtime::{Egress, ProgramSource},
     },
     mover::{Mover, RECEIVER, Role},
@@ -105,25 +106,24 @@ impl KnowledgeBase {
         receiver.requests =
             arriving.fold(Requests::default(), |sum, (_, it)| sum.plus(it.requests));
         for (check, _, template) in transfer.checks() {
-            let mut runtime = Runtime {
-                restart: Restart::OnFailure,
-                ..template.runtime.clone()
-            };
-            runtime
-                .volumes
-                .retain(|it| !it.is_local() && it.upload.is_none());
+            let Template {
+                image,
+                mut command,
+                env,
+                writers,
+                mut runtime,
+                ..
+            } = template.check();
+            if !self.supports(Feature::Checks) {
+                // Earlier levels replay without these.
+                runtime.volumes.retain(|it| it.upload.is_none());
+                command.clone_from(&template.command);
+            }
             receiver
                 .runtime
                 .node_selector
                 .extend(runtime.node_selector.clone());
             receiver.runtime.arch.extend(runtime.arch.clone());
-            let Template {
-                image,
-                command,
-                env,
-                writers,
-                ..
-            } = (**template).clone();
             services.insert(
                 check,
                 goal::Service {
@@ -179,15 +179,7 @@ impl KnowledgeBase {
         let (role, secret) = match (check, &request.snapshot, self.backup_order(&request.slot)) {
             (Some((_, service, template)), ..) => {
                 run.pinned_image = self.ordered_image(service, template);
-                // Its files may hold the program.
-                if template.runtime.local_volumes().any(|it| {
-                    template.image.is_none()
-                        && run.command.first().is_some_and(|program| {
-                            program.starts_with(&it.mount_path) || program.starts_with('.')
-                        })
-                }) {
-                    run.command = vec!["/bin/sh".to_owned()];
-                }
+                run.command = template.check().command;
                 (Role::Check, None)
             }
             (_, Some(snapshot), backup) => self.restore_role(backup, snapshot),

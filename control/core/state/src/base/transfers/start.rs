@@ -130,6 +130,7 @@ impl KnowledgeBase {
                 code: None,
                 progress: String::new(),
                 copies_data: self.supports(Feature::Generations),
+                checked_node: Default::default(),
             };
             if let Some(service) = self.services.get_mut(&slot.service) {
                 Arc::make_mut(service).decisions.remove(&slot.instance);

@@ -262,8 +262,9 @@ impl KnowledgeBase {
             }
         }
         let begun = starts.into_iter().zip(admissions);
-        let begun =
-            begun.map(|((start, from), admission)| self.begin_migration(&start, from, admission));
+        // No check comes first: the copies in use have been given up, so the instances must stop now.
+        let begun = begun
+            .map(|((start, from), admission)| self.begin_migration(&start, from, admission, false));
         Ok(begun.fold(Applied::Unchanged, |_, last| last))
     }
 

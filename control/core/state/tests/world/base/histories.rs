@@ -50,6 +50,7 @@ fn command() -> impl Strategy<Value = Command> {
             exit_code: None,
             image: Default::default(),
             terminating: Vec::new(),
+            is_listening: false,
         };
         list.into_iter().map(one).collect::<Vec<_>>()
     });
@@ -253,4 +254,41 @@ proptest! {
             prop_assert!(planned.len() <= 64);
         }
     }
+
+    #[test]
+    fn a_rewind_leaves_no_time_ahead(history in history()) {
+        const YEAR_MS: u64 = 365 * 86_400_000;
+        let (mut kb, mut now) = (KnowledgeBase::default(), 60 * YEAR_MS);
+        for (index, (later, command)) in (1..).zip(history) {
+            now += later.min(700_000);
+            kb.apply(index, &batch(now, vec![command]));
+        }
+        let to_ms = 50 * YEAR_MS;
+        kb.apply(1_000, &batch(now, vec![Command::Rewind { to_ms }]));
+        let mut ahead = Vec::new();
+        find_numbers("", &serde_json::to_value(&kb).unwrap(), &(59 * YEAR_MS..61 * YEAR_MS), &mut ahead);
+        // A revocation goes by the times in certificates, which stay as they were issued.
+        ahead.retain(|it| !it.starts_with(".security.holders"));
+        prop_assert!(ahead.is_empty(), "LogTimes overlooks {ahead:?}");
+    }
+}
+
+fn find_numbers(
+    path: &str,
+    value: &serde_json::Value,
+    range: &std::ops::Range<u64>,
+    found: &mut Vec<String>,
+) {
+    for item in value.as_array().into_iter().flatten() {
+        find_numbers(path, item, range, found);
+    }
+    for (name, inner) in value.as_object().into_iter().flatten() {
+        find_numbers(&format!("{path}.{name}"), inner, range, found);
+    }
+    found.extend(
+        value
+            .as_u64()
+            .filter(|it| range.contains(it))
+            .map(|_| path.to_owned()),
+    );
 }

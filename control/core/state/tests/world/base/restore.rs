@@ -129,6 +129,7 @@ impl RestoredMesh {
             exit_code: None,
             image: Default::default(),
             terminating: Vec::new(),
+            is_listening: false,
         };
         Self {
             to: to.clone(),

@@ -1,0 +1,207 @@
+//! Checks: before an instance is stopped for its successor, the successor's node pulls the image and the uploads, and finds out
+//! whether it can start.
+//!
+//! A check is a job that its driver completes without running it. Its template has no ports, links or persistent volumes, so
+//! nothing takes it for an instance of the service.
+
+use std::sync::Arc;
+
+use control_model::{
+    assignment::Run,
+    feature::Feature,
+    goal::{Requests, Restart, Runtime},
+    mover::{MovedVolume, Mover, Role, TransferLimits},
+    name::{Name, ServiceName, Slot},
+    secret::Value,
+    table::BindingState,
+    volume::VolumeId,
+};
+
+use super::{Binding, KnowledgeBase, Template, admission::Admission};
+use crate::migration::{FailureCode, State};
+
+impl Template {
+    /// The template of this version's check.
+    pub(super) fn check(&self) -> Self {
+        let mut runtime = Runtime {
+            restart: Restart::OnFailure,
+            ..self.runtime.clone()
+        };
+        runtime.volumes.retain(|it| !it.is_local());
+        // The volumes may hold the program.
+        let is_inside = |program: &String| {
+            self.runtime
+                .local_volumes()
+                .any(|it| program.starts_with(&it.mount_path) || program.starts_with('.'))
+        };
+        Self {
+            image: self.image.clone(),
+            command: match self.image.is_none() && self.command.first().is_some_and(is_inside) {
+                true => vec!["/bin/sh".to_owned()],
+                false => self.command.clone(),
+            },
+            env: self.env.clone(),
+            ports: Vec::new(),
+            requests: self.requests,
+            writers: self.writers,
+            calls: [].into(),
+            calls_all: false,
+            runtime,
+            one_per_node: false,
+            borrowed: [].into(),
+            restarts: self.restarts,
+        }
+    }
+}
+
+impl Binding {
+    /// The version that it runs or checks.
+    #[must_use]
+    pub fn version(&self) -> &Arc<Template> {
+        self.checks.as_ref().unwrap_or(&self.template)
+    }
+}
+
+impl KnowledgeBase {
+    /// True if the slot serves, and every driver in `to` would take a check for one.
+    pub(super) fn may_check(&self, slot: &Slot, to: &Name) -> bool {
+        let nodes = self
+            .clusters
+            .get(to)
+            .into_iter()
+            .flat_map(|it| it.nodes.values());
+        let mut ready = nodes.filter(|it| it.report.ready).peekable();
+        self.supports(Feature::Checks)
+            && self
+                .live(slot)
+                .is_some_and(|(_, it)| self.is_ready(it) && !it.is_job())
+            && self.dependency_wait(&slot.service).is_none()
+            && ready.peek().is_some()
+            && ready.all(|it| it.report.host.knows_options)
+    }
+
+    /// Binds the check of the slot's current version.
+    pub(super) fn insert_check(
+        &mut self,
+        slot: &Slot,
+        to: &Name,
+        admission: Admission,
+        epoch: u64,
+    ) {
+        let (Some((_, live)), Some(service)) = (self.live(slot), self.services.get(&slot.service))
+        else {
+            return;
+        };
+        let (version, mut check) = (service.template.clone(), service.template.check());
+        if live.cluster == *to {
+            // The instance that it replaces still has the capacity.
+            check.requests = Requests::default();
+        }
+        // A persistent volume needs an upload only once. The host stores it for any kind of volume.
+        let is_new = |digest: &String| live.template.runtime.uploads().all(|it| it != digest);
+        for volume in version
+            .runtime
+            .local_volumes()
+            .filter(|it| it.upload.as_ref().is_some_and(is_new))
+        {
+            let mut scratch = volume.clone();
+            (
+                scratch.empty_dir,
+                scratch.claim_name,
+                scratch.size,
+                scratch.storage_class,
+            ) = (true, None, None, None);
+            check.runtime.volumes.push(scratch);
+        }
+        if let Some(binding) =
+            self.new_binding(&admission, BindingState::Probing, Some(Arc::new(check)))
+        {
+            self.put_new_binding(
+                admission,
+                epoch,
+                Binding {
+                    checks: Some(version),
+                    ..binding
+                },
+            );
+        }
+    }
+
+    /// Rolls back the migrations of a service that check another version than its current one.
+    pub(super) fn cancel_outdated_checks(&mut self, name: &ServiceName) {
+        let outdated = self.migrations.range(name.slots()).filter(|(slot, it)| {
+            let check = self.slots.get(*slot).and_then(|all| all.get(&it.target));
+            it.state == State::Checking && check.is_none_or(|it| !self.is_current(name, it))
+        });
+        for slot in Vec::from_iter(outdated.map(|(slot, _)| slot.clone())) {
+            self.cancel_migration(
+                &slot,
+                FailureCode::UpdateUndone,
+                "another version replaced it",
+            );
+        }
+    }
+
+    /// The node that a check or its instance should take.
+    pub(crate) fn preferred_node(
+        &self,
+        slot: &Slot,
+        epoch: u64,
+        binding: &Binding,
+    ) -> Option<String> {
+        let migration = self.migrations.get(slot).filter(|it| it.target == epoch)?;
+        let node = match &binding.checks {
+            Some(_) => {
+                &self
+                    .live(slot)
+                    .filter(|_| self.frees_room(slot, &binding.cluster))?
+                    .1
+                    .node
+            }
+            None => &migration.checked_node,
+        };
+        (!node.is_empty()).then(|| node.to_string())
+    }
+
+    /// Turns the order of a binding into that of a check, if it is one.
+    pub(crate) fn order_check(&self, slot: &Slot, epoch: u64, binding: &Binding, run: &mut Run) {
+        let Some(version) = &binding.checks else {
+            return;
+        };
+        // Kubernetes refuses some claims.
+        let claims = version
+            .runtime
+            .local_volumes()
+            .filter(|it| it.upload.is_none())
+            .map(|it| MovedVolume {
+                id: VolumeId::of(slot, &it.name),
+                size: it.size,
+                storage_class: it.storage_class.clone(),
+            });
+        let source = self
+            .live(slot)
+            .filter(|(_, it)| it.cluster == binding.cluster);
+        *run = Run {
+            volume_node: source.and_then(|(_, it)| self.volume_node(slot, it)),
+            mover: Some(Box::new(Mover {
+                transfer: epoch,
+                role: Role::Check,
+                volumes: claims.collect(),
+                secret: Value::default(),
+                limits: TransferLimits::default(),
+                uses_host: false,
+                user: None,
+                is_pod: false,
+                group: None,
+            })),
+            existing_volumes: Vec::new(),
+            group: None,
+            new_folders: Vec::new(),
+            keeps_image_volumes: false,
+            transfer: None,
+            copies: Vec::new(),
+            backup: None,
+            ..std::mem::take(run)
+        };
+    }
+}

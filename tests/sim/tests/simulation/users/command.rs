@@ -1,0 +1,206 @@
+//! The changing commands of `weft`, as requests to the API.
+
+use http::Method;
+use serde_json::{Value, json};
+
+/// The options that take a value.
+const VALUED: [&str; 7] = [
+    "--to",
+    "--copy",
+    "--to-revision",
+    "--name",
+    "--cluster",
+    "--snapshot",
+    "--instances",
+];
+
+/// The value of every secret. It also opens the repository.
+const SECRET: &str = "RESTIC_PASSWORD=a\nAWS_ACCESS_KEY_ID=a\nAWS_SECRET_ACCESS_KEY=a\n";
+
+#[derive(Clone, Debug)]
+pub(super) struct Command {
+    pub(super) line: String,
+    /// One or two words, such as `volume restore`.
+    pub(super) verb: String,
+    /// The application, service, slot, node or cluster that it names.
+    pub(super) object: String,
+    pub(super) method: Method,
+    pub(super) path: String,
+    pub(super) body: String,
+    /// The file of `apply`.
+    pub(super) goal: Value,
+    options: Vec<(String, String)>,
+}
+
+impl Command {
+    /// `None` unless the line is a whole command that changes something.
+    pub(super) fn parse(line: &str) -> Option<Self> {
+        let (head, goal) = line.split_at(line.find('{').unwrap_or(line.len()));
+        let (mut all, mut words, mut options) = (
+            head.strip_prefix("weft ")?.split_whitespace(),
+            Vec::new(),
+            Vec::new(),
+        );
+        while let Some(word) = all.next() {
+            match word.starts_with("--") {
+                true => options.push((
+                    word.to_owned(),
+                    if VALUED.contains(&word) {
+                        all.next()?
+                    } else {
+                        ""
+                    }
+                    .to_owned(),
+                )),
+                false => words.push(word),
+            }
+        }
+        let goal: Value = serde_json::from_str(goal).unwrap_or_default();
+        let object = match words[..] {
+            ["apply"] => format!(
+                "{}/{}",
+                goal["metadata"]["namespace"].as_str()?,
+                goal["metadata"]["name"].as_str()?
+            ),
+            ["lead", "drain"] | ["restore", _] => String::new(),
+            ["scale", service, _] => service.to_owned(),
+            [_, .., object] => object.to_owned(),
+            _ => return None,
+        };
+        let length = if words.len() == 3 && words[0] != "scale" || words[0] == "lead" {
+            2
+        } else {
+            1
+        };
+        let mut command = Self {
+            line: line.to_owned(),
+            verb: words[..length].join(" "),
+            object,
+            method: Method::POST,
+            path: String::new(),
+            body: String::new(),
+            goal,
+            options,
+        };
+        let (method, path, body) = command.request(&words)?;
+        (command.method, command.path, command.body) = (method, format!("/v1/{path}"), body);
+        Some(command)
+    }
+
+    pub(super) fn option(&self, name: &str) -> Option<&str> {
+        self.options
+            .iter()
+            .find(|it| it.0 == name)
+            .map(|it| it.1.as_str())
+    }
+
+    pub(super) fn has(&self, name: &str) -> bool {
+        self.option(name).is_some()
+    }
+
+    /// The application of a service or a slot.
+    pub(super) fn application(&self) -> String {
+        Vec::from_iter(self.object.split('/').take(2)).join("/")
+    }
+
+    /// A slot as the API writes it.
+    pub(super) fn slot(&self) -> Option<String> {
+        let (service, number) = self.object.rsplit_once('/')?;
+        number
+            .parse::<u32>()
+            .ok()
+            .map(|it| format!("{service}#{it}"))
+    }
+
+    fn request(&self, words: &[&str]) -> Option<(Method, String, String)> {
+        let (object, abandon) = (&self.object, self.has("--abandon-data"));
+        let post = |path: String, body: Value| {
+            (
+                Method::POST,
+                path,
+                if body.is_null() {
+                    String::new()
+                } else {
+                    body.to_string()
+                },
+            )
+        };
+        let delete = |path| (Method::DELETE, path, String::new());
+        let migration = |mut fields: Value| {
+            (fields["slot"], fields["to"]) = (
+                self.slot()?.into(),
+                self.option("--to").unwrap_or_default().into(),
+            );
+            Some(post("migrations".to_owned(), fields))
+        };
+        Some(match self.verb.as_str() {
+            "apply" => {
+                let mut goal = self.goal.clone();
+                (goal["apiVersion"], goal["kind"]) =
+                    ("weft.dev/v1alpha1".into(), "MeshApplication".into());
+                post(
+                    format!("applications?dry_run={}", self.has("--dry-run")),
+                    goal,
+                )
+            }
+            "delete" => delete(format!("applications/{object}")),
+            "restart" => post(format!("services/{object}/restart"), Value::Null),
+            "scale" => post(
+                format!("services/{object}/scale"),
+                json!({ "replicas": words.get(2)?.parse::<u32>().ok()? }),
+            ),
+            "rollback" => post(
+                format!("services/{object}/rollback"),
+                json!({ "revision": self.option("--to-revision").and_then(|it| it.parse::<u64>().ok()) }),
+            ),
+            "migrate" if self.has("--cancel") => self
+                .slot()
+                .map(|_| delete(format!("migrations/{object}")))?,
+            "migrate" if self.has("--to") => migration(json!({ "abandon_data": abandon }))?,
+            "volume restore" => {
+                migration(json!({ "snapshot": self.option("--snapshot").unwrap_or("latest") }))?
+            }
+            "volume use" => migration(json!({ "copy": self.option("--copy")? }))?,
+            "volume backup" => post(format!("volumes/{object}/backups"), Value::Null),
+            "volume delete" => {
+                let query = self
+                    .options
+                    .iter()
+                    .map(|(name, value)| format!("{}={value}", &name[2..]));
+                delete(format!(
+                    "volumes/{object}?{}",
+                    Vec::from_iter(query).join("&")
+                ))
+            }
+            "cluster drain" => post(
+                format!("clusters/{object}/drain?abandon_data={abandon}"),
+                Value::Null,
+            ),
+            "cluster undrain" => delete(format!("clusters/{object}/drain")),
+            "cluster forget" => delete(format!(
+                "clusters/{object}?abandon={}",
+                self.has("--abandon")
+            )),
+            "node drain" => post(
+                format!("nodes/{object}/drain?abandon_data={abandon}"),
+                Value::Null,
+            ),
+            "node undrain" => delete(format!("nodes/{object}/drain")),
+            "node remove" => delete(format!("nodes/{object}?abandon_data={abandon}")),
+            "secret set" => (Method::POST, format!("secrets/{object}"), SECRET.to_owned()),
+            "secret delete" => delete(format!("secrets/{object}")),
+            "quota set" => post(
+                format!("quotas/{object}"),
+                json!({ "instances": self.option("--instances").map_or(Ok(1_000), str::parse::<u64>).ok()? }),
+            ),
+            "quota delete" => delete(format!("quotas/{object}")),
+            "publish allow" => post(format!("publishers/{object}"), Value::Null),
+            "publish deny" => delete(format!("publishers/{object}")),
+            "privileges allow" => post(format!("privileges/{object}"), Value::Null),
+            "privileges deny" => delete(format!("privileges/{object}")),
+            "lead drain" => post("leads/drain".to_owned(), Value::Null),
+            "restore" => post("restore".to_owned(), Value::Null),
+            _ => return None,
+        })
+    }
+}

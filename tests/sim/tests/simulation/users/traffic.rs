@@ -1,0 +1,191 @@
+//! The oracle `traffic`: a planned change refuses no connection.
+//!
+//! Every host calls every service by its own table. A service is *guarded* once it has answered all of them for a while,
+//! and until a fault strikes or its user takes it down.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use netmanager_api::table::{BackendState, Service};
+
+use super::{Checked, mesh::View};
+use crate::plant::ProcessView;
+
+/// The time for which a service must answer before it is guarded, milliseconds.
+const STEADY: u64 = 2_000;
+/// The time for which nodes let a connection wait, milliseconds.
+const HOLD: u64 = 30_000;
+/// The time between one cluster's closing a port and the next one's opening it, milliseconds.
+const HANDOVER: u64 = 500;
+
+/// The fate of a new connection, the best first.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Call {
+    Answered,
+    Held,
+    Refused(String),
+}
+
+#[derive(Debug, Default)]
+pub(super) struct TrafficOracle {
+    services: BTreeMap<String, Watched>,
+    /// The prefixes of the services that may fail until the mesh has settled.
+    exempt: BTreeSet<String>,
+    /// The same for their published ports.
+    exempt_ports: BTreeSet<String>,
+}
+
+#[derive(Debug)]
+struct Watched {
+    /// The worst of all hosts' calls.
+    call: Call,
+    since: u64,
+    is_guarded: bool,
+    is_open: bool,
+    /// The time at which its published port was last open anywhere, while it is guarded.
+    open_at: Option<u64>,
+}
+
+/// The processes to which a table sends new connections, with `None` for an address at which none runs.
+pub(super) fn backends<'a>(
+    service: &'a Service,
+    view: &'a View,
+) -> impl Iterator<Item = Option<&'a ProcessView>> {
+    let ready = service
+        .backends
+        .iter()
+        .filter(|it| it.state == BackendState::Ready);
+    ready.map(|backend| {
+        view.processes
+            .iter()
+            .find(|it| it.addr6 == Some(backend.addr6))
+    })
+}
+
+fn call(service: Option<&Service>, view: &View) -> Call {
+    let Some(service) = service else {
+        return Call::Refused("its table lacks the service".to_owned());
+    };
+    let calls = backends(service, view).map(|process| match process {
+        Some(it) if it.accepts => Call::Answered,
+        Some(it) => Call::Refused(format!("{} does not listen", super::mesh::name(it))),
+        None => Call::Refused("a backend has no process".to_owned()),
+    });
+    calls.max().unwrap_or_else(|| match service.holds {
+        true => Call::Held,
+        false => Call::Refused("it has no backend".to_owned()),
+    })
+}
+
+impl TrafficOracle {
+    pub(super) fn exempt(&mut self, prefix: &str) {
+        self.exempt.insert(prefix.to_owned());
+    }
+
+    pub(super) fn exempt_ports(&mut self, prefix: &str) {
+        self.exempt_ports.insert(prefix.to_owned());
+    }
+
+    pub(super) fn settle(&mut self) {
+        self.exempt.clear();
+        self.exempt_ports.clear();
+    }
+
+    pub(super) fn is_guarded(&self, service: &str) -> bool {
+        self.services.get(service).is_some_and(|it| it.is_guarded)
+    }
+
+    pub(super) fn call(&self, service: &str) -> Option<&Call> {
+        self.services.get(service).map(|it| &it.call)
+    }
+
+    /// A broken program excuses failed calls if it passes for ready, or if no good one is left beside it.
+    pub(super) fn note_start(&mut self, new: &ProcessView, all: &[ProcessView]) {
+        let is_beside = |it: &ProcessView| {
+            it.id.service == new.id.service
+                && it.accepts
+                && !it.is_ending
+                && it.program.is_good_server()
+        };
+        let is_broken = !new.program.is_good_server() && !new.run.ports.is_empty();
+        let is_first = !all
+            .iter()
+            .any(|it| is_beside(it) && it.id.instance == new.id.instance);
+        let is_unchecked = !new.run.runtime.unprobed_ports.is_empty()
+            && is_first
+            && (is_broken || all.iter().any(is_beside));
+        if is_unchecked
+            || new.run.publishes_unready
+            || is_broken && (new.program.listens.is_some() || !all.iter().any(is_beside))
+        {
+            // Its application may have a service with it among the `backends`.
+            let (application, _) = new.id.service.rsplit_once('/').expect("it has three parts");
+            self.exempt
+                .extend([new.id.service.clone(), format!("{application}/all")]);
+        }
+    }
+
+    pub(super) fn observe(&mut self, now: u64, view: &View) {
+        let listed = view.tables.values().flat_map(|it| &it.services);
+        for service in listed.filter(|it| !it.ports.is_empty() && !it.name.contains("/weft-move-"))
+        {
+            self.services
+                .entry(service.name.clone())
+                .or_insert(Watched {
+                    call: Call::Held,
+                    since: now,
+                    is_guarded: false,
+                    is_open: false,
+                    open_at: None,
+                });
+        }
+        for (name, watched) in &mut self.services {
+            let calls = view
+                .tables
+                .values()
+                .map(|table| call(table.services.iter().find(|it| it.name == *name), view));
+            let worst = calls.max().unwrap_or(Call::Held);
+            if worst != watched.call {
+                (watched.call, watched.since) = (worst, now);
+            }
+            watched.is_open = view.published.contains(name);
+        }
+        // One that still runs may fail at any time.
+        for it in view
+            .processes
+            .iter()
+            .filter(|it| it.program.listens.is_some() && it.program.exits.is_some())
+        {
+            self.note_start(it, &view.processes);
+        }
+    }
+
+    pub(super) fn check(&mut self, now: u64, is_calm: bool) -> Checked {
+        for (name, it) in &mut self.services {
+            let is_among =
+                |prefixes: &BTreeSet<String>| prefixes.iter().any(|it| name.starts_with(it));
+            let is_steady = it.call == Call::Answered && now >= it.since + STEADY;
+            it.is_guarded = is_calm && !is_among(&self.exempt) && (it.is_guarded || is_steady);
+            let has_port = it.is_guarded && !is_among(&self.exempt_ports);
+            it.open_at = it
+                .is_open
+                .then_some(now)
+                .or(it.open_at)
+                .filter(|_| has_port);
+            match &it.call {
+                Call::Refused(why) if it.is_guarded => {
+                    return Err(format!("traffic: a call to {name} is refused: {why}"));
+                }
+                Call::Held if it.is_guarded && now > it.since + HOLD => {
+                    return Err(format!("hold: calls to {name} have waited for {HOLD} ms"));
+                }
+                _ if it.open_at.is_some_and(|at| now > at + HANDOVER) => {
+                    return Err(format!(
+                        "port: the published port of {name} is closed everywhere"
+                    ));
+                }
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+}
