@@ -275,6 +275,10 @@ fn check_kernel(release: &str) -> Result<()> {
 
 /// Installs the programs that are missing; needs root only then.
 pub(crate) fn provide(needs: Needs) -> Result<()> {
+    // Suites run side by side, and apt refuses a second caller.
+    let lock = fs::File::open(crate::build::root().join("Cargo.toml"))?;
+    lock.lock()
+        .context("failed to wait for another installation")?;
     let packages = missing(needs);
     if packages.is_empty() {
         return Ok(());

@@ -1,15 +1,20 @@
 //! `cargo xtask test`: the suites and their tiers.
 
-use std::time::Instant;
+use std::{
+    fs::{self, File},
+    process::{Command, Stdio},
+    thread,
+    time::Instant,
+};
 
-use anyhow::Result;
+use anyhow::{Context, Result};
 use clap::{Args, Parser};
 
 use crate::{build, command::Xtask, host, lint, mixed::RELEASES, room, tally::Tally};
 
 #[derive(Debug, Args)]
 pub(crate) struct TestArgs {
-    /// Adds the lints, and a short story each for networks, images, the package, the console and Kubernetes. Needs root, and
+    /// Adds the lints, more of the tests that need root, and a short story each for networks, images, the package, the console and Kubernetes. Needs root, and
     /// installs their tools.
     #[arg(long)]
     ci: bool,
@@ -19,18 +24,37 @@ pub(crate) struct TestArgs {
     /// Adds the demo.
     #[arg(long)]
     demo: bool,
+    /// Runs only every Nth suite, from the Kth on, so that N machines share them.
+    #[arg(long, value_name = "K/N", value_parser = shard)]
+    shard: Option<(usize, usize)>,
+}
+
+fn shard(text: &str) -> Result<(usize, usize), String> {
+    let numbers = text
+        .split_once('/')
+        .and_then(|(own, all)| own.parse().ok().zip(all.parse().ok()));
+    numbers
+        .filter(|(own, all)| (1..=*all).contains(own))
+        .ok_or_else(|| "write it as 2/4, counting from 1".to_owned())
 }
 
 // A suite is named by the arguments of `cargo xtask` that run it alone.
 const EBPF: &str = "netns --program programs";
 const LAB: &str = "scenario";
+const ROOT_TESTS: &str = "netns --program checklist,local_driver";
+/// It mostly waits, so [`BESIDE`] runs meanwhile.
+const SOFTWARE: &str = "software --only console,projects,data";
+const PACKAGE: &str = "package --debug --test --page install";
+const TAKEOVER: &str = "year --only takeover";
+/// These have namespaces or containers of their own.
+const BESIDE: [&str; 3] = [ROOT_TESTS, PACKAGE, TAKEOVER];
 const CI: &[&str] = &[
     "network",
     "lab",
     "console check",
-    "software --only console,projects,data",
-    "package --debug --test --page install",
-    "year --only takeover",
+    SOFTWARE,
+    PACKAGE,
+    TAKEOVER,
     "kubernetes smoke",
     "lint",
 ];
@@ -70,6 +94,7 @@ impl TestArgs {
             true => vec!["unit --long", "netns", LAB],
             false => vec!["unit", EBPF, LAB],
         };
+        suites.extend((self.ci && !self.all).then_some(ROOT_TESTS));
         suites.extend(CI.iter().filter(|_| self.is_strict()));
         suites.extend((self.demo || self.all).then_some("demo"));
         let mut suites: Vec<_> = suites.into_iter().map(String::from).collect();
@@ -79,7 +104,8 @@ impl TestArgs {
                 suites.extend(["mixed", "upgrade"].map(|it| format!("{it} --base {release}")));
             }
         }
-        suites
+        let (own, all) = self.shard.unwrap_or((1, 1));
+        suites.into_iter().skip(own - 1).step_by(all).collect()
     }
 }
 
@@ -98,16 +124,67 @@ pub(crate) fn run(args: &TestArgs) -> Result<Tally> {
         LAB => host::has(host::Needs::LAB),
         _ => Ok(()),
     };
-    let (tally, lines) = count(&args.suites(), is_possible, |suite| match suite {
+    let mut suites = args.suites();
+    let has_software = suites.iter().any(|it| it == SOFTWARE);
+    let beside =
+        Vec::from_iter(suites.extract_if(.., |it| has_software && BESIDE.contains(&&**it)));
+    let (mut meanwhile, mut root_tests) = ((Tally::default(), Vec::new()), 0);
+    let run = |suite: &str| Ok(parse(suite)?.count()?.unwrap_or(Tally::PASSED));
+    let (mut tally, lines) = count(&suites, is_possible, |suite| match suite {
         "lint" => {
             // On a busy machine it would hold cargo's lock and never run.
             drop(warm_up.take());
             lint::run(&lint::own_target()).map(|()| Tally::PASSED)
         }
-        _ => Ok(parse(suite)?.count()?.unwrap_or(Tally::PASSED)),
+        SOFTWARE => thread::scope(|scope| {
+            scope.spawn(|| {
+                meanwhile = count(&beside, is_possible, |suite| {
+                    run_apart(suite)
+                        .inspect(|it| root_tests += if suite == ROOT_TESTS { it.passed } else { 0 })
+                });
+            });
+            run(suite)
+        }),
+        _ => run(suite),
     });
-    println!("\nok      the build: {built_s} s\n{}", lines.join("\n"));
+    tally += meanwhile.0;
+    // `unit` has counted them as skipped.
+    tally.skipped = tally.skipped.saturating_sub(root_tests);
+    let beside = meanwhile
+        .1
+        .into_iter()
+        .map(|it| format!("{it}, beside software"));
+    let lines = Vec::from_iter(lines.into_iter().chain(beside));
+    let times = format!("ok      the build: {built_s} s\n{}\n", lines.join("\n"));
+    print!("\n{times}");
+    let path = build::target().join("test-times.txt");
+    fs::write(&path, times).with_context(|| format!("failed to write {}", path.display()))?;
     Ok(tally)
+}
+
+/// Runs a suite in a process of its own, and prints its output afterwards.
+fn run_apart(suite: &str) -> Result<Tally> {
+    // A daemon that a failed story leaves behind would keep a pipe open.
+    let path = build::target().join("beside.log");
+    let log = File::create(&path).with_context(|| format!("failed to make {}", path.display()))?;
+    // The file of this program may have been built anew.
+    let status = Command::new("/proc/self/exe")
+        .args(suite.split(' '))
+        .stdin(Stdio::null())
+        .stdout(log.try_clone()?)
+        .stderr(log)
+        .status()
+        .context("failed to start the suite")?;
+    let output = String::from_utf8_lossy(&fs::read(&path)?).into_owned();
+    print!("\n$ cargo xtask {suite}\n{output}");
+    anyhow::ensure!(status.success(), "{status}");
+    let counted = output.lines().last().and_then(|it| {
+        Tally::parse(&format!(
+            "test result: {}",
+            it.replace(',', ";").replace("skipped", "ignored")
+        ))
+    });
+    Ok(counted.unwrap_or(Tally::PASSED))
 }
 
 fn parse(suite: &str) -> Result<Xtask> {
@@ -172,10 +249,38 @@ mod tests {
     #[test]
     fn every_suite_is_a_command() {
         for all in [false, true] {
-            let (ci, demo) = (true, true);
-            for suite in (TestArgs { ci, all, demo }).suites() {
+            let (ci, demo, shard) = (true, true, None);
+            for suite in (TestArgs {
+                ci,
+                all,
+                demo,
+                shard,
+            })
+            .suites()
+            {
                 parse(&suite).unwrap();
             }
         }
+    }
+
+    #[test]
+    fn the_shards_have_each_suite_once() {
+        let suites = |shard| {
+            TestArgs {
+                ci: false,
+                all: true,
+                demo: false,
+                shard,
+            }
+            .suites()
+        };
+        let mut shared = ["1/3", "2/3", "3/3"]
+            .map(|it| suites(shard(it).ok()))
+            .concat();
+        let mut all = suites(None);
+        shared.sort();
+        all.sort();
+        assert_eq!(shared, all);
+        assert!(["0/3", "4/3", "3"].iter().all(|it| shard(it).is_err()));
     }
 }
