@@ -2,6 +2,12 @@
 
 mod planted;
 
+use std::{
+    fs,
+    path::{self, PathBuf},
+    process::Command,
+};
+
 use anyhow::{Context, Result, ensure};
 use clap::Args;
 
@@ -15,15 +21,19 @@ pub(crate) struct SimArgs {
     /// The first of them.
     #[arg(long, default_value_t = 0)]
     from: u64,
-    /// The scenario: leads, rot, mesh, returns, workers, takeover, transfers or twins. By default each seed picks one of the first seven.
+    /// The scenario: leads, rot, mesh, returns, workers, takeover, users or twins. By default each seed picks one of the first seven.
     #[arg(long)]
     profile: Option<String>,
     /// Runs this seed only, and prints what happens; with RUST_LOG also what leads and agents log.
     #[arg(long, conflicts_with_all = ["seeds", "from"])]
     seed: Option<u64>,
-    /// Plants a bug in a copy of the last commit, and says which seed finds it: vote, ack, early, follower, read or starts.
-    #[arg(long, conflicts_with = "seed")]
-    planted: Option<String>,
+    /// Runs a user's story from a file, and prints what happens.
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["seeds", "from", "seed", "profile"])]
+    story: Option<PathBuf>,
+    /// Plants these bugs, each alone, in a copy of the last commit, and says which seed finds each. `users` stands for all
+    /// that generated users must find.
+    #[arg(long, value_name = "NAME", value_delimiter = ',', conflicts_with_all = ["seed", "story"])]
+    planted: Vec<String>,
 }
 
 /// Cargo arguments that build and run the simulation.
@@ -39,8 +49,7 @@ const RUN: &[&str] = &[
     "--nocapture",
 ];
 
-/// Builds the simulation for speed and runs it.
-pub(crate) fn run(args: &SimArgs) -> Result<()> {
+fn command(args: &SimArgs) -> Command {
     let mut command = build::cargo(RUN);
     command
         .env("WEFT_SIM_SEEDS", args.seeds.to_string())
@@ -48,11 +57,28 @@ pub(crate) fn run(args: &SimArgs) -> Result<()> {
     if let Some(profile) = &args.profile {
         command.env("WEFT_SIM_PROFILE", profile);
     }
-    if let Some(name) = &args.planted {
-        return planted::find(name, command);
+    command
+}
+
+/// Builds the simulation for speed and runs it.
+pub(crate) fn run(args: &SimArgs) -> Result<()> {
+    if !args.planted.is_empty() {
+        return planted::find(&args.planted, || command(args));
     }
+    let mut command = command(args);
+    command.env(
+        "WEFT_SIM_FOUND",
+        path::absolute(build::target().join("stories"))?,
+    );
     if let Some(seed) = args.seed {
         command.env("WEFT_SIM_SEED", seed.to_string());
+    }
+    if let Some(path) = &args.story {
+        let story = fs::read_to_string(path)
+            .with_context(|| format!("failed to read {}", path.display()))?;
+        command
+            .env("WEFT_SIM_SEED", "0")
+            .env("WEFT_SIM_STORY", story);
     }
     let status = command.status().context("failed to start cargo test")?;
     ensure!(status.success(), "the simulation: {status}");

@@ -1,8 +1,11 @@
-//! Bugs that the simulation must find: each is planted in a copy of the source, never in the source itself.
+//! Bugs that the simulation must find: they are planted in a copy of the source, never in the source itself.
 //!
-//! A bug is one replacement of text, which is there exactly once: when the code around it changes, the test below says so.
+//! One build has them all, and a variable switches one on.
+
+mod bugs;
 
 use std::{
+    collections::BTreeMap,
     fs,
     io::{BufRead, BufReader},
     path::Path,
@@ -11,107 +14,85 @@ use std::{
 
 use anyhow::{Context, Result, ensure};
 
+use self::bugs::{OF_MACHINES, OF_USERS};
 use crate::{build, checkout::Checkout};
 
-struct Planted {
-    name: &'static str,
-    file: &'static str,
-    from: &'static str,
-    to: &'static str,
-}
+/// Names the bug that is on.
+const SWITCH: &str = "WEFT_SIM_PLANTED";
 
-const PLANTED: &[Planted] = &[
-    // A vote that is not persisted: after a crash a lead votes again in the same term.
-    Planted {
-        name: "vote",
-        file: "control/raft/src/log.rs",
-        from: "self.writer.write(vec![vote]).await.map_err(vote_failed)",
-        to: "let _ = vote; Ok(())",
-    },
-    // An entry that is acknowledged before it is on the disk.
-    Planted {
-        name: "ack",
-        file: "control/raft/src/disk.rs",
-        from: "        transaction.set_two_phase_commit(true);",
-        to: "        if writes.iter().any(|it| matches!(it, Write::Append(_))) {
-            let _ = transaction.set_durability(redb::Durability::None);
-        }",
-    },
-    // A leader counts the others' answers before it has the entries itself.
-    Planted {
-        name: "early",
-        file: "control/raft/src/net.rs",
-        from: "            let written = self.network.unflushed.reach(last.index).await;",
-        to: "            let written = Ok::<_, crate::log::writer::LogWriteError>(drop(last));",
-    },
-    // A lead that follows says that it has entries before they are on its disk.
-    Planted {
-        name: "follower",
-        file: "control/raft/src/lease/voter.rs",
-        from: "matches!(answer, Ok(AppendEntriesResponse::Success))",
-        to: "false",
-    },
-    // A read from a leader that may have been deposed: it asks nobody, and looks at no lease.
-    Planted {
-        name: "read",
-        file: "control/lead/leader/src/ask.rs",
-        from: "        if !self.has_majority() {",
-        to: "        if matches!(ask, Ask::ReadIndex) {
-            return Ok(Answer::Index(self.replica.applied()));
-        }
-        if !self.has_majority() {",
-    },
-    // A cluster that is back starts things before its owed stops are done.
-    Planted {
-        name: "starts",
-        file: "control/agent/src/reconcile.rs",
-        from: "    if may_start(view, orders) {",
-        to: "    if view.orders.is_some() {",
-    },
-    // A single writer on a worker that does not answer counts as stopped before its lease and grace are over.
-    Planted {
-        name: "worker",
-        file: "control/agent/src/remote_hosts.rs",
-        from: "        now >= fenced_at(end, lease, Duration::from_millis(grace_ms))",
-        to: "        (now, end, grace_ms).2 > 0",
-    },
-];
+/// A bug's name and edits. Each edit is a file, a text that is there exactly once, and its replacement. In that, `$0` is the
+/// text and `$on` is true while the bug is on.
+type Bug = (
+    &'static str,
+    &'static [(&'static str, &'static str, &'static str)],
+);
 
-fn planted(name: &str) -> Result<&'static Planted> {
-    let names: Vec<_> = PLANTED.iter().map(|it| it.name).collect();
-    let found = PLANTED.iter().find(|it| it.name == name);
-    found.with_context(|| format!("{name:?} is no planted bug: {}", names.join(", ")))
-}
-
-impl Planted {
-    /// The file below `root` with the bug in it.
-    fn plant(&self, root: &Path) -> Result<String> {
-        let path = root.join(self.file);
-        let text = fs::read_to_string(&path)
-            .with_context(|| format!("failed to read {}", path.display()))?;
-        ensure!(
-            text.matches(self.from).count() == 1,
-            "the bug {:?} cannot be planted: {:?} is not in {} exactly once",
-            self.name,
-            self.from,
-            self.file
+/// The files below `root` that change, with all bugs in them.
+fn plant(root: &Path) -> Result<BTreeMap<&'static str, String>> {
+    let mut files = BTreeMap::new();
+    for (name, edits) in OF_MACHINES.iter().chain(OF_USERS) {
+        let on = format!(
+            "({{ static ON: std::sync::OnceLock<bool> = std::sync::OnceLock::new(); \
+             *ON.get_or_init(|| std::env::var({SWITCH:?}).is_ok_and(|it| it == {name:?})) }})"
         );
-        Ok(text.replace(self.from, self.to))
+        for (file, from, to) in *edits {
+            let text = files
+                .remove(file)
+                .map_or_else(|| fs::read_to_string(root.join(file)), Ok);
+            let text: String = text.with_context(|| format!("failed to read {file}"))?;
+            ensure!(
+                text.matches(from).count() == 1,
+                "the bug {name:?} cannot be planted: {from:?} is not in {file} exactly once"
+            );
+            files.insert(
+                *file,
+                text.replace(from, &to.replace("$0", from).replace("$on", &on)),
+            );
+        }
     }
+    Ok(files)
 }
 
-/// Plants the bug `name` in a copy, and runs `simulation` there until a seed finds it.
-pub(super) fn find(name: &str, mut simulation: Command) -> Result<()> {
-    let bug = planted(name)?;
+/// Runs `simulation` with each of these bugs until a seed finds it.
+pub(super) fn find(names: &[String], simulation: impl Fn() -> Command) -> Result<()> {
+    let known = Vec::from_iter(OF_MACHINES.iter().chain(OF_USERS).map(|it| it.0));
+    let is_of_users = |name: &str| OF_USERS.iter().any(|it| it.0 == name);
+    if let Some(name) = names
+        .iter()
+        .find(|it| *it != "users" && !known.contains(&it.as_str()))
+    {
+        anyhow::bail!("{name:?} is no planted bug: {}", known.join(", "));
+    }
     let folder = build::target().join("planted");
-    let checkout = Checkout::make(folder.join(name), "HEAD")?;
-    let text = bug.plant(checkout.path())?;
-    fs::write(checkout.path().join(bug.file), text).context("failed to plant the bug")?;
+    let checkout = Checkout::make(folder.join("source"), "HEAD")?;
+    for (file, text) in plant(checkout.path())? {
+        fs::write(checkout.path().join(file), text).context("failed to plant the bugs")?;
+    }
+    let mut missed = Vec::new();
+    for name in known.into_iter().filter(|name| {
+        names
+            .iter()
+            .any(|it| it == name || it == "users" && is_of_users(name))
+    }) {
+        println!("{name}:");
+        let mut simulation = simulation();
+        simulation
+            .current_dir(checkout.path())
+            // A separate target directory: cargo would mistake the buggy crates for the real ones.
+            .env("CARGO_TARGET_DIR", folder.join("target"))
+            .envs(is_of_users(name).then_some(("WEFT_SIM_PROFILE", "users")))
+            .envs([("WEFT_SIM_FIRST", "1"), (SWITCH, name)]);
+        if !fails(simulation)? {
+            missed.push(name);
+        }
+    }
+    ensure!(missed.is_empty(), "no seed finds {}", missed.join(", "));
+    Ok(())
+}
+
+/// Returns true if a seed fails.
+fn fails(mut simulation: Command) -> Result<bool> {
     let mut child = simulation
-        .current_dir(checkout.path())
-        // A separate target directory: cargo would mistake the buggy crates for the real ones.
-        .env("CARGO_TARGET_DIR", folder.join("target"))
-        .env("WEFT_SIM_FIRST", "1")
         .stdout(Stdio::piped())
         .spawn()
         .context("failed to start cargo test")?;
@@ -123,8 +104,7 @@ pub(super) fn find(name: &str, mut simulation: Command) -> Result<()> {
         println!("{line}");
     }
     child.wait().context("failed to wait for the simulation")?;
-    ensure!(is_found, "no seed finds the bug {name:?}");
-    Ok(())
+    Ok(is_found)
 }
 
 #[cfg(test)]
@@ -133,8 +113,6 @@ mod tests {
 
     #[test]
     fn every_bug_can_still_be_planted() {
-        for bug in PLANTED {
-            bug.plant(build::root()).expect(bug.name);
-        }
+        plant(build::root()).unwrap();
     }
 }
