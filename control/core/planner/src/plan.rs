@@ -38,6 +38,7 @@ use self::{
 mod backlog;
 mod batch;
 mod cache;
+mod checks;
 mod company;
 mod evictions;
 mod faults;
@@ -158,11 +159,17 @@ fn advance(kb: &KnowledgeBase, inputs: &Inputs, now_ms: u64) -> Vec<Command> {
         .filter_map(|(slot, migration)| {
             let event = match migration::observe(kb, slot, migration, now_ms) {
                 Some(Event::TargetReady)
-                    if (migration.state, migration.reason) == (State::Checking, Reason::Update) =>
+                    if migration.state == State::Checking && migration.reason == Reason::Update =>
                 {
-                    Pace::of(kb, &slot.service, now_ms)
-                        .may_stop(slot)
-                        .then_some(Event::TargetReady)
+                    checks::may_stop(kb, slot, now_ms).then_some(Event::TargetReady)
+                }
+                Some(Event::SourceLost) if migration.state == State::Checking => {
+                    checks::of_unready_source(
+                        kb,
+                        slot,
+                        migration,
+                        is_late(kb, inputs, slot, migration, now_ms),
+                    )
                 }
                 Some(Event::TargetReady) => company::event(kb, slot, migration, now_ms),
                 Some(Event::Drained) => updates::release_source(kb, slot, migration, now_ms),

@@ -1,0 +1,46 @@
+//! The end of a check, after which its slot's instance stops.
+
+use control_model::name::Slot;
+use control_state::{
+    base::KnowledgeBase,
+    migration::{Event, Migration, State},
+    update::Pace,
+};
+
+/// True if a slot whose update has passed its check may stop now.
+pub(super) fn may_stop(kb: &KnowledgeBase, slot: &Slot, now_ms: u64) -> bool {
+    let (name, pace) = (&slot.service, Pace::of(kb, &slot.service, now_ms));
+    // The pace counts every check as a replica that is down. If the limit has shrunk since they began, they take turns.
+    let gives_way = |other: Slot| {
+        let is_idle =
+            |it: &Migration| it.state == State::Checking && other.instance > slot.instance;
+        other == *slot
+            || kb.migrating(&other).is_none_or(is_idle)
+                && kb
+                    .live(&other)
+                    .is_some_and(|(_, it)| pace.is_available(name, it, now_ms))
+    };
+    let replicas = kb.goal(name).map_or(0, |it| it.replicas);
+    pace.may_stop(slot) || (0..replicas).map(|it| name.slot(it)).all(gives_way)
+}
+
+/// The event of a check whose source is not ready. That may pass, and the check may yet fail, so the source is given up only
+/// if the slot can start elsewhere, or its node stays away.
+pub(super) fn of_unready_source(
+    kb: &KnowledgeBase,
+    slot: &Slot,
+    migration: &Migration,
+    is_late: bool,
+) -> Option<Event> {
+    let source = kb.live(slot).filter(|(epoch, it)| {
+        *epoch == migration.source && !it.has_ended() && !kb.is_lost(&it.cluster)
+    });
+    let Some((_, source)) = source else {
+        return Some(Event::SourceLost);
+    };
+    if kb.is_in_touch(source) {
+        return is_late.then_some(Event::TargetFailed);
+    }
+    let has_volumes = source.template.runtime.local_volumes().next().is_some();
+    (is_late || !has_volumes).then_some(Event::SourceLost)
+}
