@@ -116,7 +116,7 @@ fn an_instance_whose_data_is_missing_is_refused_and_not_started_empty() {
     ok("kill", &["-9", &pid.to_string()]);
     for epoch in [1, 2] {
         let reason = wait_for_state(&driver, &id(epoch), State::Refused).reason;
-        let way_out = "weft migrate shop/bookinfo/reviews#0 --to CLUSTER --abandon-data";
+        let way_out = "weft migrate shop/bookinfo/reviews/0 --to CLUSTER --abandon-data";
         for part in [dir(&site).to_str().unwrap(), way_out] {
             assert!(reason.contains(part), "{part} is not in: {reason}");
         }
