@@ -150,7 +150,12 @@ impl<'a> Settings<'a> {
             if found == value {
                 continue;
             }
-            if !found.is_empty() && Some(found) != value_of(file.text, key) {
+            // Leads may have joined since this host did.
+            let has_grown = *key == "LEADS"
+                && found
+                    .split(',')
+                    .all(|it| value.split(',').any(|own| own == it));
+            if !found.is_empty() && !has_grown && Some(found) != value_of(file.text, key) {
                 conflicts.push(format!("{key} is {found}, not {value}"));
             }
             text = with_value(&text, key, value);
