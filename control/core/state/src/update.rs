@@ -218,7 +218,7 @@ impl KnowledgeBase {
         self.min_ready_ms(name).unwrap_or_else(by_default)
     }
 
-    /// Whether the binding runs or checks the service's current version.
+    /// True if the binding runs or checks the service's current version.
     #[must_use]
     pub fn is_current(&self, name: &ServiceName, binding: &Binding) -> bool {
         let service = self.services.get(name);

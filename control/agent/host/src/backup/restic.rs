@@ -104,7 +104,7 @@ pub trait FakeRestic: Sync {
     /// The standard output of `restic ARGS` in `dir`.
     ///
     /// # Errors
-    /// Where restic would fail.
+    /// If restic would fail.
     fn run(&self, repository: &str, dir: &Path, args: &[&str]) -> io::Result<String>;
 }
 
