@@ -100,6 +100,8 @@ pub struct Cluster {
     /// Set from the agent's start until a lead welcomes it. The stored orders may be outdated, as on a disk from an image, so
     /// nothing starts by them before this time.
     restore_at: Option<Instant>,
+    /// True until that time has come, or a lead has sent or confirmed the orders.
+    pub awaits_first_orders: bool,
     /// See [`Conditions::lead_connections`].
     pub lead_connections: u32,
     /// True if the lead does not repeat its conditions.
@@ -183,6 +185,7 @@ impl Cluster {
             silent_node: None,
             is_successor: false,
             restore_at: None,
+            awaits_first_orders: false,
             lead_connections: 0,
             is_quiet: false,
             external_ips: ExternalIps::new(),
@@ -304,9 +307,11 @@ impl Cluster {
     /// Lets the leads answer before anything starts by the stored orders.
     pub fn await_leads(&mut self) {
         self.restore_at = Some(self.started + RESTORE_DELAY);
+        self.awaits_first_orders = true;
     }
 
-    /// The leads have a session that this agent's state lacks, so its orders are outdated. They admit it once that has expired.
+    /// The leads have a session or a term that this agent's state lacks, so its orders are outdated. Within a lease they admit
+    /// it, or it steps down.
     pub fn outdated(&mut self, now: Instant) {
         let until = now + RESTORE_DELAY + self.charge.lease.unwrap_or_default();
         self.restore_at = self.restore_at.and(Some(until));
@@ -396,6 +401,7 @@ impl Cluster {
             policy: &self.policy,
             strategy: self.strategy,
             roster: self.workers.roster(),
+            unverified_worker: self.workers.unverified(),
             node_orders: self.charge.orders.as_ref().map(|orders| &orders.nodes),
             has_scheduler: self.has_scheduler,
             silent_node: self.silent_node.as_deref(),
@@ -424,6 +430,7 @@ impl Cluster {
     /// Reconciles through `driver` and the workers, amends the tables and returns the report to send.
     pub fn step(&mut self, driver: &impl Driver, now: Instant) -> Report {
         let mut statuses = self.statuses(driver, now);
+        self.awaits_first_orders &= self.view(&statuses, now).contact == Contact::AwaitsOrders;
         self.renew(driver, &statuses);
         loop {
             if !self.has_scheduler {
@@ -484,6 +491,7 @@ impl Cluster {
     fn renew(&mut self, driver: &impl Driver, statuses: &Statuses) {
         for id in std::mem::take(&mut self.renewed) {
             let order = self.orders.as_ref().and_then(|orders| orders.get(&id));
+            let order = order.filter(|it| !self.ledger.has_other_template(it));
             let (Some(status), Some(Want::Run(run))) =
                 (statuses.get(&id), order.map(|order| &order.want))
             else {
@@ -512,6 +520,11 @@ impl Cluster {
                 // An agent without this ledger started it.
                 self.ledger.booked.insert(id.clone(), run.requests);
             }
+            if let Some(hash) = order.and_then(|it| it.template_hash)
+                && !self.ledger.templates.contains_key(id)
+            {
+                self.ledger.templates.insert(id.clone(), hash);
+            }
             if status.state == State::Refused && !self.workers.roster().workers.is_empty() {
                 let refusals = self.ledger.refusals.entry(id.clone()).or_default();
                 refusals.insert(status.node.clone(), status.reason.clone());
@@ -520,6 +533,9 @@ impl Cluster {
         let orders = self.orders.as_ref();
         let wanted = |id: &InstanceId| orders.is_some_and(|orders| orders.contains_key(id));
         self.seen.retain(|id, _| statuses.contains_key(id));
+        self.ledger
+            .templates
+            .retain(|id, _| statuses.contains_key(id));
         self.admissions.retain(wanted);
         self.ledger
             .booked
@@ -583,6 +599,11 @@ impl Cluster {
                 if previous.is_none_or(|it| it.life == 0 || it.node == *node) {
                     self.admissions.started(id);
                 }
+                self.ledger.templates.remove(id);
+                let hash = order.and_then(|it| it.template_hash);
+                self.ledger
+                    .templates
+                    .extend(hash.map(|it| (id.clone(), it)));
                 self.ledger.booked.insert(id.clone(), run.requests);
             }
         }

@@ -132,7 +132,14 @@ impl LeadClient {
             } else {
                 tracing::debug!(%lead, reason = %parting, cause, "the agent failed to connect to or was disconnected from a lead");
             }
-            let is_outdated = matches!(&parting, DisconnectReason::Refused(it) if it.code() == tonic::Code::AlreadyExists);
+            let is_outdated = match &parting {
+                // Leads that wait for a restore refuse a successor too, and for longer than its instances should wait.
+                DisconnectReason::Refused(it) if it.code() == tonic::Code::Aborted => {
+                    failures < self.leads.known().len()
+                }
+                DisconnectReason::Refused(it) => it.code() == tonic::Code::AlreadyExists,
+                _ => false,
+            };
             if is_outdated && self.events.send(Event::Outdated).await.is_err() {
                 return;
             }

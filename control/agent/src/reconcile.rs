@@ -60,6 +60,24 @@ pub struct Ledger {
         skip_serializing_if = "BTreeMap::is_empty"
     )]
     pub refusals: BTreeMap<InstanceId, BTreeMap<String, String>>,
+    /// The hash of the template that each instance was started from.
+    #[serde(
+        default,
+        with = "crate::pairs",
+        skip_serializing_if = "BTreeMap::is_empty"
+    )]
+    pub templates: BTreeMap<InstanceId, u32>,
+}
+
+impl Ledger {
+    /// True if the order describes another server than the one that runs under its ID. That one keeps its old order until
+    /// the leads replace it.
+    #[must_use]
+    pub fn has_other_template(&self, order: &Assignment) -> bool {
+        let hashes = self.templates.get(&order.id).zip(order.template_hash);
+        matches!(&order.want, Want::Run(run) if run.runtime.restart.is_always())
+            && hashes.is_some_and(|(started, ordered)| *started != ordered)
+    }
 }
 
 /// The reason an instance no longer runs in its epoch.
@@ -95,6 +113,8 @@ pub struct View<'a> {
     pub policy: &'a Policy,
     pub strategy: NodeStrategy,
     pub roster: &'a Roster,
+    /// See [`Workers::unverified`](crate::remote_hosts::Workers::unverified).
+    pub unverified_worker: Option<&'a str>,
     /// The nodes that are drained or being removed.
     pub node_orders: Option<&'a BTreeMap<String, NodeOrder>>,
     /// An external scheduler chooses nodes and evicts instances from unavailable ones.
@@ -210,7 +230,7 @@ impl View<'_> {
         }
     }
 
-    /// Another instance of the slot that must be gone before this one may open the slot's volumes.
+    /// Another instance of the slot that must be gone before this one may open the slot's volumes, or be its single writer.
     ///
     /// One that is ordered to run does not count: leads that start the successor first would never stop it.
     #[must_use]
@@ -235,7 +255,7 @@ impl View<'_> {
         if let Some((other, _)) = others.find(leaves) {
             return Some(other);
         }
-        if !run.has_exclusive_volume() {
+        if !run.has_exclusive_volume() && run.writers == Writers::Many {
             return None;
         }
         let at = |epoch| InstanceId {
@@ -250,6 +270,12 @@ impl View<'_> {
         let mut epochs = self.statuses.range(at(0)..=at(u64::MAX));
         let holder = epochs.find(|(other, status)| match status.state {
             _ if *other == id => false,
+            // The leads wait for the fence of a single writer that is out of reach.
+            _ if !run.has_exclusive_volume()
+                && self.standing(&status.node) != NodeAvailability::Ready =>
+            {
+                false
+            }
             State::Gone | State::Refused | State::Completed(_) => false,
             State::Stopping => true,
             State::Starting | State::Serving | State::Silent | State::Restarting => !stays(other),

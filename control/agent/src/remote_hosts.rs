@@ -10,7 +10,7 @@
 //! Pure: events carry `now`.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     time::{Duration, Instant},
 };
 
@@ -49,6 +49,8 @@ pub struct Workers {
     grants: BTreeMap<String, Grants>,
     /// Placements that are not on disk yet, each with its [`Roster::starts`].
     unstored: BTreeMap<InstanceId, u64>,
+    /// The workers that have yet to show this process that they run nothing beyond the roster, which may be from a disk image.
+    unverified: BTreeSet<String>,
     /// CPU time of the serving instances, integrated from the workers' rates.
     cpu: BTreeMap<InstanceId, Duration>,
     measured: Instant,
@@ -73,6 +75,7 @@ impl Workers {
     #[must_use]
     pub fn new(roster: Roster, now: Instant) -> Self {
         Self {
+            unverified: roster.workers.keys().cloned().collect(),
             roster,
             sessions: BTreeMap::new(),
             grants: BTreeMap::new(),
@@ -86,6 +89,12 @@ impl Workers {
     #[must_use]
     pub fn roster(&self) -> &Roster {
         &self.roster
+    }
+
+    /// A worker that may run instances which the roster lacks.
+    #[must_use]
+    pub fn unverified(&self) -> Option<&str> {
+        self.unverified.first().map(String::as_str)
     }
 
     /// True if the instance is a worker's.

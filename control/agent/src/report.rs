@@ -40,12 +40,15 @@ pub fn report(view: &View<'_>) -> Report {
             Want::Run(run) => {
                 let mut report = running(view, id, status);
                 let waits = status.is_none_or(|status| status.state == State::Gone);
+                report.has_other_template = !waits && view.ledger.has_other_template(order);
                 if waits
                     && report.phase == Phase::Starting
                     && let Some(InstanceId { epoch, .. }) = view.volume_holder(id, run)
                 {
-                    report.reason =
-                        format!("it waits until epoch {epoch} has released its volumes");
+                    report.reason = match run.runtime.volumes.is_empty() {
+                        true => format!("it waits until epoch {epoch} has stopped"),
+                        false => format!("it waits until epoch {epoch} has released its volumes"),
+                    };
                 }
                 let node = status.and_then(|status| view.nodes.get(&status.node));
                 if (waits && report.phase == Phase::Starting
@@ -234,6 +237,7 @@ fn told(id: &InstanceId, node: String, phase: Phase, reason: &str) -> InstanceRe
         image: Default::default(),
         terminating: Vec::new(),
         is_listening: false,
+        has_other_template: false,
     }
 }
 

@@ -159,6 +159,7 @@ fn a_report_has_a_golden_file() {
         image: Default::default(),
         terminating: Vec::new(),
         is_listening: false,
+        has_other_template: false,
     };
     let refused = InstanceReport {
         id: id(5),
@@ -170,6 +171,7 @@ fn a_report_has_a_golden_file() {
         image: Default::default(),
         terminating: Vec::new(),
         is_listening: false,
+        has_other_template: false,
     };
     let changes = Changes {
         nodes: BTreeMap::new(),
@@ -283,6 +285,7 @@ fn what_a_lead_says_has_a_golden_file() {
         want,
         grace_ms: 5000,
         is_live: false,
+        template_hash: None,
     };
     golden(
         "to_agent_assignments",

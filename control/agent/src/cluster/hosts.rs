@@ -5,7 +5,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use control_api::worker::{FromWorker, Grant, Hello, Order, Refusal, StandbySettings};
+use control_api::worker::{FromWorker, Grant, Hello, Order, Refusal, StandbySettings, Want};
 use control_model::{
     host::{HostFacts, ManagedBy, NodeOrder},
     report::Report,
@@ -162,7 +162,21 @@ impl Cluster {
     #[must_use]
     pub fn worker_orders(&self, name: &str) -> Vec<Order> {
         let orders = self.orders.as_ref();
-        self.workers.orders(name, orders, &self.policy)
+        let mut own = self.workers.orders(name, orders, &self.policy);
+        for order in &mut own {
+            let Want::Run(run) = &order.want else {
+                continue;
+            };
+            let assignment = orders.and_then(|it| it.get(&order.id));
+            // An old order would start on an old copy. A worker would call a job lost that it has yet to get.
+            let is_early = self.awaits_first_orders
+                && run.runtime.restart.is_always()
+                && run.runtime.local_volumes().next().is_some();
+            if is_early || assignment.is_some_and(|it| self.ledger.has_other_template(it)) {
+                order.want = Want::Keep;
+            }
+        }
+        own
     }
 
     /// Answers a worker's renewal with the rest of the cluster's lease. Send the current orders first.

@@ -26,6 +26,8 @@ pub(super) struct WorkerStreams {
     old_copies: OldCopies,
     /// True if the workers' orders may have changed.
     is_stale: bool,
+    /// [`Cluster::awaits_first_orders`] at the last flush.
+    was_waiting: bool,
 }
 
 impl WorkerStreams {
@@ -35,6 +37,7 @@ impl WorkerStreams {
             kept: cluster.workers.roster().clone(),
             old_copies: OldCopies::default(),
             is_stale: true,
+            was_waiting: false,
         }
     }
 
@@ -95,6 +98,8 @@ impl WorkerStreams {
             }
             is_current
         });
+        self.is_stale |= std::mem::replace(&mut self.was_waiting, cluster.awaits_first_orders)
+            != self.was_waiting;
         let is_stale = std::mem::take(&mut self.is_stale);
         for (node, (_, senders)) in &self.streams {
             let orders = is_stale.then(|| self.orders(cluster, node)).flatten();

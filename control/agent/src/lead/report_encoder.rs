@@ -91,6 +91,7 @@ mod tests {
             image: Default::default(),
             terminating: Vec::new(),
             is_listening: false,
+            has_other_template: false,
         };
         Arc::new(Report {
             instances: (0..).zip(phases).map(instance).collect(),

@@ -18,6 +18,7 @@ fn instance(phase: Phase) -> InstanceReport {
         image: Default::default(),
         terminating: Vec::new(),
         is_listening: false,
+        has_other_template: false,
     }
 }
 

@@ -168,26 +168,35 @@ impl<'a> View<'a> {
                 ))
             }
             Some(_) => None,
-            None => {
-                let node = self.roster.unheard().filter(|_| self.is_doubted(order))?;
-                Some(format!(
+            None => match self.roster.unheard().filter(|_| self.is_doubted(order)) {
+                Some(node) => Some(format!(
                     "it waits for node {node}, which may have it: the agent is new and has not heard from it; weft node remove gives the node up"
-                ))
-            }
+                )),
+                None => self.unverified_worker.filter(|_| self.may_write_unseen(order)).map(|node| {
+                    format!("it waits until node {node} has reported to the restarted agent, or its lease has ended")
+                }),
+            },
         }
+    }
+
+    /// True if the agent has no record of a single writer, and a lease from before its start may still cover that.
+    fn may_write_unseen(&self, order: &Assignment) -> bool {
+        let grace = Duration::from_millis(match &order.want {
+            Want::Run(run) if run.writers == Writers::Many => return false,
+            Want::Run(run) => run.runtime.fence_grace_ms(),
+            Want::Stop => order.grace_ms,
+        });
+        let fenced = |lease| fenced_at(self.started + lease, lease, grace);
+        !self.statuses.contains_key(&order.id)
+            && self.lease.is_none_or(|lease| self.now < fenced(lease))
     }
 
     /// True if an unheard worker may run the instance, or have its data.
     fn is_doubted(&self, order: &Assignment) -> bool {
         let is_old =
             order.id.epoch <= self.roster.doubted_epoch && !self.statuses.contains_key(&order.id);
-        let may_write = |grace_ms| {
-            let grace = Duration::from_millis(grace_ms);
-            let fenced = |lease| fenced_at(self.started + lease, lease, grace);
-            self.lease.is_none_or(|lease| self.now < fenced(lease))
-        };
         let Want::Run(run) = &order.want else {
-            return is_old && may_write(order.grace_ms);
+            return is_old && self.may_write_unseen(order);
         };
         let runtime = &run.runtime;
         let is_expected = |(name, it): (&String, &WorkerRecord)| {
@@ -202,7 +211,7 @@ impl<'a> View<'a> {
                         .iter()
                         .any(|(name, it)| it.id.is_empty() && !self.is_drained(name))
                     || runtime.restart == Restart::Never
-                    || run.writers == Writers::One && may_write(runtime.fence_grace_ms())
+                    || self.may_write_unseen(order)
                     || self.now < self.started + EXPECTATION
                         && self.roster.workers.iter().any(is_expected))
     }

@@ -75,6 +75,7 @@ impl Scene {
             hurried: &self.hurried,
             started: self.start,
             now: self.now,
+            unverified_worker: None,
             silent_node: None,
         }
     }
@@ -85,6 +86,7 @@ impl Scene {
             want,
             grace_ms: 5000,
             is_live: true,
+            template_hash: None,
         };
         self.orders.insert(id.clone(), order);
     }

@@ -216,6 +216,9 @@ impl Workers {
         if let Some(session) = self.sessions.get_mut(name) {
             let has_stale = report.has_stale || found.values().any(|it| !it.status.is_over());
             session.lists_volumes = report.volumes.is_some() && !has_stale;
+            if !has_stale {
+                self.unverified.remove(name);
+            }
         }
         if let Some(worker) = self.roster.workers.get_mut(name) {
             (worker.capacity, worker.host) = (report.capacity, report.host);

@@ -156,6 +156,7 @@ impl Mesh {
             want: run.map_or(Want::Stop, |run| Want::Run(Box::new(run))),
             grace_ms: 5_000,
             is_live: true,
+            template_hash: None,
         });
         self.send_orders();
     }

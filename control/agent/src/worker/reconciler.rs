@@ -45,6 +45,8 @@ pub struct Reconciler {
     inherited: BTreeSet<u64>,
     /// The grace of each stop that the driver was given.
     stops: BTreeMap<InstanceId, Duration>,
+    /// The attempts that the agent only keeps. Their stored orders may be outdated, so they go on but do not start.
+    kept: BTreeSet<u64>,
     started: Instant,
 }
 
@@ -59,6 +61,7 @@ impl Reconciler {
             lease_ends,
             given: BTreeMap::new(),
             stops: BTreeMap::new(),
+            kept: BTreeSet::new(),
             started: now,
         }
     }
@@ -74,6 +77,8 @@ impl Reconciler {
     }
 
     pub fn ordered(&mut self, mut orders: WorkerOrders) {
+        let kept = orders.instances.iter().filter(|it| it.want == Want::Keep);
+        self.kept = kept.map(|it| it.attempt).collect();
         let state = &mut self.state;
         let before = std::mem::take(&mut state.orders.instances).into_iter();
         let mut before: BTreeMap<_, _> = before.map(|it| (it.attempt, it)).collect();
@@ -229,7 +234,7 @@ impl Reconciler {
                 if run.has_completed {
                     return Status::new(&self.node, State::Gone, "");
                 }
-                if let Some(reason) = self.obstacle(run, has_stale, now) {
+                if let Some(reason) = self.obstacle((order, run), has_stale, now) {
                     return Status::new(&self.node, State::Starting, reason);
                 }
                 tracing::info!(instance = %show(id), "starting an instance");
@@ -251,12 +256,17 @@ impl Reconciler {
     }
 
     /// The reason why an instance may not start now.
-    fn obstacle(&self, run: &Run, has_stale: bool, now: Instant) -> Option<&'static str> {
+    fn obstacle(
+        &self,
+        (order, run): (&Order, &Run),
+        has_stale: bool,
+        now: Instant,
+    ) -> Option<&'static str> {
         let is_restored = self.contact == Contact::None
             && now >= self.started + RESTORE_DELAY
             && run.writers == Writers::Many
             && run.runtime.restart.is_always();
-        if self.contact != Contact::Ordered && !is_restored {
+        if self.contact != Contact::Ordered && !is_restored || self.kept.contains(&order.attempt) {
             Some("its worker waits for the agent's assignments")
         } else if has_stale {
             Some("it waits until its node has stopped stale copies")

@@ -191,6 +191,7 @@ fn orders<const N: usize>(index: u64, list: [(InstanceId, Want); N]) -> ToAgent 
         want,
         grace_ms: 5000,
         is_live: true,
+        template_hash: None,
     };
     ToAgent::Assignments(Assignments {
         revision: (0, index),

@@ -32,6 +32,9 @@ pub struct Assignment {
     /// It is its slot's live instance, which takes new flows when it is ready.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_live: bool,
+    /// Identifies the template that the leads believe it to run. A stop has none, nor has an order of 0.3.0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub template_hash: Option<u32>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]

@@ -199,6 +199,7 @@ impl Cluster {
             image: Default::default(),
             terminating: Vec::new(),
             is_listening: false,
+            has_other_template: false,
         };
         let running = self.running.iter().map(|(id, (name, _))| {
             let node = &self.nodes[name];

@@ -122,6 +122,9 @@ pub struct InstanceReport {
     /// True if it is ready, [lacks probes](crate::goal::Runtime::lacks_probes) and listens on one of its ports.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_listening: bool,
+    /// True if it was started from another template than its order names, as after the leads have gone back.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_other_template: bool,
 }
 
 /// A pod that Kubernetes deletes while its instance goes on in another. It keeps its flows and gets no new ones.

@@ -5,7 +5,7 @@
 //! it does not know, because only that report clears an owed stop. It may forget an instance that it has reported as
 //! stopped and that no list names.
 
-use std::borrow::Cow;
+use std::{borrow::Cow, collections::BTreeMap, sync::Arc};
 
 use control_model::{
     assignment::{Assignment, NodeSpread, Run, Want},
@@ -16,7 +16,7 @@ use control_model::{
 };
 
 use self::callees::Callees;
-use crate::base::{Binding, KnowledgeBase};
+use crate::base::{Binding, KnowledgeBase, Template};
 
 pub mod callees;
 
@@ -28,6 +28,7 @@ pub fn project(kb: &KnowledgeBase, cluster: &Name) -> Vec<Assignment> {
         want: Want::Stop,
         grace_ms: runtime.stop_grace_ms(),
         is_live: false,
+        template_hash: None,
     };
     let owed = kb.owed_stops.get(cluster).into_iter().flatten().cloned();
     let owed = owed.map(|id| {
@@ -41,6 +42,10 @@ pub fn project(kb: &KnowledgeBase, cluster: &Name) -> Vec<Assignment> {
     });
     let mut stops: Vec<Assignment> = owed.collect();
     let mut runs = Vec::new();
+    // Replicas share their template.
+    let mut hashes = BTreeMap::new();
+    let mut hash_of =
+        |it: &Arc<Template>| *hashes.entry(Arc::as_ptr(it)).or_insert_with(|| it.hash());
     let index = kb.index();
     let slots = index
         .within(cluster)
@@ -57,6 +62,7 @@ pub fn project(kb: &KnowledgeBase, cluster: &Name) -> Vec<Assignment> {
                     id,
                     grace_ms: binding.template.runtime.stop_grace_ms(),
                     is_live: binding.state == BindingState::Active,
+                    template_hash: Some(hash_of(&binding.template)),
                 });
             }
         }

@@ -15,12 +15,12 @@ use std::{
 use control_model::{
     facts::ClusterFacts,
     feature::Feature,
-    goal::{Application, Port, Requests, Runtime, Writers},
+    goal::Application,
     host::ClusterKind,
     name::{AppName, Atom, InstanceId, Name, ServiceName, Slot},
     paths::{ClusterPairs, ClusterPaths},
     placement::Decision,
-    report::{EndpointFact, NodeReport, Phase, TerminatingPod},
+    report::{NodeReport, Phase},
     table::BindingState,
     volume::VolumeId,
 };
@@ -30,6 +30,7 @@ use serde::{Deserialize, Serialize};
 
 use self::volumes::IfMissing;
 pub use self::{
+    binding::Binding,
     downtime::Downtime,
     failback::ReplacedInstance,
     failures::FailureStreak,
@@ -42,6 +43,7 @@ pub use self::{
     numbers::Numbers,
     preemption::Preemption,
     scalings::{SCALINGS_KEPT, ScaleCause, ScaleReason, Scaling},
+    template::Template,
     uploads::PushedImage,
 };
 use crate::{
@@ -64,6 +66,7 @@ use crate::{
 
 mod admission;
 mod backups;
+mod binding;
 mod checks;
 mod claims;
 mod cluster;
@@ -91,6 +94,7 @@ pub(crate) mod rewind;
 mod scalings;
 mod services;
 mod slots;
+mod template;
 mod transfers;
 mod updates;
 mod uploads;
@@ -391,88 +395,6 @@ impl RefusedBy {
     #[must_use]
     pub fn counts(&self, now_ms: u64) -> bool {
         self.until_ms.is_none_or(|until| now_ms < until)
-    }
-}
-
-/// The configuration of an instance. Changing it replaces the instance.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Template {
-    pub image: Option<String>,
-    /// Program and arguments.
-    pub command: Vec<String>,
-    /// Environment, as the user wrote it.
-    pub env: BTreeMap<String, String>,
-    pub ports: Vec<Port>,
-    pub requests: Requests,
-    /// Whether copies may overlap.
-    pub writers: Writers,
-    /// The services that it calls and gets the addresses of.
-    pub calls: BTreeSet<ServiceName>,
-    /// With `links: all`, it gets the addresses of its whole application too. A new service there replaces no instance.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub calls_all: bool,
-    #[serde(default, skip_serializing_if = "Runtime::is_default")]
-    pub runtime: Runtime,
-    /// Whether its replicas need a node each.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub one_per_node: bool,
-    /// The claims' directories that are not the slot's own, by the names of the volumes in `runtime`.
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub borrowed: BTreeMap<Name, VolumeId>,
-    /// [`Service::restarts`] when it was made.
-    #[serde(default, skip_serializing_if = "is_zero")]
-    pub restarts: u64,
-}
-
-/// The assignment of a slot to a cluster, for one epoch.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Binding {
-    pub cluster: Name,
-    /// The cluster's session when it was bound.
-    pub session: u64,
-    /// The application's generation when it was bound.
-    pub generation: u64,
-    pub template: Arc<Template>,
-    /// Whether it takes traffic.
-    pub state: BindingState,
-    /// Log time at which it was bound.
-    pub since_ms: u64,
-    /// As last reported.
-    pub phase: Phase,
-    /// Log time of the last change of `phase`.
-    pub phase_since_ms: u64,
-    /// A human-readable reason while it is not running.
-    pub reason: Atom,
-    /// Its node; empty until one is chosen.
-    pub node: Atom,
-    /// Its endpoint, once attached.
-    pub endpoint: Option<EndpointFact>,
-    /// The digest of its image, as last reported; empty until then.
-    #[serde(default, skip_serializing_if = "str::is_empty")]
-    pub digest: Atom,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub pull: Option<Box<PullTime>>,
-    /// As last reported.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub terminating: Vec<TerminatingPod>,
-    /// True if it is kept from its agent until its service's `dependsOn` is met.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub is_withheld: bool,
-    /// The version that it only checks, before the slot's live instance stops for that.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub checks: Option<Arc<Template>>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub failures: Option<Box<FailureStreak>>,
-}
-
-impl Binding {
-    /// Whether no process of it runs or will run.
-    #[must_use]
-    pub fn has_ended(&self) -> bool {
-        matches!(
-            self.phase,
-            Phase::Refused | Phase::Stopped | Phase::Completed
-        )
     }
 }
 

@@ -172,17 +172,19 @@ impl KnowledgeBase {
         version.filter(|_| self.is_unproven(name, now_ms))
     }
 
-    /// The template that a slot starts in `cluster` instead of the one on trial, if scaling added the slot or its old
-    /// instance was lost. Placement chose the cluster for the new version, so the fallback must fit there too.
+    /// The template that a slot starts in `cluster` instead of the one on trial, if scaling added the slot, or its old
+    /// instance was lost or has stopped for another version. Placement chose the cluster for the new version, so the fallback must fit there too.
     pub(crate) fn stand_in(&self, slot: &Slot, cluster: &Name) -> Option<Arc<Template>> {
         let (name, now_ms) = (&slot.service, self.log_time_ms);
         let version = self.fallback(name, now_ms)?;
         let is_added = self.updates.get(name)?.has_added(slot);
         // An update that waits for its dependencies is undone when it loses its last old instance.
         let is_lost = |it| !self.is_in_touch(it) && self.dependency_wait(name).is_none();
-        let is_due = self.live(slot).map_or(is_added, |(_, it)| {
-            !self.is_current(name, it) && (is_added || is_lost(it))
-        });
+        let is_due = self
+            .live(slot)
+            .map_or(is_added || self.is_unchecked(slot), |(_, it)| {
+                !self.is_current(name, it) && (is_added || is_lost(it))
+            });
         // The fence, the limit of one replica and the ties to data all follow the new version.
         let (old, new) = (&version.template, &self.services.get(name)?.template);
         let is_safe = (old.writers == Writers::Many || new.writers == Writers::One)

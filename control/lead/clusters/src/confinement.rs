@@ -245,6 +245,7 @@ mod tests {
             image: Default::default(),
             terminating: Vec::new(),
             is_listening: false,
+            has_other_template: false,
         }
     }
 

@@ -379,6 +379,7 @@ spec:
                 image: Default::default(),
                 terminating: Vec::new(),
                 is_listening: false,
+                has_other_template: false,
             }
         };
         let report = Report {
@@ -607,6 +608,7 @@ spec:
             image: Default::default(),
             terminating: Vec::new(),
             is_listening: false,
+            has_other_template: false,
         };
         let command = Command::Report {
             cluster: edge(),

@@ -98,6 +98,7 @@ pub(crate) fn running(id: &InstanceId) -> InstanceReport {
         image: Default::default(),
         terminating: Vec::new(),
         is_listening: false,
+        has_other_template: false,
     }
 }
 

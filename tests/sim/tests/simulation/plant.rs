@@ -8,10 +8,12 @@
 //! The volumes are directories below the working directory, which the host driver's own code keeps.
 //! Processes and nodes go on while the agent is away. The node fences a single writer when the stored lease expires.
 
+mod driver;
 mod movers;
 mod node;
 pub(crate) mod programs;
 mod start;
+mod supervisor;
 mod view;
 
 use std::{
@@ -25,21 +27,20 @@ use std::{
 use control_api::stream::{Assignments, Welcome};
 use control_model::{
     assignment::{Run, Want},
-    copy_order::Retirement,
     goal::{Writers, runtime::Restart},
     host::HostFacts,
     image::ImageStatus,
-    mover::{MoverStatus, Role},
+    mover::MoverStatus,
     name::InstanceId,
-    publish::{PortStatus, Publication},
+    publish::Publication,
     volume::VolumeId,
 };
 use tokio::sync::{mpsc, watch};
 use weft_agent::event;
 use weft_agent_driver::{
-    Driver, Families, Hosts, State, Status, Statuses, VolumeList,
-    health::{Check, Plan},
-    lifecycle::{Event, GRACE, Lifecycle, LifecycleAction},
+    Hosts, State, Statuses, VolumeList,
+    health::Plan,
+    lifecycle::{Event, GRACE, Lifecycle},
     update,
 };
 use weft_agent_host::testing::{BackupSchedule, HostVolumes};
@@ -435,7 +436,7 @@ impl Plant {
             let mut instances = std::mem::take(&mut inner.instances);
             let mut is_moved = false;
             for (id, instance) in &mut instances {
-                is_moved |= inner.keep(id, instance, at);
+                is_moved |= inner.supervise(id, instance, at);
             }
             inner.instances = instances;
             if inner.store.take_wake_up() || now >= inner.tidied_at + TIDY_INTERVAL {
@@ -517,153 +518,6 @@ impl Inner {
         Some(format!("{left:?} still runs"))
     }
 
-    /// Does for an instance what its life says; whether that was anything.
-    fn keep(&mut self, id: &InstanceId, instance: &mut Instance, at: Instant) -> bool {
-        let mut is_moved = false;
-        if instance.life.has_process() && instance.process.is_none() {
-            let ended = || Event::Ended("its process ended".to_owned());
-            instance
-                .life
-                .on(instance.completion().unwrap_or_else(ended), at);
-            instance.life.on(Event::Cleared, at);
-            is_moved = true;
-        }
-        if instance.lacks_pinned_image() && instance.run.runtime.restart.is_always() {
-            instance
-                .life
-                .on(Event::Outdated("it has another digest".to_owned()), at);
-        }
-        if let Some(mover) = instance
-            .run
-            .own_mover()
-            .filter(|it| it.role == Role::Send { is_final: true })
-        {
-            self.store.lock_for(mover).expect("the disk has room");
-        }
-        if let Some((done, doing)) = instance.doing {
-            if self.now < done {
-                return is_moved;
-            }
-            is_moved = true;
-            instance.doing = None;
-            let event = self.finish(id, instance, doing);
-            instance.life.on(event, at);
-        }
-        for grace in std::mem::take(&mut instance.stops) {
-            is_moved = true;
-            instance.life.on(Event::Stop { grace }, at);
-        }
-        // One thing at a time; a few may take no time at all.
-        for _ in 0..4 {
-            let (most, doing) = match instance.life.next_action(at) {
-                LifecycleAction::Attach => (60, PendingOperation::Attach),
-                LifecycleAction::Start => (60, PendingOperation::Start),
-                LifecycleAction::Detach { .. } => (120, PendingOperation::Detach),
-                LifecycleAction::Probe(check) => {
-                    let process = instance.process;
-                    let listens = process.is_some_and(|it| it.answers_at <= self.now);
-                    let is_probed = check == Check::Liveness || instance.is_probed();
-                    let is_listening =
-                        listens && instance.run.runtime.lacks_probes(&instance.run.ports);
-                    is_moved |=
-                        std::mem::replace(&mut instance.is_listening, is_listening) != is_listening;
-                    let result = match listens || !is_probed {
-                        true => Ok(()),
-                        false => Err("it takes no connection".to_owned()),
-                    };
-                    let before = (
-                        instance.life.state(),
-                        result.is_ok() || !instance.life.reason().is_empty(),
-                    );
-                    instance.life.on(Event::Probed(check, result), at);
-                    is_moved |= before != (instance.life.state(), true);
-                    continue;
-                }
-                LifecycleAction::Terminate => {
-                    // Some end at once, some take their time, some never listen.
-                    let takes = *self.random.pick(match self.site {
-                        Some(_) => &programs::STOP_TIMES[..],
-                        None => &[0, 200, 1_000, 3_000, 60_000],
-                    });
-                    if let Some(process) = &mut instance.process {
-                        process.ends_at.get_or_insert(self.now + takes);
-                    }
-                    instance.life.terminated();
-                    self.has_changed = true;
-                    is_moved = true;
-                    continue;
-                }
-                LifecycleAction::Kill => {
-                    instance.process = None;
-                    self.has_changed = true;
-                    is_moved = true;
-                    instance.life.killed(at);
-                    instance.life.on(Event::Cleared, at);
-                    continue;
-                }
-                LifecycleAction::Wait(_) | LifecycleAction::End => return is_moved,
-            };
-            instance.doing = Some((self.now + self.random.within(1, most), doing));
-            return true;
-        }
-        is_moved
-    }
-
-    fn finish(
-        &mut self,
-        id: &InstanceId,
-        instance: &mut Instance,
-        doing: PendingOperation,
-    ) -> Event {
-        let node = self.nodes.get_mut(&instance.node);
-        match doing {
-            PendingOperation::Attach => match node.is_some_and(|node| node.attach(id)) {
-                true => Event::Attached,
-                false => Event::AttachFailed("its node has no table".to_owned()),
-            },
-            PendingOperation::Start => self.start(id, instance),
-            PendingOperation::Detach => {
-                instance.process = None;
-                self.has_changed = true;
-                if let Some(node) = node {
-                    node.detach(id);
-                }
-                self.store.release(id);
-                Event::Detached
-            }
-        }
-    }
-
-    fn publish(&mut self) {
-        let instances = &self.instances;
-        self.statuses.send_if_modified(|statuses| {
-            let before = statuses.clone();
-            // An instance that was stopped before it was known stays until it is forgotten.
-            statuses.retain(|id, status| {
-                instances.contains_key(id) || matches!(status.state, State::Gone)
-            });
-            for (id, instance) in instances {
-                let state = match instance.life.state() {
-                    State::Gone => State::Gone,
-                    State::Refused => State::Refused,
-                    _ if instance.stopping => State::Stopping,
-                    state => state,
-                };
-                let status = Status {
-                    node: instance.node.clone(),
-                    state,
-                    life: instance.lives,
-                    reason: instance.life.reason().to_owned(),
-                    families: Families::BOTH,
-                    image: instance.image.clone(),
-                    is_listening: instance.is_listening,
-                };
-                statuses.insert(id.clone(), status);
-            }
-            *statuses != before
-        });
-    }
-
     fn step_nodes(&mut self, events: Option<&mpsc::Sender<event::Event>>, serving: &Serving) {
         let mut around = NodeContext {
             now: self.now,
@@ -674,137 +528,6 @@ impl Inner {
         };
         for (name, node) in &mut self.nodes {
             self.has_changed |= node.step(name, &mut around);
-        }
-    }
-}
-
-impl Driver for Plant {
-    fn run(&self, id: &InstanceId, node: &str, run: &Run) {
-        let inner = &mut *self.inner();
-        let known = inner.instances.get_mut(id);
-        if let Some(known) = known
-            && !matches!(known.life.state(), State::Gone | State::Refused)
-        {
-            (known.run.env, known.run.hosts) = (run.env.clone(), run.hosts.clone());
-            (known.run.transfer, known.run.mover) = (run.transfer, run.mover.clone());
-            (known.run.backup, known.run.group) = (run.backup.clone(), run.group.clone());
-            known.run.must_listen = run.must_listen;
-            known.run.existing_volumes.clone_from(&run.existing_volumes);
-            known.run.pinned_image = run.pinned_image.clone().or(known.run.pinned_image.take());
-            if known.run.copies != run.copies {
-                known.run.copies.clone_from(&run.copies);
-                if run.mover.is_none() {
-                    inner.store.restamp(id, &known.run);
-                }
-            }
-            return;
-        }
-        let lives = inner.instances.get(id).map_or(0, |it| it.lives);
-        if let Some(why) = inner.is_too_soon() {
-            inner.deeds.push(PlantEvent::TooSoon(id.clone(), why));
-        }
-        inner.store.admit(id, run).expect("the disk has room");
-        let mut instance = Instance {
-            node: node.to_owned(),
-            run: run.clone(),
-            life: Lifecycle::new(inner.at()),
-            lives,
-            process: None,
-            doing: None,
-            stops: Vec::new(),
-            stopping: false,
-            is_listening: false,
-            exit_code: None,
-            image: ImageStatus::default(),
-            pulled_at: None,
-            volumes: Vec::new(),
-            backups: BackupSchedule::default(),
-            mover: MoverStatus::default(),
-        };
-        instance.supervise(Lifecycle::new(inner.at()));
-        inner.instances.insert(id.clone(), instance);
-        inner.publish();
-    }
-
-    fn stop(&self, id: &InstanceId, grace: Duration) {
-        let inner = &mut *self.inner();
-        if let Some(instance) = inner.instances.get_mut(id) {
-            match instance.life.state() {
-                State::Gone => {}
-                State::Refused => _ = inner.instances.remove(id),
-                _ => {
-                    instance.stopping = true;
-                    instance.stops.push(grace);
-                }
-            }
-        }
-        if !inner.instances.contains_key(id) {
-            let gone = Status {
-                node: String::new(),
-                state: State::Gone,
-                life: 0,
-                reason: String::new(),
-                families: Families::BOTH,
-                image: Default::default(),
-                is_listening: false,
-            };
-            inner.statuses.send_if_modified(|statuses| {
-                statuses.insert(id.clone(), gone.clone()).as_ref() != Some(&gone)
-            });
-        }
-        inner.publish();
-    }
-
-    fn forget(&self, id: &InstanceId) {
-        let inner = &mut *self.inner();
-        let known = inner.instances.get(id);
-        let is_live = |it: &Instance| !matches!(it.life.state(), State::Gone | State::Refused);
-        if !known.is_some_and(is_live) {
-            inner.instances.remove(id);
-            inner
-                .statuses
-                .send_if_modified(|statuses| statuses.remove(id).is_some());
-        }
-    }
-
-    fn used(&self) -> BTreeMap<InstanceId, Duration> {
-        BTreeMap::new()
-    }
-
-    fn statuses(&self) -> watch::Receiver<Statuses> {
-        self.inner().statuses.subscribe()
-    }
-
-    fn hosts(&self) -> Option<watch::Receiver<Hosts>> {
-        self.inner().hosts.as_ref().map(watch::Sender::subscribe)
-    }
-
-    fn volumes(&self) -> Option<watch::Receiver<VolumeList>> {
-        Some(self.inner().volumes.subscribe())
-    }
-
-    fn delete_volumes(&self, volumes: &[VolumeId]) {
-        self.inner().store.set_unwanted(volumes);
-    }
-
-    fn retire_copies(&self, orders: &[Retirement]) {
-        self.inner().store.set_retirements(orders);
-    }
-
-    fn publish(&self, ports: &[Publication]) {
-        let inner = &mut *self.inner();
-        (inner.published, inner.has_changed) = (ports.to_vec(), true);
-        let open = Vec::from_iter(ports.iter().map(|it| PortStatus {
-            service: it.service.clone(),
-            protocol: it.protocol,
-            port: it.port,
-            addresses: Vec::new(),
-            error: String::new(),
-        }));
-        if let Some(sender) = &inner.hosts {
-            let mut hosts = sender.borrow().clone();
-            hosts.values_mut().for_each(|it| it.ports.clone_from(&open));
-            update(sender, hosts);
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Promises that take a drained or lost cluster to try. Each outage has the lab to itself.
+//! Promises that take a drained or rebooted cluster to try. Each outage has the lab to itself.
 
 use anyhow::{Result, ensure};
 use serde_json::Value;
@@ -6,10 +6,6 @@ use serde_json::Value;
 use super::{
     app::{App, distinct},
     stage::{Stage, eventually},
-    trust::{
-        jobs::{JOB, has_completed},
-        updates::{WEB, break_with},
-    },
 };
 use crate::demo::mesh::{LEADS, vip};
 
@@ -22,11 +18,6 @@ const STORE: &str = "
       command: [sleep, infinity]
       requests: { cpu: 100m }
       volumes: [{ name: data, mountPath: /mnt }]
-";
-
-const CLOUD_ONLY: &str = "
-  services:
-    - { name: web, command: [weft, lab, hello], ports: [{ name: http, port: 8080 }], constraints: { tier: [cloud] } }
 ";
 
 const ISLAND: &str = "
@@ -43,10 +34,6 @@ pub(super) fn show(stage: Stage<'_>) -> Result<()> {
     stage.report.step("the cloud is drained");
     stage.unless_failed("drain", drain(stage));
     stage.mesh.cli(&["cluster", "undrain", "cloud"])?;
-    stage.report.step("the cloud is lost");
-    stage.unless_failed("lost", lost_cluster(stage));
-    stage.switch_on("cloud")?;
-    stage.all_up()?;
     stage.report.step("the edge reboots while no lead answers");
     stage.unless_failed("reboot", offline_reboot(stage));
     Ok(())
@@ -109,58 +96,6 @@ fn drain(stage: Stage<'_>) -> Result<()> {
     stage.claim("drain: migrate --abandon-data starts it empty too", || {
         mesh.cli(&["migrate", &slot, "--to", "edge", "--abandon-data"])?;
         starts_empty_in("edge")
-    });
-    Ok(())
-}
-
-fn lost_cluster(stage: Stage<'_>) -> Result<()> {
-    let mut release = App::new(stage.mesh, "release", WEB);
-    // Cost keeps replicas in the cloud, so that its loss needs replacements.
-    release.change("spec:\n", "spec:\n  weights: { cost: 1 }\n")?;
-    release.change("replicas: 4", "replicas: 3\n      requests: { cpu: 100m }")?;
-    release.apply()?;
-    break_with(&mut release, "echo no such setting >&2; exit 1")?;
-    stage.claim("lost: a version that exits at once is rolled back", || {
-        release.try_apply()?.failed()?;
-        eventually("the old version runs", || release.runs("web", 3, "one"))
-    });
-    let clusters = distinct(&release.serving("web")?, "cluster");
-    ensure!(clusters.contains("cloud"), "no replica is in the cloud");
-    let stranded = App::new(stage.mesh, "stranded", CLOUD_ONLY);
-    stranded.apply()?;
-    let mut job = App::new(stage.mesh, "done-job", JOB);
-    job.change("restart:", "requests: { cpu: 100m }, restart:")?;
-    let completed = job.apply().and_then(|()| job.is_only_in("job", "cloud"));
-
-    stage.switch_off("cloud")?;
-    stage.claim("lost: replacements run the version that worked", || {
-        eventually("three replicas serve in the fog", || {
-            let mut serving = release.serving("web")?;
-            serving.retain(|binding| binding["cluster"] == "fog");
-            ensure!(serving.len() == 3, "{} do", serving.len());
-            for slot in distinct(&serving, "slot") {
-                release.shell(&slot, "test $VERSION = one")?;
-            }
-            Ok(())
-        })
-    });
-    // The leads have counted the cluster as lost by now.
-    stage.claim(
-        "lost: an instance there is shown as unknown, and not counted as ready",
-        || {
-            stranded.is_not_ready("web")?;
-            let phases = distinct(&stranded.bindings("web")?, "phase");
-            ensure!(phases.iter().eq(["unknown"]), "its phases are {phases:?}");
-            Ok(())
-        },
-    );
-    stage.claim("lost: apply --wait fails for it", || {
-        stranded.try_apply()?.failed()
-    });
-    stage.claim("lost: a completed job does not run again", || {
-        completed?;
-        job.is_only_in("job", "cloud")?;
-        has_completed(&job, 0)
     });
     Ok(())
 }

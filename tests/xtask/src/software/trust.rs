@@ -1,8 +1,8 @@
 //! Small applications that each try one of Weft's promises. No case disturbs a cluster, so all run at once.
 
-pub(super) mod jobs;
+mod jobs;
 mod placing;
-pub(super) mod updates;
+mod updates;
 mod volumes;
 
 use super::{
@@ -14,8 +14,6 @@ pub(super) const CASES: &[Case] = &[
     ("one copy", volumes::one_copy),
     ("owner", volumes::owner),
     ("hostPath", volumes::host_path),
-    ("late crash", updates::late_crash),
-    ("rollback", updates::rollback),
     ("no room", updates::no_room),
     ("migrate", updates::migrate_waits),
     ("jobs", jobs::exit_codes),

@@ -8,8 +8,8 @@ use control_model::{
 use control_state::{base::AppState, eligibility::Unfit, update::Hold};
 
 use super::{
-    Code, GRACE_MS, Judge, MAX_EXPLAINED, MAX_NAMED, Severity, Wait, is_moving, waits::Waits,
-    wanted_slots,
+    Code, GRACE_MS, Judge, MAX_EXPLAINED, MAX_NAMED, Severity, Wait, is_moving, slot::START_MS,
+    waits::Waits, wanted_slots,
 };
 use crate::{
     placement::verdicts,
@@ -23,13 +23,17 @@ impl Judge<'_> {
         first.sort_by_key(|(_, it)| it.rank());
         first.truncate(MAX_NAMED);
         first.retain(|(_, it)| !it.is_stuck());
-        let is_costly = |it: &Wait| {
-            matches!(
-                it.code,
-                Code::Outdated | Code::Pending | Code::Refused | Code::ClusterLost
-            )
+        let is_costly = |slot: &Slot, it: &Wait| match it.code {
+            Code::Outdated | Code::Pending | Code::Refused | Code::Stopped | Code::ClusterLost => {
+                true
+            }
+            Code::NotReady => self
+                .kb
+                .live(slot)
+                .is_some_and(|(_, it)| self.kb.must_leave_node(slot, it)),
+            _ => false,
         };
-        if self.scope.is_none() && first.iter().any(|(_, it)| is_costly(it)) {
+        if self.scope.is_none() && first.iter().any(|(slot, it)| is_costly(slot, it)) {
             if self.explained.get() >= MAX_EXPLAINED {
                 return;
             }
@@ -38,7 +42,7 @@ impl Judge<'_> {
         for (slot, wait) in first {
             if wait.code == Code::Outdated {
                 self.explain_delay(slot, wait);
-            } else if is_costly(wait)
+            } else if is_costly(slot, wait)
                 && let Some(reason) = self.obstacles(slot)
             {
                 (wait.severity, wait.reason) = (Severity::Warning, reason);
@@ -109,7 +113,11 @@ impl Judge<'_> {
             );
             let mut wait = Wait::new(Code::Misplaced, Some(live)).because(reason);
             // Either the planner has had its chance and moves nothing that might help, or no cluster would do.
-            if is_at_rest && (has_had_time || self.obstacles(&slot).is_some()) {
+            let is_overdue =
+                self.age_ms(app.changed_ms) >= START_MS && reasons.iter().any(forbids_place);
+            if is_at_rest && has_had_time
+                || (is_at_rest || is_overdue) && self.obstacles(&slot).is_some()
+            {
                 wait.severity = match reasons.iter().any(forbids_place) {
                     true => Severity::Fault,
                     false => Severity::Warning,

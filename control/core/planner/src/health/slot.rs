@@ -13,7 +13,7 @@ use super::{
 use crate::plan::is_start_overdue;
 
 /// A longer start is a warning, and a fault once it is overdue.
-const START_MS: u64 = 60_000;
+pub(super) const START_MS: u64 = 60_000;
 const CRASH_LOOP_RESTARTS: u64 = 3;
 /// Restarts count for this long, which is twice the kubelet's longest back-off.
 const RECENT_MS: u64 = 600_000;
@@ -63,7 +63,7 @@ impl Judge<'_> {
         let data = kb.data_problem(&slot);
         let absence = match (end, live) {
             (Some(_), _) => None,
-            (None, Some(live)) => self.unready(&slot, live, context),
+            (None, Some(live)) => self.unready(&slot, live, wait.as_ref(), context),
             (None, None) => self.pending(&slot, wait.as_ref(), context),
         };
         let since_ms = live.map(|it| it.phase_since_ms);
@@ -154,7 +154,13 @@ impl Judge<'_> {
     }
 
     /// An instance that has not been ready for longer than a restart or a start takes.
-    fn unready(&self, slot: &Slot, live: &Binding, context: &SlotContext<'_>) -> Option<Condition> {
+    fn unready(
+        &self,
+        slot: &Slot,
+        live: &Binding,
+        wait: Option<&Wait>,
+        context: &SlotContext<'_>,
+    ) -> Option<Condition> {
         let mut severity = context.shortage();
         if self.kb.is_lost(&live.cluster) {
             let cause = self.kb.data_wait(slot);
@@ -175,8 +181,11 @@ impl Judge<'_> {
             _ => GRACE_MS,
         };
         let since_ms = live.phase_since_ms;
+        // The leads know of backups and of other clusters, which its agent does not.
+        let stuck = wait.filter(|it| it.code == Code::NotReady && it.is_stuck());
+        let cause = stuck.map_or(&*live.reason, |it| &it.reason);
         (self.age_ms(since_ms) >= grace_ms)
-            .then(|| Condition::new(Code::NotReady, severity, Some(since_ms), &live.reason))
+            .then(|| Condition::new(Code::NotReady, severity, Some(since_ms), cause))
     }
 
     /// A slot that has no instance, and is not between two.

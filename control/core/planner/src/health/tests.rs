@@ -106,6 +106,7 @@ impl Mesh {
                 image: Default::default(),
                 terminating: Vec::new(),
                 is_listening: false,
+                has_other_template: false,
             }
         });
         let nodes = kb.clusters[&cluster].nodes.iter();

@@ -25,16 +25,16 @@ pub(super) fn may_stop(kb: &KnowledgeBase, slot: &Slot, now_ms: u64) -> bool {
 }
 
 /// The event of a check whose source is not ready. That may pass, and the check may yet fail, so the source is given up only
-/// if the slot can start elsewhere, or its node stays away.
+/// if the slot can start elsewhere, or its node or cluster stays away.
 pub(super) fn of_unready_source(
     kb: &KnowledgeBase,
     slot: &Slot,
     migration: &Migration,
     is_late: bool,
 ) -> Option<Event> {
-    let source = kb.live(slot).filter(|(epoch, it)| {
-        *epoch == migration.source && !it.has_ended() && !kb.is_lost(&it.cluster)
-    });
+    let source = kb
+        .live(slot)
+        .filter(|(epoch, it)| *epoch == migration.source && !it.has_ended());
     let Some((_, source)) = source else {
         return Some(Event::SourceLost);
     };

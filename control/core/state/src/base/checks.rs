@@ -12,13 +12,14 @@ use control_model::{
     goal::{Requests, Restart, Runtime},
     mover::{MovedVolume, Mover, Role, TransferLimits},
     name::{Name, ServiceName, Slot},
+    report::Phase,
     secret::Value,
     table::BindingState,
     volume::VolumeId,
 };
 
 use super::{Binding, KnowledgeBase, Template, admission::Admission};
-use crate::migration::{FailureCode, State};
+use crate::migration::{FailureCode, Migration, State};
 
 impl Template {
     /// The template of this version's check.
@@ -63,7 +64,7 @@ impl Binding {
 }
 
 impl KnowledgeBase {
-    /// True if the slot serves, and every driver in `to` would take a check for one.
+    /// True if the slot serves or connections wait for it, and every driver in `to` would take a check for one.
     pub(super) fn may_check(&self, slot: &Slot, to: &Name) -> bool {
         let nodes = self
             .clusters
@@ -71,13 +72,52 @@ impl KnowledgeBase {
             .into_iter()
             .flat_map(|it| it.nodes.values());
         let mut ready = nodes.filter(|it| it.report.ready).peekable();
+        let is_needed = |it: &Binding| {
+            self.is_ready(it)
+                || it.phase == Phase::Starting && self.is_in_touch(it) && self.is_in_gap(slot)
+        };
         self.supports(Feature::Checks)
             && self
                 .live(slot)
-                .is_some_and(|(_, it)| self.is_ready(it) && !it.is_job())
+                .is_some_and(|(_, it)| is_needed(it) && !it.is_job())
             && self.dependency_wait(&slot.service).is_none()
             && ready.peek().is_some()
             && ready.all(|it| it.report.host.knows_options)
+    }
+
+    /// True if the slot's instance was stopped by a migration from before the current version, which has thus had no check.
+    pub(crate) fn is_unchecked(&self, slot: &Slot) -> bool {
+        let both = self
+            .migrations
+            .get(slot)
+            .zip(self.services.get(&slot.service));
+        self.is_in_gap(slot)
+            && both
+                .is_some_and(|(migration, service)| migration.since_ms < service.versions.since_ms)
+    }
+
+    /// True while connections wait for the slot's next instance; never below [`Feature::Checks`].
+    fn is_in_gap(&self, slot: &Slot) -> bool {
+        let service = self.services.get(&slot.service);
+        service.is_some_and(|it| it.gap_clusters.contains_key(&slot.instance))
+    }
+
+    /// Binds a migration's target after its source has stopped: the version that worked, if the current one is unchecked.
+    pub(super) fn bind_successor(
+        &mut self,
+        slot: &Slot,
+        migration: &Migration,
+        admission: Admission,
+    ) {
+        let stand_in = self
+            .is_unchecked(slot)
+            .then(|| self.stand_in(slot, &migration.to));
+        self.insert_binding(
+            admission,
+            migration.target,
+            BindingState::Active,
+            stand_in.flatten(),
+        );
     }
 
     /// Binds the check of the slot's current version.

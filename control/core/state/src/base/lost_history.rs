@@ -135,11 +135,16 @@ impl KnowledgeBase {
     /// True for leads that may have started empty. Their tables would end the traffic that the nodes' last ones carry. Clusters
     /// declare their own applications as soon as they connect, so those count only after a while.
     fn may_await_restore(&self, now_ms: u64) -> bool {
-        self.applications.iter().all(|(name, it)| {
-            let is_declared =
-                self.declared.owners.contains_key(name) || self.declared.is_generated(name);
-            is_declared && now_ms < it.changed_ms.saturating_add(REST_MS)
-        })
+        let has_deleted = self
+            .slots
+            .keys()
+            .any(|it| !self.services.contains_key(&it.service));
+        !has_deleted
+            && self.applications.iter().all(|(name, it)| {
+                let is_declared =
+                    self.declared.owners.contains_key(name) || self.declared.is_generated(name);
+                is_declared && now_ms < it.changed_ms.saturating_add(REST_MS)
+            })
     }
 
     pub(super) fn pass_member(&mut self, cluster: &Name, incarnation: u64, steps: u64) -> Outcome {

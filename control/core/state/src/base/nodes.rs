@@ -11,6 +11,7 @@
 use std::collections::BTreeMap;
 
 use control_model::{
+    feature::Feature,
     goal::Writers,
     host::{ManagedBy, NodeOrder, NodePath},
     name::{Name, Slot},
@@ -141,6 +142,11 @@ impl KnowledgeBase {
                 removal: None,
             };
             self.set_node_drain(path, Some(drain));
+            for (slot, epoch) in self.keys_on(path, |_, it| {
+                it.phase == Phase::Starting && self.supports(Feature::Generations)
+            }) {
+                self.locate_volumes(&slot, epoch);
+            }
         }
         if data == NodeData::Abandon {
             is_changed |= self.change_volumes_on(path, VolumeState::abandoned);

@@ -72,6 +72,7 @@ impl KnowledgeBase {
                 image: self.reported_image(&slot, binding),
                 terminating: binding.terminating.clone(),
                 is_listening: false,
+                has_other_template: false,
             })
         };
         let report = Report {
@@ -450,6 +451,9 @@ impl KnowledgeBase {
         let Ok(slot) = Slot::of(id) else {
             return;
         };
+        if report.has_other_template {
+            self.mark_outdated(cluster, &slot, id.epoch);
+        }
         let now = self.log_time_ms;
         let migrating = self.migrating(&slot).is_some();
         let terminating = match self.supports(Feature::TerminatingPods) {
@@ -598,13 +602,16 @@ impl KnowledgeBase {
             .slots
             .get(slot)
             .is_some_and(|bindings| bindings.keys().any(|epoch| *epoch > report.id.epoch));
-        if !gone && self.adopt(cluster, slot, report) {
-            return;
-        }
         let known = self.clusters.get(cluster);
         let is_ended = known.is_some_and(|it| {
             it.first_epoch > 0 && (it.first_epoch..self.next_epoch).contains(&report.id.epoch)
         });
+        let owed = self.owed_stops.get(cluster);
+        let is_given_up = self.supports(Feature::Duplicates)
+            && (is_ended || owed.is_some_and(|it| it.contains(&report.id)));
+        if !gone && !is_given_up && self.adopt(cluster, slot, report) {
+            return;
+        }
         // No table lists it, and no command would ever stop it.
         let is_duplicate = self.supports(Feature::Duplicates)
             && self.live(slot).is_some_and(|(_, it)| {

@@ -9,7 +9,8 @@
 //! - its incarnation is higher, so agents and nodes treat it as newer whatever the index;
 //! - its counters skip all numbers that can have been issued since the backup;
 //! - numbers allocated since the backup are quarantined;
-//! - an unknown instance is adopted if its slot is free and otherwise left alone, never stopped for being unknown.
+//! - an unknown instance is adopted if its slot is free and otherwise left alone, never stopped for being unknown;
+//! - it counts as the current version until its agent, which compares the templates' hashes, says otherwise.
 
 use std::sync::Arc;
 
@@ -26,7 +27,7 @@ use super::{
 use crate::{
     command::{Applied, Outcome, Refusal},
     declared::Declared,
-    index::Touch,
+    index::{ObjectKey, Touch},
     security::AuditRecord,
 };
 
@@ -253,6 +254,21 @@ impl KnowledgeBase {
             if let Some(known) = known.filter(|it| it.template == service.template) {
                 service.completed.extend(known.completed.clone());
             }
+        }
+    }
+
+    /// Has an update replace an instance that was started from another template than its binding's.
+    pub(super) fn mark_outdated(&mut self, cluster: &Name, slot: &Slot, epoch: u64) {
+        if self.supports(Feature::TemplateHashes)
+            && let Some(binding) = self.slots.get_mut(slot).and_then(|it| it.get_mut(&epoch))
+            && binding.cluster == *cluster
+            && !binding.is_job()
+            && let forgotten = binding.template.forgotten()
+            && *binding.template != forgotten
+        {
+            Arc::make_mut(binding).template = Arc::new(forgotten);
+            self.touch_service(&slot.service, Touch::Bindings);
+            self.mark(ObjectKey::Binding(slot.clone(), epoch));
         }
     }
 

@@ -382,7 +382,7 @@ impl KnowledgeBase {
                 let is_due = !bound && self.completion(slot).is_none();
                 let origin = Origin::Placement(Reservation::New);
                 if is_due && let Ok(admission) = self.admit(slot, &migration.to, origin) {
-                    self.insert_binding(admission, migration.target, BindingState::Active, None);
+                    self.bind_successor(slot, migration, admission);
                 }
             }
         }

@@ -296,7 +296,7 @@ impl KnowledgeBase {
                 migration.target = self.take_epoch();
                 // Otherwise the planner binds it when it can.
                 if let Ok(admission) = self.admit(slot, &migration.to, Origin::Transfer) {
-                    self.insert_binding(admission, migration.target, BindingState::Active, None);
+                    self.bind_successor(slot, &migration, admission);
                 }
                 self.note_hand(slot, &migration);
             }

@@ -153,6 +153,12 @@ impl KnowledgeBase {
         let is_drained = self.is_on_drained_node(&binding);
         let has_run =
             binding.endpoint.is_some() || matches!(binding.phase, Phase::Ready | Phase::Completed);
+        // It may start, and write, before the stop reaches it that would let it leave without its volumes.
+        let is_about_to_run = is_drained
+            && self.supports(Feature::Generations)
+            && binding.phase == Phase::Starting
+            && self.is_in_touch(&binding)
+            && !binding.lacks_image();
         // An instance on the wrong host must not make the leads forget where the data is.
         let volumes = self.mounted(slot, &binding.template);
         let host = Host {
@@ -183,7 +189,7 @@ impl KnowledgeBase {
                 .iter_mut()
                 .filter(|it| it.is_home() && is_mounted(it))
             {
-                if has_run || record.is_used && record.node.is_empty() {
+                if has_run || (record.is_used || is_about_to_run) && record.node.is_empty() {
                     record.node = binding.node.clone();
                 }
             }

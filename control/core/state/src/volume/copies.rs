@@ -257,7 +257,14 @@ impl KnowledgeBase {
             .divergence(slot, &volumes)
             .or_else(|| self.split(slot, &volumes));
         let conflict = conflict.map(|it| it.to_string());
-        conflict.or_else(|| volumes.iter().find_map(|it| self.home_problem(slot, it)))
+        // The list of a host that does not answer is its agent's memory, and the slot waits for that host anyway.
+        let is_listed = |it: &&Mounted| self.data_copy(it).is_some_and(|it| self.is_reachable(it));
+        conflict.or_else(|| {
+            volumes
+                .iter()
+                .filter(is_listed)
+                .find_map(|it| self.home_problem(slot, it))
+        })
     }
 
     /// The same of one volume's own copy.
@@ -270,6 +277,7 @@ impl KnowledgeBase {
             it.name == home.name
                 && it.bytes > Some(0)
                 && !it.is_gone()
+                && self.is_reachable(it)
                 && it.state != VolumeState::Deleting
         });
         // A directory that was made anew has none of the data.
@@ -278,6 +286,9 @@ impl KnowledgeBase {
             Some(it) => format!(
                 "see weft get volumes; weft volume use {path} --copy {} starts it on that copy as it is",
                 self.copy_name(it)
+            ),
+            None if self.backup_order(slot).is_none() => format!(
+                "weft migrate {path} --to CLUSTER --abandon-data starts it without its data"
             ),
             None => format!(
                 "weft volume restore {path} starts it from a backup, and weft migrate {path} --to CLUSTER --abandon-data without its data"

@@ -557,6 +557,7 @@ fn a_copy_that_was_ended_while_nobody_looked_is_stopped() {
         image: Default::default(),
         terminating: Vec::new(),
         is_listening: false,
+        has_other_template: false,
     };
     let report = Report {
         nodes: BTreeMap::new(),

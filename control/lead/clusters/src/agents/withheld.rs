@@ -125,6 +125,7 @@ fn with_refusals(mut report: Arc<Report>, refusals: &Refusals) -> Arc<Report> {
         image: Default::default(),
         terminating: Vec::new(),
         is_listening: false,
+        has_other_template: false,
     }));
     instances.sort_by(|a, b| a.id.cmp(&b.id));
     report

@@ -114,6 +114,7 @@ impl Mesh {
                     image: Default::default(),
                     terminating: Vec::new(),
                     is_listening: false,
+                    has_other_template: false,
                 })
             };
             let report = Box::new(Report {

@@ -218,6 +218,7 @@ fn report(base: &KnowledgeBase, at: usize, ready: u8) -> Command {
             image: Default::default(),
             terminating: Vec::new(),
             is_listening: false,
+            has_other_template: false,
         }
     };
     let here = bindings.filter(|(_, _, binding)| binding.cluster == name);

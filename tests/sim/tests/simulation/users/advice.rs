@@ -94,7 +94,7 @@ impl Session {
         let findings = diagnosis
             .findings
             .iter()
-            .filter(|it| !it.message.contains("was undone"));
+            .filter(|it| !it.message.contains("runs its earlier version"));
         let advice = findings.flat_map(|finding| {
             advice_of(finding)
                 .into_iter()

@@ -25,6 +25,8 @@ pub(super) struct DataOracle {
     /// The write before each. Writes count from 1, and 0 is an empty volume.
     parents: Vec<usize>,
     volumes: BTreeMap<VolumeId, Volume>,
+    /// The prefixes of the pardons since the mesh has settled. They also hold for volumes that had no write yet.
+    pardoned: Vec<String>,
     /// The instances whose copies a user has given up while they were out of reach.
     given_up: BTreeSet<InstanceId>,
     /// The instances in the orders of a disk that has gone back, which have since been replaced.
@@ -43,14 +45,15 @@ struct Volume {
     host: HostId,
     /// The instances that have written to this copy, each with the time of its first write.
     writers: BTreeMap<InstanceId, u64>,
-    /// If the user allows another copy: the write that this must still have.
-    pardon: Option<usize>,
+    /// For each time that the user has allowed another copy: the write that this must still have.
+    pardons: Vec<usize>,
     /// The last write before the last backup that the user asked for.
     backed_up: usize,
 }
 
 impl DataOracle {
-    fn of(&mut self, prefix: &str) -> impl Iterator<Item = &mut Volume> {
+    fn begin_pardon(&mut self, prefix: &str) -> impl Iterator<Item = &mut Volume> {
+        self.pardoned.push(prefix.to_owned());
         self.volumes
             .iter_mut()
             .filter(move |it| it.0.service.starts_with(prefix))
@@ -59,20 +62,23 @@ impl DataOracle {
 
     /// Lets the services with this prefix go on with any copy, or none.
     pub(super) fn pardon(&mut self, prefix: &str) {
-        self.of(prefix).for_each(|it| it.pardon = Some(0));
+        self.begin_pardon(prefix).for_each(|it| it.pardons.push(0));
     }
 
     /// Lets them go on with their last backup.
     pub(super) fn pardon_restore(&mut self, prefix: &str) {
-        self.of(prefix)
-            .for_each(|it| it.pardon = it.pardon.or(Some(it.backed_up)));
+        self.begin_pardon(prefix)
+            .for_each(|it| it.pardons.push(it.backed_up));
     }
 
     /// Goes back to the pardons of an earlier state, because the command was refused.
     pub(super) fn withdraw_pardons(&mut self, earlier: &Self) {
         self.abandoned.clone_from(&earlier.abandoned);
+        self.pardoned.clone_from(&earlier.pardoned);
         for (id, volume) in self.volumes.iter_mut().filter(|_| !self.leads_went_back) {
-            volume.pardon = earlier.volumes.get(id).and_then(|it| it.pardon);
+            if let Some(earlier) = earlier.volumes.get(id) {
+                volume.pardons.clone_from(&earlier.pardons);
+            }
         }
     }
 
@@ -92,7 +98,7 @@ impl DataOracle {
             if let Some(volume) = self
                 .volumes
                 .get_mut(&id)
-                .filter(|it| it.pardon.is_none() && descends(&self.parents, it.head, head))
+                .filter(|it| it.pardons.is_empty() && descends(&self.parents, it.head, head))
             {
                 volume.backed_up = head;
             }
@@ -113,13 +119,15 @@ impl DataOracle {
                     .writers
                     .iter()
                     .any(|(id, since)| !known.contains(id) && now >= since + REPORTED);
-            volume.pardon = volume.pardon.or((!is_noticed).then_some(0)).map(|_| 0);
+            if !is_noticed || !volume.pardons.is_empty() {
+                volume.pardons.push(0);
+            }
             volume.backed_up = 0;
         }
         let writes = |id: &InstanceId| {
             self.volumes.values().any(|it| {
                 it.writers.keys().max_by_key(|it| it.epoch) == Some(id)
-                    || it.writers.contains_key(id) && it.pardon.is_some()
+                    || it.writers.contains_key(id) && !it.pardons.is_empty()
             })
         };
         self.stale = known.into_iter().filter(|it| !writes(it)).collect();
@@ -137,6 +145,7 @@ impl DataOracle {
     pub(super) fn settle(&mut self, processes: &[ProcessView]) {
         self.leads_went_back = false;
         self.stale.clear();
+        self.pardoned.clear();
         for process in processes
             .iter()
             .filter(|it| it.accepts && !self.given_up.contains(&it.id))
@@ -144,7 +153,7 @@ impl DataOracle {
             for (id, _) in &process.volumes {
                 self.volumes
                     .entry(id.clone())
-                    .and_modify(|it| it.pardon = None);
+                    .and_modify(|it| it.pardons.clear());
             }
         }
     }
@@ -171,15 +180,20 @@ impl DataOracle {
             head: 0,
             host: process.host,
             writers: BTreeMap::new(),
-            pardon: None,
+            pardons: self
+                .pardoned
+                .iter()
+                .filter(|it| id.service.starts_with(*it))
+                .map(|_| 0)
+                .collect(),
             backed_up: 0,
         });
         if found != volume.head {
-            let needed = self
-                .abandoned
-                .contains(&volume.host)
-                .then_some(0)
-                .or(volume.pardon.take());
+            let needed = self.abandoned.contains(&volume.host).then_some(0).or(volume
+                .pardons
+                .iter()
+                .min()
+                .copied());
             if !needed.is_some_and(|it| descends(&self.parents, found, it)) {
                 let (name, head, host) =
                     (name(process), needed.unwrap_or(volume.head), volume.host);
@@ -194,6 +208,10 @@ impl DataOracle {
                     .filter(|_| volume.host != process.host)
                     .filter(|it| *it != process.id),
             );
+            volume
+                .pardons
+                .pop_if(|_| !self.abandoned.contains(&volume.host));
+            volume.pardons.fill(0);
             volume.backed_up = 0;
         }
         self.parents.push(found);
@@ -215,7 +233,7 @@ impl DataOracle {
             .filter(|it| it.0.ends_with(FILE) && !it.0.iter().any(|it| it == "scratch"));
         let kept = BTreeSet::from_iter(files.map(|it| String::from_utf8_lossy(it.1).into_owned()));
         let mut owed = self.volumes.iter().filter(|(_, it)| {
-            it.pardon.is_none()
+            it.pardons.is_empty()
                 && !self.abandoned.contains(&it.host)
                 && !reverted.contains(&it.host)
         });

@@ -58,6 +58,9 @@ const KINDS: [Kind; 17] = [
     Kind::Revert,
 ];
 
+/// The share of stories with a single field and at most four kinds of steps, thousandths.
+const NARROW: u64 = 400;
+
 struct Generator {
     random: Random,
     story: Story,
@@ -100,6 +103,16 @@ pub(crate) fn story(seed: u64) -> Story {
     ]);
     let mut kinds = Vec::from_iter(KINDS.into_iter().filter(|_| random.chance(300)));
     kinds.extend([Kind::Edit, Kind::Edit, *random.pick(&KINDS[..4])]);
+    // A fault that needs four particular steps in a row shows only among few kinds.
+    if random.chance(NARROW) {
+        fields = vec![random.pick(&DECISIVE[..9])];
+        kinds = vec![
+            Kind::Edit,
+            *random.pick(&KINDS[..4]),
+            *random.pick(&KINDS[..6]),
+            *random.pick(&KINDS),
+        ];
+    }
     let patience = *random.pick(&[300, 700, 1_000]);
     let mut generator = Generator {
         random,

@@ -101,7 +101,9 @@ impl Session {
     fn check_rollout(&mut self, command: &Command, was_settled: bool) -> Checked {
         let prefix = format!("{}/", command.application());
         let listed = self.mesh.list::<Service>("services")?;
-        if !self.mesh.faults.is_calm(self.mesh.now) {
+        // A rollout does not wait for a move of data, which may pause the service just now.
+        let is_moving = listed.iter().any(|it| it.name.contains("/weft-move-"));
+        if is_moving || !self.mesh.faults.is_calm(self.mesh.now) {
             self.versions.clear();
             return Ok(());
         }

@@ -193,6 +193,7 @@ impl Session {
                     .goals
                     .insert(command.object.clone(), command.goal["spec"].clone())
             }
+            "scale" => self.note_scaling(command),
             "restore" => self.goals.clear(),
             _ => {}
         }
@@ -209,6 +210,18 @@ impl Session {
         Ok(verdict
             .and_then(Result::err)
             .map_or(Exit::Done, Exit::Incomplete))
+    }
+
+    fn note_scaling(&mut self, command: &Command) {
+        let body: Value = serde_json::from_str(&command.body).expect("it is JSON");
+        let goal = self.goals.get_mut(&command.application());
+        let all = goal
+            .and_then(|it| it["services"].as_array_mut())
+            .into_iter()
+            .flatten();
+        for service in all.filter(|it| it["name"].as_str() == command.object.rsplit('/').next()) {
+            service["replicas"] = body["replicas"].clone();
+        }
     }
 
     /// The part of the lists that a change would show in.
@@ -271,12 +284,10 @@ impl Session {
                 mesh.starts.expect(object);
                 if command.verb == "rollback" {
                     mesh.traffic.exempt_ports(object);
-                } else if command.line.split(' ').any(|it| it == "0")
-                    || command.verb == "scale" && mesh.faults.has_dead()
-                {
-                    // Scaling down keeps the lowest slots, which may wait for a dead host.
-                    mesh.traffic.exempt(object);
-                    mesh.traffic.exempt(&format!("{application}/all"));
+                } else if command.line.split(' ').any(|it| it == "0") {
+                    mesh.traffic.exempt_service(object);
+                } else if command.verb == "scale" {
+                    mesh.allow_scaling(object);
                 }
             }
             "migrate" | "volume restore" | "volume use" => mesh.starts.expect(&application),
@@ -333,9 +344,20 @@ impl Session {
                 |it: &Value| it["ports"][0]["readiness"] == false && it.get("readiness").is_none();
             let gives_up = |it: &Value| is_unprobed(it) && (runs_probed || !is_unprobed(before));
             if after.is_none_or(|it| it["replicas"] == 0 || gives_up(it)) || !is_same("backends") {
-                mesh.traffic.exempt(&service);
-                mesh.traffic.exempt(&format!("{application}/all"));
+                mesh.traffic.exempt_service(&service);
+            } else if !is_same("replicas") {
+                mesh.allow_scaling(&service);
             }
+        }
+    }
+}
+
+impl Mesh {
+    /// Scaling down keeps the lowest slots, which may wait for a dead host or run a broken version.
+    fn allow_scaling(&mut self, service: &str) {
+        match self.faults.has_dead() {
+            true => self.traffic.exempt_service(service),
+            false => self.traffic.note_scaling(service),
         }
     }
 }

@@ -1,6 +1,8 @@
 //! The oracles on a mesh at rest: it does `settle`, its `conditions` agree with the traffic, its `plan` is empty, and deleting
 //! everything leaves no `remains` but volumes.
 
+use std::collections::BTreeSet;
+
 use control_api::{
     http::{
         Application, Binding, InstanceAction, Migration, Plan, Service, ServiceCondition, Severity,
@@ -14,8 +16,8 @@ use super::{Checked, command::Command, mesh::name, session::Session, traffic::Ca
 const POLL_INTERVAL: u64 = 3_000;
 /// The polls in a row that must find the same, and nothing under way.
 const QUIET_POLLS: u32 = 2;
-/// Longer than the longest deadline of the leads, which is ten minutes, and a start after that. Milliseconds.
-const TIMEOUT: u64 = 800_000;
+/// Longer than the longest deadline of the leads, which is ten minutes and five more in a quiet log, and a start after that. Milliseconds.
+const TIMEOUT: u64 = 1_100_000;
 
 impl Session {
     /// Waits until no fault lasts and nothing is under way. A disagreement counts only if it lasts too.
@@ -73,6 +75,7 @@ impl Session {
             mesh.data.settle(&mesh.view.processes);
             mesh.starts.settle(&mesh.view.processes);
             mesh.traffic.settle();
+            mesh.traffic.observe(mesh.now, &mesh.view);
         }
         self.is_settled = is_sound;
         Ok(())
@@ -91,6 +94,19 @@ impl Session {
                 slot.starts_with(&it.service.name) && it.service.severity > Severity::Progressing
             })
         };
+        let mut bindings = self.mesh.list::<Binding>("bindings")?.into_iter();
+        let runs = |it: &Binding| {
+            self.mesh
+                .view
+                .processes
+                .iter()
+                .any(|own| own.id.epoch == it.epoch)
+        };
+        if let Some(it) =
+            bindings.find(|it| it.state != "active" && runs(it) && !is_failing(&it.slot))
+        {
+            return Ok(Some(format!("{} is {}", it.slot, it.state)));
+        }
         let mut migrations = self.mesh.list::<Migration>("migrations")?.into_iter();
         let running = migrations.find(|it| {
             !["done", "rolled_back"].contains(&it.state.as_str()) && !is_failing(&it.slot)
@@ -140,6 +156,15 @@ impl Session {
                 .processes
                 .iter()
                 .filter(|it| it.id.service == service.name);
+            let mut slots = BTreeSet::new();
+            let second = own.clone().find(|it| !slots.insert(it.id.instance));
+            if let Some(it) = second.filter(|_| condition.code == "healthy") {
+                return Some(format!(
+                    "{} is healthy, but {} is its slot's second instance",
+                    service.name,
+                    name(it)
+                ));
+            }
             let is_good = own.all(|it| it.program.is_good_server() && it.accepts);
             let is_answered = self.mesh.traffic.call(&service.name) == Some(&Call::Answered);
             match (condition.code.as_str(), self.answers(service)) {

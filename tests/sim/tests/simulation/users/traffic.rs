@@ -32,6 +32,10 @@ pub(super) struct TrafficOracle {
     exempt: BTreeSet<String>,
     /// The same for their published ports.
     exempt_ports: BTreeSet<String>,
+    /// The services that were scaled since the mesh has settled.
+    scaled: BTreeSet<String>,
+    /// The slots whose last process had a probe.
+    probed: BTreeSet<(String, u32)>,
 }
 
 #[derive(Debug)]
@@ -85,7 +89,19 @@ impl TrafficOracle {
         self.exempt_ports.insert(prefix.to_owned());
     }
 
+    /// Exempts a service, and the one that may have it among its `backends`.
+    pub(super) fn exempt_service(&mut self, service: &str) {
+        let (application, _) = service.rsplit_once('/').expect("it has three parts");
+        self.exempt
+            .extend([service.to_owned(), format!("{application}/all")]);
+    }
+
+    pub(super) fn note_scaling(&mut self, service: &str) {
+        self.scaled.insert(service.to_owned());
+    }
+
     pub(super) fn settle(&mut self) {
+        self.scaled.clear();
         self.exempt.clear();
         self.exempt_ports.clear();
     }
@@ -112,15 +128,17 @@ impl TrafficOracle {
             .any(|it| is_beside(it) && it.id.instance == new.id.instance);
         let is_unchecked = !new.run.runtime.unprobed_ports.is_empty()
             && is_first
-            && (is_broken || all.iter().any(is_beside));
+            && (is_broken || all.iter().any(is_beside) || self.scaled.contains(&new.id.service));
+        let slot = (new.id.service.clone(), new.id.instance);
+        let is_probed = !new.run.runtime.lacks_probes(&new.run.ports);
+        let drops_probe = self.probed.remove(&slot) && !is_probed;
+        self.probed.extend(is_probed.then_some(slot));
         if is_unchecked
+            || drops_probe
             || new.run.publishes_unready
             || is_broken && (new.program.listens.is_some() || !all.iter().any(is_beside))
         {
-            // Its application may have a service with it among the `backends`.
-            let (application, _) = new.id.service.rsplit_once('/').expect("it has three parts");
-            self.exempt
-                .extend([new.id.service.clone(), format!("{application}/all")]);
+            self.exempt_service(&new.id.service);
         }
     }
 
@@ -149,13 +167,15 @@ impl TrafficOracle {
             }
             watched.is_open = view.published.contains(name);
         }
-        // One that still runs may fail at any time.
         for it in view
             .processes
             .iter()
-            .filter(|it| it.program.listens.is_some() && it.program.exits.is_some())
+            .filter(|it| !it.program.is_good_server())
         {
-            self.note_start(it, &view.processes);
+            // One that listens may fail at any time, and scaling may take the good ones away.
+            if it.program.listens.is_some() || self.scaled.contains(&it.id.service) {
+                self.exempt_service(&it.id.service);
+            }
         }
     }
 

@@ -169,6 +169,7 @@ mod tests {
                     want: Want::Stop,
                     grace_ms: 1,
                     is_live: false,
+                    template_hash: None,
                 })
                 .collect(),
             ..Assignments::default()

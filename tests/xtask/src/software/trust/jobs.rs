@@ -5,7 +5,7 @@ use anyhow::{Result, ensure};
 use crate::software::{app::App, stage::Stage};
 
 /// A job that succeeds, in the cheapest cluster.
-pub(in crate::software) const JOB: &str = "
+const JOB: &str = "
   weights: { cost: 1 }
   services:
     - { name: job, restart: onFailure, command: [sh, -c, sleep 1; echo migrated; exit 0] }
@@ -40,7 +40,7 @@ pub(super) fn exit_codes(stage: Stage<'_>) -> Result<()> {
 }
 
 /// Checks that the job has one binding, which has completed with this exit code.
-pub(in crate::software) fn has_completed(app: &App<'_>, code: i32) -> Result<()> {
+fn has_completed(app: &App<'_>, code: i32) -> Result<()> {
     let bindings = app.bindings("job")?;
     let is_so =
         matches!(&bindings[..], [it] if it["phase"] == "completed" && it["exit_code"] == code);

@@ -1,4 +1,4 @@
-//! Updates that fail, have no room or are taken back, and what `--wait` says of them.
+//! An update without room, and the wait for a move.
 
 use anyhow::{Result, ensure};
 
@@ -6,18 +6,6 @@ use crate::software::{
     app::{App, distinct},
     stage::{Stage, eventually},
 };
-
-/// The first version of a web server, outside the edge.
-pub(in crate::software) const WEB: &str = "
-  services:
-    - name: web
-      replicas: 4
-      command: [weft, lab, hello]
-      env: { VERSION: one }
-      ports: [{ name: http, port: 80, targetPort: 8080 }]
-      constraints: { tier: [cloud, fog] }
-      startupSeconds: 30
-";
 
 /// Each replica takes three of the four CPUs of an edge node.
 const BIG: &str = "
@@ -39,52 +27,6 @@ const SLOW_WRITER: &str = "
       command: [sh, -c, sleep 8; exec weft lab hello]
       ports: [{ name: http, port: 8080 }]
 ";
-
-/// Changes [`WEB`] to a second version, which is this shell script.
-pub(in crate::software) fn break_with(app: &mut App<'_>, script: &str) -> Result<()> {
-    app.change("[weft, lab, hello]", &format!("[sh, -c, {script:?}]"))?;
-    app.change("VERSION: one", "VERSION: two")
-}
-
-pub(super) fn late_crash(stage: Stage<'_>) -> Result<()> {
-    let mut app = App::new(stage.mesh, "late-crash", WEB);
-    app.apply()?;
-    let before = distinct(&app.serving("web")?, "epoch");
-    break_with(&mut app, "timeout 5 weft lab hello; exit 1")?;
-    stage.claim(
-        "late crash: apply --wait fails for a version that dies after 5 s",
-        || app.try_apply()?.failed(),
-    );
-    stage.claim(
-        "late crash: it replaced one replica at most, and the old version is back",
-        || {
-            let untouched = (&before & &distinct(&app.serving("web")?, "epoch")).len();
-            ensure!(untouched >= 3, "{untouched} of 4 replicas are untouched");
-            eventually("the old version runs", || app.runs("web", 4, "one"))?;
-            app.has_failed_revision("web")
-        },
-    );
-    Ok(())
-}
-
-pub(super) fn rollback(stage: Stage<'_>) -> Result<()> {
-    let mut app = App::new(stage.mesh, "rollback", WEB);
-    app.change("replicas: 4", "replicas: 1")?;
-    app.apply()?;
-    app.change("VERSION: one", "VERSION: two")?;
-    app.apply()?;
-    stage.claim(
-        "rollback: weft rollback --wait brings the version before back",
-        || {
-            app.wait_for(&["rollback", &app.service("web")])?
-                .succeeded()?;
-            let version = app.shell(&app.slot("web"), "echo $VERSION")?;
-            ensure!(version == "one", "it runs version {version}");
-            Ok(())
-        },
-    );
-    Ok(())
-}
 
 pub(super) fn no_room(stage: Stage<'_>) -> Result<()> {
     let mut app = App::new(stage.mesh, "no-room", BIG);

@@ -51,6 +51,7 @@ fn command() -> impl Strategy<Value = Command> {
             image: Default::default(),
             terminating: Vec::new(),
             is_listening: false,
+            has_other_template: false,
         };
         list.into_iter().map(one).collect::<Vec<_>>()
     });

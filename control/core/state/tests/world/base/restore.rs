@@ -130,6 +130,7 @@ impl RestoredMesh {
             image: Default::default(),
             terminating: Vec::new(),
             is_listening: false,
+            has_other_template: false,
         };
         Self {
             to: to.clone(),

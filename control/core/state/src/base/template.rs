@@ -1,0 +1,65 @@
+//! The part of a service's goal that its instances are started from.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use control_model::{
+    goal::{Port, Requests, Runtime, Writers},
+    name::{Name, ServiceName},
+    volume::VolumeId,
+};
+use serde::{Deserialize, Serialize};
+
+use super::{LAST, is_zero};
+use crate::idempotency::digest;
+
+/// The configuration of an instance. Changing it replaces the instance.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Template {
+    pub image: Option<String>,
+    /// Program and arguments.
+    pub command: Vec<String>,
+    /// Environment, as the user wrote it.
+    pub env: BTreeMap<String, String>,
+    pub ports: Vec<Port>,
+    pub requests: Requests,
+    /// Whether copies may overlap.
+    pub writers: Writers,
+    /// The services that it calls and gets the addresses of.
+    pub calls: BTreeSet<ServiceName>,
+    /// With `links: all`, it gets the addresses of its whole application too. A new service there replaces no instance.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub calls_all: bool,
+    #[serde(default, skip_serializing_if = "Runtime::is_default")]
+    pub runtime: Runtime,
+    /// Whether its replicas need a node each.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub one_per_node: bool,
+    /// The claims' directories that are not the slot's own, by the names of the volumes in `runtime`.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub borrowed: BTreeMap<Name, VolumeId>,
+    /// [`Service::restarts`](super::Service::restarts) when it was made.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub restarts: u64,
+}
+
+impl Template {
+    /// Agents store it with each instance, so a release that changed it would replace them all. A golden file has some.
+    /// It leaves the restarts out, because a restore does not repeat them.
+    pub(crate) fn hash(&self) -> u32 {
+        let plain = Self {
+            restarts: 0,
+            ..self.clone()
+        };
+        let json = serde_json::to_vec(&plain).expect("its maps have strings for keys");
+        let [high, low] = digest(&[&json]);
+        ((high ^ low) >> 32) as u32
+    }
+
+    /// A stand-in for a template that these leads have forgotten. It equals no version, so an update replaces its instance.
+    pub(super) fn forgotten(&self) -> Self {
+        Self {
+            restarts: LAST,
+            ..self.clone()
+        }
+    }
+}
