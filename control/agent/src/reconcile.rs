@@ -20,6 +20,7 @@ use control_model::{
     assignment::{Assignment, Run, Want},
     goal::{Requests, Writers, runtime::Restart},
     host::NodeOrder,
+    mover::Role,
     name::InstanceId,
 };
 use serde::{Deserialize, Serialize};
@@ -74,9 +75,19 @@ impl Ledger {
     /// the leads replace it.
     #[must_use]
     pub fn has_other_template(&self, order: &Assignment) -> bool {
-        let hashes = self.templates.get(&order.id).zip(order.template_hash);
         matches!(&order.want, Want::Run(run) if run.runtime.restart.is_always())
-            && hashes.is_some_and(|(started, ordered)| *started != ordered)
+            && self.differs(order)
+    }
+
+    /// True if leads that have lost their history give a check the ID of an instance that runs. That one must stop.
+    fn blocks_check(&self, order: &Assignment) -> bool {
+        let is_check = |run: &Run| run.mover.as_ref().is_some_and(|it| it.role == Role::Check);
+        matches!(&order.want, Want::Run(run) if is_check(run)) && self.differs(order)
+    }
+
+    fn differs(&self, order: &Assignment) -> bool {
+        let hashes = self.templates.get(&order.id).zip(order.template_hash);
+        hashes.is_some_and(|(started, ordered)| *started != ordered)
     }
 }
 
@@ -264,7 +275,7 @@ impl View<'_> {
         };
         let stays = |other: &InstanceId| {
             let order = self.orders.and_then(|orders| orders.get(other));
-            order.is_some_and(|order| order.want != Want::Stop)
+            order.is_some_and(|order| order.want != Want::Stop && !self.ledger.blocks_check(order))
                 && !self.ledger.verdicts.contains_key(other)
         };
         let mut epochs = self.statuses.range(at(0)..=at(u64::MAX));
@@ -453,6 +464,11 @@ fn keep(view: &View<'_>, id: &InstanceId, order: &Assignment, run: &Run) -> Keep
     let Some(status) = status else {
         return if fenced { Keep::Nothing } else { Keep::Start };
     };
+    if view.ledger.blocks_check(order)
+        && let Some(stop) = stop(id, Some(status), grace)
+    {
+        return Keep::Do(stop);
+    }
     let is_on_worker = view.roster.placements.contains_key(id);
     // A worker may have started it and not said so yet.
     let has_begun_once = run.runtime.restart == Restart::Never && (status.life > 0 || is_on_worker);

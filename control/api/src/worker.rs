@@ -143,7 +143,7 @@ pub struct Order {
 #[serde(rename_all = "snake_case")]
 pub enum Want {
     Run(Box<Run>),
-    /// The previous order stands: the agent has none from the leads.
+    /// A running instance goes on, and none starts: the agent has no order for it that it can trust.
     Keep,
     Stop {
         /// Time from the stop signal to SIGKILL.

@@ -383,6 +383,15 @@ impl KnowledgeBase {
         node.filter(|it| it.is_worker())
     }
 
+    /// True if the slot's data is on a worker that is not ready.
+    #[must_use]
+    pub fn is_data_away(&self, slot: &Slot) -> bool {
+        let worker = self
+            .located_data(slot)
+            .and_then(|it| self.worker(&it.cluster, &it.node));
+        worker.is_some_and(|it| !it.report.ready)
+    }
+
     /// The reason why the slot's data keeps it on a node that is away or drained, with the way out.
     #[must_use]
     pub fn node_data_wait(&self, slot: &Slot) -> Option<String> {
@@ -392,10 +401,7 @@ impl KnowledgeBase {
             node,
             ..
         } = self.located_data(slot)?;
-        let (state, which) = if self
-            .worker(cluster, node)
-            .is_some_and(|it| !it.report.ready)
-        {
+        let (state, which) = if self.is_data_away(slot) {
             ("waits for", "not ready")
         } else {
             self.node_drain(cluster, node)

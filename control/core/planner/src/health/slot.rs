@@ -182,7 +182,8 @@ impl Judge<'_> {
         };
         let since_ms = live.phase_since_ms;
         // The leads know of backups and of other clusters, which its agent does not.
-        let stuck = wait.filter(|it| it.code == Code::NotReady && it.is_stuck());
+        let must_leave = self.kb.must_leave_node(slot, live);
+        let stuck = wait.filter(|it| (it.code == Code::NotReady || must_leave) && it.is_stuck());
         let cause = stuck.map_or(&*live.reason, |it| &it.reason);
         (self.age_ms(since_ms) >= grace_ms)
             .then(|| Condition::new(Code::NotReady, severity, Some(since_ms), cause))

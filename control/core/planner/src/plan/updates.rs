@@ -58,6 +58,10 @@ pub(super) fn target(
 ) -> Result<Target, Delay> {
     let way = pace.way(slot)?;
     let (_, binding) = kb.live(slot).ok_or(Delay::Unfit(Vec::new()))?;
+    // The new version mounts a volume that the running one does without.
+    if kb.is_ready(binding) && kb.is_in_touch(binding) && kb.is_data_away(slot) {
+        return Err(Delay::Unfit(Vec::from_iter(kb.node_data_wait(slot))));
+    }
     let here = &binding.cluster;
     let to = |cluster: &Name, way| Target {
         cluster: cluster.clone(),

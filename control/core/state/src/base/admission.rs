@@ -89,13 +89,18 @@ impl KnowledgeBase {
         held: Reservation,
     ) -> Vec<Unfit> {
         let planned = self.moves.remove(slot);
+        let reasons = self.unfit(slot, cluster, held);
+        if let Some(planned) = planned.filter(|_| !reasons.is_empty()) {
+            self.moves.insert(slot.clone(), planned);
+        }
+        reasons
+    }
+
+    pub(super) fn unfit(&self, slot: &Slot, cluster: &Name, held: Reservation) -> Vec<Unfit> {
         let view = View::around(self, self.log_time_ms, slot, cluster);
         let mut reasons = view.refusals(slot, cluster, held);
         // This view lacks the application's other slots.
         reasons.retain(|it| !matches!(it, Unfit::Budget { .. }));
-        if let Some(planned) = planned.filter(|_| !reasons.is_empty()) {
-            self.moves.insert(slot.clone(), planned);
-        }
         reasons
     }
 

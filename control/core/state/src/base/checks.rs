@@ -12,6 +12,7 @@ use control_model::{
     goal::{Requests, Restart, Runtime},
     mover::{MovedVolume, Mover, Role, TransferLimits},
     name::{Name, ServiceName, Slot},
+    placement::Reservation,
     report::Phase,
     secret::Value,
     table::BindingState,
@@ -19,7 +20,10 @@ use control_model::{
 };
 
 use super::{Binding, KnowledgeBase, Template, admission::Admission};
-use crate::migration::{FailureCode, Migration, State};
+use crate::{
+    command::Reason,
+    migration::{FailureCode, Migration, State},
+};
 
 impl Template {
     /// The template of this version's check.
@@ -100,6 +104,25 @@ impl KnowledgeBase {
     fn is_in_gap(&self, slot: &Slot) -> bool {
         let service = self.services.get(&slot.service);
         service.is_some_and(|it| it.gap_clusters.contains_key(&slot.instance))
+    }
+
+    /// The reason why a passed check must not stop its source: the goal or the cluster has changed since it began.
+    pub(super) fn objection_to_stop(
+        &self,
+        slot: &Slot,
+        migration: &Migration,
+    ) -> Option<(FailureCode, String)> {
+        let to = &migration.to;
+        let reason = self
+            .unfit(slot, to, Reservation::Already)
+            .into_iter()
+            .next()?;
+        // An update is planned anew at once.
+        let code = match migration.reason {
+            Reason::Update => FailureCode::UpdateUndone,
+            _ => FailureCode::Other,
+        };
+        Some((code, format!("{to} no longer fits ({reason})")))
     }
 
     /// Binds a migration's target after its source has stopped: the version that worked, if the current one is unchecked.

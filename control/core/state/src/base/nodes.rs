@@ -28,6 +28,9 @@ use crate::{
     volume::VolumeState,
 };
 
+/// The longest time for which a drain waits for the first report of an instance.
+const REPORT_WAIT_MS: u64 = 10_000;
+
 /// The state of a node that gets no new instances.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeDrain {
@@ -110,6 +113,22 @@ impl KnowledgeBase {
             .flat_map(|(slot, all)| all.iter().map(move |(epoch, it)| (slot, *epoch, &**it)))
             .filter(|(_, _, it)| it.cluster == path.cluster && it.node == path.node)
             .collect()
+    }
+
+    /// The slots that the agent may have put on a node just before its drain, and has yet to report.
+    #[must_use]
+    pub fn unreported_at_drain(&self, path: &NodePath, now_ms: u64) -> Vec<Slot> {
+        let drain = self.node_drain(&path.cluster, &path.node);
+        let Some(drain) = drain.filter(|it| now_ms < it.since_ms + REPORT_WAIT_MS) else {
+            return Vec::new();
+        };
+        let unreported = self.bindings_in(&path.cluster, |_, _, it| {
+            it.phase == Phase::Starting
+                && it.since_ms <= drain.since_ms
+                && it.node.is_empty()
+                && it.reason.is_empty()
+        });
+        unreported.into_iter().map(|(slot, _)| slot).collect()
     }
 
     /// The node while its agent reports it; `None` if only its record or its volumes are left.

@@ -224,6 +224,12 @@ impl KnowledgeBase {
                 migration.state
             ));
         }
+        if (migration.state, event) == (State::Checking, Event::TargetReady)
+            && let Some((code, failure)) = self.objection_to_stop(slot, migration)
+        {
+            self.cancel_migration(slot, code, &failure);
+            return Ok(Applied::Changed);
+        }
         let (code, failure) = match state {
             State::RolledBack if self.supports(Feature::JointMoves) => {
                 self.failure(slot, migration, event)

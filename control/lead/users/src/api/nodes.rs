@@ -114,7 +114,9 @@ fn node_drain(
     }
     let mut others = base.bindings_on(path);
     others.retain(|(slot, _, it)| !it.has_ended() && !tied.contains_key(slot));
-    let remaining = u32::try_from(others.len() + tied.len()).unwrap_or(u32::MAX);
+    let mut unreported = base.unreported_at_drain(path, now_ms);
+    unreported.retain(|slot| !tied.contains_key(slot) && others.iter().all(|it| it.0 != slot));
+    let remaining = u32::try_from(others.len() + tied.len() + unreported.len()).unwrap_or(u32::MAX);
     // Those that are under way come first and need no placement, which bounds the work while a drain goes on.
     others.sort_by_key(|(slot, _, it)| {
         it.state == BindingState::Active && base.migrating(slot).is_none()
@@ -139,7 +141,11 @@ fn node_drain(
             has_data: true,
             ..instance(slot, format!("it stays with its volume {volume}"))
         });
-    let mut instances: Vec<_> = others.chain(tied).collect();
+    let unreported = unreported
+        .iter()
+        .take(NAMED)
+        .map(|slot| instance(slot, "its node is not known yet".to_owned()));
+    let mut instances: Vec<_> = others.chain(unreported).chain(tied).collect();
     instances.sort_by_key(|it| it.is_stuck);
     instances.truncate(NAMED);
     Ok(NodeDrain {

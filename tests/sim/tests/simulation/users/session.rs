@@ -339,6 +339,9 @@ impl Session {
             {
                 mesh.starts.expect(&service);
             }
+            if !is_same("constraints") || !is_same("ingress") || old["links"] != new["links"] {
+                mesh.traffic.note_constraints(&service, mesh.now);
+            }
             // `readiness: false` gives up the check by which an instance is ready only once it listens.
             let is_unprobed =
                 |it: &Value| it["ports"][0]["readiness"] == false && it.get("readiness").is_none();

@@ -70,7 +70,9 @@ impl Session {
             }
         }
         let mesh = &mut self.mesh;
-        let is_sound = last.iter().all(|it| it.ends_with("Ok"));
+        // Until empty leads get an application, the nodes keep tables with the services that those have forgotten.
+        let awaits_restore = last.is_empty() && mesh.faults.has_lost_goals;
+        let is_sound = !awaits_restore && last.iter().all(|it| it.ends_with("Ok"));
         if is_sound {
             mesh.data.settle(&mesh.view.processes);
             mesh.starts.settle(&mesh.view.processes);
@@ -157,7 +159,9 @@ impl Session {
                 .iter()
                 .filter(|it| it.id.service == service.name);
             let mut slots = BTreeSet::new();
-            let second = own.clone().find(|it| !slots.insert(it.id.instance));
+            let second = own
+                .clone()
+                .find(|it| it.id.instance < service.wanted && !slots.insert(it.id.instance));
             if let Some(it) = second.filter(|_| condition.code == "healthy") {
                 return Some(format!(
                     "{} is healthy, but {} is its slot's second instance",

@@ -17,6 +17,9 @@ const HOLD: u64 = 30_000;
 /// The time between one cluster's closing a port and the next one's opening it, milliseconds.
 const HANDOVER: u64 = 500;
 
+/// The time from sending a command until a node has the table of the entry before it, milliseconds.
+const TABLE_DELAY: u64 = 240;
+
 /// The fate of a new connection, the best first.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Call {
@@ -34,6 +37,8 @@ pub(super) struct TrafficOracle {
     exempt_ports: BTreeSet<String>,
     /// The services that were scaled since the mesh has settled.
     scaled: BTreeSet<String>,
+    /// The time at which each service last got other constraints.
+    constrained: BTreeMap<String, u64>,
     /// The slots whose last process had a probe.
     probed: BTreeSet<(String, u32)>,
 }
@@ -98,6 +103,13 @@ impl TrafficOracle {
 
     pub(super) fn note_scaling(&mut self, service: &str) {
         self.scaled.insert(service.to_owned());
+    }
+
+    /// Constraints that arrive after an instance has stopped may leave no place for the next.
+    pub(super) fn note_constraints(&mut self, service: &str, now: u64) {
+        let (application, _) = service.rsplit_once('/').expect("it has three parts");
+        self.constrained
+            .extend([service.to_owned(), format!("{application}/all")].map(|it| (it, now)));
     }
 
     pub(super) fn settle(&mut self) {
@@ -195,6 +207,11 @@ impl TrafficOracle {
                 Call::Refused(why) if it.is_guarded => {
                     return Err(format!("traffic: a call to {name} is refused: {why}"));
                 }
+                Call::Held
+                    if self
+                        .constrained
+                        .get(name)
+                        .is_some_and(|at| it.since <= at + TABLE_DELAY) => {}
                 Call::Held if it.is_guarded && now > it.since + HOLD => {
                     return Err(format!("hold: calls to {name} have waited for {HOLD} ms"));
                 }
