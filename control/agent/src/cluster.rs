@@ -520,7 +520,9 @@ impl Cluster {
                 // An agent without this ledger started it.
                 self.ledger.booked.insert(id.clone(), run.requests);
             }
-            if let Some(hash) = order.and_then(|it| it.template_hash)
+            let placement = self.workers.roster().placements.get(id);
+            let adopted = placement.and_then(|it| it.adopted_hash);
+            if let Some(hash) = adopted.or(order.and_then(|it| it.template_hash))
                 && !self.ledger.templates.contains_key(id)
             {
                 self.ledger.templates.insert(id.clone(), hash);

@@ -94,7 +94,8 @@ impl Workers {
     /// A worker that may run instances which the roster lacks.
     #[must_use]
     pub fn unverified(&self) -> Option<&str> {
-        self.unverified.first().map(String::as_str)
+        let mut names = self.unverified.iter().map(String::as_str);
+        names.find(|it| self.roster.workers.contains_key(*it))
     }
 
     /// True if the instance is a worker's.
@@ -127,6 +128,7 @@ impl Workers {
             runs_once: run.runtime.restart == Restart::Never,
             stop_ms: None,
             is_orphan: false,
+            adopted_hash: None,
         };
         self.roster.placements.insert(id.clone(), placement);
         self.roster.starts += 1;
@@ -325,6 +327,7 @@ impl Workers {
                 id: id.clone(),
                 attempt: placement.attempt,
                 fence_grace_ms: placement.fence_grace_ms,
+                template_hash: wanted.and_then(|it| it.template_hash),
                 want,
             }
         };

@@ -83,6 +83,9 @@ pub struct InstanceStatus {
     /// Echoes [`Order::fence_grace_ms`], for an agent that has lost its state.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fence_grace_ms: Option<u64>,
+    /// The [`Order::template_hash`] that it runs by, for the same agent.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub template_hash: Option<u32>,
     pub status: Status,
 }
 
@@ -136,6 +139,9 @@ pub struct Order {
     /// For a single writer, the time from the end of the lease to SIGKILL.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fence_grace_ms: Option<u64>,
+    /// A server keeps its order if a later one has another hash, since the leads have then forgotten its version.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub template_hash: Option<u32>,
     pub want: Want,
 }
 

@@ -163,16 +163,12 @@ impl Cluster {
     pub fn worker_orders(&self, name: &str) -> Vec<Order> {
         let orders = self.orders.as_ref();
         let mut own = self.workers.orders(name, orders, &self.policy);
-        for order in &mut own {
-            let Want::Run(run) = &order.want else {
-                continue;
-            };
-            let assignment = orders.and_then(|it| it.get(&order.id));
+        for order in own.iter_mut().filter(|_| self.awaits_first_orders) {
             // An old order would start on an old copy. A worker would call a job lost that it has yet to get.
-            let is_early = self.awaits_first_orders
+            if let Want::Run(run) = &order.want
                 && run.runtime.restart.is_always()
-                && run.runtime.local_volumes().next().is_some();
-            if is_early || assignment.is_some_and(|it| self.ledger.has_other_template(it)) {
+                && run.runtime.local_volumes().next().is_some()
+            {
                 order.want = Want::Keep;
             }
         }

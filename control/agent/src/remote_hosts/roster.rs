@@ -40,6 +40,9 @@ pub struct Placement {
     pub stop_ms: Option<u64>,
     /// True if it belongs to a removed host or an earlier boot. No report counts for it, and it ends by the clock.
     pub is_orphan: bool,
+    /// The hash of its template, if another agent has placed it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub adopted_hash: Option<u32>,
 }
 
 impl Roster {

@@ -238,6 +238,7 @@ fn adopted(found: &InstanceStatus) -> Placement {
         runs_once: false,
         stop_ms: None,
         is_orphan: false,
+        adopted_hash: found.template_hash,
     }
 }
 

@@ -85,6 +85,7 @@ fn status(id: &InstanceId, attempt: u64, state: State) -> InstanceStatus {
         id: id.clone(),
         attempt,
         fence_grace_ms: None,
+        template_hash: None,
         status,
     }
 }

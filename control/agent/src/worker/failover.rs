@@ -193,6 +193,7 @@ pub fn step_down(
             id: id.clone(),
             attempt: state.last_attempt,
             fence_grace_ms,
+            template_hash: order.and_then(|it| it.template_hash),
             want,
         });
     }

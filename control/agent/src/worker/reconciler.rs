@@ -50,6 +50,13 @@ pub struct Reconciler {
     started: Instant,
 }
 
+/// True if `new` would turn a server into another version.
+fn is_other_server(known: &Order, new: &Order) -> bool {
+    let hashes = known.template_hash.zip(new.template_hash);
+    matches!((&known.want, &new.want), (Want::Run(run), Want::Run(_)) if run.runtime.restart.is_always())
+        && hashes.is_some_and(|(known, new)| known != new)
+}
+
 impl Reconciler {
     #[must_use]
     pub fn new(node: &str, state: WorkerState, lease_ends: Option<Instant>, now: Instant) -> Self {
@@ -84,7 +91,9 @@ impl Reconciler {
         let mut before: BTreeMap<_, _> = before.map(|it| (it.attempt, it)).collect();
         for order in &mut orders.instances {
             match before.remove(&order.attempt).filter(|it| it.id == order.id) {
-                Some(known) if order.want == Want::Keep => order.want = known.want,
+                Some(known) if order.want == Want::Keep || is_other_server(&known, order) => {
+                    (order.want, order.template_hash) = (known.want, known.template_hash);
+                }
                 // An agent that crashed may not have stored its stop.
                 Some(Order {
                     want: stop @ Want::Stop { .. },
@@ -173,6 +182,7 @@ impl Reconciler {
                 id: order.id.clone(),
                 attempt: order.attempt,
                 fence_grace_ms: order.fence_grace_ms,
+                template_hash: order.template_hash,
                 status,
             });
         }

@@ -9,6 +9,7 @@ use std::{borrow::Cow, collections::BTreeMap, sync::Arc};
 
 use control_model::{
     assignment::{Assignment, NodeSpread, Run, Want},
+    feature::Feature,
     goal::Runtime,
     name::{InstanceId, Name, Slot},
     report::Phase,
@@ -62,7 +63,9 @@ pub fn project(kb: &KnowledgeBase, cluster: &Name) -> Vec<Assignment> {
                     id,
                     grace_ms: binding.template.runtime.stop_grace_ms(),
                     is_live: binding.state == BindingState::Active,
-                    template_hash: Some(hash_of(&binding.template)),
+                    template_hash: kb
+                        .supports(Feature::TemplateHashes)
+                        .then(|| hash_of(&binding.template)),
                 });
             }
         }

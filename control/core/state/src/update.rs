@@ -176,7 +176,9 @@ impl KnowledgeBase {
     /// instance was lost or has stopped for another version. Placement chose the cluster for the new version, so the fallback must fit there too.
     pub(crate) fn stand_in(&self, slot: &Slot, cluster: &Name) -> Option<Arc<Template>> {
         let (name, now_ms) = (&slot.service, self.log_time_ms);
-        let version = self.fallback(name, now_ms)?;
+        let fallback = self.fallback(name, now_ms)?;
+        // The fallback may be older than the version that has last written to the volumes.
+        let version = self.checked_version(slot).unwrap_or(fallback);
         let is_added = self.updates.get(name)?.has_added(slot);
         // An update that waits for its dependencies is undone when it loses its last old instance.
         let is_lost = |it| !self.is_in_touch(it) && self.dependency_wait(name).is_none();

@@ -15,6 +15,7 @@ fn order(attempt: u64, writers: Writers, restart: Restart) -> Order {
         id: id("s", attempt),
         attempt,
         fence_grace_ms: None,
+        template_hash: None,
         want: Want::Run(run),
     }
 }

@@ -62,8 +62,10 @@ impl Judge<'_> {
             return;
         };
         wait.reason = delay.to_string();
-        if matches!(delay, Delay::Unfit(_) | Delay::Held(Hold::NoRoom))
-            && !is_moving(self.kb, &slot.service.app())
+        if matches!(
+            delay,
+            Delay::Unfit(_) | Delay::Downgrade(_) | Delay::Held(Hold::NoRoom)
+        ) && !is_moving(self.kb, &slot.service.app())
         {
             wait.severity = Severity::Warning;
         }

@@ -184,7 +184,11 @@ impl Judge<'_> {
         // The leads know of backups and of other clusters, which its agent does not.
         let must_leave = self.kb.must_leave_node(slot, live);
         let stuck = wait.filter(|it| (it.code == Code::NotReady || must_leave) && it.is_stuck());
-        let cause = stuck.map_or(&*live.reason, |it| &it.reason);
+        let cause = match stuck {
+            Some(it) => &it.reason,
+            None if must_leave && !self.kb.is_in_touch(live) => "its node is drained and not ready",
+            None => &*live.reason,
+        };
         (self.age_ms(since_ms) >= grace_ms)
             .then(|| Condition::new(Code::NotReady, severity, Some(since_ms), cause))
     }

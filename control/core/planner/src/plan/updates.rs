@@ -28,6 +28,10 @@ pub enum Delay {
     /// No cluster takes the new version; holds the reasons of the slot's own.
     #[error("the new version cannot run there: {}", .0.join(", "))]
     Unfit(Vec<String>),
+    #[error(
+        "it runs a version that the leads have lost: apply that goal file again, or weft restart {0} starts their older one on its volumes"
+    )]
+    Downgrade(ServiceName),
 }
 
 /// The reason why an outdated slot cannot be updated at `now_ms`, if there is one.
@@ -56,6 +60,12 @@ pub(super) fn target(
     pace: &Pace<'_>,
     slot: &Slot,
 ) -> Result<Target, Delay> {
+    if kb
+        .live(slot)
+        .is_some_and(|(_, it)| kb.would_downgrade(slot, it))
+    {
+        return Err(Delay::Downgrade(slot.service.clone()));
+    }
     let way = pace.way(slot)?;
     let (_, binding) = kb.live(slot).ok_or(Delay::Unfit(Vec::new()))?;
     // The new version mounts a volume that the running one does without.

@@ -23,6 +23,7 @@ use super::{Binding, KnowledgeBase, Template, admission::Admission};
 use crate::{
     command::Reason,
     migration::{FailureCode, Migration, State},
+    update::{Verdict, Version},
 };
 
 impl Template {
@@ -100,6 +101,17 @@ impl KnowledgeBase {
                 .is_some_and(|(migration, service)| migration.since_ms < service.versions.since_ms)
     }
 
+    /// The version for which an unchecked slot was stopped, unless it has failed since.
+    pub(crate) fn checked_version(&self, slot: &Slot) -> Option<&Version> {
+        let migration = self
+            .migrations
+            .get(slot)
+            .filter(|_| self.is_unchecked(slot))?;
+        let mut earlier = self.services.get(&slot.service)?.versions.earlier.iter();
+        let version = earlier.rfind(|it| it.since_ms <= migration.since_ms);
+        version.filter(|it| !matches!(it.verdict, Verdict::Failed(_)))
+    }
+
     /// True while connections wait for the slot's next instance; never below [`Feature::Checks`].
     fn is_in_gap(&self, slot: &Slot) -> bool {
         let service = self.services.get(&slot.service);
@@ -125,7 +137,7 @@ impl KnowledgeBase {
         Some((code, format!("{to} no longer fits ({reason})")))
     }
 
-    /// Binds a migration's target after its source has stopped: the version that worked, if the current one is unchecked.
+    /// Binds a migration's target after its source has stopped: the version that was checked, if the current one is unchecked.
     pub(super) fn bind_successor(
         &mut self,
         slot: &Slot,

@@ -49,7 +49,7 @@ impl KnowledgeBase {
     }
 
     /// A copy reduced to the inputs for placing `applications`: their link targets, their bindings, and the clusters
-    /// with only the nodes that host them.
+    /// with only the nodes that host them or their volumes.
     pub fn excerpt<'a>(&self, applications: impl Iterator<Item = &'a AppName>) -> Self {
         let mut excerpt = Self {
             mesh: self.mesh.clone(),
@@ -57,6 +57,7 @@ impl KnowledgeBase {
             log_time_ms: self.log_time_ms,
             clusters: self.clusters.iter().map(bare).collect(),
             level: self.level,
+            adopt_until_ms: self.adopt_until_ms,
             paths: self.paths.clone(),
             recent_paths: self.recent_paths.clone(),
             transfers: self.public_transfers(),
@@ -104,8 +105,12 @@ impl KnowledgeBase {
             excerpt.migrations.extend(migrations);
             let volumes = self.volumes.range(first.slot(0)..);
             let volumes = volumes.take_while(|(slot, _)| slot.service.is_of(app));
-            let volumes = volumes.map(|(slot, it)| (slot.clone(), it.clone()));
-            excerpt.volumes.extend(volumes);
+            for (slot, records) in volumes {
+                for record in records {
+                    excerpt.add_node(self, &record.cluster, &record.node);
+                }
+                excerpt.volumes.insert(slot.clone(), records.clone());
+            }
             let updates = self.updates.range(first.clone()..);
             let updates = updates.take_while(|(name, _)| name.is_of(app));
             let updates = updates.map(|(name, it)| (name.clone(), it.clone()));

@@ -263,13 +263,22 @@ impl KnowledgeBase {
             && let Some(binding) = self.slots.get_mut(slot).and_then(|it| it.get_mut(&epoch))
             && binding.cluster == *cluster
             && !binding.is_job()
-            && let forgotten = binding.template.forgotten()
-            && *binding.template != forgotten
+            && !binding.template.is_forgotten()
         {
+            let forgotten = binding.template.forgotten();
             Arc::make_mut(binding).template = Arc::new(forgotten);
             self.touch_service(&slot.service, Touch::Bindings);
             self.mark(ObjectKey::Binding(slot.clone(), epoch));
         }
+    }
+
+    /// True if an update would start a version from before the leads' loss on data that a forgotten one has written.
+    #[must_use]
+    pub fn would_downgrade(&self, slot: &Slot, binding: &Binding) -> bool {
+        let service = self.services.get(&slot.service);
+        binding.template.is_forgotten()
+            && service.is_some_and(|it| it.versions.since_ms + ADOPT_MS <= self.adopt_until_ms)
+            && !self.volumes_of(slot).is_empty()
     }
 
     /// Binds an unknown instance to its slot if the restore is recent and the slot has no working binding. Returns true

@@ -55,6 +55,10 @@ impl Template {
         ((high ^ low) >> 32) as u32
     }
 
+    pub(super) const fn is_forgotten(&self) -> bool {
+        self.restarts == LAST
+    }
+
     /// A stand-in for a template that these leads have forgotten. It equals no version, so an update replaces its instance.
     pub(super) fn forgotten(&self) -> Self {
         Self {

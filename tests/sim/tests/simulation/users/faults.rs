@@ -143,6 +143,7 @@ impl Mesh {
                     self.faults.struck.insert(lead, Some(self.now + 2_000));
                 }
                 self.forget_goals();
+                self.starts.leads_went_back = true;
             }
             ["snapshot", host] => self.snapshot(host_by_name(host)),
             ["revert", host] => self.revert(host_by_name(host)),

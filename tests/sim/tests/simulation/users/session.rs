@@ -1,7 +1,7 @@
 //! A user who goes through a story, and tells the oracles what each command allows.
 //!
 //! Beside commands and [faults](super::faults), the steps are `sleep SECONDS`, `docker push app:latest`,
-//! [`settle`](super::settle) and [`follow N`](super::advice). `COPY-N` stands for a copy that `weft get volumes` lists.
+//! `expect SERVICE 1 2`, [`settle`](super::settle) and [`follow N`](super::advice). `COPY-N` stands for a copy that `weft get volumes` lists.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -77,6 +77,7 @@ impl Session {
         let number = |word: &str| word.parse::<u64>().expect("a step has a number");
         match words[..] {
             ["sleep", seconds] => self.mesh.sleep(number(seconds) * 1_000),
+            ["expect", service, ..] => self.mesh.starts.check_versions(service, &words[2..]),
             ["settle"] => self.settle(),
             ["follow", choice] => self.follow_advice(number(choice) as usize),
             ["docker", "push", _] => {

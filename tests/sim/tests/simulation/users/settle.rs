@@ -252,7 +252,10 @@ impl Session {
         let port = mesh
             .view
             .published
-            .first()
+            .iter()
+            .find(|it| {
+                !mesh.faults.has_lost_goals || known.iter().any(|slot| slot.starts_with(*it))
+            })
             .map(|it| format!("a port of {it} is open"));
         Ok(application
             .or(migration)

@@ -9,7 +9,7 @@ use control_model::{
 };
 
 use super::{Checked, mesh::name};
-use crate::plant::ProcessView;
+use crate::{plant::ProcessView, worker::first_host};
 
 #[derive(Debug, Default)]
 pub(super) struct StartOracle {
@@ -17,6 +17,10 @@ pub(super) struct StartOracle {
     last: BTreeMap<(String, u32), ProcessView>,
     /// The prefixes of the services that a user has asked to start anew, until the mesh has settled.
     expected: BTreeSet<String>,
+    /// The service and the version of each start.
+    versions: Vec<(String, String)>,
+    /// True from the time that the leads go back until the mesh has settled. Only each agent keeps writers apart then.
+    pub(super) leads_went_back: bool,
 }
 
 /// The part of an order that a goal file decides.
@@ -41,8 +45,20 @@ impl StartOracle {
         self.last.retain(|slot, _| !slot.0.starts_with(prefix));
     }
 
+    /// The step `expect SERVICE VERSIONS`: the values of `V` with which it has started, without repeats.
+    pub(super) fn check_versions(&self, service: &str, expected: &[&str]) -> Checked {
+        let own = self.versions.iter().filter(|it| it.0 == service);
+        let mut started = Vec::from_iter(own.map(|it| it.1.as_str()));
+        started.dedup();
+        match started == expected {
+            true => Ok(()),
+            false => Err(format!("expect: {service} has started as {started:?}")),
+        }
+    }
+
     pub(super) fn settle(&mut self, processes: &[ProcessView]) {
         self.expected.clear();
+        self.leads_went_back = false;
         for it in processes {
             self.last
                 .entry((it.id.service.clone(), it.id.instance))
@@ -57,10 +73,13 @@ impl StartOracle {
         is_guarded: bool,
     ) -> Checked {
         let slot = (new.id.service.clone(), new.id.instance);
+        self.versions
+            .extend(new.run.env.get("V").map(|it| (slot.0.clone(), it.clone())));
         let is_rival = |it: &&ProcessView| {
             (&it.id.service, it.id.instance) == (&slot.0, slot.1)
                 && (it.id.epoch, it.host) != (new.id.epoch, new.host)
                 && it.run.writers == Writers::One
+                && (!self.leads_went_back || first_host(it.host) == first_host(new.host))
         };
         if let Some(other) = all
             .iter()
