@@ -177,8 +177,12 @@ impl Session {
             }
         }
         match exit {
-            // No other cluster takes the instance.
-            Exit::Refused(text) if text.contains("weft explain") => Ok(false),
+            // No other cluster takes the instance, or its own breaks a latency limit.
+            Exit::Refused(text)
+                if text.contains("weft explain") || text.contains(": latency: ") =>
+            {
+                Ok(false)
+            }
             Exit::Refused(text) => Err(format!(
                 "advice: {} is refused with \"{text}\", and was advised by: {source}",
                 advice.line

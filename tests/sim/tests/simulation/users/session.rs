@@ -294,6 +294,7 @@ impl Session {
             "migrate" | "volume restore" | "volume use" => mesh.starts.expect(&application),
             "publish deny" => mesh.traffic.exempt_ports(""),
             "cluster drain" | "node drain" | "node remove" | "cluster forget" => {
+                mesh.traffic.note_constraints("", mesh.now);
                 mesh.starts.expect("")
             }
             _ => {}
@@ -341,7 +342,7 @@ impl Session {
                 mesh.starts.expect(&service);
             }
             if !is_same("constraints") || !is_same("ingress") || old["links"] != new["links"] {
-                mesh.traffic.note_constraints(&service, mesh.now);
+                mesh.traffic.note_constraints(application, mesh.now);
             }
             // `readiness: false` gives up the check by which an instance is ready only once it listens.
             let is_unprobed =

@@ -84,9 +84,14 @@ impl Session {
     }
 
     fn under_way(&mut self, conditions: &[ServiceCondition]) -> Checked<Option<String>> {
+        // A dependant waits for as long as its dependency fails, and only that is listed as the fault.
+        let has_failure = conditions
+            .iter()
+            .any(|it| it.service.severity > Severity::Progressing);
         if let Some(it) = conditions
             .iter()
             .map(|it| &it.service)
+            .filter(|it| !(has_failure && it.cause.starts_with("dependsOn:")))
             .find(|it| it.severity == Severity::Progressing)
         {
             return Ok(Some(format!("{}: {}", it.message, it.cause)));

@@ -105,11 +105,10 @@ impl TrafficOracle {
         self.scaled.insert(service.to_owned());
     }
 
-    /// Constraints that arrive after an instance has stopped may leave no place for the next.
-    pub(super) fn note_constraints(&mut self, service: &str, now: u64) {
-        let (application, _) = service.rsplit_once('/').expect("it has three parts");
-        self.constrained
-            .extend([service.to_owned(), format!("{application}/all")].map(|it| (it, now)));
+    /// Constraints or a drain that arrive after an instance has stopped may leave no place for the next.
+    pub(super) fn note_constraints(&mut self, prefix: &str, now: u64) {
+        let names = self.services.keys().filter(|it| it.starts_with(prefix));
+        self.constrained.extend(names.map(|it| (it.clone(), now)));
     }
 
     pub(super) fn settle(&mut self) {
