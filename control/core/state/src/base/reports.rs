@@ -507,6 +507,7 @@ impl KnowledgeBase {
             binding.reason = (&*report.reason).into();
         }
         self.report_image(&slot, report);
+        self.check_digest(cluster, &slot, report);
         if listens {
             self.note_listening(&slot);
         }

@@ -272,6 +272,20 @@ impl KnowledgeBase {
         }
     }
 
+    /// A `weft restart` that the leads have lost changes no hash, but may have resolved the tag anew.
+    pub(super) fn check_digest(&mut self, cluster: &Name, slot: &Slot, report: &InstanceReport) {
+        if self.log_time_ms < self.adopt_until_ms
+            && report.phase == Phase::Ready
+            && let Some(resolved) = &report.image.resolved
+            && let Some(binding) = self.slots.get(slot).and_then(|it| it.get(&report.id.epoch))
+            && self
+                .pinned_image(&slot.service, binding)
+                .is_some_and(|it| it.digest != resolved.digest)
+        {
+            self.mark_outdated(cluster, slot, report.id.epoch);
+        }
+    }
+
     /// True if an update would start a version from before the leads' loss on data that a forgotten one has written.
     #[must_use]
     pub fn would_downgrade(&self, slot: &Slot, binding: &Binding) -> bool {
@@ -342,6 +356,7 @@ impl KnowledgeBase {
         };
         self.put_binding(admission, report.id.epoch, binding);
         self.report_image(slot, report);
+        self.check_digest(cluster, slot, report);
         self.locate_volumes(slot, report.id.epoch);
         self.touch_service(&slot.service, Touch::Bindings);
         true
