@@ -55,6 +55,7 @@ use weft_lead_leader::{
     ask::{Answer, Ask, AskError},
 };
 
+pub(crate) use self::lost_history::LeadStart;
 use self::lost_history::Witness;
 use crate::{Clusters, tables::SentState};
 
@@ -183,6 +184,9 @@ async fn session(
     let mut witness = Witness::default();
     let in_hello = |base: &KnowledgeBase| base.evidence_in_revision(hello.revision?);
     witness.examine(lead, cluster, in_hello).await?;
+    hello
+        .reached
+        .take_if(|it| clusters.start.may_have_lost(lead, cluster, it));
     let (mut welcome, mut sent, withheld_facts) = register(lead, cluster, hello).await?;
     welcome.relays = clusters.has_relay.load(Ordering::Relaxed);
     sent.is_old_agent = !takes_jobs;

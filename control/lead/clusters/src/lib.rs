@@ -45,6 +45,7 @@ use crate::{calls::Calls, joins::Renewals, uploads::Uploads};
 #[derive(Clone, Debug)]
 pub struct Clusters {
     lead: Arc<Lead>,
+    start: agents::LeadStart,
     calls: Arc<Calls>,
     /// Limits how many streams project large rounds of tables at once.
     turns: Arc<Semaphore>,
@@ -63,6 +64,7 @@ impl Clusters {
         // Half of the processors stay free for Raft and the API.
         let turns = available_parallelism().map_or(1, |all| all.get().div_ceil(2));
         Self {
+            start: agents::LeadStart::of(&lead),
             lead,
             calls: Arc::default(),
             turns: Arc::new(Semaphore::new(turns)),

@@ -1,5 +1,6 @@
 //! Begins a new incarnation when a cluster has seen more than the leads have.
 
+use control_api::stream::ResumePoint;
 use control_model::{name::Name, text::printable};
 use control_state::{
     base::{Evidence, KnowledgeBase},
@@ -10,6 +11,31 @@ use tonic::{Code, Status};
 use weft_lead_leader::Lead;
 
 use super::{HELLO, commit, unavailable};
+
+/// The log's index and time when this lead started.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct LeadStart {
+    index: u64,
+    at_ms: u64,
+}
+
+impl LeadStart {
+    pub(crate) fn of(lead: &Lead) -> Self {
+        Self {
+            index: lead.replica.read(|base| base.index),
+            at_ms: lead.log_now_ms(),
+        }
+    }
+
+    /// True if the point may be in a part of the log that was lost and written anew, which leaves no evidence. The agent
+    /// would then never get the orders of that part. A report since the start rules that out.
+    pub(super) fn may_have_lost(self, lead: &Lead, cluster: &Name, point: &ResumePoint) -> bool {
+        let reported_ms = lead
+            .replica
+            .read(|base| Some(base.clusters.get(cluster)?.reported_ms));
+        point.state.1 > self.index && reported_ms.is_some_and(|it| (1..self.at_ms).contains(&it))
+    }
+}
 
 /// The evidence of one stream. It is kept until the incarnation changes: the leads' index may pass the cluster's, but the
 /// agent has then dropped orders.

@@ -236,7 +236,8 @@ impl Session {
             .chain(clusters.map(|it| format!("{} {:?}", it.name, it.drained_since_ms)))
             .chain(nodes.map(|it| format!("{} {:?}", it.name, it.drained_since_ms)))
             .chain(volumes.map(|it| format!("{} {} {:?} {}", it.slot, it.name, it.copy, it.state)));
-        Ok(all.collect())
+        // A binding that was scaled away before it had a process may end just now.
+        Ok(all.map(|it| it.replace(" unused", " in_use")).collect())
     }
 
     fn names_old_copy(&mut self, command: &Command) -> Checked<bool> {

@@ -97,6 +97,11 @@ impl StartOracle {
         if self.expected.iter().any(|it| slot.0.starts_with(it)) {
             return Ok(());
         }
+        // After a fail-back, the last one to start is not the one that runs.
+        let is_move = all
+            .iter()
+            .any(|it| (&it.id.service, it.id.instance) == (&slot.0, slot.1) && it.host != new.host);
+        let is_guarded = is_guarded && !is_move;
         let last = self.last.insert(slot, new.clone());
         match last.filter(|it| template(&it.run) == template(&new.run) && it.digest == new.digest) {
             Some(last) if new.run.runtime.restart == Restart::Never => Err(format!(
