@@ -39,6 +39,8 @@ pub(super) struct TrafficOracle {
     scaled: BTreeSet<String>,
     /// The time at which each service last got other constraints.
     constrained: BTreeMap<String, u64>,
+    /// The broken versions that have passed for ready. A rollback takes them for working.
+    trusted: BTreeSet<(String, String)>,
     /// The slots whose last process had a probe.
     probed: BTreeSet<(String, u32)>,
 }
@@ -144,7 +146,11 @@ impl TrafficOracle {
         let is_probed = !new.run.runtime.lacks_probes(&new.run.ports);
         let drops_probe = self.probed.remove(&slot) && !is_probed;
         self.probed.extend(is_probed.then_some(slot));
+        let version = (new.id.service.clone(), super::mesh::version(new));
+        self.trusted
+            .extend((is_unchecked && is_broken).then(|| version.clone()));
         if is_unchecked
+            || self.trusted.contains(&version)
             || drops_probe
             || new.run.publishes_unready
             || is_broken && (new.program.listens.is_some() || !all.iter().any(is_beside))
