@@ -4,7 +4,7 @@
 use std::{
     fs::{self, File},
     io::{BufRead, BufReader, Write},
-    net::{SocketAddr, TcpListener},
+    net::SocketAddr,
     path::{Path, PathBuf},
     process::{Child, Command, ExitStatus, Output, Stdio},
     time::Duration,
@@ -127,11 +127,10 @@ impl Lead {
         }
         let place = dir.path().join("disk");
         fs::create_dir(&place).unwrap();
-        let held = TcpListener::bind("127.0.0.1:0").unwrap();
         Self {
             running: None,
             disk: Disk::new(&place, size),
-            address: held.local_addr().unwrap(),
+            address: crate::reserved_address(),
             dir,
         }
     }

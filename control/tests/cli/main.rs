@@ -17,7 +17,7 @@ mod ui;
 use std::{
     fs::File,
     io::{BufRead, BufReader},
-    net::{SocketAddr, TcpListener},
+    net::SocketAddr,
     path::{Path, PathBuf},
     process::{Child, Command, Output, Stdio},
     sync::mpsc,
@@ -39,6 +39,14 @@ spec:
 ";
 const LIMIT: Duration = Duration::from_secs(60);
 const NAMES: [&str; 3] = ["a", "b", "c"];
+
+/// An address for a lead. A socket that never listens keeps the kernel from giving its port to another test meanwhile.
+fn reserved_address() -> SocketAddr {
+    let socket = Box::leak(Box::new(tokio::net::TcpSocket::new_v4().unwrap()));
+    socket.set_reuseaddr(true).unwrap();
+    socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+    socket.local_addr().unwrap()
+}
 
 fn weft(dir: &Path, arguments: &[&str]) -> Output {
     Command::new(env!("CARGO_BIN_EXE_weft"))
@@ -97,9 +105,7 @@ impl Leads {
             cert(dir.path(), "lead", name);
         }
         cert(dir.path(), "user", "ann");
-        // Held together, so that the system gives three different ports.
-        let held = NAMES.map(|_| TcpListener::bind("127.0.0.1:0").unwrap());
-        let addresses = held.iter().map(|it| it.local_addr().unwrap()).collect();
+        let addresses = NAMES.map(|_| reserved_address()).into();
         Self {
             dir,
             addresses,
@@ -567,8 +573,7 @@ fn a_lead_says_what_its_first_start_lacks() {
 
 /// Starts a single-member lead from a shell that first runs `limits`.
 fn lead_within(dir: &Path, limits: &str) -> Child {
-    let address = TcpListener::bind("127.0.0.1:0").unwrap();
-    let address = address.local_addr().unwrap().to_string();
+    let address = reserved_address().to_string();
     Command::new("sh")
         .args(["-c", &format!("{limits}; exec \"$0\" \"$@\"")])
         .arg(env!("CARGO_BIN_EXE_weft"))

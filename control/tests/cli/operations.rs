@@ -15,7 +15,6 @@
 
 use std::{
     collections::BTreeMap,
-    net::TcpListener,
     path::Path,
     process::{Child, Command, Output, Stdio},
     time::{Duration, Instant},
@@ -148,17 +147,13 @@ impl Stage {
         for (name, text) in [("app.yaml", GOAL), ("edge.yaml", AGENT)] {
             std::fs::write(dir.path().join(name), text).unwrap();
         }
-        // Held together, so that the system gives different ports.
-        let held: Vec<_> = (1..=4)
-            .map(|number| (number, TcpListener::bind("127.0.0.1:0").unwrap()))
-            .collect();
-        let address = |(number, listener): &(u8, TcpListener)| {
-            let real = listener.local_addr().unwrap().to_string();
+        let address = |number| {
+            let real = crate::reserved_address().to_string();
             (format!("192.0.2.{number}:7000"), real)
         };
         Self {
             dir,
-            addresses: held.iter().map(address).collect(),
+            addresses: (1..=4).map(address).collect(),
             environment: BTreeMap::new(),
             running: BTreeMap::new(),
             started: BTreeMap::new(),

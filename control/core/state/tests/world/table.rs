@@ -34,6 +34,16 @@ fn a_table_and_the_assignments_are_what_nodes_and_agents_were_given() {
     insta::assert_yaml_snapshot!("assignments", assignments);
 }
 
+/// Agents store these, and a release with other values would replace every instance.
+#[test]
+fn the_hashes_of_templates_never_change() {
+    let mut world = settled(World::new(), SHOP);
+    world.one(Command::RaiseLevel { level: 14 }).unwrap();
+    let assignments = assignment::project(&world.kb, &name("cloud"));
+    let hashes = Vec::from_iter(assignments.iter().filter_map(|it| it.template_hash));
+    assert_eq!(hashes, [2_830_595_590, 3_719_418_781, 2_450_829_334]);
+}
+
 #[test]
 fn a_node_knows_only_what_its_instances_link_to() {
     let world = settled(World::new(), SHOP);
