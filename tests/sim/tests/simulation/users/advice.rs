@@ -15,6 +15,14 @@ use crate::host::cluster_name;
 const MAX_DEPTH: u32 = 3;
 /// Marks an advice whose command is one step among others on a host.
 const BY_HAND: &str = "restart the agent";
+/// The starts of the refusals that come from a goal's own rules of placement.
+const RULES: [&str; 5] = [
+    ": latency: ",
+    ": cluster: needs",
+    ": tier: ",
+    ": residency: ",
+    ": label",
+];
 /// The time for which the leads keep a diagnosis, milliseconds.
 const CACHED: u64 = 10_000;
 
@@ -177,9 +185,9 @@ impl Session {
             }
         }
         match exit {
-            // No other cluster takes the instance, or its own breaks a latency limit.
+            // No other cluster takes the instance, or the goal rules out the one with the copy.
             Exit::Refused(text)
-                if text.contains("weft explain") || text.contains(": latency: ") =>
+                if text.contains("weft explain") || RULES.iter().any(|it| text.contains(it)) =>
             {
                 Ok(false)
             }
