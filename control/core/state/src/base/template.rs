@@ -43,7 +43,7 @@ pub struct Template {
 }
 
 impl Template {
-    /// Agents store it with each instance, so a release that changed it would replace them all. A golden file has some.
+    /// Agents store it with each instance, so a release that changed it would replace them all. A test pins some.
     /// It leaves the restarts out, because a restore does not repeat them.
     pub(crate) fn hash(&self) -> u32 {
         let plain = Self {

@@ -199,7 +199,8 @@ impl KnowledgeBase {
         let problem = match (if_missing, is_there, lacking) {
             (IfMissing::Refuse, false, _) => format!("has no copy {place}: see weft get volumes"),
             (IfMissing::Refuse, true, Some(name)) if place.aside.is_none() => format!(
-                "has no copy of its volume {name} on {place}: weft migrate --to {place} --abandon-data takes the others, and starts that one empty"
+                "has no copy of its volume {name} on {place}: weft migrate {} --to {place} --abandon-data takes the others, and starts that one empty",
+                slot.path()
             ),
             (IfMissing::Refuse, true, Some(name)) => format!(
                 "has no copy {place} of its volume {name}: choose again with a goal file that lacks that volume"
