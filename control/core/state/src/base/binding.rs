@@ -20,7 +20,7 @@ pub struct Binding {
     /// The application's generation when it was bound.
     pub generation: u64,
     pub template: Arc<Template>,
-    /// Whether it takes traffic.
+    /// Its role in the traffic.
     pub state: BindingState,
     /// Log time at which it was bound.
     pub since_ms: u64,
@@ -53,7 +53,7 @@ pub struct Binding {
 }
 
 impl Binding {
-    /// Whether no process of it runs or will run.
+    /// True if no process of it runs or will run.
     #[must_use]
     pub fn has_ended(&self) -> bool {
         matches!(

@@ -22,7 +22,7 @@ pub struct Template {
     pub env: BTreeMap<String, String>,
     pub ports: Vec<Port>,
     pub requests: Requests,
-    /// Whether copies may overlap.
+    /// The number of copies that may run at once.
     pub writers: Writers,
     /// The services that it calls and gets the addresses of.
     pub calls: BTreeSet<ServiceName>,
@@ -31,7 +31,7 @@ pub struct Template {
     pub calls_all: bool,
     #[serde(default, skip_serializing_if = "Runtime::is_default")]
     pub runtime: Runtime,
-    /// Whether its replicas need a node each.
+    /// True if its replicas need a node each.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub one_per_node: bool,
     /// The claims' directories that are not the slot's own, by the names of the volumes in `runtime`.
