@@ -38,7 +38,8 @@ impl Inner {
             .own_mover()
             .filter(|it| it.role == Role::Send { is_final: true })
         {
-            self.store.lock_for(mover).expect("the disk has room");
+            // A disk that went back may lack the volume. The real supervisor logs that and goes on.
+            let _ = self.store.lock_for(mover);
         }
         if let Some((done, doing)) = instance.doing {
             if self.now < done {
