@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use crate::identity::Revoked;
 use crate::{
     conditions::{Conditions, Coordinate},
-    table::{Ejection, PeerPath, PolicyName, Responses, Revision, Table},
+    table::{Ejection, PeerPath, PolicyName, Responses, Revision, Spill, Table},
 };
 
 /// An instance of a service in one epoch.
@@ -156,10 +156,12 @@ pub struct BackendResponses {
     pub responses: Responses,
     /// New flows that got a response, thousandths per second.
     pub milli_flows_s: u64,
-    /// The calls that wait for it now.
+    /// The calls that wait for it now, including overdue ones.
     pub waiting: u32,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ejection: Option<Ejection>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub spill: Option<Spill>,
 }
 
 /// The packets to one VIP of the table that the node refused for one reason.

@@ -226,6 +226,7 @@ impl Node {
                 milli_flows_s: milli_rate(sample.served, length),
                 waiting: self.balancer.calls.waiting(index),
                 ejection,
+                spill: None,
             })
         });
         self.balancer.backends = rows.collect();

@@ -132,6 +132,7 @@ pub(crate) fn responses(sample: &Sample, window: Duration) -> Responses {
         times: times
             .map(|(at, count)| (*at, milli_rate(*count, window)))
             .collect(),
+        ..Responses::default()
     }
 }
 

@@ -20,7 +20,7 @@ use serde::{Deserialize, Serialize};
 
 pub use self::{
     path::{PathCause, PathState, PeerPath},
-    responses::{Ejection, ResponseSummary, Responses},
+    responses::{Ejection, ResponseSummary, Responses, Spill},
     selector::LabelSelector,
 };
 

@@ -11,10 +11,24 @@ use serde::{Deserialize, Serialize};
 pub struct Responses {
     /// Calls that were answered or failed.
     pub milli_calls_s: u64,
-    /// Connections that were refused, or that ended without any response.
+    /// Connections that were refused or that ended without any response, and server errors.
     pub milli_failures_s: u64,
+    /// The failures that are 5xx responses in plain HTTP/1. They have no time.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub milli_errors_s: u64,
+    /// The calls that are only round trips, on flows whose requests cannot be told apart: HTTP/2, gRPC and streams.
+    /// They have no time, and their count is not that of the requests.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub milli_untimed_s: u64,
+    /// The calls whose status Weft cannot read: all but those in plain HTTP/1.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub milli_opaque_s: u64,
     /// Calls by rising [bucket](ebpf_common::histogram) of response time. An abandoned call counts with its wait.
     pub times: Vec<(u8, u64)>,
+}
+
+fn is_zero(rate: &u64) -> bool {
+    *rate == 0
 }
 
 /// [`Responses`] as users and controllers read them.
@@ -62,6 +76,9 @@ impl AddAssign<&Self> for Responses {
     fn add_assign(&mut self, other: &Self) {
         self.milli_calls_s = self.milli_calls_s.saturating_add(other.milli_calls_s);
         self.milli_failures_s = self.milli_failures_s.saturating_add(other.milli_failures_s);
+        self.milli_errors_s = self.milli_errors_s.saturating_add(other.milli_errors_s);
+        self.milli_untimed_s = self.milli_untimed_s.saturating_add(other.milli_untimed_s);
+        self.milli_opaque_s = self.milli_opaque_s.saturating_add(other.milli_opaque_s);
         for &(bucket, rate) in other.times.iter().filter(|it| usize::from(it.0) < BUCKETS) {
             match self.times.binary_search_by_key(&bucket, |it| it.0) {
                 Ok(at) => self.times[at].1 = self.times[at].1.saturating_add(rate),
@@ -78,6 +95,7 @@ pub enum Ejection {
     Refusing,
     Silent,
     Lossy,
+    Erroring,
     /// A reason that a later version added.
     #[serde(other)]
     Other,
@@ -91,6 +109,7 @@ impl Ejection {
             Self::Refusing => "refusing",
             Self::Silent => "silent",
             Self::Lossy => "lossy",
+            Self::Erroring => "erroring",
             Self::Other => "other",
         }
     }
@@ -102,7 +121,41 @@ impl fmt::Display for Ejection {
             Self::Refusing => "it refuses or resets connections",
             Self::Silent => "it does not respond",
             Self::Lossy => "connection attempts to it are lost",
+            Self::Erroring => "it responds with server errors",
             Self::Other => "its calls fail",
+        })
+    }
+}
+
+/// The reason for which a node gives other backends calls that the policy would give to this one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Spill {
+    Slow,
+    Suspect,
+    /// A reason that a later version added.
+    #[serde(other)]
+    Other,
+}
+
+impl Spill {
+    /// The name in the API.
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Slow => "slow",
+            Self::Suspect => "suspect",
+            Self::Other => "other",
+        }
+    }
+}
+
+impl fmt::Display for Spill {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Slow => "its calls wait longer than the way to another replica takes",
+            Self::Suspect => "recent calls to it failed or are overdue",
+            Self::Other => "other replicas respond better",
         })
     }
 }
@@ -116,8 +169,8 @@ mod tests {
     fn calls(count: u64, time_us: u32) -> Responses {
         Responses {
             milli_calls_s: count,
-            milli_failures_s: 0,
             times: vec![(bucket(time_us) as u8, count)],
+            ..Responses::default()
         }
     }
 
@@ -139,6 +192,7 @@ mod tests {
             milli_calls_s: 1,
             milli_failures_s: u64::MAX,
             times: (0..=255).rev().map(|it| (it, u64::MAX)).collect(),
+            ..Responses::default()
         };
         let mut sum = Responses::default();
         sum += &absurd;
