@@ -68,8 +68,8 @@ impl UrgentConditions {
     }
 
     /// Schedules the conditions if the cluster's candidates or relays changed.
-    fn compare(&mut self, cluster: &Cluster) {
-        let (candidates, relays) = (cluster.own_candidates(), cluster.relays.list());
+    fn compare(&mut self, cluster: &Cluster, now: Instant) {
+        let (candidates, relays) = (cluster.own_candidates(now), cluster.relays.list());
         if candidates != self.candidates || relays != self.relays {
             (self.candidates, self.relays) = (candidates, relays);
             self.schedule();
@@ -208,7 +208,11 @@ impl<D: Driver> Engine<D> {
                 // A lead answers with the candidates of the new peers.
                 leads.repeat_soon();
             }
-            urgent.compare(&self.cluster);
+            urgent.compare(&self.cluster, now);
+            let suspects = self.cluster.suspects(&urgent.candidates, now);
+            for id in workers.set_suspects(suspects) {
+                self.driver.probe_early(&id);
+            }
             if self.cluster.charge().cut_off != owed {
                 self.store.keep_charge(self.cluster.charge());
             }

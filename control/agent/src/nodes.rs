@@ -12,7 +12,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    net::{IpAddr, SocketAddr},
+    net::{IpAddr, Ipv6Addr, SocketAddr},
     time::{Duration, Instant},
 };
 
@@ -24,10 +24,10 @@ use control_model::{
     volume::VolumeReport,
 };
 use netmanager_api::{
-    conditions::{MAX_CANDIDATES, MAX_SILENT_PEERS, NodeCandidates},
+    conditions::{MAX_CANDIDATES, MAX_SILENT_PEERS, MAX_SUSPECTS, NodeCandidates},
     identity::RevocationKey,
     stream::{Endpoint, FromNode, Hello, InstanceRef, Measured, NodeTraffic},
-    table::Revision,
+    table::{Revision, Spill, Table},
 };
 use serde::{Deserialize, Serialize};
 
@@ -241,7 +241,24 @@ impl Node {
                 .copied()
                 .take(MAX_SILENT_PEERS)
                 .collect(),
+            suspects: Vec::new(),
         })
+    }
+
+    /// The backends of its own `table` that it has ejected or suspects.
+    #[must_use]
+    pub fn suspects(&self, table: &Table, now: Instant) -> Vec<Ipv6Addr> {
+        let rows = self.traffic(now).into_iter().flat_map(|it| &it.backends);
+        let rows = rows.filter(|it| it.ejection.is_some() || it.spill == Some(Spill::Suspect));
+        let addresses = rows.take(MAX_SUSPECTS).filter_map(|row| {
+            let of = &row.instance;
+            let service = table.services.iter().find(|it| it.name == of.service)?;
+            let mut backends = service.backends.iter();
+            let backend = backends.find(|it| (it.instance, it.epoch) == (of.instance, of.epoch))?;
+            Some(backend.addr6)
+        });
+        // Sorted, so that another order of the rows causes no message.
+        Vec::from_iter(BTreeSet::from_iter(addresses))
     }
 
     /// Handles a message; returns `false` if `stream` is superseded.
@@ -499,6 +516,7 @@ mod tests {
             public_key: "next".to_owned(),
             addresses: vec![SocketAddr::new(external[0], 51_901)],
             silent_peers: Vec::new(),
+            suspects: Vec::new(),
         };
         assert_eq!(node.candidates(7, &external), Some(want));
         node.shut_out(now);

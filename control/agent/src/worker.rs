@@ -243,7 +243,11 @@ impl<D: Driver> Worker<D> {
     fn take(&self, event: AgentEvent, reconciler: &mut Reconciler) {
         match event {
             AgentEvent::Granted(ends) => return reconciler.granted(ends, now()),
-            AgentEvent::Ordered(orders) => {
+            AgentEvent::Ordered(mut orders) => {
+                // Taken out, because the orders are stored.
+                for id in std::mem::take(&mut orders.suspects) {
+                    self.driver.probe_early(&id);
+                }
                 self.driver.delete_volumes(&orders.delete_volumes);
                 self.driver.retire_copies(&orders.retirements);
                 if let Some(failover) = &self.failover {

@@ -104,6 +104,9 @@ pub enum ToWorker {
 pub struct WorkerOrders {
     /// Any other instance on the host is a stale copy, which stops before anything starts.
     pub instances: Vec<Order>,
+    /// The instances that a calling node has ejected or suspects.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub suspects: Vec<InstanceId>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub delete_volumes: Vec<VolumeId>,
     #[serde(skip_serializing_if = "Vec::is_empty")]

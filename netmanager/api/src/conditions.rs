@@ -33,6 +33,8 @@ pub const FORGOTTEN: Duration = Duration::from_secs(3 * STALE.as_secs());
 pub const MAX_CANDIDATES: usize = 12;
 /// Limit of [`NodeCandidates::silent_peers`].
 pub const MAX_SILENT_PEERS: usize = 256;
+/// Limit of [`NodeCandidates::suspects`].
+pub const MAX_SUSPECTS: usize = 64;
 
 /// A node's network coordinate (Vivaldi with a height: Dabek et al., SIGCOMM 2004).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -61,7 +63,7 @@ pub struct Conditions {
     pub lead_connections: u32,
 }
 
-/// Addresses at which a node's tunnel may be reachable.
+/// Addresses at which a node's tunnel may be reachable, and its other news that the leads push to its peers.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeCandidates {
     pub node: u32,
@@ -72,6 +74,9 @@ pub struct NodeCandidates {
     /// The peers that do not answer this node. An idle peer would not notice that by itself, and both ends must look for a path.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub silent_peers: Vec<u32>,
+    /// The backends that this node has ejected or suspects, by IPv6 address. Their hosts probe them early.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub suspects: Vec<Ipv6Addr>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -64,6 +64,7 @@ impl Hints {
                 it.node,
                 NodeCandidates {
                     silent_peers: Vec::new(),
+                    suspects: Vec::new(),
                     ..it.clone()
                 },
             )
@@ -313,6 +314,7 @@ mod tests {
                 public_key: String::new(),
                 addresses: Vec::new(),
                 silent_peers: Vec::new(),
+                suspects: Vec::new(),
             }],
             ..Conditions::default()
         };

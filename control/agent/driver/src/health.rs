@@ -132,6 +132,8 @@ pub(crate) struct Health {
     pub state: State,
     readiness: Results,
     liveness: Results,
+    /// The earliest time at which a suspicion may advance a probe.
+    next_early: Instant,
 }
 
 impl Health {
@@ -143,6 +145,7 @@ impl Health {
             state: State::Starting,
             readiness: Results::due(now + plan.readiness.delay),
             liveness: Results::due(now + delay.max(plan.startup)),
+            next_early: now,
         }
     }
 
@@ -171,6 +174,16 @@ impl Health {
             .into_iter()
             .chain(liveness)
             .min_by_key(|(due, _)| *due)
+    }
+
+    /// Makes the readiness probe due, at most once a period. After a failure the probes keep their pace, so an overloaded
+    /// process has as long to recover as its goal file grants.
+    pub(crate) fn probe_early(&mut self, now: Instant) {
+        let is_passing = self.state == State::Serving && self.readiness.failures == 0;
+        if is_passing && now >= self.next_early && self.readiness.due > Some(now) {
+            self.readiness.due = Some(now);
+            self.next_early = now + self.plan.readiness.period;
+        }
     }
 
     /// A probe is under way.
@@ -268,6 +281,29 @@ mod tests {
             assert!(!health.probed(Check::Readiness, passed, now));
             let next = Some((now + wait * SECOND, Check::Readiness));
             assert_eq!((health.state, health.next()), (state, next));
+        }
+    }
+
+    #[test]
+    fn a_suspicion_advances_one_probe_a_period_and_none_after_a_failure() {
+        let start = Instant::now();
+        let plan = Plan {
+            readiness: ProbeSchedule::of(&probe(0, 3, 1)),
+            ..Plan::default()
+        };
+        let mut health = Health::adopted(plan, true, start);
+        for (probed, passed, suspected, due) in [
+            (0, true, 2, 2),
+            (2, true, 5, 12),
+            (12, true, 13, 13),
+            (14, false, 23, 24),
+        ] {
+            health.probe_started(Check::Readiness);
+            health.probe_early(start + probed * SECOND);
+            assert_eq!(health.next(), None, "one is under way");
+            health.probed(Check::Readiness, passed, start + probed * SECOND);
+            health.probe_early(start + suspected * SECOND);
+            assert_eq!(health.readiness.due, Some(start + due * SECOND));
         }
     }
 

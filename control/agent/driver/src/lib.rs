@@ -113,6 +113,9 @@ pub trait Driver: Send + Sync + 'static {
     /// Drops what is remembered of an instance that is `Gone` or `Refused`.
     fn forget(&self, id: &InstanceId);
 
+    /// Runs the readiness probe of a suspected instance now, if the driver has the instance and runs its probes.
+    fn probe_early(&self, _id: &InstanceId) {}
+
     /// The CPU time of each instance, also while it fails its probe, which overload may cause. Empty where it is not counted.
     fn used(&self) -> BTreeMap<InstanceId, Duration>;
 
@@ -177,6 +180,10 @@ impl<D: Driver> Driver for Arc<D> {
 
     fn forget(&self, id: &InstanceId) {
         (**self).forget(id);
+    }
+
+    fn probe_early(&self, id: &InstanceId) {
+        (**self).probe_early(id);
     }
 
     fn used(&self) -> BTreeMap<InstanceId, Duration> {

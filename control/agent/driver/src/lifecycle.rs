@@ -90,6 +90,8 @@ pub enum Event {
     StartRefused(String),
     /// Starting failed; a retry may succeed.
     StartFailed(String),
+    /// A calling node has ejected it or suspects it.
+    Suspected,
     /// A probe finished.
     Probed(Check, Result<(), String>),
     /// The main process exited, as described.
@@ -313,6 +315,10 @@ impl Lifecycle {
             (Phase::Starting { is_restart, .. }, Event::StartFailed(reason)) => {
                 let at = now + self.back_off();
                 self.set(Phase::Starting { at, is_restart }, reason);
+            }
+            (Phase::Running(mut health), Event::Suspected) => {
+                health.probe_early(now);
+                self.phase = Phase::Running(health);
             }
             (Phase::Running(mut health), Event::Probed(check, result)) => {
                 let must_restart = health.probed(check, result.is_ok(), now);

@@ -61,7 +61,7 @@ use tokio::sync::watch;
 use weft_agent_driver::{
     Driver, Families, Hosts, InstanceAccess, State, Status, Statuses, VolumeList,
     health::Plan,
-    lifecycle::{self, Lifecycle},
+    lifecycle::{self, Event, Lifecycle},
 };
 
 use self::{
@@ -281,13 +281,20 @@ impl Driver for LocalDriver {
                 if let Some(handle) = self.supervisors().get(id) {
                     handle.stopping.store(true, Ordering::Relaxed);
                     // A supervisor that has exited has published its final status.
-                    if handle.mailbox.stop(grace).is_err() {
+                    if handle.mailbox.send(Event::Stop { grace }).is_err() {
                         return;
                     }
                 }
             }
         }
         self.shared.publish_unless_gone(id, status);
+    }
+
+    fn probe_early(&self, id: &InstanceId) {
+        if let Some(handle) = self.supervisors().get(id) {
+            // A supervisor that has exited has nothing to probe.
+            let _ = handle.mailbox.send(Event::Suspected);
+        }
     }
 
     fn forget(&self, id: &InstanceId) {

@@ -120,8 +120,8 @@ impl Supervisor {
                 self.lifecycle.on(event, Instant::now());
             }
             loop {
-                match self.mailbox.next_stop() {
-                    Ok(grace) => self.lifecycle.on(Event::Stop { grace }, Instant::now()),
+                match self.mailbox.next_event() {
+                    Ok(event) => self.lifecycle.on(event, Instant::now()),
                     Err(TryRecvError::Disconnected) if has_waited => return,
                     Err(_) => break,
                 }

@@ -1,13 +1,16 @@
 //! The cluster's short-lived figures: conditions from and for the leads, and usage.
 
-use std::{collections::BTreeMap, time::Instant};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Instant,
+};
 
 use control_model::{assignment::Want, name::InstanceId, usage::Usage};
 use netmanager_api::conditions::{BackendLoad, Conditions, NodeCandidates, NodeCoordinate, STALE};
 use weft_agent_driver::Driver;
 
 use super::{Cluster, load::CpuSample, usage::usage};
-use crate::nodes::{Node, NodeAvailability};
+use crate::nodes::{Node, NodeAvailability, instance_id};
 
 impl Cluster {
     /// Stores the mesh-wide conditions from a lead; returns `true` if they have other candidates than the last.
@@ -26,12 +29,34 @@ impl Cluster {
 
     /// The candidates of the nodes that the leads have numbered.
     #[must_use]
-    pub fn own_candidates(&self) -> Vec<NodeCandidates> {
+    pub fn own_candidates(&self, now: Instant) -> Vec<NodeCandidates> {
         let of = |(name, node): (&String, &Node)| {
             let external = self.external_ips.get(name).map_or(&[][..], Vec::as_slice);
-            node.candidates(self.tables.get(name)?.node.number, external)
+            let table = self.tables.get(name)?;
+            Some(NodeCandidates {
+                suspects: node.suspects(table, now),
+                ..node.candidates(table.node.number, external)?
+            })
         };
         self.nodes.iter().filter_map(of).collect()
+    }
+
+    /// The cluster's instances that one of its `own` nodes or another cluster's suspects, each with its node.
+    #[must_use]
+    pub fn suspects(&self, own: &[NodeCandidates], now: Instant) -> BTreeMap<InstanceId, String> {
+        let others = self
+            .fresh_conditions(now)
+            .into_iter()
+            .flat_map(|it| &it.candidates);
+        let addresses: BTreeSet<_> = others.chain(own).flat_map(|it| &it.suspects).collect();
+        let mut suspects = BTreeMap::new();
+        for (name, node) in self.nodes.iter().filter(|_| !addresses.is_empty()) {
+            let endpoints = node.known.endpoints.iter();
+            let named = endpoints.filter(|it| addresses.contains(&it.addr6));
+            let instances = named.filter_map(|it| it.instance.as_ref());
+            suspects.extend(instances.map(|it| (instance_id(it), name.clone())));
+        }
+        suspects
     }
 
     /// Samples the instances' CPU time.
@@ -96,7 +121,7 @@ impl Cluster {
             lead_connections: 0,
             nodes,
             loads,
-            candidates: self.own_candidates(),
+            candidates: self.own_candidates(now),
             relays: None,
         }
     }

@@ -6,6 +6,7 @@ use control_api::{
     stream::Call,
     worker::{Hello, WorkerOrders},
 };
+use control_model::name::InstanceId;
 use tokio::sync::{mpsc, watch};
 
 use super::old_copies::OldCopies;
@@ -24,6 +25,8 @@ pub(super) struct WorkerStreams {
     kept: Roster,
     /// By the leads' word to this process. A stored order may be out of date.
     old_copies: OldCopies,
+    /// The last [`Cluster::suspects`].
+    suspects: BTreeMap<InstanceId, String>,
     /// True if the workers' orders may have changed.
     is_stale: bool,
     /// [`Cluster::awaits_first_orders`] at the last flush.
@@ -36,6 +39,7 @@ impl WorkerStreams {
             streams: BTreeMap::new(),
             kept: cluster.workers.roster().clone(),
             old_copies: OldCopies::default(),
+            suspects: BTreeMap::new(),
             is_stale: true,
             was_waiting: false,
         }
@@ -48,6 +52,17 @@ impl WorkerStreams {
     pub(super) fn ordered(&mut self, old_copies: OldCopies) {
         self.old_copies = old_copies;
         self.invalidate();
+    }
+
+    /// Passes the suspects on to their workers, and returns the new ones.
+    pub(super) fn set_suspects(
+        &mut self,
+        suspects: BTreeMap<InstanceId, String>,
+    ) -> Vec<InstanceId> {
+        let before = std::mem::replace(&mut self.suspects, suspects);
+        self.is_stale |= before != self.suspects;
+        let new = self.suspects.keys().filter(|id| !before.contains_key(id));
+        new.cloned().collect()
     }
 
     pub(super) fn connected(
@@ -120,8 +135,10 @@ impl WorkerStreams {
     /// `None` until the agent has orders itself; the worker's last ones stand meanwhile.
     fn orders(&self, cluster: &Cluster, node: &str) -> Option<WorkerOrders> {
         let assignments = cluster.charge().orders.as_ref()?;
+        let suspects = self.suspects.iter().filter(|it| it.1 == node);
         Some(WorkerOrders {
             instances: cluster.worker_orders(node),
+            suspects: suspects.map(|it| it.0.clone()).collect(),
             delete_volumes: self.old_copies.deletions(&[node]),
             retirements: self.old_copies.retirements(&[node]),
             published: assignments.published.clone(),

@@ -472,6 +472,7 @@ pub(crate) struct FakeDriver {
     pub(crate) is_log_stalled: watch::Sender<bool>,
     /// True if its instances use no CPU.
     pub(crate) is_idle: watch::Sender<bool>,
+    pub(crate) probed_early: watch::Sender<Vec<InstanceId>>,
     hosts: watch::Sender<Hosts>,
     /// Since when every serving instance uses half a processor.
     began: Instant,
@@ -487,6 +488,7 @@ impl FakeDriver {
             unwanted: watch::Sender::default(),
             is_log_stalled: watch::Sender::default(),
             is_idle: watch::Sender::default(),
+            probed_early: watch::Sender::default(),
             hosts: watch::Sender::default(),
             began: Instant::now(),
         }
@@ -553,6 +555,10 @@ impl Driver for FakeDriver {
         let told = DriverCall::Stop(id.clone(), grace);
         self.told.lock().expect("no panic").push(told);
         self.enter(id, None, State::Stopping);
+    }
+
+    fn probe_early(&self, id: &InstanceId) {
+        self.probed_early.send_modify(|it| it.push(id.clone()));
     }
 
     fn forget(&self, id: &InstanceId) {

@@ -1,18 +1,20 @@
-//! Candidates and relays on their way between nodes and leads.
+//! Candidates, suspects and relays on their way between nodes and leads.
 
 use std::{collections::BTreeMap, net::SocketAddr};
 
 use control_api::stream::{FromAgent, ToAgent, Welcome};
+use control_model::goal::Writers;
 use netmanager_api::{
     conditions::{Conditions, NodeCandidates},
-    stream::{FromNode, Measured},
+    stream::{FromNode, Measured, NodeTraffic},
     table::Peer,
 };
+use serde_json::{from_value, json};
 
 use crate::{
-    LEASE, Running,
-    fake::{AgentStream, FakeNode, welcome},
-    ready_node, table,
+    LEASE, Running, attached, bring_up, empty_service,
+    fake::{AgentStream, FakeNode, soon, welcome},
+    id, ready_node, revision, table,
 };
 
 /// The tables of n1 and n2; n1 has n2 and node 9 as peers.
@@ -40,6 +42,7 @@ fn candidates(node: u32, addresses: &[SocketAddr]) -> NodeCandidates {
         public_key: "a2V5".to_owned(),
         addresses: addresses.to_vec(),
         silent_peers: Vec::new(),
+        suspects: Vec::new(),
     }
 }
 
@@ -57,6 +60,69 @@ async fn lead_hears(stream: &mut AgentStream, want: &[NodeCandidates]) {
         _ => None,
     };
     stream.next("the candidates", has_them).await;
+}
+
+#[tokio::test]
+async fn a_node_reports_only_suspects_that_it_may_call() {
+    let (authority, mut lead, agent) = Running::with_lead().await;
+    let (mut stream, mut node) =
+        bring_up(&authority, &agent, &mut lead, Writers::Many, LEASE).await;
+    let backends = [0, 1, 2].map(|it| json!({ "instance": it, "epoch": 1, "node": 9, "addr6": format!("fd00::{it}"), "state": "ready" }));
+    let mut callee = empty_service("a/b/linked".to_owned(), 5);
+    callee.backends = from_value(json!(backends)).unwrap();
+    let suspects = vec![callee.backends[0].addr6, callee.backends[1].addr6];
+    let mut linked = table(12, 1);
+    linked.services.push(callee);
+    stream
+        .say(ToAgent::Tables([("n1".to_owned(), linked)].into()))
+        .await;
+    assert_eq!(node.table().await, Some(revision(12)));
+    let rows = [
+        ("a/b/linked", 1, "ejection", "silent"),
+        ("a/b/linked", 0, "spill", "suspect"),
+        ("a/b/linked", 2, "spill", "slow"),
+        ("a/b/other", 2, "ejection", "silent"),
+    ];
+    let rows = rows.map(|(service, instance, field, reason)| {
+        let instance = json!({ "service": service, "instance": instance, "epoch": 1 });
+        json!({ "instance": instance, "responses": {}, "milli_flows_s": 0, "waiting": 0, field: reason })
+    });
+    let measured = Measured {
+        candidates: vec![at(1)],
+        traffic: Some(NodeTraffic {
+            backends: from_value(json!(rows)).unwrap(),
+            ..NodeTraffic::default()
+        }),
+        ..Measured::default()
+    };
+    node.say(FromNode::Measured(measured)).await;
+    let want = NodeCandidates {
+        suspects,
+        ..candidates(1, &[at(1)])
+    };
+    lead_hears(&mut stream, &[want]).await;
+    agent.end().await;
+}
+
+#[tokio::test]
+async fn an_instance_that_another_cluster_suspects_is_probed_once() {
+    let (authority, mut lead, agent) = Running::with_lead().await;
+    let (stream, _node) = bring_up(&authority, &agent, &mut lead, Writers::Many, LEASE).await;
+    let FromNode::Endpoints { endpoints } = attached(1) else {
+        unreachable!()
+    };
+    let mut mesh = Conditions::default();
+    mesh.candidates.push(NodeCandidates {
+        suspects: vec![endpoints[0].addr6],
+        ..candidates(9, &[at(9)])
+    });
+    stream.say(ToAgent::Conditions(mesh)).await;
+    let mut probed = agent.driver.probed_early.subscribe();
+    soon("a probe", probed.wait_for(|it| !it.is_empty()))
+        .await
+        .unwrap();
+    agent.end().await;
+    assert_eq!(*probed.borrow(), [id(1)]);
 }
 
 #[tokio::test]

@@ -7,7 +7,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use control_model::name::Name;
 use control_state::base::KnowledgeBase;
-use netmanager_api::conditions::{Conditions, MAX_CANDIDATES, MAX_SILENT_PEERS, STALE};
+use netmanager_api::conditions::{
+    Conditions, MAX_CANDIDATES, MAX_SILENT_PEERS, MAX_SUSPECTS, STALE,
+};
 use tokio::time::Instant;
 
 /// Length of a WireGuard key in base64.
@@ -55,6 +57,8 @@ pub(crate) fn own(base: &KnowledgeBase, cluster: &Name, mut conditions: Conditio
         it.addresses.shrink_to_fit();
         it.silent_peers.truncate(MAX_SILENT_PEERS);
         it.silent_peers.shrink_to_fit();
+        it.suspects.truncate(MAX_SUSPECTS);
+        it.suspects.shrink_to_fit();
         it.public_key.len() <= KEY_LENGTH && unnamed.remove(&it.node)
     });
     // Relays announce themselves, with their own certificates.
@@ -124,6 +128,7 @@ mod tests {
             public_key: "k".repeat(key_length),
             addresses: vec![([192, 0, 2, 1], 1).into(); count],
             silent_peers: Vec::new(),
+            suspects: Vec::new(),
         };
         let said = Conditions {
             candidates: vec![

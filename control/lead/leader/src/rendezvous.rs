@@ -242,6 +242,7 @@ mod tests {
             public_key: "a2V5".to_owned(),
             addresses: vec![([192, 0, 2, 1], port).into()],
             silent_peers: Vec::new(),
+            suspects: Vec::new(),
         }
     }
 

@@ -328,17 +328,24 @@ async fn candidates_and_relays_are_pushed_to_agents_and_outlast_the_leader() {
         edge.say(report(Vec::new())).await?;
         edge.hear("a table", |it| it.tables.contains_key("n1"))
             .await?;
+        fog.hear("a table", |it| it.tables.contains_key("n1"))
+            .await?;
+        let table = &fog.tables["n1"];
+        let not_linked =
+            table.mesh.prefix6.addr().to_bits() | u128::from(table.node.number) << 32 | 2;
         for port in [1, 2] {
             let candidates = vec![NodeCandidates {
                 node: edge.tables["n1"].node.number,
                 public_key: "a2V5".to_owned(),
                 addresses: vec![([192, 0, 2, 1], port).into()],
                 silent_peers: Vec::new(),
+                suspects: Vec::new(),
             }];
-            let conditions = Conditions {
+            let mut conditions = Conditions {
                 candidates: candidates.clone(),
                 ..Conditions::default()
             };
+            conditions.candidates[0].suspects.push(not_linked.into());
             edge.say(FromAgent::Conditions(conditions)).await?;
             fog.hear("candidates", |it| it.conditions.candidates == candidates)
                 .await?;

@@ -1,4 +1,4 @@
-//! A supervisor's orders to stop, which it awaits together with the end of its process.
+//! A supervisor's events from the driver, which it awaits together with the end of its process.
 
 use std::{
     io::{self, Read, Write},
@@ -9,6 +9,7 @@ use std::{
 
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use rustix::process::{Pid, PidfdFlags, pidfd_open};
+use weft_agent_driver::lifecycle::Event;
 
 use super::POLL_INTERVAL;
 use crate::linux::process::Process;
@@ -16,27 +17,27 @@ use crate::linux::process::Process;
 /// The driver's end. The channel closes before the socket, so a supervisor that wakes sees it closed.
 #[derive(Debug)]
 pub(crate) struct Sender {
-    stops: mpsc::Sender<Duration>,
+    events: mpsc::Sender<Event>,
     socket: UnixStream,
 }
 
 #[derive(Debug)]
 pub(crate) struct Mailbox {
-    stops: mpsc::Receiver<Duration>,
+    events: mpsc::Receiver<Event>,
     socket: UnixStream,
 }
 
 pub(crate) fn pair() -> io::Result<(Sender, Mailbox)> {
-    let ((sender, stops), (socket, receiver)) = (mpsc::channel(), UnixStream::pair()?);
+    let ((sender, events), (socket, receiver)) = (mpsc::channel(), UnixStream::pair()?);
     socket.set_nonblocking(true)?;
     receiver.set_nonblocking(true)?;
     let mailbox = Mailbox {
-        stops,
+        events,
         socket: receiver,
     };
     Ok((
         Sender {
-            stops: sender,
+            events: sender,
             socket,
         },
         mailbox,
@@ -45,8 +46,8 @@ pub(crate) fn pair() -> io::Result<(Sender, Mailbox)> {
 
 impl Sender {
     /// Fails if the supervisor has exited.
-    pub(crate) fn stop(&self, grace: Duration) -> Result<(), SendError<Duration>> {
-        self.stops.send(grace).inspect(|()| self.wake())
+    pub(crate) fn send(&self, event: Event) -> Result<(), SendError<Event>> {
+        self.events.send(event).inspect(|()| self.wake())
     }
 
     pub(crate) fn wake(&self) {
@@ -56,9 +57,8 @@ impl Sender {
 }
 
 impl Mailbox {
-    /// The grace period of the next stop.
-    pub(super) fn next_stop(&self) -> Result<Duration, TryRecvError> {
-        self.stops.try_recv()
+    pub(super) fn next_event(&self) -> Result<Event, TryRecvError> {
+        self.events.try_recv()
     }
 
     /// Sleeps until the driver has news or `process` ends, for at most `limit`.

@@ -84,12 +84,12 @@ impl<'a> Exchange<'a> {
                 && (!is_idle || is_first_answer || age >= entries * IDLE_INTERVAL_PER_ENTRY)
     }
 
-    /// Leaves out the silent peers that are other clusters' nodes.
-    fn confine_silent_peers(&self, conditions: &mut Conditions) {
+    /// Leaves out the silent peers and suspects that belong to other clusters.
+    fn confine_to_cluster(&self, conditions: &mut Conditions) {
         let mut naming = conditions
             .candidates
             .iter_mut()
-            .filter(|it| !it.silent_peers.is_empty())
+            .filter(|it| !it.silent_peers.is_empty() || !it.suspects.is_empty())
             .peekable();
         if naming.peek().is_some() {
             let own = |base: &KnowledgeBase| {
@@ -103,7 +103,14 @@ impl<'a> Exchange<'a> {
                 )
             };
             let own: BTreeSet<u32> = self.lead.replica.read(own).unwrap_or_default();
-            naming.for_each(|it| it.silent_peers.retain(|peer| own.contains(peer)));
+            let mesh = self.lead.replica.read(|base| base.mesh.clone());
+            for it in naming {
+                it.silent_peers.retain(|peer| own.contains(peer));
+                it.suspects.retain(|address| {
+                    let node = mesh.as_ref().and_then(|mesh| mesh.node_of(*address));
+                    node.is_some_and(|node| own.contains(&node))
+                });
+            }
         }
     }
 
@@ -150,7 +157,7 @@ impl<'a> Exchange<'a> {
                 conditions.candidates = rendezvous.candidates_of(&self.filter.nodes);
                 conditions.relays = rendezvous.relays();
             }
-            self.confine_silent_peers(&mut conditions);
+            self.confine_to_cluster(&mut conditions);
             if sent
                 .as_ref()
                 .is_none_or(|sent| self.is_due(&conditions, (sent, sent_at.elapsed()), is_answer))
@@ -162,7 +169,12 @@ impl<'a> Exchange<'a> {
     }
 
     /// The part of the mesh's conditions that concerns the cluster; `None` without a leader.
-    async fn ask(&mut self, conditions: Conditions) -> Result<Option<Conditions>, Status> {
+    async fn ask(&mut self, mut conditions: Conditions) -> Result<Option<Conditions>, Status> {
+        // A cluster may suspect only the backends that it may call.
+        for it in &mut conditions.candidates {
+            it.suspects
+                .retain(|address| self.filter.backends.contains(address));
+        }
         let ask = Ask::Exchange {
             cluster: self.cluster.clone(),
             session: self.session,
