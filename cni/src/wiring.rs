@@ -7,10 +7,6 @@
 //!  NODE-ENDPOINT dev IFNAME lladdr HOST-SIDE nud permanent         (and the same for IPv6)
 //! ```
 //!
-//! Beside an IPv4 address, the IPv6 one is deprecated. Many servers listen only on IPv4, and glibc would try a name's IPv6
-//! VIP first, unlike musl and Go. It puts a destination last whose source is deprecated (RFC 6724, section 6, rule 3). The
-//! address stays usable, because the route names it as the source.
-//!
 //! The guards (`unreachable`) come first and go last. All routes carry protocol [`PROTOCOL`], so they are found
 //! again without state. Nothing else in the pod is touched.
 
@@ -22,7 +18,7 @@ use std::{fs, io, net::IpAddr, time::Duration};
 
 use ipnet::IpNet;
 use netlink_packet_route::{
-    address::{AddressAttribute, AddressFlags, AddressHeaderFlags, CacheInfo},
+    address::{AddressAttribute, AddressFlags, AddressHeaderFlags},
     link::{
         AfSpecInet, AfSpecInet6, AfSpecUnspec, In6AddrGenMode, InetDevConf, LinkAttribute,
         LinkFlags,
@@ -43,8 +39,6 @@ use crate::{
 pub(crate) const PROTOCOL: RouteProtocol = RouteProtocol::Other(87);
 const MESH_METRIC: u32 = 10;
 const GUARD_METRIC: u32 = u32::MAX;
-/// `INFINITY_LIFE_TIME` (net/addrconf.h).
-const FOREVER: u32 = u32::MAX;
 /// Timeout for the pod's end to get its carrier once the host side is up; the kernel needs under 1 ms.
 const CARRIER_PATIENCE: Duration = Duration::from_secs(2);
 
@@ -54,7 +48,6 @@ pub(crate) struct Leg {
     pub(crate) address: IpNet,
     pub(crate) gateway: IpAddr,
     pub(crate) mesh: IpNet,
-    is_deprecated: bool,
 }
 
 /// The families that a reservation gives, IPv4 first.
@@ -64,7 +57,6 @@ pub(crate) fn legs(reserved: &Reserved) -> Vec<Leg> {
             address: IpNet::from(IpAddr::V4(addr)),
             gateway: gateway.into(),
             mesh: mesh.into(),
-            is_deprecated: false,
         }),
         _ => None,
     };
@@ -72,7 +64,6 @@ pub(crate) fn legs(reserved: &Reserved) -> Vec<Leg> {
         address: IpNet::from(IpAddr::V6(reserved.addr6)),
         gateway: reserved.gateway6.into(),
         mesh: reserved.mesh6.into(),
-        is_deprecated: four.is_some(),
     };
     four.into_iter().chain([six]).collect()
 }
@@ -100,7 +91,7 @@ pub(crate) async fn apply(
     set_sysctl(name, "accept_ra", "0")?;
     set_up(netlink, index, name).await?;
     for leg in legs {
-        add_address(netlink, index, leg).await?;
+        add_address(netlink, index, leg.address).await?;
         netlink
             .neighbours()
             .add(index, leg.gateway)
@@ -239,8 +230,7 @@ fn route_address(addr: IpAddr) -> RouteAddress {
     }
 }
 
-async fn add_address(netlink: &Handle, index: u32, leg: &Leg) -> Result<(), Error> {
-    let address = leg.address;
+async fn add_address(netlink: &Handle, index: u32, address: IpNet) -> Result<(), Error> {
     let mut add = netlink
         .address()
         .add(index, address.addr(), address.prefix_len());
@@ -250,13 +240,6 @@ async fn add_address(netlink: &Handle, index: u32, leg: &Leg) -> Result<(), Erro
         message
             .attributes
             .push(AddressAttribute::Flags(AddressFlags::Nodad));
-    }
-    if leg.is_deprecated {
-        let mut lifetimes = CacheInfo::default();
-        (lifetimes.ifa_preferred, lifetimes.ifa_valid) = (0, FOREVER);
-        add.message_mut()
-            .attributes
-            .push(AddressAttribute::CacheInfo(lifetimes));
     }
     add.execute()
         .await
@@ -347,8 +330,7 @@ mod tests {
         assert_eq!(both[0].address, "10.16.0.34/32".parse().unwrap());
         reserved.mesh4 = None;
         let six = legs(&reserved);
-        assert_eq!(six.len(), 1);
-        assert!(both[1].is_deprecated && !six[0].is_deprecated);
+        assert_eq!(six, both[1..]);
         assert_eq!(six[0].address, "fd00:1:2:0:0:7:0:2/128".parse().unwrap());
     }
 }

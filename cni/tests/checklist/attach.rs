@@ -166,19 +166,6 @@ fn a_pod_whose_default_is_no_ipv6_gets_it_on_this_interface_alone() {
 
 #[test]
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
-fn the_ipv6_address_is_deprecated_and_still_the_source_within_the_mesh() {
-    let (host, pod) = host_and_pod();
-    let server = FakeCniServer::open();
-    Plugin::new("ADD", &server).on(&host, &pod).succeed();
-    let shown = pod.ip("-6 addr show net1 deprecated");
-    assert!(shown.contains("valid_lft forever"), "{shown}");
-    pod.ip("addr add fd99::2/128 dev net1 nodad");
-    let route = pod.ip("route get fd00:1:2:1000::1");
-    assert!(route.contains("src fd00:1:2::7:0:2"), "{route}");
-}
-
-#[test]
-#[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
 fn chained_it_adds_its_own_interface_and_keeps_the_result_before() {
     let (host, pod) = host_and_pod();
     let (host_before, pod_before) = (host.snapshot(), pod.snapshot());
