@@ -31,7 +31,7 @@ pub use self::{
     leads::{Lead, LeadAdded, LeadDisk, LeadRequest, LeadState, LeadTimers, Member},
     load::{
         Autoscaler, CallSeries, CallStep, Cause, ClusterFigure, DeclaredLink, Ejection, Forecast,
-        InstanceLoad, InstanceUsage, Link, PathLoss, Responses, ServiceLoad, Traffic,
+        InstanceLoad, InstanceUsage, Link, PathLoss, Responses, ServiceLoad, Spill, Traffic,
     },
     nodes::{Node, NodeDrain, NodeRemovalQuery, NodeUsage, RemainingInstance},
     overview::{ClusterHealth, ClusterPath, ClusterSummary, Overview, OverviewQuery, TierSummary},

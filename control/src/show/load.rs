@@ -20,6 +20,7 @@ impl Rows for Link {
         "FAILED",
         "MEDIAN",
         "P99",
+        "NOTE",
     ];
     const IS_NAMESPACED: bool = true;
 
@@ -48,6 +49,7 @@ impl Rows for Link {
             failed,
             median,
             p99,
+            or_dash(super::top::unmeasured(self.responses)),
         ]
     }
 
@@ -147,9 +149,13 @@ impl LoadedService {
 
 fn load_cell(load: &ServiceLoad) -> Option<String> {
     let cpu = load.cpu_percent.map(|percent| format!("cpu {percent}%"));
+    let rate = |milli| match load.responses.is_some_and(|it| it.is_untimed) {
+        true => format!("{} round trips/s", rounded(milli, 3)),
+        false => calls(milli),
+    };
     let parts = [
         cpu.or_else(|| load.cpu_milli.map(|milli| format!("cpu {milli}m"))),
-        load.milli_calls_s.map(calls),
+        load.milli_calls_s.map(rate),
         load.saturation.as_ref().map(|_| "saturated".to_owned()),
         load.degraded.as_ref().map(|_| "degraded".to_owned()),
     ];

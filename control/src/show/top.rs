@@ -4,7 +4,7 @@ use control_api::http::{InstanceLoad, List, Responses, ServiceLoad};
 
 use super::{
     table::{or_dash, table, with_caveats},
-    units::rounded,
+    units::{counted, rounded},
 };
 
 const HEADER: [&str; 8] = [
@@ -13,10 +13,13 @@ const HEADER: [&str; 8] = [
 
 pub(crate) fn top(loads: &List<ServiceLoad>) -> String {
     let rows = loads.items.iter().flat_map(|load| {
-        let status = load
+        let degraded = load
             .degraded
             .as_ref()
             .map(|it| format!("degraded: {}", it.text));
+        let status = degraded
+            .into_iter()
+            .chain(unmeasured(load.responses).map(str::to_owned));
         let waiting = load.instances.iter().map(|it| u64::from(it.waiting)).sum();
         let total = row(
             [load.service.clone(), "-".to_owned()],
@@ -37,10 +40,14 @@ pub(crate) fn top(loads: &List<ServiceLoad>) -> String {
 
 fn instance(it: &InstanceLoad) -> Vec<String> {
     let ejections = it.ejections.iter().map(|it| {
-        let nodes = super::units::counted(it.nodes as usize, "node");
+        let nodes = counted(it.nodes as usize, "node");
         format!("ejected by {nodes}: {}", it.reason.text)
     });
-    let status = ejections.reduce(|all, it| format!("{all}; {it}"));
+    let spills = it.spills.iter().map(|it| {
+        let nodes = counted(it.nodes as usize, "node");
+        format!("calls spill on {nodes}: {}", it.reason.text)
+    });
+    let status = ejections.chain(spills);
     let names = [it.slot.clone(), or_dash(it.cluster.as_ref())];
     row(names, it.responses, it.waiting.into(), status)
 }
@@ -49,11 +56,20 @@ fn row(
     names: [String; 2],
     responses: Option<Responses>,
     waiting: u64,
-    status: Option<String>,
+    status: impl Iterator<Item = String>,
 ) -> Vec<String> {
     let calls = rounded(responses.map_or(0, |it| it.milli_calls_s), 3);
+    let status = status.reduce(|all, it| format!("{all}; {it}"));
     let last = [waiting.to_string(), or_dash(status)];
     [&names[..], &[calls], &outcomes(responses), &last].concat()
+}
+
+/// The note on figures that would mislead without it.
+pub(super) fn unmeasured(responses: Option<Responses>) -> Option<&'static str> {
+    match responses? {
+        it if it.is_untimed => Some("calls are round trips; error responses not measured"),
+        it => it.is_opaque.then_some("error responses not measured"),
+    }
 }
 
 /// The cells for failures, the median and the 99th percentile.
@@ -63,7 +79,11 @@ pub(super) fn outcomes(responses: Option<Responses>) -> [String; 3] {
             .saturating_mul(1_000)
             .checked_div(it.milli_calls_s)
     });
-    let time = |us: Option<u64>| or_dash(us.map(|us| format!("{} ms", rounded(us, 3))));
+    let time = |us: Option<u64>| match responses.is_some_and(|it| it.is_untimed) {
+        // It has two words like a time, so scripts find the later columns.
+        true => "not measured".to_owned(),
+        false => or_dash(us.map(|us| format!("{} ms", rounded(us, 3)))),
+    };
     [
         or_dash(failed.map(|permille| format!("{}%", rounded(permille, 1)))),
         time(responses.and_then(|it| it.median_us)),
@@ -73,7 +93,14 @@ pub(super) fn outcomes(responses: Option<Responses>) -> [String; 3] {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use serde_json::{Value, json};
+
+    fn rows(load: &Value) -> Vec<String> {
+        let list = json!({ "items": [load], "index": 1, "stale": false });
+        let text = super::top(&serde_json::from_value(list).unwrap());
+        let words = |it: &str| Vec::from_iter(it.split_whitespace()).join(" ");
+        text.lines().skip(1).map(words).collect()
+    }
 
     #[test]
     fn a_service_is_followed_by_its_instances_and_their_ejections() {
@@ -88,18 +115,35 @@ mod tests {
                 { "slot": "a/b/c#1", "epoch": 2, "waiting": 0, "ejections": ejections },
             ],
         });
-        let list = json!({ "items": [load], "index": 1, "stale": false });
-        let text = super::top(&serde_json::from_value(list).unwrap());
-        let lines = text
-            .lines()
-            .map(|it| Vec::from_iter(it.split_whitespace()).join(" "));
         assert_eq!(
-            lines.skip(1).collect::<Vec<_>>(),
+            rows(&load),
             [
                 "a/b/c - 20 12.5% 1.2 ms 2000 ms 3 degraded: 12% of its calls fail",
                 "a/b/c#0 fog 20 12.5% 1.2 ms 2000 ms 3 -",
                 "a/b/c#1 - 0 - - - 0 ejected by 2 nodes: it does not respond",
             ]
+        );
+    }
+
+    #[test]
+    fn unmeasured_figures_and_the_reasons_for_spills_are_named() {
+        let spills = json!([{ "reason": { "code": "slow", "text": "why" }, "nodes": 1 }]);
+        let mut load = json!({
+            "service": "a/b/c",
+            "responses": { "milli_calls_s": 4_000, "milli_failures_s": 0, "is_opaque": true },
+            "instances": [{ "slot": "a/b/c#0", "epoch": 1, "waiting": 2, "spills": spills }],
+        });
+        assert_eq!(
+            rows(&load),
+            [
+                "a/b/c - 4 0% - - 2 error responses not measured",
+                "a/b/c#0 - 0 - - - 2 calls spill on 1 node: why"
+            ]
+        );
+        load["responses"]["is_untimed"] = json!(true);
+        assert_eq!(
+            rows(&load)[0],
+            "a/b/c - 4 0% not measured not measured 2 calls are round trips; error responses not measured"
         );
     }
 }

@@ -5,6 +5,11 @@ use std::{fmt, ops::AddAssign};
 use ebpf_common::histogram::{BUCKETS, floor_us};
 use serde::{Deserialize, Serialize};
 
+/// From this percentage of untimed calls, the times of the others no longer stand for all.
+const UNTIMED_PERCENT: u128 = 25;
+/// From this percentage of opaque calls, unseen errors could be enough to degrade a service.
+const OPAQUE_PERCENT: u128 = 5;
+
 /// The calls that ended in the last ten seconds, as thousandths of a call per second.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -39,21 +44,59 @@ pub struct ResponseSummary {
     pub milli_calls_s: u64,
     /// The failed ones among them.
     pub milli_failures_s: u64,
-    /// From a request's last byte to its response's first, at the caller. `None` if no call got that far.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub milli_errors_s: u64,
+    #[serde(skip_serializing_if = "is_zero")]
+    pub milli_untimed_s: u64,
+    #[serde(skip_serializing_if = "is_zero")]
+    pub milli_opaque_s: u64,
+    /// From a request's last byte to its response's first, at the caller. `None` if no call got that far, or if the
+    /// calls are [untimed](Self::is_untimed).
     pub median_us: Option<u64>,
     pub p99_us: Option<u64>,
+}
+
+impl ResponseSummary {
+    /// True if so many calls are only round trips that neither the requests' number nor their times are known.
+    #[must_use]
+    pub fn is_untimed(&self) -> bool {
+        self.reaches(self.milli_untimed_s, UNTIMED_PERCENT)
+    }
+
+    /// True if the failures may lack a considerable number of error responses.
+    #[must_use]
+    pub fn is_opaque(&self) -> bool {
+        self.reaches(self.milli_opaque_s, OPAQUE_PERCENT)
+    }
+
+    fn reaches(&self, part: u64, percent: u128) -> bool {
+        part > 0 && u128::from(part) * 100 >= u128::from(self.milli_calls_s) * percent
+    }
+
+    /// Removes the percentiles if they leave out too many calls.
+    pub fn drop_partial_times(&mut self) {
+        if self.is_untimed() {
+            (self.median_us, self.p99_us) = (None, None);
+        }
+    }
 }
 
 impl Responses {
     /// `None` without calls.
     #[must_use]
     pub fn summary(&self) -> Option<ResponseSummary> {
-        (self.milli_calls_s > 0).then(|| ResponseSummary {
+        let milli_failures_s = self.milli_failures_s.min(self.milli_calls_s);
+        let mut summary = ResponseSummary {
             milli_calls_s: self.milli_calls_s,
-            milli_failures_s: self.milli_failures_s.min(self.milli_calls_s),
+            milli_failures_s,
+            milli_errors_s: self.milli_errors_s.min(milli_failures_s),
+            milli_untimed_s: self.milli_untimed_s.min(self.milli_calls_s),
+            milli_opaque_s: self.milli_opaque_s.min(self.milli_calls_s),
             median_us: self.percentile_us(50),
             p99_us: self.percentile_us(99),
-        })
+        };
+        summary.drop_partial_times();
+        (self.milli_calls_s > 0).then_some(summary)
     }
 
     /// Interpolates within the bucket.
@@ -200,5 +243,23 @@ mod tests {
         assert_eq!(sum.times.len(), BUCKETS);
         assert_eq!(sum.summary().unwrap().milli_failures_s, 2);
         assert!(absurd.summary().unwrap().p99_us.is_some());
+    }
+
+    #[test]
+    fn many_round_trips_leave_a_summary_without_percentiles() {
+        for (count, is_opaque, is_untimed) in
+            [(4, false, false), (24, true, false), (25, true, true)]
+        {
+            let mut sum = calls(100 - count, 6_000);
+            sum += &Responses {
+                milli_calls_s: count,
+                milli_untimed_s: count,
+                milli_opaque_s: count,
+                ..Responses::default()
+            };
+            let it = sum.summary().unwrap();
+            assert_eq!((it.is_opaque(), it.is_untimed()), (is_opaque, is_untimed));
+            assert_eq!(it.median_us.or(it.p99_us).is_none(), is_untimed);
+        }
     }
 }

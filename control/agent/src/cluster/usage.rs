@@ -69,7 +69,7 @@ impl CpuMeter {
 #[derive(Default)]
 struct TrafficSums<'a> {
     links: BTreeMap<(&'a str, &'a str, PolicyName), Rate>,
-    entering: BTreeMap<&'a str, Rate>,
+    entering: BTreeMap<(&'a str, PolicyName), Rate>,
     refused: BTreeMap<(&'a str, RefusalCause), u64>,
     /// Bytes per second, by the backends' cluster.
     peers: BTreeMap<&'a str, u64>,
@@ -93,7 +93,7 @@ impl<'a> TrafficSums<'a> {
             };
             let sum = match from {
                 Some(from) => self.links.entry((from, to, row.policy)).or_default(),
-                None => self.entering.entry(to).or_default(),
+                None => self.entering.entry((to, row.policy)).or_default(),
             };
             *sum += Rate {
                 milli_calls_s: row.milli_calls_s,
@@ -149,6 +149,7 @@ fn backend_usage(row: &BackendResponses) -> Option<BackendUsage> {
         milli_flows_s: row.milli_flows_s,
         waiting: row.waiting,
         ejections: row.ejection.map(|it| (it, 1)).into_iter().collect(),
+        spills: row.spill.map(|it| (it, 1)).into_iter().collect(),
     })
 }
 
@@ -177,9 +178,13 @@ pub(crate) fn usage<'a>(
             rate,
         })
     });
-    let entering = sums.entering.into_iter().filter_map(|(service, rate)| {
-        let service = service.parse().ok()?;
-        Some(EnteringUsage { service, rate })
+    let entering = sums.entering.into_iter();
+    let entering = entering.filter_map(|((service, policy), rate)| {
+        Some(EnteringUsage {
+            service: service.parse().ok()?,
+            policy: Some(policy),
+            rate,
+        })
     });
     let refused = sums.refused.into_iter();
     let refused = refused.filter_map(|((service, cause), milli_packets_s)| {

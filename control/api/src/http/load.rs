@@ -35,11 +35,17 @@ pub struct Link {
 pub struct Responses {
     /// Thousandths of a call per second.
     pub milli_calls_s: u64,
-    /// The connections among them that were refused, or ended without any response. An error response is no failure.
+    /// The calls among them that were refused, ended without any response, or got a 5xx status in plain HTTP/1.
     pub milli_failures_s: u64,
     /// True if so many fail that a service would be degraded.
     #[serde(default)]
     pub is_failing: bool,
+    /// True if requests are not measured, as in HTTP/2, gRPC and streams: the calls are round trips, and the times are null.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_untimed: bool,
+    /// True if error responses are not measured, as in every protocol but plain HTTP/1.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_opaque: bool,
     /// The median time from a request's last byte to its response's first, microseconds.
     pub median_us: Option<u64>,
     /// The 99th percentile of that time.
@@ -57,17 +63,29 @@ pub struct InstanceLoad {
     pub cluster: Option<String>,
     /// Null without calls.
     pub responses: Option<Responses>,
-    /// The calls that wait for it.
+    /// The calls that wait for it, including overdue ones.
     pub waiting: u32,
     /// The calling nodes that give it no new connections for a while.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub ejections: Vec<Ejection>,
+    /// The calling nodes that give some of its calls to other instances.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub spills: Vec<Spill>,
+}
+
+/// The nodes that give some of an instance's calls to others for one reason.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct Spill {
+    /// The codes are `slow` and `suspect`.
+    pub reason: Cause,
+    /// The number of nodes.
+    pub nodes: u32,
 }
 
 /// The nodes that have ejected an instance for one reason.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Ejection {
-    /// The codes are `refusing`, `silent` and `lossy`.
+    /// The codes are `refusing`, `silent`, `lossy` and `erroring`.
     pub reason: Cause,
     /// The number of nodes.
     pub nodes: u32,

@@ -7,6 +7,9 @@ export const figure = (value: number) => (Math.abs(value) < 1_000 ? THREE_DIGITS
 export const counted = (count: number, noun: string) => `${figure(count)} ${noun}${count === 1 ? "" : "s"}`;
 export const roundTrip = (us: number) => `${figure(us / 1e3)} ms`;
 export const calls = (milli: number) => `${figure(milli / 1e3)}/s`;
+/** A rate of calls, which are only round trips where requests are not measured. */
+export const callRate = (milli: number, responses?: { is_untimed?: boolean } | null) =>
+  responses?.is_untimed ? `${figure(milli / 1e3)} round trips/s` : calls(milli);
 export const percent = (part: number, whole: number) => (whole > 0 ? Math.round((100 * part) / whole) : 0);
 export const sentence = (text: string) => text.charAt(0).toUpperCase() + text.slice(1);
 export const words = (code: string) => code.replaceAll("_", " ");

@@ -7,7 +7,7 @@ use std::{collections::BTreeMap, fmt, ops::AddAssign, time::Duration};
 
 use ebpf_common::reason::Reason;
 use netmanager_table::PolicyName;
-pub use netmanager_table::{Ejection, ResponseSummary, Responses};
+pub use netmanager_table::{Ejection, ResponseSummary, Responses, Spill};
 use serde::{Deserialize, Serialize};
 
 pub use self::stats::{InstanceStats, LastExit, Stats};
@@ -107,6 +107,9 @@ pub struct LinkUsage {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EnteringUsage {
     pub service: ServiceName,
+    /// `None` from an older agent, which adds up all policies.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub policy: Option<PolicyName>,
     pub rate: Rate,
 }
 
@@ -134,11 +137,14 @@ pub struct BackendUsage {
     pub responses: Responses,
     /// New flows that got a response, thousandths per second.
     pub milli_flows_s: u64,
-    /// The calls that wait for it now.
+    /// The calls that wait for it now, including overdue ones.
     pub waiting: u32,
     /// The number of nodes that have ejected it.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub ejections: BTreeMap<Ejection, u32>,
+    /// The number of nodes that give some of its calls to other instances.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub spills: BTreeMap<Spill, u32>,
 }
 
 /// Saturates.
@@ -147,10 +153,15 @@ impl AddAssign<&Self> for BackendUsage {
         self.responses += &other.responses;
         self.milli_flows_s = self.milli_flows_s.saturating_add(other.milli_flows_s);
         self.waiting = self.waiting.saturating_add(other.waiting);
-        for (reason, nodes) in &other.ejections {
-            let sum = self.ejections.entry(*reason).or_default();
-            *sum = sum.saturating_add(*nodes);
-        }
+        add_nodes(&mut self.ejections, &other.ejections);
+        add_nodes(&mut self.spills, &other.spills);
+    }
+}
+
+fn add_nodes<R: Copy + Ord>(sums: &mut BTreeMap<R, u32>, more: &BTreeMap<R, u32>) {
+    for (reason, nodes) in more {
+        let sum = sums.entry(*reason).or_default();
+        *sum = sum.saturating_add(*nodes);
     }
 }
 
@@ -330,6 +341,7 @@ mod tests {
     fn entering(rates: impl IntoIterator<Item = u64>) -> Usage {
         let entering = rates.into_iter().map(|rate| EnteringUsage {
             service: "shop/bookinfo/details".parse().unwrap(),
+            policy: None,
             rate: Rate {
                 milli_calls_s: rate,
                 bytes_s: rate,
@@ -373,8 +385,8 @@ mod tests {
             to: "a/b/d".parse().unwrap(),
             responses: Responses {
                 milli_calls_s,
-                milli_failures_s: 0,
                 times: (0..=255).map(|bucket| (bucket, 1)).collect(),
+                ..Responses::default()
             },
         };
         let usage = Usage {

@@ -9,6 +9,11 @@
 //! None of this is in the log, and applying a command never reads it. The leader takes one step per
 //! [`usage::INTERVAL`](control_model::usage::INTERVAL).
 
+pub(crate) use self::{
+    calls::hides_requests,
+    demand::Demand,
+    inventory::{Health, Instance, Prices},
+};
 pub use self::{
     calls::{Calls, Degradation, InstanceCalls, ServiceCalls, failing_percent},
     demand::Demands,
@@ -19,10 +24,6 @@ pub use self::{
     readings::{InstanceReading, InstanceReadings, Readings},
     regressions::Regressions,
     smoother::Smoother,
-};
-pub(crate) use self::{
-    demand::Demand,
-    inventory::{Health, Instance, Prices},
 };
 
 mod calls;

@@ -401,6 +401,7 @@ mod tests {
         let sizes = |clusters: usize, rows: usize| -> Vec<usize> {
             let row = EnteringUsage {
                 service: "a/b/c".parse().unwrap(),
+                policy: None,
                 rate: Rate::default(),
             };
             let usage = Arc::new(Usage {

@@ -120,6 +120,7 @@ fn responses_and_ejections_add_up_over_nodes_for_the_services_of_their_tables() 
         milli_calls_s: 2_000,
         milli_failures_s: 500,
         times: vec![(30, 1_500)],
+        ..Responses::default()
     };
     let backend = |service: &str| BackendResponses {
         instance: InstanceRef {
@@ -131,6 +132,7 @@ fn responses_and_ejections_add_up_over_nodes_for_the_services_of_their_tables() 
         milli_flows_s: 0,
         waiting: 3,
         ejection: Some(table::Ejection::Silent),
+        spill: Some(table::Spill::Slow),
     };
     let traffic = NodeTraffic {
         responses: vec![netmanager_api::stream::CallerResponses {
@@ -148,6 +150,7 @@ fn responses_and_ejections_add_up_over_nodes_for_the_services_of_their_tables() 
     };
     assert_eq!(link.responses.milli_failures_s, 1_000);
     assert_eq!(backend.responses.times, [(30, 3_000)]);
+    assert_eq!(backend.spills[&table::Spill::Slow], 2);
     assert_eq!(
         (backend.waiting, backend.ejections[&table::Ejection::Silent]),
         (6, 2)
@@ -172,12 +175,14 @@ fn instances_calls_add_up_by_link_and_policy_and_all_others_enter() {
         policy: policy(name),
         rate: rate(calls_s),
     };
+    let entering = |name, calls_s| EnteringUsage {
+        service: DETAILS.parse().unwrap(),
+        policy: Some(policy(name)),
+        rate: rate(calls_s),
+    };
     let want = Usage {
         links: vec![link("balanced", 1), link("closest", 70)],
-        entering: vec![EnteringUsage {
-            service: DETAILS.parse().unwrap(),
-            rate: rate(300),
-        }],
+        entering: vec![entering("balanced", 200), entering("closest", 100)],
         counts_traffic: true,
         ..Usage::default()
     };

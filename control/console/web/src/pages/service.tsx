@@ -131,7 +131,11 @@ function Load({ status, service }: Props) {
   const thousandths = (value?: number | null) => (value != null ? figure(value / 1e3) : "–");
   return (
     <div class="stats">
-      <Stat label="Calls" value={thousandths(load?.milli_calls_s)} unit="per second">
+      <Stat
+        label={load?.responses?.is_untimed ? "Round trips" : "Calls"}
+        value={thousandths(load?.milli_calls_s)}
+        unit="per second"
+      >
         {load?.degraded ? <Badge tone="bad">{load.degraded.text}</Badge> : "to all instances"}
       </Stat>
       <Stat label="CPU per instance" value={thousandths(load?.cpu_milli)} unit="vCPU">

@@ -1,7 +1,7 @@
 // The calls between services, and those that the data path refused.
 
 import type { Api } from "../api/client";
-import { bandwidth, calls, short } from "../text";
+import { bandwidth, callRate, calls, short } from "../text";
 import { Card, Empty, Notice, Table } from "./basics";
 
 export function Calls({ status }: { status: Api["ApplicationStatus"] }) {
@@ -17,12 +17,12 @@ export function Calls({ status }: { status: Api["ApplicationStatus"] }) {
         <Empty>No link is declared or measured.</Empty>
       ) : (
         <Table columns={["Link", "Calls", "Traffic", "Policy"]}>
-          {status.links.map(({ from, to, measured }) => (
+          {status.links.map(({ from, to, measured, responses }) => (
             <tr key={`${from} ${to}`}>
               <td>
                 {name(from)} → {name(to)}
               </td>
-              <td>{measured ? calls(measured.milli_calls_s) : "not measured"}</td>
+              <td>{measured ? callRate(measured.milli_calls_s, responses) : "not measured"}</td>
               <td>{measured ? bandwidth(measured.bytes_s) : "–"}</td>
               <td>{measured?.policy ?? "–"}</td>
             </tr>

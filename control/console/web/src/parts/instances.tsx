@@ -3,7 +3,7 @@
 import { type Api, api, idempotent } from "../api/client";
 import { linkTo } from "../location";
 import { useRights } from "../session";
-import { calls, cpus, percent, roundTrip, short, size, span, words } from "../text";
+import { callRate, cpus, percent, roundTrip, short, size, span, words } from "../text";
 import { Action } from "./action";
 import { Badge, Card, Empty, Table, type Tone } from "./basics";
 import { isRunning, Migrations } from "./migrations";
@@ -81,7 +81,7 @@ export function Instances({ status, service }: { status: Api["ApplicationStatus"
 
 function Figures({ load, instance }: { load?: Api["ServiceLoad"]; instance: Api["Binding"] }) {
   const usage = load?.usage?.find((it) => it.epoch === instance.epoch);
-  const { responses, ejections } = load?.instances?.find((it) => it.epoch === instance.epoch) ?? {};
+  const { responses, ejections, spills } = load?.instances?.find((it) => it.epoch === instance.epoch) ?? {};
   const resource = (show: (amount: number) => string, used?: number | null, requested?: number) => (
     <td class="nowrap">
       {used != null ? show(used) : "–"}
@@ -93,10 +93,16 @@ function Figures({ load, instance }: { load?: Api["ServiceLoad"]; instance: Api[
       {resource(cpus, usage?.cpu_milli, load?.cpu_requested_milli)}
       {resource(size, usage?.memory_bytes, load?.memory_requested_bytes)}
       <td>
-        {responses ? calls(responses.milli_calls_s) : "–"}
+        {responses ? callRate(responses.milli_calls_s, responses) : "–"}
         {responses?.median_us != null && ` · ${roundTrip(responses.median_us)}`}
+        {responses?.is_untimed && <p class="muted">time not measured</p>}
         {responses && responses.milli_failures_s > 0 && (
           <p>{percent(responses.milli_failures_s, responses.milli_calls_s) || "<1"}% fail</p>
+        )}
+        {spills?.[0] && (
+          <p>
+            <Badge tone="warn">calls spill</Badge> <span class="muted">{spills[0].reason.text}</span>
+          </p>
         )}
         {ejections?.[0] && (
           <p>

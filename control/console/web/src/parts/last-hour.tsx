@@ -9,7 +9,7 @@ import { Card, Empty, Loaded, useWidth } from "./basics";
 import { AXIS, GRID, INK } from "./chart";
 import { useEvents } from "./events";
 
-type Line = { label: string; stroke: string; field: Exclude<keyof Api["Responses"], "is_failing"> };
+type Line = { label: string; stroke: string; field: Exclude<keyof Api["Responses"], `is_${string}`> };
 type Props = { series: Api["CallSeries"]; marks: Api["MeshEvent"][]; title: string; lines: Line[] };
 
 const INTERVAL_MS = 10_000;
@@ -55,6 +55,14 @@ export function LastHour({ name }: { name: string }) {
           )
         }
       </Loaded>
+      {calls.data?.steps.some((it) => it.responses.is_untimed) && (
+        <p class="muted">
+          Response times in HTTP/2, gRPC and streams are not measured, and their calls are round trips.
+        </p>
+      )}
+      {calls.data?.steps.some((it) => it.responses.is_opaque) && (
+        <p class="muted">Error responses are not measured, except in plain HTTP/1.</p>
+      )}
     </Card>
   );
 }

@@ -1,7 +1,7 @@
 // The rate, failures and response time of links, and whether they are failing or slow.
 
 import type { Api } from "../api/client";
-import { calls, figure, roundTrip, short } from "../text";
+import { callRate, figure, roundTrip, short } from "../text";
 import { Badge, Table } from "./basics";
 
 // The thresholds are fixed, since a link's `maxLatency` limits the network's round trip and not the response time.
@@ -20,15 +20,18 @@ function figuresOf({ from, to, measured, responses }: Api["Link"], status: Api["
   let health: (typeof HEALTHS)[number] = rate ? "calling" : "idle";
   if ((median_us ?? 0) >= SLOW_MEDIAN_US || (p99_us ?? 0) >= SLOW_P99_US) health = "slow";
   if (isRefused || responses?.is_failing) health = "failing";
+  const noFailures = responses?.is_opaque ? "error responses not measured" : "none";
+  const noTime = responses?.is_untimed ? "not measured" : undefined;
   return {
     key: `${from},${to}`,
     from,
     to,
     health,
-    rate: rate == null ? undefined : calls(rate),
-    failures: isRefused ? "refused" : failed ? `${figure(failed)}% fail` : failed === 0 ? "none" : undefined,
-    median: median_us == null ? undefined : roundTrip(median_us),
-    p99: p99_us == null ? undefined : roundTrip(p99_us),
+    rate: rate == null ? undefined : callRate(rate, responses),
+    failures: isRefused ? "refused" : failed ? `${figure(failed)}% fail` : failed === 0 ? noFailures : undefined,
+    median: median_us == null ? noTime : roundTrip(median_us),
+    isUntimed: responses?.is_untimed,
+    p99: p99_us == null ? noTime : roundTrip(p99_us),
   };
 }
 

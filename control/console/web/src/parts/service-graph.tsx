@@ -109,7 +109,7 @@ const TONES: Record<Api["Severity"], Tone> = { ok: "good", progressing: "busy", 
 function summarise({ name, ready, wanted, completed = 0 }: Api["Service"], status: Status): [Tone, string] {
   const { code, severity = "ok" } = status.conditions?.find((it) => it.name === name) ?? {};
   const tone = severity === "ok" && wanted === 0 ? "plain" : TONES[severity];
-  if (code && severity !== "ok" && code !== "degraded") return [tone, words(code)];
+  if (code && severity !== "ok" && !["degraded", "not_measured"].includes(code)) return [tone, words(code)];
   return [tone, completed && !ready ? `${completed} completed` : `${ready} ready`];
 }
 
@@ -166,10 +166,10 @@ function ServiceBox({ service, status, centre, chosen, links }: BoxProps) {
           )}
         </span>
       )}
-      {links.map(({ key, from, health, rate, failures, median }) => (
+      {links.map(({ key, from, health, rate, failures, median, isUntimed }) => (
         <span key={key} class={`call ${health} chosen`}>
           {from === chosen ? "in:" : "out:"}{" "}
-          {[rate, health === "failing" ? failures : median].filter(Boolean).join(" · ") || "not measured"}
+          {[rate, health === "failing" ? failures : !isUntimed && median].filter(Boolean).join(" · ") || "not measured"}
         </span>
       ))}
       {links.length === 0 && (way ? <b class="busy">{way}</b> : <Clusters names={service.clusters} status={status} />)}

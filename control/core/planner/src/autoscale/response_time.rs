@@ -16,7 +16,10 @@ use std::collections::VecDeque;
 use control_model::{goal::Autoscale, usage::INTERVAL};
 
 use super::scaler::{Metric, Signal};
-use crate::{measured::Demand, plan::STARTING_MS};
+use crate::{
+    measured::{Demand, failing_percent},
+    plan::STARTING_MS,
+};
 
 #[cfg(test)]
 mod tests;
@@ -32,7 +35,7 @@ const MAX_SAMPLES: usize = 12;
 const CALLS: u64 = 400;
 /// The time for which a failed experiment is not repeated.
 const MEMORY_MS: u64 = 6 * 3_600_000;
-/// A service without responses is idle below one call per second; above, its nodes do not report them.
+/// A service without responses is idle below one call per second; above, their times are not measured.
 const IDLE_MILLI_CALLS_S: u64 = 1_000;
 
 /// The service's behaviour at one number of replicas.
@@ -127,9 +130,13 @@ impl ResponseTuner {
         let target_us = u64::from(goal.response_time?.as_us());
         self.advance(current, demand.ready, now_ms);
         let responses = demand.responses.unwrap_or_default();
-        let milli_calls_s = demand.milli_calls_s.max(responses.milli_calls_s);
         let needed = match responses.median_us {
             Some(median_us) => {
+                // The median leaves out the errors, so the rate must too.
+                let errors = responses.milli_errors_s;
+                let milli_calls_s = demand
+                    .milli_calls_without(errors)
+                    .max(responses.milli_calls_s.saturating_sub(errors));
                 if now_ms >= self.settled_ms {
                     self.samples.push_back(Sample {
                         replicas: current,
@@ -151,13 +158,16 @@ impl ResponseTuner {
             }
             None => {
                 self.samples.clear();
+                let milli_calls_s = demand.milli_calls_s.max(responses.milli_calls_s);
                 (milli_calls_s < IDLE_MILLI_CALLS_S).then_some(0)
             }
         };
         let median_us = responses.median_us.unwrap_or(0);
         self.is_futile =
             self.floor_us.is_some() && self.steps.is_empty() && median_us > percent(target_us, 110);
-        let is_complete = needed.is_some() && !demand.lacks_calls;
+        // A service that sheds its excess is fast without having room.
+        let may_shed = median_us <= target_us && failing_percent(responses).is_some();
+        let is_complete = needed.is_some() && !demand.lacks_calls && !may_shed;
         let least = if is_complete { 0 } else { current };
         Some(Signal {
             metric: Metric::ResponseTime,

@@ -54,10 +54,10 @@ impl Signal {
             .and_then(|it| it.calls_per_instance)
             .map(|target| Self {
                 metric: Metric::Calls,
-                total: demand.milli_calls_s,
+                total: demand.milli_requests_s,
                 instances: goal.replicas,
                 hundred_targets: u128::from(target) * 100_000,
-                is_complete: !demand.lacks_calls,
+                is_complete: !demand.lacks_calls && demand.milli_doubtful_s() == 0,
                 needed: None,
             });
         let cpu = goal

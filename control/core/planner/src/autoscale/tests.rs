@@ -1,6 +1,6 @@
 use control_model::{
     report::Phase,
-    usage::{InstanceUsage, ResponseSummary},
+    usage::{BackendUsage, Ejection, InstanceUsage, ResponseSummary, Responses},
 };
 
 use super::*;
@@ -306,9 +306,9 @@ fn a_response_time_scales_through_the_log_and_the_history_says_when_that_did_not
             let demand = demands.0.get_mut(&of_shop("front")).unwrap();
             demand.responses = median_us.map(|_| ResponseSummary {
                 milli_calls_s: 50_000,
-                milli_failures_s: 0,
                 median_us,
                 p99_us: median_us,
+                ..ResponseSummary::default()
             });
             let now = at(bench.world.now_ms);
             let decisions = bench.autoscaler.step(&inventory, &demands, now);
@@ -328,4 +328,76 @@ fn a_response_time_scales_through_the_log_and_the_history_says_when_that_did_not
         Vec::from_iter(scalings.map(|it| (it.to, it.reason.cause))),
         [(2, slow), (4, slow), (1, no_gain)]
     );
+}
+
+/// A report on the calls to the first instance of `front`.
+fn first_backend(inventory: &Inventory, responses: Responses) -> BackendUsage {
+    BackendUsage {
+        service: of_shop("front"),
+        instance: 0,
+        epoch: inventory.instances(&of_shop("front"))[0].epoch,
+        responses,
+        milli_flows_s: 0,
+        waiting: 0,
+        ejections: BTreeMap::new(),
+        spills: BTreeMap::new(),
+    }
+}
+
+#[test]
+fn round_trips_and_quick_errors_count_neither_as_load_nor_as_idleness() {
+    let (by_calls, by_time) = ("callsPerInstance: 100", "responseTime: 200ms");
+    for (target, [timed, untimed, errors], want) in [
+        (by_calls, [0, 5_000, 0], 3),
+        (by_calls, [0, 5, 0], 3),
+        (by_calls, [500, 5_000, 0], 5),
+        (by_calls, [0, 0, 5_000], 3),
+        (by_calls, [10, 0, 5_000], 3),
+        // Full replicas shed the excess.
+        (by_calls, [300, 0, 5_000], 6),
+        (by_calls, [50, 0, 10], 1),
+        (by_time, [5, 50, 0], 3),
+        (by_time, [0, 0, 5_000], 3),
+        (by_time, [50, 0, 50], 3),
+        (by_time, [50, 0, 0], 1),
+    ] {
+        let mut bench = Bench::new(shop(&format!("{{ max: 8, {target} }}")));
+        let (service, replicas) = (of_shop("front"), 3);
+        bench
+            .world
+            .one(Command::Scale { service, replicas })
+            .unwrap();
+        let calls = timed + untimed + errors;
+        let responses = Responses {
+            milli_calls_s: calls * 1_000,
+            milli_failures_s: errors * 1_000,
+            milli_errors_s: errors * 1_000,
+            milli_untimed_s: untimed * 1_000,
+            milli_opaque_s: untimed * 1_000,
+            times: vec![(20, timed * 1_000)],
+        };
+        bench.run(70, |inventory| {
+            let mut reports = Reports::calling(calls);
+            reports.of("edge").backends = vec![first_backend(inventory, responses.clone())];
+            reports
+        });
+        assert_eq!(bench.replicas(), want, "{target}: {responses:?}");
+    }
+}
+
+#[test]
+fn an_ejected_idle_replica_does_not_hide_that_the_others_are_full() {
+    for (ejection, want) in [(None, 3), (Some(Ejection::Silent), 5)] {
+        let mut bench = Bench::new(shop("{ min: 3, max: 8, cpu: 70% }"));
+        bench.run(40, |_| Reports::calling(5));
+        bench.run(1, |inventory| {
+            let mut reports = Reports::calling(5).cpu(inventory, "cloud", "front", 500);
+            reports.of("cloud").instances[0].cpu_milli = 0;
+            let mut row = first_backend(inventory, Responses::default());
+            row.ejections.extend(ejection.map(|it| (it, 1)));
+            reports.of("edge").backends.push(row);
+            reports
+        });
+        assert_eq!(bench.replicas(), want);
+    }
 }

@@ -48,6 +48,7 @@ pub enum Code {
     PortClosed,
     Volume,
     Degraded,
+    NotMeasured,
 }
 
 impl Code {
@@ -72,6 +73,7 @@ impl Code {
             Self::PortClosed => "port_closed",
             Self::Volume => "volume",
             Self::Degraded => "degraded",
+            Self::NotMeasured => "not_measured",
         }
     }
 }

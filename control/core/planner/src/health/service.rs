@@ -1,13 +1,13 @@
 //! The condition of one service: that of its worst slot, with the failed calls that follow from it.
 
-use control_model::name::ServiceName;
+use control_model::{goal::Autoscale, name::ServiceName};
 use control_state::base::AppState;
 
 use super::{
     Code, Condition, Judge, Readiness, Severity, SlotHealth, condition::worst, slot::SlotContext,
     trials::Pulls, waits::Waits,
 };
-use crate::measured::Degradation;
+use crate::measured::{Degradation, hides_requests};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ServiceHealth {
@@ -69,6 +69,16 @@ impl Judge<'_> {
         let calls = self.evidence.calls.and_then(|it| it.services.get(&name));
         let degraded = calls.and_then(|it| it.degraded.as_ref());
         let effect = degraded.and_then(|it| fold(it, &mut slots, &mut own));
+        if calls
+            .and_then(|it| it.responses)
+            .is_some_and(hides_requests)
+        {
+            own.extend(
+                self.kb
+                    .goal(&name)
+                    .and_then(|it| unmeasured_target(it.autoscale?)),
+            );
+        }
         // A move reports its movers' failures itself.
         let is_mover = self.kb.activity(&name.slot(0)).is_mover();
         let conditions = slots.iter_mut().map(|it| &mut it.condition).chain(&mut own);
@@ -103,6 +113,25 @@ impl Judge<'_> {
             effect,
         }
     }
+}
+
+/// The warning for a service whose requests are not measured, if it scales by them.
+fn unmeasured_target(goal: Autoscale) -> Option<Condition> {
+    let targets = match (goal.calls_per_instance, goal.response_time) {
+        (None, None) => return None,
+        (Some(_), None) => "autoscale.callsPerInstance is",
+        (None, Some(_)) => "autoscale.responseTime is",
+        (Some(_), Some(_)) => "autoscale.callsPerInstance and autoscale.responseTime are",
+    };
+    let cause = format!(
+        "{targets} not measured, because requests in HTTP/2, gRPC and streams cannot be told apart"
+    );
+    Some(Condition::new(
+        Code::NotMeasured,
+        Severity::Warning,
+        None,
+        &cause,
+    ))
 }
 
 /// Returns the degradation if a missing instance explains it, and makes that cause as severe. Otherwise it joins `own`.

@@ -302,6 +302,24 @@ fn failed_calls_are_folded_under_the_instance_that_is_missing() {
 }
 
 #[test]
+fn a_target_that_is_not_measured_is_a_warning() {
+    let warned = (Code::NotMeasured, Severity::Warning);
+    for (target, milli_untimed_s, want) in [
+        ("responseTime: 200ms", 20_000, Some(warned)),
+        ("callsPerInstance: 6", 20_000, Some(warned)),
+        ("callsPerInstance: 6", 1_000, None),
+    ] {
+        let ports = "ports: [{ name: http, port: 80 }]";
+        let mut mesh = Mesh::of(&format!("{ports}, autoscale: {{ max: 3, {target} }}"));
+        let calls = mesh.calls.services.entry(service(WEB)).or_default();
+        let responses = calls.responses.get_or_insert_default();
+        (responses.milli_calls_s, responses.milli_untimed_s) = (20_000, milli_untimed_s);
+        let found = mesh.health().own.pop();
+        assert_eq!(found.map(|it| (it.code, it.severity)), want, "{target}");
+    }
+}
+
+#[test]
 fn a_slot_that_fits_nowhere_names_each_obstacle() {
     let mesh = Mesh::of("constraints: { residency: [jp] }");
     assert_eq!(mesh.verdict(), (Code::Pending, Severity::Fault));

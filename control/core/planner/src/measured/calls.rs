@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use control_model::{
     name::{Name, ServiceName},
-    usage::{BackendUsage, Ejection, RefusalCause, ResponseSummary, Responses, Usage},
+    usage::{BackendUsage, Ejection, Rate, RefusalCause, ResponseSummary, Responses, Spill, Usage},
 };
 use ebpf_common::addr::Policy;
 use serde::{Deserialize, Serialize};
@@ -15,8 +15,9 @@ use super::{Health, Inventory, Readings, network::callable_from};
 const FAILING_PERCENT: u64 = 5;
 /// ... if they are at least three in ten seconds.
 const MIN_MILLI_FAILURES_S: u64 = 300;
-/// Calls on kept connections matter from this rate, and if there are this many to each new connection.
-const MIN_MILLI_CALLS_S: u64 = 1_000;
+/// Fewer calls may be mere keep-alives.
+pub(super) const MIN_MILLI_CALLS_S: u64 = 1_000;
+/// Connections count as kept if there are this many calls to each new one.
 const CALLS_PER_FLOW: u64 = 20;
 /// An instance is new if it became ready this much later than one that gets calls ...
 const NEWER_MS: u64 = 3_000;
@@ -53,6 +54,9 @@ pub struct InstanceCalls {
     pub waiting: u32,
     /// The number of calling nodes that have ejected it.
     pub ejections: BTreeMap<Ejection, u32>,
+    /// The number of calling nodes that give some of its calls to other instances.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub spills: BTreeMap<Spill, u32>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -102,11 +106,28 @@ pub fn failing_percent(calls: ResponseSummary) -> Option<u64> {
         .then_some(percent)
 }
 
+/// True if a service is in use, and its requests can be neither counted nor timed.
+pub(crate) fn hides_requests(calls: ResponseSummary) -> bool {
+    calls.is_untimed() && calls.milli_calls_s >= MIN_MILLI_CALLS_S
+}
+
+/// A cluster's calls under the policies that give every replica a share, by callee.
+fn spread_calls(usage: &Usage) -> impl Iterator<Item = (&ServiceName, Rate)> {
+    let links = usage.links.iter().map(|it| (&it.to, it.policy, it.rate));
+    let entering = usage.entering.iter();
+    links
+        .chain(entering.filter_map(|it| Some((&it.service, it.policy?, it.rate))))
+        .filter(|(_, policy, _)| matches!(policy.0, Policy::Balanced | Policy::LeastLoaded))
+        .map(|(service, _, rate)| (service, rate))
+}
+
 /// A service's rows, added up by instance number and epoch.
 #[derive(Default)]
 struct Sums {
     instances: BTreeMap<(u32, u64), BackendUsage>,
     total: Responses,
+    /// The sum of its [`spread_calls`].
+    spread: Rate,
 }
 
 impl Calls {
@@ -138,13 +159,20 @@ impl Calls {
                 sum.and_modify(|sum| *sum += row)
                     .or_insert_with(|| row.clone());
             }
+            for (callee, rate) in
+                spread_calls(usage).filter(|it| callable.contains(&(it.0, cluster)))
+            {
+                for service in inventory.members(callee).chain([callee.clone()]) {
+                    services.entry(service).and_modify(|it| it.spread += rate);
+                }
+            }
             let refused = usage.refused.iter();
             let refused = refused.filter(|it| it.cause == RefusalCause::NoBackend);
             for row in refused.filter(|it| callable.contains(&(&it.service, cluster))) {
                 services.entry(row.service.clone()).or_default().total += &Responses {
                     milli_calls_s: row.milli_packets_s,
                     milli_failures_s: row.milli_packets_s,
-                    times: Vec::new(),
+                    ..Responses::default()
                 };
             }
         }
@@ -175,6 +203,7 @@ impl Sums {
                 responses: sum.responses.summary(),
                 waiting: sum.waiting,
                 ejections: sum.ejections.clone(),
+                spills: sum.spills.clone(),
                 ..InstanceCalls::default()
             };
             (*key, calls)
@@ -212,8 +241,7 @@ impl Sums {
         service: &ServiceName,
     ) -> Option<Degradation> {
         let goal = inventory.goal(service)?;
-        let mut policies = goal.policies.iter();
-        let spreads = policies.any(|it| matches!(it.0, Policy::Balanced | Policy::LeastLoaded));
+        let spreads = self.spread.milli_calls_s >= MIN_MILLI_CALLS_S;
         let flows = self.instances.values().map(|it| it.milli_flows_s);
         let flows = flows
             .fold(0, u64::saturating_add)
@@ -238,16 +266,19 @@ impl Sums {
 
 #[cfg(test)]
 mod tests {
-    use control_model::usage::{LinkResponses, RefusedUsage};
+    use control_model::usage::{EnteringUsage, LinkResponses, RefusedUsage};
 
     use super::*;
-    use crate::measured::fixture::{Reports, inventory, of_shop, plain_shop};
+    use crate::measured::fixture::{
+        BALANCED, CLOSEST, Reports, calls, inventory, of_shop, plain_shop,
+    };
 
     fn responses(calls_s: u64, failures_s: u64, bucket: u8) -> Responses {
         Responses {
             milli_calls_s: calls_s * 1_000,
             milli_failures_s: failures_s * 1_000,
             times: vec![(bucket, calls_s * 1_000)],
+            ..Responses::default()
         }
     }
 
@@ -262,6 +293,7 @@ mod tests {
             responses,
             waiting: 1,
             ejections: BTreeMap::new(),
+            spills: [(Spill::Slow, 1)].into(),
         }
     }
 
@@ -288,6 +320,7 @@ mod tests {
         assert_eq!((summary.milli_calls_s, calls.degraded), (100_000, None));
         assert!(summary.median_us < Some(2_000) && summary.p99_us > Some(1_000_000));
         assert_eq!(calls.instances[0].responses, Some(summary));
+        assert_eq!(calls.instances[0].spills[&Spill::Slow], 2);
         let link = reports.read(&inventory).calls.links[&of_shop("client")][&of_shop("front")];
         assert_eq!(link, summary);
         let loads = reports.loads(&inventory);
@@ -341,15 +374,25 @@ mod tests {
         world.one(scale).unwrap();
         world.run(60);
         let inventory = inventory(&world);
-        let degraded = |milli_flows_s| {
-            let mut reports = Reports::idle();
+        let degraded = |mut reports: Reports, milli_flows_s| {
             reports.of("edge").backends.push(BackendUsage {
                 milli_flows_s,
                 ..row(&inventory, responses(20, 0, 20))
             });
             front(&inventory, &reports).degraded
         };
-        assert_eq!(degraded(0), Some(Degradation::KeptConnections(vec![1, 2])));
-        assert_eq!(degraded(20_000), None);
+        assert_eq!(degraded(Reports::calling(20), 20_000), None);
+        let kept = Degradation::KeptConnections(vec![1, 2]);
+        for (policy, want) in [(BALANCED, Some(kept)), (CLOSEST, None)] {
+            let linked = Reports::idle().link("edge", ("client", "front"), policy, 20);
+            assert_eq!(degraded(linked, 0), want);
+            let mut entering = Reports::idle();
+            entering.of("edge").entering.push(EnteringUsage {
+                service: of_shop("front"),
+                policy: Some(policy),
+                rate: calls(20),
+            });
+            assert_eq!(degraded(entering, 0), want);
+        }
     }
 }

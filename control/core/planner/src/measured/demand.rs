@@ -1,6 +1,6 @@
 //! The load on each service, with what is missing of it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use control_model::{
     name::{Name, ServiceName},
@@ -8,6 +8,7 @@ use control_model::{
 };
 
 use super::{
+    calls::hides_requests,
     inventory::{Health, Instance, Inventory, WARM_UP_MS},
     readings::Readings,
 };
@@ -34,15 +35,19 @@ pub(crate) struct Demand {
     pub(crate) cpu_milli: BTreeMap<u64, u64>,
     /// The mean of the ready ones among them, or else of all.
     pub(crate) mean_milli: Option<u64>,
-    /// Their sum without what may be spent on warming up.
+    /// Their sum without what may be spent on warming up. An ejected, idle instance counts like the others.
     pub(crate) load_milli: u64,
     /// True if an instance that should have a reading has none, if none serves, or if most of the use may be warm-up.
     pub(crate) lacks_cpu: bool,
     pub(crate) milli_calls_s: u64,
     /// True if calls may be uncounted, so that `milli_calls_s` is a lower bound.
     pub(crate) lacks_calls: bool,
+    /// The calls without the [doubtful](Self::milli_doubtful_s) ones.
+    pub(crate) milli_requests_s: u64,
     /// The calls of the last ten seconds or so, from all callers; `None` without any.
     pub(crate) responses: Option<ResponseSummary>,
+    /// The epochs of the instances that a node has ejected.
+    ejected: BTreeSet<u64>,
     /// Log time at which each instance first served, as far as this leader has seen, by epoch.
     first_ready_ms: BTreeMap<u64, u64>,
     /// Log time of the last interval with calls, or with callers that were not counted.
@@ -50,6 +55,27 @@ pub(crate) struct Demand {
 }
 
 impl Demand {
+    /// The part of `responses` that says nothing about the load: mere round trips, and errors beyond one for each other
+    /// call. Callers repeat quick errors at any rate, but a full service also sheds its excess with them.
+    pub(crate) fn milli_doubtful_s(&self) -> u64 {
+        let calls = self.responses.unwrap_or_default();
+        let untimed = if hides_requests(calls) {
+            calls.milli_untimed_s
+        } else {
+            0
+        };
+        let requests = calls.milli_calls_s.saturating_sub(untimed);
+        let others = requests.saturating_sub(calls.milli_errors_s);
+        untimed.saturating_add(calls.milli_errors_s.saturating_sub(others))
+    }
+
+    /// The calls, less the share that a part has of `responses`. The two cover different periods.
+    pub(crate) fn milli_calls_without(&self, milli_part_s: u64) -> u64 {
+        let all = self.responses.map_or(0, |it| it.milli_calls_s);
+        let product = u128::from(self.milli_calls_s) * u128::from(milli_part_s.min(all));
+        self.milli_calls_s - product.checked_div(all.into()).unwrap_or(0) as u64
+    }
+
     /// Adds the CPU use of a service's instances, once its calls are known.
     fn add_cpu(&mut self, before: &Self, instances: &[Instance], readings: &Readings, now_ms: u64) {
         let age_ms = |since_ms: u64| now_ms.saturating_sub(since_ms);
@@ -76,6 +102,7 @@ impl Demand {
                         age_ms,
                         is_ready: instance.health == Health::Ready,
                         has_failed: first_ms != serving_ms,
+                        is_ejected: self.ejected.contains(&epoch),
                     });
                 }
                 None => {
@@ -83,6 +110,7 @@ impl Demand {
                 }
             }
         }
+        let idle = remove_idle_ejected(&mut uses);
         let is_any_ready = uses.iter().any(|it| it.is_ready);
         let typical = uses.iter().filter(|it| it.is_ready || !is_any_ready);
         self.mean_milli = sum(typical.clone()).checked_div(typical.count() as u64);
@@ -98,6 +126,8 @@ impl Demand {
             None => sum(uses.iter().max_by_key(|it| it.age_ms)),
         };
         self.lacks_cpu |= self.load_milli < sum(&uses) / 2;
+        // The scaler takes every replica for capacity, but these offer none.
+        self.load_milli += self.load_milli * idle / uses.len().max(1) as u64;
     }
 }
 
@@ -108,6 +138,15 @@ struct CpuUse {
     is_ready: bool,
     /// True if it has been unready since then.
     has_failed: bool,
+    is_ejected: bool,
+}
+
+/// Removes the ejected instances that use less than the mean of those that take calls, and returns their number.
+fn remove_idle_ejected(uses: &mut Vec<CpuUse>) -> u64 {
+    let called = uses.iter().filter(|it| it.is_ready && !it.is_ejected);
+    let mean_milli = sum(called.clone()) / called.count().max(1) as u64;
+    let idle = uses.extract_if(.., |it| it.is_ejected && it.milli < mean_milli);
+    idle.count() as u64
 }
 
 fn sum<'a>(uses: impl IntoIterator<Item = &'a CpuUse>) -> u64 {
@@ -126,12 +165,12 @@ impl Demands {
         let is_silent = |it: &Name| inventory.reachable.contains(it) && !readings.counts(it);
         let mut demands = BTreeMap::new();
         for (service, _) in inventory.services() {
+            let calls = readings.calls.services.get(&service);
+            let called = calls.into_iter().flat_map(|it| &it.instances);
+            let ejected = called.filter(|it| !it.ejections.is_empty());
             let mut demand = Demand {
-                responses: readings
-                    .calls
-                    .services
-                    .get(&service)
-                    .and_then(|it| it.responses),
+                responses: calls.and_then(|it| it.responses),
+                ejected: ejected.map(|it| it.epoch).collect(),
                 ..Demand::default()
             };
             for instance in inventory.instances(&service) {
@@ -156,12 +195,13 @@ impl Demands {
         let (unknown, now_ms) = (Demand::default(), inventory.now_ms);
         for (service, demand) in &mut demands {
             let before = self.0.get(service);
-            let calls = before.filter(|it| !it.lacks_calls);
-            let calls = calls.map(|it| it.milli_calls_s);
+            let counted = before.filter(|it| !it.lacks_calls);
             let before = before.unwrap_or(&unknown);
             let is_called = demand.milli_calls_s > 0 || demand.lacks_calls;
             demand.called_ms = is_called.then_some(now_ms).or(before.called_ms);
-            demand.milli_calls_s = blend(calls, demand.milli_calls_s);
+            let requests = demand.milli_calls_without(demand.milli_doubtful_s());
+            demand.milli_requests_s = blend(counted.map(|it| it.milli_requests_s), requests);
+            demand.milli_calls_s = blend(counted.map(|it| it.milli_calls_s), demand.milli_calls_s);
             demand.lacks_calls |= demand.ready == 0;
             demand.lacks_cpu = demand.ready == 0;
             demand.add_cpu(before, inventory.instances(service), readings, now_ms);

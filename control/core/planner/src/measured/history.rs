@@ -9,7 +9,7 @@ use super::Calls;
 
 pub const STEP_MS: u64 = 30_000;
 pub const WINDOW_MS: u64 = 3_600_000;
-/// A step keeps the busiest services, which bounds an hour to about 25 MB.
+/// A step keeps the busiest services, which bounds an hour to about 35 MB.
 const MAX_SERVICES: usize = 2_000;
 /// The steps that one lead sends another at a time.
 const PAGE_STEPS: usize = 8;
@@ -80,6 +80,9 @@ impl Sampler {
                 *sum = ResponseSummary {
                     milli_calls_s: sum.milli_calls_s.saturating_add(it.milli_calls_s),
                     milli_failures_s: sum.milli_failures_s.saturating_add(it.milli_failures_s),
+                    milli_errors_s: sum.milli_errors_s.saturating_add(it.milli_errors_s),
+                    milli_untimed_s: sum.milli_untimed_s.saturating_add(it.milli_untimed_s),
+                    milli_opaque_s: sum.milli_opaque_s.saturating_add(it.milli_opaque_s),
                     median_us: sum.median_us.max(it.median_us),
                     p99_us: sum.p99_us.max(it.p99_us),
                 };
@@ -95,6 +98,10 @@ impl Sampler {
         for (_, sum) in &mut sums {
             sum.milli_calls_s /= self.readings;
             sum.milli_failures_s /= self.readings;
+            sum.milli_errors_s /= self.readings;
+            sum.milli_untimed_s /= self.readings;
+            sum.milli_opaque_s /= self.readings;
+            sum.drop_partial_times();
         }
         sums.into_iter().collect()
     }

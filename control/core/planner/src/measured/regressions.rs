@@ -242,6 +242,7 @@ fn baseline(samples: &VecDeque<Option<ResponseSummary>>) -> Option<ResponseSumma
         milli_failures_s: quartile(|it| Some(it.milli_failures_s))?,
         median_us: quartile(|it| it.median_us),
         p99_us: quartile(|it| it.p99_us),
+        ..ResponseSummary::default()
     })
 }
 

@@ -48,6 +48,7 @@ fn link(measurements: &Measurements) -> Option<(Rate, PolicyName)> {
 fn entering(mut reports: Reports, cluster: &str, service: &str) -> Reports {
     reports.of(cluster).entering.push(EnteringUsage {
         service: of_shop(service),
+        policy: None,
         rate: calls(30),
     });
     reports
@@ -67,6 +68,19 @@ fn traffic_and_cpu_count_after_a_minute() {
         [(name("fog"), calls(30))].into()
     );
     assert_eq!(of_app(&first).cpu_milli, [(name("front"), 77)].into());
+}
+
+#[test]
+fn a_service_stays_untimed_for_placement_until_all_its_calls_are_timed() {
+    let (inventory, mut smoother) = (inventory(&plain_shop()), Smoother::default());
+    for (all, untimed, want) in [(50, 5, 0), (50, 50, 1), (0, 0, 1), (50, 5, 1), (50, 0, 0)] {
+        let mut readings = Readings::default();
+        let front = readings.calls.services.entry(of_shop("front")).or_default();
+        let responses = front.responses.get_or_insert_default();
+        (responses.milli_calls_s, responses.milli_untimed_s) = (all * 1_000, untimed * 1_000);
+        let measured = of_app(&smoother.step(&inventory, &readings));
+        assert_eq!(measured.untimed.len(), want, "{untimed} of {all}");
+    }
 }
 
 #[test]

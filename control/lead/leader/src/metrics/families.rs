@@ -54,19 +54,19 @@ families! {
     DEGRADED: "weft_lead_service_degraded" "gauge" ["service", "reason"]
         "A degraded service (always 1): `failing_calls`, `ejected` or `kept_connections`; exported by the leader only, like the next seven.";
     LINK_CALLS: "weft_lead_link_calls_per_second" "gauge" ["from", "to"]
-        "Calls from one service to another that were answered or failed in the last ten seconds.";
+        "Calls from one service to another that were answered or failed in the last ten seconds; round trips in HTTP/2, gRPC and streams.";
     LINK_FAILURES: "weft_lead_link_failures_per_second" "gauge" ["from", "to"]
-        "Connections among them that were refused, or ended without any response.";
+        "Calls among them that were refused, ended without any response, or got a 5xx status in plain HTTP/1.";
     LINK_TIME: "weft_lead_link_response_seconds" "gauge" ["from", "to", "percentile"]
-        "Their response time at the caller, at the percentiles 50 and 99.";
+        "Their response time at the caller, at the percentiles 50 and 99; absent if it is not measured.";
     INSTANCE_CALLS: "weft_lead_instance_calls_per_second" "gauge" ["service", "instance", "epoch"]
-        "Calls to an instance that were answered or failed in the last ten seconds.";
+        "Calls to an instance that were answered or failed in the last ten seconds; round trips in HTTP/2, gRPC and streams.";
     INSTANCE_FAILURES: "weft_lead_instance_failures_per_second" "gauge" ["service", "instance", "epoch"]
-        "Connections among them that were refused, or ended without any response.";
+        "Calls among them that were refused, ended without any response, or got a 5xx status in plain HTTP/1.";
     INSTANCE_TIME: "weft_lead_instance_response_seconds" "gauge" ["service", "instance", "epoch", "percentile"]
-        "Their response time at the callers, at the percentiles 50 and 99.";
+        "Their response time at the callers, at the percentiles 50 and 99; absent if it is not measured.";
     EJECTIONS: "weft_lead_instance_ejecting_nodes" "gauge" ["service", "instance", "epoch", "reason"]
-        "Calling nodes that have ejected an instance: `refusing`, `silent` or `lossy`.";
+        "Calling nodes that have ejected an instance: `refusing`, `silent`, `lossy` or `erroring`.";
     CERTIFICATE: "weft_lead_certificate_left_seconds" "gauge" []
         "Time until this lead's TLS certificate expires.";
 }

@@ -190,6 +190,7 @@ fn predicate(service: &ServiceHealth, condition: &Condition, now_ms: u64) -> Str
         Code::PortClosed => "has a closed port",
         Code::Volume => "may lack data that it has had",
         Code::Degraded => "is degraded",
+        Code::NotMeasured => "cannot autoscale as its goal says",
     }
     .to_owned()
 }

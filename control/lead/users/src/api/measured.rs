@@ -8,7 +8,7 @@ use axum::{
 };
 use control_api::http::{
     Autoscaler, CallSeries, CallStep, Cause, DeclaredLink, Ejection, Forecast, InstanceLoad,
-    InstanceUsage, Link, List, PathLoss, ReadQuery, Responses, ServiceLoad, Traffic,
+    InstanceUsage, Link, List, PathLoss, ReadQuery, Responses, ServiceLoad, Spill, Traffic,
 };
 use control_model::{
     feature::Feature,
@@ -163,6 +163,8 @@ fn responses(summary: ResponseSummary) -> Responses {
         milli_calls_s: summary.milli_calls_s,
         milli_failures_s: summary.milli_failures_s,
         is_failing: control_planner::measured::failing_percent(summary).is_some(),
+        is_untimed: summary.is_untimed(),
+        is_opaque: summary.is_opaque(),
         median_us: summary.median_us,
         p99_us: summary.p99_us,
     }
@@ -173,6 +175,10 @@ fn instance_load(service: &ServiceName, calls: &InstanceCalls) -> InstanceLoad {
         reason: cause(reason),
         nodes,
     });
+    let spills = calls.spills.iter().map(|(reason, &nodes)| Spill {
+        reason: cause(reason),
+        nodes,
+    });
     InstanceLoad {
         slot: service.slot(calls.number).to_string(),
         epoch: calls.epoch,
@@ -180,6 +186,7 @@ fn instance_load(service: &ServiceName, calls: &InstanceCalls) -> InstanceLoad {
         responses: calls.responses.map(responses),
         waiting: calls.waiting,
         ejections: ejections.collect(),
+        spills: spills.collect(),
     }
 }
 

@@ -82,12 +82,12 @@ impl Model {
         let mut demand = Demand::default();
         demand.ready = ready as u32;
         demand.milli_calls_s = calls as u64 * 100;
-        // A timeout counts as an answer, like a 503 does: the harder case.
+        // A timeout counts as an answer, like a 503 under TLS does: the harder case.
         demand.responses = (calls > 0).then(|| ResponseSummary {
             milli_calls_s: demand.milli_calls_s,
-            milli_failures_s: 0,
             median_us: percentile_us(50),
             p99_us: percentile_us(99),
+            ..ResponseSummary::default()
         });
         demand
     }

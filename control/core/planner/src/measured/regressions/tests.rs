@@ -66,6 +66,7 @@ impl Scene {
                 milli_failures_s: rate * failed * 10,
                 median_us: Some(median_ms * 1_000),
                 p99_us: Some(p99_ms * 1_000),
+                ..ResponseSummary::default()
             }),
             ..ServiceLoad::default()
         };
