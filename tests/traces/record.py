@@ -114,7 +114,8 @@ def record_isolated(name: str) -> bool:
     with tempfile.TemporaryDirectory() as folder:
         os.chmod(folder, 0o755)
         unshare = ["unshare", "--net", "--ipc", "--pid", "--kill-child", "--mount-proc"]
-        return run([*unshare, sys.executable, "-B", __file__, "--inside", name], cwd=folder).returncode == 0
+        command = [*unshare, sys.executable, "-B", __file__, "--inside", name]
+        return run(command, cwd=folder, check=False).returncode == 0
 
 
 if sys.argv[1:2] == ["--inside"]:
