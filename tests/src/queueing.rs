@@ -3,7 +3,7 @@
 use std::{
     io,
     net::{Ipv6Addr, SocketAddr, TcpListener},
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
     thread::{self, JoinHandle},
     time::Duration,
 };
@@ -12,20 +12,24 @@ use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::TcpStream,
     runtime::{Builder, Runtime},
-    task::JoinSet,
-    time::{Instant, sleep_until, timeout},
+    time::{Instant, sleep_until},
 };
 use tokio_util::sync::CancellationToken;
-use weft_history::random::Random;
 
-use crate::{Netns, netns::NetnsError, wait_for};
+pub use self::{caller::Caller, protocol::Protocol};
+use crate::{Netns, netns::NetnsError};
+
+mod caller;
+mod protocol;
 
 /// A call fails after this time.
 pub const TIMEOUT: Duration = Duration::from_secs(2);
 /// A server drops the calls that would wait longer, so that it recovers soon.
 const MAX_QUEUE: Duration = Duration::from_secs(3);
-const REQUEST: &[u8] = b"GET / HTTP/1.0\r\n\r\n";
-const RESPONSE: &[u8] = b"HTTP/1.0 200 OK\r\nContent-Length: 0\r\n\r\n";
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
 
 fn runtime() -> io::Result<Runtime> {
     Builder::new_current_thread().enable_all().build()
@@ -44,6 +48,30 @@ struct Queue {
     time: Duration,
     free: Instant,
     calls: u64,
+    is_failing: bool,
+}
+
+/// A server's reaction to a request.
+enum Reply {
+    At(Instant),
+    Error,
+    Never,
+}
+
+impl Queue {
+    fn admit(&mut self, now: Instant) -> Reply {
+        self.calls += 1;
+        if self.is_failing {
+            return Reply::Error;
+        }
+        match self.free.max(now).checked_add(self.time) {
+            Some(done) if done < now + MAX_QUEUE => {
+                self.free = done;
+                Reply::At(done)
+            }
+            _ => Reply::Never,
+        }
+    }
 }
 
 impl QueueServer {
@@ -52,22 +80,39 @@ impl QueueServer {
     /// # Errors
     /// When the port is taken.
     pub fn start(netns: &Netns, port: u16, time: Duration, delay: Duration) -> io::Result<Self> {
-        let listener = netns.run(|| TcpListener::bind((Ipv6Addr::UNSPECIFIED, port)))?;
-        listener.set_nonblocking(true)?;
+        Self::start_on(&[(netns, port)], Protocol::Plain, time, delay)
+    }
+
+    /// As [`Self::start`], with one queue behind ports in several namespaces.
+    ///
+    /// # Errors
+    /// When a port is taken.
+    pub fn start_on(
+        ports: &[(&Netns, u16)],
+        protocol: Protocol,
+        time: Duration,
+        delay: Duration,
+    ) -> io::Result<Self> {
         let (runtime, stop, free) = (runtime()?, CancellationToken::new(), Instant::now());
-        let listener = runtime.block_on(async { tokio::net::TcpListener::from_std(listener) })?;
         let queue = Arc::new(Mutex::new(Queue {
             time,
             free,
             calls: 0,
+            is_failing: false,
         }));
-        let shared = queue.clone();
-        let serve = stop.clone().run_until_cancelled_owned(async move {
-            while let Ok((stream, _)) = listener.accept().await {
-                tokio::spawn(respond(stream, shared.clone(), delay));
-            }
-        });
-        let thread = Some(thread::spawn(move || _ = runtime.block_on(serve)));
+        for &(netns, port) in ports {
+            let listener = netns.run(|| TcpListener::bind((Ipv6Addr::UNSPECIFIED, port)))?;
+            listener.set_nonblocking(true)?;
+            let _context = runtime.enter();
+            let (listener, queue) = (tokio::net::TcpListener::from_std(listener)?, queue.clone());
+            runtime.spawn(async move {
+                while let Ok((stream, _)) = listener.accept().await {
+                    tokio::spawn(respond(stream, protocol, queue.clone(), delay));
+                }
+            });
+        }
+        let stopped = stop.clone().cancelled_owned();
+        let thread = Some(thread::spawn(move || runtime.block_on(stopped)));
         Ok(Self {
             queue,
             stop,
@@ -77,22 +122,18 @@ impl QueueServer {
 
     /// [`Duration::MAX`] makes it hang.
     pub fn set_time(&self, time: Duration) {
-        self.queue
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .time = time;
+        lock(&self.queue).time = time;
+    }
+
+    /// Makes it respond with status 500 at once.
+    pub fn fail(&self) {
+        lock(&self.queue).is_failing = true;
     }
 
     /// The requests since this was last asked.
     #[must_use]
     pub fn take_calls(&self) -> u64 {
-        std::mem::take(
-            &mut self
-                .queue
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner)
-                .calls,
-        )
+        std::mem::take(&mut lock(&self.queue).calls)
     }
 }
 
@@ -104,31 +145,29 @@ impl Drop for QueueServer {
 }
 
 async fn respond(
-    mut stream: TcpStream,
+    stream: TcpStream,
+    protocol: Protocol,
     queue: Arc<Mutex<Queue>>,
     delay: Duration,
 ) -> io::Result<()> {
-    let mut request = [0; 1_024];
-    if stream.read(&mut request).await? == 0 {
-        return Ok(());
-    }
-    let done = {
-        let (mut queue, now) = (
-            queue.lock().unwrap_or_else(PoisonError::into_inner),
-            Instant::now(),
-        );
-        queue.calls += 1;
-        let done = queue.free.max(now).checked_add(queue.time);
-        done.filter(|it| *it < now + MAX_QUEUE)
-            .inspect(|it| queue.free = *it)
-    };
-    match done {
-        Some(done) => {
-            sleep_until(done + delay).await;
-            stream.write_all(RESPONSE).await
+    let (mut stream, mut request) = (protocol.accept(stream).await?, [0; 1_024]);
+    while stream.read(&mut request).await? > 0 {
+        let reply = lock(&queue).admit(Instant::now());
+        let response = match reply {
+            Reply::At(done) => {
+                sleep_until(done + delay).await;
+                protocol.response("200 OK")
+            }
+            Reply::Error => protocol.response("500 Internal Server Error"),
+            Reply::Never => continue,
+        };
+        stream.write_all(response.as_bytes()).await?;
+        stream.flush().await?;
+        if protocol == Protocol::Plain {
+            break;
         }
-        None => stream.read(&mut request).await.map(drop),
     }
+    Ok(())
 }
 
 /// Each call's start within its run, and its time; [`TIMEOUT`] if it failed.
@@ -158,18 +197,9 @@ impl Calls {
     }
 }
 
-async fn once(to: SocketAddr) -> Duration {
-    let (start, mut response) = (Instant::now(), [0; 12]);
-    let call = async {
-        let mut stream = TcpStream::connect(to).await?;
-        stream.write_all(REQUEST).await?;
-        stream.read_exact(&mut response).await
-    };
-    let is_answered = matches!(timeout(TIMEOUT, call).await, Ok(Ok(_)));
-    if is_answered && response.ends_with(b" 200") {
-        start.elapsed()
-    } else {
-        TIMEOUT
+impl FromIterator<Self> for Calls {
+    fn from_iter<T: IntoIterator<Item = Self>>(runs: T) -> Self {
+        Self(runs.into_iter().flat_map(|it| it.0).collect())
     }
 }
 
@@ -184,25 +214,7 @@ pub fn call(
     time: Duration,
     seed: u64,
 ) -> io::Result<Calls> {
-    let (mut random, start, mut due) = (Random::new(seed), Instant::now(), Duration::ZERO);
-    let calls = async move {
-        let mut calls = JoinSet::new();
-        while due < time {
-            sleep_until(start + due).await;
-            calls.spawn(async move { (due, once(to).await) });
-            let uniform = random.within(1, 1 << 30) as f64 / f64::from(1 << 30);
-            due += Duration::from_secs_f64(-uniform.ln() / rate);
-        }
-        Calls(calls.join_all().await)
-    };
-    from.run(|| Ok(runtime()?.block_on(calls)))
-}
-
-/// Waits until a call succeeds.
-pub fn wait_served(from: &Netns, to: SocketAddr) {
-    wait_for("a server responds", Duration::from_secs(30), || {
-        from.run(|| (runtime().ok()?.block_on(once(to)) < TIMEOUT).then_some(()))
-    });
+    Ok(Caller::new(from, to, Protocol::Plain)?.run(rate, time, seed))
 }
 
 /// Drops this percentage of the packets to and from a TCP port of `netns`, in place of what it dropped before.

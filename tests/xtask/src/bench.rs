@@ -67,7 +67,7 @@ pub(crate) struct BenchArgs {
 enum Bench {
     /// A VIP on one node against the direct veth route, iptables and nftables.
     Vip,
-    /// A slow, a hung, an overloaded and a lossy backend behind a VIP, HAProxy and nftables; the CPU added per call.
+    /// A slow, hung, overloaded, lossy or failing backend behind a VIP, HAProxy and nftables; the CPU added per call.
     Balance,
     /// Nanoseconds per packet of each program, IPv6 against IPv4; small datagrams against the direct route.
     Datapath,

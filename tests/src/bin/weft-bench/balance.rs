@@ -1,23 +1,28 @@
 //! `balance`: three servers, the first of which gets a fault, behind a VIP, HAProxy and nftables' random choice.
 //!
-//! The servers mostly wait, so all faults and balancers of a round run side by side, on servers of their own and with the
-//! same arrivals. Each round starts with balancers that know nothing.
+//! The servers mostly wait, so several scenarios run side by side. Each balancer has servers of its own and gets the same
+//! arrivals. Each round starts with balancers that know nothing.
+//!
+//! With several calling nodes, a server listens on each of them and has one queue. The balancers then compete for it without
+//! knowing of each other, and none pays for a tunnel.
 
 use std::{
-    net::{Ipv4Addr, SocketAddr},
-    path::Path,
+    collections::BTreeMap,
+    path::{Path, PathBuf},
     thread,
-    time::{Duration, Instant},
+    time::Instant,
 };
 
 use anyhow::{Context, Result};
-use ebpf_common::addr::Policy;
-use weft_tests::{
-    Netns,
-    queueing::{self, Calls, QueueServer},
-};
+use clap::Args;
+use rustix::process::{Resource, getrlimit, setrlimit};
+use weft_tests::Netns;
 
-use self::haproxy::Haproxy;
+pub(crate) use self::scenario::Scenario;
+use self::{
+    haproxy::Haproxy,
+    scenario::{DISTANCE, Fault, Target},
+};
 use crate::{
     case::{self, Case},
     control::WEFT,
@@ -28,6 +33,7 @@ use crate::{
 };
 
 mod haproxy;
+mod scenario;
 
 pub(crate) const HAPROXY: &str = "haproxy leastconn";
 const NFTABLES: &str = "nftables random";
@@ -37,99 +43,85 @@ pub(crate) const ADDED_CPU: [(Metric, &str); 2] = [
     (Metric::ConnectionsOneCpu, "cpu_new"),
 ];
 
-const CALLS_PER_SECOND: f64 = 100.0;
-/// The fault begins after the first time, and the calls of the third count.
-const HEALTHY: Duration = Duration::from_secs(3);
-const SETTLING: Duration = Duration::from_secs(10);
-const COUNTED: Duration = Duration::from_secs(8);
-const SERVICE_TIME: Duration = Duration::from_millis(5);
-/// The round trip to the second and third server of [`Fault::Overloaded`]. They add it to each response.
-const DISTANCE: Duration = Duration::from_millis(20);
-/// The port of the first server of the first fault; each fault has ten.
-const PORT: u16 = 6_000;
+/// The number of scenarios that run side by side. Their pods fit into a node's block of 32 addresses.
+const BATCH: usize = 8;
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Fault {
-    /// It takes twenty times as long.
-    Slow,
-    /// It accepts connections, and never responds.
-    Hung,
-    /// It is the nearest, and all three take so long that one can do two thirds of the calls.
-    Overloaded,
-    /// 30 % of the packets to and from it are dropped.
-    Lossy,
+#[derive(Debug, Args)]
+pub(crate) struct Balance {
+    /// The program to compare with.
+    #[arg(long, value_name = "FILE")]
+    haproxy: PathBuf,
+    /// Only these scenarios, and no CPU time.
+    #[arg(long, value_delimiter = ',', value_parser = Scenario::ALL.map(|it| it.name))]
+    only: Vec<String>,
 }
 
-impl Fault {
-    const ALL: [Self; 4] = [Self::Slow, Self::Hung, Self::Overloaded, Self::Lossy];
-
-    /// The metrics of failed calls and of the 99th percentile.
-    pub(crate) const fn metrics(self) -> [&'static str; 2] {
-        match self {
-            Self::Slow => ["slow_failed", "slow_p99"],
-            Self::Hung => ["hung_failed", "hung_p99"],
-            Self::Overloaded => ["overload_failed", "overload_p99"],
-            Self::Lossy => ["lossy_failed", "lossy_p99"],
+impl Balance {
+    pub(crate) fn measure(
+        &self,
+        binaries: &Path,
+        rounds: Rounds,
+        figures: &mut Figures,
+    ) -> Result<()> {
+        // The waiting calls of a batch can exceed the usual 1,024 descriptors.
+        let mut limit = getrlimit(Resource::Nofile);
+        limit.current = limit.maximum;
+        setrlimit(Resource::Nofile, limit).context("failed to raise the limit of open files")?;
+        let mut scenarios = Scenario::ALL.to_vec();
+        if self.only.is_empty() {
+            added_cpu(binaries, &self.haproxy, rounds, figures)?;
+        } else {
+            scenarios.retain(|it| self.only.iter().any(|name| name == it.name));
         }
-    }
-
-    const fn port(self) -> u16 {
-        PORT + 10 * self as u16
-    }
-
-    const fn policy(self) -> Policy {
-        match self {
-            Self::Overloaded => Policy::Closest,
-            _ => Policy::LeastLoaded,
+        let (mut nodes, random) = (Vec::new(), nftables()?);
+        while scenarios.iter().any(|it| it.nodes > nodes.len()) {
+            nodes.push((Vips::start(binaries)?, Case::direct()?));
         }
+        rounds.each(|round| {
+            for batch in scenarios.chunks(BATCH) {
+                let (mut targets, mut proxies) = (Vec::new(), Vec::new());
+                for (number, (vips, proxied)) in nodes.iter_mut().enumerate() {
+                    let own = Vec::from_iter(batch.iter().copied().filter(|it| it.nodes > number));
+                    if own.is_empty() {
+                        break;
+                    }
+                    let proxied = &*proxied;
+                    proxies.push(Haproxy::balancing(&self.haproxy, &proxied.nodes[0], &own)?);
+                    targets.extend(vips.targets(&own, round)?);
+                    targets.extend(own.iter().map(|it| target(HAPROXY, proxied, *it)));
+                }
+                let basic = batch.iter().filter(|it| it.is_basic());
+                targets.extend(basic.map(|it| target(NFTABLES, &random, *it)));
+                run_batch(&targets, round, figures)?;
+            }
+            Ok(())
+        })
     }
 }
 
-/// The namespace and port of each of three servers, and the way to them.
-struct Target<'a> {
-    balancer: &'static str,
-    fault: Fault,
-    servers: [(&'a Netns, u16); 3],
-    client: &'a Netns,
-    address: SocketAddr,
-}
-
-impl Target<'_> {
-    /// One round; returns the calls that count.
-    fn run(&self, seed: u64) -> Result<Calls> {
-        let (time, distance) = match self.fault {
-            Fault::Overloaded => (3 * SERVICE_TIME, DISTANCE),
-            _ => (SERVICE_TIME, Duration::ZERO),
-        };
-        let mut servers = Vec::new();
-        for ((netns, port), distance) in
-            self.servers
-                .into_iter()
-                .zip([Duration::ZERO, distance, distance])
-        {
-            servers.push(QueueServer::start(netns, port, time, distance)?);
-        }
-        let call = |rate, time| queueing::call(self.client, self.address, rate, time, seed);
-        let healthy = match self.fault {
-            Fault::Overloaded => CALLS_PER_SECOND / 4.0,
-            _ => CALLS_PER_SECOND,
-        };
-        // HAProxy's checks may have found no server yet.
-        queueing::wait_served(self.client, self.address);
-        call(healthy, HEALTHY)?;
-        let (netns, port) = self.servers[0];
-        match self.fault {
-            Fault::Slow => servers[0].set_time(20 * SERVICE_TIME),
-            Fault::Hung => servers[0].set_time(Duration::MAX),
-            Fault::Overloaded => {}
-            Fault::Lossy => queueing::lose(netns, port, 30)?,
-        }
-        let calls = call(CALLS_PER_SECOND, SETTLING + COUNTED)?;
-        if self.fault == Fault::Lossy {
-            queueing::lose(netns, port, 0)?;
-        }
-        Ok(calls.since(SETTLING))
+fn run_batch(targets: &[Target<'_>], round: usize, figures: &mut Figures) -> Result<()> {
+    let mut groups = BTreeMap::<_, Vec<_>>::new();
+    for target in targets {
+        let key = (target.scenario.name, target.balancer);
+        groups.entry(key).or_default().push(target);
     }
+    thread::scope(|scope| {
+        let runs = groups
+            .values()
+            .map(|it| scope.spawn(move || it[0].scenario.run(it, round)));
+        for ((&(name, balancer), group), run) in groups.iter().zip(Vec::from_iter(runs)) {
+            let calls = run.join().expect("a run returns its errors")?;
+            let (percent, p99_ms) = (
+                100.0 * calls.failed_share(),
+                calls.p99().as_secs_f64() * 1e3,
+            );
+            eprintln!("{name:<15} {balancer:<18} {percent:5.1} % failed, p99 {p99_ms:6.1} ms");
+            let [failed, p99] = group[0].scenario.metrics.map(|it| series(it, balancer));
+            figures.push(failed, "%", percent);
+            figures.push(p99, "ms", p99_ms);
+        }
+        Ok(())
+    })
 }
 
 /// One node whose table puts the servers of [`Fault::Overloaded`] at a distance.
@@ -146,30 +138,33 @@ impl Vips {
         node.ip("link set up1 up")?;
         let machine = Machine::start_far_from(node, binaries, (2, DISTANCE))?;
         machine.attach(&client, &mesh::caller())?;
-        let mut servers = Vec::new();
-        for _ in 0..3 * Fault::ALL.len() {
-            let pod = case::pod("balance")?;
-            let addresses = machine.attach(&pod, "")?;
-            servers.push((pod, addresses));
-        }
         Ok(Self {
             machine,
             client,
-            servers,
+            servers: Vec::new(),
         })
     }
 
     /// Declares new services over the same pods.
-    fn targets(&mut self, round: usize) -> Result<Vec<Target<'_>>> {
+    fn targets(&mut self, scenarios: &[Scenario], round: usize) -> Result<Vec<Target<'_>>> {
+        while self.servers.len() < 3 * scenarios.len() {
+            let pod = case::pod("balance")?;
+            let addresses = self.machine.attach(&pod, "")?;
+            self.servers.push((pod, addresses));
+        }
         let (mut services, mut targets) = (Vec::new(), Vec::new());
-        for (fault, servers) in Fault::ALL.into_iter().zip(self.servers.as_chunks::<3>().0) {
-            let far = if fault == Fault::Overloaded { 2 } else { 1 };
+        for (&scenario, servers) in scenarios.iter().zip(self.servers.as_chunks::<3>().0) {
+            let far = if scenario.fault == Fault::Overloaded {
+                2
+            } else {
+                1
+            };
             let backends = [1, far, far].into_iter().zip(servers.iter().map(|it| it.1));
-            let number = (1 + round * Fault::ALL.len() + fault as usize) as u32;
+            let number = 1 + scenario.serial(round) as u32;
             let service = mesh::service(
                 number,
-                fault.policy(),
-                &[fault.port()],
+                scenario.policy(),
+                &[scenario.port()],
                 &Vec::from_iter(backends),
             );
             let address = service.vips[0]
@@ -178,10 +173,10 @@ impl Vips {
             services.push(service);
             targets.push(Target {
                 balancer: WEFT,
-                fault,
-                servers: servers.each_ref().map(|it| (&it.0, fault.port())),
+                scenario,
+                servers: servers.each_ref().map(|it| (&it.0, scenario.port())),
                 client: &self.client,
-                address: (address, fault.port()).into(),
+                address: (address, scenario.port()).into(),
             });
         }
         self.machine.declare(services, &[])?;
@@ -189,20 +184,20 @@ impl Vips {
     }
 }
 
-/// The targets of a case whose node balances over three ports of its server.
-fn targets<'a>(balancer: &'static str, case: &'a Case, address: Ipv4Addr) -> [Target<'a>; 4] {
-    Fault::ALL.map(|fault| Target {
+/// The target of a case whose node balances over three ports of its server.
+fn target<'a>(balancer: &'static str, case: &'a Case, scenario: Scenario) -> Target<'a> {
+    Target {
         balancer,
-        fault,
-        servers: [0, 1, 2].map(|it| (&case.server, fault.port() + it)),
+        scenario,
+        servers: [0, 1, 2].map(|it| (&case.server, scenario.port() + it)),
         client: &case.client,
-        address: (address, fault.port()).into(),
-    })
+        address: (haproxy::NODE, scenario.port()).into(),
+    }
 }
 
 fn nftables() -> Result<Case> {
     let case = Case::direct()?;
-    let rules = Fault::ALL.map(Fault::port).map(|port| {
+    let rules = Scenario::ALL.map(Scenario::port).map(|port| {
         let choices = [0, 1, 2].map(|it| format!("{it} : {} . {}", haproxy::SERVER, port + it));
         let choices = choices.join(", ");
         format!("tcp dport {port} dnat ip addr . port to numgen random mod 3 map {{ {choices} }};")
@@ -214,35 +209,6 @@ fn nftables() -> Result<Case> {
     );
     case.nodes[0].succeed("nft", &[&table])?;
     Ok(case)
-}
-
-pub(crate) fn measure(
-    binaries: &Path,
-    haproxy: &Path,
-    rounds: Rounds,
-    figures: &mut Figures,
-) -> Result<()> {
-    added_cpu(binaries, haproxy, rounds, figures)?;
-    let (mut vips, proxied, random) = (Vips::start(binaries)?, Case::direct()?, nftables()?);
-    rounds.each(|round| {
-        let _haproxy =
-            Haproxy::balancing(haproxy, &proxied.nodes[0], &Fault::ALL.map(Fault::port))?;
-        let mut all = vips.targets(round)?;
-        all.extend(targets(HAPROXY, &proxied, haproxy::NODE));
-        all.extend(targets(NFTABLES, &random, haproxy::NODE));
-        thread::scope(|scope| {
-            let runs = all
-                .iter()
-                .map(|it| scope.spawn(move || it.run(round as u64)));
-            for (target, run) in all.iter().zip(Vec::from_iter(runs)) {
-                let calls = run.join().expect("a run returns its errors")?;
-                let [failed, p99] = target.fault.metrics().map(|it| series(it, target.balancer));
-                figures.push(failed, "%", 100.0 * calls.failed_share());
-                figures.push(p99, "ms", calls.p99().as_secs_f64() * 1e3);
-            }
-            Ok(())
-        })
-    })
 }
 
 const fn series(metric: &'static str, case: &'static str) -> Series {

@@ -13,7 +13,7 @@ use weft_testkit::steal::CpuTime;
 use crate::{
     agents::{Agents, console::Console},
     awake::IdleLoops,
-    balance,
+    balance::{self, Balance},
     case::{self, Case},
     control::{self, Control},
     figures::{Figures, Series},
@@ -72,12 +72,8 @@ pub(crate) struct Bench {
 enum Name {
     /// A VIP on one node.
     Vip,
-    /// A slow, a hung, an overloaded and a lossy backend.
-    Balance {
-        /// The program to compare with.
-        #[arg(long, value_name = "FILE")]
-        haproxy: PathBuf,
-    },
+    /// A backend in distress, with plain HTTP, TLS, kept connections and three calling nodes.
+    Balance(Balance),
     /// Nanoseconds per packet of each program.
     Datapath,
     /// A VIP on another node.
@@ -105,7 +101,7 @@ impl Name {
     fn is_pinned(&self) -> bool {
         match self {
             Self::Vip | Self::Datapath | Self::Tunnel { .. } | Self::Table => true,
-            Self::Balance { .. }
+            Self::Balance(_)
             | Self::Control(_)
             | Self::Agents(_)
             | Self::Loss(_)
@@ -147,7 +143,7 @@ impl Bench {
         let _awake = self.name.is_pinned().then(IdleLoops::keep).transpose()?;
         let measured = match &self.name {
             Name::Vip => self.vip()?,
-            Name::Balance { haproxy } => self.balance(haproxy)?,
+            Name::Balance(balance) => self.balance(balance)?,
             Name::Datapath => self.datapath()?,
             Name::Tunnel { wireguard_go } => self.tunnel(wireguard_go)?,
             Name::Table => self.table()?,
@@ -160,7 +156,7 @@ impl Bench {
         let report = Report {
             bench: match self.name {
                 Name::Vip => "vip",
-                Name::Balance { .. } => "balance",
+                Name::Balance(_) => "balance",
                 Name::Datapath => "datapath",
                 Name::Tunnel { .. } => "tunnel",
                 Name::Table => "table",
@@ -277,9 +273,9 @@ impl Bench {
         })
     }
 
-    fn balance(&self, haproxy: &Path) -> Result<BenchResult> {
+    fn balance(&self, balance: &Balance) -> Result<BenchResult> {
         let mut figures = Figures::default();
-        balance::measure(&self.binaries, haproxy, self.rounds(), &mut figures)?;
+        balance.measure(&self.binaries, self.rounds(), &mut figures)?;
         Ok(BenchResult {
             figures,
             reference: |series| Series {
@@ -291,7 +287,7 @@ impl Bench {
                 },
                 ..series
             },
-            gates: gate::BALANCE.as_flattened(),
+            gates: &gate::BALANCE,
             place: String::new(),
         })
     }

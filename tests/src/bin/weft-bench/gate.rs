@@ -2,11 +2,13 @@
 //!
 //! A gate passes when the end of its 95 % interval that is nearer to the bound does.
 
+use std::sync::LazyLock;
+
 use serde::Serialize;
 
 use crate::{
     agents,
-    balance::{self, Fault},
+    balance::{self, Scenario},
     case, control,
     figures::{Figures, Interval, Series},
     load::{Family, Metric},
@@ -78,24 +80,24 @@ const UDP: Gate = Gate {
     ..at_least(case::VIP, Metric::Datagrams, case::DIRECT, 0.95)
 };
 
-pub(crate) const BALANCE: &[[Gate; 2]] = &[
-    beside_haproxy(Fault::Slow),
-    beside_haproxy(Fault::Hung),
-    beside_haproxy(Fault::Overloaded),
-    beside_haproxy(Fault::Lossy),
-    [
-        by_haproxy(balance::ADDED_CPU[0].1, 0.25),
-        by_haproxy(balance::ADDED_CPU[1].1, 0.25),
-    ],
-];
-
-const fn beside_haproxy(fault: Fault) -> [Gate; 2] {
-    let [failed, p99] = fault.metrics();
-    [
-        weft(failed, GateBaseline::Nothing, Bound::AtMost(1.0)),
-        by_haproxy(p99, 1.2),
-    ]
-}
+pub(crate) static BALANCE: LazyLock<Vec<Gate>> = LazyLock::new(|| {
+    let mut gates = Vec::new();
+    for scenario in Scenario::ALL {
+        let [failed, p99] = scenario.metrics;
+        gates.push(if scenario.is_basic() {
+            weft(failed, GateBaseline::Nothing, Bound::AtMost(1.0))
+        } else {
+            weft(
+                failed,
+                GateBaseline::Case(balance::HAPROXY),
+                Bound::MoreAtMost(1.0),
+            )
+        });
+        gates.push(by_haproxy(p99, 1.2));
+    }
+    gates.extend(balance::ADDED_CPU.map(|it| by_haproxy(it.1, 0.25)));
+    gates
+});
 
 const fn by_haproxy(metric: &'static str, most: f64) -> Gate {
     weft(
@@ -436,6 +438,24 @@ mod tests {
             let verdicts = judge(CONTROL, &figures);
             let passed: Vec<_> = verdicts.iter().map(|verdict| verdict.passes).collect();
             assert_eq!(passed, passes, "{verdicts:?}");
+        }
+    }
+
+    #[test]
+    fn failures_may_exceed_those_of_haproxy_by_one_point() {
+        for (weft, passes) in [(50.0, true), (50.1, false)] {
+            let mut figures = Figures::default();
+            for (case, value) in [(control::WEFT, weft), (balance::HAPROXY, 49.0)] {
+                let series = Series {
+                    metric: "tls_errors_failed",
+                    family: Family::Ipv4,
+                    case,
+                };
+                figures.push(series, "%", value);
+            }
+            let verdicts = judge(&BALANCE, &figures);
+            assert_eq!(verdicts.len(), 1, "{verdicts:?}");
+            assert_eq!(verdicts[0].passes, passes, "{verdicts:?}");
         }
     }
 

@@ -25,13 +25,13 @@ impl Report {
     pub(crate) fn print(&self) {
         println!("{} on {}, {} rounds", self.bench, self.machine, self.rounds);
         println!(
-            "{:<24} {:<17} {:<5} {:>10} {:>10} {:>10} {:<7} {:>6} {:>6} {:>6}",
+            "{:<24} {:<21} {:<5} {:>10} {:>10} {:>10} {:<7} {:>6} {:>6} {:>6}",
             "CASE", "METRIC", "OVER", "MEDIAN", "MIN", "MAX", "UNIT", "RATIO", "LOW", "HIGH"
         );
         for row in &self.rows {
             let ratio = |value: Option<f64>| value.map_or("-".to_owned(), |v| format!("{v:.3}"));
             println!(
-                "{:<24} {:<17} {:<5} {:>10.2} {:>10.2} {:>10.2} {:<7} {:>6} {:>6} {:>6}",
+                "{:<24} {:<21} {:<5} {:>10.2} {:>10.2} {:>10.2} {:<7} {:>6} {:>6} {:>6}",
                 row.case,
                 row.metric,
                 row.family.name(),

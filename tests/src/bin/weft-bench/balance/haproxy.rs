@@ -10,13 +10,21 @@ use std::{
 
 use anyhow::Result;
 use tempfile::NamedTempFile;
-use weft_tests::{Netns, Process, wait_for};
+use weft_tests::{Netns, Process, queueing::Protocol, wait_for};
 
+use super::Scenario;
 use crate::load::CPUS;
 
 /// The pods' gateway, and the pod of the servers.
 pub(super) const NODE: Ipv4Addr = Ipv4Addr::new(169, 254, 1, 1);
 pub(super) const SERVER: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 2);
+
+/// Passive checks require active ones. The server's timeout is below the client's, so that a hang counts as an error.
+const HTTP_MODE: &str = " mode http\n option httpchk\n timeout server 1500ms\n timeout http-keep-alive 60s\n \
+    default-server check observe layer7 error-limit 3 on-error mark-down\n";
+/// The server's timeout is above the client's: only its open connections keep calls from a hung server.
+const TCP_MODE: &str = " mode tcp\n timeout server 5s\n \
+    default-server check observe layer4 error-limit 3 on-error mark-down\n";
 
 pub(super) struct Haproxy {
     _process: Process,
@@ -24,18 +32,20 @@ pub(super) struct Haproxy {
 }
 
 impl Haproxy {
-    /// Balances each port over that and the next two. It parses HTTP, without which it would not see a hung server, and
-    /// has active checks, which its passive ones require. Its timeouts are below the client's.
-    pub(super) fn balancing(program: &Path, node: &Netns, ports: &[u16]) -> Result<Self> {
-        let head = "global\n maxconn 4000\n nbthread 1\ndefaults\n mode http\n balance leastconn\n option httpchk\n \
-            option redispatch 1\n retries 2\n timeout connect 500ms\n timeout server 1500ms\n timeout client 5s\n \
-            default-server check observe layer7 error-limit 3 on-error mark-down\n";
-        let servers = |port: u16| {
-            [0, 1, 2]
-                .map(|it| format!(" server s{it} {SERVER}:{}\n", port + it))
-                .concat()
-        };
-        Self::start(program, node, head, ports, servers)
+    /// Balances each scenario's port over that and the next two. It parses plain HTTP, and passes TLS through.
+    pub(super) fn balancing(program: &Path, node: &Netns, scenarios: &[Scenario]) -> Result<Self> {
+        let head = "global\n maxconn 4000\n nbthread 1\ndefaults\n balance leastconn\n \
+            option redispatch 1\n retries 2\n timeout connect 500ms\n timeout client 5s\n";
+        let listeners = scenarios.iter().map(|scenario| {
+            let mode = match scenario.protocol {
+                Protocol::Plain | Protocol::Kept => HTTP_MODE,
+                Protocol::Tls => TCP_MODE,
+            };
+            let port = scenario.port();
+            let servers = [0, 1, 2].map(|it| format!(" server s{it} {SERVER}:{}\n", port + it));
+            (port, mode.to_owned() + &servers.concat())
+        });
+        Self::start(program, node, head, &Vec::from_iter(listeners))
     }
 
     /// Passes each port's bytes on in its cheapest mode, on the clients' CPU.
@@ -46,31 +56,27 @@ impl Haproxy {
             CPUS[0]
         );
         node.sysctl("ipv4.tcp_tw_reuse", "1")?;
-        Self::start(program, node, &head, ports, |port| {
-            format!(" server s {SERVER}:{port}\n")
-        })
+        let listeners = ports
+            .iter()
+            .map(|&port| (port, format!(" server s {SERVER}:{port}\n")));
+        Self::start(program, node, &head, &Vec::from_iter(listeners))
     }
 
     fn start(
         program: &Path,
         node: &Netns,
         head: &str,
-        ports: &[u16],
-        servers: impl Fn(u16) -> String,
+        listeners: &[(u16, String)],
     ) -> Result<Self> {
         let mut configuration = NamedTempFile::new()?;
         write!(configuration, "{head}")?;
-        for &port in ports {
-            write!(
-                configuration,
-                "listen p{port}\n bind :{port}\n{}",
-                servers(port)
-            )?;
+        for (port, settings) in listeners {
+            write!(configuration, "listen p{port}\n bind :{port}\n{settings}")?;
         }
         let mut command = Command::new(program);
         command.args(["-db", "-q", "-f"]).arg(configuration.path());
         let process = node.spawn(command.stdout(Stdio::null()))?;
-        for port in ports {
+        for (port, _) in listeners {
             let listening = format!(":{port:04X} 00000000:0000 0A");
             wait_for("HAProxy listens", Duration::from_secs(20), || {
                 let sockets = node.run(|| std::fs::read_to_string("/proc/thread-self/net/tcp"));
