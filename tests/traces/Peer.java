@@ -51,11 +51,15 @@ class Peer {
         connection.connect();
         var start = System.nanoTime();
         var result = "ok";
+        long end;
         try (var body = connection.getInputStream()) {
+            // Weft times a response to its first byte, and Nagle's algorithm holds this server's body back.
+            end = System.nanoTime();
             body.readAllBytes();
         } catch (SocketTimeoutException timeout) {
+            end = System.nanoTime();
             result = "failed";
         }
-        System.out.println("call " + (System.nanoTime() - start) / 1000 + " " + result);
+        System.out.println("call " + (end - start) / 1000 + " " + result);
     }
 }
