@@ -115,7 +115,6 @@ features! {
     14 HostSettings "the leads know each cluster's kind, its agent's `accepts` and `takeover`, and why a node runs no containers",
     14 Duplicates "after a restore, an unknown instance is stopped if another serves its slot",
     14 TemplateHashes "after a restore, an instance of a version that the leads have forgotten is replaced",
-    14 UntimedCalls "placement does not compare mere round trips with `callsPerInstance`",
 }
 
 #[cfg(test)]

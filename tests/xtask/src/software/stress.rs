@@ -163,7 +163,9 @@ fn healthy(Stage { mesh, .. }: Stage<'_>) -> Result<()> {
             ensure!(["", "kept_connections"].contains(&cause), "{load}");
         }
     }
-    let is_measured = |load: &serde_json::Value| load["responses"]["median_us"].is_u64();
+    let is_measured = |load: &serde_json::Value| {
+        load["responses"]["median_us"].is_u64() || load["responses"]["is_untimed"] == true
+    };
     ensure!(loads.iter().all(is_measured), "{loads:?}");
     // An ejection may be shorter than a report's interval.
     for log in fs::read_dir(mesh.dir().join("log"))? {

@@ -1,9 +1,6 @@
 //! Measured traffic and CPU use, as placement reads them. They are not in the log.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-};
+use std::{collections::BTreeMap, sync::Arc};
 
 use serde::{Deserialize, Serialize};
 
@@ -44,9 +41,6 @@ pub struct AppMeasurements {
     /// The same in the busy hours of the last day, where that was more.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub peak_cpu_milli: BTreeMap<Name, u64>,
-    /// The services whose calls are only round trips, which their `callsPerInstance` does not describe.
-    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
-    pub untimed: BTreeSet<Name>,
 }
 
 impl AppMeasurements {

@@ -345,12 +345,11 @@ fn first_backend(inventory: &Inventory, responses: Responses) -> BackendUsage {
 }
 
 #[test]
-fn round_trips_and_quick_errors_count_neither_as_load_nor_as_idleness() {
+fn missing_times_and_quick_errors_count_neither_as_load_nor_as_idleness() {
     let (by_calls, by_time) = ("callsPerInstance: 100", "responseTime: 200ms");
     for (target, [timed, untimed, errors], want) in [
-        (by_calls, [0, 5_000, 0], 3),
-        (by_calls, [0, 5, 0], 3),
-        (by_calls, [500, 5_000, 0], 5),
+        // Its target is one of round trips.
+        (by_calls, [0, 500, 0], 5),
         (by_calls, [0, 0, 5_000], 3),
         (by_calls, [10, 0, 5_000], 3),
         // Full replicas shed the excess.

@@ -119,13 +119,13 @@ impl Judge<'_> {
 fn unmeasured_target(goal: Autoscale) -> Option<Condition> {
     let targets = match (goal.calls_per_instance, goal.response_time) {
         (None, None) => return None,
-        (Some(_), None) => "autoscale.callsPerInstance is",
-        (None, Some(_)) => "autoscale.responseTime is",
-        (Some(_), Some(_)) => "autoscale.callsPerInstance and autoscale.responseTime are",
+        (Some(_), None) => "autoscale.callsPerInstance counts round trips",
+        (None, Some(_)) => "autoscale.responseTime has no effect",
+        (Some(_), Some(_)) => {
+            "autoscale.callsPerInstance counts round trips and autoscale.responseTime has no effect"
+        }
     };
-    let cause = format!(
-        "{targets} not measured, because requests in HTTP/2, gRPC and streams cannot be told apart"
-    );
+    let cause = format!("{targets}, because requests in HTTP/2, gRPC and streams are not measured");
     Some(Condition::new(
         Code::NotMeasured,
         Severity::Warning,

@@ -16,7 +16,7 @@ const FAILING_PERCENT: u64 = 5;
 /// ... if they are at least three in ten seconds.
 const MIN_MILLI_FAILURES_S: u64 = 300;
 /// Fewer calls may be mere keep-alives.
-pub(super) const MIN_MILLI_CALLS_S: u64 = 1_000;
+const MIN_MILLI_CALLS_S: u64 = 1_000;
 /// Connections count as kept if there are this many calls to each new one.
 const CALLS_PER_FLOW: u64 = 20;
 /// An instance is new if it became ready this much later than one that gets calls ...

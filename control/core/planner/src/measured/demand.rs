@@ -8,7 +8,6 @@ use control_model::{
 };
 
 use super::{
-    calls::hides_requests,
     inventory::{Health, Instance, Inventory, WARM_UP_MS},
     readings::Readings,
 };
@@ -55,18 +54,12 @@ pub(crate) struct Demand {
 }
 
 impl Demand {
-    /// The part of `responses` that says nothing about the load: mere round trips, and errors beyond one for each other
+    /// The part of `responses` that says nothing about the load: errors beyond one for each other
     /// call. Callers repeat quick errors at any rate, but a full service also sheds its excess with them.
     pub(crate) fn milli_doubtful_s(&self) -> u64 {
         let calls = self.responses.unwrap_or_default();
-        let untimed = if hides_requests(calls) {
-            calls.milli_untimed_s
-        } else {
-            0
-        };
-        let requests = calls.milli_calls_s.saturating_sub(untimed);
-        let others = requests.saturating_sub(calls.milli_errors_s);
-        untimed.saturating_add(calls.milli_errors_s.saturating_sub(others))
+        let others = calls.milli_calls_s.saturating_sub(calls.milli_errors_s);
+        calls.milli_errors_s.saturating_sub(others)
     }
 
     /// The calls, less the share that a part has of `responses`. The two cover different periods.

@@ -7,7 +7,6 @@ use std::{
 
 use control_model::{
     facts::ClusterFacts,
-    feature::Feature,
     goal::{self, Grantee, Link},
     name::{AppName, Name, ServiceName},
     report::Phase,
@@ -34,8 +33,6 @@ pub struct Inventory {
     pub(super) reachable: BTreeSet<Name>,
     instances: BTreeMap<ServiceName, Vec<Instance>>,
     pub(super) moves: BTreeMap<AppName, Vec<RecentMove>>,
-    /// False while an older lead would drop the untimed services from the grounds of a decision.
-    pub(super) supports_untimed: bool,
     /// The clusters in which a namespace has instances or attached pods.
     namespaces: BTreeMap<Name, BTreeSet<Name>>,
 }
@@ -115,7 +112,6 @@ impl Inventory {
             now_ms,
             applications: kb.applications.clone(),
             moves: RecentMove::all(kb, now_ms),
-            supports_untimed: kb.supports(Feature::UntimedCalls),
             ..Self::default()
         };
         for (name, cluster) in &kb.clusters {

@@ -12,7 +12,6 @@ use control_model::{
 };
 
 use super::{
-    calls::{MIN_MILLI_CALLS_S, hides_requests},
     gauge::{Activity, CPU_MILLI, Gauge, RateGauge},
     inventory::{Health, Inventory},
     readings::{LinkReading, Readings},
@@ -103,9 +102,6 @@ impl Smoother {
         self.step_links(inventory, readings, &mut figures);
         self.step_entering(inventory, readings, &mut figures);
         self.step_cpu(inventory, readings, &mut figures);
-        if inventory.supports_untimed {
-            self.step_untimed(inventory, readings, &mut figures);
-        }
         let known = &self.measurements.applications;
         let applications = figures.into_iter().map(|(app, new)| {
             let same = known.get(&app).filter(|old| ***old == new).cloned();
@@ -191,32 +187,6 @@ impl Smoother {
                     entering.insert(cluster.clone(), rate);
                 }
                 self.entering.insert(key, gauge);
-            }
-        }
-    }
-
-    /// A service stays untimed until it is in use without any mere round trips, since its rates outlast a pause too.
-    fn step_untimed(
-        &self,
-        inventory: &Inventory,
-        readings: &Readings,
-        figures: &mut BTreeMap<AppName, AppMeasurements>,
-    ) {
-        for (service, goal) in inventory.services() {
-            if goal
-                .autoscale
-                .is_none_or(|it| it.calls_per_instance.is_none())
-            {
-                continue;
-            }
-            let calls = readings.calls.services.get(&service);
-            let calls = calls.and_then(|it| it.responses).unwrap_or_default();
-            let known = self.measurements.applications.get(&service.app());
-            let was_untimed = known.is_some_and(|it| it.untimed.contains(&service.service));
-            let is_timed = calls.milli_untimed_s == 0 && calls.milli_calls_s >= MIN_MILLI_CALLS_S;
-            if hides_requests(calls) || (was_untimed && !is_timed) {
-                let figures = figures.entry(service.app()).or_default();
-                figures.untimed.insert(service.service);
             }
         }
     }

@@ -71,19 +71,6 @@ fn traffic_and_cpu_count_after_a_minute() {
 }
 
 #[test]
-fn a_service_stays_untimed_for_placement_until_all_its_calls_are_timed() {
-    let (inventory, mut smoother) = (inventory(&plain_shop()), Smoother::default());
-    for (all, untimed, want) in [(50, 5, 0), (50, 50, 1), (0, 0, 1), (50, 5, 1), (50, 0, 0)] {
-        let mut readings = Readings::default();
-        let front = readings.calls.services.entry(of_shop("front")).or_default();
-        let responses = front.responses.get_or_insert_default();
-        (responses.milli_calls_s, responses.milli_untimed_s) = (all * 1_000, untimed * 1_000);
-        let measured = of_app(&smoother.step(&inventory, &readings));
-        assert_eq!(measured.untimed.len(), want, "{untimed} of {all}");
-    }
-}
-
-#[test]
 fn the_cpu_figure_of_an_idle_service_does_not_keep_its_warm_up() {
     let (inventory, mut smoother) = (inventory(&plain_shop()), Smoother::default());
     let reports = |milli| Reports::idle().cpu(&inventory, "cloud", "front", milli);

@@ -120,10 +120,7 @@ impl Balance {
         let has_choice = Division::of(goal.policies.first().copied()) != division;
         let is_guessed = has_choice && goal.published.is_empty() && !entering.is_empty();
         let used_milli = measured.and_then(|it| it.busy_cpu_milli(&own.name.service));
-        let calls = match measured.is_some_and(|it| it.untimed.contains(&own.name.service)) {
-            true => 0,
-            false => traffic.map(|it| it.flow.milli_calls_s).sum(),
-        };
+        let calls = traffic.map(|it| it.flow.milli_calls_s).sum();
         Some(Self {
             load_milli: load_milli(goal, own.added, calls, used_milli.unwrap_or(0)),
             causes_moves: goal.autoscale.is_some() && !is_guessed,
