@@ -232,3 +232,11 @@ pub fn copy_volumes(volumes: &[VolumeId], from: &Path, to: &Path) -> io::Result<
     }
     Ok(())
 }
+
+/// Follows the last pass into a staging directory.
+///
+/// # Errors
+/// If the disk fails.
+pub fn complete_staging(staging: &Path) -> io::Result<()> {
+    crate::storage::volumes::complete_staging(staging)
+}

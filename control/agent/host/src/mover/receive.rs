@@ -11,7 +11,8 @@ use std::{
 use control_model::mover::{Mover, RECEIVER};
 use weft_volume::{CopyError, Receiver, Root};
 
-use super::{CONNECTION_TIMEOUT, channel, platform};
+use super::{CONNECTION_TIMEOUT, VOLUMES_DIR, channel, platform};
+use crate::storage::volumes::complete_staging;
 
 pub(super) fn serve(mover: &Mover, roots: &[Root]) -> io::Result<()> {
     let listener = TcpListener::bind((Ipv6Addr::UNSPECIFIED, RECEIVER.1))?;
@@ -34,7 +35,10 @@ pub(super) fn serve(mover: &Mover, roots: &[Root]) -> io::Result<()> {
             return receiver.refuse(reason);
         }
         let error = receiver
-            .run(roots, &platform(mover), || share(roots, mover.group))
+            .run(roots, &platform(mover), || {
+                share(roots, mover.group)?;
+                complete_staging(VOLUMES_DIR.as_ref())
+            })
             .err();
         *failure = error
             .filter(|it| !matches!(it, CopyError::Connection(_)))

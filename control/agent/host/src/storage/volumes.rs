@@ -60,7 +60,7 @@ pub(crate) use self::{
     owner::{Covered, Owner},
     records::{BackupRecord, check_mounted, make_roots, roots, volume_at},
     seed::Seed,
-    transfer::RESTORED,
+    transfer::{RESTORED, complete_staging},
 };
 use crate::error::{SpawnError, failed_to, with_path};
 

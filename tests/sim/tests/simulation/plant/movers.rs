@@ -6,7 +6,7 @@ use control_model::{
     mover::{Mover, MoverPhase, MoverStatus, Role},
     name::InstanceId,
 };
-use weft_agent_host::testing::copy_volumes;
+use weft_agent_host::testing::{complete_staging, copy_volumes};
 
 use super::Plant;
 
@@ -47,11 +47,15 @@ impl Plant {
             ),
             _ => {
                 let volumes = Vec::from_iter(mover.volumes.iter().map(|it| it.id.clone()));
-                let copied = copy_volumes(&volumes, &store.dir_of(mover), to?);
-                (
-                    copied.map(|()| "copied".to_owned()),
-                    is_final && store.is_locked(mover),
-                )
+                let (to, is_done) = (to?, is_final && store.is_locked(mover));
+                let copied = copy_volumes(&volumes, &store.dir_of(mover), to).and_then(|()| {
+                    if is_done {
+                        complete_staging(to)
+                    } else {
+                        Ok(())
+                    }
+                });
+                (copied.map(|()| "copied".to_owned()), is_done)
             }
         };
         let (phase, message) = match outcome {

@@ -29,6 +29,18 @@ const TRASH: &str = ".trash-";
 /// A file in the staging directory of a restore that is complete.
 pub(crate) const RESTORED: &str = ".restored";
 
+/// A file in the staging directory of a move until its last pass. A disk that goes back brings it back.
+const PARTIAL: &str = ".partial";
+
+/// Notes that a staging directory has had its last pass.
+pub(crate) fn complete_staging(staging: &Path) -> io::Result<()> {
+    let mark = staging.join(PARTIAL);
+    match mark.exists() {
+        true => fs::remove_file(mark),
+        false => Ok(()),
+    }
+}
+
 pub(super) fn staging_name(transfer: u64) -> String {
     format!("{INCOMING}{transfer}")
 }
@@ -130,7 +142,12 @@ impl VolumeStore {
                 });
                 continue;
             };
+            let is_partial = mover.role == Role::Receive && !staging.exists();
             fs::create_dir_all(staging.join(volume.slot_dir()))
+                .and_then(|()| match is_partial {
+                    true => fs::write(staging.join(PARTIAL), ""),
+                    false => Ok(()),
+                })
                 .map_err(failed_to("make its staging directory"))?;
             let disk = staging
                 .metadata()
@@ -225,6 +242,11 @@ impl VolumeStore {
         else {
             return Ok(false);
         };
+        let trash = self.root.join(format!("{TRASH}{transfer}"));
+        if staging.join(PARTIAL).exists() {
+            // The start then fails for the missing volume. The source still has its copy.
+            return fs::rename(&staging, trash).map(|()| false);
+        }
         let (dir, discarded) = (self.dir(volume), staging.join(volume.record_path("old")));
         match facts::read(&self.root, volume).and_then(|it| it.mark) {
             // A mover with an outdated order has staged it once more.
@@ -247,7 +269,7 @@ impl VolumeStore {
             }
         }
         if staged(&staging)?.is_empty() {
-            fs::rename(&staging, self.root.join(format!("{TRASH}{transfer}")))?;
+            fs::rename(&staging, trash)?;
         }
         Ok(true)
     }
