@@ -8,23 +8,25 @@ use aya_ebpf::{
 };
 use ebpf_common::{
     call::{
-        CALL_CELLS, COUNT_ABANDONED, COUNT_DROPPED, COUNT_REFUSED, COUNT_REPEATED, COUNT_RETRIED,
-        COUNT_SERVED, COUNT_TIME, Call, CallEvent, CallState, OutcomeKey, Outcomes, Phase,
-        QUEUE_CELLS, Queue,
+        CALL_CELLS, COUNT_CALL, COUNT_REFUSED, COUNT_TIME, COUNTS, Call, CallState, HEAD_LEN, Hint,
+        OutcomeKey, Outcomes, QUEUE_CELLS, Queue, Segment,
     },
     histogram::{BUCKETS, bucket},
     layout::{FLOW_REVERSE, direct_port},
 };
 
 use crate::{
-    atomic,
-    maps::{Cursor, MMAPABLE},
+    atomic, family,
+    maps::MMAPABLE,
     parse::{Kind, Packet},
+    skb::Skb,
     traffic,
 };
 
 #[map]
 static CALLS: Array<Call> = Array::with_max_entries(CALL_CELLS, MMAPABLE);
+#[map]
+static HINTS: Array<Hint> = Array::with_max_entries(CALL_CELLS, 0);
 #[map]
 static QUEUES: Array<Queue> = Array::with_max_entries(QUEUE_CELLS, MMAPABLE);
 // One copy for all CPUs, because a histogram for each would take megabytes per CPU.
@@ -39,24 +41,17 @@ pub(crate) fn queue(backend: u32) -> Option<&'static Queue> {
     QUEUES.get(backend % QUEUE_CELLS)
 }
 
-/// Notes a translated packet that has a transport header.
+/// Notes a translated packet that has a transport header. If its flow has a cell, that decides whether it begins a call.
 #[inline(never)]
-pub(crate) fn note(packet: &mut Packet) {
-    let has_data = match packet.kind {
-        Kind::Tcp => packet.has_payload(),
-        Kind::Udp => true,
-        _ => return,
+pub(crate) fn note(skb: &Skb, packet: &mut Packet) {
+    let is_event = match packet.kind {
+        Kind::Tcp => packet.has_payload() || packet.is_syn() || packet.closes(),
+        kind => kind == Kind::Udp,
     };
-    if !(has_data || packet.is_syn() || packet.closes()) || packet.counter == 0 {
+    if !is_event || packet.counter == 0 {
         return;
     }
-    let is_reverse = packet.key.direction == FLOW_REVERSE;
-    let endpoint = traffic::caller(packet);
-    let port_be = if is_reverse {
-        packet.to.dport_be
-    } else {
-        packet.key.sport_be
-    };
+    let (endpoint, (port_be, _)) = (traffic::caller(packet), ports(packet));
     let Some(cell) = CALLS.get_ptr_mut(direct_port(endpoint, port_be) % CALL_CELLS) else {
         return;
     };
@@ -65,92 +60,113 @@ pub(crate) fn note(packet: &mut Packet) {
     let cell = unsafe { &mut *cell };
     // SAFETY: a valid reference.
     let state = unsafe { (&raw const cell.state).read_volatile() };
-    let is_own = state.phase() != Phase::IDLE
+    let is_own = cell.is_open()
         && (cell.endpoint, cell.port_be, cell.counter) == (endpoint, port_be, packet.counter);
+    packet.step.state = state;
     if is_own && packet.opened == 0 {
-        if let Some(event) = event(packet, cell, has_data) {
-            advance(cell, state, event, &mut packet.turn);
+        if packet.key.direction == FLOW_REVERSE && cell.is_settled(state) && !packet.closes() {
+            return;
         }
-    } else if !is_reverse && (packet.opened | packet.calls) != 0 && (is_own || !state.waits()) {
+        read(skb, packet);
+    } else {
+        if packet.opened | packet.calls == 0 {
+            return;
+        }
+        read(skb, packet);
+        if !is_own && !cell.gives_way(state, packet.step.segment.now_us) {
+            return;
+        }
         (cell.endpoint, cell.port_be, cell.counter) = (endpoint, port_be, packet.counter);
-        cell.next_seq = packet.next_seq();
-        let phase = match (packet.opened, packet.kind) {
-            (0, _) => Phase::LATER,
-            (_, Kind::Tcp) => Phase::CONNECTING,
-            _ => Phase::FIRST,
-        };
-        swap(cell, state, CallState::new(phase, packet.backend, now_us()));
+        cell.adopt(&mut packet.step, packet.backend);
     }
+    advance(cell, packet);
+    if packet.accepts() && packet.key.direction == FLOW_REVERSE
+        || packet.step.counts & COUNT_REFUSED != 0
+    {
+        family::note_answer(packet);
+    }
+    commit(cell, state, packet);
 }
 
-/// The meaning of a packet for its flow's call. Data outranks a FIN that comes with it.
+/// The caller's port and the VIP's.
 #[inline(always)]
-fn event(packet: &Packet, cell: &mut Call, has_data: bool) -> Option<CallEvent> {
-    let is_reverse = packet.key.direction == FLOW_REVERSE;
-    Some(match (is_reverse, packet.is_syn(), has_data) {
-        (true, true, _) => CallEvent::Accept,
-        (true, false, true) => CallEvent::Response,
-        (true, false, false) => CallEvent::BackendClose,
-        (false, true, _) => CallEvent::Retry,
-        (false, false, false) => CallEvent::CallerClose,
-        (false, false, true) if packet.kind == Kind::Udp => CallEvent::Datagram,
-        (false, false, true) => {
-            let next_seq = packet.next_seq();
-            if next_seq.wrapping_sub(cell.next_seq) as i32 <= 0 {
-                return None;
-            }
-            cell.next_seq = next_seq;
-            if packet.closes() {
-                CallEvent::LastRequest
-            } else {
-                CallEvent::Request
-            }
-        }
-    })
-}
-
-#[inline(never)]
-fn advance(cell: &mut Call, state: CallState, event: CallEvent, scratch: &mut Cursor) {
-    let now_us = now_us();
-    let (next, counts) = state.step(event, now_us);
-    if swap(cell, state, next) && counts != 0 {
-        // Linux 6.1 follows impossible branches of `bucket`, and then loses track of a pointer that the result is added to.
-        scratch.set(bucket(state.age_us(now_us)));
-        count(cell, state, counts, scratch);
+fn ports(packet: &Packet) -> (u16, u16) {
+    match packet.key.direction {
+        FLOW_REVERSE => (packet.to.dport_be, packet.to.sport_be),
+        _ => (packet.key.sport_be, packet.key.dport_be),
     }
 }
 
-/// Changes the state and the queues with it; false if another CPU or user space was first.
 #[inline(never)]
-fn swap(cell: &mut Call, old: CallState, new: CallState) -> bool {
+fn read(skb: &Skb, packet: &mut Packet) {
+    let (len, next_seq) = (packet.payload_len(), packet.next_seq());
+    packet.step.counts = 0;
+    packet.step.segment.flags = (u32::from(packet.key.direction) * Segment::FROM_BACKEND)
+        | (u32::from(packet.is_syn()) * Segment::SYN)
+        | (u32::from(packet.closes()) * Segment::CLOSES)
+        | (u32::from(packet.kind == Kind::Udp) * Segment::DATAGRAM);
+    let segment = &mut packet.step.segment;
+    (segment.len, segment.next_seq) = (len, next_seq);
+    (segment.ack, segment.now_us) = (u32::from_be(packet.ack_be), now_us());
+    if len >= HEAD_LEN as u32 {
+        // The kernel zeroes the head if this fails.
+        skb.load(packet.end.wrapping_sub(len) as usize, &mut segment.head);
+    } else {
+        // SAFETY: a `Segment` begins with these twelve bytes, and is aligned to four.
+        crate::maps::clear(unsafe { &mut *(&raw mut segment.head).cast::<[u32; 3]>() }.each_mut());
+    }
+}
+
+#[inline(never)]
+fn advance(cell: &mut Call, packet: &mut Packet) {
+    if packet.opened != 0 {
+        return cell.open(&mut packet.step);
+    }
+    let link = cell.counter.wrapping_mul(1_031).wrapping_add(cell.endpoint);
+    let index = direct_port(link, 0).wrapping_add(u16::from_be(ports(packet).1).into());
+    if let Some(hint) = HINTS.get_ptr_mut(index % CALL_CELLS) {
+        // SAFETY: the lookup returned it. A race leaves a wrong hint, which the next flow corrects.
+        cell.step(&mut packet.step, unsafe { &mut *hint });
+    }
+}
+
+/// Changes the state, and the queues and outcomes with it, unless another CPU or user space was first.
+#[inline(never)]
+fn commit(cell: &mut Call, old: CallState, packet: &mut Packet) {
+    let new = packet.step.state;
+    packet.calls = packet.step.counts / COUNT_CALL;
     // SAFETY: an aligned word of map memory.
-    if !unsafe { atomic::exchange(&raw mut cell.state.0, old.0, new.0) } {
-        return false;
+    if old != new && !unsafe { atomic::exchange(&raw mut cell.state.0, old.0, new.0) } {
+        return;
     }
-    if old.waits() != new.waits() || old.backend() != new.backend() {
-        enqueue(new, 1);
-        enqueue(old, -1);
+    if old.load() != new.load() || old.backend() != new.backend() {
+        enqueue(new.backend(), new.load());
+        enqueue(old.backend(), old.load().wrapping_neg());
     }
-    true
+    if packet.step.counts & !COUNT_CALL != 0 {
+        // Linux 6.1 follows impossible branches of `bucket`, and then loses track of a pointer that the result is added to.
+        packet.turn.set(bucket(packet.step.time_us));
+        count(cell, packet);
+    }
 }
 
 #[inline(always)]
-fn enqueue(state: CallState, change: i32) {
-    if state.waits()
-        && let Some(queue) = QUEUES.get_ptr_mut(state.backend() % QUEUE_CELLS)
+fn enqueue(backend: u32, change: u32) {
+    if change != 0
+        && let Some(queue) = QUEUES.get_ptr_mut(backend % QUEUE_CELLS)
     {
         // SAFETY: an aligned word of map memory.
-        unsafe { atomic::add32((&raw mut (*queue).waiting).cast(), change as u32) }
+        unsafe { atomic::add32(&raw mut (*queue).load, change) }
     }
 }
 
 /// A full map leaves the call uncounted.
 #[inline(never)]
-fn count(cell: &Call, state: CallState, counts: u32, time_bucket: &Cursor) -> Option<()> {
+fn count(cell: &Call, packet: &Packet) -> Option<()> {
     let key = OutcomeKey {
         endpoint: cell.endpoint,
         counter: cell.counter,
-        backend: state.backend(),
+        backend: packet.backend,
     };
     let outcomes = match OUTCOMES.get_ptr_mut(&key) {
         Some(outcomes) => outcomes,
@@ -162,19 +178,13 @@ fn count(cell: &Call, state: CallState, counts: u32, time_bucket: &Cursor) -> Op
     // SAFETY: aligned words of map memory. User space removes only idle entries; a race miscounts one call for the
     // element's next owner.
     unsafe {
-        for (bit, total) in [
-            (COUNT_SERVED, &raw mut (*outcomes).served),
-            (COUNT_REFUSED, &raw mut (*outcomes).refused),
-            (COUNT_DROPPED, &raw mut (*outcomes).dropped),
-            (COUNT_ABANDONED, &raw mut (*outcomes).abandoned),
-            (COUNT_RETRIED, &raw mut (*outcomes).retried),
-            (COUNT_REPEATED, &raw mut (*outcomes).repeated),
-        ] {
-            if counts & bit != 0 {
-                atomic::add32(total, 1);
+        let counts = packet.step.counts;
+        for bit in 0..COUNTS {
+            if counts & 1 << bit != 0 {
+                atomic::add32(&raw mut (*outcomes).counts[bit], 1);
             }
         }
-        let index = time_bucket.get();
+        let index = packet.turn.get();
         if counts & COUNT_TIME != 0 && index < BUCKETS {
             atomic::add32(&raw mut (*outcomes).times[index], 1);
         }

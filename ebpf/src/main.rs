@@ -25,6 +25,7 @@ mod count;
 mod csum;
 mod deliver;
 mod error;
+mod family;
 mod flow;
 mod fragment;
 mod header;

@@ -7,6 +7,7 @@
 pub(crate) mod odd;
 
 use ebpf_common::{
+    call::Step,
     layout::{Addr, Flow, FlowKey, LOG_MARK, PROTO_ICMP, PROTO_ICMP6, PROTO_TCP, PROTO_UDP},
     reason::Reason,
 };
@@ -149,6 +150,8 @@ pub(crate) struct Packet {
     /// While backends are compared: the turn, and the lowest cost so far. Afterwards `turn` is scratch space.
     pub(crate) turn: Cursor,
     pub(crate) cost: Cursor,
+    /// Its effect on its call.
+    pub(crate) step: Step,
     /// Bytes of the packet that an answer quotes.
     pub(crate) quote: [u8; QUOTE_MOST],
 }
@@ -186,11 +189,15 @@ impl Packet {
         payload(self) as u32 != self.l4_len
     }
 
+    #[inline(always)]
+    pub(crate) fn payload_len(&self) -> u32 {
+        (payload(self) as u32).wrapping_sub(self.l4_len)
+    }
+
     /// The sequence number after a TCP segment's payload.
     #[inline(always)]
     pub(crate) fn next_seq(&self) -> u32 {
-        let payload = (payload(self) as u32).wrapping_sub(self.l4_len);
-        u32::from_be(self.seq_be).wrapping_add(payload)
+        u32::from_be(self.seq_be).wrapping_add(self.payload_len())
     }
 
     /// The number that acknowledges a TCP segment with a FIN.

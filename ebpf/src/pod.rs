@@ -77,8 +77,8 @@ fn forward(
             deliver::fit(skb, config, packet, way, &to)?;
             translate::translate(skb, ETHERNET_LEN, packet)?;
             count::passed(skb, ETHERNET_LEN, packet);
+            call::note(skb, packet);
             traffic::count(skb, ETHERNET_LEN, packet);
-            call::note(packet);
             send(skb, config, packet, way)
         }
         Name::Endpoint { .. } => to_endpoint(skb, config, endpoint, packet),
@@ -110,8 +110,8 @@ fn to_endpoint(
     {
         translate::translate(skb, ETHERNET_LEN, packet)?;
         count::passed(skb, ETHERNET_LEN, packet);
+        call::note(skb, packet);
         traffic::count(skb, ETHERNET_LEN, packet);
-        call::note(packet);
         return back(skb, config, packet, way);
     }
     admit(endpoint, packet, way)?;

@@ -39,6 +39,7 @@ const fn answer_to(reason: Reason) -> Answer {
         Reason::NotLinked
         | Reason::UndeclaredPort
         | Reason::NoBackend
+        | Reason::Ipv4Only
         | Reason::FlowTableFull
         | Reason::FlowQuota
         | Reason::NoSourcePort
@@ -63,7 +64,8 @@ pub(crate) fn answer(skb: &mut Skb, reason: Reason) -> Option<i32> {
     let config = maps::config().ok()?;
     let sender = maps::endpoint(skb.ifindex())?.number;
     let plain = ETHERNET_LEN + packet.family.len();
-    if packet.is_later() || !maps::spend_answer(sender) {
+    // The backend would reset each of those SYNs, and silence would cost their caller a second.
+    if packet.is_later() || reason != Reason::Ipv4Only && !maps::spend_answer(sender) {
         return None;
     }
     // A reset stands where the transport header of a packet with options would have to go on standing.

@@ -3,6 +3,7 @@
 //! A call is a turn of direction: the caller's first data on a flow, or its first after a reply. Connections would say
 //! nothing under keep-alive. The state is half a word of the forward entry (`FLOW_TURN`). TCP shows a reply in the
 //! caller's own acknowledgement number, so only UDP replies have to find the forward entry.
+//! For a flow that is timed, [`crate::call`] overrules this count, and so leaves TLS's own messages out.
 //!
 //! Only packets with data look into `TRAFFIC`. User space reads it and removes idle entries.
 

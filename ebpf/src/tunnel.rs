@@ -60,8 +60,8 @@ pub(crate) fn from_tunnel(skb: &mut Skb) -> Result<i32, Reason> {
     } else if flow::undo(config, packet, endpoint.number, 0).is_some() {
         translate::translate(skb, 0, packet)?;
         count::passed(skb, 0, packet);
+        call::note(skb, packet);
         traffic::count(skb, 0, packet);
-        call::note(packet);
     } else if endpoint.number == NODE_ENDPOINT && !is_for_host(packet) {
         return Err(Reason::TunnelDestination);
     } else {

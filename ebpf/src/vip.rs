@@ -14,7 +14,7 @@ use ebpf_common::{
 };
 
 use crate::{
-    call, count, flow, hold, log,
+    call, count, family, flow, hold, log,
     maps::{self, Entry, InsertResult, Table, Tally},
     parse::{Family, Kind, Packet},
     traffic,
@@ -234,6 +234,14 @@ fn open(table: Table, config: &Config, packet: &mut Packet, policy: Policy) -> R
         vip.target_be(packet.key.dport_be)
     };
     let now = maps::now_ns();
+    if table == Table::Connections
+        && packet.family == Family::V6
+        && family::lacks_v6(packet, target_port_be, maps::seconds(now))
+    {
+        // The caller goes on to IPv4, so this is no refusal of the VIP.
+        packet.counter = 0;
+        return Err(Reason::Ipv4Only);
+    }
     // One value serves both entries, first the reverse one: stack is scarce.
     let mut flow = Flow {
         last_seen_ns: now,
@@ -397,7 +405,11 @@ fn compare_next(packet: &mut Packet, vip: &Vip, first: u32, hash: u32) -> Option
     let slot = maps::slot(vip.slot_base.wrapping_add(offset))?;
     let index = pick::backend_of(slot);
     let now_s = maps::seconds(maps::now_ns());
-    let cost = pick::cost(call::queue(index)?, slot, vip.policy, hash, now_s) as usize;
+    let queue = call::queue(index)?;
+    if packet.turn.get() != 0 && pick::declines(queue, slot, hash, now_s) {
+        return Some(());
+    }
+    let cost = pick::cost(queue, slot, vip.policy, hash, now_s) as usize;
     if cost < packet.cost.get() && pick::takes(maps::backend(index)?, packet.family == Family::V4) {
         packet.cost.set(cost);
         packet.backend = index;

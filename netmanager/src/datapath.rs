@@ -45,7 +45,7 @@ mod traffic;
 pub use accounts::FlowAccounts;
 pub use bpf::{BpfDatapath, HookMode, Options, Sizes};
 pub use bpffs::remove_pins;
-pub use calls::{Calls, OverdueCall};
+pub use calls::Calls;
 pub use counts::Counts;
 pub use flow_table::FlowTable;
 pub use log::{FlowLog, LogCounters, LogCounts};

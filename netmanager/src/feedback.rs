@@ -4,71 +4,22 @@
 //!  kernel --Sample per backend, each second--> Feedback --Verdict--> slots (policy), limits (kernel)
 //! ```
 //!
-//! [`outliers`] ejects backends that fail where the others do not. [`queues`] limits the calls that may wait at a backend
-//! that is slower than another would be. Each node decides alone, so both work without the leads. Pure: a step takes
-//! `now`.
+//! [`outliers`] ejects backends that fail where the others do not, and [`frozen`] finds those whose kept connections hang.
+//! [`queues`] limits the calls that may wait at a backend that is slower than another would be. [`headroom`] bounds what
+//! they divert to the others. Each node decides alone, so all work without the leads. Pure: a step takes `now`.
 
-use std::{collections::BTreeMap, ops::AddAssign, time::Duration};
+use std::{collections::BTreeMap, time::Duration};
 
-use ebpf_common::histogram::bucket;
+use ebpf_common::call::{Call, LIMIT_UNIT, Phase, Queue};
 use netmanager_api::table::Ejection;
 
+pub use self::sample::Sample;
+
+pub mod frozen;
+pub mod headroom;
 pub mod outliers;
 pub mod queues;
-
-/// The calls to one backend that ended or became overdue in one step. The first seven are as in
-/// [`Outcomes`](ebpf_common::call::Outcomes).
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Sample {
-    pub served: u64,
-    pub refused: u64,
-    pub dropped: u64,
-    pub abandoned: u64,
-    pub retried: u64,
-    pub repeated: u64,
-    pub times: BTreeMap<u8, u64>,
-    /// Connection attempts that timed out.
-    pub unanswered: u64,
-    /// The ages of the flows' first calls that became overdue.
-    pub overdue: Vec<Duration>,
-}
-
-impl Sample {
-    fn timed(&self) -> u64 {
-        self.times.values().sum()
-    }
-
-    fn answered(&self) -> u64 {
-        self.timed().saturating_sub(self.abandoned)
-    }
-
-    /// The answered and abandoned calls in the buckets above that of `time`.
-    fn slower_than(&self, time: Duration) -> u64 {
-        let bucket = bucket(u32::try_from(time.as_micros()).unwrap_or(u32::MAX)) as u8;
-        self.times.range(bucket + 1..).map(|(_, count)| count).sum()
-    }
-
-    /// The new flows that it tells of.
-    fn first_calls(&self) -> u64 {
-        self.served + self.abandoned + self.overdue.len() as u64
-    }
-}
-
-impl AddAssign<&Self> for Sample {
-    fn add_assign(&mut self, other: &Self) {
-        self.served += other.served;
-        self.refused += other.refused;
-        self.dropped += other.dropped;
-        self.abandoned += other.abandoned;
-        self.retried += other.retried;
-        self.repeated += other.repeated;
-        self.unanswered += other.unanswered;
-        self.overdue.extend(&other.overdue);
-        for (bucket, count) in &other.times {
-            *self.times.entry(*bucket).or_default() += count;
-        }
-    }
-}
+mod sample;
 
 /// A backend that is ready and reachable.
 #[derive(Clone, Debug, Default)]
@@ -86,36 +37,103 @@ pub struct Observed {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Verdict {
     pub ejection: Option<Ejection>,
-    /// As [`Queue::trial`](ebpf_common::call::Queue::trial).
-    pub is_on_trial: bool,
-    /// As [`Queue::limit`](ebpf_common::call::Queue::limit).
+    /// As [`Queue::trial`].
+    pub trial: u32,
+    /// As [`Queue::limit`].
     pub limit: u32,
+    /// As [`Queue::declines`].
+    pub declines: u32,
     /// `least_loaded` halves its weight so many times.
     pub slowness: u8,
+    /// It may be quick and idle because it fails, and so gets no more than its policy's plain share.
+    pub is_capped: bool,
+    pub resets: Option<Resets>,
+}
+
+impl Verdict {
+    /// The fields that user space sets.
+    #[must_use]
+    pub fn queue(self) -> Queue {
+        Queue {
+            limit: self.limit,
+            trial: self.trial,
+            declines: if self.is_capped {
+                LIMIT_UNIT
+            } else {
+                self.declines
+            },
+            ..Queue::default()
+        }
+    }
+}
+
+/// The kept connections to a backend that are to end, so that their callers connect anew.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Resets {
+    /// It has stopped answering.
+    Stuck,
+    /// It responds with nothing but errors. A server may close an idle HTTP/1 connection at any time (RFC 9112, section 9.5).
+    IdleHttp,
+}
+
+impl Resets {
+    #[must_use]
+    pub fn includes(self, call: &Call) -> bool {
+        match self {
+            Self::Stuck => call.is_stuck(call.state),
+            Self::IdleHttp => {
+                call.is_connection() && call.is_http() && call.state.phase() == Phase::IDLE
+            }
+        }
+    }
+}
+
+/// A service's `outlierDetection`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Ejects {
+    Outliers,
+    Nothing,
 }
 
 /// The state of one service.
 #[derive(Debug, Default)]
 pub struct Feedback {
     outliers: outliers::Outliers,
+    silences: frozen::Silences,
     queues: queues::Queues,
+    headrooms: headroom::Headrooms,
 }
 
 impl Feedback {
     /// One verdict for each of `backends`. Steps are about a second apart, and may pause while all verdicts are the
     /// default and no calls are made.
-    pub fn step(&mut self, backends: &[Observed], now: Duration) -> Vec<Verdict> {
-        let mut verdicts = vec![Verdict::default(); backends.len()];
-        self.outliers
-            .step(backends, &mut verdicts, self.timeout(), now);
+    pub fn step(&mut self, backends: &[Observed], ejects: Ejects, now: Duration) -> Vec<Verdict> {
+        let mut headrooms = self.headrooms.step(backends, self.queues.usual_wait(), now);
+        for (headroom, _) in headrooms
+            .iter_mut()
+            .zip(backends)
+            .filter(|it| self.queues.is_hasty(it.1))
+        {
+            *headroom = 0.0;
+        }
+        let findings = outliers::Findings {
+            headrooms: &headrooms,
+            frozen: &self.silences.step(backends, now),
+            timeout: self.timeout(),
+            ejects,
+            rate: self.queues.rate,
+        };
+        let mut verdicts = self.outliers.step(backends, &findings, now);
         self.queues.step(backends, &mut verdicts, now);
-        verdicts
-    }
-
-    /// The same for a service that has opted out of ejection.
-    pub fn step_queues(&mut self, backends: &[Observed], now: Duration) -> Vec<Verdict> {
-        let mut verdicts = vec![Verdict::default(); backends.len()];
-        self.queues.step(backends, &mut verdicts, now);
+        let has_room = verdicts
+            .iter()
+            .zip(&headrooms)
+            .any(|(it, headroom)| it.slowness == 0 && !it.is_capped && *headroom > headroom::AMPLE);
+        for (verdict, headroom) in verdicts.iter_mut().zip(headrooms) {
+            // Squared, so that many nodes that each probe a full backend add little.
+            verdict.declines = ((1.0 - headroom * headroom) * f64::from(LIMIT_UNIT)) as u32;
+            verdict.slowness *= u8::from(has_room);
+        }
         verdicts
     }
 

@@ -10,6 +10,7 @@ use std::{
     time::Duration,
 };
 
+use ebpf_common::call::Call;
 use ebpf_common::layout::{
     ACCOUNT_DATAGRAM, ACCOUNT_INBOUND, ACCOUNT_TCP, Backend, CallerKey, FLOW_ESTABLISHED,
     FLOW_FIN_BACKEND, FLOW_FIN_CLIENT, FLOW_FORWARD, FLOW_HAIRPIN, FLOW_INBOUND, FLOW_RST, Flow,
@@ -94,6 +95,40 @@ pub trait Permits: fmt::Debug {
     fn may_call(&self, caller: CallerKey, proto: u8, port_be: u16) -> bool;
 }
 
+/// Names a connection in the flow table and among the calls alike.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct KeptConnection {
+    endpoint: u32,
+    port_be: u16,
+    counter: u32,
+    backend: u32,
+}
+
+impl KeptConnection {
+    pub(crate) const fn of_call(call: &Call) -> Self {
+        Self {
+            endpoint: call.endpoint,
+            port_be: call.port_be,
+            counter: call.counter,
+            backend: call.state.backend(),
+        }
+    }
+
+    /// By either of its entries.
+    pub(crate) fn of_flow(key: &FlowKey, flow: &Flow) -> Option<Self> {
+        (key.proto == PROTO_TCP).then_some(Self {
+            endpoint: key.endpoint,
+            port_be: if key.direction == FLOW_FORWARD {
+                key.sport_be
+            } else {
+                flow.client_port_be
+            },
+            counter: flow.counter,
+            backend: flow.backend,
+        })
+    }
+}
+
 /// The inputs that decide whether a flow is kept.
 #[derive(Clone, Copy, Debug)]
 pub struct Facts<'a> {
@@ -101,6 +136,8 @@ pub struct Facts<'a> {
     pub backends: &'a BTreeMap<u32, Backend>,
     /// The links and grants.
     pub permits: &'a dyn Permits,
+    /// Connections that [feedback](crate::feedback::Resets) ends.
+    pub resets: &'a BTreeSet<KeptConnection>,
     /// Endpoints that are near their quota, by number.
     pub pressed: &'a BTreeSet<u32>,
     /// Whether connections of dead backends are being reset. Their entries must stay until that is done.
@@ -147,7 +184,7 @@ impl<S: FlowSource> Janitor<S> {
         std::mem::take(&mut self.removed)
     }
 
-    /// The flows that were removed since the last call because their client may no longer call the service.
+    /// The flows that were removed since the last call because their client may no longer call the service or backend.
     pub fn take_denied(&mut self) -> Vec<(FlowKey, Flow)> {
         std::mem::take(&mut self.denied)
     }
@@ -177,7 +214,7 @@ impl<S: FlowSource> Janitor<S> {
                 {
                     *self.removed.entry(account).or_default() += 1;
                 }
-                if is_open(key, flow) && is_denied(key, flow, facts.permits) {
+                if is_open(key, flow) && is_denied(key, flow, facts) {
                     self.denied.push((*key, *flow));
                 }
                 self.counting.removed += 1;
@@ -232,7 +269,7 @@ fn idle(flow: &Flow, now: Duration) -> Duration {
     now.saturating_sub(Duration::from_nanos(flow.last_seen_ns))
 }
 
-fn is_denied(key: &FlowKey, flow: &Flow, permits: &dyn Permits) -> bool {
+fn is_denied(key: &FlowKey, flow: &Flow, facts: Facts<'_>) -> bool {
     // The answers to a hairpin have the node endpoint's number.
     let has_client = key.direction == FLOW_FORWARD || flow.flags & FLOW_HAIRPIN == 0;
     let caller = CallerKey {
@@ -243,7 +280,8 @@ fn is_denied(key: &FlowKey, flow: &Flow, permits: &dyn Permits) -> bool {
         FLOW_FORWARD => key.dport_be,
         _ => flow.port_be,
     };
-    has_client && !permits.may_call(caller, key.proto, port_be)
+    let is_reset = KeptConnection::of_flow(key, flow).is_some_and(|it| facts.resets.contains(&it));
+    has_client && (is_reset || !facts.permits.may_call(caller, key.proto, port_be))
 }
 
 fn is_garbage(key: &FlowKey, flow: &Flow, limits: &Limits, facts: Facts<'_>) -> bool {
@@ -259,7 +297,7 @@ fn is_garbage(key: &FlowKey, flow: &Flow, limits: &Limits, facts: Facts<'_>) -> 
     if !has_live_backend(flow, facts.backends) {
         return idle >= limits.dead && !facts.is_ending;
     }
-    if is_denied(key, flow, facts.permits) {
+    if is_denied(key, flow, facts) {
         return true;
     }
     if key.proto != PROTO_TCP {
@@ -472,6 +510,7 @@ mod tests {
         for (name, key, flow, backends, want) in cases {
             let facts = Facts {
                 backends,
+                resets: const { &BTreeSet::new() },
                 permits: &Refused(9),
                 pressed: &BTreeSet::new(),
                 is_ending: false,
@@ -505,6 +544,7 @@ mod tests {
             ] {
                 let facts = Facts {
                     backends: &live,
+                    resets: const { &BTreeSet::new() },
                     permits: &Refused(9),
                     pressed: &pressed,
                     is_ending: false,
@@ -575,6 +615,7 @@ mod tests {
         for _ in 0..10 {
             let facts = Facts {
                 backends: &live,
+                resets: const { &BTreeSet::new() },
                 permits: &Refused(9),
                 pressed: &BTreeSet::new(),
                 is_ending: false,

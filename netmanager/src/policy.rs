@@ -58,6 +58,7 @@ pub struct Candidate {
 pub struct Advice {
     pub(crate) is_ejected: bool,
     is_limited: bool,
+    is_capped: bool,
     slowness: u8,
 }
 
@@ -65,7 +66,8 @@ impl From<Verdict> for Advice {
     fn from(verdict: Verdict) -> Self {
         Self {
             is_ejected: verdict.ejection.is_some(),
-            is_limited: verdict.limit != 0 || verdict.is_on_trial,
+            is_limited: verdict.limit != 0 || verdict.trial != 0,
+            is_capped: verdict.is_capped,
             slowness: verdict.slowness,
         }
     }

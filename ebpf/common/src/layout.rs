@@ -22,6 +22,8 @@
 //!  REFUSED    per-CPU hash RefusedKey -> u64   packets refused by VIP and reason; full: REASONS counts alone
 //!  TRAFFIC    per-CPU hash TrafficKey -> Traffic   calls and bytes by caller and VIP; full: new pairs are not counted
 //!  CALLS      array        Call                   a flow's present call, by `direct_port`; see [`crate::call`]
+//!  HINTS      array        Hint                   by caller, VIP and port; learnt again after each load, not pinned
+//!  FAMILIES   array        Families               by backend and port; not pinned either
 //!  QUEUES     array        Queue                  waiting calls and their limit, by backend index
 //!  OUTCOMES   hash         OutcomeKey -> Outcomes  response times and failures; full: new keys are not counted
 //!  LOG        ring buffer  Event                  the flow log

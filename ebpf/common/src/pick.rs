@@ -174,15 +174,11 @@ pub const fn backend_of(slot: u32) -> u32 {
 pub const fn cost(queue: &Queue, slot: u32, policy: u8, hash: u32, now_s: u32) -> u32 {
     const MAX_WAITING: u32 = 1 << 16;
     let rank = slot >> SPARE_RANK_SHIFT;
-    let waiting = if queue.waiting > 0 {
-        queue.waiting as u32 % MAX_WAITING
-    } else {
-        0
-    };
+    let waiting = queue.waiting();
     let limit = if now_s >= queue.until_s {
         0
     } else if queue.trial != 0 && policy != Policy::Sticky.code() {
-        LIMIT_UNIT / 4
+        queue.trial
     } else if policy == Policy::Closest.code() || policy == Policy::Greenest.code() {
         queue.limit
     } else {
@@ -192,10 +188,17 @@ pub const fn cost(queue: &Queue, slot: u32, policy: u8, hash: u32, now_s: u32) -
     if limit != 0 && used >= limit {
         MAX_WAITING * 256 + used * 64 / limit
     } else if rank != 0 || policy == Policy::LeastLoaded.code() {
-        MAX_WAITING * rank + waiting
+        MAX_WAITING * rank + waiting + queue.streams()
     } else {
         0
     }
+}
+
+/// True if a backend turns away a flow that its policy gave to another.
+#[must_use]
+#[inline(always)]
+pub const fn declines(queue: &Queue, slot: u32, hash: u32, now_s: u32) -> bool {
+    (hash ^ slot).wrapping_mul(K1 as u32) >> 24 < queue.declines && now_s < queue.until_s
 }
 
 /// Whether new flows of a family may pick a backend.

@@ -67,6 +67,8 @@ reasons! {
     Held = 21 "held";
     /// To a VIP whose backend is being replaced. The sender gets no answer, and so tries again.
     BackendStarting = 22 "backend_starting";
+    /// A SYN over IPv6 for a backend that listens only on IPv4. The node refuses in its place, which saves a round trip.
+    Ipv4Only = 23 "ipv4_only";
 }
 
 #[cfg(test)]

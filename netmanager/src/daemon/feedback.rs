@@ -1,13 +1,13 @@
 //! Reads the calls' outcomes, steps each called service's [`Feedback`], and hands its verdicts to kernel and agent.
 
 use std::{
-    cmp::Reverse,
     collections::{BTreeMap, BTreeSet},
     time::Duration,
 };
 
 use ebpf_common::{
     addr::Policy,
+    call::{CallState, OutcomeKey, Phase, Queue},
     layout::{Addr, Vip},
 };
 use netmanager_api::{
@@ -16,16 +16,17 @@ use netmanager_api::{
     table::{Backend, BackendState, Service, Table},
 };
 
-use super::{monotonic, node::Node, report::instance_of};
+use super::{monotonic, node::Node};
 use crate::{
     datapath::{Calls, DatapathError},
-    feedback::{Feedback, Observed, Sample, Verdict},
+    feedback::{Ejects, Feedback, Observed, Sample, Verdict},
+    janitor::KeptConnection,
     policy::Advice,
-    traffic::{ResponseMeter, Samples, milli_rate, responses},
+    traffic::{ResponseMeter, Samples},
 };
 
-/// The busiest callers and backends that are reported; with full histograms, 3 MB.
-const MAX_ROWS: usize = 1_024;
+mod report;
+mod resets;
 
 pub(super) struct Balancer {
     calls: Calls,
@@ -38,6 +39,13 @@ pub(super) struct Balancer {
     limited: BTreeSet<u32>,
     /// The endpoints that have had a response from a service, by their numbers. The others may expect none.
     answered: BTreeSet<(u32, u32)>,
+    /// The samples of the last report, and the time that they cover.
+    window: (Samples, Duration),
+    /// The overdue calls that still wait, by backend index.
+    late: BTreeMap<u32, u32>,
+    silent: resets::Silent,
+    /// The connections that the janitor is to end.
+    pub(super) resets: BTreeSet<KeptConnection>,
     pub(super) callers: Vec<CallerResponses>,
     pub(super) backends: Vec<BackendResponses>,
 }
@@ -51,20 +59,63 @@ impl Balancer {
             verdicts: BTreeMap::new(),
             limited: BTreeSet::new(),
             answered: BTreeSet::new(),
+            window: (Samples::new(), Duration::from_secs(1)),
+            late: BTreeMap::new(),
+            silent: BTreeMap::new(),
+            resets: BTreeSet::new(),
             callers: Vec::new(),
             backends: Vec::new(),
         }
     }
 
-    fn read(&mut self, vips: &Vips, now: Duration) -> Result<Samples, DatapathError> {
+    /// True while calls wait although nothing is sent.
+    pub(super) fn has_late_calls(&self) -> bool {
+        !self.late.is_empty()
+    }
+
+    /// Frees the cells of connections that the janitor has ended, whose resets do not pass the call logic.
+    pub(super) fn forget(&self, ended: &BTreeSet<KeptConnection>) {
+        if !ended.is_empty() {
+            self.calls.scan(|call| {
+                ended
+                    .contains(&KeptConnection::of_call(call))
+                    .then_some((CallState::default(), ()))
+            });
+        }
+    }
+
+    /// Calls for which `is_live` fails have lost their caller or backend, and are forgotten.
+    fn read(
+        &mut self,
+        vips: &Vips,
+        is_live: impl Fn(OutcomeKey) -> bool,
+        now: Duration,
+    ) -> Result<Samples, DatapathError> {
         let timeout = |counter| {
             let service = vips
                 .get(&counter)
                 .and_then(|it| self.services.get(&it.service));
             service.map_or_else(|| Feedback::default().timeout(), Feedback::timeout)
         };
-        let overdue = self.calls.expire(now, timeout);
-        let samples = self.meter.record(self.calls.outcomes()?, &overdue, now);
+        let mut pending = self.calls.scan(|call| {
+            let key = OutcomeKey {
+                endpoint: call.endpoint,
+                counter: call.counter,
+                backend: call.state.backend(),
+            };
+            let (state, sample) = match call.state.phase() {
+                Phase::IDLE => return None,
+                _ if !is_live(key) => (call.state.with_phase(Phase::IDLE), Sample::default()),
+                _ => Sample::review(call, now, timeout(call.counter)),
+            };
+            Some((state, (key, sample)))
+        });
+        pending.retain(|(_, it)| *it != Sample::default());
+        self.late.clear();
+        for (key, sample) in &pending {
+            *self.late.entry(key.backend).or_default() += sample.late;
+        }
+        let samples = self.meter.record(self.calls.outcomes()?, &pending, now);
         for key in self.meter.take_idle(now) {
             self.calls.forget(key)?;
         }
@@ -83,15 +134,34 @@ impl Node {
         };
         let (now, vips) = (monotonic(), self.planner.have().vips.values());
         let vips: Vips = vips.map(|it| (it.counter, *it)).collect();
-        let samples = self.balancer.read(&vips, now).unwrap_or_else(|error| {
-            let error = chain(&error);
-            tracing::warn!(error, "failed to read the response times of service calls");
-            Samples::new()
-        });
-        self.judge(&table, by_service(samples, &vips), now);
+        let have = self.planner.have();
+        let endpoints: BTreeSet<u32> = have.endpoints.values().map(|it| it.number).collect();
+        let is_live = |key: OutcomeKey| {
+            endpoints.contains(&key.endpoint)
+                && have
+                    .backends
+                    .get(&key.backend)
+                    .is_some_and(|it| it.flags != 0)
+        };
+        let samples = self
+            .balancer
+            .read(&vips, is_live, now)
+            .unwrap_or_else(|error| {
+                let error = chain(&error);
+                tracing::warn!(error, "failed to read the response times of service calls");
+                Samples::new()
+            });
+        let (samples, suspects) = (by_service(samples, &vips), self.suspects());
+        self.follow_unready(&table, &samples, now);
+        self.judge(&table, samples, now);
         self.write_limits(now);
-        if let Some((window, length)) = self.balancer.meter.take_window(now) {
-            self.report_responses(&table, &vips, window, length);
+        self.choose_resets(&vips, now);
+        if let Some(window) = self.balancer.meter.take_window(now) {
+            self.balancer.window = window;
+            self.report_responses(&table, &vips);
+        } else if !self.suspects().is_subset(&suspects) {
+            // Its host is to probe it at once.
+            self.report_responses(&table, &vips);
         }
         let advice = self.balancer.verdicts.iter().map(|(service, verdicts)| {
             let each = verdicts.iter().map(|(at, it)| (*at, Advice::from(*it)));
@@ -99,6 +169,12 @@ impl Node {
         });
         let before = std::mem::replace(&mut self.sight.advice, advice.collect());
         before != self.sight.advice
+    }
+
+    fn suspects(&self) -> BTreeSet<u128> {
+        let verdicts = self.balancer.verdicts.values().flatten();
+        let suspects = verdicts.filter(|(_, it)| it.ejection.is_some() || it.trial != 0);
+        suspects.map(|(identity, _)| *identity).collect()
     }
 
     fn index_of(&self, backend: &Backend) -> Option<u32> {
@@ -117,10 +193,11 @@ impl Node {
             if samples.is_some() || before.is_some() {
                 let observed = self.observe(table, service, samples.unwrap_or_default());
                 let state = state.get_or_insert_default();
-                let verdicts = match service.keeps_outliers {
-                    true => state.step_queues(&observed, now),
-                    false => state.step(&observed, now),
+                let ejects = match service.keeps_outliers {
+                    true => Ejects::Nothing,
+                    false => Ejects::Outliers,
                 };
+                let verdicts = state.step(&observed, ejects, now);
                 let verdicts = observed.iter().map(|it| it.identity).zip(verdicts);
                 let verdicts = verdicts.filter(|(_, it)| *it != Verdict::default());
                 let verdicts: BTreeMap<_, _> = verdicts.collect();
@@ -157,12 +234,13 @@ impl Node {
 
     /// A backend of several services gets the highest of their limits.
     fn write_limits(&mut self, now: Duration) {
-        let mut limits = BTreeMap::<u32, (u32, u32)>::new();
+        let mut limits = BTreeMap::<u32, Queue>::new();
         for (identity, verdict) in self.balancer.verdicts.values().flatten() {
             if let Some(index) = self.planner.index_of(Addr::from_v6(*identity)) {
-                let (limit, trial) = limits.entry(index).or_default();
-                *limit = verdict.limit.max(*limit);
-                *trial |= u32::from(verdict.is_on_trial);
+                let (most, own) = (limits.entry(index).or_default(), verdict.queue());
+                most.limit = most.limit.max(own.limit);
+                most.trial = most.trial.max(own.trial);
+                most.declines = most.declines.max(own.declines);
             }
         }
         let limited = limits.keys().copied().collect();
@@ -172,71 +250,6 @@ impl Node {
         for (index, limit) in limits {
             self.balancer.calls.limit(index, limit, now);
         }
-    }
-
-    fn report_responses(&mut self, table: &Table, vips: &Vips, window: Samples, length: Duration) {
-        let (mut callers, mut backends) =
-            (BTreeMap::<_, Sample>::new(), BTreeMap::<_, Sample>::new());
-        let endpoints = self.planner.have().endpoints.values();
-        let endpoints: BTreeSet<u32> = endpoints.map(|it| it.number).collect();
-        let Balancer {
-            answered, services, ..
-        } = &mut self.balancer;
-        answered.retain(|(from, to)| endpoints.contains(from) && services.contains_key(to));
-        let link = |endpoint, counter| Some((endpoint, vips.get(&counter)?.service));
-        let served = window.iter().filter(|(_, it)| it.served > 0);
-        answered.extend(served.filter_map(|(key, _)| link(key.endpoint, key.counter)));
-        for (key, mut sample) in window {
-            let Some(link) = link(key.endpoint, key.counter) else {
-                continue;
-            };
-            if !answered.contains(&link) && sample.abandoned > 0 {
-                (sample.abandoned, sample.times) = (0, BTreeMap::new());
-            }
-            *callers.entry(link).or_default() += &sample;
-            *backends.entry(key.backend).or_default() += &sample;
-        }
-        let callers = callers
-            .iter()
-            .map(|(&(endpoint, service), it)| CallerResponses {
-                endpoint,
-                service,
-                responses: responses(it, length),
-            });
-        self.balancer.callers = callers
-            .filter(|it| it.responses.milli_calls_s > 0)
-            .collect();
-        let verdicts = self.balancer.verdicts.values().flatten();
-        let ejections = verdicts.filter_map(|(identity, it)| Some((*identity, it.ejection?)));
-        let ejections: BTreeMap<_, _> = ejections.collect();
-        // A group's backends are its members' instances.
-        let has_rows = !backends.is_empty() || !ejections.is_empty();
-        let services = table.services.iter();
-        let services = services.filter(|it| has_rows && it.members.is_empty());
-        let all = services.flat_map(|service| service.backends.iter().map(move |it| (service, it)));
-        let rows = all.filter_map(|(service, backend)| {
-            let index = self.index_of(backend)?;
-            let ejection = ejections.get(&backend.addr6.to_bits()).copied();
-            let sample = backends
-                .remove(&index)
-                .or(ejection.map(|_| Sample::default()))?;
-            Some(BackendResponses {
-                instance: instance_of(service, backend),
-                responses: responses(&sample, length),
-                milli_flows_s: milli_rate(sample.served, length),
-                waiting: self.balancer.calls.waiting(index),
-                ejection,
-                spill: None,
-            })
-        });
-        self.balancer.backends = rows.collect();
-        let Balancer {
-            callers, backends, ..
-        } = &mut self.balancer;
-        callers.sort_by_key(|it| Reverse(it.responses.milli_calls_s));
-        callers.truncate(MAX_ROWS);
-        backends.sort_by_key(|it| Reverse((it.ejection, it.responses.milli_calls_s)));
-        backends.truncate(MAX_ROWS);
     }
 }
 
@@ -255,7 +268,7 @@ fn by_service(samples: Samples, vips: &Vips) -> ServiceSamples {
             .contains(&vip.policy)
         {
             sample.overdue.clear();
-            (sample.repeated, sample.dropped) = (0, 0);
+            (sample.repeated, sample.dropped, sample.errors) = (0, 0, 0);
         }
         let backends = sums.entry(vip.service).or_default();
         *backends.entry(key.backend).or_default() += &sample;

@@ -418,7 +418,9 @@ impl Node {
         self.ticks += 1;
         self.sweep();
         // Scanning the call tables is half of an idle tick. A node that counts no traffic has no calls.
-        let was_unused = self.meter.is_empty() && self.sight.advice.is_empty();
+        let was_unused = self.meter.is_empty()
+            && self.sight.advice.is_empty()
+            && !self.balancer.has_late_calls();
         let is_scanned = !was_unused || self.ticks.is_multiple_of(UNUSED_SCAN_TICKS);
         let mut has_advice = is_scanned && self.follow_responses();
         self.measure_traffic();

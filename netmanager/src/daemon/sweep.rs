@@ -11,7 +11,7 @@ use netmanager_api::causes::chain;
 use super::{monotonic, node::Node};
 use crate::{
     datapath::DatapathError,
-    janitor::{Census, Facts},
+    janitor::{Census, Facts, KeptConnection},
     tickle::{self, DeadBackends},
 };
 
@@ -34,7 +34,9 @@ impl Node {
     }
 
     fn try_sweep(&mut self) -> Result<(), DatapathError> {
-        let is_awaited = !self.pressed.is_empty() || self.draining().next().is_some();
+        let is_awaited = !self.pressed.is_empty()
+            || !self.balancer.resets.is_empty()
+            || self.draining().next().is_some();
         if !is_awaited && !self.ticks.is_multiple_of(SWEEP_TICKS) {
             return Ok(());
         }
@@ -50,12 +52,23 @@ impl Node {
             let step = self.janitor.step(Facts {
                 backends: &self.planner.have().backends,
                 permits: &self.planner,
+                resets: &self.balancer.resets,
                 pressed: &self.pressed,
                 is_ending: self.deaths.borrow().count > *self.ended.borrow(),
                 now: monotonic(),
             });
             let endpoints = self.planner.have().endpoints.values();
-            if let Err(error) = tickle::reset(&self.janitor.take_denied(), endpoints) {
+            let denied = self.janitor.take_denied();
+            let ended = denied
+                .iter()
+                .filter_map(|(key, flow)| KeptConnection::of_flow(key, flow))
+                .collect();
+            self.balancer.forget(&ended);
+            let connections = ended.intersection(&self.balancer.resets).count();
+            if connections > 0 {
+                tracing::warn!(connections, "reset kept connections to a failing backend");
+            }
+            if let Err(error) = tickle::reset(&denied, endpoints) {
                 tracing::warn!(error = chain(&error), "failed to reset denied connections");
             }
             let collected = self.books.collect(&self.janitor.take_removed());

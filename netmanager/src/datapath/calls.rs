@@ -3,18 +3,14 @@
 use std::{
     collections::BTreeMap,
     path::Path,
-    sync::atomic::{AtomicI32, AtomicU32, AtomicU64, Ordering::Relaxed},
+    sync::atomic::{AtomicU32, AtomicU64, Ordering::Relaxed},
     time::Duration,
 };
 
-use ebpf_common::call::{Call, CallState, OutcomeKey, Outcomes, Phase, QUEUE_CELLS, Queue};
+use ebpf_common::call::{Call, CallState, OutcomeKey, Outcomes, QUEUE_CELLS, Queue};
 
 use super::{DatapathError, batch::Batch, mapped::Mapped, raw::Raw};
 
-/// A call is forgotten at this age, before its clock wraps.
-const MAX_AGE: Duration = Duration::from_mins(30);
-/// A connection attempt has failed after this time, in which its SYN was sent twice (RFC 6298).
-const CONNECT_TIMEOUT: Duration = Duration::from_millis(2_500);
 /// A limit that is not renewed lapses after this time.
 const LIMIT_LIFETIME: Duration = Duration::from_secs(10);
 
@@ -22,14 +18,6 @@ pub struct Calls {
     cells: Mapped<Call>,
     queues: Mapped<Queue>,
     outcomes: Batch<Raw<OutcomeKey>, Raw<Outcomes>>,
-}
-
-/// A call that has just become overdue.
-#[derive(Clone, Copy, Debug)]
-pub struct OverdueCall {
-    pub key: OutcomeKey,
-    pub phase: Phase,
-    pub age: Duration,
 }
 
 impl Calls {
@@ -56,51 +44,50 @@ impl Calls {
         self.outcomes.remove(&Raw(key)).map(drop)
     }
 
-    /// Takes the calls out of the queues that have waited for longer than `timeout` gives for their VIP's counter.
-    /// `now` is kernel monotonic time.
-    pub fn expire(&self, now: Duration, timeout: impl Fn(u32) -> Duration) -> Vec<OverdueCall> {
-        let mut overdue = Vec::new();
+    /// Shows each cell that is in use to `review`, and gives it the state that comes back. Returns the other results,
+    /// except for calls that a packet changed meanwhile.
+    pub fn scan<T>(&self, mut review: impl FnMut(&Call) -> Option<(CallState, T)>) -> Vec<T> {
+        let mut results = Vec::new();
         for cell in (0..self.cells.len()).filter_map(|index| self.cells.at(index)) {
             // SAFETY: an aligned word of the mapping, which the programs change atomically.
             let word = unsafe { AtomicU64::from_ptr(&raw mut (*cell.as_ptr()).state.0) };
-            let state = CallState(word.load(Relaxed));
-            if state.phase() == Phase::IDLE {
+            if word.load(Relaxed) == 0 {
                 continue;
             }
             // SAFETY: plain integers. A torn read is of a changed state, which fails the exchange below.
             let call = unsafe { cell.read_volatile() };
-            let age = Duration::from_micros(state.age_us(now.as_micros() as u32).into());
-            let (next, limit) = match state.phase() {
-                _ if !state.waits() => (CallState::default(), MAX_AGE),
-                Phase::CONNECTING => (state.overdue(), CONNECT_TIMEOUT),
-                _ => (state.overdue(), timeout(call.counter)),
-            };
-            let exchange = || word.compare_exchange(state.0, next.0, Relaxed, Relaxed);
-            if age >= limit && exchange().is_ok() && state.waits() {
-                self.queue(state.backend()).waiting.fetch_sub(1, Relaxed);
-                let key = OutcomeKey {
-                    endpoint: call.endpoint,
-                    counter: call.counter,
-                    backend: state.backend(),
-                };
-                let phase = state.phase();
-                overdue.push(OverdueCall { key, phase, age });
+            if let Some((next, result)) = review(&call)
+                && word
+                    .compare_exchange(call.state.0, next.0, Relaxed, Relaxed)
+                    .is_ok()
+            {
+                let change = next.load().wrapping_sub(call.state.load());
+                self.queue(call.state.backend())
+                    .load
+                    .fetch_add(change, Relaxed);
+                results.push(result);
             }
         }
-        overdue
+        results
     }
 
     /// The calls that wait for a backend and are not overdue.
     #[must_use]
     pub fn waiting(&self, backend: u32) -> u32 {
-        u32::try_from(self.queue(backend).waiting.load(Relaxed)).unwrap_or(0)
+        let load = self.queue(backend).load.load(Relaxed);
+        Queue {
+            load,
+            ..Queue::default()
+        }
+        .waiting()
     }
 
-    /// Sets or renews a backend's [`Queue::limit`] and [`Queue::trial`].
-    pub fn limit(&self, backend: u32, (limit, trial): (u32, u32), now: Duration) {
+    /// Sets or renews the fields of a backend's [`Queue`] that lapse.
+    pub fn limit(&self, backend: u32, limits: Queue, now: Duration) {
         let queue = self.queue(backend);
-        queue.limit.store(limit, Relaxed);
-        queue.trial.store(trial, Relaxed);
+        queue.limit.store(limits.limit, Relaxed);
+        queue.trial.store(limits.trial, Relaxed);
+        queue.declines.store(limits.declines, Relaxed);
         let until_s = (now + LIMIT_LIFETIME).as_secs() as u32;
         queue.until_s.store(until_s, Relaxed);
     }
@@ -115,9 +102,10 @@ impl Calls {
 /// [`Queue`] in shared memory.
 #[repr(C)]
 struct SharedQueue {
-    waiting: AtomicI32,
+    load: AtomicU32,
     limit: AtomicU32,
     trial: AtomicU32,
+    declines: AtomicU32,
     until_s: AtomicU32,
 }
 

@@ -1,41 +1,52 @@
-//! A seeded queueing model: calling nodes with their own [`Feedback`], policies and the kernel's choice, against shared
-//! servers. Each call opens a connection.
+//! A seeded queueing model: calling nodes against shared servers. Its packets pass the production call logic.
+//!
+//! A seed fixes each call's arrival, node, hash and work, so runs with and without feedback differ only by their choices.
 
-use std::{cmp::Reverse, collections::BinaryHeap};
-
-use ebpf_common::{
-    addr::Policy,
-    call::Queue,
-    histogram::bucket,
-    layout::{VIP_SPARES_SHIFT, Vip},
-    pick,
+use std::{
+    cmp::Reverse,
+    collections::{BinaryHeap, VecDeque},
+    time::Duration,
 };
 
-use super::*;
-use crate::{
-    policy::{self, Candidate, NetworkView, PolicyState, View, VipPolicy},
-    probe::rtt::mix,
-};
+use ebpf_common::addr::Policy;
+use netmanager_api::table::Ejection;
+
+use self::{caller::Caller, wire::Packet};
+pub(super) use self::{meter::Meter, wire::Protocol};
+use super::Ejects;
+use crate::probe::rtt::mix;
+
+mod caller;
+mod meter;
+mod wire;
 
 const SECOND: u64 = 1_000_000;
-const NEVER: u64 = u64::MAX / 4;
 
 /// A server's reaction to a call.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Work {
     /// Microseconds, one call at a time.
     Serial(u64),
+    /// The same, but not before that second.
+    Paused(u64, u64),
     /// Microseconds, without a queue.
     Parallel(u64),
     Hang,
     Refuse,
     /// Closes the connection after its request.
     Drop,
+    /// Responds with an error at once.
+    Error,
 }
 
+#[derive(Clone, Copy)]
 pub(super) struct World<'a> {
     pub(super) seed: u64,
     pub(super) policy: Policy,
+    pub(super) protocol: Protocol,
+    /// Without it, the kernel sees no calls.
+    pub(super) has_feedback: bool,
+    pub(super) ejects: Ejects,
     pub(super) nodes: usize,
     pub(super) seconds: u64,
     /// The round trip to each server, milliseconds.
@@ -44,16 +55,22 @@ pub(super) struct World<'a> {
     pub(super) rate: &'a dyn Fn(u64) -> f64,
     /// By second, server and a random number below 1.
     pub(super) work: &'a dyn Fn(u64, usize, f64) -> Work,
-    /// Callers give up after so many seconds.
+    /// A serial server drops SYNs while so many calls wait.
+    pub(super) backlog: usize,
+    /// Callers give up after so many seconds ...
     pub(super) patience_s: u64,
+    /// ... and try a failed call again so many times.
+    pub(super) retries: u64,
+    pub(super) keeps_connections: bool,
 }
 
 /// A call, by the second in which it began.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Call {
     pub(super) second: u64,
+    /// That of its last attempt.
     pub(super) server: usize,
-    /// `None` if it failed.
+    /// From the request on; `None` if it failed.
     pub(super) time_us: Option<u64>,
 }
 
@@ -64,197 +81,251 @@ pub(super) struct Run {
     pub(super) ejections: Vec<(u64, usize, usize, Ejection)>,
 }
 
-struct Caller {
-    feedback: Feedback,
-    chosen: PolicyState,
-    observed: Vec<Observed>,
-    verdicts: Vec<Verdict>,
-    vip: Vip,
-    run: Vec<u32>,
-    /// By number: the start, the server, and whether it is overdue.
-    open: BTreeMap<usize, (u64, usize, bool)>,
-}
-
-impl Caller {
-    fn new(world: &World<'_>) -> Self {
-        let observed = (0..)
-            .zip(world.distances_ms)
-            .map(|(identity, ms)| Observed {
-                identity,
-                distance: Duration::from_millis((*ms).into()),
-                ..Observed::default()
-            });
-        let mut caller = Self {
-            feedback: Feedback::default(),
-            chosen: PolicyState::default(),
-            observed: observed.collect(),
-            verdicts: Vec::new(),
-            vip: Vip::default(),
-            run: Vec::new(),
-            open: BTreeMap::new(),
-        };
-        caller.tick(world, 0);
-        caller
-    }
-
-    fn tick(&mut self, world: &World<'_>, now_us: u64) {
-        for (since_us, server, is_overdue) in self.open.values_mut() {
-            let age = Duration::from_micros(now_us - *since_us);
-            if age >= self.feedback.timeout() && !std::mem::replace(is_overdue, true) {
-                self.observed[*server].waiting -= 1;
-                self.observed[*server].sample.overdue.push(age);
-            }
-        }
-        let now = Duration::from_micros(now_us);
-        self.verdicts = self.feedback.step(&self.observed, now);
-        for observed in &mut self.observed {
-            observed.sample = Sample::default();
-        }
-        let candidates = (0..).zip(&self.verdicts).map(|(index, verdict)| Candidate {
-            index,
-            identity: index.into(),
-            node: index + 1,
-            advice: (*verdict).into(),
-            ..Candidate::default()
-        });
-        let candidates: Vec<_> = candidates.collect();
-        let sight = NetworkView {
-            rtt_us: (1..)
-                .zip(world.distances_ms.iter().map(|ms| ms * 1_000))
-                .collect(),
-            ..NetworkView::default()
-        };
-        let view = View {
-            here: 0,
-            sight: &sight,
-        };
-        let wanted = VipPolicy {
-            policy: world.policy,
-            instance: None,
-        };
-        self.run = policy::slots(wanted, &candidates, view, &mut self.chosen);
-        let spares = policy::spares(world.policy, &candidates, view, &self.run);
-        self.vip = Vip {
-            slot_count: self.run.len() as u32,
-            policy: world.policy.code(),
-            flags: (spares.len() as u8) << VIP_SPARES_SHIFT,
-            ..Vip::default()
-        };
-        self.run.extend(spares);
-    }
-
-    fn pick(&self, hash: u32) -> usize {
-        let first = pick::slot(hash, self.vip.slot_count).unwrap();
-        let offsets = (0..).map_while(|turn| pick::compared(&self.vip, first, turn));
-        let slots = offsets.map(|offset| self.run[offset as usize]);
-        let cost = |slot: &u32| {
-            let server = pick::backend_of(*slot) as usize;
-            let verdict = self.verdicts[server];
-            let queue = Queue {
-                waiting: self.observed[server].waiting as i32,
-                limit: verdict.limit,
-                trial: verdict.is_on_trial.into(),
-                until_s: 1,
-            };
-            pick::cost(&queue, *slot, self.vip.policy, hash, 0)
-        };
-        pick::backend_of(slots.min_by_key(cost).unwrap()) as usize
-    }
-
-    fn end(&mut self, number: usize, end: End, now_us: u64) {
-        let (since_us, server, is_overdue) = self.open.remove(&number).unwrap();
-        self.observed[server].waiting -= u32::from(!is_overdue);
-        let sample = &mut self.observed[server].sample;
-        *match end {
-            End::Served => &mut sample.served,
-            End::Abandoned => &mut sample.abandoned,
-            End::Refused => &mut sample.refused,
-            End::Dropped => &mut sample.dropped,
-        } += 1;
-        if matches!(end, End::Served | End::Abandoned) {
-            let bucket = bucket((now_us - since_us) as u32) as u8;
-            *sample.times.entry(bucket).or_default() += 1;
-        }
-    }
-}
-
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum End {
-    Served,
-    Abandoned,
-    Refused,
-    Dropped,
+struct Attempt {
+    call: usize,
+    retry: u64,
+    flow: usize,
+    deadline_us: u64,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Event {
     Arrive,
     Tick(usize),
-    End(usize, usize, End),
+    Packet(usize, Packet),
+    Connect(Attempt),
+    Release(usize),
+    Retry(Attempt),
+}
+
+struct Flow {
+    node: usize,
+    server: usize,
+    sent: [u32; 2],
+}
+
+struct Simulation<'a> {
+    world: &'a World<'a>,
+    now_us: u64,
+    /// By time and number.
+    events: BinaryHeap<Reverse<(u64, u64, Event)>>,
+    scheduled: u64,
+    callers: Vec<Caller>,
+    flows: Vec<Flow>,
+    /// Each server's times at which its queued calls end.
+    queues: Vec<VecDeque<u64>>,
+    run: Run,
 }
 
 impl World<'_> {
     pub(super) fn run(&self) -> Run {
-        let mut draws = (0..).map(|it| mix(self.seed << 32 | it));
-        let mut random = move || (draws.next().unwrap() >> 11) as f64 / (1_u64 << 53) as f64;
-        let mut callers: Vec<_> = (0..self.nodes).map(|_| Caller::new(self)).collect();
-        let mut events = BinaryHeap::from([Reverse((0, Event::Arrive))]);
-        let ticks = (0..self.nodes).map(|node| ((random() * 1e6) as u64, Event::Tick(node)));
-        events.extend(ticks.map(Reverse));
-        let (mut run, mut free_us) = (Run::default(), vec![0; self.distances_ms.len()]);
-        while let Some(Reverse((now_us, event))) = events.pop() {
-            let second = now_us / SECOND;
-            match event {
-                _ if second >= self.seconds => break,
-                Event::End(node, number, end) => callers[node].end(number, end, now_us),
-                Event::Tick(node) => {
-                    callers[node].tick(self, now_us);
-                    let verdicts = callers[node].verdicts.iter().enumerate();
-                    let ejected = verdicts.filter_map(|(server, it)| Some((server, it.ejection?)));
-                    run.ejections
-                        .extend(ejected.map(|(server, why)| (second, node, server, why)));
-                    events.push(Reverse((now_us + SECOND, event)));
-                }
-                Event::Arrive => {
-                    let node = (random() * self.nodes as f64) as usize;
-                    let server = callers[node].pick((random() * 2_f64.powi(32)) as u32);
-                    let work = (self.work)(second, server, random());
-                    let (time_us, end) = self.serve(work, server, &mut free_us, now_us);
-                    let number = run.calls.len();
-                    callers[node].open.insert(number, (now_us, server, false));
-                    callers[node].observed[server].waiting += 1;
-                    events.push(Reverse((now_us + time_us, Event::End(node, number, end))));
-                    run.calls.push(Call {
-                        second,
-                        server,
-                        time_us: (end == End::Served).then_some(time_us),
-                    });
-                    let pause_s = -(1.0 - random()).ln() / (self.rate)(second);
-                    events.push(Reverse((now_us + (pause_s * 1e6) as u64, event)));
-                }
-            }
+        let mut simulation = Simulation {
+            world: self,
+            now_us: 0,
+            events: BinaryHeap::new(),
+            scheduled: 0,
+            callers: (0..self.nodes).map(|_| Caller::new(self)).collect(),
+            flows: Vec::new(),
+            queues: vec![VecDeque::new(); self.distances_ms.len()],
+            run: Run::default(),
+        };
+        simulation.at(0, Event::Arrive);
+        for node in (0..self.nodes).filter(|_| self.has_feedback) {
+            simulation.at((self.random(node, 0) * 1e6) as u64, Event::Tick(node));
         }
-        run
+        while let Some(Reverse((now_us, _, event))) = simulation.events.pop() {
+            simulation.now_us = now_us;
+            simulation.handle(event);
+        }
+        simulation.run
     }
 
-    /// The call's time and end. A serial server also works on abandoned calls, but sheds those that would wait for 3 s.
-    fn serve(&self, work: Work, server: usize, free_us: &mut [u64], now_us: u64) -> (u64, End) {
-        let distance_us = u64::from(self.distances_ms[server]) * 1_000;
-        let time_us = match work {
-            Work::Refuse => return (distance_us, End::Refused),
-            Work::Drop => return (2 * distance_us, End::Dropped),
-            Work::Hang => NEVER,
-            Work::Parallel(time_us) => time_us,
-            Work::Serial(_) if free_us[server] > now_us + 3 * SECOND => NEVER,
-            Work::Serial(time_us) => {
-                free_us[server] = free_us[server].max(now_us) + time_us;
-                free_us[server] - now_us
-            }
-        };
-        match time_us + distance_us {
-            time_us if time_us < self.patience_s * SECOND => (time_us, End::Served),
-            _ => (self.patience_s * SECOND, End::Abandoned),
+    /// A number below 1 for one purpose of a call or node.
+    fn random(&self, number: usize, purpose: u64) -> f64 {
+        (mix(self.seed << 32 | (number as u64) << 8 | purpose) >> 11) as f64 / (1_u64 << 53) as f64
+    }
+}
+
+impl Simulation<'_> {
+    fn at(&mut self, time_us: u64, event: Event) {
+        if self.world.has_feedback || !matches!(event, Event::Packet(..)) {
+            self.scheduled += 1;
+            self.events.push(Reverse((time_us, self.scheduled, event)));
         }
+    }
+
+    fn handle(&mut self, event: Event) {
+        let (world, now_us, second) = (self.world, self.now_us, self.now_us / SECOND);
+        match event {
+            Event::Arrive | Event::Tick(_) if second >= world.seconds => {}
+            Event::Arrive => {
+                let call = self.run.calls.len();
+                self.run.calls.push(Call {
+                    second,
+                    server: 0,
+                    time_us: None,
+                });
+                self.attempt(call, 0);
+                let pause_s = -(1.0 - world.random(call, 1)).ln() / (world.rate)(second);
+                self.at(now_us + (pause_s * 1e6) as u64, event);
+            }
+            Event::Tick(node) => {
+                let caller = &mut self.callers[node];
+                caller.tick(world, Duration::from_micros(now_us));
+                let is_kept = |flow: &usize| {
+                    let resets = caller.verdicts[self.flows[*flow].server].resets;
+                    !resets
+                        .zip(caller.meter.cells.get(flow))
+                        .is_some_and(|(it, call)| it.includes(call))
+                };
+                caller.pool.retain(is_kept);
+                let verdicts = caller.verdicts.iter().enumerate();
+                let ejected =
+                    verdicts.filter_map(|(server, it)| Some((second, node, server, it.ejection?)));
+                self.run.ejections.extend(ejected);
+                self.at(now_us + SECOND, event);
+            }
+            Event::Packet(number, packet) => {
+                let flow = &mut self.flows[number];
+                self.callers[flow.node]
+                    .meter
+                    .note(number, packet.segment(&mut flow.sent, now_us));
+            }
+            Event::Connect(attempt) => self.connect(attempt),
+            Event::Release(flow) => self.callers[self.flows[flow].node].pool.push(flow),
+            Event::Retry(attempt) if attempt.retry < world.retries => {
+                self.attempt(attempt.call, attempt.retry + 1)
+            }
+            Event::Retry(_) => {}
+        }
+    }
+
+    fn attempt(&mut self, call: usize, retry: u64) {
+        let (world, now_us) = (self.world, self.now_us);
+        let node = (world.random(call, 2) * world.nodes as f64) as usize;
+        let caller = &mut self.callers[node];
+        let kept = caller.pool.pop();
+        let (flow, deadline_us) = (
+            kept.unwrap_or(self.flows.len()),
+            now_us + world.patience_s * SECOND,
+        );
+        let attempt = Attempt {
+            call,
+            retry,
+            flow,
+            deadline_us,
+        };
+        if kept.is_some() {
+            self.at(now_us, Event::Packet(flow, world.protocol.request()));
+            self.serve(attempt, now_us);
+        } else {
+            let (server, mut sent) = (
+                caller.pick((world.random(call, 10 + retry) * 2_f64.powi(32)) as u32),
+                [0; 2],
+            );
+            if world.has_feedback {
+                caller
+                    .meter
+                    .open(flow, server, Packet::SYN.segment(&mut sent, now_us));
+            }
+            self.flows.push(Flow { node, server, sent });
+            self.connect(attempt);
+        }
+        self.run.calls[call].server = self.flows[flow].server;
+    }
+
+    /// An attempt's server, the round trip to it, and its work.
+    fn target(&mut self, attempt: Attempt) -> (usize, u64, Work) {
+        let (world, server) = (self.world, self.flows[attempt.flow].server);
+        let queue = &mut self.queues[server];
+        queue.drain(..queue.partition_point(|it| *it <= self.now_us));
+        let work = (world.work)(
+            self.now_us / SECOND,
+            server,
+            world.random(attempt.call, 20 + attempt.retry),
+        );
+        (server, u64::from(world.distances_ms[server]) * 1_000, work)
+    }
+
+    fn connect(&mut self, attempt: Attempt) {
+        let ((server, trip_us, work), protocol) = (self.target(attempt), self.world.protocol);
+        let (accepted_us, again_us) = (self.now_us + trip_us, self.now_us + SECOND);
+        if matches!(work, Work::Refuse) {
+            return self.fail(attempt, accepted_us, Packet::RESET);
+        }
+        if self.queues[server].len() > self.world.backlog {
+            if again_us >= attempt.deadline_us {
+                return self.at(attempt.deadline_us, Event::Retry(attempt));
+            }
+            self.at(again_us, Event::Packet(attempt.flow, Packet::SYN));
+            return self.at(again_us, Event::Connect(attempt));
+        }
+        self.at(accepted_us, Event::Packet(attempt.flow, Packet::ACCEPT));
+        // A server that greets is its application, where TLS ends in a proxy before it.
+        if protocol != Protocol::Greeting || !matches!(work, Work::Hang) {
+            for (trips, packet) in protocol.opening() {
+                self.at(
+                    accepted_us + trips * trip_us,
+                    Event::Packet(attempt.flow, packet),
+                );
+            }
+        }
+        self.serve(attempt, accepted_us + protocol.handshake_trips() * trip_us);
+    }
+
+    /// A serial server also works on abandoned calls, but sheds those that would wait for 3 s.
+    fn serve(&mut self, attempt: Attempt, asked_us: u64) {
+        let (server, trip_us, work) = self.target(attempt);
+        let (now_us, queue) = (self.now_us, &mut self.queues[server]);
+        let mut enqueue = |from_us: u64, time_us| {
+            let start_us = queue.back().copied().unwrap_or(0).max(from_us);
+            (start_us <= from_us + 3 * SECOND).then(|| {
+                queue.push_back(start_us + time_us);
+                start_us + time_us - now_us
+            })
+        };
+        let time_us = match work {
+            Work::Refuse | Work::Drop => {
+                return self.fail(attempt, asked_us + trip_us, Packet::RESET);
+            }
+            Work::Hang => None,
+            Work::Error => Some(300),
+            Work::Parallel(time_us) => Some(time_us),
+            Work::Serial(time_us) => enqueue(now_us, time_us),
+            Work::Paused(time_us, second) => enqueue(second * SECOND, time_us),
+        };
+        let Some(end_us) = time_us
+            .map(|it| asked_us + it + trip_us)
+            .filter(|it| *it < attempt.deadline_us)
+        else {
+            return self.fail(attempt, attempt.deadline_us, Packet::FIN);
+        };
+        let status = if matches!(work, Work::Error) {
+            500
+        } else {
+            200
+        };
+        self.at(
+            end_us,
+            Event::Packet(attempt.flow, self.world.protocol.response(status)),
+        );
+        self.at(
+            end_us,
+            match self.world.keeps_connections {
+                true => Event::Release(attempt.flow),
+                false => Event::Packet(attempt.flow, Packet::FIN),
+            },
+        );
+        match status {
+            200 => self.run.calls[attempt.call].time_us = Some(end_us - asked_us),
+            _ => self.at(end_us, Event::Retry(attempt)),
+        }
+    }
+
+    fn fail(&mut self, attempt: Attempt, time_us: u64, last: Packet) {
+        self.at(time_us, Event::Packet(attempt.flow, last));
+        self.at(time_us, Event::Retry(attempt));
     }
 }
 

@@ -9,32 +9,44 @@
 //! its peers fail here" and "it is like its peers". Beside healthy peers, four refusals in a row eject a backend. If all
 //! fail alike, a failure weighs nothing.
 //!
-//! Apart from UDP retries, only a flow's first call is evidence, because the balancer drew its backend; the calls on a kept connection say as
-//! much about its client. A late or abandoned call counts half, and only while the backend answers nothing at all and its
-//! peers are known to. Long polls, one-way flows and a service that is slow everywhere are thus no outliers.
+//! A late or abandoned call counts half, and only while the backend answers nothing at all. Long polls, one-way flows and a
+//! service that is slow everywhere are thus no outliers. Peers that fail themselves are no standard while another does not.
+//!
+//! An ejection diverts all of a backend's flows, so it lasts only while a peer has [headroom](super::headroom). On trial, a
+//! backend keeps the flows that no other takes.
 
 use std::{collections::BTreeMap, time::Duration};
 
+use ebpf_common::call::LIMIT_UNIT;
 use netmanager_api::table::Ejection;
 
-use super::{Observed, Sample, Verdict, track};
+use super::{Ejects, Observed, Resets, Sample, Verdict, track};
 
 /// A backend that is like its peers reaches this score about once in e^12, or 160,000, failures.
 const EJECT: f64 = 12.0;
 /// Above this score a backend is on trial. It returns from an ejection one failure short of the next.
 const TRIAL: f64 = 7.0;
+/// From this score, a trial is about one flow a second.
+const SUSPECT: f64 = 10.0;
 /// Silence counts as this many failures in a step at most, so that the peers have time to show the same.
 const MAX_SILENCE: f64 = 1.25;
 /// A score falls by this much in a step, so that rare failures do not add up.
 const FADE: f64 = 0.05;
 /// Peers count as failing at least this often.
 const MIN_FAILURE_RATE: f64 = 0.02;
-/// Ejections end while the remaining backends fail this often: they are no better.
+/// A backend that fails this often is no better than an outlier.
 const PANIC_RATE: f64 = 0.75;
+/// Lost SYNs count from this failure rate.
+const LOSSY_RATE: f64 = 0.25;
+/// A backend that fails this much more often than its peers is capped.
+const CAP_RATE: f64 = 0.1;
+/// An ejection begins only above this headroom of the peers, and ends below the second.
+const HEADROOM: (f64, f64) = (super::headroom::AMPLE, 0.5);
 /// A backend with this failure rate serves next to nothing.
 const ALL_FAIL_RATE: f64 = 0.95;
 /// The weight of the past in a backend's failure rate, per flow.
 const MEMORY: f64 = 0.75;
+const LONG_MEMORY: f64 = 0.97;
 /// A failure rate is unknown after this time without a flow.
 const RATE_LIFETIME: Duration = Duration::from_secs(60);
 /// Envoy's `base_ejection_time` and `max_ejection_time`.
@@ -49,48 +61,149 @@ struct Record {
     score: f64,
     /// The share of its recent flows that failed or were late, and the time of the last.
     rate: Option<(f64, Duration)>,
+    /// The same over more flows.
+    long_rate: f64,
     /// The cause of its latest failures.
     cause: Option<Ejection>,
     ejected_until: Option<Duration>,
+    /// True if it sent no response in the step that ejected it.
+    was_silent: bool,
     /// The length of its last ejection, and its end.
     last: (Duration, Duration),
+}
+
+/// The other inputs of a step. The slices are in the order of its backends.
+pub(super) struct Findings<'a> {
+    pub(super) headrooms: &'a [f64],
+    pub(super) frozen: &'a [bool],
+    pub(super) timeout: Duration,
+    pub(super) ejects: Ejects,
+    /// The service's new flows per step.
+    pub(super) rate: f64,
+}
+
+/// Sums over the backends that are not ejected.
+#[derive(Clone, Copy, Default)]
+struct Peers {
+    /// Those whose failure rate is known and below [`PANIC_RATE`], and the sum of their rates.
+    working: f64,
+    rates: f64,
+    untried: f64,
+    /// The sum over both.
+    headrooms: f64,
+}
+
+impl Peers {
+    fn of(record: &Record, headroom: f64, now: Duration) -> Self {
+        let usable = Self {
+            headrooms: headroom,
+            ..Self::default()
+        };
+        match record.peer_rate(now) {
+            None if !record.is_ejected() && record.score <= TRIAL => Self {
+                untried: 1.0,
+                ..usable
+            },
+            Some(rates) if rates < PANIC_RATE => Self {
+                working: 1.0,
+                rates: rates.max(record.long_rate),
+                ..usable
+            },
+            _ => Self::default(),
+        }
+    }
+
+    fn plus(self, other: Self, weight: f64) -> Self {
+        Self {
+            working: self.working + weight * other.working,
+            rates: self.rates + weight * other.rates,
+            untried: self.untried + weight * other.untried,
+            headrooms: self.headrooms + weight * other.headrooms,
+        }
+    }
+
+    /// `None` if only untried ones may work.
+    fn rate(self) -> Option<f64> {
+        match self.working > 0.0 {
+            true => Some(self.rates / self.working),
+            false => (self.untried == 0.0).then_some(1.0),
+        }
+    }
+
+    fn headroom(self) -> f64 {
+        self.headrooms / (self.working + self.untried).max(1.0)
+    }
 }
 
 impl Outliers {
     pub(super) fn step(
         &mut self,
         backends: &[Observed],
-        verdicts: &mut [Verdict],
-        timeout: Duration,
+        findings: &Findings<'_>,
         now: Duration,
-    ) {
+    ) -> Vec<Verdict> {
         track(&mut self.0, backends);
-        for backend in backends {
-            self.record(backend).observe(&backend.sample, timeout, now);
-        }
-        let rates: Vec<f64> = self.0.values().filter_map(|it| it.peer_rate(now)).collect();
-        let sum: f64 = rates.iter().sum();
+        let each = backends
+            .iter()
+            .zip(findings.headrooms)
+            .map(|(backend, headroom)| {
+                let record = self.record(backend);
+                record.observe(&backend.sample, findings.timeout, now);
+                Peers::of(record, *headroom, now)
+            });
+        let each: Vec<_> = each.collect();
+        let all = each
+            .iter()
+            .fold(Peers::default(), |sum, it| sum.plus(*it, 1.0));
         let mut ejected = self.0.values().filter(|it| it.is_ejected()).count();
-        for (backend, verdict) in backends.iter().zip(verdicts) {
-            let record = self.record(backend);
-            let own = record.peer_rate(now);
-            let count = rates.len() - usize::from(own.is_some());
-            let peers = (count > 0).then(|| (sum - own.unwrap_or(0.0)) / count as f64);
-            if let Some(until) = record.ejected_until {
-                let has_woken =
-                    record.cause == Some(Ejection::Silent) && backend.sample.answered() > 0;
-                let is_futile = peers.is_some_and(|rate| rate >= PANIC_RATE);
-                if now >= until || has_woken || is_futile || 2 * ejected > backends.len() {
+        let mut verdicts = Vec::new();
+        for ((backend, own), is_frozen) in backends.iter().zip(each).zip(findings.frozen) {
+            let (record, sample, peers) =
+                (self.record(backend), &backend.sample, all.plus(own, -1.0));
+            // One stuck call may be a long one, unless new flows fail too.
+            let is_frozen = *is_frozen && (sample.stuck > 1 || record.is_ejected());
+            // A trial shows first whether untried peers do better, unless only a kept flow could try them.
+            let is_kept = sample.repeated > 0 || is_frozen || record.is_ejected();
+            let is_harmful = peers
+                .rate()
+                .map_or(!is_kept && record.cause == Some(Ejection::Silent), |it| {
+                    it > MIN_FAILURE_RATE
+                });
+            if findings.ejects == Ejects::Nothing {
+                (record.ejected_until, record.score) = (None, 0.0);
+            } else if let Some(until) = record.ejected_until {
+                let has_woken = record.was_silent && sample.has_response();
+                if now >= until
+                    || has_woken
+                    || is_harmful
+                    || peers.headroom() < HEADROOM.1
+                    || 2 * ejected > backends.len()
+                {
                     record.begin_trial(now);
                     ejected -= 1;
                 }
-            } else if record.weigh(&backend.sample, peers) && 2 * (ejected + 1) <= backends.len() {
-                record.eject(now);
-                ejected += 1;
+            } else {
+                record.weigh(sample, peers.rate());
+                if is_frozen {
+                    (record.score, record.cause) = (EJECT, Some(Ejection::Silent));
+                }
+                if record.score >= EJECT
+                    && !is_harmful
+                    && peers.headroom() > HEADROOM.0
+                    && 2 * (ejected + 1) <= backends.len()
+                {
+                    record.was_silent = !sample.has_response();
+                    record.eject(now);
+                    ejected += 1;
+                }
             }
-            verdict.ejection = record.cause.filter(|_| record.is_ejected());
-            verdict.is_on_trial = record.score > TRIAL && !record.is_ejected();
+            let mut verdict = record.verdict(peers, findings.rate / backends.len() as f64, now);
+            if is_frozen && record.score > TRIAL {
+                verdict.resets = Some(Resets::Stuck);
+            }
+            verdicts.push(verdict);
         }
+        verdicts
     }
 
     fn record(&mut self, backend: &Observed) -> &mut Record {
@@ -98,9 +211,14 @@ impl Outliers {
     }
 }
 
-/// Half a failure for each flow that became overdue, for each that was abandoned, and for each repeated datagram.
+/// Half a failure for each call that became overdue, for each that was abandoned, and for each repeat on a stream.
 fn late(sample: &Sample) -> f64 {
     (sample.overdue.len() as u64 + sample.abandoned + sample.repeated) as f64 / 2.0
+}
+
+/// The new flows that got a response, or the responses with a good status if those are more.
+fn successes(sample: &Sample) -> u64 {
+    sample.served.max(sample.with_status)
 }
 
 impl Record {
@@ -115,24 +233,33 @@ impl Record {
     }
 
     fn observe(&mut self, sample: &Sample, timeout: Duration, now: Duration) {
-        let bad = (sample.refused + sample.dropped + sample.retried) as f64 + 2.0 * late(sample);
-        let flows = bad + sample.served.saturating_sub(sample.slower_than(timeout)) as f64;
+        let bad = (sample.refused + sample.dropped + sample.errors + sample.retried) as f64
+            + 2.0 * late(sample);
+        let flows = bad + successes(sample).saturating_sub(sample.slower_than(timeout)) as f64;
         if flows > 0.0 {
             let (rate, before) = (bad / flows, self.rate.map(|it| it.0));
             let kept = before.map_or(0.0, |before| (before - rate) * MEMORY.powf(flows));
             self.rate = Some((rate + kept, now));
-        } else if sample.answered() > 0 && self.peer_rate(now).is_none() {
+            self.long_rate = rate + (self.long_rate - rate) * LONG_MEMORY.powf(flows);
+        } else if sample.answered() + sample.untimed > sample.slower_than(timeout) {
             // It has only kept flows.
-            self.rate = Some((0.0, now));
+            self.rate = Some((self.peer_rate(now).unwrap_or(0.0) * MEMORY, now));
+            self.long_rate *= MEMORY;
         }
     }
 
-    /// Adds a sample to the score; true if it calls for an ejection.
-    fn weigh(&mut self, sample: &Sample, peers: Option<f64>) -> bool {
-        let is_silent = sample.answered() == 0 && sample.served == 0 && peers.is_some();
-        // A server may drop some requests by design, as nginx does with 444. Only its peers can tell, unless it drops all.
+    /// Adds a sample to the score.
+    fn weigh(&mut self, sample: &Sample, peers: Option<f64>) {
+        // Callers that repeat or give up need no comparison, and may never try a peer.
+        let is_silent =
+            !sample.has_response() && (peers.is_some() || sample.repeated + sample.abandoned > 0);
+        // A server may drop or fail some requests by design, as nginx does with 444. Only its peers can tell, unless it fails all.
         let is_telling = peers.is_some() || self.rate.is_some_and(|it| it.0 >= ALL_FAIL_RATE);
-        let dropped = if is_telling { sample.dropped } else { 0 };
+        let [dropped, errors] =
+            [sample.dropped, sample.errors].map(|it| it * u64::from(is_telling));
+        // A backend whose accept queue overflows now and then is full, not broken.
+        let lost = sample.retried
+            * u64::from(self.long_rate >= LOSSY_RATE || successes(sample) < sample.retried);
         let causes = [
             (
                 if is_silent {
@@ -142,8 +269,9 @@ impl Record {
                 },
                 Ejection::Silent,
             ),
-            (sample.retried as f64, Ejection::Lossy),
+            (lost as f64, Ejection::Lossy),
             ((sample.refused + dropped) as f64, Ejection::Refusing),
+            (errors as f64, Ejection::Erroring),
         ];
         let failures: f64 = causes.iter().map(|it| it.0).sum();
         if failures > 0.0 {
@@ -152,9 +280,30 @@ impl Record {
         }
         let usual = peers.unwrap_or(0.0).clamp(MIN_FAILURE_RATE, 1.0);
         let ratio = f64::midpoint(1.0, usual) / usual;
-        let evidence = failures * ratio.ln() - sample.served as f64 * 2_f64.ln();
+        let evidence = failures * ratio.ln() - successes(sample) as f64 * 2_f64.ln();
         self.score = (self.score + evidence - FADE).clamp(0.0, EJECT);
-        self.score >= EJECT && usual < PANIC_RATE
+    }
+
+    /// `flows` is a backend's equal share of the new flows in a step.
+    fn verdict(&self, peers: Peers, flows: f64, now: Duration) -> Verdict {
+        let rate = self
+            .rate
+            .filter(|it| now < it.1 + RATE_LIFETIME)
+            .map_or(0.0, |it| it.0);
+        let ejection = self.cause.filter(|_| self.is_ejected());
+        Verdict {
+            ejection,
+            trial: match self.score {
+                _ if ejection.is_some() => 0,
+                ..=TRIAL => 0,
+                ..SUSPECT => LIMIT_UNIT / 4,
+                _ => ((f64::from(LIMIT_UNIT) / flows) as u32).clamp(1, LIMIT_UNIT / 4),
+            },
+            is_capped: peers.rate().is_some_and(|usual| rate > usual + CAP_RATE),
+            resets: (ejection == Some(Ejection::Erroring) && rate >= ALL_FAIL_RATE)
+                .then_some(Resets::IdleHttp),
+            ..Verdict::default()
+        }
     }
 
     fn eject(&mut self, now: Duration) {
@@ -168,7 +317,7 @@ impl Record {
     fn begin_trial(&mut self, now: Duration) {
         self.ejected_until = None;
         self.last.1 = now;
-        self.rate = None;
+        (self.rate, self.long_rate) = (None, 0.0);
         self.score = EJECT - 1.0;
     }
 }

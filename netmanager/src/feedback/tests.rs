@@ -1,7 +1,11 @@
 use ebpf_common::addr::Policy;
 
-use super::model::{Call, Run, Work, World};
+use super::model::{Call, Protocol, Run, Work, World};
 use super::*;
+
+mod distress;
+mod drawn;
+mod traces;
 
 const SEEDS: std::ops::Range<u64> = 0..3;
 const NODES: [usize; 4] = [1, 3, 10, 50];
@@ -17,6 +21,12 @@ fn world(policy: Policy, nodes: usize, seed: u64) -> World<'static> {
         rate: &|_| 15.0,
         work: &|_, _, _| Work::Serial(100_000),
         patience_s: 2,
+        protocol: Protocol::Http,
+        has_feedback: true,
+        ejects: Ejects::Outliers,
+        backlog: usize::MAX,
+        retries: 0,
+        keeps_connections: false,
     }
 }
 

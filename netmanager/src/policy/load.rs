@@ -79,8 +79,11 @@ impl Weights {
         let loads: BTreeMap<u128, f64> = candidates
             .iter()
             .filter_map(|candidate| {
-                // A slow backend may be idle because it is stuck.
-                let load = candidate.load.filter(|_| candidate.advice.slowness == 0)?;
+                // It may be idle because it is stuck, or fails.
+                let advice = candidate.advice;
+                let load = candidate
+                    .load
+                    .filter(|_| advice.slowness == 0 && !advice.is_capped)?;
                 let load = load.max(IDLE);
                 Some((candidate.identity, f64::from(load)))
             })

@@ -68,7 +68,7 @@ pub(super) fn distances(candidates: &[Candidate], view: View<'_>) -> BTreeMap<u3
 }
 
 /// The width of a band that starts at this distance.
-pub(super) fn width(distance_us: u32) -> u32 {
+pub(crate) fn width(distance_us: u32) -> u32 {
     MIN_BAND_US.max(distance_us / BAND_RATIO)
 }
 

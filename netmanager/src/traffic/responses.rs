@@ -2,10 +2,10 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use ebpf_common::call::{OutcomeKey, Outcomes, Phase};
+use ebpf_common::call::{OutcomeKey, Outcomes};
 use netmanager_api::table::Responses;
 
-use crate::{datapath::OverdueCall, feedback::Sample};
+use crate::feedback::Sample;
 
 /// Just under five ticks, the interval of the agent's reports. A report covers two periods.
 const PERIOD: Duration = Duration::from_millis(4_500);
@@ -27,7 +27,7 @@ impl ResponseMeter {
     pub(crate) fn record(
         &mut self,
         totals: BTreeMap<OutcomeKey, Outcomes>,
-        overdue: &[OverdueCall],
+        pending: &[(OutcomeKey, Sample)],
         now: Duration,
     ) -> Samples {
         let (mut samples, before) = (Samples::new(), self.totals.take());
@@ -45,12 +45,8 @@ impl ResponseMeter {
             self.periods = [(now, Samples::new()), (now, Samples::new())];
             return samples;
         }
-        for call in overdue {
-            match call.phase {
-                Phase::CONNECTING => samples.entry(call.key).or_default().unanswered += 1,
-                Phase::FIRST => samples.entry(call.key).or_default().overdue.push(call.age),
-                _ => {}
-            }
+        for (key, sample) in pending {
+            *samples.entry(*key).or_default() += sample;
         }
         for (key, sample) in &samples {
             *self.periods[1].1.entry(*key).or_default() += sample;
@@ -76,25 +72,7 @@ impl ResponseMeter {
         for (key, sample) in &self.periods[0].1 {
             *window.entry(*key).or_default() += sample;
         }
-        discount_fallbacks(&mut window);
         Some((window, now - since))
-    }
-}
-
-/// A caller that tries IPv6 first is refused once per connection by backends that listen on IPv4 alone, and then served.
-///
-/// Both families share a counter, so this goes by the pattern: the backends that serve a caller refuse it as often.
-fn discount_fallbacks(window: &mut Samples) {
-    let mut serving: Vec<_> = window.iter_mut().filter(|(_, it)| it.served > 0).collect();
-    for link in
-        serving.chunk_by_mut(|(a, _), (b, _)| (a.endpoint, a.counter) == (b.endpoint, b.counter))
-    {
-        let served: u64 = link.iter().map(|(_, it)| it.served).sum();
-        let refused: u64 = link.iter().map(|(_, it)| it.refused).sum();
-        // Some connections straddle the window's ends.
-        if refused.abs_diff(served) <= 1 + served / 8 {
-            link.iter_mut().for_each(|(_, it)| it.refused = 0);
-        }
     }
 }
 
@@ -103,14 +81,10 @@ fn difference(before: &Outcomes, now: &Outcomes) -> Sample {
     let times = before.times.iter().zip(&now.times);
     let times = (0..).zip(times.map(|(before, now)| rise(*before, *now)));
     Sample {
-        served: rise(before.served, now.served),
-        refused: rise(before.refused, now.refused),
-        dropped: rise(before.dropped, now.dropped),
-        abandoned: rise(before.abandoned, now.abandoned),
-        retried: rise(before.retried, now.retried),
-        repeated: rise(before.repeated, now.repeated),
         times: times.filter(|(_, count)| *count > 0).collect(),
-        ..Sample::default()
+        ..Sample::of_counts(std::array::from_fn(|at| {
+            rise(before.counts[at], now.counts[at])
+        }))
     }
 }
 
@@ -121,18 +95,17 @@ pub(crate) fn milli_rate(count: u64, window: Duration) -> u64 {
 
 /// A sample as rates.
 pub(crate) fn responses(sample: &Sample, window: Duration) -> Responses {
-    let (timed, untimed) = (
-        sample.times.values().sum::<u64>(),
-        sample.refused + sample.dropped + sample.unanswered,
-    );
+    let (answered, rate) = (sample.answered() + sample.untimed, |count| {
+        milli_rate(count, window)
+    });
     let times = sample.times.iter();
     Responses {
-        milli_calls_s: milli_rate(timed + untimed, window),
-        milli_failures_s: milli_rate(sample.abandoned + untimed, window),
-        times: times
-            .map(|(at, count)| (*at, milli_rate(*count, window)))
-            .collect(),
-        ..Responses::default()
+        milli_calls_s: rate(answered + sample.failures()),
+        milli_failures_s: rate(sample.failures()),
+        milli_errors_s: rate(sample.errors),
+        milli_untimed_s: rate(sample.untimed),
+        milli_opaque_s: rate(answered.saturating_sub(sample.with_status)),
+        times: times.map(|(at, count)| (*at, rate(*count))).collect(),
     }
 }
 
@@ -147,10 +120,8 @@ mod tests {
     };
 
     fn record(meter: &mut ResponseMeter, second: u64, refused: u32) -> Option<u64> {
-        let total = Outcomes {
-            refused,
-            ..Outcomes::ZERO
-        };
+        let mut total = Outcomes::ZERO;
+        total.counts[ebpf_common::call::COUNT_REFUSED.ilog2() as usize] = refused;
         let samples = meter.record([(KEY, total)].into(), &[], Duration::from_secs(second));
         samples.get(&KEY).map(|it| it.refused)
     }
@@ -164,31 +135,6 @@ mod tests {
         assert_eq!(meter.take_idle(Duration::from_secs(130)), []);
         assert_eq!(meter.take_idle(Duration::from_secs(131)), [KEY]);
         assert_eq!(record(&mut meter, 132, 2), Some(2));
-    }
-
-    #[test]
-    fn a_fallback_to_ipv4_is_no_failure_and_a_refusing_backend_is() {
-        for (backends, failures) in [
-            ([(24, 27), (26, 24)], 0),
-            ([(50, 0), (0, 50)], 50),
-            ([(50, 0), (30, 20)], 20),
-        ] {
-            let mut meter = ResponseMeter::default();
-            meter.record(BTreeMap::new(), &[], Duration::ZERO);
-            let totals = (0..).zip(backends).map(|(backend, (served, refused))| {
-                (
-                    OutcomeKey { backend, ..KEY },
-                    Outcomes {
-                        served,
-                        refused,
-                        ..Outcomes::ZERO
-                    },
-                )
-            });
-            meter.record(totals.collect(), &[], PERIOD);
-            let (window, _) = meter.take_window(PERIOD).unwrap();
-            assert_eq!(window.values().map(|it| it.refused).sum::<u64>(), failures);
-        }
     }
 
     #[test]

@@ -70,7 +70,7 @@ impl Conversation {
 
     /// The calls that wait for any backend.
     fn waiting(&mut self) -> u32 {
-        let queue = |index| self.stage.node.element::<16, [u32; 4]>("QUEUES", index);
+        let queue = |index| self.stage.node.element::<20, [u32; 5]>("QUEUES", index);
         BACKENDS.map(queue).iter().flatten().map(|it| it[0]).sum()
     }
 

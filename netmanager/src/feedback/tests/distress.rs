@@ -1,0 +1,189 @@
+//! One kind of distress at a time, over each protocol.
+
+use super::*;
+
+const PROTOCOLS: [Protocol; 6] = {
+    use Protocol::*;
+    [Http, Tls12, Tls13, Http2, Binary, Greeting]
+};
+
+fn worlds(policy: Policy) -> impl Iterator<Item = (World<'static>, String)> {
+    let pairs = SEEDS.flat_map(|seed| PROTOCOLS.map(|it| (seed, it)));
+    pairs.map(move |(seed, protocol)| {
+        let world = World {
+            protocol,
+            seconds: 90,
+            ..world(policy, 1, seed)
+        };
+        (world, format!("{policy:?}, {protocol:?}, seed {seed}"))
+    })
+}
+
+#[test]
+fn quick_errors_draw_no_calls_and_are_ejected_where_their_status_shows() {
+    for (world, case) in worlds(Policy::LeastLoaded).chain(worlds(Policy::Closest)) {
+        for (ejects, onset) in [
+            (Ejects::Outliers, 10),
+            (Ejects::Outliers, 0),
+            (Ejects::Nothing, 10),
+        ] {
+            let run = World {
+                ejects,
+                distances_ms: &[1; 3],
+                work: &|second, server, _| match server == 0 && second >= onset {
+                    true => Work::Error,
+                    false => Work::Parallel(100_000),
+                },
+                ..world
+            }
+            .run();
+            let is_ejected = (ejects, world.protocol) == (Ejects::Outliers, Protocol::Http);
+            let (share, most) = (
+                run.share(20..90, failed),
+                if is_ejected { 0.01 } else { 0.38 },
+            );
+            assert!(share < most, "{case}, {ejects:?} from {onset}: {share}");
+            assert_eq!(run.ejections.is_empty(), !is_ejected, "{case}");
+        }
+    }
+}
+
+#[test]
+fn an_overloaded_near_backend_spills() {
+    for (world, case) in worlds(Policy::Closest) {
+        for time_us in [10_000, 200_000] {
+            let run = World {
+                rate: &|_| 1.3e6 / time_us as f64,
+                work: &|_, _, _| Work::Serial(time_us),
+                seconds: 60,
+                ..world
+            }
+            .run();
+            let share = run.share(25..60, failed);
+            assert!(share < 0.02, "{case}, {time_us} us: {share}");
+        }
+    }
+}
+
+#[test]
+fn near_backends_that_hang_together_are_left_for_far_ones() {
+    for (world, case) in worlds(Policy::Closest) {
+        let run = World {
+            distances_ms: &[2, 2, 2, 32, 32, 32],
+            rate: &|_| 10.0,
+            work: &|second, server, _| match server < 3 && second >= 8 {
+                true => Work::Hang,
+                false => Work::Parallel(20_000),
+            },
+            ..world
+        }
+        .run();
+        let share = run.share(28..60, failed);
+        assert!(share < 0.025, "{case}: {share}");
+    }
+}
+
+#[test]
+fn closest_is_back_within_half_a_minute_of_a_slowdown() {
+    for (world, case) in worlds(Policy::Closest) {
+        for rate in [2.0, 20.0] {
+            let run = World {
+                rate: &|_| rate,
+                work: &|second, server, _| match (second, server) {
+                    (15..35, 0) => Work::Parallel(500_000),
+                    _ => Work::Parallel(5_000),
+                },
+                ..world
+            }
+            .run();
+            let [slow, back] = [25..35, 65..80].map(|it| run.share(it, is_near));
+            assert!(
+                slow < 0.6 && back > 0.9,
+                "{case}, {rate}/s: {slow} and {back}"
+            );
+        }
+    }
+}
+
+#[test]
+fn full_backends_are_not_ejected_after_the_pause_of_one() {
+    for (world, case) in worlds(Policy::Balanced) {
+        let run = World {
+            rate: &|_| 18.0,
+            backlog: 6,
+            work: &|second, server, _| match (second, server) {
+                (15..27, 0) => Work::Paused(140_000, 27),
+                _ => Work::Serial(140_000),
+            },
+            ..world
+        }
+        .run();
+        assert!(run.share(57..90, failed) < 0.05, "{case}");
+        assert!(run.ejections.iter().all(|it| it.0 < 40), "{case}");
+    }
+}
+
+#[test]
+fn stuck_connections_end_only_where_a_long_call_cannot_explain_them() {
+    let stuck = |calls| Sample {
+        stuck: calls,
+        late: calls,
+        ..Sample::default()
+    };
+    let answering = Sample {
+        times: [(30, 5)].into(),
+        ..Sample::default()
+    };
+    let busy = Sample {
+        stuck: 3,
+        ..answering.clone()
+    };
+    let patient = Sample {
+        times: [(80, 1)].into(),
+        ..Sample::default()
+    };
+    for (case, samples, ejects, want) in [
+        (
+            "frozen",
+            vec![stuck(3), answering.clone()],
+            Ejects::Outliers,
+            Some(10),
+        ),
+        (
+            "opted out",
+            vec![stuck(3), answering.clone()],
+            Ejects::Nothing,
+            None,
+        ),
+        (
+            "one long call",
+            vec![stuck(1), answering.clone()],
+            Ejects::Outliers,
+            None,
+        ),
+        (
+            "it answers others",
+            vec![busy, answering],
+            Ejects::Outliers,
+            None,
+        ),
+        ("all wait", vec![stuck(3), stuck(1)], Ejects::Outliers, None),
+        (
+            "long calls are usual",
+            vec![stuck(3), patient],
+            Ejects::Outliers,
+            None,
+        ),
+        ("the only one", vec![stuck(3)], Ejects::Outliers, None),
+    ] {
+        let backends = (0..).zip(samples).map(|(identity, sample)| Observed {
+            identity,
+            sample,
+            ..Observed::default()
+        });
+        let (backends, mut feedback) = (Vec::from_iter(backends), Feedback::default());
+        let mut resets =
+            |second| feedback.step(&backends, ejects, Duration::from_secs(second))[0].resets;
+        assert_eq!((0..60).find(|it| resets(*it).is_some()), want, "{case}");
+    }
+}
