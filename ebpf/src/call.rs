@@ -60,8 +60,7 @@ pub(crate) fn note(skb: &Skb, packet: &mut Packet) {
     let cell = unsafe { &mut *cell };
     // SAFETY: a valid reference.
     let state = unsafe { (&raw const cell.state).read_volatile() };
-    let is_own = cell.is_open()
-        && (cell.endpoint, cell.port_be, cell.counter) == (endpoint, port_be, packet.counter);
+    let is_own = (cell.endpoint, cell.port_be, cell.counter) == (endpoint, port_be, packet.counter);
     packet.step.state = state;
     if is_own && packet.opened == 0 {
         if packet.key.direction == FLOW_REVERSE && cell.is_settled(state) && !packet.closes() {

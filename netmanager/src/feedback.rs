@@ -80,7 +80,7 @@ impl Resets {
     #[must_use]
     pub fn includes(self, call: &Call) -> bool {
         match self {
-            Self::Stuck => call.is_stuck(call.state),
+            Self::Stuck => call.is_stuck(call.state) || call.is_late(call.state),
             Self::IdleHttp => {
                 call.is_connection() && call.is_http() && call.state.phase() == Phase::IDLE
             }

@@ -91,7 +91,7 @@ pub struct Call {
 }
 
 impl Call {
-    /// The cell belongs to a flow.
+    /// Neither side has closed.
     const OPEN: u16 = 1;
     const DATAGRAMS: u16 = 1 << 1;
     /// HTTP/1 without TLS.
@@ -110,10 +110,11 @@ impl Call {
     const HEARD: u16 = 1 << 9;
     /// ... and one that is neither a known ticket nor as short as HTTP/2's settings.
     const ANSWERED: u16 = 1 << 10;
+    const HTTP2: u16 = 1 << 11;
 
-    /// The streaks from which a flow and a stream are taken to expect responses.
+    /// The streak from which a flow is taken to expect responses, and one that a login does not reach.
     const CALL_STREAK: u8 = 2;
-    const STREAM_STREAK: u8 = 6;
+    const LONG_STREAK: u8 = 8;
     /// A connection whose call is overdue keeps its cell for this long.
     const HOLD_US: u32 = 120_000_000;
 
@@ -175,13 +176,9 @@ impl Call {
     #[must_use]
     pub const fn is_stuck(&self, state: CallState) -> bool {
         match state.phase() {
-            _ if !self.is_connection() => false,
-            Phase::LATER => {
-                state.is_overdue() && self.streak >= Self::CALL_STREAK && self.expects(Phase::LATER)
-            }
-            Phase::STREAM => {
-                self.repeats == step::MAX_REPEATS && self.streak >= Self::STREAM_STREAK
-            }
+            _ if !self.is_connection() || self.streak < Self::LONG_STREAK => false,
+            Phase::LATER => self.is_late(state),
+            Phase::STREAM => self.repeats == step::MAX_REPEATS && self.is(Self::HTTP2),
             _ => false,
         }
     }

@@ -11,8 +11,8 @@ use super::{Observed, Sample, track};
 
 /// The shortest silence that ends connections.
 pub const MIN_SILENCE: Duration = Duration::from_secs(10);
-/// The longest wait is forgotten at this rate per step, which halves it in a day.
-const FADE: f64 = 1.0 - 8e-6;
+/// The longest wait is forgotten at this rate per step, which halves it in two hours.
+const FADE: f64 = 1.0 - 1e-4;
 
 #[derive(Debug, Default)]
 pub(super) struct Silences {
@@ -33,6 +33,10 @@ impl Silences {
             let since = self.since.entry(*identity).or_default();
             if sample.has_response() {
                 self.longest_wait = self.longest_wait.max(longest_wait(sample));
+            }
+            // Calls that were reset may have been long ones, so the next get twice the time.
+            if let Some(since) = since.filter(|_| sample.stuck == 0) {
+                self.longest_wait = self.longest_wait.max(now.saturating_sub(since));
             }
             *since = (sample.stuck > 0 && !sample.has_response()).then(|| since.unwrap_or(now));
         }

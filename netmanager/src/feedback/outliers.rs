@@ -280,7 +280,10 @@ impl Record {
         }
         let usual = peers.unwrap_or(0.0).clamp(MIN_FAILURE_RATE, 1.0);
         let ratio = f64::midpoint(1.0, usual) / usual;
-        let evidence = failures * ratio.ln() - successes(sample) as f64 * 2_f64.ln();
+        // Responses on kept flows refute silence, but not refusals.
+        let kept =
+            (sample.answered() + sample.untimed) * u64::from(self.cause == Some(Ejection::Silent));
+        let evidence = failures * ratio.ln() - successes(sample).max(kept) as f64 * 2_f64.ln();
         self.score = (self.score + evidence - FADE).clamp(0.0, EJECT);
     }
 

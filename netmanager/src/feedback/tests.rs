@@ -3,6 +3,7 @@ use ebpf_common::addr::Policy;
 use super::model::{Call, Protocol, Run, Work, World};
 use super::*;
 
+mod calls;
 mod distress;
 mod drawn;
 mod traces;

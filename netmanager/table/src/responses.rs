@@ -181,18 +181,6 @@ pub enum Spill {
     Other,
 }
 
-impl Spill {
-    /// The name in the API.
-    #[must_use]
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::Slow => "slow",
-            Self::Suspect => "suspect",
-            Self::Other => "other",
-        }
-    }
-}
-
 impl fmt::Display for Spill {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {

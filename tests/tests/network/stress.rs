@@ -6,8 +6,8 @@
 )]
 
 use std::{
-    io::{ErrorKind, Read},
-    net::SocketAddr,
+    io::{ErrorKind, Read, Write},
+    net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream},
     thread,
     time::Duration,
 };
@@ -38,6 +38,11 @@ fn vip(policy: Policy) -> SocketAddr {
 
 fn serve(pod: &Pod, time: Duration) -> QueueServer {
     QueueServer::start(&pod.netns, service::TARGET_HTTP, time, Duration::ZERO).unwrap()
+}
+
+fn listen_v4(pod: &Pod) -> TcpListener {
+    let address = (Ipv4Addr::UNSPECIFIED, service::TARGET_HTTP);
+    pod.netns.run(|| TcpListener::bind(address)).unwrap()
 }
 
 fn wait_logged(mesh: &Mesh, text: &str, meanwhile: impl Fn()) {
@@ -94,6 +99,10 @@ fn kept_udp_flows_eject_a_silent_backend_and_follow_to_another() {
             (datagram_over(&socket, to).unwrap() == name).then_some(socket)
         })
     });
+    // A handshake is no proof that the flow expects responses.
+    for _ in 0..8 {
+        datagram_over(&sockets[0], to).unwrap();
+    }
     let rule = "add table ip mute; add chain ip mute deaf { type filter hook input priority 0; policy drop; }";
     pods[0].netns.succeed("nft", &[rule]).unwrap();
     sockets[0].set_read_timeout(Some(SECOND / 3)).unwrap();
@@ -102,6 +111,60 @@ fn kept_udp_flows_eject_a_silent_backend_and_follow_to_another() {
         datagram_over(&sockets[0], to).ok()
     });
     assert!(mesh.node(1).log().contains("does not respond"));
+}
+
+#[test]
+#[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
+fn stuck_connections_are_reset_and_their_successors_go_elsewhere() {
+    let mut mesh = Mesh::start("stuck", 1);
+    let client = mesh.pod(1, "client");
+    let pods = [mesh.pod(1, "frozen"), mesh.server(1, "other")];
+    let listener = listen_v4(&pods[0]);
+    mesh.follow(&[service_of(&pods[..1])]);
+    let to = vip(Policy::Balanced);
+    let pool = [(); 2].map(|()| {
+        let mut near = client.netns.run(|| TcpStream::connect(to)).unwrap();
+        let (mut far, _) = listener.accept().unwrap();
+        for _ in 0..10 {
+            near.write_all(b"?").unwrap();
+            far.read_exact(&mut [0]).unwrap();
+            far.write_all(b"!").unwrap();
+            near.read_exact(&mut [0]).unwrap();
+        }
+        near.write_all(b"?").unwrap();
+        near.set_read_timeout(Some(VERDICT)).unwrap();
+        (near, far)
+    });
+    mesh.follow(&[service_of(&pods)]);
+    for (mut near, _far) in pool {
+        assert_eq!(
+            near.read(&mut [0]).unwrap_err().kind(),
+            ErrorKind::ConnectionReset
+        );
+    }
+    listener.set_nonblocking(true).unwrap();
+    for _ in 0..20 {
+        client.netns.run(|| TcpStream::connect(to)).unwrap();
+    }
+    assert_eq!(listener.accept().unwrap_err().kind(), ErrorKind::WouldBlock);
+}
+
+#[test]
+#[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
+fn the_node_refuses_ipv6_for_a_backend_that_listens_only_on_ipv4() {
+    let mut mesh = Mesh::start("family", 1);
+    let (client, pods) = (mesh.pod(1, "client"), [mesh.pod(1, "server")]);
+    let _listener = listen_v4(&pods[0]);
+    mesh.follow(&[service_of(&pods)]);
+    let connect = |family: usize| {
+        let address = service::addresses(Policy::Balanced, 1)[family];
+        client.netns.run(|| TcpStream::connect((address, HTTP)))
+    };
+    for _ in 0..20 {
+        assert_eq!(connect(1).unwrap_err().kind(), ErrorKind::ConnectionRefused);
+        connect(0).unwrap();
+    }
+    assert_eq!(mesh.node(1).reasons().get("ipv4_only"), Some(&18));
 }
 
 #[test]

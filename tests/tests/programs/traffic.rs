@@ -134,6 +134,7 @@ fn each_turn_of_one_connection_is_a_call() {
             flow.ask(tcp(PSH | ACK, 300, 1_010), 1);
             flow.expect_calls(2);
             // This reply leaves the lower 16 bits of the acknowledgement number as they were.
+            flow.reply(tcp(PSH | ACK, 1_010 + 65_535, 301), 1);
             flow.ask(tcp(PSH | ACK, 301, 1_010 + 65_536), 1);
             flow.expect_calls(3);
             assert_eq!(flow.waiting(), 1, "a flow has one call at a time");

@@ -105,15 +105,17 @@ impl Segment {
         self.head[9] == b'1' && (self.head[11] != b'0' || self.len < 64)
     }
 
-    /// True for the first bytes of HTTP/2 without TLS, AMQP, MQTT and QUIC.
+    #[inline(always)]
+    pub(super) const fn is_http2_preface(&self) -> bool {
+        self.has(0, *b"PRI ")
+    }
+
+    /// True for the first bytes of AMQP, MQTT and QUIC.
     #[inline(always)]
     pub(super) const fn opens_stream(&self) -> bool {
         if self.is(Self::DATAGRAM) {
             return self.head[0] >= 0xc0 && self.has(1, [0, 0, 0, 1]) && self.len >= 1_200;
         }
-        self.has(0, *b"PRI ")
-            || self.has(0, *b"AMQP")
-            || self.has(4, *b"MQTT")
-            || self.has(5, *b"MQTT")
+        self.has(0, *b"AMQP") || self.has(4, *b"MQTT") || self.has(5, *b"MQTT")
     }
 }

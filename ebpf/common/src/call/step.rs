@@ -82,6 +82,9 @@ impl Call {
     /// Takes a packet that has data, a SYN, a FIN or a RST.
     #[inline(always)]
     pub fn step(&mut self, step: &mut Step, hint: &mut Hint) {
+        if !self.is_open() {
+            return;
+        }
         if step.segment.is(Segment::SYN) {
             return self.syn(step, hint);
         }
@@ -153,7 +156,9 @@ impl Call {
     const fn first_request(&mut self, step: &mut Step) {
         step.counts |= COUNT_CALL;
         step.enter(Phase::FIRST);
-        if step.segment.opens_stream() {
+        if step.segment.is_http2_preface() {
+            self.flags |= Self::MULTIPLEXED | Self::HTTP2;
+        } else if step.segment.opens_stream() {
             self.flags |= Self::MULTIPLEXED;
         } else if step.segment.is_http_upload() {
             self.flags |= Self::HTTP;
@@ -189,7 +194,11 @@ impl Call {
         }
         if self.repeats < MAX_REPEATS {
             self.repeats += 1;
-        } else if self.streak >= Self::STREAM_STREAK && step.age_us() < REPEAT_US.1 {
+        } else if self.is(Self::HTTP2 | Self::DATAGRAMS)
+            && self.streak >= Self::LONG_STREAK
+            && step.age_us() < REPEAT_US.1
+        {
+            // Other streams, such as those of message brokers, turn one-way by design.
             step.counts |= COUNT_REPEATED;
         }
         step.enter(Phase::STREAM);

@@ -123,7 +123,7 @@ impl Call {
 
     #[inline(always)]
     fn begin_http2(&mut self, step: &mut Step) {
-        self.flags |= Self::MULTIPLEXED;
+        self.flags |= Self::MULTIPLEXED | Self::HTTP2;
         if step.state.phase() == Phase::TENTATIVE && !self.is(Self::ANSWERED) {
             step.state = step.state.with_phase(Phase::FIRST);
         }
