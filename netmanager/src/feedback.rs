@@ -10,7 +10,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use ebpf_common::call::{Call, LIMIT_UNIT, Phase, Queue};
+use ebpf_common::call::{Call, LIMIT_UNIT, Queue};
 use netmanager_api::table::Ejection;
 
 pub use self::sample::Sample;
@@ -81,9 +81,7 @@ impl Resets {
     pub fn includes(self, call: &Call) -> bool {
         match self {
             Self::Stuck => call.is_stuck(call.state) || call.is_late(call.state),
-            Self::IdleHttp => {
-                call.is_connection() && call.is_http() && call.state.phase() == Phase::IDLE
-            }
+            Self::IdleHttp => call.has_failed(),
         }
     }
 }
@@ -118,7 +116,7 @@ impl Feedback {
         }
         let findings = outliers::Findings {
             headrooms: &headrooms,
-            frozen: &self.silences.step(backends, now),
+            silences: &self.silences.step(backends, now),
             timeout: self.timeout(),
             ejects,
             rate: self.queues.rate,
@@ -135,6 +133,12 @@ impl Feedback {
             verdict.slowness *= u8::from(has_room);
         }
         verdicts
+    }
+
+    /// The silence after which stuck connections may end.
+    #[must_use]
+    pub fn silence_limit(&self) -> Duration {
+        self.silences.limit()
     }
 
     /// The wait after which a call is overdue.

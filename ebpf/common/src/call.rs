@@ -85,7 +85,7 @@ pub struct Call {
     streak: u8,
     /// A score of the messages that got no response of their own.
     overlaps: u8,
-    /// On a stream: the times that the caller has spoken since the backend did.
+    /// On a stream: the times that the caller has spoken since the backend did. Before: 1 if the first request began anew.
     repeats: u8,
     pad: u16,
 }
@@ -111,6 +111,10 @@ impl Call {
     /// ... and one that is neither a known ticket nor as short as HTTP/2's settings.
     const ANSWERED: u16 = 1 << 10;
     const HTTP2: u16 = 1 << 11;
+    /// The backend's first reply had the size of HTTP/2's acknowledgement, so the request may still come.
+    const ACKNOWLEDGED: u16 = 1 << 12;
+    /// The last response was a 5xx.
+    const FAILED: u16 = 1 << 13;
 
     /// The streak from which a flow is taken to expect responses, and one that a login does not reach.
     const CALL_STREAK: u8 = 2;
@@ -130,13 +134,14 @@ impl Call {
     }
 
     #[must_use]
-    pub const fn is_connection(&self) -> bool {
+    const fn is_connection(&self) -> bool {
         self.is_open() && !self.is(Self::DATAGRAMS)
     }
 
+    /// True for an HTTP/1 connection that is idle after a server error.
     #[must_use]
-    pub const fn is_http(&self) -> bool {
-        self.is(Self::HTTP) && !self.is(Self::MULTIPLEXED)
+    pub fn has_failed(&self) -> bool {
+        self.is(Self::FAILED) && self.is_connection() && self.state.phase() == Phase::IDLE
     }
 
     /// True if further data of the backend changes nothing.

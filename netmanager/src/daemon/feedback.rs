@@ -268,6 +268,7 @@ fn by_service(samples: Samples, vips: &Vips) -> ServiceSamples {
             .contains(&vip.policy)
         {
             sample.overdue.clear();
+            sample.stuck = 0;
             (sample.repeated, sample.dropped, sample.errors) = (0, 0, 0);
         }
         let backends = sums.entry(vip.service).or_default();

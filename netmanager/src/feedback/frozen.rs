@@ -10,7 +10,7 @@ use ebpf_common::histogram::floor_us;
 use super::{Observed, Sample, track};
 
 /// The shortest silence that ends connections.
-pub const MIN_SILENCE: Duration = Duration::from_secs(10);
+const MIN_SILENCE: Duration = Duration::from_secs(10);
 /// The longest wait is forgotten at this rate per step, which halves it in two hours.
 const FADE: f64 = 1.0 - 1e-4;
 
@@ -19,11 +19,23 @@ pub(super) struct Silences {
     /// Each backend's time since which it has had stuck calls and sent no response.
     since: BTreeMap<u128, Option<Duration>>,
     longest_wait: Duration,
+    /// The last response of a backend without overdue calls.
+    answered: Duration,
+    /// True once a response had a status, so that the calls are requests and no acknowledgements.
+    is_http: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Silence {
+    Short,
+    /// It is a hang only if new flows fail too.
+    Long,
+    Frozen,
 }
 
 impl Silences {
-    /// True for each of `backends` that has been silent for too long, while another is not.
-    pub(super) fn step(&mut self, backends: &[Observed], now: Duration) -> Vec<bool> {
+    /// The silence of each of `backends`. None is long while all have overdue calls.
+    pub(super) fn step(&mut self, backends: &[Observed], now: Duration) -> Vec<Silence> {
         track(&mut self.since, backends);
         self.longest_wait = self.longest_wait.mul_f64(FADE);
         for Observed {
@@ -31,7 +43,11 @@ impl Silences {
         } in backends
         {
             let since = self.since.entry(*identity).or_default();
+            self.is_http |= sample.with_status > 0;
             if sample.has_response() {
+                if sample.late == 0 {
+                    self.answered = now;
+                }
                 self.longest_wait = self.longest_wait.max(longest_wait(sample));
             }
             // Calls that were reset may have been long ones, so the next get twice the time.
@@ -43,10 +59,22 @@ impl Silences {
         let has_peer = backends
             .iter()
             .any(|it| it.sample.late + it.sample.stuck == 0);
-        let limit = MIN_SILENCE.max(2 * self.longest_wait);
-        let each = backends.iter().map(|it| self.since[&it.identity]);
-        each.map(|since| has_peer && since.is_some_and(|it| now >= it + limit))
-            .collect()
+        let each = backends.iter().map(|it| {
+            match self.since[&it.identity].filter(|since| has_peer && now >= *since + self.limit())
+            {
+                None => Silence::Short,
+                // Subscribers fall silent at all backends together.
+                Some(since) if it.sample.stuck > 1 && (self.is_http || self.answered > since) => {
+                    Silence::Frozen
+                }
+                Some(_) => Silence::Long,
+            }
+        });
+        each.collect()
+    }
+
+    pub(super) fn limit(&self) -> Duration {
+        MIN_SILENCE.max(2 * self.longest_wait)
     }
 }
 

@@ -20,7 +20,7 @@ use std::{collections::BTreeMap, time::Duration};
 use ebpf_common::call::LIMIT_UNIT;
 use netmanager_api::table::Ejection;
 
-use super::{Ejects, Observed, Resets, Sample, Verdict, track};
+use super::{Ejects, Observed, Resets, Sample, Verdict, frozen::Silence, track};
 
 /// A backend that is like its peers reaches this score about once in e^12, or 160,000, failures.
 const EJECT: f64 = 12.0;
@@ -68,6 +68,8 @@ struct Record {
     ejected_until: Option<Duration>,
     /// True if it sent no response in the step that ejected it.
     was_silent: bool,
+    /// The failure rate of its peers in that step.
+    peers_before: f64,
     /// The length of its last ejection, and its end.
     last: (Duration, Duration),
 }
@@ -75,7 +77,7 @@ struct Record {
 /// The other inputs of a step. The slices are in the order of its backends.
 pub(super) struct Findings<'a> {
     pub(super) headrooms: &'a [f64],
-    pub(super) frozen: &'a [bool],
+    pub(super) silences: &'a [Silence],
     pub(super) timeout: Duration,
     pub(super) ejects: Ejects,
     /// The service's new flows per step.
@@ -157,21 +159,15 @@ impl Outliers {
             .fold(Peers::default(), |sum, it| sum.plus(*it, 1.0));
         let mut ejected = self.0.values().filter(|it| it.is_ejected()).count();
         let mut verdicts = Vec::new();
-        for ((backend, own), is_frozen) in backends.iter().zip(each).zip(findings.frozen) {
+        for ((backend, own), silence) in backends.iter().zip(each).zip(findings.silences) {
             let (record, sample, peers) =
                 (self.record(backend), &backend.sample, all.plus(own, -1.0));
-            // One stuck call may be a long one, unless new flows fail too.
-            let is_frozen = *is_frozen && (sample.stuck > 1 || record.is_ejected());
-            // A trial shows first whether untried peers do better, unless only a kept flow could try them.
-            let is_kept = sample.repeated > 0 || is_frozen || record.is_ejected();
-            let is_harmful = peers
-                .rate()
-                .map_or(!is_kept && record.cause == Some(Ejection::Silent), |it| {
-                    it > MIN_FAILURE_RATE
-                });
+            let is_frozen =
+                *silence == Silence::Frozen || *silence == Silence::Long && record.is_ejected();
             if findings.ejects == Ejects::Nothing {
                 (record.ejected_until, record.score) = (None, 0.0);
             } else if let Some(until) = record.ejected_until {
+                let is_harmful = peers.rate() > Some(2.0 * record.peers_before + MIN_FAILURE_RATE);
                 let has_woken = record.was_silent && sample.has_response();
                 if now >= until
                     || has_woken
@@ -187,11 +183,19 @@ impl Outliers {
                 if is_frozen {
                     (record.score, record.cause) = (EJECT, Some(Ejection::Silent));
                 }
+                let is_safe = match peers.rate() {
+                    Some(usual) => {
+                        usual <= MIN_FAILURE_RATE || record.peer_rate(now) >= Some(ALL_FAIL_RATE)
+                    }
+                    // A trial shows first whether untried peers do better, unless its callers would not heed one.
+                    None => is_frozen || sample.repeated + sample.refused + sample.retried > 0,
+                };
                 if record.score >= EJECT
-                    && !is_harmful
+                    && is_safe
                     && peers.headroom() > HEADROOM.0
                     && 2 * (ejected + 1) <= backends.len()
                 {
+                    record.peers_before = peers.rate().unwrap_or(0.0);
                     record.was_silent = !sample.has_response();
                     record.eject(now);
                     ejected += 1;
@@ -303,7 +307,9 @@ impl Record {
                 _ => ((f64::from(LIMIT_UNIT) / flows) as u32).clamp(1, LIMIT_UNIT / 4),
             },
             is_capped: peers.rate().is_some_and(|usual| rate > usual + CAP_RATE),
-            resets: (ejection == Some(Ejection::Erroring) && rate >= ALL_FAIL_RATE)
+            resets: (self.cause == Some(Ejection::Erroring)
+                && self.score > TRIAL
+                && rate >= ALL_FAIL_RATE)
                 .then_some(Resets::IdleHttp),
             ..Verdict::default()
         }

@@ -34,7 +34,7 @@ pub struct Sample {
     /// The overdue calls that still wait, and the age of the oldest.
     pub late: u32,
     pub oldest: Duration,
-    /// The calls that are [stuck](Call::is_stuck). A stream has at least two.
+    /// The calls that are [stuck](Call::is_stuck).
     pub stuck: u32,
 }
 
@@ -93,9 +93,7 @@ impl Sample {
         if call.is_late(state) {
             (sample.late, sample.oldest) = (1, age);
         }
-        if call.is_stuck(state) {
-            sample.stuck = if phase == Phase::STREAM { 2 } else { 1 };
-        }
+        sample.stuck = call.is_stuck(state).into();
         (state, sample)
     }
 

@@ -126,12 +126,12 @@ fn stuck_connections_are_reset_and_their_successors_go_elsewhere() {
         let mut near = client.netns.run(|| TcpStream::connect(to)).unwrap();
         let (mut far, _) = listener.accept().unwrap();
         for _ in 0..10 {
-            near.write_all(b"?").unwrap();
-            far.read_exact(&mut [0]).unwrap();
-            far.write_all(b"!").unwrap();
-            near.read_exact(&mut [0]).unwrap();
+            near.write_all(b"GET / HTTP/1").unwrap();
+            far.read_exact(&mut [0; 12]).unwrap();
+            far.write_all(b"HTTP/1.1 200").unwrap();
+            near.read_exact(&mut [0; 12]).unwrap();
         }
-        near.write_all(b"?").unwrap();
+        near.write_all(b"GET / HTTP/1").unwrap();
         near.set_read_timeout(Some(VERDICT)).unwrap();
         (near, far)
     });

@@ -2,6 +2,8 @@
 
 /// The node repeats a backend's refusal of IPv6 for this long, and then asks it again.
 const REFUSAL_LIFETIME_S: u32 = 30;
+/// Callers that fall back to IPv4 reach a port before it has refused so many. If none has, they do not.
+const EARLY_REFUSALS: u32 = 10;
 
 /// A cell of `FAMILIES`: the answers of one port of a backend. Each of the first three is that port's [tag](Families::tag)
 /// if it has given the answer.
@@ -11,7 +13,9 @@ pub struct Families {
     accepted_v4: u64,
     accepted_v6: u64,
     refused_v6: u64,
-    refused_s: u64,
+    /// The time of the last refusal since IPv4 was accepted; 0 without one.
+    refused_s: u32,
+    refusals: u32,
 }
 
 impl Families {
@@ -39,13 +43,17 @@ impl Families {
         self.accepted_v4 == tag || self.accepted_v6 != tag
     }
 
-    /// Notes a refusal over IPv6; true if the port has accepted that family before.
+    /// Notes a refusal over IPv6; true if that is a failure.
     #[inline(always)]
     pub const fn refuse_v6(&mut self, tag: u64, now_s: u32) -> bool {
-        if self.accepted_v4 == tag {
-            (self.refused_v6, self.refused_s) = (tag, now_s as u64);
+        if self.refused_v6 != tag {
+            (self.refused_v6, self.refused_s, self.refusals) = (tag, 0, 0);
         }
-        self.accepted_v6 == tag
+        if self.accepted_v4 == tag {
+            (self.refused_s, self.refusals) = (now_s, 0);
+        }
+        self.refusals = self.refusals.wrapping_add(1);
+        self.accepted_v6 == tag || self.refusals > EARLY_REFUSALS
     }
 
     /// True if the port serves IPv4, and has only ever refused IPv6.
@@ -54,7 +62,8 @@ impl Families {
     pub const fn lacks_v6(&self, tag: u64, now_s: u32) -> bool {
         self.refused_v6 == tag
             && self.accepted_v6 != tag
-            && now_s.wrapping_sub(self.refused_s as u32) < REFUSAL_LIFETIME_S
+            && self.refused_s != 0
+            && now_s.wrapping_sub(self.refused_s) < REFUSAL_LIFETIME_S
     }
 }
 
@@ -68,6 +77,10 @@ mod tests {
         assert!(
             !seen.refuse_v6(tag, 1) && !seen.lacks_v6(tag, 1),
             "it may still start"
+        );
+        assert!(
+            (0..EARLY_REFUSALS).any(|_| seen.refuse_v6(tag, 1)),
+            "it serves nothing"
         );
         seen.accept_v4(tag);
         assert!(!seen.refuse_v6(tag, 2) && seen.lacks_v6(tag, 31));

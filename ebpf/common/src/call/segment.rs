@@ -78,6 +78,12 @@ impl Segment {
         (self.head[6], len, self.len.wrapping_sub(CHANGE_CIPHER_LEN))
     }
 
+    /// True if it begins with three capitals, roughly.
+    #[inline(always)]
+    pub(super) const fn has_method(&self) -> bool {
+        self.word(0) & 0xe0_e0e0 == 0x40_4040
+    }
+
     /// True for the methods that have a body, whose pauses would look like further requests.
     #[inline(always)]
     pub(super) const fn is_http_upload(&self) -> bool {

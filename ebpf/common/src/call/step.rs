@@ -19,6 +19,9 @@ const STREAM_OVERLAPS: u8 = 2 * OVERLAP + 1;
 /// Unanswered data on a stream counts again after a pause between these. Keep-alives are slower.
 const REPEAT_US: (u32, u32) = (200_000, 6_000_000);
 pub(super) const MAX_REPEATS: u8 = 3;
+/// The sizes of HTTP/2 frames that get no response. `RST_STREAM` has the first.
+const WINDOW_UPDATE: u32 = 13;
+const PING: u32 = 17;
 /// After so many responses in a row, datagrams are timed again.
 const MAX_STREAK: u8 = 16;
 /// A handshake or greeting that takes this much longer than a round trip has waited in the backend's accept queue.
@@ -57,7 +60,7 @@ impl Call {
     pub const fn adopt(&mut self, step: &mut Step, backend: u32) {
         let segment = &step.segment;
         self.caller_seq = segment.next_seq.wrapping_sub(segment.len);
-        self.flags = Self::OPEN;
+        (self.flags, self.overhead) = (Self::OPEN, 0);
         if segment.is(Segment::DATAGRAM) {
             self.flags |= Self::DATAGRAMS;
         } else if segment.is_record(TLS_DATA) {
@@ -133,11 +136,17 @@ impl Call {
 
     #[inline(never)]
     fn request(&mut self, step: &mut Step) {
+        // The backend's settings may have come first.
+        if step.segment.is_http2_preface() {
+            self.flags |= Self::MULTIPLEXED | Self::HTTP2;
+        }
         match step.state.phase() {
             Phase::IDLE if self.is(Self::MULTIPLEXED) => {
                 self.repeats = 1;
                 step.enter(Phase::STREAM);
             }
+            // The rest of a body whose response came early.
+            Phase::IDLE if self.is(Self::HTTP) && !step.segment.has_method() => {}
             Phase::IDLE => {
                 self.backend_seq = step.segment.ack;
                 step.counts |= COUNT_CALL;
@@ -156,9 +165,7 @@ impl Call {
     const fn first_request(&mut self, step: &mut Step) {
         step.counts |= COUNT_CALL;
         step.enter(Phase::FIRST);
-        if step.segment.is_http2_preface() {
-            self.flags |= Self::MULTIPLEXED | Self::HTTP2;
-        } else if step.segment.opens_stream() {
+        if step.segment.opens_stream() {
             self.flags |= Self::MULTIPLEXED;
         } else if step.segment.is_http_upload() {
             self.flags |= Self::HTTP;
@@ -187,6 +194,10 @@ impl Call {
 
     #[inline(always)]
     fn stream_request(&mut self, step: &mut Step) {
+        let len = step.segment.len.wrapping_sub(self.overhead as u32);
+        if self.is(Self::HTTP2) && matches!(len, WINDOW_UPDATE | PING) {
+            return;
+        }
         if self.repeats == 0 {
             step.counts |= COUNT_CALL;
         } else if step.age_us() < REPEAT_US.0 {
@@ -239,13 +250,14 @@ impl Call {
     fn response(&mut self, step: &mut Step) {
         let mut counts = COUNT_TIME | COUNT_SERVED;
         if step.segment.is_http_response() {
-            self.flags |= Self::HTTP;
+            self.flags = self.flags & !Self::FAILED | Self::HTTP;
             counts |= COUNT_STATUS;
             if step.segment.switches_protocols() {
                 self.flags |= Self::MULTIPLEXED;
             } else if step.segment.is_interim() {
                 return;
             } else if step.segment.is_server_error() {
+                self.flags |= Self::FAILED;
                 counts = COUNT_ERROR;
             }
         } else if self.is(Self::MULTIPLEXED) {

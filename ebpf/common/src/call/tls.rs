@@ -59,7 +59,7 @@ impl Call {
             return false;
         }
         match step.state.phase() {
-            Phase::CONNECTED => {}
+            Phase::CONNECTED => return step.segment.is_record(TLS_DATA),
             Phase::FIRST if self.is(Self::MULTIPLEXED) => {
                 // The connection may have been idle since its preface.
                 if step.segment.len > MAX_CONTROL_RECORD {
@@ -70,6 +70,11 @@ impl Call {
             // The data was no response, since the request goes on.
             Phase::TENTATIVE if self.is(Self::UNFINISHED) && !step.segment.is_record(TLS_DATA) => {
                 self.flags &= !(Self::ANSWERED | Self::HEARD);
+                step.enter(Phase::FIRST);
+            }
+            Phase::TENTATIVE if self.is(Self::ACKNOWLEDGED) && !self.is(Self::ANSWERED) => {
+                self.flags &= !(Self::ACKNOWLEDGED | Self::HEARD);
+                self.repeats = 1;
                 step.enter(Phase::FIRST);
             }
             phase => {
@@ -108,7 +113,8 @@ impl Call {
         if record_len == PADDED_FINISHED {
             self.overhead = PADDED_OVERHEAD;
         }
-        len > record_len
+        // A longer record is the caller's certificate, and the rest of the handshake follows it.
+        len > record_len && record_len <= PADDED_FINISHED
     }
 
     #[inline(always)]
@@ -145,8 +151,8 @@ impl Call {
         if !step.segment.is_record(TLS_DATA) {
             return false;
         }
-        if self.carries(&step.segment, SETTINGS_ACK) {
-            self.begin_http2(step);
+        if self.repeats == 0 && self.carries(&step.segment, SETTINGS_ACK) {
+            self.flags |= Self::ACKNOWLEDGED;
         }
         let is_ticket = self.learn_ticket(step, hint);
         if !matches!(step.state.phase(), Phase::FIRST | Phase::TENTATIVE) {

@@ -6,11 +6,7 @@ use ebpf_common::{addr::Policy, layout::Addr};
 use netmanager_api::table::{BackendState, Table};
 
 use super::{ServiceSamples, Vips};
-use crate::{
-    daemon::node::Node,
-    feedback::{Resets, frozen::MIN_SILENCE},
-    janitor::KeptConnection,
-};
+use crate::{daemon::node::Node, feedback::Resets, janitor::KeptConnection};
 
 /// By service number and backend index.
 pub(super) type Silent = BTreeMap<(u32, u32), Duration>;
@@ -38,7 +34,7 @@ impl Node {
                 if let Some(index) = self.index_of(backend)
                     && samples
                         .get(&index)
-                        .is_some_and(|it| it.stuck > 0 && !it.has_response())
+                        .is_some_and(|it| it.stuck > 1 && !it.has_response())
                 {
                     let key = (service.number, index);
                     self.balancer
@@ -50,11 +46,12 @@ impl Node {
     }
 
     pub(super) fn choose_resets(&mut self, vips: &Vips, now: Duration) {
-        let silent = self
-            .balancer
-            .silent
-            .iter()
-            .filter(|(_, since)| now >= **since + MIN_SILENCE);
+        let silent = self.balancer.silent.iter().filter(|((service, _), since)| {
+            self.balancer
+                .services
+                .get(service)
+                .is_some_and(|it| now >= **since + it.silence_limit())
+        });
         let mut wanted: BTreeMap<_, _> = silent.map(|(key, _)| (*key, Resets::Stuck)).collect();
         for (service, verdicts) in &self.balancer.verdicts {
             wanted.extend(verdicts.iter().filter_map(|(identity, verdict)| {

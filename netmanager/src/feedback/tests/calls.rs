@@ -64,6 +64,7 @@ fn a_call_fails_only_where_its_caller_expects_a_response() {
         ("<SYN >a <b >a <b >a 2000 >FIN", 2, 1),
         ("<SYN >GET <HTTP/1.1_404 >GET <HTTP/1.1_503", 1, 1),
         ("<SYN >GET <HTTP/1.1_101 >a 2000 >FIN", 1, 0),
+        ("<SYN >POST <HTTP/1.1_413 >body 2000 >FIN", 1, 0),
         ("<SYN >POST 50 >a 50 >a 50 >a 50 <HTTP/1.1_200", 1, 0),
     ] {
         let sample = play(0, &format!(">SYN {script}"));
@@ -82,7 +83,8 @@ fn a_stream_that_falls_silent_counts_only_if_it_carries_requests() {
         (Segment::DATAGRAM, "", 10, 20, (true, 0)),
         (Segment::DATAGRAM, "", 10, 25_000, (false, 0)),
         (Segment::DATAGRAM, "", 3, 500, (false, 0)),
-        (0, ">SYN <SYN >PRI_", 10, 500, (true, 2)),
+        (0, ">SYN <SYN >PRI_", 10, 500, (true, 1)),
+        (0, ">SYN <SYN <settings >PRI_", 10, 500, (true, 1)),
         (0, ">SYN <SYN >AMQP", 20, 500, (false, 0)),
         (0, ">SYN <SYN", 20, 500, (false, 0)),
     ] {

@@ -174,6 +174,12 @@ fn stuck_connections_end_only_where_a_long_call_cannot_explain_them() {
             Ejects::Outliers,
             None,
         ),
+        (
+            "a topic falls quiet",
+            vec![stuck(3), stuck(0)],
+            Ejects::Outliers,
+            None,
+        ),
         ("the only one", vec![stuck(3)], Ejects::Outliers, None),
     ] {
         let backends = (0..).zip(samples).map(|(identity, sample)| Observed {
@@ -185,5 +191,24 @@ fn stuck_connections_end_only_where_a_long_call_cannot_explain_them() {
         let mut resets =
             |second| feedback.step(&backends, ejects, Duration::from_secs(second))[0].resets;
         assert_eq!((0..60).find(|it| resets(*it).is_some()), want, "{case}");
+    }
+}
+
+#[test]
+fn a_refusing_backend_is_ejected_beside_peers_that_fail_a_few_calls() {
+    for policy in [Policy::Balanced, Policy::Sticky] {
+        let run = World {
+            rate: &|_| 60.0,
+            work: &|second, server, random| match (second, server) {
+                (10.., 0) => Work::Refuse,
+                _ if random < 0.05 => Work::Error,
+                _ => Work::Parallel(10_000),
+            },
+            seconds: 60,
+            ..world(policy, 1, 1)
+        }
+        .run();
+        let share = run.share(15..60, is_near);
+        assert!(share < 0.05, "{policy:?}: {share}");
     }
 }
