@@ -20,6 +20,9 @@ unsafe impl<T> Send for Mapped<T> {}
 unsafe impl<T> Sync for Mapped<T> {}
 
 impl<T> Mapped<T> {
+    /// The kernel aligns each element of an array to eight bytes.
+    const STRIDE: usize = size_of::<T>().next_multiple_of(8);
+
     /// Opens the map that is pinned at `path`.
     pub(super) fn open(name: &'static str, path: &Path) -> Result<Self, DatapathError> {
         let data = MapData::from_pin(path).map_err(|source| map_error(name, "open", source))?;
@@ -28,7 +31,6 @@ impl<T> Mapped<T> {
 
     /// Refuses a map whose values have another size. The mapping outlives the descriptor.
     pub(super) fn new(name: &'static str, data: &MapData) -> Result<Self, DatapathError> {
-        const { assert!(size_of::<T>().is_multiple_of(8)) }
         let failed = |what| move |source| map_error(name, what, source);
         let info = data.info().map_err(failed("query it"))?;
         let (size, count) = (info.value_size() as usize, info.max_entries());
@@ -37,7 +39,8 @@ impl<T> Mapped<T> {
             let source = MapError::InvalidValueSize { size, expected };
             return Err(failed("open")(source));
         }
-        let bytes = NonZeroUsize::new(size * count as usize).expect("no map has no elements");
+        let bytes =
+            NonZeroUsize::new(Self::STRIDE * count as usize).expect("no map has no elements");
         let access = ProtFlags::PROT_READ | ProtFlags::PROT_WRITE;
         let fd = data.fd().as_fd();
         // SAFETY: a new mapping where the kernel likes; nothing else is touched.
@@ -60,15 +63,15 @@ impl<T> Mapped<T> {
 
     /// An element, valid for as long as `self`.
     pub(super) fn at(&self, index: u32) -> Option<NonNull<T>> {
-        // SAFETY: within the mapping, which holds `count` elements side by side (their size is a multiple of 8).
-        (index < self.count).then(|| unsafe { self.memory.add(index as usize) })
+        // SAFETY: within the mapping, which holds `count` elements.
+        (index < self.count).then(|| unsafe { self.memory.byte_add(Self::STRIDE * index as usize) })
     }
 }
 
 impl<T> Drop for Mapped<T> {
     fn drop(&mut self) {
         // SAFETY: this mapping, of which nothing is borrowed any more.
-        let unmapped = unsafe { munmap(self.memory.cast(), size_of::<T>() * self.count as usize) };
+        let unmapped = unsafe { munmap(self.memory.cast(), Self::STRIDE * self.count as usize) };
         if let Err(error) = unmapped {
             tracing::warn!(%error, map = self.name, "failed to unmap an eBPF map from memory");
         }
