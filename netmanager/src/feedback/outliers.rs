@@ -26,7 +26,7 @@ use super::{Ejects, Observed, Resets, Sample, Verdict, frozen::Silence, track};
 const EJECT: f64 = 12.0;
 /// Above this score a backend is on trial. It returns from an ejection one failure short of the next.
 const TRIAL: f64 = 7.0;
-/// From this score, a trial is about one flow a second.
+/// From this score, a further trial is about one flow a second.
 const SUSPECT: f64 = 10.0;
 /// Silence counts as this many failures in a step at most, so that the peers have time to show the same.
 const MAX_SILENCE: f64 = 1.25;
@@ -66,9 +66,9 @@ struct Record {
     /// The cause of its latest failures.
     cause: Option<Ejection>,
     ejected_until: Option<Duration>,
-    /// True if it sent no response in the step that ejected it.
-    was_silent: bool,
-    /// The failure rate of its peers in that step.
+    /// True if its score has called for an ejection since it was last healthy.
+    has_failed_trial: bool,
+    /// The failure rate of its peers when it was ejected.
     peers_before: f64,
     /// The length of its last ejection, and its end.
     last: (Duration, Duration),
@@ -168,7 +168,7 @@ impl Outliers {
                 (record.ejected_until, record.score) = (None, 0.0);
             } else if let Some(until) = record.ejected_until {
                 let is_harmful = peers.rate() > Some(2.0 * record.peers_before + MIN_FAILURE_RATE);
-                let has_woken = record.was_silent && sample.has_response();
+                let has_woken = record.cause == Some(Ejection::Silent) && sample.has_response();
                 if now >= until
                     || has_woken
                     || is_harmful
@@ -196,7 +196,7 @@ impl Outliers {
                     && 2 * (ejected + 1) <= backends.len()
                 {
                     record.peers_before = peers.rate().unwrap_or(0.0);
-                    record.was_silent = !sample.has_response();
+
                     record.eject(now);
                     ejected += 1;
                 }
@@ -289,6 +289,7 @@ impl Record {
             (sample.answered() + sample.untimed) * u64::from(self.cause == Some(Ejection::Silent));
         let evidence = failures * ratio.ln() - successes(sample).max(kept) as f64 * 2_f64.ln();
         self.score = (self.score + evidence - FADE).clamp(0.0, EJECT);
+        self.has_failed_trial = self.score >= EJECT || self.has_failed_trial && self.score > TRIAL;
     }
 
     /// `flows` is a backend's equal share of the new flows in a step.
@@ -303,7 +304,7 @@ impl Record {
             trial: match self.score {
                 _ if ejection.is_some() => 0,
                 ..=TRIAL => 0,
-                ..SUSPECT => LIMIT_UNIT / 4,
+                score if score < SUSPECT || !self.has_failed_trial => LIMIT_UNIT / 4,
                 _ => ((f64::from(LIMIT_UNIT) / flows) as u32).clamp(1, LIMIT_UNIT / 4),
             },
             is_capped: peers.rate().is_some_and(|usual| rate > usual + CAP_RATE),

@@ -262,7 +262,7 @@ fn a_new_connection_waits_in_a_planned_gap() {
         let waiting = scope.spawn(|| {
             client
                 .netns
-                .run(|| std::net::TcpStream::connect(vip(Policy::Balanced)))
+                .run(|| TcpStream::connect(vip(Policy::Balanced)))
         });
         wait_for("a SYN is dropped", SOON, || {
             let dropped = mesh.node(1).reasons().get("backend_starting").copied();

@@ -16,6 +16,8 @@ const HEALTHY: Duration = Duration::from_secs(3);
 const SETTLING: Duration = Duration::from_secs(10);
 const COUNTED: Duration = Duration::from_secs(8);
 const SERVICE_TIME: Duration = Duration::from_millis(5);
+/// Under TLS, calls are so many times rarer and longer. Otherwise their handshakes would fill two cores.
+const TLS_SCALE: u32 = 4;
 /// The round trip to the second and third server of [`Fault::Overloaded`]. They add it to each response.
 pub(super) const DISTANCE: Duration = Duration::from_millis(20);
 /// The port of the first server of the first scenario; each scenario has ten.
@@ -102,9 +104,15 @@ impl Scenario {
 
     /// One round, with a target for each calling node; returns the calls that count.
     pub(super) fn run(self, targets: &[&Target<'_>], round: usize) -> Result<Calls> {
+        let scale = if self.protocol == Protocol::Tls {
+            TLS_SCALE
+        } else {
+            1
+        };
+        let (usual, rate) = (scale * SERVICE_TIME, CALLS_PER_SECOND / f64::from(scale));
         let (time, distance, healthy_rate) = match self.fault {
-            Fault::Overloaded => (3 * SERVICE_TIME, DISTANCE, CALLS_PER_SECOND / 4.0),
-            _ => (SERVICE_TIME, Duration::ZERO, CALLS_PER_SECOND),
+            Fault::Overloaded => (3 * usual, DISTANCE, rate / 4.0),
+            _ => (usual, Duration::ZERO, rate),
         };
         let mut servers = Vec::new();
         for (number, delay) in [Duration::ZERO, distance, distance].into_iter().enumerate() {
@@ -121,13 +129,13 @@ impl Scenario {
         call(&callers, healthy_rate, HEALTHY, seed);
         let (netns, port) = targets[0].servers[0];
         match self.fault {
-            Fault::Slow => servers[0].set_time(20 * SERVICE_TIME),
+            Fault::Slow => servers[0].set_time(20 * usual),
             Fault::Hung => servers[0].set_time(Duration::MAX),
             Fault::Overloaded => {}
             Fault::Lossy => queueing::lose(netns, port, 30)?,
             Fault::Errors => servers[0].fail(),
         }
-        let calls = call(&callers, CALLS_PER_SECOND, SETTLING + COUNTED, seed);
+        let calls = call(&callers, rate, SETTLING + COUNTED, seed);
         if self.fault == Fault::Lossy {
             queueing::lose(netns, port, 0)?;
         }
