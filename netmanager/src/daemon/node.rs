@@ -447,6 +447,11 @@ impl Node {
             self.configure_paths();
             self.publish();
         }
+        // Last, so that a caller whose connection is reset meets the new slots.
+        if !self.balancer.resets.is_empty() {
+            self.sweep();
+            self.balancer.resets.clear();
+        }
     }
 
     pub(super) fn save_sight(&self) {

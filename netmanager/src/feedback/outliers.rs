@@ -262,8 +262,14 @@ impl Record {
         let [dropped, errors] =
             [sample.dropped, sample.errors].map(|it| it * u64::from(is_telling));
         // A backend whose accept queue overflows now and then is full, not broken.
-        let lost = sample.retried
-            * u64::from(self.long_rate >= LOSSY_RATE || successes(sample) < sample.retried);
+        let is_alone = peers.is_some_and(|it| it < MIN_FAILURE_RATE / 10.0);
+        let rate = self
+            .rate
+            .filter(|_| is_alone)
+            .map_or(0.0, |it| it.0)
+            .max(self.long_rate);
+        let lost =
+            sample.retried * u64::from(rate >= LOSSY_RATE || successes(sample) < sample.retried);
         let causes = [
             (
                 if is_silent {

@@ -62,7 +62,6 @@ impl Node {
                 ))
             }));
         }
-        self.balancer.resets.clear();
         if wanted.is_empty() {
             return;
         }

@@ -17,6 +17,7 @@ const SETTLING: Duration = Duration::from_secs(10);
 const COUNTED: Duration = Duration::from_secs(8);
 const SERVICE_TIME: Duration = Duration::from_millis(5);
 /// Under TLS, calls are so many times rarer and longer. Otherwise their handshakes would fill two cores.
+/// An overload keeps its times, which go with [`DISTANCE`].
 const TLS_SCALE: u32 = 4;
 /// The round trip to the second and third server of [`Fault::Overloaded`]. They add it to each response.
 pub(super) const DISTANCE: Duration = Duration::from_millis(20);
@@ -104,7 +105,7 @@ impl Scenario {
 
     /// One round, with a target for each calling node; returns the calls that count.
     pub(super) fn run(self, targets: &[&Target<'_>], round: usize) -> Result<Calls> {
-        let scale = if self.protocol == Protocol::Tls {
+        let scale = if self.protocol == Protocol::Tls && self.fault != Fault::Overloaded {
             TLS_SCALE
         } else {
             1
