@@ -82,7 +82,7 @@ impl Scenario {
         scenario!("nodes_errors", Errors, Plain, 3),
     ];
 
-    /// Whether one node calls in plain HTTP on new connections.
+    /// True if one node calls in plain HTTP on new connections.
     pub(crate) fn is_basic(self) -> bool {
         self.protocol == Protocol::Plain && self.nodes == 1
     }
