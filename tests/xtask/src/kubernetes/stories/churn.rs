@@ -1,155 +1,201 @@
-//! Seeded edits of a Service and its pods, and restarts of Weft, two at a time. The VIP must do no worse than the ClusterIP.
+//! A seeded generator of edits and faults, two at a time. It fails where Weft does worse than plain Kubernetes beside it.
+//!
+//! | Weft | its twin |
+//! |---|---|
+//! | an annotated Service of both clusters | its ClusterIPs |
+//! | an exported Service of both clusters | its ClusterIPs |
+//! | a MeshApplication in one cluster | a Deployment with a Secret and a Service |
+//!
+//! A round takes two steps under load, waits for the twins and then for Weft, and lets new pods call. The seed alone
+//! decides the steps; the machine's speed decides how many of them fit into a run.
+
+mod actions;
+mod callers;
+mod generator;
+mod manifests;
+mod model;
+mod oracle;
+mod snapshot;
 
 use std::{
+    collections::BTreeSet,
     env,
-    hash::{BuildHasher, BuildHasherDefault, DefaultHasher},
+    time::{Duration, Instant},
 };
 
-use anyhow::{Result, ensure};
-use serde_json::{Value, json};
+use anyhow::{Context, Result, anyhow, ensure};
 
-use super::{
-    load::{self, Load},
-    pods,
+use self::{
+    generator::Generator,
+    model::{Model, Step},
+    oracle::Comparison,
+    snapshot::{Addresses, Snapshot},
 };
+use super::{multicluster::crd, pods};
 use crate::{
-    demo::mesh::text,
+    demo::report::seconds,
     kubernetes::{
         cluster::wait,
         testbed::{PATIENCE, Testbed},
     },
 };
 
-const CALLER: &str = "churn-caller";
-/// Arguments of kubectl, by default in paris.
-const EDITS: [&str; 14] = [
-    "set selector service churn run=churn,colour=green",
-    "set selector service churn run=churn,colour=blue",
-    "rollout restart deployment -l run=churn",
-    "scale deployment -l run=churn --replicas=2",
-    "delete pods -l run=churn --wait=false",
-    r#"patch service churn -p '{"spec":{"ports":[{"port":80,"targetPort":"admin"}]}}'"#,
-    r#"patch service churn -p '{"spec":{"ports":[{"name":"dns","port":53,"protocol":"UDP"}]}}'"#,
-    r#"patch service churn -p '{"spec":{"ports":[{"name":"renamed","port":80}]}}'"#,
-    r#"patch service churn -p '{"spec":{"type":"NodePort","sessionAffinity":"ClientIP"}}'"#,
-    "annotate --overwrite service churn weft.dev/policies=closest,balanced",
-    "-n weft-system rollout restart deployment/weft-agent",
-    "-n weft-system rollout restart daemonset/weft-netmanager",
-    "--context berlin -n weft-system rollout restart deployment/weft-agent",
-    "--context berlin -n weft-system delete pod weft-lead-1",
-];
-const KUBECTL: &str = "kubectl --context paris -n shop";
-
-fn deployment(colour: &str) -> Value {
-    let mut pod = pods::web("churn", "");
-    pod["metadata"]["labels"]["colour"] = json!(colour);
-    pod["spec"]["terminationGracePeriodSeconds"] = json!(30);
-    pod["spec"]["containers"][0]["lifecycle"] =
-        json!({ "preStop": { "sleep": { "seconds": 20 } } });
-    let labels = &pod["metadata"]["labels"];
-    json!({ "apiVersion": "apps/v1", "kind": "Deployment", "metadata": { "name": format!("churn-{colour}"), "namespace": "shop", "labels": labels },
-        "spec": { "selector": { "matchLabels": labels }, "template": { "metadata": pod["metadata"], "spec": pod["spec"] } } })
-}
+const SEED_DURATION: Duration = Duration::from_secs(300);
+/// Weft may lag by this, which exceeds the chart's `leads.lease`, plus twice the time that the twins took.
+const GRACE: Duration = Duration::from_secs(40);
 
 pub(super) fn show(bed: &Testbed) -> Result<()> {
-    let seed: u64 = env::var("WEFT_SEED").map_or(Ok(1), |it| it.parse())?;
-    bed.report
-        .step(&format!("edits and restarts, WEFT_SEED={seed}"));
-    let both = [pods::attached(CALLER, "n1"), pods::web_service("churn")];
-    let servers = ["blue", "green"].map(deployment);
-    pods::with(
-        &[
-            (&bed.berlin, &both),
-            (&bed.paris, &both),
-            (&bed.paris, &servers),
-        ],
-        || tell(bed, seed),
-    )
+    let seeds = env::var("WEFT_SEED").unwrap_or_else(|_| "1".to_owned());
+    let parsed: Result<Vec<u64>, _> = seeds.split(',').map(|it| it.trim().parse()).collect();
+    let seeds = parsed.with_context(|| format!("WEFT_SEED={seeds} is no list like 1,2,3"))?;
+    let crds = ["ServiceExport", "ServiceImport"].map(crd);
+    pods::with(&[(&bed.berlin, &crds), (&bed.paris, &crds)], || {
+        seeds.iter().try_for_each(|seed| run_seed(bed, *seed))
+    })
 }
 
-fn tell(bed: &Testbed, seed: u64) -> Result<()> {
-    let routes = [
-        (&bed.paris, "churn"),
-        (&bed.paris, "churn-balanced"),
-        (&bed.berlin, "churn-balanced"),
-    ];
-    bed.soon("ClusterIP and VIP answer", || {
-        routes
-            .iter()
-            .try_for_each(|(cluster, host)| pods::answers(cluster, CALLER, host).map(drop))
-    })?;
-    // By address, so that an overloaded DNS server counts for neither.
-    let (service, vip) = (
-        bed.paris.get("service churn")?,
-        load::address(bed, "shop/kubernetes/churn")?,
+/// Fails only if the clusters cannot be cleared for the next seed.
+fn run_seed(bed: &Testbed, seed: u64) -> Result<()> {
+    bed.report.step(&format!("churn, WEFT_SEED={seed}"));
+    let mut generator = Generator::new(seed);
+    let mut run = Run {
+        bed,
+        seed,
+        model: generator.first_model(),
+        addresses: Addresses::default(),
+        history: Vec::new(),
+        failing: BTreeSet::new(),
+        comparisons: 0,
+        findings: 0,
+        overtime: Duration::ZERO,
+    };
+    bed.check(
+        &format!("seed {seed}: Weft does no worse than its twins"),
+        || {
+            let ended = run.rounds(&mut generator);
+            ended.with_context(|| format!("after {}", run.history.join("; ")))?;
+            let rounds = run.history.len() - 1;
+            let sum = format!("{} comparisons in {rounds} rounds", run.comparisons);
+            ensure!(run.findings == 0, "worse in {} of {sum}", run.findings);
+            Ok(sum)
+        },
     );
-    let routes = [
-        (&bed.paris, text(&service["spec"], "clusterIP")),
-        (&bed.paris, &vip),
-        (&bed.berlin, &vip),
-    ];
-    let mut loads = Vec::new();
-    for (path, rate) in [("quick", 10), ("slow", 2)] {
-        for (cluster, host) in routes {
-            let options = format!("--answers text --rate {rate} --within 30 http://{host}/{path}");
-            loads.push((
-                format!("{path} calls from {}", cluster.name()),
-                Load::start(cluster, CALLER, &format!("{host}-{path}"), &options)?,
-            ));
+    actions::clear(bed, &run.model)
+}
+
+struct Run<'a> {
+    bed: &'a Testbed,
+    seed: u64,
+    model: Model,
+    addresses: Addresses,
+    history: Vec<String>,
+    /// Claims that have failed and not held since. No round waits for them or reports them again.
+    failing: BTreeSet<String>,
+    comparisons: usize,
+    findings: usize,
+    /// Time spent on deadlines that passed. It extends the run, so that one finding does not hide the next.
+    overtime: Duration,
+}
+
+impl Run<'_> {
+    fn rounds(&mut self, generator: &mut Generator) -> Result<()> {
+        self.record(&self.model.to_string());
+        actions::create(self.bed, &self.model)?;
+        let mut snapshot = self.settle(PATIENCE)?;
+        ensure!(self.findings == 0, "the workloads did not start");
+        let start = Instant::now();
+        while start.elapsed() < SEED_DURATION + self.overtime.min(SEED_DURATION) {
+            snapshot = self.round(&generator.pair(&self.model), &snapshot)?;
         }
+        if self.model.is_cut {
+            self.round(&[Step::Heal], &snapshot)?;
+        }
+        Ok(())
     }
-    let mut edits = EDITS;
-    edits.sort_by_key(|it| BuildHasherDefault::<DefaultHasher>::default().hash_one((seed, it)));
-    for pair in edits.chunks(2) {
-        for edit in pair {
-            bed.report.say(edit);
-            bed.shell(&format!("{KUBECTL} {edit}"))?;
+
+    fn round(&mut self, steps: &[Step], before: &Snapshot) -> Result<Snapshot> {
+        let names: Vec<_> = steps.iter().map(|it| format!("{it:?}")).collect();
+        self.record(&names.join(" + "));
+        let mut loaded = oracle::working_routes(&self.model, before);
+        loaded.retain(|route| self.model.is_lossless(route.kind, steps));
+        callers::start_loads(self.bed, &loaded)?;
+        for step in steps {
+            let previous = self.model.clone();
+            self.model.apply(step);
+            actions::take(self.bed, step, &previous, &self.model)?;
         }
-        for scope in [
-            "-l run=churn",
-            "-n weft-system",
-            "--context berlin -n weft-system",
-        ] {
-            bed.shell(&format!(
-                "{KUBECTL} {scope} rollout status --timeout=3m deployment,daemonset,statefulset"
-            ))?;
-        }
-        // A pod that has just exited counts as serving for a moment, for kube-proxy too. Chance would decide who calls it.
-        wait(PATIENCE, || {
-            ensure!(
-                bed.paris
-                    .list("pods -l run=churn")?
-                    .iter()
-                    .all(pods::is_ready),
-                "a pod terminates"
-            );
-            Ok(())
+        let snapshot = self.settle(GRACE)?;
+        callers::stop_loads(self.bed)?;
+        let working = oracle::working_routes(&self.model, &snapshot);
+        let first = callers::first_calls(self.bed, &working)?;
+        let loads = callers::load_sums(self.bed)?;
+        self.report(&oracle::first_calls(&self.model, &working, &first));
+        self.report(&oracle::loads(&self.model, &loaded, &loads));
+        Ok(snapshot)
+    }
+
+    /// Waits until the twins match the model, and then for Weft to match the twins.
+    fn settle(&mut self, grace: Duration) -> Result<Snapshot> {
+        let start = Instant::now();
+        let (mut snapshot, twins_took) = wait(PATIENCE, || {
+            actions::parts_are_ready(self.bed, &self.model)?;
+            self.settled_twins()
         })?;
-        // A whole slow call passes before the next edit. The loads count the failures.
-        bed.paris.exec(
-            CALLER,
-            "bookinfo client --answers text --count 1 --within 30 http://churn/slow",
-        )?;
-    }
-    loads.iter().try_for_each(|(_, it)| it.stop())?;
-    for loads in loads.chunks(routes.len()) {
-        let baseline = loads[0].1.sum()?;
-        for (what, load) in &loads[1..] {
-            bed.check(
-                &format!("{what} fail no more by VIP than by ClusterIP"),
-                || {
-                    let sum = load.sum()?;
-                    ensure!(
-                        sum["ok"] != 0 && sum["failed"].as_u64() <= baseline["failed"].as_u64(),
-                        "{sum}, against {baseline}"
-                    );
-                    Ok(format!(
-                        "{} against {}; {} answered, the slowest in {} ms",
-                        sum["failed"], baseline["failed"], sum["ok"], sum["slowest_ms"]
-                    ))
-                },
-            );
+        let deadline = Instant::now() + grace + 2 * twins_took;
+        let mut is_late = false;
+        let mut comparisons = loop {
+            let comparisons = oracle::compare(&self.model, &snapshot);
+            let is_done = |it: &Comparison| it.holds || self.failing.contains(&it.claim);
+            if is_late || comparisons.iter().all(is_done) {
+                break comparisons;
+            }
+            // Only a snapshot that begins after the deadline counts against Weft.
+            is_late = Instant::now() >= deadline;
+            snapshot = wait(PATIENCE, || self.settled_twins())?.0;
+        };
+        if is_late {
+            self.overtime += start.elapsed() - twins_took;
         }
+        let (twins, weft) = (seconds(twins_took), seconds(start.elapsed()));
+        let times = format!("waited {twins} for the twins and {weft} for Weft");
+        self.bed.report.say(&format!("    {times}"));
+        comparisons.retain_mut(|it| {
+            if it.holds {
+                self.failing.remove(&it.claim);
+            }
+            it.holds || self.failing.insert(it.claim.clone())
+        });
+        self.report(&comparisons);
+        self.model.settle();
+        Ok(snapshot)
     }
-    Ok(())
+
+    fn settled_twins(&mut self) -> Result<Snapshot> {
+        let mut snapshot = Snapshot::read(self.bed, &self.model, &mut self.addresses)?;
+        oracle::twins_are_rolled_out(&self.model, &snapshot)?;
+        snapshot.calls = callers::probe(self.bed, &snapshot.routes)?;
+        oracle::twins_answer(&self.model, &snapshot)?;
+        Ok(snapshot)
+    }
+
+    fn record(&mut self, round: &str) {
+        let line = format!("({}) {round}", self.history.len());
+        self.bed.report.say(&line);
+        self.history.push(line);
+    }
+
+    fn report(&mut self, comparisons: &[Comparison]) {
+        self.comparisons += comparisons.len();
+        let failed = comparisons.iter().filter(|it| !it.holds);
+        let lines: Vec<_> = failed
+            .map(|it| format!("\n  not so: {}: {}", it.claim, it.figures))
+            .collect();
+        if lines.is_empty() {
+            return;
+        }
+        self.findings += lines.len();
+        let claim = format!("seed {}, round {}", self.seed, self.history.len() - 1);
+        let error = anyhow!("{}\n  steps: {}", lines.concat(), self.history.join("; "));
+        self.bed.check(&claim, || Err::<&str, _>(error));
+    }
 }

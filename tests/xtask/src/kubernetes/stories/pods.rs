@@ -92,6 +92,11 @@ pub(super) fn is_ready(pod: &Value) -> bool {
         && pod["metadata"]["deletionTimestamp"].is_null()
 }
 
+pub(super) fn has_controller(pod: &Value) -> bool {
+    let owners = pod["metadata"]["ownerReferences"].as_array();
+    owners.is_some_and(|all| all.iter().any(|it| it["controller"] == true))
+}
+
 /// Starts pods and waits until they are ready.
 pub(super) fn start(cluster: &Cluster, pods: &[Value]) -> Result<()> {
     let list = list(pods);

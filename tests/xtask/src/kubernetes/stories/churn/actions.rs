@@ -1,0 +1,158 @@
+//! Takes the steps on the clusters, on both twins alike.
+
+use anyhow::{Result, ensure};
+use serde_json::json;
+
+use super::{
+    manifests::{self, GOAL, PLAIN, SECRET, WEB},
+    model::{Model, Site, Step, Workload},
+    snapshot::group,
+};
+use crate::kubernetes::{
+    cluster::{Cluster, wait},
+    stories::{
+        pods,
+        standby::{self, name},
+    },
+    testbed::{PATIENCE, Testbed},
+};
+
+pub(super) fn create(bed: &Testbed, model: &Model) -> Result<()> {
+    set_secret(bed, model)?;
+    for site in Site::ALL {
+        let objects = pods::list(&manifests::objects(model, site));
+        // The CRDs take a moment to be served.
+        wait(PATIENCE, || site.cluster(bed).apply(&objects))?;
+    }
+    Ok(())
+}
+
+/// Returns without waiting for the step's effect, so that the next one overlaps with it.
+pub(super) fn take(bed: &Testbed, step: &Step, before: &Model, after: &Model) -> Result<()> {
+    let delete_part = |site: Site, pods: &str| {
+        let line = format!("-n weft-system delete pod --wait=false {pods}");
+        site.cluster(bed).kubectl(&line).map(drop)
+    };
+    match *step {
+        Step::Edit(_)
+        | Step::Update(_)
+        | Step::StuckUpdate(_)
+        | Step::Revert(_)
+        | Step::Scale(..) => apply_changes(bed, before, after),
+        Step::RotateSecret => {
+            set_secret(bed, after)?;
+            weft(bed, &format!("restart shop/{GOAL}/web"), "")?;
+            apply_changes(bed, before, after)
+        }
+        Step::DeletePods(workload) => {
+            let cluster = after.site(workload).cluster(bed);
+            let names = ready_pods(cluster, workload)?.concat().join(" ");
+            if !names.is_empty() {
+                cluster.kubectl(&format!(
+                    "-n shop delete pod --ignore-not-found --wait=false {names}"
+                ))?;
+            }
+            Ok(())
+        }
+        Step::EvictPod(workload) => {
+            let cluster = after.site(workload).cluster(bed);
+            let twins = ready_pods(cluster, workload)?;
+            twins
+                .iter()
+                .filter_map(|it| it.first())
+                .try_for_each(|pod| evict(cluster, pod))
+        }
+        Step::RestartAgent(site) => {
+            let (active, _) = wait(PATIENCE, || standby::active(site.cluster(bed)))?;
+            delete_part(site, name(&active))
+        }
+        Step::RestartNetManagers(site) => {
+            delete_part(site, "-l app.kubernetes.io/name=weft-netmanager")
+        }
+        Step::RestartLead(number) => delete_part(Site::Berlin, &format!("weft-lead-{number}")),
+        Step::Cut => bed.paris.set_uplink("down"),
+        Step::Heal => bed.paris.set_uplink("up"),
+    }
+}
+
+/// Fails while one of Weft's pods restarts. Without leads, they need not get ready.
+pub(super) fn parts_are_ready(bed: &Testbed, model: &Model) -> Result<()> {
+    for site in Site::ALL {
+        for pod in site.cluster(bed).list("pods -n weft-system -l !job-name")? {
+            let runs = pod["status"]["phase"] == "Running"
+                && pod["metadata"]["deletionTimestamp"].is_null();
+            ensure!(
+                pods::is_ready(&pod) || (runs && !model.has_leads(site)),
+                "{} in {site:?} is not ready",
+                name(&pod)
+            );
+        }
+    }
+    Ok(())
+}
+
+pub(super) fn clear(bed: &Testbed, model: &Model) -> Result<()> {
+    let healed = bed.paris.set_uplink("up");
+    let deleted = Site::ALL.map(|site| {
+        let objects = pods::list(&manifests::objects(model, site));
+        site.cluster(bed)
+            .kubectl_with("delete --ignore-not-found --wait=false -f -", &objects)
+            .map(drop)
+    });
+    deleted.into_iter().fold(healed, Result::and)?;
+    bed.soon("nothing of the workloads is left", || {
+        for cluster in bed.clusters() {
+            let all = cluster.kubectl("-n shop get -o name pods,replicasets,services,secrets,serviceimports,meshapplications")?;
+            let left: Vec<_> = all.lines().filter(|it| it.contains("/churn-")).collect();
+            ensure!(left.is_empty(), "{} has {left:?}", cluster.name());
+        }
+        Ok(())
+    })?;
+    weft(bed, &format!("secret delete shop/{SECRET}"), "")
+}
+
+fn apply_changes(bed: &Testbed, before: &Model, after: &Model) -> Result<()> {
+    for site in Site::ALL {
+        let [old, mut new] = [before, after].map(|it| manifests::objects(it, site));
+        new.retain(|it| !old.contains(it));
+        if !new.is_empty() {
+            site.cluster(bed).apply(&pods::list(&new))?;
+        }
+    }
+    Ok(())
+}
+
+/// The names of the ready pods, for each twin that has pods of its own.
+fn ready_pods(cluster: &Cluster, workload: Workload) -> Result<Vec<Vec<String>>> {
+    let all = cluster.list("pods")?;
+    let names = |wanted| {
+        let ready = all
+            .iter()
+            .filter(|it| group(it) == wanted && pods::is_ready(it));
+        ready.map(|it| name(it).to_owned()).collect()
+    };
+    Ok(match workload {
+        Workload::Web(_) => vec![names(WEB)],
+        Workload::Goal => vec![names(GOAL), names(PLAIN)],
+    })
+}
+
+fn evict(cluster: &Cluster, pod: &str) -> Result<()> {
+    let eviction =
+        json!({ "apiVersion": "policy/v1", "kind": "Eviction", "metadata": { "name": pod } });
+    let line = format!("create --raw /api/v1/namespaces/shop/pods/{pod}/eviction -f -");
+    cluster.kubectl_with(&line, &eviction.to_string()).map(drop)
+}
+
+fn set_secret(bed: &Testbed, model: &Model) -> Result<()> {
+    weft(
+        bed,
+        &format!("secret set shop/{SECRET}"),
+        &manifests::secret_value(model),
+    )
+}
+
+/// Retries, because the round's other step may restart the lead whose pod runs the command.
+fn weft(bed: &Testbed, line: &str, input: &str) -> Result<()> {
+    wait(PATIENCE, || bed.berlin.weft(line, input)).map(drop)
+}
