@@ -1,5 +1,9 @@
 //! `helm upgrade` from the chart and programs of the last release. One cluster suffices.
 
+mod stuck_update;
+
+use std::collections::BTreeSet;
+
 use anyhow::{Result, ensure};
 use serde_json::Value;
 
@@ -12,6 +16,7 @@ use super::{
 };
 use crate::{
     checkout::Checkout,
+    demo::mesh::text,
     kubernetes::{
         cluster::NODES,
         image::{self, WEFT},
@@ -26,6 +31,7 @@ const UPGRADE: &str =
 
 pub(in crate::kubernetes) fn upgrade_from(bed: &Testbed, commit: &str) -> Result<()> {
     install(bed, commit)?;
+    stuck_update::begin(bed)?;
     let berlin = &bed.berlin;
     let vips = || -> Result<Vec<Value>> {
         let services = bed.listed("services")?;
@@ -41,10 +47,12 @@ pub(in crate::kubernetes) fn upgrade_from(bed: &Testbed, commit: &str) -> Result
     };
     let before = (vips()?, running()?);
     ensure!(!before.0.contains(&Value::Null), "a service lists no VIPs");
+    let pods_before = users_pods(bed)?;
 
     berlin.apply(&policies::policy(&Value::Null).to_string())?;
     bed.report.step("helm upgrade, under load");
-    load::under(bed, &[(SITE, 20), (NGINX, 20)], || {
+    let loads = [(SITE, 20), (NGINX, 20), (stuck_update::SERVICE, 5)];
+    load::under(bed, &loads, || {
         bed.shell(&format!("{UPGRADE} --set image={NEXT_IMAGE}"))?;
         bed.soon("the nodes are in the mesh", || is_in_mesh(bed, berlin))
     })?;
@@ -59,6 +67,14 @@ pub(in crate::kubernetes) fn upgrade_from(bed: &Testbed, commit: &str) -> Result
         ensure!(now == before, "{now:?}, before {before:?}");
         Ok("")
     });
+    let adopted = stuck_update::has_controllers(bed);
+    bed.check("no user's pod was replaced or restarted", || {
+        let now = users_pods(bed)?;
+        let (gone, new) = (&pods_before - &now, &now - &pods_before);
+        ensure!(now == pods_before, "{new:?}, before {gone:?}");
+        Ok(format!("{} pods", now.len()))
+    });
+    adopted.and_then(|()| stuck_update::replaces_an_old_pod(bed))?;
     bed.check("weft logs shows a pod's output", || services::logs(berlin));
     foreign::calico_picks_the_nodes_link(bed);
     foreign::is_given_back(bed)?;
@@ -108,6 +124,26 @@ fn install(bed: &Testbed, commit: &str) -> Result<()> {
         pods::ready(&bed.berlin, BLOG_PODS, 1).map(drop)
     })?;
     bed.soon("a goal and an annotated Service answer", || answer(bed))
+}
+
+/// The name, UID and restart count of each pod of namespace shop that is not being deleted.
+fn users_pods(bed: &Testbed) -> Result<BTreeSet<String>> {
+    let describe = |pod: &Value| {
+        let containers = pod["status"]["containerStatuses"]
+            .as_array()
+            .into_iter()
+            .flatten();
+        let restarts: u64 = containers
+            .filter_map(|it| it["restartCount"].as_u64())
+            .sum();
+        let [name, uid] = ["name", "uid"].map(|it| text(&pod["metadata"], it));
+        format!("{name} ({uid}, {restarts} restarts)")
+    };
+    let pods = bed.berlin.list("pods")?;
+    let staying = pods
+        .iter()
+        .filter(|it| it["metadata"]["deletionTimestamp"].is_null());
+    Ok(staying.map(describe).collect())
 }
 
 fn answer(bed: &Testbed) -> Result<()> {
