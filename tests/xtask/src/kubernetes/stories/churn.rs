@@ -117,7 +117,7 @@ impl Run<'_> {
         let names: Vec<_> = steps.iter().map(|it| format!("{it:?}")).collect();
         self.record(&names.join(" + "));
         let mut loaded = oracle::working_routes(&self.model, before);
-        loaded.retain(|route| self.model.is_lossless(route.kind, steps));
+        loaded.retain(|route| self.model.is_lossless(route.kind, route.from, steps));
         callers::start_loads(self.bed, &loaded)?;
         for step in steps {
             let previous = self.model.clone();

@@ -220,7 +220,7 @@ impl Model {
     }
 
     /// False where chance decides which twin loses a call during the steps, or the manual says that Weft may.
-    pub(super) fn is_lossless(&self, kind: Kind, steps: &[Step]) -> bool {
+    pub(super) fn is_lossless(&self, kind: Kind, from: Site, steps: &[Step]) -> bool {
         let mut after = self.clone();
         steps.iter().for_each(|step| after.apply(step));
         // Calls that cross the link end with it.
@@ -229,7 +229,9 @@ impl Model {
         }
         if kind != Kind::Goal {
             let calls_starting_pods = |it: &Self| it.fields[&Field::PublishNotReady] == "true";
-            let goes_on = |site| self.serves(kind, site) && after.serves(kind, site);
+            let is_reached = |site| site == from || !self.is_cut;
+            let goes_on =
+                |site| is_reached(site) && self.serves(kind, site) && after.serves(kind, site);
             return !calls_starting_pods(self)
                 && !calls_starting_pods(&after)
                 && Site::ALL.into_iter().any(goes_on);
