@@ -52,9 +52,14 @@ pub(super) struct Balancer {
 
 impl Balancer {
     pub(super) fn new(calls: Calls) -> Self {
+        // The totals of an earlier daemon's life are no sample, but all calls from now on are.
+        let mut meter = ResponseMeter::default();
+        if let Ok(totals) = calls.outcomes() {
+            meter.record(totals, &[], monotonic());
+        }
         Self {
             calls,
-            meter: ResponseMeter::default(),
+            meter,
             services: BTreeMap::new(),
             verdicts: BTreeMap::new(),
             limited: BTreeSet::new(),

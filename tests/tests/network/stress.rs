@@ -125,9 +125,7 @@ fn stuck_connections_are_reset_and_their_successors_go_elsewhere() {
     let pool = [(); 2].map(|()| {
         let mut near = client.netns.run(|| TcpStream::connect(to)).unwrap();
         let (mut far, _) = listener.accept().unwrap();
-        // The calls span several of the daemon's readings, since its first yields no sample.
         for _ in 0..10 {
-            thread::sleep(SECOND / 5);
             near.write_all(b"GET / HTTP/1").unwrap();
             far.read_exact(&mut [0; 12]).unwrap();
             far.write_all(b"HTTP/1.1 200").unwrap();
