@@ -171,6 +171,14 @@ fn advance(kb: &KnowledgeBase, inputs: &Inputs, now_ms: u64) -> Vec<Command> {
                         is_late(kb, inputs, slot, migration, now_ms),
                     )
                 }
+                // The source serves on in a cluster that is cut off, and the target has yet to prove itself.
+                Some(Event::SourceLost)
+                    if migration.state == State::Starting
+                        && kb.is_lost(&migration.from)
+                        && kb.is_lost(&migration.to) =>
+                {
+                    Some(Event::TargetFailed)
+                }
                 Some(Event::TargetReady) => company::event(kb, slot, migration, now_ms),
                 Some(Event::Drained) => updates::release_source(kb, slot, migration, now_ms),
                 None if is_late(kb, inputs, slot, migration, now_ms) => Some(Event::TargetFailed),

@@ -50,6 +50,8 @@ pub enum FailureCode {
     UpdateUndone,
     /// The target's cluster has no node for the image that it resolved.
     WrongPlatform,
+    /// The cluster of both source and target was lost.
+    ClusterLost,
     Other,
 }
 
@@ -60,7 +62,7 @@ impl FailureCode {
             Self::PartnerFailed => "what must be near it did not come",
             Self::UpdateUndone => "the update was undone",
             Self::WrongPlatform => "its image is for other nodes",
-            Self::Other => "",
+            Self::ClusterLost | Self::Other => "",
         }
     }
 }
@@ -174,14 +176,14 @@ pub struct EventTime {
 
 impl Migration {
     /// True if its rollback delays the slot's next move or update. One with a failed update does not, nor one for its
-    /// image's platforms, which placement knows by now. A transfer has tried no other version.
+    /// image's platforms, which placement knows by now, or for the loss of its own cluster. A transfer has tried no other version.
     #[must_use]
     pub fn holds_back(&self) -> bool {
         self.state == State::RolledBack
             && !self.copies_data
             && !matches!(
                 self.failure_code(),
-                FailureCode::UpdateUndone | FailureCode::WrongPlatform
+                FailureCode::UpdateUndone | FailureCode::WrongPlatform | FailureCode::ClusterLost
             )
     }
 

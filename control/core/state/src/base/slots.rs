@@ -303,7 +303,7 @@ impl KnowledgeBase {
 
     /// The code and the human-readable reason of a rollback.
     fn failure(&self, slot: &Slot, migration: &Migration, event: Event) -> (FailureCode, String) {
-        use FailureCode::{Other, PartnerFailed, WrongPlatform};
+        use FailureCode::{ClusterLost, Other, PartnerFailed, WrongPlatform};
         let Migration { target, to, .. } = migration;
         let bindings = self.slots.get(slot);
         let target = bindings.and_then(|bindings| bindings.get(target));
@@ -312,7 +312,14 @@ impl KnowledgeBase {
         };
         let seconds = self.log_time_ms.saturating_sub(migration.since_ms) / 1_000;
         let (code, what) = match target.phase {
-            _ if self.is_lost(to) => return (Other, format!("cluster {to} was lost")),
+            _ if self.is_lost(to) => {
+                let code = if migration.from == *to {
+                    ClusterLost
+                } else {
+                    Other
+                };
+                return (code, format!("cluster {to} was lost"));
+            }
             Phase::Refused if self.lacks_platform(&slot.service, target) => (
                 WrongPlatform,
                 format!("{}: {to} refused it", WrongPlatform.phrase()),

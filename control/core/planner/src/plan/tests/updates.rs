@@ -428,3 +428,17 @@ fn replicas_that_were_added_during_a_trial_get_the_version_that_passes_it() {
     assert_eq!(programs(&world), ["new"; 4]);
     assert!(world.kb.updates.is_empty() && failure(&world).is_none());
 }
+
+#[test]
+fn a_cluster_that_is_cut_off_during_an_update_keeps_the_version_that_serves() {
+    for (program, at_last) in [("hang", "old"), ("new", "new")] {
+        let mut world = updating("constraints: { tier: [edge] }", program);
+        world.step();
+        assert!(!world.quiet_migrations());
+        world.lose("edge");
+        world.run(10);
+        world.register("edge");
+        assert_eq!(watch(&mut world, 30).least_ready, 1);
+        assert_eq!(programs(&world), [at_last]);
+    }
+}
