@@ -48,6 +48,9 @@ pub(crate) enum Helpers {
     /// Sends, receives or restores the volumes of a move.
     #[command(hide = true)]
     Mover,
+    /// Connects the leader to the mover of this pod.
+    #[command(hide = true)]
+    MoverStatus,
     /// Copies instances' output into their logs.
     #[command(hide = true)]
     Output {
@@ -74,6 +77,7 @@ impl Helpers {
             Self::Launch(_) => Ok(weft_agent_host::launch()?),
             Self::Enter(_) => std::process::exit(weft_agent_host::enter()?),
             Self::Mover => Ok(weft_agent_host::move_volumes()?),
+            Self::MoverStatus => Ok(weft_agent_host::relay_mover_status()?),
             Self::Output { run_dir } => Ok(weft_agent_host::record(&run_dir)?),
         }
     }

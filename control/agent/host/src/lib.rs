@@ -81,7 +81,7 @@ pub use self::{
         fence::{FenceError, fence},
         launch::{LaunchError, launch},
     },
-    mover::move_volumes,
+    mover::{move_volumes, relay_mover_status},
     setup::{AgentPaths, LocalError},
 };
 use crate::config::LocalConfig;

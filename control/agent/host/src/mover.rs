@@ -23,6 +23,7 @@ use weft_atomic_file::{AtomicFile, Fsync};
 use weft_volume::Channel;
 
 use self::control::Control;
+pub use self::control::relay_mover_status;
 use crate::{
     backup::{self, host_network, restic::Restic},
     storage::volumes::{RESTORED, make_roots, roots},

@@ -1,8 +1,8 @@
 //! A mover's end of its call with the leader.
 
 use std::{
-    io::{self, Read, Write},
-    net::{Ipv4Addr, TcpListener, TcpStream},
+    io::{self, BufRead, BufReader, Read, Write},
+    net::{Ipv4Addr, Shutdown, TcpListener, TcpStream},
     sync::{Condvar, Mutex, MutexGuard, PoisonError, atomic::Ordering::Relaxed},
     thread,
     time::Duration,
@@ -79,4 +79,21 @@ impl Control {
             );
         }
     }
+}
+
+/// `weft mover-status` connects its standard input and output to the mover of its pod, until either ends.
+///
+/// # Errors
+/// If no mover listens.
+pub fn relay_mover_status() -> io::Result<()> {
+    let mut statuses = TcpStream::connect((Ipv4Addr::LOCALHOST, CONTROL_PORT))?;
+    let mut orders = statuses.try_clone()?;
+    thread::spawn(move || {
+        for line in io::stdin().lines() {
+            writeln!(orders, "{}", line?)?;
+        }
+        orders.shutdown(Shutdown::Both)
+    });
+    let mut lines = BufReader::new(&mut statuses).lines();
+    lines.try_for_each(|line| writeln!(io::stdout(), "{}", line?))
 }
