@@ -162,6 +162,7 @@ impl<'a> Manifests<'a> {
                     forms.map(|form| (object.root, format!("{}.{namespace}{form}", object.name))),
                 );
             }
+            object.root.at("metadata.name").info("the name is in the instances' /etc/hosts and not in DNS: nginx's resolver, SRV lookups and names with a final dot do not find it");
             expose(service, spec, &ports);
             self.hosts.insert(object.name, name);
         }
