@@ -1276,7 +1276,7 @@ rules:
   - { apiGroups: [events.k8s.io], resources: [events], verbs: [create] }
   # The kubelets' pulls, which do not count against an instance's start.
   - { apiGroups: [""], resources: [events], verbs: [list, watch] }
-  - { apiGroups: [apps], resources: [deployments, statefulsets], verbs: [list, watch] }
+  - { apiGroups: [apps], resources: [deployments, replicasets, statefulsets], verbs: [list, watch] }
   - { apiGroups: [batch], resources: [jobs], verbs: [list, watch] }
   - { apiGroups: [""], resources: [persistentvolumeclaims], verbs: [list, watch] }
   - { apiGroups: [autoscaling], resources: [horizontalpodautoscalers], verbs: [list, watch] }
@@ -1286,6 +1286,11 @@ rules:
   - { apiGroups: [storage.k8s.io], resources: [storageclasses], verbs: [list] }
   - { apiGroups: [crd.projectcalico.org], resources: [ippools], verbs: [list] }
   - { apiGroups: [""], resources: [configmaps], resourceNames: [cilium-config], verbs: [list] }
+  # Policies that do not apply to net1, to warn of them.
+  - { apiGroups: [cilium.io], resources: [ciliumnetworkpolicies, ciliumclusterwidenetworkpolicies], verbs: [list] }
+  - { apiGroups: [crd.projectcalico.org], resources: [networkpolicies, globalnetworkpolicies], verbs: [list] }
+  - { apiGroups: [crd.antrea.io], resources: [networkpolicies, clusternetworkpolicies], verbs: [list] }
+  - { apiGroups: [policy.networking.k8s.io], resources: [adminnetworkpolicies, baselineadminnetworkpolicies, clusternetworkpolicies], verbs: [list] }
 ---
 # Source: weft/templates/agent.yaml
 # The rights to write: bound in each listed namespace, or cluster-wide for all and for a selector.
@@ -1298,7 +1303,8 @@ rules:
   - { apiGroups: [""], resources: [persistentvolumeclaims], verbs: [get, create, patch, delete] }
   # Pods that asked for net1 and started before their node had Weft.
   - { apiGroups: [""], resources: [pods/eviction], verbs: [create] }
-  - { apiGroups: [apps], resources: [replicasets], verbs: [delete] }
+  # Older versions during an update.
+  - { apiGroups: [apps], resources: [replicasets], verbs: [create, patch, delete] }
   - { apiGroups: [""], resources: [pods], verbs: [get, patch, delete] }
   - { apiGroups: [""], resources: [secrets], verbs: [create, patch] }
   - { apiGroups: [""], resources: [services], verbs: [create, patch, delete] }

@@ -31,7 +31,8 @@ attachByDefault: false
 # Open namespaces whose goal files may have a podTemplate. Whoever deploys there can then run any pod that Pod Security admits,
 # with any of the namespace's ServiceAccounts and Secrets.
 podTemplateNamespaces: []
-# enforce: an exported Service's VIPs admit only the callers that its pods' NetworkPolicies admit. warn: an event says that they do not.
+# enforce: VIPs lead a caller only to the pods whose NetworkPolicies admit it. warn: an event says that they do not.
+# Where the first install was of 0.3.0 or earlier, enforce leaves out the pods of goal files, and enforce-all includes them.
 # When it is empty: enforce, but warn where the first install was of 0.2.0 or earlier.
 networkPolicies: ""
 

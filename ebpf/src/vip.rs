@@ -321,57 +321,71 @@ fn own_target(packet: &Packet, service: u32, backend: u32) -> Option<u16> {
 fn lookup(packet: &mut Packet) -> Result<&'static Vip, Reason> {
     let mut key = VipKey {
         addr: packet.key.dst,
-        port_be: packet.key.dport_be,
-        proto: packet.key.proto,
-        pad: 0,
+        ..VipKey::default()
     };
-    let (vip, is_served) = if let Some(vip) = maps::vip(&key) {
-        (vip, true)
-    } else {
-        key.port_be = VIP_ITSELF_PORT;
-        key.proto = match packet.family {
-            Family::V4 => PROTO_ICMP,
-            Family::V6 => PROTO_ICMP6,
-        };
-        let vip = maps::vip(&key).ok_or(Reason::NotLinked)?;
-        packet.counter = vip.counter;
-        (vip, vip.serves_undeclared(packet.key.dport_be))
-    };
-    admit_caller(packet, vip)?;
+    let (mut vip, mut is_served) = entry(packet, &mut key)?;
+    key.view = admit_caller(packet, vip)?;
+    if key.view != 0 {
+        (vip, is_served) = entry(packet, &mut key)?;
+    }
     is_served.then_some(vip).ok_or(Reason::UndeclaredPort)
+}
+
+/// The entry of the packet's port at the address and view of `key`, or else that of the VIP itself; and true if it serves the port.
+#[inline(always)]
+fn entry(packet: &mut Packet, key: &mut VipKey) -> Result<(&'static Vip, bool), Reason> {
+    (key.port_be, key.proto) = (packet.key.dport_be, packet.key.proto);
+    if let Some(vip) = maps::vip(key) {
+        return Ok((vip, true));
+    }
+    key.port_be = VIP_ITSELF_PORT;
+    key.proto = match packet.family {
+        Family::V4 => PROTO_ICMP,
+        Family::V6 => PROTO_ICMP6,
+    };
+    let vip = maps::vip(key).ok_or(Reason::NotLinked)?;
+    packet.counter = vip.counter;
+    Ok((vip, vip.serves_undeclared(packet.key.dport_be)))
 }
 
 /// True if the packet is for the own address of a backend whose every port its sender may call.
 #[inline(never)]
 pub(crate) fn is_linked_backend(packet: &Packet) -> bool {
-    let key = VipKey {
+    let mut key = VipKey {
         addr: packet.key.dst,
         port_be: VIP_ITSELF_PORT,
         proto: PROTO_BACKEND,
-        pad: 0,
+        view: 0,
     };
     maps::vip(&key).is_some_and(|vip| {
+        let caller = CallerKey {
+            endpoint: packet.sender,
+            service: vip.service,
+        };
         vip.flags & VIP_CALLERS == 0
-            || maps::caller(&CallerKey {
-                endpoint: packet.sender,
-                service: vip.service,
-            }) == Some(CallerKey::ALL_PORTS)
+            || caller
+                .view(PROTO_BACKEND, 0, maps::caller)
+                .is_some_and(|view| {
+                    key.view = view;
+                    view == 0 || maps::vip(&key).is_some()
+                })
     })
 }
 
-/// Refuses a sender that has no link or grant to a service which others on this node may call.
+/// Returns the sender's view. Refuses one that has no link or grant to a service which others on this node may call.
 #[inline(always)]
-fn admit_caller(packet: &mut Packet, vip: &Vip) -> Result<(), Reason> {
+fn admit_caller(packet: &mut Packet, vip: &Vip) -> Result<u8, Reason> {
     let key = CallerKey {
         endpoint: packet.key.endpoint,
         service: vip.service,
     };
-    let is_barred = vip.flags & VIP_NO_HOSTS != 0 && key.endpoint == NODE_ENDPOINT;
-    if !is_barred
-        && (vip.flags & VIP_CALLERS == 0
-            || key.admits(packet.key.proto, packet.key.dport_be, maps::caller))
-    {
-        return Ok(());
+    if vip.flags & VIP_NO_HOSTS == 0 || key.endpoint != NODE_ENDPOINT {
+        if vip.flags & VIP_CALLERS == 0 {
+            return Ok(0);
+        }
+        if let Some(view) = key.view(packet.key.proto, packet.key.dport_be, maps::caller) {
+            return Ok(view);
+        }
     }
     packet.counter = vip.counter;
     Err(Reason::NotLinked)

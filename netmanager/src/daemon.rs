@@ -48,6 +48,7 @@ mod node;
 mod path_mtu;
 mod prefixes;
 mod report;
+mod starts;
 mod sweep;
 mod traffic;
 mod traversal;
@@ -265,12 +266,11 @@ pub async fn run(settings: Settings) -> Result<(), DaemonError> {
     let mut ticks = beat::interval(TICK);
     let mut narrowed = node.watch_paths();
     let mut look_at = None;
+    let mut starts = starts::PendingStarts::default();
     loop {
+        starts.release(&node, tables.len());
         tokio::select! {
-            Some((request, reply)) = asked.recv() => {
-                // The client may be gone. The result stays, and a retry finds it by its key.
-                let _ = reply.send(node.answer(request).await);
-            }
+            Some(call) = asked.recv() => starts.answer(&mut node, call).await,
             Some(ask) = asked_names.recv() => node.explain(ask),
             Some(table) = tables.recv() => node.take_table(table).await,
             Ok(()) = conditions.changed() => {

@@ -16,7 +16,7 @@ use netmanager_api::{
         CertificateInfo, Credentials, IdentityError, Revoked, RevokedList, Role, SERVER_NAME,
         VerifiedStream,
     },
-    stream::{Endpoint, FromNode, Hello, Measured, NodeDoorClient, Pods, ToNode},
+    stream::{Endpoint, FromNode, Hello, MESSAGE_LIMIT, Measured, NodeDoorClient, Pods, ToNode},
     table::{Revision, Table},
 };
 use rustls_pki_types::ServerName;
@@ -62,6 +62,8 @@ pub struct Outbox {
     /// The table that the kernel matches.
     pub applied: Option<Revision>,
     pub measured: Measured,
+    /// The last table, while the agent asks for it.
+    pub table: Option<Arc<Table>>,
 }
 
 /// Channels for the agent's messages.
@@ -252,7 +254,12 @@ async fn session(
         .into_inner();
     tracing::info!(agent = agent.address, "connected to the agent");
     let mut repeats = beat::interval(REPEAT);
+    let mut wants_table = false;
     loop {
+        if wants_table && let Some(table) = &sent.table {
+            wants_table = false;
+            hand_back(&sender, table).await;
+        }
         tokio::select! {
             answer = answers.message() => match answer.map_err(ended)? {
                 Some(ToNode::Table(table)) => {
@@ -263,7 +270,10 @@ async fn session(
                 Some(ToNode::Conditions(conditions)) => {
                     inbox.conditions.send_replace(conditions);
                 }
-                Some(ToNode::Pods(pods)) => _ = inbox.pods.send_replace(Some(pods)),
+                Some(ToNode::Pods(pods)) => {
+                    wants_table = pods.wants_table;
+                    inbox.pods.send_replace(Some(pods));
+                }
                 Some(ToNode::Revoked(newer)) => {
                     // Merge: an agent that just joined, or uses a lagging lead, may have an incomplete list.
                     revoked.join(newer);
@@ -295,6 +305,18 @@ impl Outbox {
             applied: None,
             ..hello
         })
+    }
+}
+
+async fn hand_back(sender: &mpsc::Sender<FromNode>, table: &Table) {
+    let message = FromNode::Table(Box::new(table.clone()));
+    if serde_json::to_vec(&message).is_ok_and(|it| it.len() <= MESSAGE_LIMIT) {
+        // A closed channel is noticed where the answers end.
+        let _ = sender.send(message).await;
+    } else {
+        tracing::warn!(
+            "the table is too large for the agent to take back: it stays as it is until a lead answers"
+        );
     }
 }
 

@@ -92,7 +92,7 @@ pub struct Census {
 /// Access control from endpoints to services, both by number.
 pub trait Permits: fmt::Debug {
     /// True for an unknown service.
-    fn may_call(&self, caller: CallerKey, proto: u8, port_be: u16) -> bool;
+    fn may_call(&self, caller: CallerKey, backend: u32, proto: u8, port_be: u16) -> bool;
 }
 
 /// Names a connection in the flow table and among the calls alike.
@@ -281,7 +281,11 @@ fn is_denied(key: &FlowKey, flow: &Flow, facts: Facts<'_>) -> bool {
         _ => flow.port_be,
     };
     let is_reset = KeptConnection::of_flow(key, flow).is_some_and(|it| facts.resets.contains(&it));
-    has_client && (is_reset || !facts.permits.may_call(caller, key.proto, port_be))
+    has_client
+        && (is_reset
+            || !facts
+                .permits
+                .may_call(caller, flow.backend, key.proto, port_be))
 }
 
 fn is_garbage(key: &FlowKey, flow: &Flow, limits: &Limits, facts: Facts<'_>) -> bool {
@@ -347,7 +351,7 @@ mod tests {
     struct Refused(u32);
 
     impl Permits for Refused {
-        fn may_call(&self, caller: CallerKey, _: u8, _: u16) -> bool {
+        fn may_call(&self, caller: CallerKey, _: u32, _: u8, _: u16) -> bool {
             caller.endpoint != self.0
         }
     }

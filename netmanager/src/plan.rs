@@ -84,21 +84,24 @@ impl Op {
 
     /// Sort key that orders the writes of one diff.
     fn rank(&self) -> u8 {
+        let is_open = |vip: &layout::Vip| u8::from(vip.flags & layout::VIP_ANY_PORT != 0);
         match self {
             Self::Config(Some(_))
             | Self::Target(_, Some(_))
             | Self::Caller(_, Some(CallerKey::MEMBER)) => 0,
             Self::Backend(_, Some(backend)) if backend.flags & layout::BACKEND_LIVE != 0 => 1,
-            Self::Local(_, Some(_)) | Self::Run(..) | Self::Caller(_, Some(_)) => 2,
-            Self::Endpoint(_, Some(_)) => 3,
-            Self::Vip(_, Some(vip)) if vip.flags & layout::VIP_ANY_PORT == 0 => 4,
-            // Any earlier, it would serve a declared port that is not written yet.
-            Self::Vip(_, Some(_)) => 5,
-            Self::Vip(_, None) => 6,
-            Self::Endpoint(_, None) | Self::Local(_, None) | Self::Caller(_, None) => 7,
-            Self::Backend(..) | Self::Target(_, None) => 8,
-            Self::DropRun(_) => 9,
-            Self::Config(None) => 10,
+            Self::Local(_, Some(_)) | Self::Run(..) => 2,
+            // A view precedes its callers, and they precede the VIPs' other entries. Within each, `VIP_ANY_PORT` comes
+            // last, or it would serve a declared port that is not written yet.
+            Self::Vip(key, Some(vip)) if key.view != 0 => 3 + is_open(vip),
+            Self::Caller(_, Some(_)) => 5,
+            Self::Endpoint(_, Some(_)) => 6,
+            Self::Vip(_, Some(vip)) => 7 + is_open(vip),
+            Self::Vip(_, None) => 9,
+            Self::Endpoint(_, None) | Self::Local(_, None) | Self::Caller(_, None) => 10,
+            Self::Backend(..) | Self::Target(_, None) => 11,
+            Self::DropRun(_) => 12,
+            Self::Config(None) => 13,
         }
     }
 }

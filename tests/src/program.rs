@@ -232,8 +232,13 @@ impl Node {
 
     /// Lets an endpoint call a service whose VIPs have `VIP_CALLERS`.
     pub fn admit(&mut self, caller: &CallerKey) {
+        self.admit_to_view(caller, 0);
+    }
+
+    pub fn admit_to_view(&mut self, caller: &CallerKey, view: u8) {
+        let value = CallerKey::with_view(CallerKey::ALL_PORTS, view);
         self.hash::<8, 4>("CALLERS")
-            .insert(caller.to_array::<8>(), 1_u32.to_ne_bytes(), 0)
+            .insert(caller.to_array::<8>(), value.to_ne_bytes(), 0)
             .expect("CALLERS has room");
     }
 

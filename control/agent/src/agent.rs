@@ -137,8 +137,9 @@ impl<D: Driver> Agent<D> {
         let scheduler = self.driver.scheduler();
         let declared = scheduler.as_ref().map(|it| it.declared.clone());
         let members = watch::Sender::new(self.config.capacity());
+        let node_pods = watch::Sender::default();
         let (nodes, pods) = match scheduler {
-            Some(scheduler) => (scheduler.nodes, Some(scheduler.pods)),
+            Some(scheduler) => (scheduler.nodes, Some(node_pods.subscribe())),
             None => (members.subscribe(), None),
         };
         let capacity = nodes.borrow().clone();
@@ -237,6 +238,7 @@ impl<D: Driver> Agent<D> {
             revoked,
             gauges,
             members,
+            pods: node_pods,
             routes,
         };
         let end = shutdown.child_token();

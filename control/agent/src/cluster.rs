@@ -48,6 +48,7 @@ mod admission;
 mod conditions;
 mod hosts;
 pub mod load;
+mod pod_starts;
 pub mod tables;
 mod terminating;
 mod usage;
@@ -115,6 +116,7 @@ pub struct Cluster {
     loads: Loads,
     cpu: CpuMeter,
     admissions: Admissions,
+    pod_starts: pod_starts::PodStarts,
     terminations: Terminations,
     /// The latest mesh-wide conditions from a lead, and their time of arrival.
     heard: Option<(Conditions, Instant)>,
@@ -171,6 +173,7 @@ impl Cluster {
             loads: Loads::default(),
             cpu: CpuMeter::default(),
             admissions: Admissions::default(),
+            pod_starts: Default::default(),
             terminations: Terminations::default(),
             heard: None,
             nodes,

@@ -12,6 +12,7 @@ use netmanager_api::{
     beat,
     conditions::{Conditions, NodeCandidates, REPEAT},
     identity::RevokedList,
+    stream::{FromNode, Pods},
 };
 use tokio::{
     sync::{mpsc, watch},
@@ -133,6 +134,8 @@ pub struct Engine<D> {
     pub gauges: watch::Sender<Gauges>,
     /// The nodes whose NetManagers may connect, unless a scheduler lists them.
     pub members: watch::Sender<Capacity>,
+    /// The pods of each node, if a scheduler lists them.
+    pub pods: watch::Sender<Arc<BTreeMap<String, Pods>>>,
     pub routes: watch::Sender<CallRoutes>,
 }
 
@@ -175,6 +178,7 @@ impl<D: Driver> Engine<D> {
         let mut exports = scheduler.as_ref().map(|it| it.declared.exports.clone());
         let mut labels = scheduler.as_ref().map(|it| it.labels.clone());
         self.take_labels(labels.as_mut());
+        let mut pods = scheduler.as_ref().map(|it| it.pods.clone());
         let mut streams: BTreeMap<String, ToNode> = BTreeMap::new();
         let mut leads = ConditionsPublisher::new(self.conditions.clone());
         let mut looks = beat::interval(CONDITIONS);
@@ -207,6 +211,13 @@ impl<D: Driver> Engine<D> {
                 urgent.schedule();
                 // A lead answers with the candidates of the new peers.
                 leads.repeat_soon();
+            }
+            // After the tables that they refer to.
+            if let Some(pods) = pods
+                .as_ref()
+                .and_then(|it| self.cluster.admit_pods(&it.borrow(), now))
+            {
+                update(&self.pods, Arc::new(pods));
             }
             urgent.compare(&self.cluster, now);
             let suspects = self.cluster.suspects(&urgent.candidates, now);
@@ -261,6 +272,7 @@ impl<D: Driver> Engine<D> {
                 changed = statuses.changed() => if changed.is_err() { return },
                 () = changed(scheduler.as_mut().map(|it| &mut it.nodes)) => self.take_nodes(scheduler.as_mut(), &mut streams),
                 () = changed(labels.as_mut()) => self.take_labels(labels.as_mut()),
+                () = changed(pods.as_mut()) => self.cluster.tables.recheck_pods(),
                 () = changed(volumes.as_mut()) => {}
                 () = changed(hosts.as_mut()) => {}
                 Ok(()) = stored.changed() => {
@@ -430,6 +442,15 @@ impl<D: Driver> Engine<D> {
                 }
                 // The node may have connected just before its revocation arrived.
                 self.shut_out(streams, now);
+            }
+            Event::Said {
+                node,
+                message: FromNode::Table(table),
+                ..
+            } => {
+                if self.cluster.has_scheduler {
+                    self.cluster.tables.recover(node, *table);
+                }
             }
             Event::Said {
                 node,

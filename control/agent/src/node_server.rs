@@ -31,7 +31,7 @@ use netmanager_api::{
         CertificateInfo, Identity, RevocationKey, Revoked, RevokedList, Role, VerifiedStream,
     },
     stream::{
-        FromNode, Hello, Pods, ToNode,
+        FromNode, Hello, MESSAGE_LIMIT, Pods, ToNode,
         node_door_server::{NodeDoor, NodeDoorServer},
     },
 };
@@ -61,8 +61,6 @@ use crate::{
 mod call_router;
 mod workers;
 
-/// The largest message of a node, bytes: some 50,000 endpoints.
-const MESSAGE_LIMIT: usize = 16 * 1024 * 1024;
 /// Timeout for the TLS handshake, and for a node's hello.
 const HANDSHAKE: Duration = Duration::from_secs(5);
 /// Limit of concurrent handshakes.
@@ -88,7 +86,7 @@ pub struct NodeServer {
     pub identity: Identity,
     pub nodes: watch::Receiver<Capacity>,
     /// The pod-to-instance mapping per node, if a scheduler provides one.
-    pub pods: Option<watch::Receiver<BTreeMap<String, Pods>>>,
+    pub pods: Option<watch::Receiver<Arc<BTreeMap<String, Pods>>>>,
     pub events: mpsc::Sender<Event>,
     pub revoked: RevokedList,
     pub calls: Arc<PendingCalls>,
@@ -263,9 +261,10 @@ impl NodeDoor for NodeServer {
 /// Streams a node's pod-to-instance mapping on every change.
 fn pods_of(
     node: String,
-    pods: watch::Receiver<BTreeMap<String, Pods>>,
+    pods: watch::Receiver<Arc<BTreeMap<String, Pods>>>,
 ) -> impl Stream<Item = Result<ToNode, Status>> + Send {
-    let own = WatchStream::new(pods).map(move |pods| pods.get(&node).cloned().unwrap_or_default());
+    let own =
+        WatchStream::new(pods).filter_map(move |pods| std::future::ready(pods.get(&node).cloned()));
     let mut told = None;
     let changed = own.filter(move |pods| {
         let is_new = told.as_ref() != Some(pods);
@@ -284,15 +283,17 @@ pub(crate) fn for_nodes(revoked: &Revoked) -> Revoked {
     Revoked::of(&revoked.holders, &revoked.certificates, concerns)
 }
 
-/// Merges two streams until the first ends.
+/// Merges two streams until the first ends. It takes precedence.
 fn ends_with<T: Send + 'static>(
     first: impl Stream<Item = T> + Send + 'static,
     second: impl Stream<Item = T> + Send + 'static,
 ) -> impl Stream<Item = T> + Send {
     let ending = first.map(Some).chain(futures::stream::iter([None]));
-    futures::stream::select(ending, second.map(Some))
-        .take_while(|item| std::future::ready(item.is_some()))
-        .filter_map(std::future::ready)
+    futures::stream::select_with_strategy(ending, second.map(Some), |(): &mut ()| {
+        futures::stream::PollNext::Left
+    })
+    .take_while(|item| std::future::ready(item.is_some()))
+    .filter_map(std::future::ready)
 }
 
 async fn first_word(node: &str, messages: &mut Streaming<FromNode>) -> Result<Hello, Status> {

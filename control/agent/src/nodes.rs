@@ -279,6 +279,7 @@ impl Node {
                 self.has_listed = true;
             }
             FromNode::Applied { revision } => self.known.applied = Some(revision),
+            FromNode::Table(_) => {}
             FromNode::Measured(measured) => {
                 self.rtt.measure(&measured.rtt_us, now);
                 self.paths.measure(&measured, &self.rtt.reported(), now);

@@ -14,6 +14,7 @@ use control_model::{
     goal::Port,
     name::{AppName, Atom, Name, ServiceName},
 };
+use netmanager_api::table::ingress::{Ingress, IngressPolicy, Selection};
 use serde::{Deserialize, Serialize};
 
 /// The most exports, and the most goals, of one cluster.
@@ -24,6 +25,9 @@ pub const MAX_OBJECTS: usize = 2_000;
 pub struct Exports {
     /// An export without policies keeps its known ones: its annotation cannot be read.
     pub services: BTreeMap<ServiceName, Export>,
+    /// The NetworkPolicies of instances. [`Addresses`] confirms each that the leads have, without VIPs.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub ingress: BTreeMap<ServiceName, Ingress>,
     /// The nodes with attached pods that are no instances, by namespace.
     pub clients: BTreeMap<Name, BTreeSet<Atom>>,
     /// Nodes that have not listed their endpoints to this agent yet. They forward all the same, so their known pods stay.
@@ -49,12 +53,13 @@ pub const POLICIES_NEED_UPGRADE: &str = "some leads are too old to enforce its N
 pub const MAX_INGRESS_BYTES: usize = 64 << 10;
 
 /// Replaces policies beyond [`MAX_INGRESS_BYTES`] by one that admits nobody; returns true in that case.
-pub fn limit_ingress(export: &mut Export) -> bool {
-    let is_over =
-        !serde_json::to_vec(&export.ingress).is_ok_and(|it| it.len() <= MAX_INGRESS_BYTES);
+pub fn limit_ingress(policies: &mut BTreeSet<IngressPolicy>, selection: &mut Selection) -> bool {
+    let is_over = !serde_json::to_vec(policies).is_ok_and(|it| it.len() <= MAX_INGRESS_BYTES);
     if is_over {
-        export.ingress = [BTreeSet::new()].into();
+        *policies = [BTreeSet::new()].into();
     }
+    // A pod has one policy at most.
+    selection.retain(|_, own| own.len() <= usize::from(!is_over));
     is_over
 }
 

@@ -10,6 +10,7 @@ use k8s_openapi::{
 };
 use kube::{Api, Client, api::PostParams};
 use netmanager_api::dial::HostPort;
+use weft_agent_driver::kubernetes_config::NetworkPolicies;
 
 pub(super) const AUTHORITY: &str = "weft-authority";
 pub(super) const LEADS: &str = "weft-leads";
@@ -95,10 +96,8 @@ impl Objects {
         let data = [
             ("ca.crt", authorities.to_owned()),
             ("leads", leads.join(",")),
-            (
-                weft_agent_driver::kubernetes_config::NetworkPolicies::VARIABLE,
-                "enforce".to_owned(),
-            ),
+            (NetworkPolicies::VARIABLE, "enforce".to_owned()),
+            (NetworkPolicies::GOALS_VARIABLE, "enforce".to_owned()),
         ];
         let map = ConfigMap {
             metadata: metadata(AUTHORITY),

@@ -25,7 +25,7 @@ rules:
   - { apiGroups: [events.k8s.io], resources: [events], verbs: [create] }
   # The kubelets' pulls, which do not count against an instance's start.
   - { apiGroups: [""], resources: [events], verbs: [list, watch] }
-  - { apiGroups: [apps], resources: [deployments, statefulsets], verbs: [list, watch] }
+  - { apiGroups: [apps], resources: [deployments, replicasets, statefulsets], verbs: [list, watch] }
   - { apiGroups: [batch], resources: [jobs], verbs: [list, watch] }
   - { apiGroups: [""], resources: [persistentvolumeclaims], verbs: [list, watch] }
   - { apiGroups: [autoscaling], resources: [horizontalpodautoscalers], verbs: [list, watch] }
@@ -35,6 +35,11 @@ rules:
   - { apiGroups: [storage.k8s.io], resources: [storageclasses], verbs: [list] }
   - { apiGroups: [crd.projectcalico.org], resources: [ippools], verbs: [list] }
   - { apiGroups: [""], resources: [configmaps], resourceNames: [cilium-config], verbs: [list] }
+  # Policies that do not apply to net1, to warn of them.
+  - { apiGroups: [cilium.io], resources: [ciliumnetworkpolicies, ciliumclusterwidenetworkpolicies], verbs: [list] }
+  - { apiGroups: [crd.projectcalico.org], resources: [networkpolicies, globalnetworkpolicies], verbs: [list] }
+  - { apiGroups: [crd.antrea.io], resources: [networkpolicies, clusternetworkpolicies], verbs: [list] }
+  - { apiGroups: [policy.networking.k8s.io], resources: [adminnetworkpolicies, baselineadminnetworkpolicies, clusternetworkpolicies], verbs: [list] }
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRoleBinding
@@ -72,7 +77,8 @@ rules:
   - { apiGroups: [""], resources: [persistentvolumeclaims], verbs: [get, create, patch, delete] }
   # Pods that asked for net1 and started before their node had Weft.
   - { apiGroups: [""], resources: [pods/eviction], verbs: [create] }
-  - { apiGroups: [apps], resources: [replicasets], verbs: [delete] }
+  # Older versions during an update.
+  - { apiGroups: [apps], resources: [replicasets], verbs: [create, patch, delete] }
   - { apiGroups: [""], resources: [pods], verbs: [get, patch, delete] }
   - { apiGroups: [""], resources: [secrets], verbs: [create, patch] }
   - { apiGroups: [""], resources: [services], verbs: [create, patch, delete] }

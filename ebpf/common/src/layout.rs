@@ -259,8 +259,8 @@ pub struct VipKey {
     pub port_be: u16,
     /// The protocol; the family's ICMP for the VIP itself.
     pub proto: u8,
-    /// Zero.
-    pub pad: u8,
+    /// 0, or the [view](CallerKey::view) of callers that only some backends admit.
+    pub view: u8,
 }
 
 /// Its UDP flows move to another backend at once when theirs drains or dies; else they end with it.

@@ -18,6 +18,9 @@ use crate::{
     table::{Ejection, PeerPath, PolicyName, Responses, Revision, Spill, Table},
 };
 
+/// The largest message of a node, bytes: some 50,000 endpoints.
+pub const MESSAGE_LIMIT: usize = 16 * 1024 * 1024;
+
 /// An instance of a service in one epoch.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct InstanceRef {
@@ -45,6 +48,8 @@ pub enum FromNode {
     Applied { revision: Revision },
     /// Measurements, every second or on a change.
     Measured(Measured),
+    /// Its last table, in answer to [`Pods::wants_table`].
+    Table(Box<Table>),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -218,6 +223,12 @@ pub struct Pods {
     /// The namespaces whose pods are attached without opting in.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub namespaces: BTreeSet<String>,
+    /// The UIDs of the pods whose callees are in the node's table. Others wait for that. `None` from an agent of 0.3.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub admitted: Option<BTreeSet<String>>,
+    /// True if the agent has no table for the node, and no lead to ask.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub wants_table: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

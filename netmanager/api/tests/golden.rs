@@ -137,6 +137,7 @@ fn the_table_is_written_as_before() {
             any_port: false,
             holds: false,
             keeps_outliers: false,
+            is_exported_here: false,
             members: Vec::new(),
             callers: None,
         }],
@@ -180,6 +181,8 @@ fn the_table_is_written_as_before() {
     golden(
         "to_node_pods",
         &ToNode::Pods(Pods {
+            admitted: None,
+            wants_table: false,
             instances: pods,
             ..Pods::default()
         }),

@@ -100,6 +100,7 @@ mod tests {
                 any_port: false,
                 holds: false,
                 keeps_outliers: false,
+                is_exported_here: false,
                 members: Vec::new(),
                 callers: None,
             }],

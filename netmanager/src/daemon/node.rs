@@ -94,7 +94,7 @@ pub(super) struct Node {
     /// Instances by pod UID; `None` until the agent sends them.
     pub(super) pods: Option<Pods>,
     /// The table as it came.
-    received: Option<Arc<Table>>,
+    pub(super) received: Option<Arc<Table>>,
     /// The effective table: without IPv4 if that prefix collides on this node.
     pub(super) table: Option<Arc<Table>>,
     /// Whether IPv4 was removed from the table.

@@ -169,7 +169,9 @@ impl Node {
             }
         });
         self.parts.outbox.send_if_modified(|outbox| {
+            let is_wanted = self.pods.as_ref().is_some_and(|it| it.wants_table);
             let now = Outbox {
+                table: self.received.clone().filter(|_| is_wanted),
                 hello,
                 endpoints,
                 measured,

@@ -89,7 +89,7 @@ impl Names {
                     addr: Addr::from_v6(vip.addr6.to_bits()),
                     port_be: VIP_ITSELF_PORT,
                     proto: PROTO_ICMP6,
-                    pad: 0,
+                    view: 0,
                 };
                 // Element 0 is shared by those that have none of their own.
                 if let Some(entry) = state.vips.get(&key).filter(|entry| entry.counter != 0) {

@@ -72,7 +72,7 @@ pub fn trace(
     let question = TraceQuery::of(asker, request)?;
     let tracer = Tracer { maps, asker };
     let policy = policy_of(asker.config, &question.key.dst);
-    let known = tracer.itself(&question.key.dst);
+    let known = tracer.itself(&question.key.dst, 0);
     let outcome = tracer
         .outcome(&question, policy)
         .unwrap_or_else(|reason| refused(reason, &question));
@@ -210,25 +210,24 @@ impl<M: Maps> Tracer<'_, M> {
 
     /// A call to a backend's own address.
     fn direct(&self, key: &FlowKey) -> Result<Outcome, Reason> {
-        let entry = self.maps.vip(&VipKey {
-            addr: key.dst,
-            port_be: VIP_ITSELF_PORT,
+        let entry = |view| {
+            self.maps.vip(&VipKey {
+                addr: key.dst,
+                port_be: VIP_ITSELF_PORT,
+                proto: PROTO_BACKEND,
+                view,
+            })
+        };
+        let direct = FlowKey {
             proto: PROTO_BACKEND,
-            pad: 0,
-        });
+            ..*key
+        };
+        entry(0)
+            .and_then(|it| entry(self.view(&direct, &it)?))
+            .ok_or(Reason::DirectEndpoint)?;
         let is_meant =
             |it: layout::Backend| it.flags != 0 && [it.addr4, it.addr6].contains(&key.dst);
-        let mut indices = self.asker.names.backends.keys().filter(|_| {
-            entry.is_some_and(|it| {
-                self.may_call(
-                    &FlowKey {
-                        proto: PROTO_BACKEND,
-                        ..*key
-                    },
-                    &it,
-                )
-            })
-        });
+        let mut indices = self.asker.names.backends.keys();
         let index = indices.find(|it| self.maps.backend(**it).is_some_and(is_meant));
         let backend = self.backend(
             key,
@@ -307,41 +306,45 @@ impl<M: Maps> Tracer<'_, M> {
         u16::from_be(own.unwrap_or(vip.target_be(key.dport_be)))
     }
 
-    /// Whether the sender has a link or a grant to a VIP's service.
-    fn may_call(&self, key: &FlowKey, vip: &Vip) -> bool {
+    /// The sender's view, if it has a link or a grant to a VIP's service.
+    fn view(&self, key: &FlowKey, vip: &Vip) -> Option<u8> {
         let caller = CallerKey {
             endpoint: key.endpoint,
             service: vip.service,
         };
-        let is_barred = vip.flags & layout::VIP_NO_HOSTS != 0 && key.endpoint == NODE_ENDPOINT;
-        !is_barred
-            && (vip.flags & VIP_CALLERS == 0
-                || caller.admits(key.proto, key.dport_be, |it| {
-                    self.maps.word(Word::Caller(*it))
-                }))
+        if vip.flags & layout::VIP_NO_HOSTS != 0 && key.endpoint == NODE_ENDPOINT {
+            None
+        } else if vip.flags & VIP_CALLERS == 0 {
+            Some(0)
+        } else {
+            caller.view(key.proto, key.dport_be, |it| {
+                self.maps.word(Word::Caller(*it))
+            })
+        }
     }
 
     /// The port's entry, or why the sender gets none.
     fn lookup(&self, key: &FlowKey) -> Result<Vip, Reason> {
-        let declared = VipKey {
-            addr: key.dst,
-            port_be: key.dport_be,
-            proto: key.proto,
-            pad: 0,
+        let entry = |view| {
+            let declared = self.maps.vip(&VipKey {
+                addr: key.dst,
+                port_be: key.dport_be,
+                proto: key.proto,
+                view,
+            });
+            let vip = declared.or_else(|| self.itself(&key.dst, view))?;
+            Some((
+                vip,
+                declared.is_some() || vip.serves_undeclared(key.dport_be),
+            ))
         };
-        match (self.maps.vip(&declared), self.itself(&key.dst)) {
-            (Some(vip), _) | (None, Some(vip)) if !self.may_call(key, &vip) => {
-                Err(Reason::NotLinked)
-            }
-            (Some(vip), _) => Ok(vip),
-            (None, Some(vip)) if vip.serves_undeclared(key.dport_be) => Ok(vip),
-            (None, Some(_)) => Err(Reason::UndeclaredPort),
-            (None, None) => Err(Reason::NotLinked),
-        }
+        let own = entry(0).and_then(|(vip, _)| entry(self.view(key, &vip)?));
+        let (vip, is_served) = own.ok_or(Reason::NotLinked)?;
+        is_served.then_some(vip).ok_or(Reason::UndeclaredPort)
     }
 
     /// The VIP's own entry.
-    fn itself(&self, address: &Addr) -> Option<Vip> {
+    fn itself(&self, address: &Addr, view: u8) -> Option<Vip> {
         self.maps.vip(&VipKey {
             addr: *address,
             port_be: VIP_ITSELF_PORT,
@@ -350,7 +353,7 @@ impl<M: Maps> Tracer<'_, M> {
             } else {
                 PROTO_ICMP6
             },
-            pad: 0,
+            view,
         })
     }
 

@@ -99,7 +99,7 @@ impl Counters {
 
 /// Whether an entry of `VIPS` is a VIP's own in its IPv6 form, which every VIP has.
 fn is_vip6(key: &VipKey) -> bool {
-    key.proto == PROTO_ICMP6 && key.port_be == VIP_ITSELF_PORT
+    key.proto == PROTO_ICMP6 && key.port_be == VIP_ITSELF_PORT && key.view == 0
 }
 
 #[cfg(test)]
@@ -115,7 +115,7 @@ mod tests {
             addr: vip(number),
             port_be,
             proto: PROTO_ICMP6,
-            pad: 0,
+            view: 0,
         }
     }
 

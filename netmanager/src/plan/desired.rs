@@ -219,16 +219,18 @@ pub(super) fn itself(address: Addr) -> VipKey {
         } else {
             PROTO_ICMP6
         },
-        pad: 0,
+        view: 0,
     }
 }
 
 /// The entries that let a service's callers reach its backends at their own addresses, which programs announce to their peers.
-pub(super) fn backend_entries(
+pub(super) fn backend_entries<'a>(
     service: &table::Service,
+    backends: impl Iterator<Item = &'a table::Backend>,
+    view: u8,
 ) -> impl Iterator<Item = (VipKey, layout::Vip)> {
     let is_open = service.any_port && service.members.is_empty();
-    let backends = service.backends.iter().filter(move |_| is_open);
+    let backends = backends.filter(move |_| is_open);
     let addresses = backends.flat_map(|it| [addr(it.addr6), addr_v4(it.addr4)]);
     let entry = layout::Vip {
         slot_base: 0,
@@ -248,6 +250,7 @@ pub(super) fn backend_entries(
         (
             VipKey {
                 proto: PROTO_BACKEND,
+                view,
                 ..itself(it)
             },
             entry,
@@ -266,7 +269,7 @@ pub(super) fn declared(
         addr: address,
         port_be: port.port.to_be(),
         proto: proto(port),
-        pad: 0,
+        view: 0,
     };
     let vip = layout::Vip {
         target_port_be: port.target_port.to_be(),

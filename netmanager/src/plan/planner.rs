@@ -18,7 +18,7 @@ use std::{
 use ebpf_common::layout::{Addr, TargetKey, VipKey};
 use netmanager_api::table::Table;
 
-use self::{callers::CallerIndex, moved::NetworkChanges};
+use self::{callers::CallerIndex, moved::NetworkChanges, views::Views};
 use super::{
     DirtyKeys, Inputs, KernelState, Op,
     counters::Counters,
@@ -33,6 +33,7 @@ mod callers;
 mod moved;
 mod service;
 mod targets;
+mod views;
 
 #[derive(Clone, Debug)]
 pub struct Planner {
@@ -76,6 +77,7 @@ struct ServiceAllocation {
     is_restricted: bool,
     /// The `endpoint` of its keys in `CALLERS`.
     callers: BTreeSet<u32>,
+    views: Views,
     targets: BTreeSet<TargetKey>,
     /// The indexes of its backends, and whether each takes new flows.
     backends: BTreeMap<u32, bool>,
@@ -197,6 +199,7 @@ impl Planner {
             let is_known = is_same_node
                 && !planned.is_short
                 && !planned.is_holding
+                && (!is_other_crowd || service.isolation().is_none())
                 && !moved.concerns(service)
                 && last
                     .as_ref()
@@ -220,7 +223,12 @@ impl Planner {
             self.services.insert(service.number, planned);
         }
         if is_other_crowd {
-            for service in &inputs.table.services {
+            for service in inputs
+                .table
+                .services
+                .iter()
+                .filter(|it| it.isolation().is_none())
+            {
                 let mut planned = self.services.remove(&service.number).unwrap_or_default();
                 let short = self.plan_callers(service, &mut planned);
                 planned.is_short |= short.is_some();

@@ -24,6 +24,7 @@ mod endpoints;
 mod incremental;
 mod stress;
 mod unready;
+mod views;
 
 const CAPACITY: Capacity = Capacity {
     backends: 8,
@@ -94,6 +95,7 @@ fn table(backends: Vec<table::Backend>) -> Table {
             any_port: false,
             holds: false,
             keeps_outliers: false,
+            is_exported_here: false,
             members: Vec::new(),
             callers: None,
         }],
@@ -149,7 +151,7 @@ fn vip_of(state: &KernelState) -> Vip {
         addr: Addr::from_v4(u32::from_be_bytes([10, 24, 0, 5])),
         port_be: 80u16.to_be(),
         proto: 6,
-        pad: 0,
+        view: 0,
     };
     state.vips[&key]
 }

@@ -1,12 +1,15 @@
 //! Kubernetes' NetworkPolicies as the callers' nodes enforce them.
 //!
-//! A node admits a call before it picks a backend, so a call must pass the policy of every backend.
+//! A policy binds the backends that it selects, and a call goes to one of those that admit it.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::Ipv6Addr,
+};
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Callers, LabelSelector, Protocol};
+use crate::{Backend, Callers, LabelSelector, Port, Protocol, Service};
 
 pub type Labels = BTreeMap<String, String>;
 /// Ports of a VIP; `None` is all.
@@ -21,6 +24,106 @@ pub struct IngressRule {
     pub namespaces: Option<BTreeSet<String>>,
     pub pods: LabelSelector,
     pub ports: Ports,
+    /// Further ports, as the first and last of ranges of the pod's own. A table has them in `ports`.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub pod_ports: BTreeSet<(Protocol, u16, u16)>,
+}
+
+impl IngressRule {
+    /// Replaces the ports of a pod that serves `served` by those of the VIPs. `declared` is set if the VIPs also serve
+    /// other ports than these. A range covers none of those.
+    #[must_use]
+    pub fn on_vips(mut self, served: &[Port], declared: Option<&[Port]>) -> Self {
+        for (protocol, first, last) in std::mem::take(&mut self.pod_ports) {
+            let within = served
+                .iter()
+                .filter(|it| it.protocol == protocol && (first..=last).contains(&it.target_port));
+            let ports = self.ports.get_or_insert_default();
+            ports.extend(within.map(|it| (protocol, it.port)));
+            let is_other = |it: &Port| (it.protocol, it.port) != (protocol, first);
+            if first == last && declared.is_some_and(|it| it.iter().all(is_other)) {
+                ports.insert((protocol, first));
+            }
+        }
+        self
+    }
+}
+
+/// The backends that not all of a set of policies bind, each with the positions of those that do.
+pub type Selection = BTreeMap<Ipv6Addr, BTreeSet<usize>>;
+
+/// The policies of a service's backends. All of them bind a backend that is not known yet.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Ingress {
+    pub policies: BTreeSet<IngressPolicy>,
+    /// Weft 0.3 ignores it, and so admits too few calls, never too many.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub selection: Selection,
+}
+
+impl Ingress {
+    /// From the policies of each group of backends, which may have no addresses yet.
+    pub fn of<A: IntoIterator<Item = Ipv6Addr>>(
+        backends: impl Iterator<Item = (A, Vec<IngressPolicy>)>,
+    ) -> Self {
+        let mut classes: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        for (addresses, policies) in backends {
+            classes.entry(policies).or_default().extend(addresses);
+        }
+        let policies: BTreeSet<_> = classes.keys().flatten().cloned().collect();
+        let mut selection = Selection::new();
+        for (own, addresses) in classes {
+            let binding = policies
+                .iter()
+                .enumerate()
+                .filter(|(_, it)| own.contains(it));
+            let positions: BTreeSet<_> = binding.map(|(at, _)| at).collect();
+            if positions.len() < policies.len() {
+                selection.extend(addresses.into_iter().map(|it| (it, positions.clone())));
+            }
+        }
+        Self {
+            policies,
+            selection,
+        }
+    }
+
+    #[must_use]
+    pub fn policies_of(&self, backend: Ipv6Addr) -> Vec<&IngressPolicy> {
+        selected(&self.policies, &self.selection, backend)
+    }
+}
+
+/// The policies that bind a backend.
+#[must_use]
+pub fn selected<'a>(
+    policies: &'a BTreeSet<IngressPolicy>,
+    selection: &Selection,
+    backend: Ipv6Addr,
+) -> Vec<&'a IngressPolicy> {
+    let (all, own) = (policies.iter().enumerate(), selection.get(&backend));
+    let binding = all.filter(|(at, _)| own.is_none_or(|it| it.contains(at)));
+    binding.map(|(_, it)| it).collect()
+}
+
+/// The ports to which all `policies` admit a caller. A host has an empty namespace. Unknown labels meet no selector's term.
+#[must_use]
+pub fn admitted(policies: &[&IngressPolicy], namespace: &str, labels: Option<&Labels>) -> Ports {
+    let applies = |rule: &&IngressRule| {
+        rule.namespaces
+            .as_ref()
+            .is_none_or(|it| it.contains(namespace))
+            && labels.map_or(rule.pods.selects_all(), |it| rule.pods.matches(it))
+    };
+    let limits = policies
+        .iter()
+        .filter_map(|policy| union(policy.iter().filter(applies).map(|it| &it.ports)));
+    limits.reduce(|a, b| &a & &b)
+}
+
+pub fn union<'a>(each: impl IntoIterator<Item = &'a Ports>) -> Ports {
+    each.into_iter()
+        .try_fold(BTreeSet::new(), |all, ports| Some(&all | ports.as_ref()?))
 }
 
 /// The callers of a service with isolated backends.
@@ -28,30 +131,11 @@ pub struct IngressRule {
 pub struct Isolation {
     /// Those with a link or a grant, whom the policies narrow down.
     pub linked: Callers,
-    pub policies: BTreeSet<IngressPolicy>,
+    #[serde(flatten)]
+    pub ingress: Ingress,
     /// The node's pods by UID, with the labels that the policies look at. The agent fills it in.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub labels: BTreeMap<String, Labels>,
-}
-
-impl Isolation {
-    /// The ports that a caller may use. A host has an empty namespace. Unknown labels meet no selector's term.
-    #[must_use]
-    pub fn ports(&self, namespace: &str, labels: Option<&Labels>) -> Ports {
-        let applies = |rule: &&IngressRule| {
-            rule.namespaces
-                .as_ref()
-                .is_none_or(|it| it.contains(namespace))
-                && labels.map_or(rule.pods.selects_all(), |it| rule.pods.matches(it))
-        };
-        let limits = self.policies.iter().filter_map(|policy| {
-            let mut rules = policy.iter().filter(applies);
-            rules.try_fold(BTreeSet::new(), |all, rule| {
-                Some(&all | rule.ports.as_ref()?)
-            })
-        });
-        limits.reduce(|a, b| &a & &b)
-    }
 }
 
 impl Callers {
@@ -67,27 +151,52 @@ impl Callers {
             None => self,
         }
     }
+}
 
-    pub fn policies(&self) -> impl Iterator<Item = &IngressPolicy> {
-        self.isolation.iter().flat_map(|it| &it.policies)
+impl Service {
+    #[must_use]
+    pub fn isolation(&self) -> Option<&Isolation> {
+        self.callers.as_ref()?.isolation.as_deref()
     }
 
-    /// Adds policies.
-    #[must_use]
-    pub fn isolated<'a>(self, more: impl IntoIterator<Item = &'a IngressPolicy>) -> Self {
-        let mut policies: BTreeSet<_> = more.into_iter().cloned().collect();
-        if policies.is_empty() {
-            return self;
+    /// Its callers if each backend has these policies.
+    pub fn isolated_callers<'a>(
+        &self,
+        policies_of: impl Fn(&Backend) -> Vec<&'a IngressPolicy>,
+    ) -> Option<Callers> {
+        let linked = self.callers.as_ref()?.linked().clone();
+        let declared = self.any_port.then_some(&self.ports[..]);
+        let mut groups: Vec<(_, Vec<_>)> = Vec::new();
+        for backend in &self.backends {
+            let key = (
+                policies_of(backend),
+                backend.ports.as_ref().unwrap_or(&self.ports),
+            );
+            match groups.iter_mut().find(|it| it.0 == key) {
+                Some((_, addresses)) => addresses.push(backend.addr6),
+                None => groups.push((key, vec![backend.addr6])),
+            }
         }
-        policies.extend(self.policies().cloned());
-        let isolation = Isolation {
-            linked: self.linked().clone(),
-            policies,
-            labels: BTreeMap::new(),
-        };
-        Self {
-            isolation: Some(Box::new(isolation)),
-            ..Self::default()
+        let ingress = Ingress::of(groups.into_iter().map(|((policies, served), addresses)| {
+            let on_vips = |policy: &IngressPolicy| {
+                policy
+                    .iter()
+                    .map(|it| it.clone().on_vips(served, declared))
+                    .collect()
+            };
+            (addresses, policies.into_iter().map(on_vips).collect())
+        }));
+        if ingress.policies.is_empty() {
+            return Some(linked);
         }
+        let labels = BTreeMap::new();
+        Some(Callers {
+            isolation: Some(Box::new(Isolation {
+                linked,
+                ingress,
+                labels,
+            })),
+            ..Callers::default()
+        })
     }
 }

@@ -5,7 +5,7 @@
 //! what changes all the time is in `netmanager_api::conditions`.
 //!
 //! These types are the format on the wire and on the disks of agents and nodes; `netmanager/api/tests/golden` pins it.
-//! [`Revision`], [`PolicyName`] and [`ingress::IngressRule`] are also part of the leads' replicated state.
+//! [`Revision`], [`PolicyName`] and [`ingress::Ingress`] are also part of the leads' replicated state.
 #![forbid(unsafe_code)]
 
 use std::{
@@ -119,6 +119,9 @@ pub struct Service {
     /// True if no backend is ejected for its failures.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub keeps_outliers: bool,
+    /// True if the leads have accepted an export of it from this node's cluster, whose agent may then add pods to it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_exported_here: bool,
     /// The services whose instances are its backends, if it has none of its own. The table has them too.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub members: Vec<String>,
@@ -131,7 +134,7 @@ impl Service {
     /// Whether it has `instance` VIPs and one of its own replicas may call it from this node.
     #[must_use]
     pub fn is_called_by_replicas(&self) -> bool {
-        let mut callers = self.callers.iter().flat_map(|it| &it.services);
+        let mut callers = self.callers.iter().flat_map(|it| &it.linked().services);
         callers.any(|it| *it == self.name) && self.vips.iter().any(|it| it.instance.is_some())
     }
 }

@@ -40,6 +40,17 @@ impl LabelSelector {
             .chain(self.match_expressions.iter().map(|it| &it.key))
     }
 
+    /// The values that it names for a label.
+    pub fn values(&self, key: &str) -> impl Iterator<Item = &String> {
+        let terms = self
+            .match_expressions
+            .iter()
+            .filter(move |it| it.key == key);
+        terms
+            .flat_map(|it| &it.values)
+            .chain(self.match_labels.get(key))
+    }
+
     #[must_use]
     pub fn selects_all(&self) -> bool {
         self.match_labels.is_empty() && self.match_expressions.is_empty()

@@ -63,6 +63,7 @@ pub fn service(number: u32, backends: Vec<Backend>) -> Service {
         any_port: false,
         holds: false,
         keeps_outliers: false,
+        is_exported_here: false,
         members: Vec::new(),
         callers: None,
     }

@@ -207,6 +207,24 @@ impl Stage {
 
     /// The same, with `VIP_...` flags.
     pub fn service_with(&mut self, policy: Policy, service: u16, backends: &[u32], flags: u8) {
+        self.declare_view((policy, service), 0, backends, flags);
+    }
+
+    /// Leads one endpoint to only these backends of a service that [`Stage::service_for`] has declared.
+    pub fn narrow(&mut self, endpoint: u32, policy: Policy, service: u16, backends: &[u32]) {
+        self.declare_view((policy, service), u8::MAX, backends, VIP_CALLERS);
+        let service = service.into();
+        self.node
+            .admit_to_view(&CallerKey { endpoint, service }, u8::MAX);
+    }
+
+    fn declare_view(
+        &mut self,
+        (policy, service): (Policy, u16),
+        view: u8,
+        backends: &[u32],
+        flags: u8,
+    ) {
         let slot_base = self.next_slot;
         self.next_slot += u32::try_from(backends.len()).expect("a few slots");
         self.node.slots(slot_base, backends);
@@ -225,7 +243,7 @@ impl Stage {
                     addr: addr(vip_address(family, policy, service)),
                     port_be: port.to_be(),
                     proto,
-                    pad: 0,
+                    view,
                 };
                 let vip = Vip {
                     slot_base,
@@ -258,7 +276,7 @@ impl Stage {
             addr: addr(address),
             port_be: VIP_ITSELF_PORT,
             proto: PROTO_BACKEND,
-            pad: 0,
+            view: 0,
         };
         let entry = Vip {
             slot_base: 0,

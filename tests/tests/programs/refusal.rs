@@ -437,3 +437,21 @@ fn no_bytes_reach_anyone_but_as_a_right_packet_of_their_sender() {
         }
     });
 }
+
+#[test]
+#[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
+fn a_caller_with_a_view_reaches_only_its_backends() {
+    for family in Family::BOTH {
+        let mut stage = Stage::default();
+        stage.service_for(&[], Policy::Balanced, 5, &[13]);
+        stage.narrow(CLIENT, Policy::Balanced, 5, &[14]);
+        assert_eq!(stage.deliver(CLIENT, &syn(family, vip(family, PORT))).0, 4);
+        let other = endpoint_address(family, NODE, 3);
+        stage.announce(other, 5);
+        assert_refused(
+            &mut stage,
+            &syn(family, (other, TARGET)),
+            Reason::DirectEndpoint,
+        );
+    }
+}

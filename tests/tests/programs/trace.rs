@@ -181,6 +181,9 @@ fn stage(slots: &[Vec<usize>]) -> Stage {
                 Some(caller) => stage.service_for(&[caller], policy, service, &backends),
                 None => stage.service(policy, service, &backends),
             }
+            if service == 6 {
+                stage.narrow(3, policy, service, &backends[..backends.len() / 2]);
+            }
         }
     }
     let (index, service) = (BACKENDS[0], 5);

@@ -41,19 +41,37 @@ pub struct KubernetesConfig {
     pub network_policies: NetworkPolicies,
 }
 
-/// The effect of a NetworkPolicy that isolates a backend of an exported Service.
+/// The effect of a NetworkPolicy that isolates a backend.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum NetworkPolicies {
     #[default]
     Warn,
+    /// It holds for exported Services, and with [`NetworkPolicies::GOALS_VARIABLE`] for the pods of goal files.
     Enforce,
+    #[serde(rename = "enforce-all")]
+    EnforceAll,
 }
 
 impl NetworkPolicies {
     /// The first install puts this into a ConfigMap that the agent has as its environment. A chart cannot tell an
     /// install from an upgrade under `helm template`.
     pub const VARIABLE: &str = "WEFT_NETWORK_POLICIES";
+    /// A first install sets this too, since 0.4.0. An upgrade must not close what was open.
+    pub const GOALS_VARIABLE: &str = "WEFT_NETWORK_POLICIES_OF_GOALS";
+
+    /// The setting's meaning in this installation.
+    #[must_use]
+    pub fn effective(self) -> Self {
+        match self {
+            Self::Enforce
+                if std::env::var(Self::GOALS_VARIABLE).is_ok_and(|it| it == "enforce") =>
+            {
+                Self::EnforceAll
+            }
+            other => other,
+        }
+    }
 
     fn of_installation() -> Self {
         match std::env::var(Self::VARIABLE).as_deref() {

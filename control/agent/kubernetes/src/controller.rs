@@ -32,6 +32,7 @@ use weft_agent_driver::{
 use self::{
     admission::Admission,
     exports::{NameEndpoints, OtherNames, Policies, Services},
+    foreign_policies::ForeignPolicies,
     goals::CachedGoal,
     multicluster::Multicluster,
 };
@@ -49,6 +50,7 @@ use crate::{
 
 mod admission;
 mod exports;
+mod foreign_policies;
 mod goals;
 mod multicluster;
 
@@ -61,6 +63,7 @@ pub(crate) enum Change {
     Goal(Box<Event<DynamicObject>>),
     Endpoints(Box<Event<Endpoints>>),
     Policy(Box<Event<NetworkPolicy>>),
+    ForeignPolicies(ForeignPolicies),
     Multicluster(multicluster::Change),
 }
 
@@ -83,6 +86,9 @@ pub(crate) fn changes(client: &Client) -> BoxStream<'static, Result<Change, watc
         Policies::changes(client.clone())
             .map(|it| Ok(Change::Policy(Box::new(it))))
             .boxed(),
+        ForeignPolicies::changes(client.clone())
+            .map(|it| Ok(Change::ForeignPolicies(it)))
+            .boxed(),
         multicluster.map(|it| Ok(Change::Multicluster(it))).boxed(),
     ])
     .boxed()
@@ -100,6 +106,7 @@ pub(crate) struct Controller {
     exports: watch::Sender<Option<Exports>>,
     goals: watch::Sender<Option<Goals>>,
     services: Services,
+    foreign_policies: ForeignPolicies,
     multicluster: Multicluster,
     applications: Mirror<CachedGoal>,
 }
@@ -111,7 +118,7 @@ impl Controller {
         config: &KubernetesConfig,
     ) -> Self {
         let mut services = Services::default();
-        services.policies.mode = config.network_policies;
+        services.policies.mode = config.network_policies.effective();
         Self {
             replacement: ReplacementScope {
                 system_namespace: client.default_namespace().to_owned(),
@@ -126,6 +133,7 @@ impl Controller {
             checks: watch::Sender::default(),
             elected_ms: None,
             services,
+            foreign_policies: ForeignPolicies::default(),
             multicluster: Multicluster::default(),
             applications: Mirror::default(),
         }
@@ -176,6 +184,7 @@ impl Controller {
             Change::Goal(event) => self.applications.take(*event, goals::goal),
             Change::Endpoints(event) => self.services.endpoints.take(*event),
             Change::Policy(event) => self.services.policies.take(*event),
+            Change::ForeignPolicies(all) => self.foreign_policies = all,
             Change::Multicluster(change) => self.multicluster.take(change),
         }
     }
@@ -206,11 +215,34 @@ impl Controller {
                 self.services.other_names.forget_imports();
             }
             for write in writes.iter_mut().filter(|_| answers.ignores_policies) {
-                if let Op::Inform("NetworkPolicyEnforced", _) = write.op {
+                if let Op::Inform("NetworkPolicyEnforced", _)
+                | Op::Warn("NetworkPolicyEnforced", _) = write.op
+                {
                     write.op = Op::Warn("NotExported", POLICIES_NEED_UPGRADE.to_owned());
                 }
             }
+            let ingress = self.services.policies.of_goals(
+                &residents,
+                attached,
+                &answers.addresses,
+                &mut writes,
+            );
+            let mut clients = residents.clients(attached);
+            // One node keeps the services of a namespace without pods, so that its first pod needs no lead.
+            if let Some((node, _)) = attached.iter().min_by_key(|(_, it)| !it.is_current) {
+                for namespace in self.services.calling_namespaces(&services) {
+                    clients
+                        .entry(namespace)
+                        .or_insert_with(|| [node.as_str().into()].into());
+                }
+            }
             let mut notices = self.checks.borrow().clone();
+            let callees = services.keys().filter_map(|it| self.services.object(it));
+            notices.extend(self.foreign_policies.warn(
+                callees,
+                (&residents, attached),
+                &mut writes,
+            ));
             notices.extend(writes.iter().filter_map(policy_notice));
             notices.sort();
             self.services
@@ -222,7 +254,8 @@ impl Controller {
                 &self.exports,
                 Some(Exports {
                     services,
-                    clients: residents.clients(attached),
+                    ingress,
+                    clients,
                     unlisted: residents.unlisted(attached),
                     running: residents.running(attached),
                     notices,

@@ -6,15 +6,19 @@
 //!
 //! Pods of one version are interchangeable, so any of them can be any instance of that version. The annotation
 //! [`INSTANCE`] records the assignment permanently. During an update both versions run: the Deployment has the newest,
-//! and the older pods are orphaned (their ReplicaSet is deleted without them) until the leads stop them.
+//! and each older one has a ReplicaSet of its own until the leads stop it. A rollout would stop it too early. Pods pass
+//! from one ReplicaSet to the next as orphans, for a moment.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use control_model::name::{InstanceId, ServiceName};
 use weft_agent_driver::State;
 
+use self::steps::Fleet;
 pub(super) use super::manifest::INSTANCE;
 use super::manifest::{Manifest, object_name};
+
+mod steps;
 
 /// An instance of a service: its number and epoch.
 pub(crate) type InstanceKey = (u32, u64);
@@ -49,7 +53,9 @@ pub(crate) struct Pod {
     /// The version of its pod template.
     pub(crate) version: String,
     pub(crate) instance: Option<InstanceKey>,
-    /// `None` once the pod is orphaned.
+    /// Its label `pod-template-hash`, by which a ReplicaSet adopts it.
+    pub(crate) template_hash: String,
+    /// `None` while the pod is orphaned.
     pub(crate) replica_set: Option<String>,
     /// One of `Starting`, `Serving`, `Silent`, `Restarting` or `Refused`.
     pub(crate) state: State,
@@ -62,16 +68,31 @@ pub(crate) struct Pod {
 }
 
 /// The service's Deployment as it is.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Deployment {
     pub(crate) version: String,
     pub(crate) replicas: usize,
     /// Whether Weft made it.
     pub(crate) is_ours: bool,
-    /// Unchanged since Weft last applied it; false if unknown, as after a restart.
-    pub(crate) is_untouched: bool,
+    /// `None` if it has changed since, or if that is unknown, as after a restart.
+    pub(crate) applied: Option<Rollout>,
+    /// The replicas of the older versions' ReplicaSets; `None` while they are not listed.
+    pub(crate) older: Option<BTreeMap<String, usize>>,
     /// The API server's reason for refusing its pods.
     pub(crate) refusal: Option<String>,
+}
+
+/// The desired state of a Deployment and its Secrets.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct Rollout {
+    pub(crate) manifest: Manifest,
+    pub(crate) replicas: usize,
+    /// The other versions that run, whose files and logins the Secrets hold too.
+    pub(crate) older: Vec<Manifest>,
+    /// True while pods run whose manifests are not known. No key of the Secret goes then.
+    pub(crate) keeps_keys: bool,
+    /// The version of each instance, for an agent that starts without a lead.
+    pub(crate) instances: BTreeMap<InstanceKey, String>,
 }
 
 /// The steps of a plan, in execution order.
@@ -83,11 +104,24 @@ pub(crate) enum Step {
     Mark { pod: String },
     /// Pauses the Deployment, unless it has version `next` by now. A paused one makes no ReplicaSet.
     Pause { next: String },
+    /// Writes the Secrets of a later `Apply`, and fails if the API server would refuse that.
+    Prepare(Box<Rollout>),
     /// Puts the Deployment into this state, and resumes it.
-    Apply { manifest: Manifest, replicas: usize },
+    Apply(Box<Rollout>),
+    /// Creates the ReplicaSet of an older version, which adopts the orphans with this hash.
+    Retain {
+        manifest: Box<Manifest>,
+        template_hash: String,
+        replicas: usize,
+    },
+    /// Scales the ReplicaSet of an older version, or at 0 deletes it with its pods.
+    Scale {
+        replica_set: String,
+        replicas: usize,
+    },
     /// Deletes a ReplicaSet and leaves its pods.
     Release { replica_set: String },
-    /// Deletes an orphaned pod.
+    /// Deletes a pod.
     End { pod: String },
     /// Deletes the Deployment with its pods.
     Delete,
@@ -119,76 +153,13 @@ pub(crate) fn plan(
     if deployment.is_some_and(|it| !it.is_ours) {
         return foreign(service, orders);
     }
-    let goes_on = |life: &InstanceKey| orders.get(life).is_some_and(|order| *order != Order::Stop);
-    let newest = orders
-        .iter()
-        .filter_map(|((number, epoch), order)| match order {
-            Order::Run(manifest) => Some(((*epoch, *number), manifest)),
-            Order::Keep(_) | Order::Stop => None,
-        })
-        .max_by_key(|(newness, _)| *newness)
-        .map(|(_, manifest)| manifest);
-    let replicas = newest.map_or(0, |newest| count(orders, &newest.version));
-    let owned = assign(orders, pods, newest, replicas);
-    let mut plan = Plan::default();
-    for (life, pod) in &owned {
-        if pod.instance != Some(*life) {
-            plan.steps.push(Step::Assign {
-                pod: pod.name.clone(),
-                instance: *life,
-            });
-        }
-        if !goes_on(life) && !pod.goes_first && pod.replica_set.is_some() && newest.is_some() {
-            let pod = pod.name.clone();
-            plan.steps.push(Step::Mark { pod });
-        }
-    }
-    match newest {
-        Some(newest) => {
-            let is_so = deployment.is_some_and(|it| {
-                it.is_untouched && it.version == newest.version && it.replicas == replicas
-            });
-            let mut released: Vec<_> = releases(orders, &owned, newest)
-                .map(|name| Step::Release {
-                    replica_set: name.to_owned(),
-                })
-                .collect();
-            // The Deployment controller gives a new count to the only active ReplicaSet, even to an old one, and ignores
-            // `maxUnavailable` for that. So the old one is released first, and the pause keeps it from being made again.
-            let scales_old = deployment
-                .is_some_and(|it| it.version != newest.version && it.replicas != replicas);
-            if scales_old && !released.is_empty() {
-                let next = newest.version.clone();
-                plan.steps.push(Step::Pause { next });
-                plan.steps.append(&mut released);
-            }
-            if !is_so {
-                plan.steps.push(Step::Apply {
-                    manifest: newest.clone(),
-                    replicas,
-                });
-            }
-            plan.steps.append(&mut released);
-        }
-        None if deployment.is_some() && orders.values().all(|it| *it == Order::Stop) => {
-            plan.steps.push(Step::Delete);
-        }
-        None => {}
-    }
-    let free = pods
-        .iter()
-        .filter(|pod| pod.replica_set.is_none() && !pod.leaves);
-    let ended = free.filter(|pod| {
-        !owned
-            .iter()
-            .any(|(life, it)| it.uid == pod.uid && goes_on(life))
-    });
-    plan.steps.extend(ended.map(|pod| Step::End {
-        pod: pod.name.clone(),
-    }));
+    let fleet = Fleet::new(service, orders, pods);
+    let mut plan = Plan {
+        steps: fleet.steps(deployment),
+        ..Plan::default()
+    };
     for (life, order) in orders {
-        let pod = owned.iter().find(|(owner, _)| owner == life);
-        let pod = pod.map(|(_, pod)| *pod);
+        let pod = fleet.assigned.get(life).copied();
         let refusal = deployment.and_then(|it| it.refusal.as_ref());
         let standing = match order {
             Order::Run(_) | Order::Keep(_) => match refusal.filter(|_| pod.is_none()) {
@@ -252,76 +223,6 @@ fn foreign(service: &ServiceName, orders: &BTreeMap<InstanceKey, Order>) -> Plan
     }
 }
 
-/// The number of instances that run a version.
-fn count(orders: &BTreeMap<InstanceKey, Order>, version: &str) -> usize {
-    let versions = orders.values().filter_map(Order::version);
-    versions.filter(|it| *it == version).count()
-}
-
-/// The pod of each instance that has one.
-fn assign<'a>(
-    orders: &BTreeMap<InstanceKey, Order>,
-    pods: &'a [Pod],
-    newest: Option<&Manifest>,
-    replicas: usize,
-) -> Vec<(InstanceKey, &'a Pod)> {
-    let mut owned: BTreeMap<InstanceKey, &Pod> = BTreeMap::new();
-    let mut free: Vec<&Pod> = Vec::new();
-    for pod in pods.iter().filter(|pod| !pod.leaves) {
-        match pod.instance.filter(|life| orders.contains_key(life)) {
-            Some(life) if !owned.contains_key(&life) => _ = owned.insert(life, pod),
-            _ => free.push(pod),
-        }
-    }
-    // Prefer a serving pod, so that a migration can proceed.
-    free.sort_by_key(|pod| (pod.state != State::Serving, &pod.name));
-    // A ReplicaSet without surplus pods deletes none, not even a marked one, so another instance takes that pod.
-    let kept = pods.iter().filter(|pod| {
-        let is_newest = newest.is_some_and(|newest| newest.version == pod.version);
-        !pod.leaves && pod.replica_set.is_some() && is_newest
-    });
-    let is_short = kept.count() <= replicas;
-    for (life, order) in orders {
-        let Order::Run(manifest) = order else {
-            continue;
-        };
-        if owned.contains_key(life) {
-            continue;
-        }
-        let fits = |pod: &&Pod| pod.version == manifest.version;
-        if let Some(place) = free.iter().position(fits) {
-            owned.insert(*life, free.remove(place));
-            continue;
-        }
-        let stopped = owned.iter().find(|(other, pod)| {
-            is_short && matches!(orders.get(other), Some(Order::Stop)) && fits(pod)
-        });
-        if let Some((&stopped, &pod)) = stopped {
-            owned.remove(&stopped);
-            owned.insert(*life, pod);
-        }
-    }
-    owned.into_iter().collect()
-}
-
-/// Older ReplicaSets to release. Their pods must stop on order, whereas a rollout would stop them once the new ones are
-/// ready.
-fn releases<'a>(
-    orders: &BTreeMap<InstanceKey, Order>,
-    owned: &[(InstanceKey, &'a Pod)],
-    newest: &Manifest,
-) -> impl Iterator<Item = &'a str> {
-    let older = owned.iter().filter(|(life, pod)| {
-        // An instance whose own template changed is replaced by the rollout.
-        let wanted = orders.get(life).and_then(Order::version);
-        wanted != Some(&newest.version) && pod.version != newest.version
-    });
-    let names: BTreeSet<&str> = older
-        .filter_map(|(_, pod)| pod.replica_set.as_deref())
-        .collect();
-    names.into_iter()
-}
-
 fn running(pod: Option<&Pod>) -> PodInstanceStatus {
     match pod {
         Some(pod) => PodInstanceStatus {
@@ -356,4 +257,4 @@ fn stopping(pods: &[Pod], life: InstanceKey, owned: Option<&Pod>) -> PodInstance
 }
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;

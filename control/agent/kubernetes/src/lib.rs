@@ -135,6 +135,7 @@ impl KubernetesDriver {
             controller,
             controller_changes,
         } = informers;
+        worker.adopt_instances();
         worker.work().await;
         let prefixes = prefixes::discover(&client, &worker.seen.nodes).await;
         let prefixes = prefixes.map_err(KubernetesError::Prefixes)?;

@@ -23,6 +23,7 @@ use serde_json::{Map, Value, json};
 
 pub(super) use self::{
     image::login_name,
+    older::{OLDER_VERSION_OF, TEMPLATE_HASH, older_name},
     security::{ImageUser, Profile},
     slot::{
         Claim, REQUEST, SLOT, Slot, VOLUME, check_name, claim_name, set_name, slot_secret_name,
@@ -34,6 +35,7 @@ mod check;
 pub(crate) mod host_aliases;
 mod image;
 pub(crate) mod mover;
+mod older;
 mod options;
 mod pod_template;
 mod security;
@@ -47,6 +49,8 @@ pub(crate) const NETWORKS: &str = "k8s.v1.cni.cncf.io/networks";
 pub(crate) const VERSION: &str = "weft.dev/version";
 /// The annotation that assigns a pod to an instance: `NUMBER@EPOCH`.
 pub(crate) const INSTANCE: &str = "weft.dev/instance";
+/// Lists the instances on their Deployment: `NUMBER@EPOCH=VERSION`, with commas.
+pub(crate) const INSTANCES: &str = "weft.dev/instances";
 /// Labels the pods that must not share a node.
 const SPREAD_GROUP: &str = "weft.dev/spread-group";
 /// Labels the pods that a NetworkPolicy keeps from the cluster's own network.
@@ -86,6 +90,10 @@ pub(crate) struct Manifest {
     slot: Option<Slot>,
     /// The manifests for root and for a named user, if this one supposes that the image has another.
     alternatives: Option<Arc<[Manifest; 2]>>,
+    /// True if it meets the Pod Security Standard `restricted`.
+    pub(crate) is_restricted: bool,
+    /// The manifest for the other level of Pod Security.
+    pub(crate) counterpart: Option<Arc<Manifest>>,
 }
 
 impl fmt::Debug for Manifest {
@@ -312,15 +320,21 @@ impl Manifest {
             login,
             slot,
             alternatives,
+            is_restricted: profile == Profile::Restricted,
+            counterpart: None,
         })
     }
 
     /// The manifest for an image that the kubelet refused to run by this one.
     pub(crate) fn for_user(&self, user: ImageUser) -> Option<Self> {
         let [root, named] = self.alternatives.as_deref()?;
-        Some(match user {
-            ImageUser::Root => root.clone(),
-            ImageUser::Named => named.clone(),
+        let fitting = match user {
+            ImageUser::Root => root,
+            ImageUser::Named => named,
+        };
+        Some(Self {
+            counterpart: self.counterpart.clone(),
+            ..fitting.clone()
         })
     }
 

@@ -67,7 +67,7 @@ impl Survey {
 }
 
 /// Lists objects without their bulky fields. A kind that is not served has none.
-async fn list(client: &Client, path: &str, fields: &str) -> Result<Vec<Value>, Error> {
+pub(crate) async fn list(client: &Client, path: &str, fields: &str) -> Result<Vec<Value>, Error> {
     let (mut items, mut params) = (Vec::new(), ListParams::default().fields(fields).limit(PAGE));
     loop {
         let request = Request::new(path)
@@ -80,7 +80,7 @@ async fn list(client: &Client, path: &str, fields: &str) -> Result<Vec<Value>, E
         items.extend(page["items"].as_array().into_iter().flatten().map(|it| {
             let (metadata, status) = (&it["metadata"], &it["status"]);
             json!({
-                "name": metadata["name"], "labels": metadata["labels"], "spec": it["spec"], "data": it["data"],
+                "name": metadata["name"], "namespace": metadata["namespace"], "labels": metadata["labels"], "spec": it["spec"], "data": it["data"],
                 "isDefault": metadata["annotations"]["storageclass.kubernetes.io/is-default-class"],
                 "info": status["nodeInfo"], "addresses": status["addresses"],
             })

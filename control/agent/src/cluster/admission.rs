@@ -59,7 +59,7 @@ impl Admissions {
     }
 }
 
-fn admits(table: &Table, caller: &InstanceId, address: IpAddr) -> bool {
+pub(super) fn admits(table: &Table, caller: &InstanceId, address: IpAddr) -> bool {
     let has_address = |service: &&Service| {
         let mut vips = service.vips.iter();
         vips.any(|vip| vip.addr6 == address || vip.addr4.is_some_and(|it| it == address))

@@ -7,7 +7,7 @@ use std::{collections::BTreeMap, sync::Arc};
 use control_api::{declared::Exports, stream::Assignments};
 use control_model::{
     report::{InstanceReport, Report},
-    table::amend::{LocalPods, LocalState, PodLabels, amend},
+    table::amend::{LocalPods, LocalState, PodLabels, amend, amend_recovered},
 };
 use netmanager_api::{conditions::ConditionsFilter, table::Table};
 use weft_agent_driver::Statuses;
@@ -17,7 +17,11 @@ use crate::nodes::{Node, Nodes};
 #[derive(Debug, Default)]
 pub struct NodeTables {
     from_leads: BTreeMap<String, Arc<Table>>,
-    pods: LocalPods,
+    /// The nodes' own last tables, until a lead sends any.
+    recovered: BTreeMap<String, Arc<Table>>,
+    pub(super) pods: LocalPods,
+    /// False after a change that may admit a pod.
+    pub(super) are_pods_checked: bool,
     /// The state that `amended` shows; `None` after another input has changed.
     state: Option<LocalState>,
     /// Each node's table, with the part of the mesh that it refers to.
@@ -34,16 +38,42 @@ impl NodeTables {
                 let table = Arc::new(table);
                 self.from_leads.insert(node.clone(), table.clone());
                 changed.push((node, table));
+                self.recovered.clear();
                 self.invalidate();
             }
         }
         changed
     }
 
+    /// True if a node's own last table is the only one to be had.
+    pub(super) fn lacks(&self, node: &str) -> bool {
+        self.from_leads.is_empty() && !self.recovered.contains_key(node)
+    }
+
+    /// Accepts a node's last table. On Kubernetes a new agent has no files.
+    pub(crate) fn recover(&mut self, node: String, table: Table) {
+        if self.lacks(&node) {
+            tracing::info!(node, revision = ?table.revision, "no lead answers: resuming with a node's last table");
+            self.recovered.insert(node, Arc::new(table));
+            self.invalidate();
+        }
+    }
+
+    pub(crate) fn recheck_pods(&mut self) {
+        self.are_pods_checked = false;
+    }
+
     /// Accepts the attached pods of a Kubernetes cluster.
     pub fn set_pods(&mut self, exports: Exports) {
         self.pods = LocalPods {
             exports: exports.services,
+            ingress: Some(
+                exports
+                    .ingress
+                    .into_iter()
+                    .map(|(name, it)| (name.to_string(), it))
+                    .collect(),
+            ),
             clients: exports.clients,
             unlisted: exports.unlisted,
             running: exports.running,
@@ -54,6 +84,7 @@ impl NodeTables {
 
     pub(crate) fn set_labels(&mut self, labels: PodLabels) {
         self.pods.labels = labels;
+        self.recheck_pods();
         let services = self.amended.values().flat_map(|(table, _)| &table.services);
         if services
             .flat_map(|it| &it.callers)
@@ -88,7 +119,13 @@ impl NodeTables {
         }
         let assignments = orders.map_or(&[][..], |orders| &orders.list);
         let mut before = std::mem::take(&mut self.amended);
-        for (node, table) in amend(&self.from_leads, assignments, &state, &self.pods) {
+        // A new pod must not become a backend before its NetworkPolicies are known.
+        let amended = match self.from_leads.is_empty() && self.pods.ingress.is_some() {
+            true => amend_recovered(&self.recovered, &state, &self.pods),
+            false => amend(&self.from_leads, assignments, &state, &self.pods),
+        };
+        self.recheck_pods();
+        for (node, table) in amended {
             let same = before.remove(&node).filter(|(known, _)| *known == table);
             let entry = same.unwrap_or_else(|| (table.clone(), ConditionsFilter::of(&table)));
             self.amended.insert(node, entry);

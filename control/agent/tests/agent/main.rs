@@ -228,6 +228,7 @@ fn empty_service(name: String, number: u32) -> Service {
         any_port: false,
         holds: false,
         keeps_outliers: false,
+        is_exported_here: false,
         members: Vec::new(),
         callers: None,
     }

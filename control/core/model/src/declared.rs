@@ -6,7 +6,10 @@ use std::{
 };
 
 use ebpf_common::addr::Policy;
-use netmanager_table::{Backend, BackendState, ingress::IngressPolicy};
+use netmanager_table::{
+    Backend, BackendState,
+    ingress::{self, IngressPolicy, Selection},
+};
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -51,6 +54,8 @@ pub struct Export {
     /// The distinct policies of its isolated pods, where the cluster enforces them.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub ingress: BTreeSet<IngressPolicy>,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub selection: Selection,
     /// Its pods' undeclared ports may be called too.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub any_port: bool,
@@ -141,6 +146,12 @@ pub fn clients_of(namespace: &Name) -> ServiceName {
 }
 
 impl Export {
+    /// The NetworkPolicies that bind one of its pods.
+    #[must_use]
+    pub fn policies_of(&self, pod: Ipv6Addr) -> Vec<&IngressPolicy> {
+        ingress::selected(&self.ingress, &self.selection, pod)
+    }
+
     /// True if its pods' own names lead to them.
     #[must_use]
     pub fn is_headless(&self) -> bool {
@@ -174,6 +185,7 @@ impl Export {
     /// isolated pods to all callers, so they get none; returns true in that case.
     pub fn clear_ingress(&mut self) -> bool {
         self.any_port = false;
+        self.selection.clear();
         let is_isolated = !std::mem::take(&mut self.ingress).is_empty();
         self.pods.retain_mut(|pod| {
             pod.is_terminating = false;

@@ -115,6 +115,8 @@ features! {
     14 HostSettings "the leads know each cluster's kind, its agent's `accepts` and `takeover`, and why a node runs no containers",
     14 Duplicates "after a restore, an unknown instance is stopped if another serves its slot",
     14 TemplateHashes "after a restore, an instance of a version that the leads have forgotten is replaced",
+    14 PodPolicies "a NetworkPolicy binds only the pods that it selects, those of goal files too",
+    14 ImportAddresses "an import's earlier addresses answer for as long as it exists",
 }
 
 #[cfg(test)]

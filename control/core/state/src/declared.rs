@@ -23,6 +23,7 @@ use control_model::{
     table::ports::unnamed_ports,
 };
 use ebpf_common::addr::Policy;
+use netmanager_table::ingress::Ingress;
 use serde::{Deserialize, Serialize};
 
 pub use self::multicluster::PodNumbers;
@@ -34,6 +35,7 @@ use crate::{
 };
 
 pub mod multicluster;
+mod policies;
 
 /// The declarations of all clusters.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -56,6 +58,12 @@ pub struct Declared {
     /// The time of each cluster's latest election of an agent, milliseconds by its own clocks.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub elected_ms: BTreeMap<Name, i64>,
+    /// The NetworkPolicies of instances, by service and cluster.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub ingress: BTreeMap<ServiceName, BTreeMap<Name, Arc<Ingress>>>,
+    /// The policies of each import's earlier addresses, which callers may have looked up.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub earlier_policies: BTreeMap<ServiceName, BTreeSet<PolicyName>>,
 }
 
 fn is_zero<T: Default + PartialEq>(number: &T) -> bool {
@@ -80,6 +88,8 @@ pub enum Declaration {
     Notices(Vec<Notice>),
     /// Raises the cluster's [`Declared::elected_ms`].
     Elected(i64),
+    /// Sets or removes the NetworkPolicies of a service's instances in the cluster. It needs [`Feature::PodPolicies`].
+    Ingress(ServiceName, Option<Ingress>),
 }
 
 impl Declaration {
@@ -92,6 +102,7 @@ impl Declaration {
             Self::Apply(application) => format!("apply {}", application.name),
             Self::Delete(application) => format!("delete {application}"),
             Self::Release(application) => format!("release {application}"),
+            Self::Ingress(service, _) => format!("isolate {service}"),
             Self::Notices(_) => "report findings".to_owned(),
             Self::Elected(_) => "elect an agent".to_owned(),
         }
@@ -193,7 +204,10 @@ impl Declared {
         let mut grants: BTreeMap<Grantee, BTreeSet<Name>> = BTreeMap::new();
         for (name, cluster, export) in self.parts(app) {
             let service = services.entry(name.clone()).or_default();
-            service.policies.extend(&export.policies);
+            let earlier = self.earlier_policies.get(&app.service(name));
+            service
+                .policies
+                .extend(earlier.into_iter().flatten().chain(&export.policies));
             for port in &export.ports {
                 let is_same = |it: &Port| (it.protocol, it.port) == (port.protocol, port.port);
                 if !service.ports.iter().any(is_same) {
@@ -231,6 +245,15 @@ impl KnowledgeBase {
                 let nodes = Some(nodes.clone()).filter(|it| !it.is_empty());
                 put(&mut self.declared.clients, (namespace, cluster), nodes);
                 self.touch_service(&clients_of(namespace), Touch::Backends);
+                Ok(Applied::Changed)
+            }
+            Declaration::Ingress(service, ingress) => {
+                put(
+                    &mut self.declared.ingress,
+                    (service, cluster),
+                    ingress.clone().map(Arc::new),
+                );
+                self.touch_service(service, Touch::Backends);
                 Ok(Applied::Changed)
             }
             Declaration::Notices(notices) => {
@@ -350,9 +373,17 @@ impl KnowledgeBase {
             self.check_export(service, export)?;
         }
         let key = (service, cluster);
+        let earlier = self.declared.earlier_policies.remove(service);
+        let imported = self.declared.import_policy(service);
         let before = put(&mut self.declared.exports, key, export.map(Arc::new));
+        if self.supports(Feature::ImportAddresses) {
+            self.declared
+                .keep_addresses(service, earlier.iter().flatten().copied().chain(imported));
+        }
         if !has_same_spec && let Err(refusal) = self.regenerate(&service.app()) {
             put(&mut self.declared.exports, key, before);
+            self.declared
+                .keep_addresses(service, earlier.into_iter().flatten());
             return Err(refusal);
         }
         self.number_pods(service);
@@ -420,6 +451,10 @@ impl KnowledgeBase {
         declared
             .elected_ms
             .retain(|it, _| clusters.contains_key(it));
+        declared.ingress.retain(|_, parts| {
+            parts.retain(|cluster, _| clusters.contains_key(cluster));
+            !parts.is_empty()
+        });
         declared.clients.retain(|_, parts| {
             parts.retain(|cluster, _| clusters.contains_key(cluster));
             !parts.is_empty()
@@ -437,6 +472,7 @@ impl KnowledgeBase {
     /// Takes the pods and owners of the present into a restored state: those of a backup are long gone.
     pub(crate) fn restore_declared(&mut self, present: &Declared) {
         self.declared.clients.clone_from(&present.clients);
+        self.declared.ingress.clone_from(&present.ingress);
         self.declared.owners.clone_from(&present.owners);
         self.declared
             .owners
@@ -449,6 +485,7 @@ impl KnowledgeBase {
                     .unwrap_or_default();
                 let export = Arc::make_mut(export);
                 (export.pods, export.ingress) = (present.pods, present.ingress);
+                export.selection = present.selection;
             }
         }
         self.declared.named_pods = self.declared.named_pods.max(present.named_pods);

@@ -51,7 +51,7 @@ pub fn project(kb: &KnowledgeBase, cluster: &Name, node: &str) -> Option<Table> 
     let callable = callable(kb, &index, cluster, index.on(cluster, node));
     let mut services: Vec<Service> = callable
         .into_iter()
-        .filter_map(|(name, access)| service(kb, &name, &access, with4))
+        .filter_map(|(name, access)| service(kb, (&name, cluster), &access, with4))
         .collect();
     for at in 0..services.len() {
         if !services[at].members.is_empty() {
@@ -59,6 +59,7 @@ pub fn project(kb: &KnowledgeBase, cluster: &Name, node: &str) -> Option<Table> 
             services[at].backends =
                 groups::merge(&services[at], members.map(|it| it.backends.clone()));
         }
+        kb.isolate(&mut services[at]);
     }
     Some(Table {
         revision: kb.revision(),
@@ -168,7 +169,7 @@ pub fn concerned(kb: &KnowledgeBase, service: &ServiceName) -> BTreeSet<(Name, A
 /// A service with its backends; `None` when it is linked to but not there.
 fn service(
     kb: &KnowledgeBase,
-    name: &ServiceName,
+    (name, cluster): (&ServiceName, &Name),
     access: &Access<'_>,
     with4: bool,
 ) -> Option<Service> {
@@ -185,7 +186,6 @@ fn service(
     if !with4 {
         backends.iter_mut().for_each(|b| b.addr4 = None);
     }
-    let exports = kb.declared.exports.get(name).into_iter().flatten();
     Some(Service {
         name: name.to_string(),
         number,
@@ -196,21 +196,19 @@ fn service(
         holds: kb.has_gap(name) || kb.members(name).any(|it| kb.has_gap(&it)),
         keeps_outliers: goal.keeps_outliers
             || (kb.members(name)).any(|it| kb.goal(&it).is_some_and(|it| it.keeps_outliers)),
+        is_exported_here: kb.declared.export(name, cluster).is_some(),
         members: goal
             .backends
             .iter()
             .map(|it| name.app().service(it).to_string())
             .collect(),
-        callers: Some(
-            Callers {
-                services: access.services.iter().map(ToString::to_string).collect(),
-                namespaces: access.namespaces.iter().map(ToString::to_string).collect(),
-                hosts: access.hosts || !access.published.is_empty(),
-                host_ports: access.published.clone(),
-                isolation: None,
-            }
-            .isolated(exports.flat_map(|(_, it)| &it.ingress)),
-        ),
+        callers: Some(Callers {
+            services: access.services.iter().map(ToString::to_string).collect(),
+            namespaces: access.namespaces.iter().map(ToString::to_string).collect(),
+            hosts: access.hosts || !access.published.is_empty(),
+            host_ports: access.published.clone(),
+            isolation: None,
+        }),
     })
 }
 

@@ -60,7 +60,7 @@ fn maps() -> FakeMaps {
             addr: address,
             port_be: port.to_be(),
             proto,
-            pad: 0,
+            view: 0,
         };
         maps.vips.insert(key(0, PROTO_ICMP), vip);
         let port = Vip {
@@ -321,7 +321,7 @@ fn a_datagrams_flow_moves_only_where_the_port_says_so_and_there_is_another_place
             addr: v4(10, 24, 0, 5),
             port_be: port.to_be(),
             proto,
-            pad: 0,
+            view: 0,
         };
         let port = Vip {
             flags: follow,

@@ -11,9 +11,12 @@ use ebpf_common::{
     addr::NODE_ENDPOINT,
     layout::{CallerKey, PROTO_TCP, PROTO_UDP},
 };
-use netmanager_api::table::{Callers, Protocol, Service, ingress::Labels};
+use netmanager_api::table::{
+    Callers, Protocol, Service,
+    ingress::{self, Labels},
+};
 
-use super::{Planner, ServiceAllocation};
+use super::{Planner, ServiceAllocation, Views};
 use crate::{
     janitor::Permits,
     plan::{PodEndpoint, Shortage},
@@ -88,20 +91,48 @@ impl CallerIndex {
         pods.chain(callers.hosts.then_some(NODE_ENDPOINT)).collect()
     }
 
-    /// A service's values in `CALLERS`, by the keys' `endpoint`.
-    fn entries(&self, callers: &Callers) -> BTreeMap<u32, u32> {
-        let (mut entries, mut sets, host) =
-            (BTreeMap::new(), BTreeMap::new(), PodIdentity::default());
-        for endpoint in self.named(callers.linked()) {
-            let ports = callers.isolation.as_ref().and_then(|isolation| {
-                let pod = self.pods.get(&endpoint).unwrap_or(&host);
-                isolation.ports(
-                    &pod.namespace,
-                    isolation.labels.get(&pod.uid).or(pod.labels.as_ref()),
-                )
-            });
+    /// The instances that call a service by a link of its own application. No policy binds them.
+    fn own_links(&self, service: &Service, linked: &Callers) -> BTreeSet<u32> {
+        let application = service.name.trim_end_matches(|it| it != '/');
+        let own = linked
+            .services
+            .iter()
+            .filter(|it| it.starts_with(application));
+        own.filter_map(|it| self.services.get(it))
+            .flatten()
+            .copied()
+            .collect()
+    }
+
+    /// A service's values in `CALLERS`, by the keys' `endpoint`, and the views that they name.
+    fn entries(&self, service: &Service, callers: &Callers) -> (BTreeMap<u32, u32>, Views) {
+        let named = self.named(callers.linked()).into_iter();
+        let (mut views, classes) = Views::of(service);
+        let open = |endpoint| (endpoint, CallerKey::ALL_PORTS);
+        let Some(isolation) = &callers.isolation else {
+            return (named.map(open).collect(), views);
+        };
+        let own = self.own_links(service, &isolation.linked);
+        let mut entries = BTreeMap::from_iter(own.iter().copied().map(open));
+        let (mut sets, host) = (BTreeMap::new(), PodIdentity::default());
+        for endpoint in named.filter(|it| !own.contains(it)) {
+            let pod = self.pods.get(&endpoint).unwrap_or(&host);
+            let labels = isolation.labels.get(&pod.uid).or(pod.labels.as_ref());
+            let each = Vec::from_iter(
+                classes
+                    .iter()
+                    .map(|it| ingress::admitted(it, &pod.namespace, labels)),
+            );
+            let (view, ports) = match views.add(&classes, &each) {
+                Some(view) => (view, ingress::union(&each)),
+                // Without a view, a call must pass the policies of all backends.
+                None => (
+                    0,
+                    ingress::admitted(&classes.concat(), &pod.namespace, labels),
+                ),
+            };
             let Some(ports) = ports else {
-                entries.insert(endpoint, CallerKey::ALL_PORTS);
+                entries.insert(endpoint, CallerKey::with_view(CallerKey::ALL_PORTS, view));
                 continue;
             };
             // By its hash, a set keeps its number while others come and go.
@@ -122,18 +153,36 @@ impl CallerIndex {
                     CallerKey::member(set, proto, port.to_be()),
                     CallerKey::MEMBER,
                 );
-                entries.insert(endpoint, set);
+                entries.insert(endpoint, CallerKey::with_view(set, view));
             }
         }
-        entries
+        (entries, views)
     }
 }
 
 impl Permits for Planner {
-    fn may_call(&self, caller: CallerKey, proto: u8, port_be: u16) -> bool {
-        let planned = self.services.get(&caller.service);
-        planned.is_none_or(|it| !it.is_restricted)
-            || caller.admits(proto, port_be, |it| self.want.callers.get(it).copied())
+    fn may_call(&self, caller: CallerKey, backend: u32, proto: u8, port_be: u16) -> bool {
+        let Some(planned) = self
+            .services
+            .get(&caller.service)
+            .filter(|it| it.is_restricted)
+        else {
+            return true;
+        };
+        let port = match proto {
+            PROTO_TCP => Some((Protocol::Tcp, u16::from_be(port_be))),
+            PROTO_UDP => Some((Protocol::Udp, u16::from_be(port_be))),
+            _ => None,
+        };
+        let view = caller.view(proto, port_be, |it| self.want.callers.get(it).copied());
+        view.is_some_and(|view| {
+            view == 0
+                || self
+                    .want
+                    .backends
+                    .get(&backend)
+                    .is_none_or(|it| planned.views.admits(view, it.addr6.to_bits(), port))
+        })
     }
 }
 
@@ -145,7 +194,10 @@ impl Planner {
         planned: &mut ServiceAllocation,
     ) -> Option<Shortage> {
         let callers = service.callers.as_ref();
-        let wanted = callers.map_or_else(BTreeMap::new, |it| self.residents.entries(it));
+        let (wanted, views) = callers
+            .map(|it| self.residents.entries(service, it))
+            .unwrap_or_default();
+        planned.views = views;
         self.drop_callers(
             service.number,
             planned.callers.iter().filter(|it| !wanted.contains_key(it)),

@@ -10,10 +10,7 @@ use ebpf_common::layout::{
 };
 use netmanager_api::table::{self, Protocol, Service};
 
-use super::{
-    Planner, ServiceAllocation,
-    targets::{self, PortGroup},
-};
+use super::{Planner, ServiceAllocation, targets::PortGroup};
 use crate::{
     plan::{
         Inputs, Shortage,
@@ -54,7 +51,7 @@ fn is_barred_to_hosts(service: &Service, vip: &table::Vip, key: &VipKey) -> bool
     let published = service
         .callers
         .as_ref()
-        .map_or(&[][..], |it| &it.host_ports);
+        .map_or(&[][..], |it| &it.linked().host_ports);
     let is_it = |it: &table::HostPort| {
         let is_udp = it.protocol == Protocol::Udp;
         let proto = if is_udp {
@@ -94,16 +91,21 @@ impl Planner {
         shortage = shortage.or(short);
         let short = self.plan_callers(service, planned);
         shortage = shortage.or(short);
-        let with_unready = (!planned.unready.is_empty())
-            .then(|| targets::by_candidates(service, candidates.clone()));
+        let undeclared = planned.views.undeclared(service);
+        let with_unready = (!planned.unready.is_empty()).then(|| {
+            planned
+                .views
+                .groups(service, &undeclared, candidates.clone())
+        });
         candidates.retain(|(candidate, _)| !planned.unready.contains(&candidate.index));
-        let ready = targets::by_candidates(service, candidates);
+        let ready = planned.views.groups(service, &undeclared, candidates);
         let mut wanted = Entries {
             now,
             ..Entries::default()
         };
         for vip in &service.vips {
-            let (whole, others) = vip.instance.and(with_unready.as_ref()).unwrap_or(&ready);
+            let groups = vip.instance.and(with_unready.as_ref()).unwrap_or(&ready);
+            let (whole, others) = (&groups[0], &groups[1..]);
             let mut chosen = std::mem::take(&mut planned.chosen);
             for choice in desired::families(vip, &whole.candidates, inputs, &mut chosen) {
                 let short = self.plan_address((service, vip), whole, choice, planned, &mut wanted);
@@ -120,7 +122,12 @@ impl Planner {
             }
             planned.chosen = chosen;
         }
-        for (key, entry) in desired::backend_entries(service) {
+        let views = &planned.views;
+        let direct = [0].into_iter().chain(views.numbers()).flat_map(|view| {
+            let admits = move |it: &&table::Backend| views.admits(view, it.addr6.to_bits(), None);
+            desired::backend_entries(service, service.backends.iter().filter(admits), view)
+        });
+        for (key, entry) in direct {
             if self.put_vip(key, entry) {
                 wanted.vips.insert(key);
             } else {
@@ -149,12 +156,23 @@ impl Planner {
 
     /// Sets `VIP_ANY_PORT` on each address whose declared ports all found room. A missing one would lose its target.
     fn open_undeclared_ports(&mut self, service: &Service, keys: &BTreeSet<VipKey>) {
-        for key in keys.iter().filter(|it| **it == desired::itself(it.addr)) {
+        for key in keys
+            .iter()
+            .filter(|it| VipKey { view: 0, ..**it } == desired::itself(it.addr))
+        {
             let Some(mut itself) = self.want.vips.get(key).copied() else {
                 continue;
             };
-            let mut ports = service.ports.iter();
-            if ports.all(|port| keys.contains(&desired::declared(key.addr, itself, port).0)) {
+            let mut ports = service
+                .ports
+                .iter()
+                .map(|it| desired::declared(key.addr, itself, it).0);
+            if ports.all(|it| {
+                keys.contains(&VipKey {
+                    view: key.view,
+                    ..it
+                })
+            }) {
                 itself.flags |= layout::VIP_ANY_PORT;
                 self.put_vip(*key, itself);
             }
@@ -203,7 +221,8 @@ impl Planner {
         let ports = served.ports.iter();
         let declared = ports.map(|port| desired::declared(address, itself, port));
         let mut shortage = None;
-        for (key, mut entry) in own.into_iter().chain(declared) {
+        for (mut key, mut entry) in own.into_iter().chain(declared) {
+            key.view = served.view;
             if is_barred_to_hosts(service, vip, &key) {
                 entry.flags |= VIP_NO_HOSTS;
             }

@@ -12,11 +12,12 @@ use crate::{
 };
 
 /// A candidate, and whether it has an IPv4 address.
-type PortCandidate = (Candidate, bool);
+pub(super) type PortCandidate = (Candidate, bool);
 
 /// The declared ports that the same candidates serve.
 pub(super) struct PortGroup<'a> {
-    /// Whether these are all candidates, for whom the VIP itself answers.
+    pub(super) view: u8,
+    /// True if the VIP itself leads to these candidates.
     pub(super) is_whole: bool,
     pub(super) ports: Vec<&'a Port>,
     pub(super) candidates: Vec<PortCandidate>,
@@ -42,6 +43,7 @@ pub(super) fn by_candidates(
             .iter()
             .filter(|candidate| serves(candidate, port));
         PortGroup {
+            view: 0,
             is_whole: false,
             ports: vec![port],
             candidates: some.copied().collect(),
@@ -49,6 +51,7 @@ pub(super) fn by_candidates(
     });
     let others = others.collect();
     let whole = PortGroup {
+        view: 0,
         is_whole: true,
         ports,
         candidates,

@@ -345,6 +345,7 @@ impl Seat {
             revoked: RevokedList::default(),
             gauges: watch::Sender::default(),
             members: watch::Sender::default(),
+            pods: watch::Sender::default(),
             routes: watch::Sender::default(),
         };
         let tap = Tap {

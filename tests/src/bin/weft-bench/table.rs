@@ -367,6 +367,7 @@ fn table(services: u32, backends: u32) -> Result<Table> {
         any_port: false,
         holds: false,
         keeps_outliers: false,
+        is_exported_here: false,
         members: Vec::new(),
         callers: Some(Callers {
             services: vec![CALLER.to_owned()],

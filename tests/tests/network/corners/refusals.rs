@@ -260,7 +260,7 @@ fn a_policy_admits_by_label_and_port_and_ends_other_connections() {
         let direct = SocketAddr::new(called.backends[0].addr6.into(), called.ports[0].target_port);
         let [mut stays, ends, _] =
             [public, private, direct].map(|it| call_at(&caller.netns, it).unwrap().0);
-        called.callers = Some(granted.clone().isolated([&policy]));
+        called.callers = called.isolated_callers(|_| vec![&policy]);
         mesh.follow(std::slice::from_ref(&called));
         call_at(&caller.netns, public).unwrap();
         refused_datagram(&caller.netns, public);

@@ -313,6 +313,10 @@ impl Node {
 
     /// A pod that is attached as the CNI plugin does it.
     pub(crate) fn attach(&self, name: &str) -> Pod {
+        self.attach_with_uid(name, "")
+    }
+
+    pub(crate) fn attach_with_uid(&self, name: &str, uid: &str) -> Pod {
         let netns = Netns::new(&format!("p{name}")).unwrap();
         let key = AttachmentKey {
             network: "weft".into(),
@@ -324,6 +328,7 @@ impl Node {
             netns: netns.path().display().to_string(),
             pod: PodRef {
                 name: name.into(),
+                uid: uid.into(),
                 ..PodRef::default()
             },
             instance: None,

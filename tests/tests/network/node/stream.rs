@@ -11,7 +11,9 @@ use std::{
 use ebpf_common::addr::Policy;
 use netmanager_api::{
     cni::Request,
-    stream::{CallerTraffic, DrainingFlows, FromNode, InstanceRef, Measured, NodeTraffic, ToNode},
+    stream::{
+        CallerTraffic, DrainingFlows, FromNode, InstanceRef, Measured, NodeTraffic, Pods, ToNode,
+    },
     table::{
         BackendState::{Draining, Probing, Ready},
         Revision, Table,
@@ -253,4 +255,53 @@ fn a_node_says_who_it_is_what_it_holds_and_what_it_measured() {
         next, restored.revision,
         "an older table is nothing, a new incarnation is"
     );
+}
+
+#[test]
+#[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
+fn a_pod_starts_with_its_table_or_after_a_bounded_wait() {
+    const LATE: &str = "before the agent has confirmed its table";
+    let mut lab = NodeWithAgent::start("starts");
+    let pods = |admitted: &str| {
+        ToNode::Pods(Pods {
+            admitted: Some([admitted.to_owned()].into()),
+            wants_table: true,
+            ..Pods::default()
+        })
+    };
+    lab.apply(table(1, Vec::new()));
+    let server = lab.node.attach("s");
+    server.serve("server");
+    lab.say(pods("other"));
+    lab.hear(|word| (word == FromNode::Table(Box::new(table(1, Vec::new())))).then_some(()));
+    let NodeWithAgent {
+        node,
+        agent,
+        runtime,
+        ..
+    } = &mut lab;
+    thread::scope(|scope| {
+        let client = scope.spawn(|| {
+            let pod = node.attach_with_uid("c", "new");
+            call(&pod.netns, VIP4).map(drop)
+        });
+        // The table comes only a heartbeat after the node has attached the pod.
+        let told = async {
+            while !matches!(agent.said.recv().await, Some(FromNode::Endpoints { endpoints }) if endpoints.len() == 2)
+            {
+            }
+            while !matches!(agent.said.recv().await, Some(FromNode::Measured(_))) {}
+            let table = Box::new(table(2, vec![server.backend(0, Ready)]));
+            for word in [ToNode::Table(table), pods("new")] {
+                agent.tell.send(Ok(word)).await.unwrap();
+            }
+        };
+        runtime
+            .block_on(async { timeout(SOON, told).await })
+            .unwrap();
+        client.join().unwrap().unwrap();
+    });
+    assert!(!node.log().contains(LATE));
+    node.attach_with_uid("u", "unknown");
+    assert!(node.log().contains(LATE));
 }

@@ -12,7 +12,7 @@ use std::{
 };
 
 use control_model::{
-    name::{Atom, Name},
+    name::{Atom, Name, ServiceName},
     report::EndpointFact,
     table::amend::PodLabels,
 };
@@ -60,8 +60,8 @@ pub(crate) struct PodFacts {
     /// Its containers' ports by name and protocol.
     pub(crate) named_ports: BTreeMap<(String, String), i32>,
     pub(crate) has_host_network: bool,
-    /// Weft made it.
-    is_own: bool,
+    /// Set if Weft made it.
+    pub(crate) service: Option<ServiceName>,
     /// It runs in a network namespace of its own, and is not being deleted.
     has_sandbox: bool,
     /// True if it requests an interface; `None` defers to its namespace.
@@ -96,7 +96,7 @@ impl PodFacts {
             has_host_network,
             object: Object::of(Kind::Pod, &pod.metadata),
             node: spec.and_then(|it| it.node_name.clone()).unwrap_or_default(),
-            is_own: metadata::service(&pod.metadata).is_some(),
+            service: metadata::service(&pod.metadata),
             has_sandbox: status.and_then(|it| it.phase.as_deref()) == Some("Running")
                 && !has_host_network
                 && pod.metadata.deletion_timestamp.is_none(),
@@ -131,7 +131,7 @@ impl PodInventory {
         for pod in self
             .pods
             .values()
-            .filter(|it| !it.is_own && !it.node.is_empty())
+            .filter(|it| it.service.is_none() && !it.node.is_empty())
         {
             // Include pods that are not attached yet, so that their node has the table before their first call.
             if (self.asks(pod) || pod.endpoint(attached).is_some())
@@ -184,7 +184,7 @@ impl PodInventory {
                 .get(&pod.object.namespace)
                 .is_some_and(|it| it.attaches == Some(true))
         };
-        pod.is_own || pod.asks.unwrap_or_else(inherited)
+        pod.service.is_some() || pod.asks.unwrap_or_else(inherited)
     }
 
     /// The time since which each node's NetManager is ready; `None` where it is not.
@@ -298,7 +298,7 @@ impl PodInventory {
                 None if netmanager == Some(None) => not_attached(
                     "the weft-netmanager pod of its node is not ready, and that pod's events say why",
                 ),
-                None if pod.is_own => Op::Delete,
+                None if pod.service.is_some() => Op::Delete,
                 None if is_evictable() => {
                     due.insert(pod.object.uid.as_str(), &**pod);
                     not_attached(

@@ -11,13 +11,13 @@ use futures::{StreamExt, stream::BoxStream};
 use ipnet::IpNet;
 use k8s_openapi::{
     api::{
-        apps::v1::Deployment,
+        apps::v1::{Deployment, ReplicaSet},
         core::v1::{ContainerState, Event as PodEvent, Namespace, Node, Pod},
     },
     apimachinery::pkg::{api::resource::Quantity, apis::meta::v1::ObjectMeta},
 };
 use kube::{
-    Api, Resource,
+    Api, Resource, ResourceExt,
     runtime::{
         WatchStreamExt,
         watcher::{self, Event, watcher},
@@ -29,7 +29,7 @@ use weft_agent_driver::{Capacity, ExternalIps, State};
 use super::{attach::PodFacts, containers, external_ips::PublicAddresses, hosts::Machine};
 use crate::{
     fleet::{self, INSTANCE, InstanceKey},
-    manifest::VERSION,
+    manifest::{INSTANCES, OLDER_VERSION_OF, TEMPLATE_HASH, VERSION},
     metadata::{annotation, service},
 };
 
@@ -133,6 +133,8 @@ pub(crate) struct CachedDeployment {
     pub(crate) replicas: usize,
     pub(crate) service: Option<ServiceName>,
     pub(crate) generation: i64,
+    /// With their versions.
+    pub(crate) instances: Vec<(InstanceKey, String)>,
     /// The message of its `ReplicaFailure` condition: a quota, a LimitRange, Pod Security or a webhook refuses its pods.
     pub(crate) refusal: Option<String>,
 }
@@ -175,6 +177,7 @@ pub(crate) fn pod(pod: &Pod) -> (String, CachedPod) {
                 .unwrap_or_default()
                 .to_owned(),
             instance: annotation(&pod.metadata, INSTANCE).and_then(life),
+            template_hash: pod.labels().get(TEMPLATE_HASH).cloned().unwrap_or_default(),
             replica_set: owner(&pod.metadata),
             state,
             reason,
@@ -224,7 +227,15 @@ pub(crate) fn deployment(deployment: &Deployment) -> (String, CachedDeployment) 
         .as_ref()
         .and_then(|it| it.replicas)
         .unwrap_or(1);
+    let instances = annotation(metadata, INSTANCES)
+        .unwrap_or_default()
+        .split(',');
+    let instances = instances.filter_map(|it| {
+        let (instance, version) = it.split_once('=')?;
+        Some((life(instance)?, version.to_owned()))
+    });
     let seen = CachedDeployment {
+        instances: instances.collect(),
         version: annotation(metadata, VERSION).unwrap_or_default().to_owned(),
         replicas: usize::try_from(replicas).unwrap_or(0),
         service: service(metadata),
@@ -234,6 +245,26 @@ pub(crate) fn deployment(deployment: &Deployment) -> (String, CachedDeployment) 
     (
         format!("{}/{}", name(&metadata.namespace), name(&metadata.name)),
         seen,
+    )
+}
+
+/// The replicas of an older version by `NAMESPACE/DEPLOYMENT/VERSION`; `None` while its ReplicaSet is being deleted.
+pub(crate) fn older_version(set: &ReplicaSet) -> (String, Option<usize>) {
+    let deployment = set
+        .labels()
+        .get(OLDER_VERSION_OF)
+        .map_or("", String::as_str);
+    let version = annotation(&set.metadata, VERSION).unwrap_or_default();
+    let spec = set
+        .spec
+        .as_ref()
+        .filter(|_| set.metadata.deletion_timestamp.is_none());
+    (
+        format!(
+            "{}/{deployment}/{version}",
+            set.namespace().unwrap_or_default()
+        ),
+        spec.and_then(|it| it.replicas?.try_into().ok()),
     )
 }
 

@@ -20,7 +20,7 @@ use serde_json::{Map, json};
 use weft_agent_driver::AttachedPods;
 
 pub(crate) use self::{endpoints::NameEndpoints, names::OtherNames, policies::Policies};
-use self::{name_port::NamePort, spec::Backends};
+use self::{name_port::NamePort, policies::ServingPod, spec::Backends};
 use super::admission::Admission;
 use crate::{
     api::writes::{Kind, Object, Op, Write},
@@ -197,6 +197,36 @@ impl Services {
         self.services.is_complete && self.slices.is_complete && self.policies.is_complete()
     }
 
+    /// The namespaces whose pods may call a VIP that this cluster exports or names.
+    pub(crate) fn calling_namespaces(
+        &self,
+        exports: &BTreeMap<ServiceName, Export>,
+    ) -> BTreeSet<Name> {
+        let names = self
+            .services
+            .known
+            .values()
+            .filter(|it| it.name_of.is_some());
+        let allowed = exports
+            .iter()
+            .flat_map(|(name, it)| it.namespaces.iter().chain([&name.namespace]));
+        names
+            .filter_map(|it| it.object.namespace.parse().ok())
+            .chain(allowed.cloned())
+            .collect()
+    }
+
+    /// The Service behind an export.
+    pub(crate) fn object(&self, name: &ServiceName) -> Option<&Object> {
+        Some(
+            &self
+                .services
+                .known
+                .get(&format!("{}/{}", name.namespace, name.service))?
+                .object,
+        )
+    }
+
     /// Returns the exports, and warns about annotated Services that cannot be exported.
     pub(crate) fn declare(
         &self,
@@ -250,7 +280,7 @@ impl Services {
                     .filter_map(|(uid, _)| residents.pods.get(uid));
                 let own =
                     own.filter(|it| it.object.namespace == object.namespace && is_backend(it));
-                own.map(|pod| (&**pod, service.ports_of(slice)))
+                own.map(|pod| ServingPod::of(pod, service.ports_of(slice), attached))
             });
             let serving: Vec<_> = serving.collect();
             export.any_port = export.is_headless();

@@ -1,181 +1,44 @@
-use std::iter;
+use std::{collections::BTreeSet, iter};
 
-use control_model::assignment::Run;
+use control_model::goal::runtime::ConfigFile;
 use proptest::prelude::*;
 
+use self::cluster::Cluster;
 use super::{
     super::manifest::{Attach, Profile, tests::run},
     *,
 };
 
+mod cluster;
+
 fn service() -> ServiceName {
     "shop/web/front".parse().unwrap()
 }
 
-fn manifest(version: u64) -> Manifest {
-    let run = Run {
-        image: Some(format!("front:{version}")),
-        ..run()
-    };
+/// Each version has a file of its own.
+pub(crate) fn manifest(version: u64) -> Manifest {
+    let mut run = run();
+    run.runtime.files = vec![ConfigFile {
+        path: "/etc/version".to_owned(),
+        content: version.to_string(),
+        mode: 0o444,
+    }];
     Manifest::of(&service(), &run, &Attach::Chained, Profile::Standard).unwrap()
 }
 
-/// A model of one Deployment's ReplicaSets and pods, advanced one controller step at a time.
-#[derive(Clone, Debug, Default)]
-struct Cluster {
-    deployment: Option<Deployment>,
-    pods: Vec<Pod>,
-    made: usize,
-    is_paused: bool,
-}
-
-impl Cluster {
-    fn carry_out(&mut self, step: &Step) {
-        let named = |pods: &mut Vec<Pod>, name: &str| pods.iter().position(|it| it.name == name);
-        match step {
-            Step::Assign { pod, instance } => {
-                let at = named(&mut self.pods, pod).unwrap();
-                self.pods[at].instance = Some(*instance);
-            }
-            Step::Mark { pod } => {
-                let at = named(&mut self.pods, pod).unwrap();
-                self.pods[at].goes_first = true;
-            }
-            Step::Pause { .. } => self.is_paused = true,
-            Step::Apply { manifest, replicas } => {
-                self.scale(&manifest.version, *replicas);
-                self.is_paused = false;
-                self.deployment = Some(Deployment {
-                    version: manifest.version.clone(),
-                    replicas: *replicas,
-                    is_ours: true,
-                    is_untouched: true,
-                    refusal: None,
-                });
-            }
-            Step::Release { replica_set } => {
-                let deployment = self.deployment.as_ref();
-                // The controller makes the current ReplicaSet again, which adopts the pods.
-                if !self.is_paused && deployment.is_some_and(|it| it.version == *replica_set) {
-                    return;
-                }
-                for pod in &mut self.pods {
-                    pod.replica_set.take_if(|it| it == replica_set);
-                }
-            }
-            Step::End { pod } => {
-                let at = named(&mut self.pods, pod).unwrap();
-                assert_eq!(
-                    self.pods[at].replica_set, None,
-                    "its ReplicaSet would make another"
-                );
-                self.pods[at].leaves = true;
-            }
-            Step::Delete => {
-                self.deployment = None;
-                for pod in self.pods.iter_mut().filter(|pod| pod.replica_set.is_some()) {
-                    pod.leaves = true;
-                }
-            }
-        }
-    }
-
-    /// The Deployment controller's scaling event, at its earliest: the only active ReplicaSet gets a changed count even
-    /// if its template is not `version`.
-    fn scale(&mut self, version: &str, replicas: usize) {
-        let deployment = self.deployment.as_ref();
-        let is_changed = deployment.is_some_and(|it| it.replicas != replicas);
-        let is_active = |pod: &&mut Pod| pod.replica_set.is_some() && !pod.leaves;
-        let active: Vec<_> = self.pods.iter_mut().filter(is_active).collect();
-        let is_old = |pod: &Pod| pod.version != version && pod.version == active[0].version;
-        if is_changed && active.iter().all(|pod| is_old(pod)) {
-            for pod in active.into_iter().skip(replicas) {
-                pod.leaves = true;
-            }
-        }
-    }
-
-    /// The controllers' next step: pods of the newest version up to the replicas, older ones away once those serve.
-    fn control(&mut self) {
-        self.pods.retain(|pod| !pod.leaves);
-        let Some(deployment) = &self.deployment else {
-            return;
-        };
-        // Its labels are those of the same template: the ReplicaSet takes it.
-        for pod in &mut self.pods {
-            if pod.version == deployment.version && !pod.leaves {
-                pod.replica_set = Some(deployment.version.clone());
-            }
-        }
-        let is_new = |pod: &Pod| pod.version == deployment.version && pod.replica_set.is_some();
-        let new = self.pods.iter().filter(|pod| is_new(pod)).count();
-        for _ in new..deployment.replicas {
-            self.made += 1;
-            self.pods.push(Pod {
-                uid: format!("u{}", self.made),
-                name: format!("front-{}", self.made),
-                node: "n1".to_owned(),
-                version: deployment.version.clone(),
-                instance: None,
-                replica_set: Some(deployment.version.clone()),
-                state: State::Starting,
-                reason: String::new(),
-                leaves: false,
-                goes_first: false,
-            });
-        }
-        let surplus = new.saturating_sub(deployment.replicas);
-        let mut ranked: Vec<usize> = (0..self.pods.len())
-            .filter(|at| is_new(&self.pods[*at]))
-            .collect();
-        ranked.sort_by_key(|at| {
-            let pod = &self.pods[*at];
-            (
-                pod.state == State::Serving,
-                !pod.goes_first,
-                pod.name.clone(),
-            )
-        });
-        for at in &ranked[..surplus] {
-            self.pods[*at].leaves = true;
-        }
-        let serving = self
-            .pods
-            .iter()
-            .filter(|pod| is_new(pod) && pod.state == State::Serving)
-            .count();
-        if serving >= deployment.replicas {
-            let version = deployment.version.clone();
-            let older = |pod: &&mut Pod| pod.replica_set.is_some() && pod.version != version;
-            self.pods
-                .iter_mut()
-                .filter(older)
-                .for_each(|pod| pod.leaves = true);
-        }
-    }
-
-    fn serve(&mut self) {
-        for pod in &mut self.pods {
-            pod.state = State::Serving;
-        }
-    }
-
-    /// Plans and acts until convergence; returns the final statuses.
-    fn settle(
-        &mut self,
-        orders: &BTreeMap<InstanceKey, Order>,
-    ) -> BTreeMap<InstanceKey, PodInstanceStatus> {
-        for _ in 0..20 {
-            let plan = plan(&service(), orders, &self.pods, self.deployment.as_ref());
-            let is_done = plan.steps.is_empty();
-            plan.steps.iter().for_each(|step| self.carry_out(step));
-            let before = self.pods.clone();
-            self.control();
-            if is_done && self.pods == before {
-                return plan.standings;
-            }
-        }
-        panic!("it does not come to rest: {self:?}");
+pub(crate) fn pod(number: usize) -> Pod {
+    Pod {
+        uid: format!("u{number}"),
+        name: format!("front-{number:03}"),
+        node: "n1".to_owned(),
+        version: String::new(),
+        instance: None,
+        template_hash: String::new(),
+        replica_set: None,
+        state: State::Starting,
+        reason: String::new(),
+        leaves: false,
+        goes_first: false,
     }
 }
 
@@ -248,13 +111,7 @@ fn what_nobody_asks_for_goes_on_beside_what_is_asked_for() {
 
 #[test]
 fn somebody_elses_deployment_is_left_alone() {
-    let theirs = Deployment {
-        version: String::new(),
-        replicas: 3,
-        is_ours: false,
-        is_untouched: false,
-        refusal: None,
-    };
+    let theirs = Deployment::default();
     let orders = BTreeMap::from([((0, 1), Order::Run(manifest(1)))]);
     let plan = plan(&service(), &orders, &[], Some(&theirs));
     assert_eq!(plan.steps, []);
@@ -286,70 +143,142 @@ fn what_was_changed_by_hand_is_put_back() {
     let orders = BTreeMap::from([((0, 1), Order::Run(manifest(1)))]);
     cluster.settle(&orders);
     let deployment = cluster.deployment.as_mut().unwrap();
-    (deployment.replicas, deployment.is_untouched) = (5, false);
+    (deployment.replicas, deployment.applied) = (5, None);
     cluster.settle(&orders);
     assert_eq!(cluster.deployment.unwrap().replicas, 1);
     assert_eq!(cluster.pods.len(), 1);
 }
 
-/// One change of what is wanted of a slot.
+#[test]
+fn kubernetes_alone_replaces_an_old_pod_during_a_stuck_update_and_a_rollback_keeps_it() {
+    let mut cluster = Cluster::default();
+    let mut orders = BTreeMap::from([((0, 1), Order::Run(manifest(1)))]);
+    cluster.settle(&orders);
+    cluster.serve();
+    orders.insert((0, 2), Order::Run(manifest(2)));
+    cluster.settle(&orders);
+    cluster.pods.remove(0);
+    cluster.control();
+    assert_eq!(cluster.pods[1].version, manifest(1).version);
+    orders.insert((0, 2), Order::Stop);
+    assert_eq!(cluster.settle(&orders)[&(0, 1)].pod.as_deref(), Some("u3"));
+    assert_eq!((cluster.pods.len(), cluster.made), (1, 3));
+}
+
+#[test]
+fn a_new_agent_that_hears_of_the_older_version_first_leaves_the_deployment_alone() {
+    let mut cluster = Cluster::default();
+    let mut orders = BTreeMap::from([1, 2].map(|it| ((0, it), Order::Run(manifest(it)))));
+    cluster.settle(&orders);
+    orders.insert((0, 2), Order::Keep(manifest(2).version));
+    assert_eq!(cluster.plan(&orders).steps, []);
+}
+
+#[test]
+fn a_restart_writes_the_secret_and_then_replaces_the_pod() {
+    let mut cluster = Cluster::default();
+    cluster.settle(&[((0, 1), Order::Run(manifest(1)))].into());
+    let steps = cluster
+        .plan(&[((0, 1), Order::Stop), ((0, 2), Order::Run(manifest(1)))].into())
+        .steps;
+    assert!(
+        matches!(
+            steps[..],
+            [Step::Prepare(_), Step::End { .. }, Step::Apply(_)]
+        ),
+        "{steps:?}"
+    );
+}
+
 #[derive(Clone, Copy, Debug)]
 enum Change {
-    Bind { number: u32, version: u64 },
-    End { nth: usize },
+    Bind {
+        number: u32,
+        version: u64,
+    },
+    /// The instances of one version get another template, as when a callee gets a VIP.
+    Retemplate {
+        nth: usize,
+    },
+    End {
+        nth: usize,
+    },
     Serve,
-    Lose { nth: usize },
+    ServeOne {
+        nth: usize,
+    },
+    Lose {
+        nth: usize,
+    },
+    /// The agent acts on so many steps of a plan, and restarts.
+    Crash {
+        steps: usize,
+    },
+    Control,
+    Settle,
 }
 
 fn change() -> impl Strategy<Value = Change> {
     prop_oneof![
-        (0..3u32, 0..3u64).prop_map(|(number, version)| Change::Bind { number, version }),
-        (0..8usize).prop_map(|nth| Change::End { nth }),
-        Just(Change::Serve),
-        (0..8usize).prop_map(|nth| Change::Lose { nth }),
+        4 => (0..3u32, 0..3u64).prop_map(|(number, version)| Change::Bind { number, version }),
+        1 => (0..4usize).prop_map(|nth| Change::Retemplate { nth }),
+        2 => (0..4usize).prop_map(|nth| Change::End { nth }),
+        1 => Just(Change::Serve),
+        2 => (0..4usize).prop_map(|nth| Change::ServeOne { nth }),
+        2 => (0..4usize).prop_map(|nth| Change::Lose { nth }),
+        2 => (0..6usize).prop_map(|steps| Change::Crash { steps }),
+        2 => Just(Change::Control),
+        4 => Just(Change::Settle),
     ]
 }
 
-proptest! {
-    #![proptest_config(ProptestConfig::with_cases(256))]
+/// The instances that go on and have a ready pod.
+fn serving(cluster: &Cluster, orders: &BTreeMap<InstanceKey, Order>) -> BTreeSet<InstanceKey> {
+    let standings = cluster.plan(orders).standings.into_iter();
+    standings
+        .filter(|(_, it)| it.state == State::Serving)
+        .map(|(key, _)| key)
+        .collect()
+}
 
-    /// After any sequence of changes the plan converges, no pod serves two instances, and no pod is left over.
+proptest! {
     #[test]
-    fn every_instance_of_the_newest_version_gets_a_pod_of_its_own(changes in prop::collection::vec(change(), 1..20)) {
+    fn in_any_order_of_events_each_instance_keeps_a_pod_under_a_controller(changes in prop::collection::vec(change(), 1..30)) {
         let mut cluster = Cluster::default();
         let mut orders: BTreeMap<InstanceKey, Order> = BTreeMap::new();
-        for (epoch, change) in iter::zip(1.., changes) {
+        for (epoch, change) in iter::zip(10.., changes) {
+            let before = serving(&cluster, &orders).len();
             match change {
-                Change::Bind { number, version } => {
-                    orders.insert((number, epoch), Order::Run(manifest(version)));
+                Change::Bind { number, version } => _ = orders.insert((number, epoch), Order::Run(manifest(version))),
+                Change::Retemplate { nth } => {
+                    let old = orders.values().nth(nth).filter(|it| **it != Order::Stop).cloned();
+                    orders.values_mut().filter(|it| Some(&**it) == old.as_ref()).for_each(|it| *it = Order::Run(manifest(epoch)));
                 }
-                Change::End { nth } => {
-                    if let Some(order) = orders.values_mut().nth(nth) {
-                        *order = Order::Stop;
-                    }
-                }
+                Change::End { nth } => orders.values_mut().skip(nth).take(1).for_each(|it| *it = Order::Stop),
                 Change::Serve => cluster.serve(),
-                Change::Lose { nth } => {
-                    if nth < cluster.pods.len() {
-                        cluster.pods.remove(nth);
+                Change::ServeOne { nth } => cluster.pods.iter_mut().skip(nth).take(1).for_each(|it| it.state = State::Serving),
+                Change::Lose { nth } => cluster.pods.iter_mut().skip(nth).take(1).for_each(|it| it.leaves = true),
+                Change::Crash { steps } => {
+                    cluster.plan(&orders).steps.iter().take(steps).for_each(|it| cluster.carry_out(it));
+                    cluster.deployment.iter_mut().for_each(|it| it.applied = None);
+                }
+                Change::Control => cluster.control(),
+                Change::Settle => {
+                    for (key, standing) in cluster.settle(&orders) {
+                        prop_assert_eq!(standing.pod.is_some(), orders[&key] != Order::Stop, "{:?}", cluster);
                     }
+                    prop_assert!(serving(&cluster, &orders).len() >= before, "{cluster:?}");
+                    orders.retain(|_, it| *it != Order::Stop);
                 }
             }
-            let standings = cluster.settle(&orders);
-            let pods: Vec<_> = standings.values().filter_map(|it| it.pod.as_ref()).collect();
-            let distinct: BTreeSet<_> = pods.iter().collect();
-            prop_assert_eq!(pods.len(), distinct.len());
-            prop_assert_eq!(pods.len(), cluster.pods.len());
-            let newest = orders.iter().filter(|(_, it)| **it != Order::Stop).max_by_key(|((number, epoch), _)| (*epoch, *number));
-            for (life, order) in &orders {
-                let standing = &standings[life];
-                match order {
-                    Order::Stop => prop_assert_eq!(standing.state, State::Gone),
-                    order if newest.is_some_and(|(_, newest)| newest == order) => prop_assert!(standing.pod.is_some()),
-                    _ => {}
-                }
-            }
-            orders.retain(|_, order| *order != Order::Stop);
         }
+        for _ in 0..3 {
+            cluster.serve();
+            cluster.settle(&orders);
+        }
+        let wanted = orders.iter().filter_map(|(key, it)| Some((Some(*key), it.version()?, true)));
+        let mut have = Vec::from_iter(cluster.pods.iter().map(|it| (it.instance, &*it.version, it.replica_set.is_some())));
+        have.sort_unstable();
+        prop_assert_eq!(have, Vec::from_iter(wanted));
     }
 }

@@ -68,6 +68,7 @@ impl Manifest {
             }),
             secret: [].into(),
             alternatives: None,
+            counterpart: None,
             ..self
         }
     }

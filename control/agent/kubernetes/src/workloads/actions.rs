@@ -14,7 +14,7 @@ use k8s_openapi::api::{
 };
 use kube::{
     Api, Client, Error, Resource,
-    api::{DeleteParams, Patch, PatchParams},
+    api::{ApiResource, DeleteParams, DynamicObject, ObjectMeta, Patch, PatchParams, PostParams},
 };
 use netmanager_api::causes::chain;
 use serde::de::DeserializeOwned;
@@ -35,8 +35,8 @@ use crate::{
         writes::{Kind, Object, Writer},
     },
     cluster::{namespaces::OpenNamespaces, observed::DELETION_COST},
-    fleet::{INSTANCE, Plan, Step},
-    manifest::{Manifest, VERSION, object_name},
+    fleet::{INSTANCE, Plan, Rollout, Step},
+    manifest::{INSTANCES, MANAGER, Manifest, VERSION, object_name},
     metadata,
 };
 
@@ -54,13 +54,25 @@ pub(crate) enum Failure {
     Passes(String),
 }
 
+struct WrittenSecrets {
+    /// The Deployment's UID.
+    owner: Option<String>,
+    is_shared: bool,
+    has_all_versions: bool,
+}
+
+struct Applied {
+    rollout: Rollout,
+    /// The Deployment's UID and generation afterwards.
+    state: (String, i64),
+}
+
 /// The API client, and a record of the Deployments applied with it.
 pub(crate) struct Actions {
     client: Client,
     writer: Writer,
     open: watch::Receiver<OpenNamespaces>,
-    /// The UID and generation that each Deployment had after it was applied.
-    applied: Mutex<BTreeMap<String, (String, i64)>>,
+    applied: Mutex<BTreeMap<String, Applied>>,
     /// Names owned by someone else, each with the entry's expiry.
     foreign: Mutex<BTreeMap<String, Instant>>,
 }
@@ -82,11 +94,12 @@ impl Actions {
         }
     }
 
-    /// The generation that a Deployment had after it was applied last.
-    pub(crate) fn applied(&self, key: &str) -> Option<i64> {
-        lock(&self.applied)
-            .get(key)
-            .map(|(_, generation)| *generation)
+    /// The last apply to a Deployment, if it led to this generation.
+    pub(crate) fn applied(&self, key: &str, generation: i64) -> Option<Rollout> {
+        let all = lock(&self.applied);
+        all.get(key)
+            .filter(|it| it.state.1 == generation)
+            .map(|it| it.rollout.clone())
     }
 
     /// Whether somebody else's Deployment has this name.
@@ -111,6 +124,10 @@ impl Actions {
             tracing::debug!(%service, ?step, "applying a change to Kubernetes");
             match timeout(ANSWER, self.act(service, step)).await {
                 Ok(Ok(())) => {}
+                // An older version's trouble is no reason to refuse the newest.
+                Ok(Err(error)) if matches!(step, Step::Retain { .. } | Step::Scale { .. }) => {
+                    return Err(Failure::Passes(chain(&error)));
+                }
                 Ok(Err(error)) => return Err(judge(service, &error)),
                 Err(_) => return Err(Failure::Passes(format!("no answer within {ANSWER:?}"))),
             }
@@ -121,6 +138,7 @@ impl Actions {
     async fn act(&self, service: &ServiceName, step: &Step) -> Result<(), Error> {
         let namespace = service.namespace.as_str();
         let pods = || Api::<Pod>::namespaced(self.client.clone(), namespace);
+        let sets = || Api::<ReplicaSet>::namespaced(self.client.clone(), namespace);
         match step {
             Step::Assign {
                 pod,
@@ -128,10 +146,43 @@ impl Actions {
             } => annotate(&pods(), pod, INSTANCE, &format!("{number}@{epoch}")).await,
             Step::Mark { pod } => annotate(&pods(), pod, DELETION_COST, "-1").await,
             Step::Pause { next } => self.pause(service, next).await,
-            Step::Apply { manifest, replicas } => self.apply(service, manifest, *replicas).await,
+            Step::Prepare(rollout) => {
+                self.write_secrets(service, rollout).await?;
+                let deployments = Api::<Deployment>::namespaced(self.client.clone(), namespace);
+                let wanted = Patch::Apply(rollout.manifest.deployment(service, rollout.replicas));
+                let params = PatchParams::apply(MANAGER).force().dry_run();
+                deployments
+                    .patch(&object_name(service), &params, &wanted)
+                    .await
+                    .map(drop)
+            }
+            Step::Apply(rollout) => self.apply(service, rollout).await,
+            Step::Retain {
+                manifest,
+                template_hash,
+                replicas,
+            } => {
+                self.retain(service, manifest, template_hash, *replicas)
+                    .await
+            }
+            Step::Scale {
+                replica_set,
+                replicas: 0,
+            } => delete(&sets(), replica_set, &DeleteParams::background()).await,
+            Step::Scale {
+                replica_set,
+                replicas,
+            } => {
+                let patch = Patch::Merge(json!({ "spec": { "replicas": replicas } }));
+                gone_is_done(
+                    sets()
+                        .patch(replica_set, &PatchParams::default(), &patch)
+                        .await
+                        .map(drop),
+                )
+            }
             Step::Release { replica_set } => {
-                let sets = Api::<ReplicaSet>::namespaced(self.client.clone(), namespace);
-                delete(&sets, replica_set, &DeleteParams::orphan()).await
+                delete(&sets(), replica_set, &DeleteParams::orphan()).await
             }
             Step::End { pod } => delete(&pods(), pod, &DeleteParams::default()).await,
             Step::Delete => {
@@ -166,12 +217,53 @@ impl Actions {
         gone_is_done(deployments.patch(&name, &params, &patch).await.map(drop))
     }
 
-    async fn apply(
+    async fn retain(
         &self,
         service: &ServiceName,
         manifest: &Manifest,
+        template_hash: &str,
         replicas: usize,
     ) -> Result<(), Error> {
+        let namespace = service.namespace.as_str();
+        let deployments = Api::<Deployment>::namespaced(self.client.clone(), namespace);
+        let found = deployments.get_metadata_opt(&object_name(service)).await?;
+        let Some(owner) = found.map(|it| Object::of(Kind::Deployment, &it.metadata)) else {
+            return Ok(());
+        };
+        // Untyped, since a `podTemplate` may have fields of a newer Kubernetes.
+        let set = serde_json::from_value(manifest.replica_set(
+            service,
+            template_hash,
+            replicas,
+            &owner.uid,
+        ))
+        .map_err(Error::SerdeError)?;
+        let sets = Api::<DynamicObject>::namespaced_with(
+            self.client.clone(),
+            namespace,
+            &ApiResource::erase::<ReplicaSet>(&()),
+        );
+        match sets.create(&PostParams::default(), &set).await {
+            // The cache lags.
+            Err(Error::Api(status)) if status.reason == "AlreadyExists" => Ok(()),
+            Err(Error::Api(status)) => {
+                let note = format!(
+                    "nothing replaces the pods of its older version, whose ReplicaSet is refused: {}",
+                    status.message
+                );
+                self.writer.warn(&owner, "FailedCreate", &note).await?;
+                Err(Error::Api(status))
+            }
+            result => result.map(drop),
+        }
+    }
+
+    /// The Secrets precede the pods, which read them only once. Returns the Deployment as it was, and the Secrets' state.
+    async fn write_secrets(
+        &self,
+        service: &ServiceName,
+        rollout: &Rollout,
+    ) -> Result<(Option<ObjectMeta>, WrittenSecrets), Error> {
         let (namespace, name) = (service.namespace.as_str(), object_name(service));
         let key = format!("{namespace}/{name}");
         let deployments = Api::<Deployment>::namespaced(self.client.clone(), namespace);
@@ -188,9 +280,15 @@ impl Actions {
             return Err(conflict("Deployment", found));
         }
         let secrets = Secrets::new(&self.client, namespace);
-        if found.is_some() && self.applied(&key).is_none() {
+        if found.is_some() && !lock(&self.applied).contains_key(&key) {
             secrets.give_back(&name).await?;
         }
+        let kept = match rollout.keeps_keys {
+            true => secrets.data(&name).await?,
+            false => BTreeMap::new(),
+        };
+        let merged = rollout.manifest.beside(&rollout.older, kept);
+        let manifest = merged.as_ref().unwrap_or(&rollout.manifest);
         // No pod may come to mount a user's Secret.
         let mut is_shared = false;
         for secret in manifest.secrets(service, "") {
@@ -200,32 +298,60 @@ impl Actions {
         if lacks_policy && manifest.is_isolated() {
             egress::apply_policy(&self.client, namespace).await?;
         }
-        // It counts as applied only with its Secret.
-        let before = lock(&self.applied).remove(&key);
-        // The login precedes the pods, whose first pull would fail without it. It needs the Deployment as its owner.
-        if manifest.has_login() {
-            let owner = match &found {
-                Some(found) => found.uid.clone(),
-                None => {
-                    let empty = manifest.deployment(service, 0);
-                    put(&deployments, &name, &empty).await?.metadata.uid
-                }
-            };
-            let (_, login) = manifest.login(service, &owner.unwrap_or_default());
-            secrets.put(&login).await?;
+        // They need the Deployment as their owner.
+        let mut owner = found.as_ref().and_then(|it| it.uid.clone());
+        if owner.is_none() && !manifest.secrets(service, "").is_empty() {
+            owner = put(&deployments, &name, &manifest.deployment(service, 0))
+                .await?
+                .metadata
+                .uid;
         }
-        let wanted = manifest.deployment(service, replicas);
+        for secret in manifest.secrets(service, owner.as_deref().unwrap_or_default()) {
+            secrets.put(&secret).await?;
+        }
+        let has_all_versions = merged.is_some();
+        Ok((
+            found,
+            WrittenSecrets {
+                owner,
+                is_shared,
+                has_all_versions,
+            },
+        ))
+    }
+
+    async fn apply(&self, service: &ServiceName, rollout: &Rollout) -> Result<(), Error> {
+        let (namespace, name) = (service.namespace.as_str(), object_name(service));
+        let key = format!("{namespace}/{name}");
+        let deployments = Api::<Deployment>::namespaced(self.client.clone(), namespace);
+        let written = self.write_secrets(service, rollout).await;
+        // It counts as applied only with its Secrets.
+        let before = lock(&self.applied).remove(&key).map(|it| it.state);
+        let (found, secrets) = written?;
+        let mut wanted = rollout.manifest.deployment(service, rollout.replicas);
+        let instances = rollout
+            .instances
+            .iter()
+            .map(|((number, epoch), version)| format!("{number}@{epoch}={version}"));
+        wanted["metadata"]["annotations"][INSTANCES] = json!(Vec::from_iter(instances).join(","));
         let metadata = put(&deployments, &name, &wanted).await?.metadata;
         let object = Object::of(Kind::Deployment, &metadata);
-        if let Some(secret) = manifest.secret(service, &object.uid) {
-            secrets.put(&secret).await?;
+        if !secrets.has_all_versions {
+            let note = "the files and secrets of its old and new version exceed a Secret's 1 MiB together, so no old pod can start again during this update: move large files into the image";
+            self.writer.warn(&object, "SecretTooLarge", note).await?;
         }
         let now = (object.uid.clone(), metadata.generation.unwrap_or_default());
         let found = found.and_then(|it| it.uid.zip(it.generation));
         let is_repair = before.is_some() && found != before && found.as_ref() != Some(&now);
         // Without the record, each round applies again, and makes Weft's own Secret once the user's has gone.
-        if !is_shared {
-            lock(&self.applied).insert(key, now);
+        if !secrets.is_shared && secrets.owner.is_none_or(|it| it == object.uid) {
+            lock(&self.applied).insert(
+                key,
+                Applied {
+                    rollout: rollout.clone(),
+                    state: now,
+                },
+            );
         }
         if is_repair {
             let note = format!(
@@ -288,6 +414,33 @@ pub(crate) fn judge(service: &ServiceName, error: &Error) -> Failure {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn the_secret_is_written_before_the_deployment_gets_more_pods() {
+        let service = "shop/web/front".parse().unwrap();
+        let found = json!({ "metadata": { "namespace": "shop", "uid": "u", "labels": crate::manifest::labels(&service) } });
+        let (sender, writes) = std::sync::mpsc::channel();
+        let client = crate::api::fake_api::client(move |uri| {
+            if uri.contains("force=true") {
+                sender
+                    .send(uri.rsplit('/').nth(1).unwrap().to_owned())
+                    .unwrap();
+            }
+            (200, found.to_string())
+        });
+        let orders = [(
+            (0, 1),
+            crate::fleet::Order::Run(crate::fleet::tests::manifest(1)),
+        )]
+        .into();
+        let plan = crate::fleet::plan(&service, &orders, &[], None);
+        let actions = Actions::new(client, watch::Sender::default().subscribe());
+        actions.carry_out(&service, &plan.steps).await.unwrap();
+        assert_eq!(
+            Vec::from_iter(writes.try_iter()),
+            ["secrets", "deployments"]
+        );
+    }
 
     #[test]
     fn only_a_missing_permission_points_to_the_chart() {

@@ -14,7 +14,7 @@ use crate::{
 };
 
 /// Reads the messages of `verifyRunAsNonRoot` in Kubernetes' `pkg/kubelet/kuberuntime`.
-fn refused_user(pod: &Pod) -> Option<ImageUser> {
+pub(super) fn refused_user(pod: &Pod) -> Option<ImageUser> {
     let message = pod.reason.strip_prefix("CreateContainerConfigError: ")?;
     if let Some((_, name)) = message.split_once("image has non-numeric user (") {
         return Some(match name.starts_with("root)") {

@@ -13,7 +13,7 @@ use control_model::{
 use futures::{Stream, StreamExt, stream};
 use k8s_openapi::{
     api::{
-        apps::v1::Deployment,
+        apps::v1::{Deployment, ReplicaSet},
         core::v1::{Event as PodEvent, Namespace, Node, Pod},
     },
     jiff::Timestamp,
@@ -35,6 +35,7 @@ use super::{
     image_user,
     shared::{Shared, is_over},
     slot_actions::SlotActions,
+    variants,
 };
 use crate::{
     api::{backoff::Backoff, request::AT_ONCE},
@@ -47,7 +48,7 @@ use crate::{
         observed::{self, CachedDeployment, CachedNode, CachedPod, Mirror, follow, follow_by},
     },
     fleet::{self, InstanceKey, Order, Plan, PodInstanceStatus, Step, plan},
-    manifest::{MANAGED_BY, MANAGER, object_name},
+    manifest::{MANAGED_BY, MANAGER, OLDER_VERSION_OF, object_name},
 };
 
 mod claimed;
@@ -57,6 +58,7 @@ pub(crate) enum Change {
     Namespace(Event<Namespace>),
     Pod(Event<Pod>),
     Deployment(Event<Deployment>),
+    Older(Event<ReplicaSet>),
     Node(Event<Node>),
     Pull(Event<PodEvent>),
     Claimed(ClaimedChange),
@@ -69,7 +71,16 @@ pub(crate) fn changes(
     let own = format!("{MANAGED_BY}={MANAGER}");
     // A pod's status does not show a pull; only the kubelet's event does.
     let pulls = watcher::Config::default().fields("reason=Pulling,involvedObject.kind=Pod");
+    // An older chart gives no right to them, which must not stop the agent.
+    let older =
+        follow(Api::all(client.clone()), OLDER_VERSION_OF, Change::Older).filter(|change| {
+            if let Err(error) = change {
+                tracing::warn!(%error, "failed to watch ReplicaSets");
+            }
+            std::future::ready(change.is_ok())
+        });
     stream::select_all([
+        older.boxed(),
         follow_by(Api::all(client.clone()), pulls, Change::Pull),
         follow(Api::all(client.clone()), "", Change::Pod),
         follow(Api::all(client.clone()), &own, Change::Deployment),
@@ -88,6 +99,7 @@ pub(crate) struct ObjectCache {
     restricted: Mirror<bool>,
     pods: Mirror<CachedPod>,
     deployments: Mirror<CachedDeployment>,
+    older: Mirror<Option<usize>>,
     pub(crate) nodes: Mirror<CachedNode>,
     /// The UIDs of pods for which a pull began. Nothing waits for this list.
     pulls: Mirror<String>,
@@ -201,6 +213,7 @@ impl Worker {
             }
             Change::Pod(event) => self.seen.pods.take(event, observed::pod),
             Change::Deployment(event) => self.seen.deployments.take(event, observed::deployment),
+            Change::Older(event) => self.seen.older.take(event, observed::older_version),
             Change::Node(event) => self.seen.nodes.take(event, observed::node),
             Change::Pull(event) => self.seen.pulls.take(event, observed::pull),
             Change::Claimed(change) => self.seen.claimed.take(change),
@@ -213,6 +226,8 @@ impl Worker {
         self.adopt();
         self.tell();
         let mut pods = self.own_pods();
+        let restricted = self.shared.restricted.borrow().clone();
+        variants::follow_pod_security(&mut self.shared.orders(), &pods, &restricted);
         image_user::settle(&mut self.shared.orders(), &pods);
         let orders = self.work_on_claimed(&mut pods).await;
         let mut services: BTreeMap<ServiceName, BTreeMap<InstanceKey, Order>> = BTreeMap::new();
@@ -246,6 +261,22 @@ impl Worker {
                 self.failed.insert(service.clone(), last);
             }
             self.publish(&service, &orders, plan, failure.as_ref());
+        }
+    }
+
+    /// Adopts a previous agent's instances, also those whose pods were replaced since. Call it once, at the start.
+    pub(crate) fn adopt_instances(&self) {
+        let mut orders = self.shared.orders();
+        for deployment in self.seen.deployments.known.values() {
+            let Some(service) = &deployment.service else {
+                continue;
+            };
+            for ((number, epoch), version) in &deployment.instances {
+                orders.insert(
+                    service.slot(*number).at(*epoch),
+                    Order::Keep(version.clone()),
+                );
+            }
         }
     }
 
@@ -296,24 +327,42 @@ impl Worker {
         own: &[fleet::Pod],
     ) -> Plan {
         let key = format!("{}/{}", service.namespace, object_name(service));
+        let prefix = format!("{key}/");
+        let older = self.seen.older.known.range(prefix.clone()..);
+        let older = older.map_while(|(it, replicas)| Some((it.strip_prefix(&prefix)?, *replicas)));
+        let older = older.filter_map(|(version, replicas)| Some((version.to_owned(), replicas?)));
         let deployment = self.seen.deployments.known.get(&key);
         let deployment = deployment.map(|seen| fleet::Deployment {
             version: seen.version.clone(),
             replicas: seen.replicas,
             // Service b-c of application a has the same name as service c of a-b.
             is_ours: seen.service.as_ref() == Some(service),
-            is_untouched: self.actions.applied(&key) == Some(seen.generation),
+            applied: self.actions.applied(&key, seen.generation),
+            older: self.seen.older.is_complete.then(|| older.collect()),
             refusal: seen.refusal.clone(),
         });
-        let foreign = self.actions.is_foreign(&key).then(|| fleet::Deployment {
-            version: String::new(),
-            replicas: 0,
-            is_ours: false,
-            is_untouched: false,
-            refusal: None,
-        });
+        let foreign = self
+            .actions
+            .is_foreign(&key)
+            .then(fleet::Deployment::default);
         let mut plan = plan(service, orders, own, deployment.or(foreign).as_ref());
         plan.steps.extend(image_user::removals(orders, own));
+        // The next agent would revive an instance that the Deployment still lists.
+        let listing = self
+            .seen
+            .deployments
+            .known
+            .get(&key)
+            .filter(|_| !plan.steps.is_empty());
+        for (instance, _) in listing.iter().flat_map(|it| &it.instances) {
+            if let Some(standing) = plan
+                .standings
+                .get_mut(instance)
+                .filter(|it| it.state == State::Gone)
+            {
+                standing.state = State::Stopping;
+            }
+        }
         plan
     }
 
@@ -405,8 +454,8 @@ impl Worker {
         let namespaces = self.namespace_rules.apply(known, now.as_second());
         update(&self.shared.open, namespaces.open.clone());
         let none = Pods {
-            instances: BTreeMap::new(),
             namespaces: namespaces.cni_entries,
+            ..Pods::default()
         };
         let mut instances: BTreeMap<_, _> = capacity
             .keys()

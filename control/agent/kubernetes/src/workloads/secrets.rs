@@ -3,6 +3,8 @@
 //! Weft up to 0.2 applied over such a Secret and made the workload its owner. The field managers show that. It loses the
 //! owner and Weft's labels at once, and Weft's keys when the pods that read them go.
 
+use std::collections::BTreeMap;
+
 use k8s_openapi::{api::core::v1::Secret, apimachinery::pkg::apis::meta::v1::ManagedFieldsEntry};
 use kube::{
     Api, Client, Error, ResourceExt,
@@ -113,6 +115,12 @@ impl Secrets {
         }
     }
 
+    /// The values of a Secret that is Weft's own, base64.
+    pub(crate) async fn data(&self, name: &str) -> Result<BTreeMap<String, String>, Error> {
+        let own = self.find_as(name, Ownership::Own).await?;
+        Ok(serde_json::from_value(json!(own.and_then(|it| it.data))).unwrap_or_default())
+    }
+
     /// Applies `wanted` if the Secret is Weft's own.
     pub(crate) async fn put(&self, wanted: &Value) -> Result<(), Error> {
         if self.check(wanted).await? == Ownership::Own {
@@ -121,13 +129,13 @@ impl Secrets {
         Ok(())
     }
 
-    async fn shared(&self, name: &str) -> Result<Option<Secret>, Error> {
+    async fn find_as(&self, name: &str, ownership: Ownership) -> Result<Option<Secret>, Error> {
         let found = match find(&self.api, name).await {
             // An admission policy that protects the Secret must not hold up the service of that name.
             Err(Error::Api(status)) if matches!(status.code, 400 | 403 | 422) => None,
             found => found?,
         };
-        Ok(found.filter(|it| Ownership::of(it) == Ownership::Shared))
+        Ok(found.filter(|it| Ownership::of(it) == ownership))
     }
 
     async fn amend(&self, found: &Secret, mut patch: Value) -> Result<(), Error> {
@@ -142,7 +150,7 @@ impl Secrets {
     /// Takes Weft's labels and owner off the Secret `name` and its login, if a user made them.
     pub(crate) async fn give_back(&self, name: &str) -> Result<(), Error> {
         for name in [name, &login_name(name)] {
-            let Some(found) = self.shared(name).await? else {
+            let Some(found) = self.find_as(name, Ownership::Shared).await? else {
                 continue;
             };
             let mut owners = found.owner_references().to_vec();
@@ -172,7 +180,7 @@ impl Secrets {
     pub(crate) async fn release(&self, name: &str) -> Result<(), Error> {
         self.give_back(name).await?;
         if let Some(found) = self
-            .shared(name)
+            .find_as(name, Ownership::Shared)
             .await?
             .filter(|it| it.immutable != Some(true))
         {

@@ -33,6 +33,7 @@ pub(crate) struct SetState {
 }
 
 #[derive(Clone, Debug, PartialEq)]
+#[expect(clippy::large_enum_variant, reason = "most steps are the large one")]
 pub(crate) enum SlotStep {
     /// Provides the claims, the StatefulSet and its Secrets.
     Apply(Manifest),

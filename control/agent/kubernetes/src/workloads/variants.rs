@@ -1,17 +1,21 @@
 //! The manifests that one order can become, and the choice among them.
 //!
 //! Any change of a pod template replaces its pods. So an instance keeps the template that it runs, through an upgrade of
-//! Weft and through a change of its namespace's labels.
+//! Weft and through a change of its namespace's labels. Only a pod that the namespace refuses gets another.
 
-use std::collections::BTreeMap;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use control_model::{
     assignment::Run,
     name::{InstanceId, ServiceName},
 };
 
+use super::image_user::refused_user;
 use crate::{
-    fleet::{self, Order},
+    fleet::{self, Order, Pod},
     manifest::{Attach, Manifest, Profile},
 };
 
@@ -78,7 +82,42 @@ impl Variants {
             let mut followed = siblings.filter_map(|(_, order)| run_by(order));
             followed.next().unwrap_or(&self.non_root)
         });
-        fleet::choose(orders, id, variant.plain.clone(), variant.pinned.clone())
+        let other = if variant.plain.is_restricted {
+            &self.non_root
+        } else {
+            &self.restricted
+        };
+        let [mut chosen, other] = [variant, other]
+            .map(|it| fleet::choose(orders, id, it.plain.clone(), it.pinned.clone()));
+        chosen.counterpart = Some(Arc::new(other));
+        chosen
+    }
+}
+
+/// Gives an instance the template for its namespace's present Pod Security, if its own leaves it without a pod that runs.
+pub(crate) fn follow_pod_security(
+    orders: &mut BTreeMap<InstanceId, Order>,
+    pods: &BTreeMap<ServiceName, Vec<Pod>>,
+    restricted: &BTreeSet<String>,
+) {
+    for (id, order) in orders {
+        let (Order::Run(manifest), Ok(service)) = (order, id.service.parse::<ServiceName>()) else {
+            continue;
+        };
+        let all = pods.get(&service).into_iter().flatten();
+        let mut own = all.filter(|it| it.instance == Some((id.instance, id.epoch)) && !it.leaves);
+        let is_stuck = match (
+            manifest.is_restricted,
+            restricted.contains(service.namespace.as_str()),
+        ) {
+            (false, true) => own.next().is_none(),
+            (true, false) => own.any(|it| refused_user(it).is_some()),
+            _ => false,
+        };
+        if let Some(other) = manifest.counterpart.take_if(|_| is_stuck) {
+            let before = std::mem::replace(manifest, Arc::unwrap_or_clone(other));
+            manifest.counterpart = Some(Arc::new(before));
+        }
     }
 }
 
@@ -101,6 +140,36 @@ mod tests {
             let deployment = manifest.deployment(&service, 1);
             let lifecycle = &deployment["spec"]["template"]["spec"]["containers"][0]["lifecycle"];
             assert_eq!(lifecycle["preStop"]["sleep"]["seconds"], seconds);
+        }
+    }
+
+    #[test]
+    fn an_instance_that_loses_its_pod_gets_a_template_that_its_namespace_admits() {
+        let service: ServiceName = "shop/web/front".parse().unwrap();
+        let id = service.slot(0).at(1);
+        let variants = Variants::of(&service, &run(), &Attach::Chained).unwrap();
+        let manifest = variants.choose(&BTreeMap::new(), &id, Profile::Standard);
+        let mut orders = BTreeMap::from([(id.clone(), Order::Run(manifest))]);
+        let as_root = "CreateContainerConfigError: image will run as root";
+        for (namespace, reason, is_restricted) in [
+            ("shop", Some(""), false),
+            ("bank", None, false),
+            ("shop", None, true),
+            ("shop", Some(as_root), true),
+            ("bank", Some(""), true),
+            ("bank", Some(as_root), false),
+        ] {
+            let pod = reason.map(|it| Pod {
+                instance: Some((0, 1)),
+                reason: it.to_owned(),
+                ..fleet::tests::pod(0)
+            });
+            let pods = [(service.clone(), Vec::from_iter(pod))].into();
+            follow_pod_security(&mut orders, &pods, &[namespace.to_owned()].into());
+            assert!(
+                matches!(&orders[&id], Order::Run(it) if it.is_restricted == is_restricted),
+                "{namespace} {reason:?}"
+            );
         }
     }
 
@@ -130,7 +199,11 @@ mod tests {
         ] {
             let order = running.map(|(at, profile)| (id(at), Order::Keep(of(profile).version)));
             let manifest = variants.choose(&order.into_iter().collect(), &id(0), wanted);
-            assert_eq!(manifest, of(chosen), "{running:?} in {wanted:?}");
+            assert_eq!(
+                manifest.version,
+                of(chosen).version,
+                "{running:?} in {wanted:?}"
+            );
         }
     }
 }

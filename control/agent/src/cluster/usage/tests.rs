@@ -105,6 +105,7 @@ fn usage_of(nodes: impl IntoIterator<Item = Node>, now: Instant) -> Usage {
             any_port: false,
             holds: false,
             keeps_outliers: false,
+            is_exported_here: false,
             members: Vec::new(),
             callers: None,
         }],

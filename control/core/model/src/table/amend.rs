@@ -10,6 +10,8 @@
 //! The cluster decides where its instances are and whether they are ready. The leads decide which copy of a slot takes
 //! traffic, and who may call whom. An amended table keeps its revision, and never contradicts a decision in it: a node's
 //! acknowledgement means the same as without the amendment.
+//!
+//! An agent that has no tables from the leads amends those that its nodes hand back ([`amend_recovered`]).
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -17,7 +19,10 @@ use std::{
     sync::Arc,
 };
 
-use netmanager_table::{Backend, BackendState, Callers, Peer, Service, Table, ingress::Labels};
+use netmanager_table::{
+    Backend, BackendState, Callers, Peer, Service, Table,
+    ingress::{Ingress, IngressPolicy, Labels},
+};
 
 use super::{
     Health, groups, keeps_connections,
@@ -72,6 +77,8 @@ pub struct LocalNode {
 #[derive(Clone, Debug, Default)]
 pub struct LocalPods {
     pub exports: BTreeMap<ServiceName, Export>,
+    /// The NetworkPolicies of instances, by service; `None` until they are known.
+    pub ingress: Option<BTreeMap<String, Ingress>>,
     /// The nodes with pods that are no instances, by namespace.
     pub clients: BTreeMap<Name, BTreeSet<Atom>>,
     /// The nodes whose pods are not known.
@@ -92,22 +99,14 @@ pub fn amend(
     state: &LocalState,
     pods: &LocalPods,
 ) -> Tables {
-    let local = LocalCluster::new(from_leads, assignments, state, pods);
-    let mut tables = from_leads.clone();
-    tables.retain(|node, _| state.nodes.contains_key(node));
-    local.carry_links(&mut tables);
-    for (node, table) in &mut tables {
-        for at in 0..table.services.len() {
-            if let Some(callers) = local.isolated(node, &table.services[at]) {
-                Arc::make_mut(table).services[at].callers = Some(callers);
-            }
-            if let Some(backends) = local.backends(table, &table.services[at]) {
-                Arc::make_mut(table).services[at].backends = backends;
-            }
-        }
-    }
-    local.connect(&mut tables);
-    tables
+    LocalCluster::new(from_leads, Some(assignments), state, pods).amend(from_leads)
+}
+
+/// The same from the nodes' own last tables, without assignments. No node's word gives another node a backend or a peer
+/// outside the cluster.
+#[must_use]
+pub fn amend_recovered(from_nodes: &Tables, state: &LocalState, pods: &LocalPods) -> Tables {
+    LocalCluster::new(from_nodes, None, state, pods).amend(from_nodes)
 }
 
 /// A caller on a node, as [`Callers`] names it.
@@ -128,15 +127,17 @@ struct LocalCluster<'a> {
     assignments: BTreeMap<&'a InstanceId, &'a Assignment>,
     instances: BTreeMap<&'a str, Vec<&'a InstanceReport>>,
     exports: BTreeMap<String, &'a Export>,
+    is_recovered: bool,
 }
 
 impl<'a> LocalCluster<'a> {
     fn new(
         tables: &'a Tables,
-        assignments: &'a [Assignment],
+        assignments: Option<&'a [Assignment]>,
         state: &'a LocalState,
         pods: &'a LocalPods,
     ) -> Self {
+        let (is_recovered, assignments) = (assignments.is_none(), assignments.unwrap_or_default());
         // The table of a node that has left the cluster is current for as long as the leads list it as a peer.
         let is_current = |node: &str, table: &Table| {
             let members = state.nodes.keys().filter_map(|it| tables.get(it));
@@ -148,27 +149,62 @@ impl<'a> LocalCluster<'a> {
         sources.sort_by_key(|(_, table)| table.revision);
         let numbers = sources.iter().map(|(node, it)| (*node, it.node.number));
         let mut instances: BTreeMap<_, Vec<_>> = BTreeMap::new();
-        for instance in &state.instances {
+        let numbers: BTreeMap<_, _> = numbers.collect();
+        // Nodes hand their tables back one by one.
+        let is_placed = |it: &&InstanceReport| {
+            !is_recovered || it.node.is_empty() || numbers.contains_key(&*it.node)
+        };
+        for instance in state.instances.iter().filter(is_placed) {
             let service = instances.entry(&*instance.id.service).or_default();
             service.push(instance);
         }
         let mut local = Self {
             state,
             pods,
-            numbers: numbers.collect(),
+            numbers,
             sources,
             assignments: assignments.iter().map(|it| (&it.id, it)).collect(),
             instances,
             exports: BTreeMap::new(),
+            is_recovered,
         };
-        // The leads may have refused an export, and its name may be another cluster's. A listed pod proves that they
-        // took it.
+        // The leads may have refused an export, and its name may be another cluster's. Those of 0.3 show only by
+        // a listed pod that they took it.
         let own: BTreeSet<u32> = local.numbers.values().copied().collect();
-        let is_own = |it: &&Service| it.backends.iter().any(|it| own.contains(&it.node));
+        let is_own = |it: &&Service| {
+            it.is_exported_here || it.backends.iter().any(|it| own.contains(&it.node))
+        };
         let taken: BTreeSet<&String> = local.services().filter(is_own).map(|it| &it.name).collect();
         let exports = pods.exports.iter().map(|(name, it)| (name.to_string(), it));
         local.exports = exports.filter(|(name, _)| taken.contains(name)).collect();
         local
+    }
+
+    fn amend(&self, tables: &Tables) -> Tables {
+        let mut tables = tables.clone();
+        tables.retain(|node, _| self.state.nodes.contains_key(node));
+        self.carry_links(&mut tables);
+        let listed = self
+            .numbers
+            .iter()
+            .filter(|(node, _)| !self.pods.unlisted.contains(**node));
+        let listed = listed.map(|(_, number)| *number).collect();
+        for (node, table) in &mut tables {
+            for at in 0..table.services.len() {
+                if let Some(backends) = self.backends(table, &table.services[at]) {
+                    Arc::make_mut(table).services[at].backends = backends;
+                }
+                if let Some(callers) = self.isolated(node, &table.services[at], &listed) {
+                    Arc::make_mut(table).services[at].callers = Some(callers);
+                }
+            }
+        }
+        self.connect(&mut tables);
+        tables
+    }
+
+    fn is_assigned(&self, instance: &InstanceReport) -> bool {
+        self.is_recovered || self.assignments.contains_key(&instance.id)
     }
 
     fn services(&self) -> impl Iterator<Item = &'a Service> {
@@ -179,7 +215,7 @@ impl<'a> LocalCluster<'a> {
     fn callers(&self) -> BTreeSet<(&'a str, Caller<'a>)> {
         let mut callers = BTreeSet::new();
         let instances = self.state.instances.iter();
-        for instance in instances.filter(|it| self.assignments.contains_key(&it.id)) {
+        for instance in instances.filter(|it| self.is_assigned(it)) {
             let (node, service) = (&*instance.node, &*instance.id.service);
             let namespace = service.split('/').next().unwrap_or_default();
             let earlier = instance.terminating.iter().map(|pod| &*pod.node);
@@ -209,28 +245,81 @@ impl<'a> LocalCluster<'a> {
             let (Some(table), Some(callees)) = (tables.get_mut(node), callees.get(&caller)) else {
                 continue;
             };
-            for callee in callees.values() {
-                caller.admit(table, callee);
+            if !self.is_recovered {
+                callees.values().for_each(|it| caller.admit(table, it));
+            } else if !table
+                .services
+                .iter()
+                .flat_map(|it| &it.callers)
+                .flat_map(Caller::all)
+                .any(|it| it == caller)
+            {
+                // Another node's table may be older than this one, and so adds nothing to a caller that is known here.
+                for callee in callees.values().filter_map(|it| self.own_part(it)) {
+                    caller.admit(table, &callee);
+                }
             }
         }
     }
 
-    /// The callers of a service with isolated backends, with the labels of the node's pods. The cluster's own policies
-    /// count at once, as its own pods do.
-    fn isolated(&self, node: &str, service: &Service) -> Option<Callers> {
-        let own = || {
+    /// A service of this cluster, with only the backends whose addresses the amendment will replace.
+    fn own_part(&self, service: &Service) -> Option<Service> {
+        let instances = self.instances.get(&*service.name);
+        (instances.is_some() || self.exports.contains_key(&service.name)).then(|| {
+            let known = BTreeSet::from_iter(
+                instances
+                    .into_iter()
+                    .flatten()
+                    .map(|it| (it.id.instance, it.id.epoch)),
+            );
+            let mut own = service.clone();
+            own.backends
+                .retain(|it| known.contains(&(it.instance, it.epoch)));
+            own.members.clear();
+            own
+        })
+    }
+
+    /// The policies of one of the cluster's backends, if they are known.
+    fn own_policies(&self, service: &Service, backend: &Backend) -> Option<Vec<&'a IngressPolicy>> {
+        let owner = groups::owner(service, backend);
+        if let Some(export) = self.exports.get(owner) {
+            return Some(export.policies_of(backend.addr6));
+        }
+        self.instances.get(&**owner)?;
+        let ingress = self.pods.ingress.as_ref()?.get(owner);
+        Some(ingress.map_or(Vec::new(), |it| it.policies_of(backend.addr6)))
+    }
+
+    /// The callers of a service with isolated backends, with the labels of the node's pods. The policies of the pods on the
+    /// `listed` nodes count at once, as those pods do.
+    fn isolated(&self, node: &str, service: &Service, listed: &BTreeSet<u32>) -> Option<Callers> {
+        let has_own = |name: &String| {
             self.exports
-                .get(&service.name)
-                .into_iter()
-                .flat_map(|it| &it.ingress)
+                .get(name)
+                .is_some_and(|it| !it.ingress.is_empty())
+                || self
+                    .pods
+                    .ingress
+                    .as_ref()
+                    .is_some_and(|it| it.contains_key(name))
         };
-        let callers = service
-            .callers
-            .as_ref()
-            .filter(|it| it.isolation.is_some() || own().next().is_some())?;
-        let mut callers = callers.clone().isolated(own());
-        let isolation = callers.isolation.as_mut()?;
+        let before = service.isolation();
+        if before.is_none() && !service.members.iter().chain([&service.name]).any(has_own) {
+            return None;
+        }
+        let mut callers = service.isolated_callers(|backend| {
+            let own = listed
+                .get(&backend.node)
+                .and_then(|_| self.own_policies(service, backend));
+            own.or_else(|| Some(before?.ingress.policies_of(backend.addr6)))
+                .unwrap_or_default()
+        })?;
+        let Some(isolation) = &mut callers.isolation else {
+            return Some(callers);
+        };
         let rules = isolation
+            .ingress
             .policies
             .iter()
             .flatten()
@@ -334,7 +423,7 @@ impl<'a> LocalCluster<'a> {
         let mut own = BTreeMap::new();
         for instance in instances.into_iter().flatten() {
             slots.insert(instance.id.instance);
-            if !self.assignments.contains_key(&instance.id) {
+            if !self.is_assigned(instance) {
                 continue;
             }
             for pod in &instance.terminating {
@@ -379,11 +468,19 @@ impl<'a> LocalCluster<'a> {
                 };
                 (state, known.ports.clone())
             }
+            (None, _)
+                if listed
+                    .range((slot, 0)..=(slot, u64::MAX))
+                    .any(|(_, it)| is_live(it)) =>
+            {
+                return None;
+            }
+            // Its NetworkPolicies are not known yet.
+            (None, _) if self.pods.ingress.is_none() && !self.pods.labels.is_empty() => {
+                return None;
+            }
+            (None, None) if self.is_recovered => (BindingState::Active, None),
             (None, Some((Want::Run(run), true))) => {
-                let mut copies = listed.range((slot, 0)..=(slot, u64::MAX));
-                if copies.any(|(_, it)| is_live(it)) {
-                    return None;
-                }
                 let ports = ports::if_other(unnamed_ports(&run.ports), &service.ports);
                 (BindingState::Active, ports)
             }
@@ -435,7 +532,9 @@ impl<'a> LocalCluster<'a> {
                 missing.remove(&peer.number);
             }
             for peer in missing.iter().filter_map(|number| known.get(number)) {
-                Arc::make_mut(table).peers.push((*peer).clone());
+                if !self.is_recovered || tunnels.contains_key(&peer.number) {
+                    Arc::make_mut(table).peers.push((*peer).clone());
+                }
             }
             for at in 0..table.peers.len() {
                 let peer = &table.peers[at];
@@ -469,11 +568,9 @@ impl<'a> Caller<'a> {
         }
         let services = &mut Arc::make_mut(table).services;
         let at = known.unwrap_or_else(|| {
-            let policies = callee.callers.iter().flat_map(Callers::policies);
-            services.push(Service {
-                callers: Some(Callers::default().isolated(policies)),
-                ..callee.clone()
-            });
+            let mut callee = callee.clone();
+            *callee.callers.get_or_insert_default().linked_mut() = Callers::default();
+            services.push(callee);
             services.len() - 1
         });
         let callers = services[at].callers.get_or_insert_default().linked_mut();

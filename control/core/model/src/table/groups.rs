@@ -35,3 +35,12 @@ pub fn merge(group: &Service, members: impl Iterator<Item = Vec<Backend>>) -> Ve
         .filter(|it| it.instance < MAX_REPLICAS);
     own.cloned().chain(each).collect()
 }
+
+/// The name of the service whose instance a backend is.
+#[must_use]
+pub fn owner<'a>(service: &'a Service, backend: &Backend) -> &'a String {
+    let member = (backend.instance / MAX_REPLICAS).checked_sub(1);
+    member
+        .and_then(|it| service.members.get(it as usize))
+        .unwrap_or(&service.name)
+}

@@ -95,6 +95,9 @@ impl KnowledgeBase {
         if !self.supports(Feature::Multicluster) {
             new.declared.clear_multicluster();
         }
+        if !self.supports(Feature::ImportAddresses) {
+            new.declared.earlier_policies.clear();
+        }
         new.security = std::mem::take(&mut self.security).after(&backup.security);
         let incarnation = |kb: &Self| kb.mesh.as_ref().map_or(0, |mesh| mesh.incarnation);
         let (now, then) = (incarnation(self), incarnation(backup));

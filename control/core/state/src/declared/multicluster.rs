@@ -18,6 +18,7 @@ use control_model::{
     declared::{
         Import, ImportEndpoint, ImportSource, MAX_NAMED_PODS, ServiceExport, ServicePort, Vip,
     },
+    goal::PolicyName,
     name::{Name, ServiceName},
 };
 use serde::{Deserialize, Serialize};
@@ -86,6 +87,27 @@ impl Declared {
         let mut parts: Vec<_> = parts.collect();
         parts.sort_by_key(|(_, it)| it.created_s);
         parts
+    }
+
+    /// The policy of the address of a service's import, if it has one.
+    pub(super) fn import_policy(&self, service: &ServiceName) -> Option<PolicyName> {
+        Some(self.service_exports(service).first()?.1.policy())
+    }
+
+    /// Sets the policies that a service's import has had. They end with the import.
+    pub(super) fn keep_addresses(
+        &mut self,
+        service: &ServiceName,
+        policies: impl Iterator<Item = PolicyName>,
+    ) {
+        let present = self.import_policy(service);
+        let earlier: BTreeSet<_> = policies
+            .filter(|it| present.is_some_and(|own| own != *it))
+            .collect();
+        match earlier.is_empty() {
+            true => self.earlier_policies.remove(service),
+            false => self.earlier_policies.insert(service.clone(), earlier),
+        };
     }
 
     /// True if all of a service's exports ask for it. One cluster must not open the ports of another's pods.

@@ -5,7 +5,7 @@ use control_model::{
     declared::{Export, ExportedPod},
     goal::PolicyName,
     report::{EndpointFact, InstanceReport, Phase, Report, TerminatingPod},
-    table::amend::{LocalPods, LocalState, Tables, amend},
+    table::amend::{LocalPods, LocalState, Tables, amend, amend_recovered},
 };
 use control_planner::world::World;
 use control_state::{
@@ -335,14 +335,13 @@ fn replaced_pods_serve_and_call_an_export_that_the_leads_took() {
         }],
         ..Export::default()
     };
-    // The exporting cluster, and the endpoint that the edge's callers reach.
-    for (exporter, reached) in [("edge", 8), ("fog", 7)] {
+    // The exporting cluster, its number of pods, and the endpoint that the edge's callers reach.
+    for (exporter, count, reached) in [("edge", 1, 8), ("edge", 0, 8), ("fog", 1, 7)] {
+        let mut heard = export("n1", 7);
+        heard.pods.truncate(count);
         let mut world = running(&GOAL.replace("site }", "site, namespace: other }"));
         for (cluster, declaration) in [
-            (
-                exporter,
-                Declaration::Export(cart.clone(), Some(export("n1", 7))),
-            ),
+            (exporter, Declaration::Export(cart.clone(), Some(heard))),
             (
                 "edge",
                 Declaration::Clients(name("default"), ["n1".into()].into()),
@@ -366,6 +365,12 @@ fn replaced_pods_serve_and_call_an_export_that_the_leads_took() {
         assert_eq!(callers.as_ref().unwrap().namespaces, ["default"]);
         let endpoints: Vec<_> = backends.iter().map(|it| it.addr6.segments()[7]).collect();
         assert_eq!(endpoints, [reached], "exported by {exporter}");
+        let recovered = &amend_recovered(&edge.tables, &edge.state, &edge.pods)["n2"];
+        assert_eq!(
+            recovered == table,
+            exporter == "edge",
+            "a node vouches for no other cluster"
+        );
 
         // The first pod has only left the Service.
         edge.pods.running = [export("n1", 7).pods[0].endpoint.addr6].into();
@@ -373,7 +378,7 @@ fn replaced_pods_serve_and_call_an_export_that_the_leads_took() {
         let backends = table.services.iter().flat_map(|it| &it.backends);
         let first = backends.filter(|it| edge.pods.running.contains(&it.addr6));
         let drains = first.map(|it| it.state == BackendState::Draining);
-        assert!(drains.eq([exporter == "edge"]), "{table:?}");
+        assert!(drains.eq(vec![exporter == "edge"; count]), "{table:?}");
     }
 }
 
@@ -405,4 +410,30 @@ fn a_hold_stays_when_the_agent_drops_the_stopped_instance() {
     edge.instance(WEB).phase = Phase::Stopped;
     assert_eq!(edge.backends(WEB), []);
     assert!(edge.amended()[&edge.instance(CLIENT).node].services[0].holds);
+}
+
+#[test]
+fn a_new_agent_without_leads_follows_its_instances_by_the_tables_of_its_nodes() {
+    let mut world = running(GOAL);
+    let mut before = Edge::of(&world);
+    before.instance(WEB).phase = Phase::Starting;
+    restart(&mut world, WEB, other);
+    restart(&mut world, CLIENT, other);
+    world.run(1);
+    let mut heard = Edge::of(&world);
+    let node = heard.instance(CLIENT).node.clone();
+    let recovered = amend_recovered(&before.amended(), &heard.state, &heard.pods);
+    assert_eq!(recovered[&node].services, heard.tables[&node].services);
+}
+
+#[test]
+fn the_first_table_that_is_handed_back_keeps_the_backends_of_the_other_nodes() {
+    let mut edge = Edge::of(&running(GOAL));
+    let node = edge.instance(CLIENT).node.clone();
+    edge.instance(WEB).node = other(&node).to_owned();
+    edge.tables.retain(|it, _| *it == node);
+    assert_eq!(
+        amend_recovered(&edge.tables, &edge.state, &edge.pods),
+        edge.tables
+    );
 }

@@ -254,3 +254,61 @@ fn terminating_pods_take_calls_only_while_no_cluster_has_a_ready_one() {
         [BackendState::Ready, BackendState::Draining]
     );
 }
+
+/// The number of policies that bind each backend.
+fn policy_counts(service: &netmanager_table::Service) -> Vec<usize> {
+    let count = |it: &Backend| {
+        service
+            .isolation()
+            .map_or(0, |own| own.ingress.policies_of(it.addr6).len())
+    };
+    service.backends.iter().map(count).collect()
+}
+
+#[test]
+fn a_policy_binds_only_the_pods_of_its_own_cluster() {
+    let mut world = world();
+    export(&mut world, "cloud", 80).unwrap();
+    export(&mut world, "fog", 80).unwrap();
+    attach(&mut world, "shop", &["n2"]);
+    edit(&mut world, "fog", |it| it.ingress = [[].into()].into());
+    assert_eq!(policy_counts(&table(&world).services[0]), [0, 1]);
+}
+
+#[test]
+fn the_policy_of_an_instance_also_holds_behind_a_name_over_several_services() {
+    let mut world = world();
+    world
+        .apply(
+            "
+apiVersion: weft.dev/v1alpha1
+kind: MeshApplication
+metadata: { name: site, namespace: shop }
+spec:
+  grants: [{ toNamespace: shop }]
+  services:
+    - { name: web, command: [web], ports: [{ name: http, port: 80 }], constraints: { tier: [fog] } }
+    - { name: any, backends: [web] }
+",
+        )
+        .unwrap();
+    world.settle();
+    attach(&mut world, "shop", &["n2"]);
+    let deny = netmanager_table::ingress::Ingress::of([(None, vec![[].into()])].into_iter());
+    for (cluster, ingress, count) in [
+        ("cloud", Some(&deny), 0),
+        ("fog", Some(&deny), 1),
+        ("fog", None, 0),
+    ] {
+        declare(
+            &mut world,
+            cluster,
+            Declaration::Ingress(service("shop/site/web"), ingress.cloned()),
+        )
+        .unwrap();
+        assert_eq!(
+            Vec::from_iter(table(&world).services.iter().map(policy_counts)),
+            [[count]; 2]
+        );
+    }
+}

@@ -27,6 +27,7 @@ use super::{Sender, send};
 
 mod exports;
 mod goals;
+mod ingress;
 mod named_pods;
 mod status;
 
@@ -137,6 +138,7 @@ pub(super) async fn keep(
             let elected = (inbox.exports.as_ref()).and_then(|it| status::compare(&mut round, it));
             let addresses = inbox.exports.map(|it| {
                 let mut addresses = exports::compare(&mut round, &it);
+                ingress::compare(&mut round, &it, &mut addresses);
                 if let Some(imports) = &imports {
                     let is_dropped = |service: &ServiceName| {
                         !imports.contains_key(service) && base.import(service, cluster).is_some()
@@ -222,7 +224,10 @@ async fn commit(
 /// Pods that come and go would push people's changes out of the audit log.
 fn is_audited(base: &KnowledgeBase, cluster: &Name, declaration: &Declaration) -> bool {
     match declaration {
-        Declaration::Clients(..) | Declaration::Notices(_) | Declaration::Elected(_) => false,
+        Declaration::Clients(..)
+        | Declaration::Ingress(..)
+        | Declaration::Notices(_)
+        | Declaration::Elected(_) => false,
         Declaration::Export(service, Some(export)) => {
             let known = base.declared.export(service, cluster);
             !known.is_some_and(|known| known.has_spec_of(export))

@@ -25,15 +25,27 @@ pub(super) fn policy(ingress: &Value) -> Value {
         "metadata": { "name": "guard", "namespace": "shop" }, "spec": { "podSelector": {}, "ingress": ingress } })
 }
 
-/// Needs the manual's nginx, and the pod `client`.
+/// Needs the manual's nginx and goal, and the pod `client`.
 pub(super) fn default_deny(bed: &Testbed) -> Result<()> {
     pods::with(&[(&bed.paris, &[policy(&json!([]))])], || {
-        bed.soon("a default deny in paris holds for berlin's callers", || {
-            refuses(
-                pods::answers(&bed.berlin, "client", "nginx-balanced"),
-                "refused",
-            )
-            .map(drop)
+        bed.soon(
+            "a default deny in paris leaves berlin's callers with berlin's pod",
+            || {
+                let answers = pods::answers(&bed.berlin, "client", "nginx-balanced")?;
+                ensure!(
+                    answers == pods::ready(&bed.berlin, "app=nginx", 1)?,
+                    "{answers:?} answer"
+                );
+                Ok(())
+            },
+        )?;
+        pods::with(&[(&bed.berlin, &[policy(&json!([]))])], || {
+            bed.soon("one in berlin too closes the Service and the goal", || {
+                for host in ["nginx-balanced", &load::address(bed, load::SITE)?] {
+                    refuses(pods::answers(&bed.berlin, "client", host), "refused")?;
+                }
+                Ok(())
+            })
         })
     })?;
     bed.soon("they get through without it", || {

@@ -2,10 +2,16 @@
 //!
 //! Namespaces and ports are resolved here, where the policy is. Pods' labels are compared on the callers' nodes.
 
-use std::collections::BTreeSet;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::Ipv6Addr,
+};
 
-use control_api::declared::{MAX_INGRESS_BYTES, limit_ingress};
-use control_model::{declared::Export, goal::Port, table::ports::unnamed_ports, text::listed};
+use control_api::declared::{Addresses, limit_ingress};
+use control_model::{
+    declared::Export, goal::Port, mover::is_reserved, name::ServiceName,
+    table::ports::unnamed_ports, text::listed,
+};
 use futures::{StreamExt, stream::BoxStream};
 use k8s_openapi::{
     api::networking::v1::{
@@ -16,22 +22,26 @@ use k8s_openapi::{
 use kube::{Api, Client, runtime::watcher::Event};
 use netmanager_api::table::{
     LabelSelector, Protocol,
-    ingress::{IngressPolicy, IngressRule, Ports},
+    ingress::{Ingress, IngressRule},
 };
 use serde_json::json;
 use weft_agent_driver::{AttachedPods, kubernetes_config::NetworkPolicies};
 
+use self::events::Translation;
 use crate::{
     api::writes::{Kind, Object, Op, Write},
     cluster::{
-        attach::{PodFacts, PodInventory},
+        attach::{PodFacts, PodInventory, SETTLE},
         observed::{Mirror, follow},
     },
     manifest::EGRESS,
 };
 
+mod events;
 #[cfg(test)]
 mod tests;
+
+const NAMESPACE_NAME: &str = "kubernetes.io/metadata.name";
 
 #[derive(Debug)]
 struct CachedPolicy {
@@ -49,8 +59,23 @@ pub(crate) struct Policies {
     all: Mirror<CachedPolicy>,
 }
 
-/// A pod with the Service's ports as it serves them.
-pub(super) type ServingPod<'a> = (&'a PodFacts, Vec<Port>);
+pub(super) struct ServingPod<'a> {
+    pub(super) facts: &'a PodFacts,
+    /// `None` until its node has listed it.
+    pub(super) address: Option<Ipv6Addr>,
+    /// The Service's ports as it serves them.
+    pub(super) ports: Vec<Port>,
+}
+
+impl<'a> ServingPod<'a> {
+    pub(super) fn of(facts: &'a PodFacts, ports: Vec<Port>, attached: &AttachedPods) -> Self {
+        Self {
+            facts,
+            address: facts.endpoint(attached).map(|it| it.addr6),
+            ports,
+        }
+    }
+}
 
 impl Policies {
     /// The changes, for ever. An older chart gives no right to them, which must not stop the agent.
@@ -113,46 +138,13 @@ impl Policies {
     ) -> Vec<Op> {
         let allowed = export.namespaces.iter().map(ToString::to_string);
         let allowed: BTreeSet<_> = allowed.chain([service.namespace.clone()]).collect();
-        let (mut names, mut unsupported, mut policies) =
-            (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
-        for backend in backends {
-            let mut isolated: Option<IngressPolicy> = None;
-            for policy in self.selecting(backend.0) {
-                let Some(rules) = &policy.ingress else {
-                    continue;
-                };
-                let (name, own) = (
-                    policy.object.name.as_str(),
-                    isolated.get_or_insert_default(),
-                );
-                names.insert(name);
-                for rule in rules {
-                    let ports = vip_ports(rule, backend, export);
-                    let mut callers =
-                        Vec::from_iter(is_open(rule.from.as_deref()).then(IngressRule::default));
-                    for peer in rule.from.iter().flatten() {
-                        match peer_rule(peer, &service.namespace, &allowed, residents) {
-                            Some(caller) => callers.push(caller),
-                            None => _ = unsupported.insert(name),
-                        }
-                    }
-                    let rules = callers.into_iter().map(|it| IngressRule {
-                        ports: ports.clone(),
-                        ..it
-                    });
-                    own.extend(rules.filter(|it| {
-                        it.ports != Some([].into()) && it.namespaces != Some([].into())
-                    }));
-                }
-            }
-            policies.insert(isolated.filter(|it| !it.contains(&IngressRule::default())));
-        }
-        let is_mixed = policies.len() > 1;
-        let policies: BTreeSet<_> = policies.into_iter().flatten().collect();
-        if policies.is_empty() {
+        let declared = export.is_headless().then(|| unnamed_ports(&export.ports));
+        let on_vips = |rule: IngressRule, pod: &ServingPod<'_>| {
+            rule.on_vips(&unnamed_ports(&pod.ports), declared.as_deref())
+        };
+        let Some(found) = self.translate(backends, Some(&allowed), residents, on_vips) else {
             return Vec::new();
-        }
-        let names = listed(names.into_iter());
+        };
         let hosts = if export.hosts {
             " and this cluster's nodes"
         } else {
@@ -164,33 +156,109 @@ impl Policies {
         );
         if self.mode == NetworkPolicies::Warn {
             let note = format!(
-                "NetworkPolicy {names} does not apply to its VIPs, which admit {all}, in every cluster: set the chart's networkPolicies=enforce"
+                "NetworkPolicy {} does not apply to its VIPs, which admit {all}, in every cluster: set the chart's networkPolicies=enforce",
+                found.names()
             );
             export.any_port = false;
             return vec![Op::Warn("NetworkPolicyBypassed", note)];
         }
-        export.ingress = policies;
-        let mut limits = Vec::new();
-        if limit_ingress(export) {
-            limits.push(format!("the rules of NetworkPolicy {names} exceed {} KiB, so its VIPs admit nobody: use fewer rules", MAX_INGRESS_BYTES >> 10));
+        let events = found.events("its pods in this cluster", &all, "");
+        (export.ingress, export.selection) = (found.ingress.policies, found.ingress.selection);
+        events
+    }
+
+    /// The policies of the pods of goal files, if they are enforced. Their events go to the policies. `answers` are the leads'.
+    pub(crate) fn of_goals(
+        &self,
+        residents: &PodInventory,
+        attached: &AttachedPods,
+        answers: &Addresses,
+        writes: &mut Vec<Write>,
+    ) -> BTreeMap<ServiceName, Ingress> {
+        let mut services: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        for pod in residents.pods.values() {
+            if let Some(service) = pod.service.as_ref().filter(|it| !is_reserved(it)) {
+                services.entry(service).or_default().push(ServingPod::of(
+                    pod,
+                    Vec::new(),
+                    attached,
+                ));
+            }
         }
-        if !unsupported.is_empty() {
-            limits.push(format!("an ipBlock of NetworkPolicy {} admits nobody to its VIPs, whose callers have addresses of the mesh: select them by namespace or labels", listed(unsupported.into_iter())));
+        let mut enforced = BTreeMap::new();
+        for (service, pods) in services {
+            let Some(found) = self.translate(&pods, None, residents, |rule, _| rule) else {
+                continue;
+            };
+            let policy = *found.policies.first().expect("some policy isolates a pod");
+            if self.mode != NetworkPolicies::EnforceAll {
+                let note = format!(
+                    "NetworkPolicy {} does not apply to the VIPs of {service}, which admit every caller with a link or grant: set the chart's networkPolicies=enforce-all",
+                    found.names()
+                );
+                writes.push(policy.write(Op::Warn("NetworkPolicyBypassed", note)));
+                continue;
+            }
+            let events = found.events(
+                &format!("the pods of {service} in this cluster"),
+                "all callers with a link or grant",
+                ", besides the links within its application",
+            );
+            writes.extend(events.into_iter().map(|it| policy.write(it)));
+            if !answers.contains_key(service) {
+                let note = format!(
+                    "no lead of Weft 0.4 or later confirms it for {service}, so it may not hold for callers in other clusters"
+                );
+                writes.push(policy.write(Op::Warn("NotConfirmed", note)).after(SETTLE));
+            }
+            enforced.insert(service.clone(), found.ingress);
         }
-        if is_mixed {
-            limits.push("its pods have different NetworkPolicies, and its VIPs admit only callers that all pods admit: give each kind of pod its own Service".to_owned());
+        enforced
+    }
+
+    /// `None` if no pod is isolated. `allowed` holds the callers' namespaces, if they are known.
+    fn translate(
+        &self,
+        pods: &[ServingPod<'_>],
+        allowed: Option<&BTreeSet<String>>,
+        residents: &PodInventory,
+        finish: impl Fn(IngressRule, &ServingPod<'_>) -> IngressRule,
+    ) -> Option<Translation<'_>> {
+        let (mut found, mut each) = (Translation::default(), Vec::new());
+        for pod in pods {
+            let mut isolated = None::<BTreeSet<_>>;
+            for policy in self.selecting(pod.facts) {
+                let Some(rules) = &policy.ingress else {
+                    continue;
+                };
+                found.policies.insert(&policy.object);
+                let own = isolated.get_or_insert_default();
+                for rule in rules {
+                    let mut callers =
+                        Vec::from_iter(is_open(rule.from.as_deref()).then(IngressRule::default));
+                    for peer in rule.from.iter().flatten() {
+                        match peer_rule(peer, &policy.object.namespace, allowed, residents) {
+                            Some(caller) => callers.push(caller),
+                            None => _ = found.with_ip_blocks.insert(&policy.object.name),
+                        }
+                    }
+                    let rules = callers
+                        .into_iter()
+                        .map(|it| finish(with_ports(it, rule, pod.facts), pod));
+                    own.extend(rules.filter(|it| {
+                        (it.ports != Some([].into()) || !it.pod_ports.is_empty())
+                            && it.namespaces != Some([].into())
+                    }));
+                }
+            }
+            let isolated = isolated.filter(|it| !it.contains(&IngressRule::default()));
+            found.has_open_pods |= isolated.is_none();
+            each.push((pod.address, Vec::from_iter(isolated)));
         }
-        let admitted: Vec<_> = export.ingress.iter().map(|it| describe(it, &all)).collect();
-        let note = format!(
-            "by NetworkPolicy {names}, in every cluster its VIPs admit {}",
-            admitted.join(", and of those ")
-        );
-        let limits = limits
-            .into_iter()
-            .map(|it| Op::Warn("NetworkPolicyStricter", it));
-        limits
-            .chain([Op::Inform("NetworkPolicyEnforced", note)])
-            .collect()
+        found.ingress = Ingress::of(each.into_iter());
+        found.is_too_large =
+            limit_ingress(&mut found.ingress.policies, &mut found.ingress.selection);
+        (!found.ingress.policies.is_empty()).then_some(found)
     }
 }
 
@@ -230,7 +298,7 @@ fn cached(policy: &NetworkPolicy) -> (String, CachedPolicy) {
 fn peer_rule(
     peer: &NetworkPolicyPeer,
     own: &str,
-    allowed: &BTreeSet<String>,
+    allowed: Option<&BTreeSet<String>>,
     residents: &PodInventory,
 ) -> Option<IngressRule> {
     peer.pod_selector
@@ -242,24 +310,34 @@ fn peer_rule(
         Some(namespace) => wanted.matches(&namespace.labels),
         // Only other clusters have it, so only its name is known.
         None => {
-            let key = "kubernetes.io/metadata.name";
-            wanted.keys().all(|it| it == key)
-                && wanted.matches(&[(key.to_owned(), (*name).clone())].into())
+            wanted.keys().all(|it| it == NAMESPACE_NAME)
+                && wanted.matches(&[(NAMESPACE_NAME.to_owned(), (*name).clone())].into())
         }
     };
+    let namespaces = match allowed {
+        Some(allowed) => allowed.iter().filter(is_selected).cloned().collect(),
+        None if peer.namespace_selector.is_none() => [own.to_owned()].into(),
+        None => residents
+            .namespaces
+            .keys()
+            .chain(wanted.values(NAMESPACE_NAME))
+            .filter(is_selected)
+            .cloned()
+            .collect(),
+    };
     Some(IngressRule {
-        namespaces: Some(allowed.iter().filter(is_selected).cloned().collect()),
+        namespaces: Some(namespaces),
         pods: selector(peer.pod_selector.as_ref())?,
-        ports: None,
+        ..IngressRule::default()
     })
 }
 
-/// The VIPs' ports that lead to a rule's ports of the pod.
-fn vip_ports(
+/// Narrows `callers` to a rule's ports of the pod.
+fn with_ports(
+    callers: IngressRule,
     rule: &NetworkPolicyIngressRule,
-    (pod, served): &ServingPod<'_>,
-    export: &Export,
-) -> Ports {
+    pod: &PodFacts,
+) -> IngressRule {
     let range = |it: &NetworkPolicyPort| {
         let protocol = it.protocol.as_deref().unwrap_or("TCP");
         let (first, last) = match &it.port {
@@ -273,60 +351,13 @@ fn vip_ports(
         let protocol: Protocol = serde_json::from_value(json!(protocol)).ok()?;
         Some((
             protocol,
-            u16::try_from(first).ok()?..=u16::try_from(last).ok()?,
+            u16::try_from(first).ok()?,
+            u16::try_from(last).ok()?,
         ))
     };
-    let (served, declared, mut ports) = (
-        unnamed_ports(served),
-        unnamed_ports(&export.ports),
-        BTreeSet::new(),
-    );
-    for (protocol, range) in rule
-        .ports
-        .as_ref()
-        .filter(|it| !it.is_empty())?
-        .iter()
-        .filter_map(range)
-    {
-        let within = served
-            .iter()
-            .filter(|it| it.protocol == protocol && range.contains(&it.target_port));
-        ports.extend(within.map(|it| (protocol, it.port)));
-        let single = (protocol, *range.start());
-        if export.is_headless()
-            && range.len() == 1
-            && declared.iter().all(|it| (it.protocol, it.port) != single)
-        {
-            ports.insert(single);
-        }
-    }
-    Some(ports)
-}
-
-fn describe(policy: &IngressPolicy, all: &str) -> String {
-    let rule = |rule: &IngressRule| {
-        let mut text = rule.namespaces.as_ref().map_or(all.to_owned(), |names| {
-            format!(
-                "pods of namespace {}",
-                listed(names.iter().map(String::as_str))
-            )
-        });
-        if !rule.pods.selects_all() {
-            text += &format!(" with {}", rule.pods);
-        }
-        if let Some(ports) = &rule.ports {
-            let ports = ports
-                .iter()
-                .map(|(protocol, port)| format!("{port}/{protocol:?}").to_uppercase());
-            text += &format!(" on port {}", Vec::from_iter(ports).join(", "));
-        }
-        text
-    };
-    match policy.is_empty() {
-        true => "nobody".to_owned(),
-        false => format!(
-            "only {}",
-            Vec::from_iter(policy.iter().map(rule)).join("; ")
-        ),
+    IngressRule {
+        ports: (!is_open(rule.ports.as_deref())).then(BTreeSet::new),
+        pod_ports: rule.ports.iter().flatten().filter_map(range).collect(),
+        ..callers
     }
 }

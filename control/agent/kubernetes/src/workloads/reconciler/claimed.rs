@@ -2,7 +2,10 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use control_model::name::{InstanceId, ServiceName};
+use control_model::{
+    mover::is_reserved,
+    name::{InstanceId, ServiceName},
+};
 use futures::{
     StreamExt,
     stream::{self, BoxStream},
@@ -147,6 +150,10 @@ impl ClaimedCache {
         let refusal = self.refusal(service, slot);
         if let Some(refusal) = refusal.filter(|_| standing.pod.is_none()) {
             refusal.clone_into(&mut standing.reason);
+            // A user waits for the move, and can try it again.
+            if is_reserved(service) && !slot.is_check {
+                standing.state = State::Refused;
+            }
         }
         let pending = slot.claims.iter().find_map(|claim| {
             let key = format!("{}/{}", service.namespace, claim.name);

@@ -129,3 +129,41 @@ fn a_group_with_an_older_lead_stores_no_service_export() {
     let stored = world.kb.declared.export(&service(WEB), &name("fog"));
     assert_eq!(stored.unwrap().multicluster, None);
 }
+
+#[test]
+fn an_imports_earlier_addresses_last_as_long_as_it_does() {
+    let mut world = world();
+    export(&mut world, "edge", 80).unwrap();
+    // The annotation in the edge keeps `balanced`.
+    for (cluster, has_affinity, vips) in [
+        ("cloud", Some(true), 2),
+        ("cloud", Some(false), 3),
+        ("fog", Some(false), 3),
+        ("cloud", None, 3),
+        ("fog", None, 1),
+    ] {
+        let export = has_affinity.map(|has_affinity| {
+            let spec = ServiceExport {
+                has_affinity,
+                traffic_distribution: Some("PreferClose".to_owned()),
+                ..ServiceExport::default()
+            };
+            Export {
+                policies: [spec.policy()].into(),
+                multicluster: Some(Box::new(spec)),
+                ..Export::default()
+            }
+        });
+        declare(
+            &mut world,
+            cluster,
+            Declaration::Export(service(WEB), export),
+        )
+        .unwrap();
+        assert_eq!(
+            world.kb.vips(&service(WEB)).len(),
+            vips,
+            "{cluster} {has_affinity:?}"
+        );
+    }
+}

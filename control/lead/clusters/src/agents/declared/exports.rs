@@ -178,7 +178,20 @@ fn declare(
         }
         confinement::is_own(base, cluster, pod)
     });
-    limit_ingress(&mut export);
+    limit_ingress(&mut export.ingress, &mut export.selection);
+    let selection = export.pods.iter().filter_map(|pod| {
+        let source = match unlisted.contains(&pod.node) {
+            true => known.filter(|it| it.ingress == export.ingress)?,
+            false => &export,
+        };
+        Some((
+            pod.endpoint.addr6,
+            source.selection.get(&pod.endpoint.addr6)?.clone(),
+        ))
+    });
+    export.selection = selection
+        .filter(|_| base.supports(Feature::PodPolicies))
+        .collect();
     let enforced = match !base.supports(Feature::NetworkPolicies) && export.clear_ingress() {
         true => Err(POLICIES_NEED_UPGRADE.to_owned()),
         false => Ok(()),

@@ -88,14 +88,8 @@ pub(super) fn working_routes(model: &Model, snapshot: &Snapshot) -> Vec<Route> {
         .collect()
 }
 
-/// Without leads a pod must start, but its node cannot get the table of a namespace that is new to it.
 pub(super) fn first_calls(model: &Model, routes: &[Route], calls: &Calls) -> Vec<Comparison> {
-    let routes: Vec<_> = routes
-        .iter()
-        .filter(|it| model.has_leads(it.from))
-        .cloned()
-        .collect();
-    failures("a new pod's first call is answered", model, &routes, calls)
+    failures("a new pod's first call is answered", model, routes, calls)
 }
 
 pub(super) fn loads(model: &Model, routes: &[Route], calls: &Calls) -> Vec<Comparison> {

@@ -1,4 +1,4 @@
-use netmanager_api::table::Callers;
+use netmanager_api::table::ingress;
 use serde_json::{Value, from_value};
 
 use super::*;
@@ -35,7 +35,11 @@ fn exported(mode: NetworkPolicies, specs: &Value) -> (Export, String) {
         namespaces: ["bank".parse().unwrap()].into(),
         ..Export::default()
     };
-    let backends = pods.each_ref().map(|it| (it, export.ports.clone()));
+    let backends = [0, 1].map(|it| ServingPod {
+        facts: &pods[it],
+        address: Some(Ipv6Addr::from_bits(it as u128)),
+        ports: export.ports.clone(),
+    });
     let events = policies.apply(
         &pods[0].object,
         &mut export,
@@ -45,9 +49,9 @@ fn exported(mode: NetworkPolicies, specs: &Value) -> (Export, String) {
     (export, format!("{events:?}"))
 }
 
-/// The ports of: shop's pod with `app=front`, another of shop, bank's with `app=front`, and a host.
+/// The stable pod's ports for: shop's pod with `app=front`, another of shop, bank's with `app=front`, and a host.
 fn admitted(export: &Export) -> String {
-    let isolation = Callers::default().isolated(&export.ingress).isolation;
+    let policies = export.policies_of(Ipv6Addr::from_bits(0));
     let ports = [
         ("shop", "front"),
         ("shop", "other"),
@@ -56,10 +60,7 @@ fn admitted(export: &Export) -> String {
     ]
     .map(|(namespace, app)| {
         let labels = [("app".to_owned(), app.to_owned())].into();
-        match isolation
-            .as_ref()
-            .and_then(|it| it.ports(namespace, Some(&labels)))
-        {
+        match ingress::admitted(&policies, namespace, Some(&labels)) {
             None => "all".to_owned(),
             Some(ports) if ports.is_empty() => "-".to_owned(),
             Some(ports) => Vec::from_iter(ports.iter().map(|it| it.1.to_string())).join(","),
@@ -69,7 +70,7 @@ fn admitted(export: &Export) -> String {
 }
 
 #[test]
-fn vips_admit_the_callers_that_the_policies_of_all_pods_admit() {
+fn a_pod_admits_the_callers_that_its_own_policies_admit() {
     let front = json!({ "matchLabels": { "app": "front" } });
     let bank = json!({ "matchLabels": { "kubernetes.io/metadata.name": "bank" } });
     let trusted =
@@ -130,8 +131,8 @@ fn vips_admit_the_callers_that_the_policies_of_all_pods_admit() {
         (on(json!({ "protocol": "UDP" })), "- - - -", "nobody"),
         (
             json!([{ "podSelector": { "matchLabels": { "track": "canary" } } }]),
-            "- - - -",
-            "different NetworkPolicies",
+            "all all all all",
+            "some of its pods in this cluster admit nobody",
         ),
         (
             from(
@@ -156,4 +157,39 @@ fn an_upgraded_installation_keeps_its_callers_and_warns() {
     let (export, events) = exported(NetworkPolicies::Warn, &json!([{}]));
     assert_eq!(admitted(&export), "all all all all");
     assert!(events.contains("NetworkPolicyBypassed"), "{events}");
+}
+
+#[test]
+fn a_default_deny_closes_the_pods_of_a_goal_or_is_named() {
+    let service: ServiceName = "shop/site/web".parse().unwrap();
+    let object = json!({ "metadata": { "namespace": "shop", "name": "deny", "labels": crate::manifest::labels(&service) } });
+    let mut residents = PodInventory::default();
+    residents.pods.insert(
+        String::new(),
+        PodFacts::of(&from_value(object.clone()).unwrap()).into(),
+    );
+    for (mode, is_closed) in [
+        (NetworkPolicies::Enforce, false),
+        (NetworkPolicies::EnforceAll, true),
+    ] {
+        let (mut policies, mut writes) = (
+            Policies {
+                mode,
+                ..Policies::default()
+            },
+            Vec::new(),
+        );
+        policies.take(Event::Apply(from_value(object.clone()).unwrap()));
+        let enforced = policies.of_goals(
+            &residents,
+            &AttachedPods::new(),
+            &Addresses::new(),
+            &mut writes,
+        );
+        assert_eq!(enforced.contains_key(&service), is_closed);
+        assert_eq!(
+            format!("{writes:?}").contains("NetworkPolicyBypassed"),
+            !is_closed
+        );
+    }
 }

@@ -1,0 +1,67 @@
+//! Delays the end of a Kubernetes pod's ADD until the table has its callees, so that its first call is not refused.
+
+use std::time::Duration;
+
+use netmanager_api::cni::{Reply, Request};
+use tokio::{sync::oneshot, time::Instant};
+
+use super::node::Node;
+use crate::socket::CniCall;
+
+/// A pod also starts without an agent or a lead. The plugin gives an ADD 10 s in all.
+const MAX_WAIT: Duration = Duration::from_secs(5);
+
+#[derive(Debug, Default)]
+pub(super) struct PendingStarts(Vec<Start>);
+
+#[derive(Debug)]
+struct Start {
+    uid: String,
+    deadline: Instant,
+    reply: oneshot::Sender<Reply>,
+}
+
+impl PendingStarts {
+    /// Handles a request. Its client may be gone: the result stays, and a retry finds it by its key.
+    pub(super) async fn answer(&mut self, node: &mut Node, (request, reply): CniCall) {
+        let deadline = Instant::now() + MAX_WAIT;
+        let uid = match &request {
+            Request::Activate { key, .. } => {
+                node.attachments.get(key).ok().map(|it| it.pod.uid.clone())
+            }
+            _ => None,
+        };
+        match (node.answer(request).await, uid) {
+            (Reply::Done, Some(uid)) if !uid.is_empty() => self.0.push(Start {
+                uid,
+                deadline,
+                reply,
+            }),
+            (answer, _) => _ = reply.send(answer),
+        }
+    }
+
+    /// Lets the pods go on that the agent has admitted, or whose time is up. Admissions count only once the tables that came
+    /// before them are applied.
+    pub(super) fn release(&mut self, node: &Node, queued_tables: usize) {
+        let is_admitted = |start: &Start| match &node.pods {
+            Some(pods) => pods
+                .admitted
+                .as_ref()
+                .is_none_or(|it| queued_tables == 0 && it.contains(&start.uid)),
+            None => node.parts.settings.enrolment.is_none(),
+        };
+        for start in self
+            .0
+            .extract_if(.., |it| is_admitted(it) || Instant::now() >= it.deadline)
+        {
+            if !is_admitted(&start) {
+                tracing::warn!(
+                    pod = start.uid,
+                    "a pod starts before the agent has confirmed its table: its first calls may be refused"
+                );
+            }
+            let _ = start.reply.send(Reply::Done);
+        }
+    }
+}
