@@ -347,6 +347,12 @@ impl Node {
         self.known.applied.is_some() && self.away_since(now).is_none_or(is_recent)
     }
 
+    /// True while it is away, but its kernel may still forward.
+    #[must_use]
+    pub fn is_detached(&self, now: Instant) -> bool {
+        self.standing(now) != NodeAvailability::Ready && self.may_have_callers(now)
+    }
+
     /// The start of its absence, for fencing. A node that is merely expected does not count as back.
     #[must_use]
     pub fn away_since(&self, now: Instant) -> Option<Instant> {

@@ -304,7 +304,9 @@ impl View<'_> {
             };
             let away = node.away_since(self.now).zip(self.lease);
             let fence = away.map(|(since, lease)| since + lease);
-            let times = [node.deadline(), back, fence].into_iter();
+            let detached = node.away_since(self.now).filter(|_| self.has_scheduler);
+            let lost = detached.map(|since| since + DETACHED_GRACE);
+            let times = [node.deadline(), back, fence, lost].into_iter();
             times.chain(node.host_deadlines(self.now))
         });
         let instances = self

@@ -125,6 +125,7 @@ fn node_report(view: &View<'_>, node: &Node) -> NodeReport {
         is_unheard: hello.is_none() && !node.is_shut_out,
         host: HostFacts {
             spreads: view.strategy == NodeStrategy::Spread && !view.has_scheduler,
+            is_detached: view.has_scheduler && node.is_detached(view.now),
             table_failure: node.measured.table_failure.clone(),
             ..node.host.clone()
         },

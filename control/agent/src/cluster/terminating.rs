@@ -77,7 +77,7 @@ impl Terminations {
     }
 }
 
-/// The endpoints of `pods` on ready nodes. A lost node closes no connections.
+/// The endpoints of `pods`, but for those on a lost node, which closes no connections.
 fn by_instance(
     pods: &BTreeSet<String>,
     nodes: &Nodes,
@@ -85,7 +85,7 @@ fn by_instance(
 ) -> BTreeMap<InstanceId, Vec<TerminatingPod>> {
     let mut found: BTreeMap<InstanceId, Vec<TerminatingPod>> = BTreeMap::new();
     for (name, node) in nodes {
-        if node.standing(now) != NodeAvailability::Ready {
+        if node.standing(now) != NodeAvailability::Ready && !node.is_detached(now) {
             continue;
         }
         for endpoint in &node.known.endpoints {
@@ -214,11 +214,17 @@ mod tests {
     }
 
     #[test]
-    fn a_pod_on_a_lost_node_loses_its_flows() {
+    fn a_pod_keeps_its_flows_while_its_netmanager_restarts_but_not_on_a_lost_node() {
         let mut it = Replacement::begin();
         it.list("n2", &[3]);
         let now = it.scene.now;
         it.scene.nodes.get_mut("n1").unwrap().broke(1, now);
+        assert_eq!(
+            it.at("n2", State::Serving),
+            (Phase::Ready, Some(3), vec![2])
+        );
+        it.scene.now += crate::nodes::DETACHED_GRACE;
+        it.list("n2", &[3]);
         assert_eq!(it.at("n2", State::Serving), (Phase::Ready, Some(3), vec![]));
     }
 }

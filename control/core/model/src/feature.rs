@@ -116,6 +116,7 @@ features! {
     14 Duplicates "after a restore, an unknown instance is stopped if another serves its slot",
     14 TemplateHashes "after a restore, an instance of a version that the leads have forgotten is replaced",
     14 PodPolicies "a NetworkPolicy binds only the pods that it selects, those of goal files too",
+    14 DetachedNodes "unready and terminating pods keep their connections while their NetManager restarts",
     14 ImportAddresses "an import's earlier addresses answer for as long as it exists",
 }
 

@@ -61,6 +61,9 @@ pub struct HostFacts {
     /// The reason why its kernel lacks its newest table; empty if it has that.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub table_failure: String,
+    /// On Kubernetes: its NetManager left a moment ago, and its kernel is taken to forward still.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_detached: bool,
 }
 
 /// The kind of driver that runs a cluster's instances.

@@ -69,6 +69,17 @@ fn is_zero(number: &u32) -> bool {
 }
 
 impl NodeReport {
+    /// False for a lost node, which closes no connections.
+    #[must_use]
+    pub fn forwards(&self) -> bool {
+        self.ready || self.host.is_detached
+    }
+
+    /// Records that its agent no longer speaks for it.
+    pub fn lose(&mut self) {
+        (self.ready, self.host.is_detached) = (false, false);
+    }
+
     #[must_use]
     pub fn capacity(&self) -> Load {
         Load {

@@ -30,7 +30,7 @@ pub enum BindingState {
 pub struct Health {
     pub state: BindingState,
     pub phase: Phase,
-    pub node_is_ready: bool,
+    pub node_forwards: bool,
     pub keeps_connections: bool,
     /// See `Service::is_called_by_replicas`.
     pub is_called_by_replicas: bool,
@@ -46,7 +46,7 @@ impl Health {
             (Phase::Ready, BindingState::Probing) => return Some(BackendState::Probing),
             (Phase::Ready, BindingState::Draining { .. }) => return Some(BackendState::Draining),
             (Phase::Starting | Phase::NotReady, BindingState::Active)
-                if self.publishes_unready && self.node_is_ready =>
+                if self.publishes_unready && self.node_forwards =>
             {
                 return Some(BackendState::Ready);
             }
@@ -61,7 +61,7 @@ impl Health {
             _ => false,
         };
         // A lost node closes no connections.
-        (is_draining && self.node_is_ready).then_some(BackendState::Draining)
+        (is_draining && self.node_forwards).then_some(BackendState::Draining)
     }
 
     pub fn is_unready(&self) -> bool {

@@ -232,7 +232,7 @@ fn backends(kb: &KnowledgeBase, name: &ServiceName, access: &Access<'_>) -> Vec<
             let health = Health {
                 state: binding.state,
                 phase: binding.phase,
-                node_is_ready: node.not_ready_since_ms.is_none(),
+                node_forwards: node.report.forwards(),
                 keeps_connections: kb.supports(Feature::KeptConnections)
                     && keeps_connections(&unnamed_ports(ports)),
                 is_called_by_replicas,
@@ -256,15 +256,16 @@ fn backends(kb: &KnowledgeBase, name: &ServiceName, access: &Access<'_>) -> Vec<
         .collect()
 }
 
-/// The terminating pods of a service's instances, on nodes that are ready.
+/// The terminating pods of a service's instances, unless their nodes are lost.
 fn terminating(kb: &KnowledgeBase, name: &ServiceName) -> Vec<Backend> {
     let mut backends = Vec::new();
     for (slot, bindings) in kb.slots.range(name.slots()) {
         for binding in bindings.values() {
             backends.extend(binding.terminating.iter().filter_map(|pod| {
                 let node = kb.clusters.get(&binding.cluster)?.nodes.get(&*pod.node)?;
-                let is_ready = node.not_ready_since_ms.is_none();
-                is_ready.then(|| pod.backend(slot.instance, node.number))
+                node.report
+                    .forwards()
+                    .then(|| pod.backend(slot.instance, node.number))
             }));
         }
     }

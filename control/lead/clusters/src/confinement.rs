@@ -137,7 +137,7 @@ pub(crate) fn confine(base: &KnowledgeBase, cluster: &Name, report: &mut Report)
         if let Err(claim) = claims.key(name, &node.public_key, |it| listed.contains(it)) {
             left_out.push(format!("node {name} has {claim}"));
             node.public_key.clear();
-            node.ready = false;
+            node.lose();
         }
         // Dropped before the delta is taken, they are logged as soon as the level allows.
         if !base.supports(Feature::Paths) {

@@ -53,6 +53,7 @@ impl LocalState {
         let nodes = report.nodes.iter().map(|(name, node)| {
             let node = LocalNode {
                 is_ready: node.ready,
+                forwards: node.forwards(),
                 public_key: node.public_key.clone(),
                 tunnel: node.tunnel,
             };
@@ -68,6 +69,7 @@ impl LocalState {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LocalNode {
     is_ready: bool,
+    forwards: bool,
     /// Its tunnel's key; empty while it is not known.
     pub public_key: String,
     tunnel: Option<SocketAddr>,
@@ -489,7 +491,7 @@ impl<'a> LocalCluster<'a> {
         let health = Health {
             state,
             phase: instance.phase,
-            node_is_ready: self.state.nodes.get(&instance.node)?.is_ready,
+            node_forwards: self.state.nodes.get(&instance.node)?.forwards,
             keeps_connections: keeps_connections(ports.as_ref().unwrap_or(&service.ports)),
             is_called_by_replicas: service.is_called_by_replicas(),
             publishes_unready: assignment

@@ -286,7 +286,7 @@ impl KnowledgeBase {
             cluster.state = ClusterState::Lost { since_ms: now };
             for node in cluster.nodes.values_mut() {
                 node.not_ready_since_ms.get_or_insert(now);
-                node.report.ready = false;
+                node.report.lose();
             }
             self.mark_paths(name, &before);
         }

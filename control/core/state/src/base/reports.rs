@@ -191,7 +191,7 @@ impl KnowledgeBase {
             if is_gone(name) {
                 node.absent_since_ms.get_or_insert(self.log_time_ms);
                 node.not_ready_since_ms.get_or_insert(self.log_time_ms);
-                node.report.ready = false;
+                node.report.lose();
             }
             if with4 {
                 self.balance_blocks(node);
@@ -239,6 +239,7 @@ impl KnowledgeBase {
             facts.host = HostFacts::default();
         }
         facts.host.spreads &= self.supports(Feature::Respread);
+        facts.host.is_detached &= self.supports(Feature::DetachedNodes);
         facts.host.is_standby &= self.supports(Feature::TakeOver);
         facts.host.pressure = facts
             .host
@@ -320,15 +321,20 @@ impl KnowledgeBase {
         if is_other || nodes().any(|(a, b)| a.report.rtt_us != b.report.rtt_us) {
             self.lookup.touch_measured(cluster);
         }
-        let is_ready = |node: &Node| node.not_ready_since_ms.is_none();
-        if is_other || nodes().any(|(a, b)| is_ready(a) != is_ready(b)) {
+        let health = |node: &Node| {
+            (
+                node.not_ready_since_ms.is_none(),
+                node.report.host.is_detached,
+            )
+        };
+        if is_other || nodes().any(|(a, b)| health(a) != health(b)) {
             self.lookup.touch_standing(self.index);
             self.touch_unready(cluster);
         }
     }
 
     /// Marks the services of a cluster's unready and stopping instances dirty. Tables list those only while their node
-    /// is ready.
+    /// forwards.
     pub(super) fn touch_unready(&mut self, cluster: &Name) {
         if !self.supports(Feature::KeptConnections) {
             return;

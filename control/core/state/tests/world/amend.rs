@@ -201,6 +201,25 @@ fn a_terminating_pod_drains_until_it_is_gone_with_or_without_the_leads() {
 }
 
 #[test]
+fn draining_pods_stay_listed_on_a_detached_node_and_not_on_a_lost_one() {
+    let mut world = running(GOAL);
+    let (mut report, _) = evict(&mut world);
+    for instance in &mut report.instances {
+        instance.phase = Phase::NotReady;
+    }
+    for (is_detached, listed) in [(true, 2), (false, 0)] {
+        for node in report.nodes.values_mut() {
+            (node.ready, node.host.is_detached) = (false, is_detached);
+        }
+        log(&mut world, &report);
+        let tables = Edge::of(&world).tables;
+        let mut services = tables.values().flat_map(|it| &it.services);
+        let web = services.find(|it| it.name == WEB).unwrap();
+        assert_eq!(web.backends.len(), listed);
+    }
+}
+
+#[test]
 fn the_node_of_a_terminating_pod_keeps_its_links_from_level_12() {
     let both = "[{ from: client, to: web }, { from: web, to: client }]";
     for (level, is_kept) in [(11, false), (12, true)] {
