@@ -64,7 +64,17 @@ impl NodeTables {
     }
 
     /// Accepts the attached pods of a Kubernetes cluster.
-    pub fn set_pods(&mut self, exports: Exports) {
+    pub fn set_pods(&mut self, mut exports: Exports) {
+        // The leads do the same, but may never have heard of the pod.
+        for (name, export) in &mut exports.services {
+            let before = self
+                .pods
+                .exports
+                .get(name)
+                .into_iter()
+                .flat_map(|it| &it.pods);
+            export.drain_former_pods(before, &exports.running);
+        }
         self.pods = LocalPods {
             exports: exports.services,
             ingress: Some(
@@ -178,5 +188,48 @@ mod tests {
             scene.nodes.get_mut(node).unwrap().said(1, none, scene.now);
             assert_eq!(known(&scene), count);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::Ipv6Addr;
+
+    use control_model::{
+        declared::{Export, ExportedPod},
+        report::EndpointFact,
+    };
+
+    use super::*;
+
+    #[test]
+    fn a_pod_that_leaves_its_service_drains_while_it_runs_even_if_no_lead_knew_it() {
+        let addr6 = Ipv6Addr::from_bits(7);
+        let pod = ExportedPod {
+            node: "n1".into(),
+            endpoint: EndpointFact { addr6, addr4: None },
+            is_ready: true,
+            is_terminating: false,
+            ports: None,
+            hostname: None,
+        };
+        let mut tables = NodeTables::default();
+        let mut readiness = |pods, running: &[Ipv6Addr]| {
+            let export = Export {
+                pods,
+                ..Export::default()
+            };
+            tables.set_pods(Exports {
+                services: [("shop/kubernetes/web".parse().unwrap(), export)].into(),
+                running: running.iter().copied().collect(),
+                ..Exports::default()
+            });
+            let pods = tables.pods.exports.values().flat_map(|it| &it.pods);
+            pods.map(|it| it.is_ready).collect::<Vec<_>>()
+        };
+        assert_eq!(readiness(vec![pod], &[addr6]), [true]);
+        assert_eq!(readiness(vec![], &[addr6]), [false]);
+        assert_eq!(readiness(vec![], &[addr6]), [false]);
+        assert!(readiness(vec![], &[]).is_empty());
     }
 }

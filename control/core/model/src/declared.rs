@@ -168,6 +168,27 @@ impl Export {
                 .all(|it| it.protocol == crate::goal::Protocol::Tcp || it.follow)
     }
 
+    /// Adds those pods of `before` that have left the Service but still run, so that they keep their connections.
+    pub fn drain_former_pods<'a>(
+        &mut self,
+        before: impl Iterator<Item = &'a ExportedPod>,
+        running: &BTreeSet<Ipv6Addr>,
+    ) {
+        if !self.drains_former_pods() {
+            return;
+        }
+        let present: BTreeSet<_> = self.pods.iter().map(|it| it.endpoint.addr6).collect();
+        let former = before.filter(|it| {
+            running.contains(&it.endpoint.addr6) && !present.contains(&it.endpoint.addr6)
+        });
+        self.pods.extend(former.map(|it| ExportedPod {
+            is_ready: false,
+            is_terminating: false,
+            hostname: None,
+            ..it.clone()
+        }));
+    }
+
     /// True where both differ in their pods at most.
     #[must_use]
     pub fn has_spec_of(&self, other: &Self) -> bool {

@@ -7,7 +7,7 @@ use control_api::{
     stream::MESSAGE_LIMIT,
 };
 use control_model::{
-    declared::{Export, ExportedPod, Vip},
+    declared::{Export, Vip},
     feature::Feature,
     name::ServiceName,
 };
@@ -159,18 +159,7 @@ fn declare(
             .filter(|it| unlisted.contains(&it.node))
             .cloned(),
     );
-    if export.drains_former_pods() {
-        let present: BTreeSet<_> = export.pods.iter().map(|it| it.endpoint.addr6).collect();
-        let former = before.filter(|it| {
-            running.contains(&it.endpoint.addr6) && !present.contains(&it.endpoint.addr6)
-        });
-        export.pods.extend(former.map(|it| ExportedPod {
-            is_ready: false,
-            is_terminating: false,
-            hostname: None,
-            ..it.clone()
-        }));
-    }
+    export.drain_former_pods(before, running);
     export.pods.retain_mut(|pod| {
         if !confinement::is_own(base, cluster, pod) {
             // Its node may have lost its IPv4 blocks.
