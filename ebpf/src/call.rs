@@ -1,7 +1,7 @@
 //! Times calls and counts those that wait, by the rules of [`ebpf_common::call`].
 
 use aya_ebpf::{
-    bindings::BPF_NOEXIST,
+    bindings::{BPF_F_NO_PREALLOC, BPF_NOEXIST},
     helpers::generated::bpf_ktime_get_ns,
     macros::map,
     maps::{Array, HashMap},
@@ -31,7 +31,8 @@ static HINTS: Array<Hint> = Array::with_max_entries(CALL_CELLS, 0);
 static QUEUES: Array<Queue> = Array::with_max_entries(QUEUE_CELLS, MMAPABLE);
 // One copy for all CPUs, because a histogram for each would take megabytes per CPU.
 #[map]
-static OUTCOMES: HashMap<OutcomeKey, Outcomes> = HashMap::with_max_entries(8_192, 0);
+static OUTCOMES: HashMap<OutcomeKey, Outcomes> =
+    HashMap::with_max_entries(8_192, BPF_F_NO_PREALLOC);
 /// Never written: the first value of an entry of `OUTCOMES`, for which the stack has no room.
 #[map]
 static NO_OUTCOMES: Array<Outcomes> = Array::with_max_entries(1, 0);

@@ -1,6 +1,6 @@
 //! The maps, and the only place that touches their memory.
 //!
-//! Lookups hand out references into map memory, which lives as long as the map does. User space and other CPUs
+//! Lookups hand out references into map memory, which lives until the program ends. User space and other CPUs
 //! write the same memory: a value that is being replaced may be read half old, half new. Every reader lives
 //! with that: what is read is checked again where it is used as an index, and the worst case is one packet to
 //! a place that was right a moment ago.
@@ -44,7 +44,7 @@ static ENDPOINTS_DIRECT: Array<Endpoint> = Array::with_max_entries(DIRECT_PLACES
 #[map]
 static LOCAL_DIRECT: Array<Endpoint> = Array::with_max_entries(DIRECT_PLACES, 0);
 #[map]
-static VIPS: HashMap<VipKey, Vip> = HashMap::with_max_entries(16_384, 0);
+static VIPS: HashMap<VipKey, Vip> = HashMap::with_max_entries(16_384, BPF_F_NO_PREALLOC);
 #[map]
 static CALLERS: HashMap<CallerKey, u32> = HashMap::with_max_entries(131_072, BPF_F_NO_PREALLOC);
 #[map]
@@ -54,13 +54,13 @@ static BACKENDS: Array<Backend> = Array::with_max_entries(16_384, 0);
 #[map]
 static TARGETS: HashMap<TargetKey, u32> = HashMap::with_max_entries(16_384, BPF_F_NO_PREALLOC);
 #[map]
-static FLOWS: HashMap<FlowKey, Flow> = HashMap::with_max_entries(131_072, 0);
+static FLOWS: HashMap<FlowKey, Flow> = HashMap::with_max_entries(131_072, BPF_F_NO_PREALLOC);
 #[map]
 static FLOWS_LRU: LruHashMap<FlowKey, Flow> = LruHashMap::with_max_entries(65_536, 0);
 #[map]
 static FRAGMENTS: LruHashMap<FragmentKey, Fragment> = LruHashMap::with_max_entries(8192, 0);
 #[map]
-static PEERS: HashMap<Addr, Peer> = HashMap::with_max_entries(16_384, 0);
+static PEERS: HashMap<Addr, Peer> = HashMap::with_max_entries(16_384, BPF_F_NO_PREALLOC);
 #[map]
 static ANSWERS: LruHashMap<u32, u64> = LruHashMap::with_max_entries(4096, 0);
 #[map]

@@ -138,6 +138,9 @@ pub(crate) fn attached(store: &Store) -> Result<Vec<String>, StoreError> {
 /// When it cannot start.
 pub async fn run(settings: Settings) -> Result<(), DaemonError> {
     let found = preflight()?;
+    if let Some(warning) = &found.warning {
+        tracing::warn!("{warning}");
+    }
     if let Some(install) = &settings.install {
         install.copy()?;
     }

@@ -100,13 +100,10 @@ pub trait Datapath {
 
 #[derive(Debug, thiserror::Error)]
 pub enum DatapathError {
-    /// The kernel is older than what Weft runs on.
-    #[error("kernel {found} is too old: Weft needs Linux {needed} or later")]
-    KernelTooOld {
-        found: String,
-        /// The minimum version.
-        needed: &'static str,
-    },
+    #[error(
+        "failed to load Weft's eBPF programs on Linux {release}: {reason}; Weft is tested on 6.1 and later"
+    )]
+    TrialLoad { release: String, reason: String },
     /// A required capability is missing.
     #[error(
         "missing capability {0}: run as root, or grant it to the container (securityContext.capabilities.add)"

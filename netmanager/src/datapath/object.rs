@@ -15,7 +15,7 @@ use ebpf_common::layout::{
 };
 
 use super::{
-    DatapathError, Sizes,
+    DatapathError, Hook, Sizes,
     places::FLOWS_DIRECT,
     stem::{self, PROGRAMS},
 };
@@ -67,6 +67,8 @@ pub(super) fn entries(name: &str, sizes: &Sizes) -> Option<u32> {
         "ENDPOINTS" => Some(sizes.endpoints),
         // Each of an endpoint's two addresses.
         "LOCAL" => Some(sizes.endpoints * 2),
+        // An account outlives its endpoint until the janitor comes.
+        "ACCOUNTS" | "SETTLED" => Some((sizes.endpoints * 2).max(16_384)),
         "VIPS" => Some(sizes.vips),
         "CALLERS" => Some(callers(sizes.vips)),
         "PEERS" => Some(sizes.paths),
@@ -109,6 +111,16 @@ pub(super) fn load(maps: &Path, bpffs: &Path, sizes: &Sizes) -> Result<Ebpf, Dat
         libc::malloc_trim(0);
     }
     loaded.map_err(|source| DatapathError::Load(Box::new(source)))
+}
+
+/// Loads all programs over maps of their own, and drops both.
+pub(super) fn try_load() -> Result<(), DatapathError> {
+    let mut object = Ebpf::load(OBJECT).map_err(|source| DatapathError::Load(Box::new(source)))?;
+    for (dispatcher, program, _) in Hook::ALL.map(Hook::names) {
+        load_program(&mut object, dispatcher)?;
+        load_program(&mut object, program)?;
+    }
+    Ok(())
 }
 
 pub(super) fn program<'a>(

@@ -1,11 +1,34 @@
 //! Checks the machine's prerequisites before anything is changed.
+//!
+//! Vendors backport eBPF to older kernels, so a version refuses none: an untested kernel is judged by a trial load.
 
-use std::fs;
+use std::{env::consts::ARCH, fs};
 
-use super::DatapathError;
+use aya::programs::ProgramError;
+use netmanager_api::causes::chain;
+use rustix::process::{Resource, Rlimit, setrlimit};
 
-/// The oldest kernel that Weft runs on (Debian 12's).
-const OLDEST: (u32, u32) = (6, 1);
+use super::{DatapathError, object};
+
+/// The oldest kernel that Weft is tested on (Debian 12's).
+const OLDEST_TESTED: (u32, u32) = (6, 1);
+/// Words of the verifier, and the feature whose absence they show.
+const SYMPTOMS: [(&str, &str); 5] = [
+    ("unknown#155", "bpf_redirect_peer (Linux 5.10)"),
+    ("unknown#160", "bpf_ktime_get_coarse_ns (Linux 5.11)"),
+    (
+        "BPF_STX uses reserved fields",
+        "atomic operations such as compare-and-swap (Linux 5.12)",
+    ),
+    (
+        "tail_calls are not allowed",
+        "a JIT that mixes tail calls and function calls (Linux 5.10, on arm64 6.0)",
+    ),
+    (
+        "program is too large",
+        "a verifier that prunes enough paths",
+    ),
+];
 /// The first kernel with TCX.
 const TCX_SINCE: (u32, u32) = (6, 6);
 /// Capabilities by bit (`linux/capability.h`); SYS_ADMIN implies BPF and PERFMON.
@@ -14,8 +37,9 @@ const SYS_ADMIN: u32 = 21;
 const PERFMON: u32 = 38;
 const BPF: u32 = 39;
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Preflight {
+    pub warning: Option<String>,
     pub has_tcx: bool,
 }
 
@@ -34,19 +58,18 @@ pub fn preflight() -> Result<Preflight, DatapathError> {
     check(
         &read("/proc/sys/kernel/osrelease")?,
         &read("/proc/self/status")?,
+        object::try_load,
     )
 }
 
 /// The same over the text of the two files.
-fn check(release: &str, status: &str) -> Result<Preflight, DatapathError> {
+fn check(
+    release: &str,
+    status: &str,
+    try_load: impl FnOnce() -> Result<(), DatapathError>,
+) -> Result<Preflight, DatapathError> {
     let release = release.trim();
     let version = version(release);
-    if version < OLDEST {
-        return Err(DatapathError::KernelTooOld {
-            found: release.to_owned(),
-            needed: "6.1",
-        });
-    }
     let effective = status
         .lines()
         .find_map(|line| line.strip_prefix("CapEff:"))
@@ -60,12 +83,68 @@ fn check(release: &str, status: &str) -> Result<Preflight, DatapathError> {
     ]
     .into_iter()
     .find(|(_, held)| !held);
-    match missing {
-        Some((name, _)) => Err(DatapathError::Capability(name)),
-        None => Ok(Preflight {
-            has_tcx: version >= TCX_SINCE,
-        }),
+    if let Some((name, _)) = missing {
+        return Err(DatapathError::Capability(name));
     }
+    let is_untested = version < OLDEST_TESTED;
+    if is_untested {
+        // Before 5.11, maps count against this limit, which would hide the verifier's answer.
+        let _ = setrlimit(
+            Resource::Memlock,
+            Rlimit {
+                current: None,
+                maximum: None,
+            },
+        );
+        try_load().map_err(|error| DatapathError::TrialLoad {
+            release: release.to_owned(),
+            reason: reason(&error),
+        })?;
+    }
+    Ok(Preflight {
+        warning: is_untested.then(|| {
+            format!(
+                "Linux {release} loads Weft's eBPF programs, but kernels before 6.1 are untested"
+            )
+        }),
+        has_tcx: version >= TCX_SINCE,
+    })
+}
+
+/// The cause of a failed load, without the verifier's whole log.
+fn reason(error: &DatapathError) -> String {
+    if let DatapathError::Program { source, .. } = error
+        && let ProgramError::LoadError {
+            io_error,
+            verifier_log,
+        } = &**source
+    {
+        let verdict = verdict(&verifier_log.to_string()).unwrap_or_else(|| io_error.to_string());
+        return match ARCH {
+            "aarch64" => format!(
+                "{verdict} (arm64's JIT has atomic operations since 5.18, and tail calls beside function calls since 6.0)"
+            ),
+            _ => verdict,
+        };
+    }
+    chain(error)
+}
+
+fn verdict(log: &str) -> Option<String> {
+    let is_statistic = |line: &str| {
+        ["processed ", "verification time", "stack depth"]
+            .iter()
+            .any(|it| line.starts_with(it))
+    };
+    let last = log
+        .lines()
+        .rfind(|it| !it.is_empty() && !is_statistic(it))?;
+    Some(
+        match SYMPTOMS.iter().find(|(words, _)| last.contains(words)) {
+            Some((_, feature)) => format!("it lacks {feature}"),
+            None => format!("its verifier says {last:?}"),
+        },
+    )
 }
 
 /// Major and minor of a release such as `6.1.0-28-amd64`; (0, 0) where it is none.
@@ -86,25 +165,32 @@ mod tests {
     const ALL: &str = "Name:\tx\nCapEff:\t000001ffffffffff\n";
 
     #[test]
-    fn old_kernels_are_refused_by_name_and_tcx_is_told_by_version() {
-        for (release, want) in [
-            ("5.15.0-91-generic\n", None),
-            ("6.0.19", None),
-            ("nonsense", None),
-            ("6.1.0-28-amd64\n", Some(false)),
-            ("6.5.13", Some(false)),
-            ("6.6.1", Some(true)),
-            ("6.18.44-fc-v669", Some(true)),
-            ("7.0-rc1", Some(true)),
+    fn an_untested_kernel_is_judged_by_a_load_and_tcx_by_version() {
+        for (release, is_tested, has_tcx) in [
+            ("5.14.0-503.el9.x86_64\n", false, false),
+            ("nonsense", false, false),
+            ("6.1.0-28-amd64\n", true, false),
+            ("6.5.13", true, false),
+            ("6.6.1", true, true),
+            ("7.0-rc1", true, true),
         ] {
-            match (check(release, ALL), want) {
-                (Ok(found), Some(has_tcx)) => assert_eq!(found.has_tcx, has_tcx, "{release}"),
-                (Err(error), None) => {
-                    assert!(error.to_string().contains(release.trim()), "{error}");
-                }
-                (result, want) => panic!("{release}: {result:?} instead of {want:?}"),
-            }
+            let found = check(release, ALL, || Ok(())).unwrap();
+            assert_eq!(
+                (found.warning.is_none(), found.has_tcx),
+                (is_tested, has_tcx),
+                "{release}"
+            );
+            let failed = check(release, ALL, || Err(DatapathError::Missing("x")));
+            assert_eq!(failed.is_ok(), is_tested, "{release}");
         }
+    }
+
+    #[test]
+    fn the_verifiers_last_words_name_what_is_missing() {
+        let said =
+            |line| verdict(&format!("0: (bf) r6 = r1\n{line}\nprocessed 9 insns\n")).unwrap();
+        assert!(said("invalid func unknown#160").contains("lacks bpf_ktime_get_coarse_ns"));
+        assert!(said("R1 !read_ok").ends_with("says \"R1 !read_ok\""));
     }
 
     #[test]
@@ -120,7 +206,7 @@ mod tests {
             (&[NET_ADMIN, BPF, PERFMON], None),
             (&[NET_ADMIN, SYS_ADMIN], None),
         ] {
-            let error = check("6.6.0", &status(bits))
+            let error = check("6.6.0", &status(bits), || Ok(()))
                 .err()
                 .map(|error| error.to_string());
             assert_eq!(error.is_some(), want.is_some(), "{bits:?}");

@@ -101,9 +101,13 @@ impl Set {
         let Some(info) = self.info(name)? else {
             return Ok(false);
         };
+        // A new map would lose the counts of open flows.
+        let may_be_larger = matches!(name, "ACCOUNTS" | "SETTLED");
+        let has =
+            |wanted| info.max_entries() == wanted || may_be_larger && info.max_entries() > wanted;
         Ok(
             (info.key_size() as usize, info.value_size() as usize) == (key, value)
-                && entries(name, sizes).is_none_or(|wanted| info.max_entries() == wanted),
+                && entries(name, sizes).is_none_or(has),
         )
     }
 

@@ -129,7 +129,9 @@ impl Host {
             "this command writes to /etc/weft and starts daemons: run it as root"
         );
         let checked = output(Command::new(program("weft-netmanager")?).arg("check"));
-        checked.context("this host cannot be a node")?;
+        for warning in checked.context("this host cannot be a node")?.lines() {
+            eprintln!("{warning}");
+        }
         if self.starts() {
             ensure!(
                 Path::new("/run/systemd/system").is_dir(),

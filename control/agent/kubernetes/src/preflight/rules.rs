@@ -137,24 +137,26 @@ impl Survey {
                     .flatten()
                     .all(|(key, value)| node["labels"][key] == *value)
         });
-        for (what, field, least) in [
-            ("Linux", "kernelVersion", (6, 1)),
-            ("Kubernetes", "kubeletVersion", (1, 30)),
-        ] {
-            let wanted = format!("{what} {}.{} or later", least.0, least.1);
-            match names(
+        let older = |field: &str, least| {
+            names(
                 nodes
                     .clone()
                     .filter(|it| version(&it["info"][field]).is_some_and(|it| it < least)),
-            ) {
-                Some(old) => report.add(
-                    Severity::Fault,
-                    format!("Weft needs {wanted}, which these nodes lack: {old}"),
-                    "upgrade them, or leave them out with node.nodeSelector",
-                ),
-                None => report.add(Severity::Ok, format!("the nodes run {wanted}"), ""),
-            }
+            )
+        };
+        match older("kubeletVersion", (1, 30)) {
+            Some(old) => report.add(
+                Severity::Fault,
+                format!("Weft needs Kubernetes 1.30 or later, which these nodes lack: {old}"),
+                "upgrade them, or leave them out with node.nodeSelector",
+            ),
+            None => report.add(Severity::Ok, "the nodes run Kubernetes 1.30 or later", ""),
         }
+        match older("kernelVersion", (6, 1)) {
+    Some(old) => report.add(Severity::Warning, format!("Weft is untested before Linux 6.1, which these nodes lack: {old}"),
+        "a NetManager that cannot load its eBPF programs logs what is missing; upgrade such a node, or leave it out with node.nodeSelector"),
+    None => report.add(Severity::Ok, "the nodes run Linux 6.1 or later", ""),
+}
     }
 
     fn check_platform(&self, report: &mut Report) {
