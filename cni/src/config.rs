@@ -1,17 +1,6 @@
 //! The network configuration on stdin (CNI spec 1.1, section 1), and the settings derived from it and the call.
 //!
-//! ```json
-//! { "cniVersion": "1.1.0", "name": "weft", "type": "weft-cni",
-//!   "socket": "/run/weft/cni.sock",      the NetManager's CNI socket (default)
-//!   "ifname": "weft0",                   name of the interface when chained after another plugin (default)
-//!   "attach": "annotated",               only pods that ask for it by annotation; all pods without it
-//!   "namespaces": ["shop"],              with "annotated": pods of these too, unless their annotation says "false"
-//!   "capabilities": { "mac": true, "io.kubernetes.cri.pod-annotations": true } }
-//! ```
-//!
-//! With "annotated", a chained ADD lists its interfaces in the result, but not their addresses and routes.
-//! In `namespaces`, `"*"` stands for all that no entry excludes: `"!NAME"` excludes one, and `"!PREFIX*"` several.
-//! Unknown keys belong to other components and are ignored.
+//! `docs/cni.md` lists the keys. Unknown ones belong to other components and are ignored.
 
 use std::{collections::BTreeMap, path::PathBuf};
 

@@ -26,6 +26,8 @@ mod result;
 mod version;
 mod wiring;
 
+use std::{env::split_paths, ffi::OsStr};
+
 pub use call::Env;
 pub use error::Error;
 use netmanager_api::cni::{AttachmentKey, Request};
@@ -117,12 +119,11 @@ fn carry_out(env: &Env, stdin: &[u8]) -> Result<Option<Value>, Error> {
     let Some((command, call, config)) = understand(env, stdin)? else {
         return Ok(Some(version::answer(stdin)));
     };
-    if !config.concerns(&call, command) {
+    if !config.concerns(&call, command) || is_disabled(env) {
         // Pass the previous plugins' result through.
-        return Ok(config
-            .prev_result
-            .filter(|_| command == Command::Add)
-            .map(Value::Object));
+        let empty = || json!({ "cniVersion": config.version.name() });
+        let result = config.prev_result.map_or_else(empty, Value::Object);
+        return Ok((command == Command::Add).then_some(result));
     }
     netns::runtime()?.block_on(async {
         let door = NetManagerClient {
@@ -138,6 +139,15 @@ fn carry_out(env: &Env, stdin: &[u8]) -> Result<Option<Value>, Error> {
             Command::Version => unreachable!("answered above"),
         }
     })
+}
+
+/// An uninstall under Multus leaves the plugin with this file, because pods still name its network.
+fn is_disabled(env: &Env) -> bool {
+    let mut folders = env
+        .get(OsStr::new("CNI_PATH"))
+        .into_iter()
+        .flat_map(split_paths);
+    folders.any(|it| it.join("weft-cni.disabled").exists())
 }
 
 /// STATUS: whether ADD would succeed now.

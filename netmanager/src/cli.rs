@@ -260,6 +260,9 @@ struct Remove {
     tunnels: Option<PathBuf>,
     #[command(flatten)]
     install: CniFolders,
+    /// Leave the plugin in --cni-bin, where it then does nothing, so that Multus still starts the pods that name its network.
+    #[arg(long, requires = "cni_bin", conflicts_with = "cni_conf")]
+    keep_plugin: bool,
 }
 
 #[derive(Debug, Args)]
@@ -308,7 +311,12 @@ impl Cli {
             Command::Tunnel(options) => Ok(tunnel::run(&options)?),
             Command::Paths(options) => Ok(paths::run(&options)?),
             Command::Tunnels(options) => Ok(tunnel::keep(&options)?),
-            Command::Check => Ok(crate::datapath::preflight().map(drop)?),
+            Command::Check => {
+                if let Some(warning) = crate::datapath::preflight()?.warning {
+                    println!("warning: {warning}");
+                }
+                Ok(())
+            }
             Command::Ready(options) => Ok(ready::probe(&options.socket)?),
             Command::Guard(options) => current_thread()?.block_on(options.execute()),
             Command::Downgrade(options) => options.execute(),
@@ -360,6 +368,7 @@ impl Remove {
             tunnel = tunnel.and(removed);
         }
         let (installed, forgotten) = match self.install.install() {
+            Some(install) if self.keep_plugin => (install.disable(), Chainer::forget(&store)),
             Some(install) => (install.remove(), Chainer::forget(&store)),
             None => (Ok(()), Ok(())),
         };

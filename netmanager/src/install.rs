@@ -24,6 +24,8 @@ mod chainer;
 pub use chainer::Chainer;
 
 const PLUGIN: &str = "weft-cni";
+/// The plugin does nothing while this file lies beside it.
+const DISABLED: &str = "weft-cni.disabled";
 
 /// The host's CNI paths.
 #[derive(Clone, Debug)]
@@ -87,12 +89,20 @@ fn put(path: &Path, content: &[u8], mode: u32) -> Result<(), InstallError> {
         .map_err(failed("write", path))
 }
 
+fn remove_file(path: &Path) -> Result<(), InstallError> {
+    match fs::remove_file(path) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(failed("remove", path)(error)),
+        _ => Ok(()),
+    }
+}
+
 impl Install {
     /// Copies the plugin, unless it is there as it is.
     ///
     /// # Errors
     /// When a file cannot be read or written.
     pub fn copy(&self) -> Result<(), InstallError> {
+        remove_file(&self.bin.join(DISABLED))?;
         let own = fs::read(&self.plugin).map_err(failed("read", &self.plugin))?;
         let path = self.bin.join(PLUGIN);
         if fs::read(&path).is_ok_and(|there| there == own) {
@@ -147,14 +157,18 @@ impl Install {
     /// The first failure; the remaining steps still run.
     pub fn remove(&self) -> Result<(), InstallError> {
         let result = self.conf.as_deref().map_or(Ok(()), unchain);
-        let path = self.bin.join(PLUGIN);
-        let removed = match fs::remove_file(&path) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                Err(failed("remove", &path)(error))
-            }
-            _ => Ok(()),
-        };
-        result.and(removed)
+        [PLUGIN, DISABLED].iter().fold(result, |result, name| {
+            result.and(remove_file(&self.bin.join(name)))
+        })
+    }
+
+    /// Makes the plugin succeed without attaching anything, until the next [`Install::copy`].
+    ///
+    /// # Errors
+    /// When a file cannot be written.
+    pub fn disable(&self) -> Result<(), InstallError> {
+        self.copy()?;
+        put(&self.bin.join(DISABLED), b"Weft was uninstalled.\n", 0o644)
     }
 
     /// The first of a list's other plugins that is not in the folder of binaries.

@@ -60,3 +60,16 @@ fn an_unknown_version_is_refused_with_the_known_ones() {
         assert!(message.contains("1.1.0"), "{message}");
     }
 }
+
+#[test]
+fn a_disabled_plugin_answers_an_empty_result_without_a_netmanager() {
+    let server = FakeCniServer::closed();
+    std::fs::write(server.path().join("weft-cni.disabled"), "").unwrap();
+    let plugin = Plugin::new("ADD", &server)
+        .env("CNI_PATH", server.path())
+        .env("CNI_NETNS", "/nowhere");
+    assert_eq!(plugin.succeed(), json!({ "cniVersion": "1.1.0" }));
+    for command in ["CHECK", "DEL", "STATUS"] {
+        assert_eq!(plugin.clone().command(command).run().exit, 0, "{command}");
+    }
+}

@@ -16,7 +16,7 @@ use kube::{
 };
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
-use weft_agent_kubernetes::withdraw;
+use weft_agent_kubernetes::{multus::network_users, withdraw};
 
 const AGENT: &str = "weft-agent";
 const NETMANAGER: &str = "weft-netmanager";
@@ -37,6 +37,9 @@ pub(crate) struct Leave {
     /// Remove Weft's annotations, DNS names and finalizers from every Kubernetes namespace.
     #[arg(long, conflicts_with = "open")]
     all: bool,
+    /// The NetworkAttachmentDefinition, whose users are listed.
+    #[arg(long, value_name = "NAME")]
+    network: Option<String>,
 }
 
 #[derive(Debug, Args)]
@@ -91,7 +94,11 @@ impl Leave {
                 );
             }
         }
-        self.remove_nodes(client).await
+        self.remove_nodes(client).await?;
+        if let Some(network) = &self.network {
+            name_users(client, &open, network).await;
+        }
+        Ok(())
     }
 
     /// Lists the pods of one part of the chart, and sorts their nodes.
@@ -163,6 +170,23 @@ impl Leave {
     }
 }
 
+/// Multus starts no pod whose network or plugin is missing. So both stay, but a new node has no plugin.
+async fn name_users(client: &Client, namespaces: &[String], network: &str) {
+    for namespace in namespaces {
+        match network_users(client, namespace, network).await {
+            Ok(users) if users.is_empty() => {}
+            Ok(users) => println!(
+                "warning: in namespace {namespace}, take {network} out of the annotation k8s.v1.cni.cncf.io/networks of {}. \
+                 Until then their pods start without net1, and only on nodes that had Weft",
+                users.join(", ")
+            ),
+            Err(error) => eprintln!(
+                "failed to list the workloads of namespace {namespace} that name the network {network}: {error}"
+            ),
+        }
+    }
+}
+
 /// The nodes of some pods, by name; each is in one set.
 #[derive(Debug, Default)]
 struct Progress {
@@ -230,8 +254,12 @@ fn leaving(set: &DaemonSet) -> anyhow::Result<Option<Value>> {
         "--cni-conf=",
     ];
     let words = runs.command.iter().flatten().map(String::as_str);
+    let has_multus = words.clone().any(|it| it.starts_with("--cni-unchain="));
     let kept = words.filter(|word| options.iter().any(|option| word.starts_with(option)));
-    let command = ["weft-netmanager", "remove"].into_iter().chain(kept);
+    let command = ["weft-netmanager", "remove"]
+        .into_iter()
+        .chain(kept)
+        .chain(has_multus.then_some("--keep-plugin"));
     let cleaner = Container {
         name: CLEANER.to_owned(),
         command: Some(command.map(str::to_owned).collect()),

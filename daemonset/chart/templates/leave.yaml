@@ -41,6 +41,10 @@ rules:
   - { apiGroups: [multicluster.x-k8s.io], resources: [serviceexports/status], verbs: [patch] }
   - { apiGroups: [multicluster.x-k8s.io], resources: [serviceimports], verbs: [list, delete] }
   - { apiGroups: [networking.k8s.io], resources: [networkpolicies], resourceNames: [weft-no-egress], verbs: [get, delete] }
+  {{- if .Values.multusNetwork }}
+  - { apiGroups: [apps], resources: [deployments, statefulsets, daemonsets], verbs: [list] }
+  - { apiGroups: [batch], resources: [cronjobs], verbs: [list] }
+  {{- end }}
   # Only a cluster-wide binding grants this.
   - { apiGroups: [""], resources: [namespaces], verbs: [list] }
 {{- if include "weft.isClusterWide" . }}
@@ -67,7 +71,11 @@ kind: Job
 metadata:
   name: weft-leave
   namespace: {{ .Release.Namespace }}
-  annotations: { helm.sh/hook: pre-delete, helm.sh/hook-delete-policy: "before-hook-creation,hook-succeeded" }
+  annotations:
+    helm.sh/hook: pre-delete
+    # Under Multus its log names workloads to change, and not every Helm prints it.
+    helm.sh/hook-delete-policy: before-hook-creation{{ if not .Values.multusNetwork }},hook-succeeded{{ end }}
+    helm.sh/hook-output-log-policy: hook-succeeded,hook-failed
 spec:
   backoffLimit: 2
   template:
@@ -83,7 +91,7 @@ spec:
         - name: leave
           image: {{ .Values.image }}
           imagePullPolicy: {{ .Values.imagePullPolicy }}
-          command: [weft, kubernetes, leave, --namespace={{ .Release.Namespace }}{{ if include "weft.isClusterWide" . }}, --all{{ end }}{{ range include "weft.listedNamespaces" . | fromJsonArray }}, --open={{ . }}{{ end }}]
+          command: [weft, kubernetes, leave, --namespace={{ .Release.Namespace }}{{ if include "weft.isClusterWide" . }}, --all{{ end }}{{ range include "weft.listedNamespaces" . | fromJsonArray }}, --open={{ . }}{{ end }}{{ with .Values.multusNetwork }}, --network={{ . }}{{ end }}]
           resources: {{ .Values.jobResources | default dict | toJson }}
           securityContext: { allowPrivilegeEscalation: false, capabilities: { drop: [ALL] }, seccompProfile: { type: RuntimeDefault } }
 {{- end }}

@@ -6,7 +6,11 @@
 ---
 apiVersion: k8s.cni.cncf.io/v1
 kind: NetworkAttachmentDefinition
-metadata: { name: {{ quote $name }}, namespace: {{ quote . }} }
+metadata:
+  name: {{ quote $name }}
+  namespace: {{ quote . }}
+  # Multus starts no pod that names a missing network.
+  annotations: { helm.sh/resource-policy: keep }
 spec:
   config: {{ dict "cniVersion" "1.0.0" "name" $name "type" "weft-cni" "capabilities" (dict "mac" true) | toJson | squote }}
 {{- end }}

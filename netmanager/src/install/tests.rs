@@ -212,3 +212,13 @@ fn the_list_that_multus_delegates_to_is_chained() {
     assert!(host.chain().unwrap());
     assert_eq!(host.entry()["type"], PLUGIN);
 }
+
+#[test]
+fn an_install_enables_the_plugin_that_an_uninstall_has_left() {
+    let Host { install, dir: _dir } = Host::new();
+    let files = || [PLUGIN, DISABLED].map(|it| install.bin.join(it).exists());
+    install.disable().unwrap();
+    assert_eq!(files(), [true, true]);
+    install.copy().unwrap();
+    assert_eq!(files(), [true, false]);
+}

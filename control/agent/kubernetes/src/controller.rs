@@ -42,7 +42,7 @@ use crate::{
         writes::{Kind, Op, Write, WriteQueue, Writer},
     },
     cluster::{
-        attach::{PodInventory, ReplacementScope},
+        attach::PodInventory,
         observed::{Mirror, follow},
     },
     workloads::egress,
@@ -97,7 +97,6 @@ pub(crate) fn changes(client: &Client) -> BoxStream<'static, Result<Change, watc
 pub(crate) struct Controller {
     client: Client,
     residents: watch::Receiver<PodInventory>,
-    replacement: ReplacementScope,
     pub(crate) attached: watch::Sender<Option<AttachedPods>>,
     pub(crate) answers: watch::Sender<Answers>,
     /// The findings of `preflight.rs`.
@@ -120,10 +119,6 @@ impl Controller {
         let mut services = Services::default();
         services.policies.mode = config.network_policies.effective();
         Self {
-            replacement: ReplacementScope {
-                system_namespace: client.default_namespace().to_owned(),
-                may_evict: config.network.is_none(),
-            },
             client,
             residents,
             attached: watch::Sender::default(),
@@ -205,7 +200,7 @@ impl Controller {
             && self.multicluster.is_settled()
         {
             self.services.requests = self.multicluster.requests(&self.services, &residents);
-            residents.review(attached, &self.replacement, &mut writes);
+            residents.review(attached, self.client.default_namespace(), &mut writes);
             let services = self
                 .services
                 .declare(&residents, attached, admission(), &mut writes);
@@ -243,7 +238,7 @@ impl Controller {
                 (&residents, attached),
                 &mut writes,
             ));
-            notices.extend(writes.iter().filter_map(policy_notice));
+            notices.extend(writes.iter().filter_map(notice));
             notices.sort();
             self.services
                 .publish(&services, &answers.addresses, &mut writes);
@@ -268,15 +263,16 @@ impl Controller {
     }
 }
 
-/// An event about a NetworkPolicy, for `weft diagnose`.
-fn policy_notice(Write { object, op, .. }: &Write) -> Option<Notice> {
+/// An event about a NetworkPolicy or a Service without attached pods, for `weft diagnose`.
+fn notice(Write { object, op, delay }: &Write) -> Option<Notice> {
     let (severity, reason, note) = match op {
         Op::Warn(reason, note) => (Severity::Warning, reason, note),
         Op::Inform(reason, note) => (Severity::Ok, reason, note),
         _ => return None,
     };
     let (message, remedy) = note.rsplit_once(": ").unwrap_or((note, ""));
-    reason.starts_with("NetworkPolicy").then(|| Notice {
+    let is_unattached = *reason == "NotAttached" && delay.is_zero();
+    (is_unattached || reason.starts_with("NetworkPolicy")).then(|| Notice {
         severity,
         message: format!("{:?} {}: {message}", object.kind, object.key()),
         remedy: remedy.to_owned(),

@@ -70,6 +70,7 @@ mod fleet;
 mod informers;
 pub mod manifest;
 mod metadata;
+pub mod multus;
 mod ports;
 pub mod preflight;
 mod workloads;

@@ -69,9 +69,10 @@ const WITHDRAWAL_S: u64 = 5;
 const LEGACY_WITHDRAWAL_S: u64 = 3;
 
 /// The mechanism that gives a pod its mesh interface.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Attach {
     /// `weft-cni` is part of the cluster's plugin chain.
+    #[default]
     Chained,
     /// Multus attaches this network.
     Multus(String),

@@ -19,18 +19,20 @@ use control_model::{
 use k8s_openapi::api::core::v1::Pod;
 use weft_agent_driver::AttachedPods;
 
-use self::lifecycle::Lifecycle;
+pub(crate) use self::request::names_network;
+use self::{lifecycle::Lifecycle, request::Request};
 use super::{
     annotations::{self, NamespaceFacts},
     namespaces::OpenNamespaces,
 };
 use crate::{
     api::writes::{Kind, Object, Op, Write},
-    manifest::NAME,
+    manifest::{ATTACH, Attach, NAME, NETWORKS},
     metadata,
 };
 
 mod lifecycle;
+mod request;
 #[cfg(test)]
 mod tests;
 
@@ -41,15 +43,6 @@ pub(crate) const SETTLE: Duration = Duration::from_secs(15);
 const PROPAGATION_S: i64 = 10;
 /// The name label of the NetManagers' pods, which are ready while their node can attach pods.
 const NETMANAGER: &str = "weft-netmanager";
-
-/// The settings that matter for replacing pods.
-#[derive(Debug)]
-pub(crate) struct ReplacementScope {
-    /// The namespace of the NetManagers.
-    pub(crate) system_namespace: String,
-    /// The agent evicts in open namespaces, except with Multus, which ignores Weft's annotation.
-    pub(crate) may_evict: bool,
-}
 
 /// Any pod, as far as its interface is concerned.
 #[derive(Debug, PartialEq, Eq)]
@@ -66,6 +59,8 @@ pub(crate) struct PodFacts {
     has_sandbox: bool,
     /// True if it requests an interface; `None` defers to its namespace.
     asks: Option<bool>,
+    /// Its annotation for Multus.
+    networks: String,
     /// The time of its own annotation, in seconds since the epoch.
     annotated_at: Option<i64>,
     mistake: Option<String>,
@@ -101,6 +96,9 @@ impl PodFacts {
                 && !has_host_network
                 && pod.metadata.deletion_timestamp.is_none(),
             asks,
+            networks: metadata::annotation(&pod.metadata, NETWORKS)
+                .unwrap_or_default()
+                .to_owned(),
             annotated_at: annotations::attach_time(&pod.metadata),
             mistake,
             is_netmanager: name.is_some_and(|it| it == NETMANAGER),
@@ -120,6 +118,7 @@ pub(crate) struct PodInventory {
     pub(crate) pods: BTreeMap<String, Arc<PodFacts>>,
     pub(crate) namespaces: BTreeMap<String, NamespaceFacts>,
     pub(crate) open: OpenNamespaces,
+    pub(crate) attach: Attach,
     /// The Nodes with a mistake in their annotations.
     pub(crate) node_mistakes: Vec<(Object, String)>,
 }
@@ -134,7 +133,7 @@ impl PodInventory {
             .filter(|it| it.service.is_none() && !it.node.is_empty())
         {
             // Include pods that are not attached yet, so that their node has the table before their first call.
-            if (self.asks(pod) || pod.endpoint(attached).is_some())
+            if (self.request(pod) == Request::Asks || pod.endpoint(attached).is_some())
                 && let Ok(namespace) = pod.object.namespace.parse()
             {
                 clients
@@ -178,20 +177,11 @@ impl PodInventory {
         all
     }
 
-    fn asks(&self, pod: &PodFacts) -> bool {
-        let inherited = || {
-            self.namespaces
-                .get(&pod.object.namespace)
-                .is_some_and(|it| it.attaches == Some(true))
-        };
-        pod.service.is_some() || pod.asks.unwrap_or_else(inherited)
-    }
-
     /// The time since which each node's NetManager is ready; `None` where it is not.
-    fn netmanagers(&self, scope: &ReplacementScope) -> BTreeMap<&str, Option<i64>> {
+    fn netmanagers(&self, system_namespace: &str) -> BTreeMap<&str, Option<i64>> {
         let mut nodes: BTreeMap<&str, Option<i64>> = BTreeMap::new();
         for pod in self.pods.values() {
-            if pod.is_netmanager && pod.object.namespace == scope.system_namespace {
+            if pod.is_netmanager && pod.object.namespace == system_namespace {
                 let since = nodes.entry(pod.node.as_str()).or_default();
                 *since = pod.lifecycle.ready_since.max(*since);
             }
@@ -254,7 +244,7 @@ impl PodInventory {
     pub(crate) fn review(
         &self,
         attached: &AttachedPods,
-        scope: &ReplacementScope,
+        system_namespace: &str,
         writes: &mut Vec<Write>,
     ) {
         let namespaces = self.namespaces.values().map(|it| (&it.object, &it.mistake));
@@ -273,7 +263,7 @@ impl PodInventory {
         let mut endpoints = attached.values().flat_map(|it| it.endpoints.values());
         let has_ipv4 = endpoints.any(|it| it.addr4.is_some());
         let is_listed = |pod: &PodFacts| attached.get(&pod.node).is_some_and(|it| it.is_current);
-        let (netmanagers, mut due) = (self.netmanagers(scope), BTreeMap::new());
+        let (netmanagers, mut due) = (self.netmanagers(system_namespace), BTreeMap::new());
         let not_attached = |way_out: &str| {
             let note = format!(
                 "it has no interface in the mesh: a pod gets one only at its start, on a node that has Weft by then; {way_out}"
@@ -285,16 +275,31 @@ impl PodInventory {
             .values()
             .filter(|it| it.has_sandbox && is_listed(it))
         {
+            match self.request(pod) {
+                _ if pod.endpoint(attached).is_some() => {}
+                Request::Asks => {}
+                Request::None(_) => continue,
+                Request::Ignored(advice) => {
+                    let note = format!(
+                        "it has no interface in the mesh, because Multus ignores {ATTACH}: {advice}"
+                    );
+                    writes.push(
+                        pod.object
+                            .write(Op::Warn("NotAttached", note))
+                            .after(SETTLE),
+                    );
+                    continue;
+                }
+            }
             let netmanager = netmanagers.get(pod.node.as_str()).copied();
             let is_evictable = || {
                 let ready_since = netmanager.flatten();
                 pod.lifecycle.controller.is_some()
-                    && scope.may_evict
+                    && self.attach == Attach::Chained
                     && self.open.contains(&pod.object.namespace)
                     && ready_since.is_some_and(|since| self.was_too_early(pod, since))
             };
             let op = match pod.endpoint(attached) {
-                None if !self.asks(pod) => continue,
                 None if netmanager == Some(None) => not_attached(
                     "the weft-netmanager pod of its node is not ready, and that pod's events say why",
                 ),

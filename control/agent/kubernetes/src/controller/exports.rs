@@ -29,7 +29,6 @@ use crate::{
         attach::{PodFacts, PodInventory, SETTLE},
         observed::Mirror,
     },
-    manifest::ATTACH,
 };
 
 mod endpoints;
@@ -312,10 +311,17 @@ impl Services {
                     "the Service's VIPs accept no traffic: give it a TCP or UDP port".to_owned(),
                 ));
             } else if export.pods.is_empty() && slices.iter().any(|it| !it.pods.is_empty()) {
-                let note = format!(
-                    "none of its pods has an interface in the mesh: annotate their template or namespace with {ATTACH}: \"true\""
-                );
-                writes.push(warn("NotAttached", note).after(SETTLE));
+                let warn = |advice: &str| {
+                    warn(
+                        "NotAttached",
+                        format!("none of its pods has an interface in the mesh: {advice}"),
+                    )
+                };
+                writes.push(match residents.advice(selected()) {
+                    Some(advice) => warn(&advice),
+                    // Pods that ask may not be listed by their node yet.
+                    None => warn("their events say why").after(SETTLE),
+                });
             }
             match admission.admit(&object.namespace, &export) {
                 Ok(()) => exports.extend(service.name().map(|name| (name, export))),

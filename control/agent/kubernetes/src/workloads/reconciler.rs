@@ -497,6 +497,7 @@ impl Worker {
                 .collect(),
             namespaces: namespaces.facts,
             open: namespaces.open,
+            attach: self.shared.attach.clone(),
             node_mistakes: nodes.filter_map(|it| it.public.mistake.clone()).collect(),
         };
         update(&self.labels, residents.labels());

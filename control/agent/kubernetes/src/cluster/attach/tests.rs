@@ -73,13 +73,13 @@ fn get(op: &Op, pods: &[Value], evictable: &[&str]) -> Vec<String> {
         is_current: true,
         ..NodePods::default()
     };
-    let scope = ReplacementScope {
-        system_namespace: "weft-system".to_owned(),
-        may_evict: true,
-    };
     inventory.open.names = evictable.iter().map(|&it| it.to_owned()).collect();
     let mut writes = Vec::new();
-    inventory.review(&[("n1".to_owned(), listed)].into(), &scope, &mut writes);
+    inventory.review(
+        &[("n1".to_owned(), listed)].into(),
+        "weft-system",
+        &mut writes,
+    );
     assert!(writes.iter().all(|it| it.delay == SETTLE));
     writes.retain(|it| it.op == *op);
     writes.into_iter().map(|it| it.object.name).collect()
