@@ -52,6 +52,10 @@ pub(crate) struct Daemon {
     /// wildcard.
     #[arg(long, value_name = "HOST:PORT")]
     advertise: Option<HostPort>,
+    /// A further name or IP address by which clients such as curl verify this lead, as behind a load balancer or NAT;
+    /// nodes/CLUSTER stands for the addresses of that cluster's nodes.
+    #[arg(long = "tls-san", value_name = "HOST", env = "WEFT_TLS_SAN", value_delimiter = ',', value_parser = tls_san)]
+    tls_sans: Vec<String>,
     /// The address to listen on for control API requests with tokens (weft token) and for the web console; off by default.
     #[arg(long, value_name = "IP:PORT")]
     listen_tokens: Option<SocketAddr>,
@@ -70,7 +74,7 @@ pub(crate) struct Daemon {
     /// own names.
     #[arg(long = "console-host", value_name = "NAME", value_delimiter = ',', value_parser = host_name, requires = "listen_tokens")]
     console_hosts: Vec<String>,
-    /// The certificate chain (PEM) that --listen-tokens shows to browsers, reloaded on change; the lead's own by default.
+    /// The certificate chain (PEM) that --listen-tokens shows to browsers, reloaded on change; by default one from the mesh's CA.
     #[arg(long, value_name = "FILE", requires_all = ["listen_tokens", "console_key"])]
     console_cert: Option<PathBuf>,
     /// The private key (PEM) of --console-cert.
@@ -161,6 +165,7 @@ impl Daemon {
             credentials: self.credentials,
             listen: self.listen,
             advertise,
+            tls_sans: self.tls_sans,
             tokens: self.listen_tokens,
             metrics: self.metrics,
             health: self.health,
@@ -233,6 +238,33 @@ fn host_name(text: &str) -> anyhow::Result<String> {
         "expected a DNS name without scheme, port or wildcard, as in weft.example.com"
     );
     Ok(name)
+}
+
+/// A port is ignored, and an empty item adds no name.
+fn tls_san(text: &str) -> anyhow::Result<String> {
+    if let Some(cluster) = text.strip_prefix(weft_lead::NODES_OF) {
+        cluster.parse::<control_model::name::Name>()?;
+        return Ok(text.to_owned());
+    }
+    match (text.parse::<std::net::IpAddr>(), text.parse()) {
+        (Ok(address), _) => Ok(address.to_string()),
+        (_, Ok(address)) => Ok(host_of(&address)),
+        _ if text.is_empty() => Ok("localhost".to_owned()),
+        _ => host_name(text),
+    }
+}
+
+pub(crate) fn host_of(address: &HostPort) -> String {
+    let name = || {
+        address
+            .name()
+            .unwrap_or_default()
+            .trim_end_matches('.')
+            .to_owned()
+    };
+    address
+        .socket_addr()
+        .map_or_else(name, |it| it.ip().to_string())
 }
 
 fn millis(duration: Duration) -> u64 {

@@ -1,4 +1,4 @@
-//! `weft kubernetes`: the check of a cluster, and the Helm chart's jobs, which make `helm install` sufficient.
+//! `weft kubernetes`: the check of a cluster, a context for its mesh, and the Helm chart's jobs, which make `helm install` sufficient.
 //!
 //! ```text
 //!  init  --> Secret weft-authority   the mesh's key: `renew` needs it
@@ -12,9 +12,11 @@
 //! `helm uninstall` deletes the objects.
 
 mod check;
+mod context;
 mod leave;
 mod objects;
 mod renew;
+mod target;
 
 use std::{
     fs,
@@ -42,6 +44,8 @@ use crate::daemon::runtime;
 pub(crate) enum Kubernetes {
     /// Reads a cluster, and prints the chart values that it needs and what must change.
     Check(check::Check),
+    /// Makes a context for the mesh whose leads run in a cluster, and prints its address and certificates as shell variables.
+    Context(context::MakeContext),
     /// Relays this node's published ports to their VIPs.
     #[command(hide = true)]
     Forward,
@@ -104,6 +108,7 @@ impl Kubernetes {
             };
             match self {
                 Self::Check(check) => check.run().await,
+                Self::Context(context) => context.run().await,
                 Self::Forward => forward(client().await?).await,
                 Self::Init(init) => init.run(&client().await?).await,
                 Self::Join(join) => join.run(&client().await?).await,

@@ -7,12 +7,10 @@ import { build } from "esbuild";
 import openapi, { astToString } from "openapi-typescript";
 
 /** A test of the leads keeps this golden file equal to GET /openapi.json. */
-const OPENAPI =
-  "../../lead/users/src/api/snapshots/weft_lead_users__api__description__tests__the_description_is_the_golden_one.snap";
+const OPENAPI = "../../../docs/openapi.json";
 const MAX_BYTES = 500_000;
 
-const golden = readFileSync(OPENAPI, "utf8");
-const types = await openapi(JSON.parse(golden.slice(golden.indexOf("\n{"))), { defaultNonNullable: false });
+const types = await openapi(JSON.parse(readFileSync(OPENAPI, "utf8")), { defaultNonNullable: false });
 writeFileSync("src/api/schema.d.ts", astToString(types));
 
 /** The bundled libraries' licences, which must travel with their code. */

@@ -54,6 +54,7 @@ pub(crate) fn prepare(
         let mut arguments = vec!["cert", "--ca", &ca, "--role", role, "--name", name];
         arguments.extend(cluster.iter().flat_map(|cluster| ["--cluster", cluster]));
         arguments.extend(["--out", &out]);
+        arguments.extend((role == "lead").then_some("--issuer"));
         weft(manifest, &arguments)
     };
     certify("user", USER, None, USER)?;

@@ -50,11 +50,12 @@ use weft_relay::{Relay, RelayThread};
 
 use crate::{
     console::CertificateResolver,
-    listener::{Listener, joins::JoinListener},
+    listener::{Listener, joins::JoinListener, server_names::ServerNames},
     own_address::OwnAddress,
 };
 pub use crate::{
     console::{CertificateFiles, ConsoleOptions},
+    listener::server_names::NODES_OF,
     replacement::Replacement,
     running::Running,
 };
@@ -73,6 +74,8 @@ pub struct Options {
     pub listen: SocketAddr,
     /// The address for the other leads; defaults to `listen`.
     pub advertise: Option<SocketAddr>,
+    /// Further DNS names and IP addresses by which ordinary HTTPS clients verify it.
+    pub tls_sans: Vec<String>,
     /// Address of the token listener.
     pub tokens: Option<SocketAddr>,
     pub metrics: Option<SocketAddr>,
@@ -328,8 +331,10 @@ pub async fn serve(options: Options, listeners: Listeners, stop: Stop) -> Result
         running.export(listener, credentials, database, relay.clone());
     }
     let limits = Arc::new(Limits::new(options.requests_per_second).sharing(options.shares));
+    let names = || ServerNames::new(running.lead.clone(), &said);
     let door = Listener {
         listener: listeners.door,
+        names: Some(names()),
         tls,
         revoked: Some(revoked),
         routes: running.routes(),
@@ -348,6 +353,11 @@ pub async fn serve(options: Options, listeners: Listeners, stop: Stop) -> Result
         let door = Listener {
             listener,
             tls: tls_for_tokens,
+            names: said
+                .console
+                .certificate
+                .is_none()
+                .then(|| names().without_nodes()),
             revoked: None,
             routes: running.token_routes(oidc, site, options.console.assets),
             joins: None,

@@ -14,6 +14,7 @@
 
 pub(crate) mod joins;
 mod renewals;
+pub(crate) mod server_names;
 
 use std::{
     convert::Infallible,
@@ -44,7 +45,7 @@ use hyper_util::{
     service::TowerToHyperService,
 };
 use netmanager_api::identity::{
-    CertificateInfo, Credentials, Identity, IdentityError, RevokedList, VerifiedStream,
+    CertificateInfo, Credentials, Identity, IdentityError, RevokedList, SERVER_NAME, VerifiedStream,
 };
 use rustls::{ServerConfig, server::Acceptor};
 use tokio::{
@@ -69,7 +70,7 @@ use weft_lead_leader::{
 };
 use weft_relay::RelayThread;
 
-use crate::listener::joins::JoinListener;
+use self::{joins::JoinListener, server_names::ServerNames};
 
 /// The limit of one TLS handshake.
 const HANDSHAKE: Duration = Duration::from_secs(5);
@@ -88,6 +89,8 @@ pub(crate) const CONNECTIONS_BY_TOKEN: usize = 256;
 pub(crate) struct Listener {
     pub(crate) listener: TcpListener,
     pub(crate) tls: Arc<ServerConfig>,
+    /// `None` if `tls` has a certificate for ordinary clients.
+    pub(crate) names: Option<ServerNames>,
     /// `None` on the token listener, which asks for no certificate.
     pub(crate) revoked: Option<RevokedList>,
     pub(crate) routes: Router,
@@ -158,6 +161,7 @@ impl Listener {
         let tasks = TaskTracker::new();
         let state = Arc::new(ListenerState {
             tls: self.tls,
+            names: self.names,
             revoked: self.revoked,
             routes: self.routes,
             joins: self.joins,
@@ -216,6 +220,7 @@ async fn accept(
 
 /// State shared by a listener's connections.
 struct ListenerState {
+    names: Option<ServerNames>,
     tls: Arc<ServerConfig>,
     revoked: Option<RevokedList>,
     routes: Router,
@@ -287,6 +292,7 @@ impl ListenerState {
         tcp: TcpStream,
         peer: SocketAddr,
     ) -> io::Result<Option<(TlsStream<TcpStream>, Option<&JoinListener>)>> {
+        let local = tcp.local_addr()?.ip();
         let start = LazyConfigAcceptor::new(Acceptor::default(), tcp).await?;
         if let Some(LeadRelay { thread, lead }) = &self.relay
             && weft_relay::is_asked_for(&start.client_hello())
@@ -303,11 +309,12 @@ impl ListenerState {
             .alpn()
             .is_some_and(|mut names| names.all(|name| name == RENEW_ALPN));
         let renewals = self.renewals.as_ref().filter(|_| is_renewal);
-        let tls = joins
-            .map(|joins| &joins.tls)
-            .or(renewals)
-            .unwrap_or(&self.tls);
-        Ok(Some((start.into_stream(tls.clone()).await?, joins)))
+        let is_member = start.client_hello().server_name() == Some(SERVER_NAME);
+        let tls = match (joins.map(|joins| &joins.tls).or(renewals), &self.names) {
+            (None, Some(names)) if !is_member => names.configure(&self.tls, local),
+            (own, _) => own.unwrap_or(&self.tls).clone(),
+        };
+        Ok(Some((start.into_stream(tls).await?, joins)))
     }
 }
 

@@ -11,6 +11,7 @@ pub struct Replacement {
     credentials: PathBuf,
     listen: SocketAddr,
     advertise: Option<SocketAddr>,
+    tls_sans: Vec<String>,
     tokens: Option<SocketAddr>,
     metrics: Option<SocketAddr>,
     health: Option<SocketAddr>,
@@ -39,6 +40,7 @@ impl Replacement {
             credentials: options.credentials.clone(),
             listen: options.listen,
             advertise: options.advertise.filter(|it| *it != options.listen),
+            tls_sans: options.tls_sans.clone(),
             tokens: options.tokens,
             metrics: options.metrics,
             health: options.health,
@@ -73,6 +75,9 @@ impl fmt::Display for Replacement {
         )?;
         if let Some(advertise) = self.advertise {
             write!(f, " --advertise {advertise}")?;
+        }
+        for name in &self.tls_sans {
+            write!(f, " --tls-san {name}")?;
         }
         if let Some(tokens) = self.tokens {
             write!(f, " --listen-tokens {tokens}")?;
@@ -121,6 +126,7 @@ mod tests {
             credentials: "lead-c".into(),
             listen: address(3),
             advertise: None,
+            tls_sans: Vec::new(),
             tokens: None,
             metrics: None,
             health: None,

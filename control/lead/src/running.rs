@@ -50,7 +50,7 @@ const STEP_DOWN_TIMEOUT: Duration = Duration::from_secs(3);
 
 #[derive(Debug)]
 pub struct Running {
-    lead: Arc<Lead>,
+    pub(crate) lead: Arc<Lead>,
     pub(crate) clusters: Clusters,
     users: Users,
     trouble: FailureSignal,

@@ -148,6 +148,18 @@ impl Contexts {
         Ok(self)
     }
 
+    /// Adds or updates a context, and makes it the current one. Refuses a name that has other credentials.
+    #[cfg(feature = "kubernetes")]
+    pub(crate) fn with_current(mut self, name: &str, context: Context) -> anyhow::Result<Self> {
+        let known = self.contexts.insert(name.to_owned(), context.clone());
+        ensure!(
+            known.is_none_or(|it| it.credentials == context.credentials),
+            "context {name} has other credentials: give the new one another name, or run weft context remove {name}"
+        );
+        self.current = Some(name.to_owned());
+        Ok(self)
+    }
+
     /// Replaces the file atomically.
     pub(crate) fn write(&self) -> anyhow::Result<()> {
         let path = path().context("there is no home directory: set WEFT_CONFIG to a file")?;
@@ -172,6 +184,13 @@ pub(crate) fn address_book(context: &Context) -> AddressBook {
         may_be_local: Path::new("/etc/weft/lead/tls.crt").exists(),
     };
     AddressBook::open(context.leads.clone(), sources)
+}
+
+/// A folder for credentials, beside the configuration file.
+#[cfg(feature = "kubernetes")]
+pub(crate) fn credentials_dir(name: &str) -> anyhow::Result<PathBuf> {
+    let file = path().context("there is no home directory: set WEFT_CONFIG to a file")?;
+    Ok(absolute(file)?.with_file_name("credentials").join(name))
 }
 
 fn path() -> Option<PathBuf> {

@@ -1,27 +1,20 @@
 //! `weft kubernetes check`.
 
-use std::time::Duration;
-
-use anyhow::{Context, ensure};
+use anyhow::ensure;
 use clap::Args;
-use control_model::{declared::Severity, name::Name};
+use control_model::declared::Severity;
 use ipnet::Ipv4Net;
-use kube::{Client, Config, config::KubeConfigOptions};
+use kube::Client;
 use weft_agent_kubernetes::preflight::{Report, Survey};
 use weft_lead::authority::DEFAULT_PREFIX4;
 
+use super::target::Target;
 use crate::user::Output;
-
-const TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Args)]
 pub(crate) struct Check {
-    /// The kubeconfig's context; by default the current one.
-    #[arg(long, value_name = "NAME")]
-    kube_context: Option<String>,
-    /// The chart's namespace.
-    #[arg(short, long, default_value = "weft-system")]
-    namespace: Name,
+    #[command(flatten)]
+    target: Target,
     /// The mesh's IPv4 space.
     #[arg(long, value_name = "PREFIX", default_value_t = DEFAULT_PREFIX4)]
     prefix4: Ipv4Net,
@@ -31,25 +24,9 @@ pub(crate) struct Check {
 
 impl Check {
     pub(super) async fn run(self) -> anyhow::Result<()> {
-        let config = match self.kube_context {
-            None => Config::infer()
-                .await
-                .context("found no cluster: set KUBECONFIG")?,
-            context => Config::from_kubeconfig(&KubeConfigOptions {
-                context,
-                ..Default::default()
-            })
-            .await
-            .context("failed to use --kube-context")?,
-        };
-        let failed = format!("failed to read the cluster at {}", config.cluster_url);
-        let client = Client::try_from(config).context(failed.clone())?;
-        let survey =
-            tokio::time::timeout(TIMEOUT, Survey::read(&client, self.namespace.as_str())).await;
-        let report = survey
-            .context(failed.clone())?
-            .context(failed)?
-            .check(Some(self.prefix4));
+        let read =
+            async |client: &Client| Ok(Survey::read(client, self.target.namespace.as_str()).await?);
+        let report = self.target.read(read).await?.check(Some(self.prefix4));
         self.output.format.write(&report, text)?;
         ensure!(
             report

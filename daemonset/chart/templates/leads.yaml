@@ -105,6 +105,9 @@ spec:
             - { name: HOST, valueFrom: { fieldRef: { fieldPath: status.hostIP } } }
             - { name: WEFT_LEADS_OUTSIDE, value: "{{ include "weft.externalNodePorts" . }}{{ printf $family.host "$(HOST)" }}:{{ .Values.leads.nodePort }}" }
             {{- end }}
+            - name: WEFT_TLS_SAN
+              value: nodes/{{ .Values.cluster }},weft-leads.{{ $namespace }},weft-leads.{{ $namespace }}.svc,weft-leads.{{ $namespace }}.svc.cluster.local
+                {{- if or $addresses (eq .Values.leads.expose "NodePort") }},$(WEFT_LEADS_OUTSIDE){{ end }}
             {{- if and $console.oidc (.Values.proxy).httpsProxy }}
             {{- include "weft.proxyEnv" . | trim | nindent 12 }}
             {{- end }}

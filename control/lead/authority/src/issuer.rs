@@ -31,6 +31,8 @@ use super::{
     refuse_existing, rotation, sign_as, write_new,
 };
 
+pub mod server;
+
 const CERTIFICATE: &str = "issuer.crt";
 const KEY: &str = "issuer.key";
 

@@ -121,6 +121,36 @@ async fn connect(at: SocketAddr, tls: Arc<ClientConfig>) -> io::Result<TlsStream
     TlsConnector::from(tls).connect(name, tcp).await
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_ordinary_client_verifies_a_lead_by_its_own_addresses_and_by_no_other() {
+    let mesh = TestMesh::elected(&["a"]).await;
+    let client = TlsConnector::from(tls(&mesh, Some(&mesh.path().join("user"))));
+    let chain = async |at, name: &'static str| {
+        let tcp = TcpStream::connect(at).await.unwrap();
+        let stream = client.connect(name.try_into().unwrap(), tcp).await.ok()?;
+        stream.get_ref().1.peer_certificates().map(<[_]>::to_vec)
+    };
+    let dir = mesh.path().join("lead-a");
+    // The second issuer is a renewed one.
+    for _ in 0..2 {
+        weft_lead::authority::delegate(&mesh.path().join("ca"), "a", &dir).unwrap();
+        let issuer = CertificateDer::from_pem_file(dir.join("issuer.crt")).unwrap();
+        for at in [mesh.address("a"), mesh.token_address("a")] {
+            for name in ["127.0.0.1", "localhost", "leads.example.com"] {
+                assert_eq!(chain(at, name).await.expect(name)[1], issuer);
+            }
+            for name in ["192.0.2.9", "bank.example.com"] {
+                assert_eq!(chain(at, name).await, None, "{name}");
+            }
+            assert_eq!(chain(at, SERVER_NAME).await.unwrap().len(), 1);
+        }
+        for file in ["issuer.crt", "issuer.key"] {
+            fs::remove_file(dir.join(file)).unwrap();
+        }
+    }
+    mesh.end().await;
+}
+
 /// Sends one HTTP request; returns the status or the connection error.
 pub(crate) async fn knock(
     at: SocketAddr,

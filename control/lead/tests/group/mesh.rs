@@ -225,6 +225,7 @@ impl TestMesh {
             health: None,
             oidc: self.oidc.clone(),
             console: self.console.clone(),
+            tls_sans: vec!["leads.example.com".to_owned()],
             relay: self.relay,
             mesh: Some(self.dir.path().join("ca/mesh.json")),
             peers: match self.joining.contains(name) {

@@ -224,7 +224,7 @@ proptest::proptest! {
 #[test]
 fn the_goal_file_of_the_readme_is_a_goal_file() {
     let readme = include_str!("../../../../../README.md");
-    let rest = &readme[readme.find("apiVersion: ").unwrap()..];
+    let rest = &readme[readme.find("apiVersion: weft").unwrap()..];
     let (yaml, _) = rest.split_once("```").unwrap();
     assert_eq!(parse(yaml).unwrap().len(), 1);
 }

@@ -49,7 +49,11 @@ fn describe() -> Value {
         router = router.routes(route);
     }
     let mut api = json!(router.into_openapi());
+    // JSON is YAML, and few generators send the latter.
+    paths["/v1/applications"]["post"]["requestBody"]["content"]["application/json"] =
+        json!({ "schema": { "type": "object", "additionalProperties": true } });
     api["paths"] = paths;
+    tuples_as_arrays(&mut api["components"]);
     api["components"]["securitySchemes"] = json!({
         "certificate": {
             "type": "mutualTLS",
@@ -100,6 +104,23 @@ fn complete(mut operation: Value, (method, path): (&str, &str), permission: Perm
     operation
 }
 
+/// Client generators reject the `items: false` with which utoipa ends a tuple.
+fn tuples_as_arrays(schema: &mut Value) {
+    let Value::Object(fields) = schema else {
+        return;
+    };
+    if let Some(Value::Array(items)) = fields.get("prefixItems").cloned()
+        && let Some(item) = items
+            .first()
+            .filter(|first| items.iter().all(|it| it == *first))
+    {
+        fields.remove("prefixItems");
+        fields.insert("items".to_owned(), item.clone());
+        fields.extend(["minItems", "maxItems"].map(|key| (key.to_owned(), json!(items.len()))));
+    }
+    fields.values_mut().for_each(tuples_as_arrays);
+}
+
 fn key_headers() -> [Value; 2] {
     let header = |name: &str, description: &str, schema: Value| json!({ "name": name, "in": "header", "required": false, "description": description, "schema": schema });
     [
@@ -118,10 +139,10 @@ fn key_headers() -> [Value; 2] {
     ]
 }
 
-/// OpenAPI 3.1 describes raw bytes by the absence of a schema; utoipa would describe a JSON array of numbers.
+/// utoipa would describe a JSON array of numbers. OpenAPI 3.1 needs no schema for raw bytes, but generators do.
 fn mark_raw_bytes(body: &mut Value) {
     if let Some(media) = body.pointer_mut("/content/application~1octet-stream") {
-        *media = json!({});
+        *media = json!({ "schema": { "type": "string", "format": "binary" } });
     }
 }
 
@@ -151,7 +172,7 @@ fn meaning(status: &str) -> Option<&'static str> {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeSet;
+    use std::{collections::BTreeSet, env, fs};
 
     use super::*;
 
@@ -169,8 +190,20 @@ mod tests {
     #[test]
     fn the_description_is_the_golden_one() {
         let mut api = describe();
-        api["info"]["version"] = json!("VERSION");
-        insta::assert_json_snapshot!(api);
+        api.sort_all_objects();
+        let text = format!("{api:#}\n");
+        assert!(
+            !text.contains(r#""items": false"#),
+            "use a struct instead of this tuple"
+        );
+        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../docs/openapi.json");
+        if env::var("INSTA_UPDATE").is_ok_and(|update| update == "always") {
+            fs::write(path, &text).unwrap();
+        }
+        assert!(
+            fs::read_to_string(path).unwrap() == text,
+            "docs/openapi.json is out of date: cargo xtask fix"
+        );
     }
 
     #[test]

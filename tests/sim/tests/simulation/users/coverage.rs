@@ -7,9 +7,7 @@ use serde_json::Value;
 use super::{command::Command, generate};
 
 const SCHEMA: &str = include_str!("../../../../../docs/goal-file.schema.json");
-const OPENAPI: &str = include_str!(
-    "../../../../../control/lead/users/src/api/snapshots/weft_lead_users__api__description__tests__the_description_is_the_golden_one.snap"
-);
+const OPENAPI: &str = include_str!("../../../../../docs/openapi.json");
 
 /// The fields that are not drawn, with all below them.
 #[rustfmt::skip]
@@ -129,7 +127,7 @@ fn every_field_of_a_goal_is_drawn_or_excused() {
 
 #[test]
 fn every_changing_route_is_drawn_or_excused() {
-    let document: Value = serde_json::from_str(&OPENAPI[OPENAPI.find('{').unwrap()..]).unwrap();
+    let document: Value = serde_json::from_str(OPENAPI).unwrap();
     let mut all = BTreeSet::new();
     for (path, operations) in document["paths"].as_object().unwrap() {
         let methods = operations
