@@ -1498,7 +1498,7 @@ spec:
                   - { key: eks.amazonaws.com/compute-type, operator: NotIn, values: [fargate] }
       containers:
         - name: netmanager
-          image: localhost/weft:1
+          image: localhost/weft:0.4.0
           imagePullPolicy: IfNotPresent
           env:
             - { name: NODE, valueFrom: { fieldRef: { fieldPath: spec.nodeName } } }
@@ -1586,7 +1586,7 @@ spec:
                   - { key: eks.amazonaws.com/compute-type, operator: NotIn, values: [fargate] }
       containers:
         - name: tunnels
-          image: localhost/weft:1
+          image: localhost/weft:0.4.0
           imagePullPolicy: IfNotPresent
           command: [weft-netmanager, tunnels, --socket=/run/weft/tunnels.sock]
           resources: {"requests":{"cpu":"200m","memory":"32Mi"}}
@@ -1621,7 +1621,7 @@ spec:
   template:
     metadata:
       labels: { app.kubernetes.io/name: weft-agent }
-      annotations: { checksum/configuration: "c31acfd8cb" }
+      annotations: { checksum/configuration: "06d17450d8" }
     spec:
       serviceAccountName: weft-agent
       nodeSelector: {"kubernetes.io/os":"linux"}
@@ -1638,13 +1638,13 @@ spec:
       terminationGracePeriodSeconds: 7
       containers:
         - name: agent
-          image: localhost/weft:1
+          image: localhost/weft:0.4.0
           imagePullPolicy: IfNotPresent
           # The first install's default for networkPolicies.
           envFrom: [{ configMapRef: { name: weft-authority } }]
           env:
             # For the pods that move volumes.
-            - { name: WEFT_IMAGE, value: "localhost/weft:1" }
+            - { name: WEFT_IMAGE, value: "localhost/weft:0.4.0" }
           command:
             - weft
             - agent
@@ -1705,7 +1705,7 @@ spec:
                 labelSelector: { matchLabels: { app.kubernetes.io/name: weft-lead } }
       containers:
         - name: lead
-          image: localhost/weft:1
+          image: localhost/weft:0.4.0
           imagePullPolicy: IfNotPresent
           env:
             - { name: NAME, valueFrom: { fieldRef: { fieldPath: metadata.name } } }
@@ -1715,6 +1715,8 @@ spec:
             - { name: WEFT_CREDENTIALS, value: /etc/weft/admin }
             - { name: HOST, valueFrom: { fieldRef: { fieldPath: status.hostIP } } }
             - { name: WEFT_LEADS_OUTSIDE, value: "$(HOST):30700" }
+            - name: WEFT_TLS_SAN
+              value: nodes/first,weft-leads.weft-system,weft-leads.weft-system.svc,weft-leads.weft-system.svc.cluster.local,$(WEFT_LEADS_OUTSIDE)
           command:
             - weft
             - lead
@@ -1781,7 +1783,7 @@ spec:
 apiVersion: batch/v1
 kind: Job
 metadata:
-  name: weft-init-1-edd7c4a473
+  name: weft-init-1-2b648f32c5
   namespace: weft-system
   labels: { app.kubernetes.io/name: weft-init }
 spec:
@@ -1794,7 +1796,7 @@ spec:
       nodeSelector: {"kubernetes.io/os":"linux"}
       containers:
         - name: init
-          image: localhost/weft:1
+          image: localhost/weft:0.4.0
           imagePullPolicy: IfNotPresent
           command:
             - weft
@@ -1832,7 +1834,7 @@ spec:
           nodeSelector: {"kubernetes.io/os":"linux"}
           containers:
             - name: renew
-              image: localhost/weft:1
+              image: localhost/weft:0.4.0
               imagePullPolicy: IfNotPresent
               command: [weft, kubernetes, renew, "--namespace=weft-system", "--cluster=first"]
               resources: {}

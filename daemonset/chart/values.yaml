@@ -4,7 +4,8 @@ cluster: ""
 # The join string of a mesh that is there (weft cluster join-string NAME): this cluster joins it and has no leads of its own.
 join: ""
 
-image: localhost/weft:1
+# cargo xtask image --push prints it. The default is the name in the archive of cargo xtask image FILE.
+image: localhost/weft:0.4.0
 imagePullPolicy: IfNotPresent
 # Secrets of the chart's namespace with logins to the image's registry: [{ name: login }]
 imagePullSecrets: []

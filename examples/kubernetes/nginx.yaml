@@ -1,4 +1,4 @@
-# A plain Deployment and Service that know nothing of Weft. docs/kubernetes.md brings them into the mesh.
+# A Deployment whose pods ask for the mesh, and a plain Service, to which docs/kubernetes.md gives VIPs.
 apiVersion: v1
 kind: ConfigMap
 metadata: { name: nginx, namespace: shop }
@@ -13,7 +13,10 @@ metadata: { name: nginx, namespace: shop }
 spec:
   selector: { matchLabels: { app: nginx } }
   template:
-    metadata: { labels: { app: nginx } }
+    metadata:
+      labels: { app: nginx }
+      # A cluster reads one of them: the second under Multus.
+      annotations: { weft.dev/attach: "true", k8s.v1.cni.cncf.io/networks: weft }
     spec:
       containers:
         - name: nginx

@@ -29,6 +29,8 @@ if [ "$m" = cp ]; then
     --kubelet-client-certificate="$pki/admin.crt" --kubelet-client-key="$pki/admin.key" \
     --service-account-issuer=https://kubernetes.default.svc.cluster.local --service-cluster-ip-range="$services.0/24" \
     --service-account-key-file="$pki/sa.pub" --service-account-signing-key-file="$pki/sa.key" \
+    --requestheader-client-ca-file="$pki/front.crt" --proxy-client-cert-file="$pki/front.crt" --proxy-client-key-file="$pki/front.key" \
+    --requestheader-username-headers=X-Remote-User --requestheader-group-headers=X-Remote-Group \
     --enable-aggregator-routing # webhooks go to pod addresses, since no kube-proxy runs here
   start kube-controller-manager --kubeconfig="$D/controller-manager.kubeconfig" --use-service-account-credentials \
     --root-ca-file="$pki/ca.crt" --service-account-private-key-file="$pki/sa.key" --leader-elect=false \
@@ -77,6 +79,7 @@ version = 2
 [plugins.'io.containerd.grpc.v1.cri']
   sandbox_image = 'localhost/pause:1'
   restrict_oom_score_adj = true
+  registry.config_path = '/run/containerd/certs.d'
 K
   start containerd --config /run/containerd/config.toml
   until ctr version >/dev/null 2>&1; do sleep 0.1; done

@@ -55,7 +55,7 @@ pub(crate) struct BenchArgs {
     /// Duration of `soak` (60 by default) or `idle` (10), minutes.
     #[arg(long)]
     pub(crate) minutes: Option<u32>,
-    /// Programs for `containers`, `console`, `idle` or `volumes` to measure, instead of a release build.
+    /// Programs for `containers`, `console`, `idle`, `kubernetes` or `volumes` to measure, instead of a release build.
     #[arg(long, value_name = "DIR")]
     pub(crate) binaries: Option<PathBuf>,
     /// Recorded series for `placement` to replay; docs/benchmarks.md names the files.

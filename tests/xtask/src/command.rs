@@ -75,7 +75,7 @@ enum Command {
     /// Runs Weft on a real Kubernetes cluster of this machine.
     #[command(subcommand)]
     Kubernetes(kubernetes::Kubernetes),
-    /// Writes the image that the Helm chart installs, as an OCI archive.
+    /// Builds the image that the Helm chart installs, and pushes it or writes it as an OCI archive.
     Image(kubernetes::ImageArgs),
     /// Writes a .deb and a tar.gz for hosts.
     Package(package::PackageArgs),

@@ -9,12 +9,9 @@ use std::{
     process::{Command, Stdio},
 };
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, ensure};
 
 pub(crate) use self::privileges::{add_sbin_to_path, check as check_privileges, is_root, sudo};
-
-/// The oldest kernel whose eBPF the programs are written for.
-const OLDEST_KERNEL: (u32, u32) = (6, 1);
 
 /// A command's prerequisites besides a C compiler.
 #[derive(Clone, Copy, Debug)]
@@ -178,6 +175,22 @@ impl Needs {
     pub(crate) const PACKAGING: Self = Self {
         programs: &[("readelf", "binutils")],
     };
+    pub(crate) const IMAGE: Self = Self {
+        programs: &[
+            ("strip", "binutils"),
+            ("update-ca-certificates", "ca-certificates"),
+        ],
+    };
+    pub(crate) const PUSH: Self = Self {
+        programs: &[("skopeo", "skopeo")],
+    };
+    /// The commands of docs/api.md, and a generated client.
+    pub(crate) const API_CLIENT: Self = Self {
+        programs: &[
+            ("jq", "jq"),
+            ("/var/lib/dpkg/info/python3-venv.list", "python3-venv"),
+        ],
+    };
     /// Building and running programs for arm64 on another architecture.
     pub(crate) const CROSS_ARM64: Self = Self {
         programs: &[
@@ -236,7 +249,7 @@ impl Needs {
     };
 }
 
-/// Checks the kernel and the privileges, and installs the programs that are missing.
+/// Checks the privileges, and installs the programs that are missing.
 pub(crate) fn check(needs: Needs) -> Result<()> {
     check_privileges()?;
     provide(needs)
@@ -256,21 +269,6 @@ pub(crate) fn has(needs: Needs) -> Result<()> {
 fn missing(needs: Needs) -> Vec<&'static str> {
     let absent = needs.programs.iter().filter(|(program, _)| !runs(program));
     absent.map(|(_, package)| *package).collect()
-}
-
-fn check_kernel(release: &str) -> Result<()> {
-    let mut numbers = release
-        .split(|character: char| !character.is_ascii_digit())
-        .map(str::parse);
-    let (Some(Ok(major)), Some(Ok(minor))) = (numbers.next(), numbers.next()) else {
-        bail!("the kernel's release {release:?} has no version in it");
-    };
-    let (oldest_major, oldest_minor) = OLDEST_KERNEL;
-    ensure!(
-        (major, minor) >= OLDEST_KERNEL,
-        "Linux {release} is too old: {oldest_major}.{oldest_minor} or later is needed"
-    );
-    Ok(())
 }
 
 /// Installs the programs that are missing; needs root only then.
@@ -364,24 +362,5 @@ mod tests {
             "[   12.1] WARNING: CPU: 0 PID: 9 at net/core/skbuff.c:100 skb_x+0x1/0x2"
         ));
         assert!(!is_alarm("[    6.1] 9pnet: Installing 9P2000 support"));
-    }
-
-    #[test]
-    fn a_kernel_is_judged_by_its_first_two_numbers() {
-        for (release, good) in [
-            ("6.1.0-28-amd64", true),
-            ("6.18.44", true),
-            ("10.0", true),
-            ("6.0.19", false),
-            ("5.15.0-generic", false),
-        ] {
-            assert_eq!(check_kernel(release).is_ok(), good, "{release}");
-        }
-        let error = check_kernel("5.15.0-generic").unwrap_err().to_string();
-        assert_eq!(
-            error,
-            "Linux 5.15.0-generic is too old: 6.1 or later is needed"
-        );
-        assert!(check_kernel("unknown").is_err());
     }
 }

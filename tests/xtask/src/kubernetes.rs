@@ -9,6 +9,7 @@ mod programs;
 mod rendered;
 mod stories;
 mod testbed;
+mod tools;
 
 use anyhow::{Result, ensure};
 use clap::{Args, Subcommand};
@@ -17,7 +18,7 @@ pub(crate) use self::programs::install as install_from_conda;
 use self::{cluster::Cluster, programs::programs, stories::Scope, testbed::Testbed};
 pub(crate) use self::{
     figures::bench,
-    image::{ImageArgs, release_image},
+    image::release::{ImageArgs, release_image},
 };
 use crate::{build, demo::report::Report, mixed};
 
@@ -29,6 +30,8 @@ pub(crate) enum Kubernetes {
     Down,
     /// Runs the commands of docs/kubernetes.md, each claim checked.
     Demo,
+    /// Runs the README's four ways in, and the commands of docs/cni.md and docs/api.md.
+    Readme(EndArgs),
     /// One short story, from install to uninstall.
     Smoke,
     /// The demo, and faults.
@@ -98,6 +101,13 @@ impl Kubernetes {
                 Ok(())
             }
             Self::Demo => tell(|bed| stories::tell(bed, Scope::Demo)),
+            Self::Readme(end) => {
+                let bed = Testbed::up(&build::debug()?, Report::new(false))?;
+                bed.check("the story ran to its end", || {
+                    stories::readme::show(&bed).map(|()| "")
+                });
+                end.finish(bed)
+            }
             Self::Smoke => tell(stories::smoke),
             Self::Test => tell(|bed| stories::tell(bed, Scope::Faults)),
             Self::Stories { names, base, end } => end.finish(named(names, base.as_deref())?),

@@ -67,6 +67,7 @@ const LONG: &[&str] = &[
     "software --only servers,outages,measured",
     "software --only moves,interruptions,backups",
     "kubernetes test",
+    "kubernetes readme",
     "kubernetes upgrade",
     "kubernetes stories",
     "kubernetes conformance",

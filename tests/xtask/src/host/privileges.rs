@@ -21,7 +21,6 @@ pub(crate) fn is_root() -> bool {
 /// Checks that this process can make namespaces and load eBPF programs.
 pub(crate) fn check() -> Result<()> {
     let read = |path| fs::read_to_string(path).with_context(|| format!("failed to read {path}"));
-    super::check_kernel(read("/proc/sys/kernel/osrelease")?.trim())?;
     ensure!(
         is_root(),
         r#"root is needed: sudo env "PATH=$PATH" "HOME=$HOME" cargo xtask {}"#,

@@ -1,14 +1,18 @@
 //! `cargo xtask bench kubernetes`: the cost of Weft in a real cluster, beside the same cluster without it.
 
-use std::{fs, time::Instant};
+use std::{
+    fs,
+    time::{Duration, Instant},
+};
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 
 use super::{
-    cluster::{Cluster, wait},
-    stories::{self, pods},
+    cluster::{Cluster, NODES, wait},
+    stories,
     testbed::{BOOKINFO, PATIENCE, Testbed},
+    tools::with_metrics_server,
     verdict,
 };
 use crate::{
@@ -18,7 +22,10 @@ use crate::{
     host,
 };
 
-const DEPLOYMENTS: usize = 50;
+const DEPLOYMENTS: usize = 100;
+/// The member cluster of the K-Oakestra thesis has so many nodes.
+const THESIS_NODES: f64 = 6.0;
+const TIMEOUT: Duration = Duration::from_secs(600);
 const LABEL: &str = "app.kubernetes.io/part-of=many";
 
 /// Twenty ADDs of the bridge plugin and of weft-cni behind it; a line of microseconds for each pair.
@@ -40,8 +47,14 @@ for i in $(seq 20); do
 done"#;
 
 pub(crate) fn bench(args: &BenchArgs) -> Result<()> {
-    let bed = Testbed::up(&build::release()?, Report::new(args.json))?;
+    let built = args.binaries.clone().map_or_else(build::release, Ok)?;
+    let bed = Testbed::up(&built, Report::new(args.json))?;
     stories::install(&bed)?;
+    stories::join(&bed)?;
+    let ([netmanager, tunnels, agents], _) = with_metrics_server(&bed.paris, || {
+        wait(PATIENCE, || working_sets_mib(&bed.paris))
+    })?;
+    bed.berlin.weft("cluster drain paris", "")?;
     let Testbed {
         berlin,
         paris,
@@ -53,6 +66,14 @@ pub(crate) fn bench(args: &BenchArgs) -> Result<()> {
     let gate = |claim: &str, holds: bool, figure: String| {
         report.claim(claim, if holds { Ok(figure) } else { Err(figure) })
     };
+    let idle = THESIS_NODES * (netmanager + tunnels) + 2.0 * agents;
+    gate(
+        "an idle member cluster of six nodes takes less than 296 MiB",
+        idle < 296.0,
+        format!(
+            "{idle:.0} MiB: six NetManagers of {netmanager:.1}, six tunnels of {tunnels:.1}, two agents of {agents:.1}"
+        ),
+    );
     let times = berlin.on("n2", ADDS)?;
     let column = |first| {
         median(
@@ -70,24 +91,31 @@ pub(crate) fn bench(args: &BenchArgs) -> Result<()> {
         weft_ms <= 20.0,
         format!("{weft_ms:.1} ms, bridge {bridge_ms:.1} ms"),
     );
-    let (manifests, mut ratios) = (manifests(), Vec::new());
+    let (manifests, mut rounds) = (manifests(), Vec::new());
     for round in 0..args.rounds as usize {
-        let mut took = [0.0; 2];
+        let mut took = [[0.0; 2]; 2];
         for case in [round % 2, 1 - round % 2] {
-            took[case] = start_s(&berlin, &manifests[case])?;
+            took[case] = deploy_and_delete_s(&berlin, &manifests[case])?;
         }
         report.say(&format!(
-            "kubectl alone {:.1} s, through Weft {:.1} s",
+            "seconds to deploy and delete: kubectl alone {:.1?}, through Weft {:.1?}",
             took[0], took[1]
         ));
-        ratios.push(took[1] / took[0]);
+        rounds.push(took);
     }
-    let ratio = median(ratios)?;
-    gate(
-        "50 Deployments take at most 1.3 times as long through Weft",
-        ratio <= 1.3,
-        format!("{ratio:.2}"),
-    );
+    for (step, verb) in ["deploying", "deleting"].into_iter().enumerate() {
+        let ratio = median(
+            rounds
+                .iter()
+                .map(|[plain, weft]| weft[step] / plain[step])
+                .collect(),
+        )?;
+        gate(
+            &format!("{verb} {DEPLOYMENTS} services takes at most 1.2 times as long through Weft"),
+            ratio <= 1.2,
+            format!("{ratio:.2}"),
+        );
+    }
     for (part, most) in [("netmanager", 96), ("agent", 40)] {
         let peak = peak_mib(&berlin, part)?;
         gate(
@@ -130,15 +158,49 @@ fn manifests() -> [String; 2] {
     [plain, goal.to_string()]
 }
 
-/// Seconds from `kubectl apply` until all pods are ready; leaves none behind.
-fn start_s(cluster: &Cluster, manifest: &str) -> Result<f64> {
-    let start = Instant::now();
-    cluster.apply(manifest)?;
-    wait(PATIENCE, || pods::ready(cluster, LABEL, DEPLOYMENTS))?;
-    let took = start.elapsed();
-    cluster.kubectl_with("delete --timeout=3m -f -", manifest)?;
-    wait(PATIENCE, || pods::ready(cluster, LABEL, 0))?;
-    Ok(took.as_secs_f64())
+/// Seconds from `kubectl apply` until all pods are ready, and from `kubectl delete` until all are gone.
+fn deploy_and_delete_s(cluster: &Cluster, manifest: &str) -> Result<[f64; 2]> {
+    let time = |command: &str, wanted: usize| {
+        let start = Instant::now();
+        cluster.kubectl_with(command, manifest)?;
+        wait(TIMEOUT, || {
+            // The server's table costs far less than the pods' JSON.
+            let pods = cluster.kubectl(&format!("-n shop get pods --no-headers -l {LABEL}"))?;
+            let counts = [pods.lines().count(), pods.matches(" 1/1 ").count()];
+            ensure!(counts == [wanted; 2], "{counts:?} pods exist and are ready");
+            Ok(())
+        })?;
+        anyhow::Ok(start.elapsed().as_secs_f64())
+    };
+    Ok([
+        time("apply -f -", DEPLOYMENTS)?,
+        time("delete --timeout=10m -f -", 0)?,
+    ])
+}
+
+/// The mean working sets of the NetManagers, the tunnels and the two agents. A NetManager's includes its eBPF maps.
+fn working_sets_mib(cluster: &Cluster) -> Result<[f64; 3]> {
+    let mean = |part: &str, count: usize| {
+        let pods = cluster.list(&format!(
+            "podmetrics -n weft-system -l app.kubernetes.io/name=weft-{part}"
+        ))?;
+        let sizes = pods.iter().filter_map(|pod| {
+            let memory = text(&pod["containers"][0]["usage"], "memory");
+            let number = |unit| memory.strip_suffix(unit)?.parse::<f64>().ok();
+            number("Mi").or_else(|| Some(number("Ki")? / 1024.0))
+        });
+        let sizes: Vec<f64> = sizes.collect();
+        ensure!(
+            sizes.len() == count,
+            "not all pods of weft-{part} are measured"
+        );
+        Ok(sizes.iter().sum::<f64>() / count as f64)
+    };
+    Ok([
+        mean("netmanager", NODES.len())?,
+        mean("tunnels", NODES.len())?,
+        mean("agent", 2)?,
+    ])
 }
 
 /// The highest charge of a part's pods since their start: processes, eBPF maps and page cache.

@@ -1,6 +1,6 @@
 //! Container images as OCI archives, made of programs of this machine: no registry, no container engine.
 //!
-//! An image has one layer: busybox with all its applets, the programs, and the libraries that they are linked with.
+//! An image has one layer: busybox with all its applets, CA certificates, the programs, and the libraries that they are linked with.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -12,7 +12,6 @@ use std::{
 };
 
 use anyhow::{Context, Result, ensure};
-use clap::Args;
 use serde_json::{Value, json};
 use tar::{Builder, EntryType, Header};
 
@@ -24,34 +23,16 @@ use crate::{
     elf::{self, Elf},
 };
 
+pub(super) mod release;
+
 /// The chart's image, and its programs.
-pub(super) const WEFT: (&str, &[&str]) =
-    ("localhost/weft:1", &["weft", "weft-netmanager", "weft-cni"]);
+pub(super) const WEFT: (&str, &[&str]) = (
+    concat!("localhost/weft:", env!("CARGO_PKG_VERSION")),
+    &["weft", "weft-netmanager", "weft-cni"],
+);
 
-#[derive(Debug, Args)]
-pub(crate) struct ImageArgs {
-    /// The archive.
-    path: PathBuf,
-    /// The platforms, with commas: amd64,arm64.
-    #[arg(long, value_delimiter = ',', default_values_t = [Arch::HOST])]
-    arch: Vec<Arch>,
-    /// Takes the binaries in this folder instead of a release build; once per platform.
-    #[arg(long, value_name = "DIR", conflicts_with = "arch")]
-    binaries: Vec<PathBuf>,
-}
-
-/// Writes the image that the chart installs.
-pub(crate) fn release_image(args: &ImageArgs) -> Result<()> {
-    let mut folders = args.binaries.clone();
-    if folders.is_empty() {
-        for arch in BTreeSet::from_iter(&args.arch) {
-            folders.push(build::product(*arch, build::Profile::Release)?);
-        }
-    }
-    write_platforms(WEFT, &folders, &args.path)?;
-    println!("{} holds {}", args.path.display(), WEFT.0);
-    Ok(())
-}
+/// Debian's copy of Mozilla's roots. The machine's own bundle may hold private authorities.
+const ROOTS: &str = "/usr/share/ca-certificates/mozilla";
 
 /// Writes an image of programs in the folder `built`.
 pub(super) fn write_built(image: (&str, &[&str]), built: &Path, path: &Path) -> Result<()> {
@@ -149,7 +130,17 @@ impl Image<'_> {
     fn layer(&self, arch: Arch) -> Result<Vec<u8>> {
         let mut layer = Builder::new(Vec::new());
         for folder in [
-            "bin", "etc", "proc", "root", "run", "sys", "usr", "usr/bin", "var",
+            "bin",
+            "etc",
+            "etc/ssl",
+            "etc/ssl/certs",
+            "proc",
+            "root",
+            "run",
+            "sys",
+            "usr",
+            "usr/bin",
+            "var",
         ] {
             special(&mut layer, folder, EntryType::Directory, None, 0o755)?;
         }
@@ -160,6 +151,12 @@ impl Image<'_> {
             &mut layer,
             "etc/group",
             b"root:x:0:\nnogroup:x:65534:\n",
+            0o644,
+        )?;
+        put(
+            &mut layer,
+            "etc/ssl/certs/ca-certificates.crt",
+            &root_certificates()?,
             0o644,
         )?;
         let mut files = BTreeMap::from([("bin/busybox".to_owned(), self.busybox.to_owned())]);
@@ -202,6 +199,16 @@ impl Image<'_> {
         }
         Ok(layer.into_inner()?)
     }
+}
+
+fn root_certificates() -> Result<Vec<u8>> {
+    let files = fs::read_dir(ROOTS)
+        .with_context(|| format!("failed to list {ROOTS}: apt install ca-certificates"))?;
+    let mut bundle = Vec::new();
+    for path in BTreeSet::from_iter(files.flatten().map(|it| it.path())) {
+        bundle.extend(fs::read(path)?);
+    }
+    Ok(bundle)
 }
 
 /// An archive's blobs, by SHA-256.

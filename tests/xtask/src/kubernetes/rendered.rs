@@ -61,5 +61,7 @@ mod tests {
             let want = format!("{field}: {}", env!("CARGO_PKG_VERSION"));
             assert!(chart.lines().any(|line| line == want), "no {want:?}");
         }
+        let values = include_str!("../../../../daemonset/chart/values.yaml");
+        assert!(values.contains(&format!("\nimage: {}\n", crate::kubernetes::image::WEFT.0)));
     }
 }

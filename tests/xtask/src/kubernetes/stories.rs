@@ -34,6 +34,7 @@ pub(super) mod pods;
 mod policies;
 mod primary_address;
 mod published;
+pub(super) mod readme;
 mod reboots;
 mod refusals;
 mod release;
@@ -88,6 +89,7 @@ pub(super) const NAMED: &[(&str, Story)] = &[
     ("drains-leads", drains::of_berlin),
     ("exec", exec::show),
     ("autoscale", autoscale::show),
+    ("autoscale-cpu", autoscale::by_cpu),
     ("hung", hung::show),
     ("autoscaler", autoscaler::show),
     ("primary-address", primary_address::show),

@@ -87,6 +87,11 @@ impl Testbed {
             Path::new("/usr/sbin"),
             &folder.join("nginx.tar"),
         )?;
+        image::write_busybox(
+            "docker.io/library/busybox:1.37",
+            "",
+            &folder.join("busybox.tar"),
+        )?;
         let [berlin, paris] = thread::scope(|scope| {
             let (programs, folder) = (&programs, &folder);
             let starts = [0, 1].map(|it| (CLUSTERS[it], networks[it].clone()));
@@ -168,9 +173,15 @@ impl Testbed {
             .current_dir(&self.folder)
             .env(
                 "PATH",
-                format!("{}:{}", self.programs.display(), env::var("PATH")?),
+                format!(
+                    "{}:{}:{}",
+                    self.programs.display(),
+                    self.built.display(),
+                    env::var("PATH")?
+                ),
             )
             .env("KUBECONFIG", self.kubeconfig())
+            .env("WEFT_CONFIG", self.folder.join("config.yaml"))
             .env("LEADS", leads)
             .envs([("IMAGE", WEFT.0), ("NEXT_IMAGE", NEXT_IMAGE)]);
         said(command, "")

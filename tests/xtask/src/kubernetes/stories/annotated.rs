@@ -32,6 +32,9 @@ pub(super) fn export(bed: &Testbed) -> Result<()> {
         "the name nginx-balanced leads to the pods of both clusters",
         || both_answer(bed),
     )?;
+    bed.check("the guide's client is answered", || {
+        says(&bed.follow("Annotate")?, "nginx-").map(|()| "")
+    });
     let address = load::address(bed, NGINX)?;
     bed.soon("both clusters' Services show the same VIP", || {
         bed.clusters().iter().try_for_each(|cluster| {

@@ -1,4 +1,4 @@
-//! A MeshApplication in paris scales with the calls of a pod in berlin.
+//! A MeshApplication in paris scales with the calls of a pod in berlin, or with its CPU use.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use super::{
 };
 use crate::{
     demo::report::seconds,
-    kubernetes::{cluster::wait, testbed::Testbed},
+    kubernetes::{cluster::wait, testbed::Testbed, tools::with_metrics_server},
 };
 
 const CLIENT: &str = "autoscale-client";
@@ -66,4 +66,30 @@ fn scale(bed: &Testbed) -> Result<()> {
     base.stop()?;
     bed.check("no request failed", || load::none_failed(&base.sum()?));
     Ok(())
+}
+
+pub(super) fn by_cpu(bed: &Testbed) -> Result<()> {
+    bed.report
+        .step("a busy service, measured by metrics-server");
+    let mut goal: Value = serde_json::from_str(&in_paris("elastic", 0))?;
+    let web = &mut goal["spec"]["services"][0];
+    web["replicas"] = json!(1);
+    web["requests"] = json!({ "cpu": "100m" });
+    web["limits"] = json!({ "cpu": "200m" });
+    web["autoscale"] = json!({ "min": 1, "max": 2, "cpu": "50%" });
+    let paris = &bed.paris;
+    let story = || {
+        let (names, _) = wait(SCALE_DOWN, || pods::ready(paris, PODS, 1))?;
+        for pod in names {
+            paris.exec(&pod, "timeout 420 yes >/dev/null 2>&1 &")?;
+        }
+        bed.check("a second replica serves", || {
+            // The first two minutes count as warm-up.
+            Ok(seconds(wait(SCALE_DOWN, || pods::ready(paris, PODS, 2))?.1))
+        });
+        Ok(())
+    };
+    pods::with(&[(&bed.berlin, &[goal])], || {
+        with_metrics_server(paris, story)
+    })
 }

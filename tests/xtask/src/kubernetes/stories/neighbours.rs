@@ -4,8 +4,9 @@ use anyhow::{Result, ensure};
 use serde_json::{Value, json};
 
 use super::{
+    annotated,
     load::{self, Load},
-    pods, published,
+    pods, published, says,
 };
 use crate::kubernetes::{cluster::Cluster, testbed::Testbed};
 
@@ -17,12 +18,10 @@ pub(in crate::kubernetes) fn show(bed: &Testbed) -> Result<()> {
         own_traffic(bed, &bed.paris)?,
     ];
     for (cluster, heading) in bed.clusters().into_iter().zip(["Install", "Join"]) {
-        let check = format!(
-            "{} kubernetes check --kube-context {}",
-            bed.built.join("weft").display(),
+        let report = bed.shell(&format!(
+            "weft kubernetes check --kube-context {}",
             cluster.name()
-        );
-        let report = bed.shell(&check)?;
+        ))?;
         bed.report.say(&report);
         let values: String = report
             .lines()
@@ -48,11 +47,33 @@ pub(in crate::kubernetes) fn show(bed: &Testbed) -> Result<()> {
         }
         Ok(())
     })?;
+    bed.follow("Annotate")?;
+    bed.soon("the guide's Service answers from both clusters", || {
+        annotated::both_answer(bed)
+    })?;
+    bed.check("the guide's client is answered", || {
+        says(&bed.follow("Annotate")?, "nginx-").map(|()| "")
+    });
+    bed.follow("Apply")?;
+    bed.follow("Apply")?;
+    let has_multus = bed.paris.get("network-attachment-definitions weft").is_ok();
+    if has_multus {
+        multus_advice(bed)?;
+    }
     published::show(bed)?;
     load::under(bed, &[("shop/kubernetes/web", 5)], || {
         bed.follow("Upgrade").map(drop)
     })?;
-    bed.follow("Uninstall")?;
+    let said = bed.shell(&format!(
+        "exec 2>&1\n{}",
+        bed.manual.borrow_mut().take("Uninstall")?
+    ))?;
+    if has_multus {
+        bed.check(
+            "the uninstall names the workloads that name its network",
+            || says(&said, "deployment/nginx").map(|()| ""),
+        );
+    }
     for (cluster, load) in bed.clusters().into_iter().zip(own) {
         bed.check(
             &format!(
@@ -61,12 +82,32 @@ pub(in crate::kubernetes) fn show(bed: &Testbed) -> Result<()> {
             ),
             || {
                 pods::start(cluster, &[pods::idle("later", "n1")])?;
+                cluster.kubectl("-n shop delete pod -l app=nginx --timeout=2m")?;
+                cluster
+                    .kubectl("-n shop wait pod -l app=nginx --for=condition=Ready --timeout=2m")?;
                 load.stop()?;
                 load::none_failed(&load.sum()?)
             },
         );
     }
     Ok(())
+}
+
+fn multus_advice(bed: &Testbed) -> Result<()> {
+    let objects = [pods::web("ignored", "n1"), pods::web_service("ignored")];
+    pods::with(&[(&bed.paris, &objects)], || {
+        bed.soon(
+            "an event and weft diagnose advise Multus' annotation",
+            || {
+                pods::event(&bed.paris, "ignored", "Multus ignores weft.dev/attach")?;
+                let report = bed
+                    .berlin
+                    .weft("diagnose", "")
+                    .unwrap_or_else(|error| format!("{error:#}"));
+                says(&report, "k8s.v1.cni.cncf.io/networks")
+            },
+        )
+    })
 }
 
 /// Calls a ClusterIP across the nodes, between pods that know nothing of Weft.
