@@ -156,6 +156,14 @@ pub(crate) fn known_state(report: &Report, statuses: &Statuses, nodes: &Nodes) -
     };
     let mut state = LocalState::of(report);
     state.instances.retain(is_known);
+    for (name, local) in &mut state.nodes {
+        local.unreachable.extend(
+            nodes
+                .get(name)
+                .into_iter()
+                .flat_map(|it| &it.measured.unreachable),
+        );
+    }
     state
 }
 

@@ -118,9 +118,16 @@ impl ExportedPod {
     }
 }
 
-/// Makes the backends of terminating pods ready if no other is.
-pub fn last_resort<'a>(backends: &mut [Backend], pods: impl Iterator<Item = &'a ExportedPod>) {
-    if backends.iter().all(|it| it.state != BackendState::Ready) {
+/// Makes the backends of terminating pods ready if no other is, on a node that the caller's reaches.
+pub fn last_resort<'a>(
+    backends: &mut [Backend],
+    pods: impl Iterator<Item = &'a ExportedPod>,
+    unreachable: &[u32],
+) {
+    if backends
+        .iter()
+        .all(|it| it.state != BackendState::Ready || unreachable.contains(&it.node))
+    {
         let serving: BTreeSet<_> = pods
             .filter(|it| it.is_terminating)
             .map(|it| it.endpoint.addr6)

@@ -532,6 +532,7 @@ impl KnowledgeBase {
         last_resort(
             &mut backends,
             self.declared.pods(service).map(|(_, pod)| pod),
+            &[],
         );
         backends
     }

@@ -54,6 +54,7 @@ impl LocalState {
             let node = LocalNode {
                 is_ready: node.ready,
                 forwards: node.forwards(),
+                unreachable: Vec::new(),
                 public_key: node.public_key.clone(),
                 tunnel: node.tunnel,
             };
@@ -70,6 +71,8 @@ impl LocalState {
 pub struct LocalNode {
     is_ready: bool,
     forwards: bool,
+    /// The peers that do not answer it now. The leads hear of that later.
+    pub unreachable: Vec<u32>,
     /// Its tunnel's key; empty while it is not known.
     pub public_key: String,
     tunnel: Option<SocketAddr>,
@@ -126,6 +129,8 @@ struct LocalCluster<'a> {
     sources: Vec<(&'a str, &'a Table)>,
     /// The numbers of the cluster's nodes.
     numbers: BTreeMap<&'a str, u32>,
+    /// [`LocalNode::unreachable`] by node number.
+    unreachable: BTreeMap<u32, &'a [u32]>,
     assignments: BTreeMap<&'a InstanceId, &'a Assignment>,
     instances: BTreeMap<&'a str, Vec<&'a InstanceReport>>,
     exports: BTreeMap<String, &'a Export>,
@@ -160,7 +165,11 @@ impl<'a> LocalCluster<'a> {
             let service = instances.entry(&*instance.id.service).or_default();
             service.push(instance);
         }
+        let unreachable = numbers
+            .iter()
+            .filter_map(|(node, number)| Some((*number, &state.nodes.get(*node)?.unreachable[..])));
         let mut local = Self {
+            unreachable: unreachable.collect(),
             state,
             pods,
             numbers,
@@ -410,7 +419,12 @@ impl<'a> LocalCluster<'a> {
         let others = listed.iter().filter(|(key, _)| !replaced.contains(*key));
         let mut backends: Vec<_> = others.map(|(_, it)| (*it).clone()).chain(own).collect();
         backends.sort_by_key(key);
-        last_resort(&mut backends, export.iter().flat_map(|it| &it.pods));
+        let unreachable = self.unreachable.get(&table.node.number).copied();
+        last_resort(
+            &mut backends,
+            export.iter().flat_map(|it| &it.pods),
+            unreachable.unwrap_or_default(),
+        );
         let terminating = self.terminating(table, service, &was_terminating);
         let is_same =
             listed.into_values().eq(&backends) && was_terminating.into_iter().eq(&terminating);

@@ -402,6 +402,60 @@ fn replaced_pods_serve_and_call_an_export_that_the_leads_took() {
 }
 
 #[test]
+fn a_terminating_pod_takes_calls_while_the_only_ready_one_is_out_of_reach() {
+    let cart = service("default/kubernetes/cart");
+    let export = |is_ready: bool| Export {
+        policies: [PolicyName(ebpf_common::addr::Policy::Balanced)].into(),
+        pods: vec![ExportedPod {
+            node: "n1".into(),
+            endpoint: EndpointFact {
+                addr6: [0xfd00, 0, 0, 0, 0, 0, 0, 7 + u16::from(is_ready)].into(),
+                addr4: None,
+            },
+            is_ready,
+            is_terminating: !is_ready,
+            ports: None,
+            hostname: None,
+        }],
+        ..Export::default()
+    };
+    let mut world = running(&GOAL.replace("site }", "site, namespace: other }"));
+    for (cluster, declaration) in [
+        (
+            "edge",
+            Declaration::Export(cart.clone(), Some(export(false))),
+        ),
+        ("fog", Declaration::Export(cart.clone(), Some(export(true)))),
+        (
+            "edge",
+            Declaration::Clients(name("default"), ["n1".into()].into()),
+        ),
+    ] {
+        let (session, declaration) = (world.agent(cluster).session, Box::new(declaration));
+        world
+            .one(Command::Declare {
+                cluster: name(cluster),
+                session,
+                declaration,
+            })
+            .unwrap();
+    }
+    let mut edge = Edge::of(&world);
+    edge.pods.exports = [(cart.clone(), export(false))].into();
+    let fog = world.kb.clusters[&name("fog")].nodes["n1"].number;
+    for (unreachable, state) in [
+        (vec![], BackendState::Draining),
+        (vec![fog], BackendState::Ready),
+    ] {
+        edge.state.nodes.get_mut("n1").unwrap().unreachable = unreachable;
+        let table = &edge.amended()["n1"];
+        let listed = table.services.iter().find(|it| it.name == cart.to_string());
+        let own = listed.unwrap().backends.iter().find(|it| it.node != fog);
+        assert_eq!(own.unwrap().state, state);
+    }
+}
+
+#[test]
 fn a_name_over_several_services_follows_their_instances_without_the_leads() {
     let mut world = World::new();
     let goal = GOAL.replace(
