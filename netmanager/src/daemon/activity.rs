@@ -39,6 +39,10 @@ pub(super) struct Activity {
     surveyed: Option<Duration>,
     /// The peers that report no answer from this node.
     seekers: BTreeSet<u32>,
+    /// The peers that do not answer another node.
+    doubted: BTreeSet<u32>,
+    /// The peers with backends in the table.
+    serving: BTreeSet<u32>,
     /// The peers with backends to which this node has open flows.
     holders: BTreeSet<u32>,
     lead_connections: u32,
@@ -120,6 +124,24 @@ impl Activity {
     pub(super) fn set_seekers(&mut self, seekers: BTreeSet<u32>, now: Duration) {
         self.search(&seekers - &self.seekers, now);
         self.seekers = seekers;
+    }
+
+    /// An idle node would learn of a peer's loss or return only after its first calls have failed.
+    pub(super) fn set_doubted(&mut self, mut doubted: BTreeSet<u32>, now: Duration) {
+        doubted.retain(|it| self.tunnels.contains_key(it));
+        self.search(&doubted ^ &self.doubted, now);
+        self.doubted = doubted;
+    }
+
+    /// A peer's first backend is about to be called, as by a pod that starts on an idle node.
+    pub(super) fn set_serving(&mut self, mut serving: BTreeSet<u32>, now: Duration) {
+        serving.retain(|it| self.tunnels.contains_key(it));
+        self.raise(
+            &serving - &self.serving,
+            Attention::RoundTrips,
+            now + SURVEY,
+        );
+        self.serving = serving;
     }
 
     /// Takes new round trips in microseconds, and surveys the others if one in use has changed much or failed.
@@ -245,6 +267,27 @@ mod tests {
         activity.set_seekers([2].into(), s(115));
         activity.tick([].into(), [].into(), s(120));
         assert_eq!(activity.of(2), None);
+    }
+
+    #[test]
+    fn an_idle_peer_is_probed_once_when_others_lose_or_find_it_and_at_its_first_backend() {
+        let mut activity = idle();
+        for (at, doubted, serving, probed) in [
+            (100, &[2, 9][..], &[][..], &[2][..]),
+            (130, &[2], &[], &[]),
+            (160, &[], &[], &[2]),
+            (190, &[], &[1, 9], &[1]),
+            (220, &[], &[1], &[]),
+        ] {
+            activity.set_doubted(doubted.iter().copied().collect(), s(at));
+            activity.set_serving(serving.iter().copied().collect(), s(at));
+            activity.tick([].into(), [].into(), s(at));
+            assert_eq!(
+                Vec::from_iter(activity.until.keys().map(|it| it.0)),
+                probed,
+                "at {at} s"
+            );
+        }
     }
 
     #[test]

@@ -69,6 +69,7 @@ impl Node {
         let in_use: BTreeSet<u32> = backends.map(|backend| backend.node).collect();
         let cluster = self.cluster_name();
         self.activity.set_peers(&table.peers, monotonic());
+        self.activity.set_serving(in_use.clone(), monotonic());
         let interest = |peer: &Peer| match self.activity.of(peer.number) {
             Some(_) if in_use.contains(&peer.number) => Interest::InUse,
             Some(_) => Interest::Known,

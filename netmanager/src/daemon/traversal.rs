@@ -127,6 +127,9 @@ impl Node {
             .filter(|it| own.is_some_and(|own| it.silent_peers.contains(&own)));
         self.activity
             .set_seekers(seekers.map(|it| it.node).collect(), monotonic());
+        let silent = conditions.candidates.iter().flat_map(|it| &it.silent_peers);
+        self.activity
+            .set_doubted(silent.copied().collect(), monotonic());
         self.activity
             .set_lead_connections(conditions.lead_connections, monotonic());
         let known = &self.parts.traversal.hints;
