@@ -169,7 +169,13 @@ pub(crate) fn known_state(report: &Report, statuses: &Statuses, nodes: &Nodes) -
 
 #[cfg(test)]
 mod tests {
-    use control_model::assignment::Want;
+    use std::net::Ipv6Addr;
+
+    use control_model::{
+        assignment::Want,
+        declared::{Export, ExportedPod},
+        report::EndpointFact,
+    };
     use netmanager_api::stream::FromNode;
     use weft_agent_driver::State;
 
@@ -197,18 +203,6 @@ mod tests {
             assert_eq!(known(&scene), count);
         }
     }
-}
-
-#[cfg(test)]
-mod tests {
-    use std::net::Ipv6Addr;
-
-    use control_model::{
-        declared::{Export, ExportedPod},
-        report::EndpointFact,
-    };
-
-    use super::*;
 
     #[test]
     fn a_pod_that_leaves_its_service_drains_while_it_runs_even_if_no_lead_knew_it() {
