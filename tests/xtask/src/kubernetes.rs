@@ -60,7 +60,11 @@ pub(crate) enum Kubernetes {
         end: EndArgs,
     },
     /// Upgrades the chart of the last release under load.
-    Upgrade,
+    Upgrade {
+        /// Starts from this release instead.
+        #[arg(long, value_name = "COMMIT")]
+        base: Option<String>,
+    },
     /// Writes the chart's CRD and daemonset/install.yaml anew.
     Render,
 }
@@ -120,7 +124,7 @@ impl Kubernetes {
                 });
                 end.finish(bed)
             }
-            Self::Upgrade => upgrade(),
+            Self::Upgrade { base } => upgrade(base.as_deref()),
             Self::Render => rendered::write(&build::debug()?, &programs()?),
         }
     }
@@ -176,8 +180,8 @@ fn named(names: &[String], base: Option<&str>) -> Result<Testbed> {
     Ok(testbed)
 }
 
-fn upgrade() -> Result<()> {
-    let commit = mixed::base(None)?;
+fn upgrade(base: Option<&str>) -> Result<()> {
+    let commit = mixed::base(base)?;
     // Its build takes the place of this source's programs.
     mixed::older(&commit)?;
     let testbed = Testbed::up(&build::debug()?, Report::new(false))?;

@@ -40,7 +40,7 @@ pub(super) fn is_refused(bed: &Testbed) -> Result<()> {
     delete_goal(bed)
 }
 
-/// Checks the Secret that the last release has taken over.
+/// Checks the Secret that 0.2.0 has taken over.
 pub(super) fn is_given_back(bed: &Testbed) -> Result<()> {
     bed.soon("the user's Secret is given back, with an event", || {
         unowned_secret(bed)?;
@@ -57,9 +57,7 @@ pub(super) fn is_given_back(bed: &Testbed) -> Result<()> {
             "x",
         )
     })?;
-    delete_goal(bed)?;
-    are_intact(bed);
-    Ok(())
+    delete_goal(bed)
 }
 
 fn delete_goal(bed: &Testbed) -> Result<()> {

@@ -5,7 +5,7 @@ mod stuck_update;
 use std::collections::BTreeSet;
 
 use anyhow::{Result, ensure};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::{
     chart::is_in_mesh,
@@ -25,12 +25,20 @@ use crate::{
     mixed,
 };
 
+/// The releases that take a user's Secret over, and apply no NetworkPolicy.
+const BEFORE_0_3: [&str; 3] = ["999671f", "56ea8b7", "ec0d3f4"];
 const TUNNELS: &str = "app.kubernetes.io/name=weft-tunnels -n weft-system";
 const UPGRADE: &str =
     "helm upgrade weft daemonset/chart -n weft-system --reset-then-reuse-values --wait";
 
 pub(in crate::kubernetes) fn upgrade_from(bed: &Testbed, commit: &str) -> Result<()> {
     install(bed, commit)?;
+    let is_before_0_3 = BEFORE_0_3.iter().any(|it| commit.starts_with(it));
+    if is_before_0_3 {
+        bed.soon("the release runs a goal with a user's Secret", || {
+            pods::ready(&bed.berlin, BLOG_PODS, 1).map(drop)
+        })?;
+    }
     stuck_update::begin(bed)?;
     let berlin = &bed.berlin;
     let vips = || -> Result<Vec<Value>> {
@@ -42,23 +50,30 @@ pub(in crate::kubernetes) fn upgrade_from(bed: &Testbed, commit: &str) -> Result
             pods::ready(berlin, SITE_PODS, 1)?,
             pods::ready(berlin, "app=nginx", 1)?,
             pods::ready(berlin, TUNNELS, NODES.len())?,
-            pods::ready(berlin, BLOG_PODS, 1)?,
+            pods::ready(berlin, BLOG_PODS, is_before_0_3.into())?,
         ])
     };
     let before = (vips()?, running()?);
     ensure!(!before.0.contains(&Value::Null), "a service lists no VIPs");
     let pods_before = users_pods(bed)?;
 
-    berlin.apply(&policies::policy(&Value::Null).to_string())?;
+    let mut deny = policies::policy(&Value::Null);
+    if !is_before_0_3 {
+        // The release would close the annotated Service, and leaves only goals open.
+        deny["spec"]["podSelector"] =
+            json!({ "matchLabels": { "app.kubernetes.io/part-of": "site" } });
+    }
+    berlin.apply(&deny.to_string())?;
     bed.report.step("helm upgrade, under load");
     let loads = [(SITE, 20), (NGINX, 20), (stuck_update::SERVICE, 5)];
     load::under(bed, &loads, || {
         bed.shell(&format!("{UPGRADE} --set image={NEXT_IMAGE}"))?;
         bed.soon("the nodes are in the mesh", || is_in_mesh(bed, berlin))
     })?;
-    bed.soon("a default deny stops no traffic, and is warned of", || {
-        pods::event(berlin, "nginx", "does not apply to its VIPs")
-    })?;
+    bed.soon(
+        "a policy that the release ignored stops no traffic, and is warned of",
+        || says(&berlin.kubectl("-n shop get events")?, "does not apply to"),
+    )?;
     bed.check("the leads run this version", || {
         says(&berlin.weft("--version", "")?, env!("CARGO_PKG_VERSION")).map(|()| "")
     });
@@ -77,7 +92,11 @@ pub(in crate::kubernetes) fn upgrade_from(bed: &Testbed, commit: &str) -> Result
     adopted.and_then(|()| stuck_update::replaces_an_old_pod(bed))?;
     bed.check("weft logs shows a pod's output", || services::logs(berlin));
     foreign::calico_picks_the_nodes_link(bed);
-    foreign::is_given_back(bed)?;
+    match is_before_0_3 {
+        true => foreign::is_given_back(bed)?,
+        false => foreign::is_refused(bed)?,
+    }
+    foreign::are_intact(bed);
 
     bed.report.step("the tunnels get the new image");
     bed.shell(&format!("{UPGRADE} --set node.tunnelImage={NEXT_IMAGE}"))?;
@@ -120,9 +139,6 @@ fn install(bed: &Testbed, commit: &str) -> Result<()> {
     )?;
     foreign::make(bed)?;
     pods::start(&bed.berlin, &[pods::idle("client", "n1")])?;
-    bed.soon("the release runs a goal with a user's Secret", || {
-        pods::ready(&bed.berlin, BLOG_PODS, 1).map(drop)
-    })?;
     bed.soon("a goal and an annotated Service answer", || answer(bed))
 }
 
