@@ -106,6 +106,9 @@ impl<'a> Checker<'a> {
             return;
         };
         let Ok(value) = serde_json::from_str(text) else {
+            if content.contains_key("application/yaml") {
+                return;
+            }
             return self.fault(format!("{pointer} is not JSON: {text:.200}"));
         };
         let (compiler, schemas) = &mut *self.schemas.borrow_mut();

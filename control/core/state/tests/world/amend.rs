@@ -203,6 +203,7 @@ fn a_terminating_pod_drains_until_it_is_gone_with_or_without_the_leads() {
 #[test]
 fn draining_pods_stay_listed_on_a_detached_node_and_not_on_a_lost_one() {
     let mut world = running(GOAL);
+    world.one(Command::RaiseLevel { level: 14 }).unwrap();
     let (mut report, _) = evict(&mut world);
     for instance in &mut report.instances {
         instance.phase = Phase::NotReady;
