@@ -8,7 +8,7 @@ use futures::future::join_all;
 use kube::{Client, config::Kubeconfig};
 use netmanager_api::{
     dial::{HostPort, connect_with},
-    identity::{Credentials, Role, SERVER_NAME, files::Files, fingerprint},
+    identity::{Credentials, Identity, Role, SERVER_NAME, files::Files, fingerprint},
 };
 use rustls::{
     ClientConfig, RootCertStore,
@@ -72,10 +72,10 @@ impl MakeContext {
             .unwrap_or_else(|| "kubernetes".to_owned());
         let contexts = Contexts::read()?;
         let new = credentials_dir(&format!("{:.16}", fingerprint(&files.authorities)))?;
-        // A rotation of the CA changes the fingerprint.
+        // A rotation of the CA changes the fingerprint. Another user's folder is never written to.
         let earlier = contexts.get(&name).ok().and_then(|it| it.credentials);
         let dir = earlier
-            .filter(|it| it.parent() == new.parent() && shares_ca(it, &files))
+            .filter(|it| it.parent() == new.parent() && is_renewed_by(it, &files))
             .unwrap_or(new);
         let context = Context {
             leads: leads.clone(),
@@ -100,15 +100,23 @@ impl MakeContext {
     }
 }
 
-fn shares_ca(dir: &Path, files: &Files) -> bool {
-    let known = CertificateDer::pem_file_iter(dir.join("ca.crt"))
-        .into_iter()
-        .flatten();
-    known.flatten().any(|known| {
-        CertificateDer::pem_slice_iter(&files.authorities)
+/// True if `dir` holds a certificate of the same user and access as `files`, with a CA in common.
+fn is_renewed_by(dir: &Path, files: &Files) -> bool {
+    let certificates = |name| {
+        CertificateDer::pem_file_iter(dir.join(name))
+            .into_iter()
             .flatten()
-            .any(|it| it == known)
-    })
+            .flatten()
+    };
+    let holder = certificates("tls.crt")
+        .next()
+        .and_then(|it| Identity::of_certificate(&it).ok());
+    files.check().is_ok_and(|new| Some(new.identity) == holder)
+        && certificates("ca.crt").any(|known| {
+            CertificateDer::pem_slice_iter(&files.authorities)
+                .flatten()
+                .any(|it| it == known)
+        })
 }
 
 async fn admin_files(client: &Client, namespace: &str) -> anyhow::Result<Files> {
@@ -235,9 +243,47 @@ fn shell_variables(lead: &HostPort, dir: &Path) -> String {
 
 #[cfg(test)]
 mod tests {
+    use netmanager_api::identity::Access;
     use serde_json::json;
+    use weft_lead::authority::{self, MeshOptions};
 
     use super::*;
+
+    #[test]
+    fn only_the_same_admins_certificate_of_the_same_mesh_is_replaced() {
+        let root = tempfile::tempdir().unwrap();
+        let path = |name: &str| root.path().join(name);
+        for ca in ["ca", "other-ca"] {
+            let options = MeshOptions {
+                name: "demo".to_owned(),
+                prefix4: None,
+                prefix6: None,
+            };
+            authority::init(&path(ca), &options).unwrap();
+        }
+        let issue = |dir: &str, ca: &str, name: &str, access| {
+            let name = name.to_owned();
+            authority::issue(&path(ca), Role::User { name, access }, &path(dir)).unwrap();
+            path(dir)
+        };
+        let new = issue("new", "ca", "admin", Access::Admin);
+        let read = |name| std::fs::read(new.join(name)).unwrap();
+        let files = Files {
+            chain: read("tls.crt"),
+            key: read("tls.key"),
+            authorities: read("ca.crt"),
+        };
+        for (dir, ca, name, access, wanted) in [
+            ("earlier", "ca", "admin", Access::Admin, true),
+            ("colleague", "ca", "ann", Access::Admin, false),
+            ("viewer", "ca", "admin", Access::Viewer, false),
+            ("other-mesh", "other-ca", "admin", Access::Admin, false),
+        ] {
+            let found = is_renewed_by(&issue(dir, ca, name, access), &files);
+            assert_eq!(found, wanted, "{dir}");
+        }
+        assert!(!is_renewed_by(&path("missing"), &files));
+    }
 
     #[test]
     fn stated_addresses_precede_the_balancer_and_the_node_ports() {
