@@ -264,14 +264,14 @@ impl Controller {
 }
 
 /// An event about a NetworkPolicy or a Service without attached pods, for `weft diagnose`.
-fn notice(Write { object, op, delay }: &Write) -> Option<Notice> {
+fn notice(Write { object, op, .. }: &Write) -> Option<Notice> {
     let (severity, reason, note) = match op {
         Op::Warn(reason, note) => (Severity::Warning, reason, note),
         Op::Inform(reason, note) => (Severity::Ok, reason, note),
         _ => return None,
     };
     let (message, remedy) = note.rsplit_once(": ").unwrap_or((note, ""));
-    let is_unattached = *reason == "NotAttached" && delay.is_zero();
+    let is_unattached = *reason == "NotAttached" && object.kind == Kind::Service;
     (is_unattached || reason.starts_with("NetworkPolicy")).then(|| Notice {
         severity,
         message: format!("{:?} {}: {message}", object.kind, object.key()),

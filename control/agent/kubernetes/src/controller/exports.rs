@@ -317,11 +317,15 @@ impl Services {
                         format!("none of its pods has an interface in the mesh: {advice}"),
                     )
                 };
-                writes.push(match residents.advice(selected()) {
-                    Some(advice) => warn(&advice),
+                match residents.advice(selected()) {
+                    Some(advice) => writes.push(warn(&advice)),
+                    // A new agent has not heard from every node yet.
+                    None if selected().any(is_backend) => {}
                     // Pods that ask may not be listed by their node yet.
-                    None => warn("their events say why").after(SETTLE),
-                });
+                    None => writes.push(
+                        warn("a pod gets one only at its start, so restart them").after(SETTLE),
+                    ),
+                }
             }
             match admission.admit(&object.namespace, &export) {
                 Ok(()) => exports.extend(service.name().map(|name| (name, export))),

@@ -177,6 +177,32 @@ fn a_service_whose_backends_are_no_pods_says_so() {
 }
 
 #[test]
+fn diagnose_names_a_service_whose_pods_were_annotated_after_their_start() {
+    let pod = json!({ "spec": { "nodeName": "n1", "containers": [] }, "status": { "phase": "Running" },
+        "metadata": { "uid": "ready", "namespace": "shop", "annotations": { "weft.dev/attach": "true" } } });
+    let mut residents = PodInventory::default();
+    let facts = PodFacts::of(&from_value(pod).unwrap());
+    residents.pods.insert("ready".to_owned(), Arc::new(facts));
+    let remedies = |node: &str| {
+        let listed = NodePods {
+            is_current: true,
+            ..NodePods::default()
+        };
+        let attached = [(node.to_owned(), listed)].into();
+        let (open, mut writes) = (["shop".to_owned()].into(), Vec::new());
+        residents.review(&attached, "weft-system", &mut writes);
+        services().declare(&residents, &attached, Admission::new(&open), &mut writes);
+        let notices = writes.iter().filter_map(crate::controller::notice);
+        Vec::from_iter(notices.map(|it| it.remedy))
+    };
+    assert_eq!(
+        remedies("n1"),
+        ["a pod gets one only at its start, so restart them"]
+    );
+    assert!(remedies("n2").is_empty(), "its own node has listed nothing");
+}
+
+#[test]
 fn a_name_gets_endpoints_that_are_not_mirrored() {
     use kube::runtime::watcher::Event;
 
