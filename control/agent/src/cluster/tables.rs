@@ -6,7 +6,8 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use control_api::{declared::Exports, stream::Assignments};
 use control_model::{
-    report::{InstanceReport, Report},
+    declared::ExportedPod,
+    report::{EndpointFact, InstanceReport, Report},
     table::amend::{LocalPods, LocalState, PodLabels, amend, amend_recovered},
 };
 use netmanager_api::{conditions::ConditionsFilter, table::Table};
@@ -38,11 +39,45 @@ impl NodeTables {
                 let table = Arc::new(table);
                 self.from_leads.insert(node.clone(), table.clone());
                 changed.push((node, table));
-                self.recovered.clear();
+                self.forget_recovered();
                 self.invalidate();
             }
         }
         changed
+    }
+
+    /// Keeps only the pods that drain by the recovered tables. No lead knows one that started and left its Service during a cut.
+    fn forget_recovered(&mut self) {
+        let recovered = std::mem::take(&mut self.recovered);
+        if recovered.is_empty() {
+            return;
+        }
+        let nodes: BTreeMap<_, _> = recovered
+            .iter()
+            .map(|(name, table)| (table.node.number, name.as_str()))
+            .collect();
+        let mut known: BTreeMap<_, BTreeMap<_, _>> = BTreeMap::new();
+        for service in recovered.values().flat_map(|it| &it.services) {
+            let own = service.backends.iter().filter_map(|backend| {
+                let pod = ExportedPod {
+                    node: (*nodes.get(&backend.node)?).into(),
+                    endpoint: EndpointFact {
+                        addr6: backend.addr6,
+                        addr4: backend.addr4,
+                    },
+                    is_ready: false,
+                    is_terminating: false,
+                    ports: None,
+                    hostname: None,
+                };
+                Some((backend.addr6, pod))
+            });
+            known.entry(&service.name).or_default().extend(own);
+        }
+        for (name, export) in &mut self.pods.exports {
+            let before = known.get(&name.to_string()).into_iter();
+            export.drain_former_pods(before.flat_map(BTreeMap::values), &self.pods.running);
+        }
     }
 
     /// True if a node's own last table is the only one to be had.
@@ -171,12 +206,9 @@ pub(crate) fn known_state(report: &Report, statuses: &Statuses, nodes: &Nodes) -
 mod tests {
     use std::net::Ipv6Addr;
 
-    use control_model::{
-        assignment::Want,
-        declared::{Export, ExportedPod},
-        report::EndpointFact,
-    };
-    use netmanager_api::stream::FromNode;
+    use control_model::{assignment::Want, declared::Export};
+    use netmanager_api::{stream::FromNode, table::BackendState};
+    use serde_json::json;
     use weft_agent_driver::State;
 
     use super::*;
@@ -233,5 +265,49 @@ mod tests {
         assert_eq!(readiness(vec![], &[addr6]), [false]);
         assert_eq!(readiness(vec![], &[addr6]), [false]);
         assert!(readiness(vec![], &[]).is_empty());
+    }
+
+    #[test]
+    fn a_pod_that_drains_by_a_recovered_table_goes_on_when_the_leads_return() {
+        const SERVICE: &str = "shop/kubernetes/web";
+        let addr6 = Ipv6Addr::from_bits(7);
+        let table = |backends| {
+            let table = json!({
+                "revision": { "incarnation": 0, "index": 1 },
+                "mesh": { "prefix6": "fd00:1:2::/48", "seed": 1 },
+                "node": { "number": 1, "blocks4": [] },
+                "peers": [],
+                "services": [{ "name": SERVICE, "number": 1, "ports": [], "backends": backends, "vips": [] }],
+            });
+            let mut table: Table = serde_json::from_str(&table.to_string()).unwrap();
+            table.services[0].is_exported_here = true;
+            table
+        };
+        let pods = |running: &[Ipv6Addr]| Exports {
+            services: [(SERVICE.parse().unwrap(), Export::default())].into(),
+            running: running.iter().copied().collect(),
+            ..Exports::default()
+        };
+        let report = Report {
+            nodes: [("n1".to_owned(), Default::default())].into(),
+            ..Report::default()
+        };
+        let backends = |tables: &mut NodeTables| {
+            tables.update(None, LocalState::of(&report));
+            let backends = &tables.get("n1").unwrap().services[0].backends;
+            Vec::from_iter(backends.iter().map(|it| (it.addr6, it.state)))
+        };
+        let draining = [(addr6, BackendState::Draining)];
+        let backend = json!({ "instance": 7, "epoch": 1, "node": 1, "addr6": addr6, "addr4": null, "state": "draining" });
+        let mut tables = NodeTables::default();
+        tables.recover("n1".to_owned(), table(json!([backend])));
+        tables.set_pods(pods(&[addr6]));
+        assert_eq!(backends(&mut tables), draining);
+        tables.accept([("n1".to_owned(), table(json!([])))].into());
+        assert_eq!(backends(&mut tables), draining);
+        tables.set_pods(pods(&[addr6]));
+        assert_eq!(backends(&mut tables), draining);
+        tables.set_pods(pods(&[]));
+        assert_eq!(backends(&mut tables), []);
     }
 }
