@@ -260,11 +260,17 @@ fn with_plugin(
                 "attach": "annotated",
                 "ifname": "net1",
                 "socket": socket,
-                "capabilities": { "io.kubernetes.cri.pod-annotations": true },
             }));
         }
-        if let Some((own, namespaces)) = plugins.iter_mut().find(|it| is_own(it)).zip(namespaces) {
-            own["namespaces"] = json!(namespaces);
+        for own in plugins.iter_mut().filter(|it| is_own(it)) {
+            // Also in an entry that was written by hand: without it, the runtime passes no pod's annotation.
+            if !own["capabilities"].is_object() {
+                own["capabilities"] = json!({});
+            }
+            own["capabilities"]["io.kubernetes.cri.pod-annotations"] = json!(true);
+            if let Some(namespaces) = namespaces {
+                own["namespaces"] = json!(namespaces);
+            }
         }
         *plugins != before
     })

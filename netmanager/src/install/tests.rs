@@ -61,6 +61,22 @@ impl Host {
 }
 
 #[test]
+fn an_entry_written_by_hand_keeps_its_keys_and_gets_the_pods_annotations() {
+    let host = Host::new();
+    for mut entry in [
+        json!({ "type": PLUGIN, "attach": "annotated", "ifname": "mesh0" }),
+        json!({ "type": PLUGIN, "attach": "annotated", "capabilities": { "mac": true } }),
+    ] {
+        let list = json!({ "plugins": [{ "type": "bridge" }, entry] });
+        host.write("10-b.conflist", &list.to_string());
+        assert!(host.chain().unwrap());
+        assert!(!host.chain().unwrap());
+        entry["capabilities"]["io.kubernetes.cri.pod-annotations"] = json!(true);
+        assert_eq!(host.entry(), entry);
+    }
+}
+
+#[test]
 fn the_plugin_stands_behind_the_first_list_once_and_is_taken_out_alone() {
     let host = Host::new();
     let error = host.chain().unwrap_err().to_string();
