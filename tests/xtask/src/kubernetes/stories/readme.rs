@@ -1,6 +1,6 @@
 //! The README's four ways in, and the blocks of the pages on the CNI plugin and the API, as they stand.
 
-use std::{env, process::Command};
+use std::process::Command;
 
 use anyhow::{Result, ensure};
 use serde_json::Value;
@@ -68,10 +68,10 @@ fn registry(bed: &Testbed) -> Result<String> {
 
 fn daemon_set(bed: &Testbed, block: &str) -> Result<()> {
     bed.report.step("the DaemonSet, through a registry");
-    // The programs are built already.
+    // The programs are built already. That build may have replaced the file of this process.
     let cargo = format!(
         "cargo() {{ shift; '{}' \"$@\" --binaries '{}'; }}",
-        env::current_exe()?.display(),
+        bed.built.join("xtask").display(),
         bed.built.display()
     );
     bed.shell(&format!("{}\n{cargo}\n{block}", registry(bed)?))?;
