@@ -83,7 +83,7 @@ enum Bench {
     Loss,
     /// 200 changes a second on three leads for an hour, to detect resource growth.
     Soak,
-    /// A real Kubernetes cluster: a pod's ADD, the containers' memory, 50 Deployments against kubectl alone.
+    /// A real Kubernetes cluster: a pod's ADD, the containers' memory, 100 services against kubectl alone.
     Kubernetes,
     /// The start and memory of a container against the same server as a process; the memory of an idle host.
     Containers,

@@ -95,7 +95,15 @@ pub(crate) fn bench(args: &BenchArgs) -> Result<()> {
     for round in 0..args.rounds as usize {
         let mut took = [[0.0; 2]; 2];
         for case in [round % 2, 1 - round % 2] {
-            took[case] = deploy_and_delete_s(&berlin, &manifests[case])?;
+            took[case] = deploy_and_delete_s(&berlin, &manifests[case]).with_context(|| {
+                let findings = berlin
+                    .weft("diagnose", "")
+                    .unwrap_or_else(|it| format!("{it:#}"));
+                format!(
+                    "round {round}, {}: {findings}",
+                    ["kubectl alone", "through Weft"][case]
+                )
+            })?;
         }
         report.say(&format!(
             "seconds to deploy and delete: kubectl alone {:.1?}, through Weft {:.1?}",
@@ -169,7 +177,8 @@ fn deploy_and_delete_s(cluster: &Cluster, manifest: &str) -> Result<[f64; 2]> {
             let counts = [pods.lines().count(), pods.matches(" 1/1 ").count()];
             ensure!(counts == [wanted; 2], "{counts:?} pods exist and are ready");
             Ok(())
-        })?;
+        })
+        .with_context(|| format!("after kubectl {command}"))?;
         anyhow::Ok(start.elapsed().as_secs_f64())
     };
     Ok([
