@@ -319,8 +319,13 @@ impl Services {
                 };
                 match residents.advice(selected()) {
                     Some(advice) => writes.push(warn(&advice)),
-                    // A new agent has not heard from every node yet.
-                    None if selected().any(is_backend) => {}
+                    // A new agent has not heard from every node yet, so this is no finding of `weft diagnose`.
+                    None if selected().any(is_backend) => {
+                        let note =
+                            "the NetManager of its pods' node has not reported: see weft get nodes";
+                        let event = Op::Warn("NoNetManager", note.to_owned());
+                        writes.push(object.write(event).after(SETTLE));
+                    }
                     // Pods that ask may not be listed by their node yet.
                     None => writes.push(
                         warn("a pod gets one only at its start, so restart them").after(SETTLE),

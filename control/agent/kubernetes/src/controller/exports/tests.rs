@@ -78,6 +78,26 @@ fn backends_are_the_pods_of_the_own_namespace_that_their_own_node_lists() {
 }
 
 #[test]
+fn a_service_whose_pods_node_has_never_reported_says_so() {
+    let pod = json!({
+        "metadata": { "uid": "ready", "namespace": "shop", "annotations": { "weft.dev/attach": "true" } },
+        "spec": { "nodeName": "n1", "containers": [] },
+    });
+    let (mut residents, mut writes) = (PodInventory::default(), Vec::new());
+    let facts = Arc::new(PodFacts::of(&from_value(pod).unwrap()));
+    residents.pods.insert("ready".to_owned(), facts);
+    residents.open = ["shop".to_owned()].into();
+    services().declare(
+        &residents,
+        &AttachedPods::new(),
+        Admission::new(&residents.open),
+        &mut writes,
+    );
+    let is_event = |it: &Write| matches!(it.op, Op::Warn("NoNetManager", _));
+    assert!(writes.iter().any(is_event), "{writes:?}");
+}
+
+#[test]
 fn a_name_that_is_somebody_elses_is_left_alone() {
     let mut all = services();
     add(&mut all, json!({ "name": "web-closest" }));
