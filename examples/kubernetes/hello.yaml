@@ -7,8 +7,9 @@ spec:
   services:
     - name: web
       image: busybox:1.37
-      command: [sh, -c, "cd /tmp; hostname > index.html; exec httpd -f -p 8080"]
+      entrypoint: [sh, -c, "cd /tmp; hostname > index.html; exec httpd -f -p 8080"]
       ports: [{ name: http, port: 80, targetPort: 8080 }]
+      requests: { cpu: 50m }
       terminationGracePeriodSeconds: 1
   grants:
     - { toNamespace: default }
