@@ -19,7 +19,7 @@ const GROUPS: [(&str, &str); 7] = [
     ),
     (
         "Control access",
-        "cert token quota publish privileges audit",
+        "cert token namespace quota publish privileges audit",
     ),
     ("Run daemons", "lead agent worker relay"),
     ("Configure this client", "context completion"),

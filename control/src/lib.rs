@@ -32,7 +32,9 @@ use weft_lab::LabCommand;
 use weft_lead::LeadError;
 
 use self::{
-    admin::{authority, backup, clusters, leads, nodes, privileges, publish, quota, security},
+    admin::{
+        authority, backup, clusters, leads, namespaces, nodes, privileges, publish, quota, security,
+    },
     applications::{call, explain, goals, history, import, plan, rollout, secret, volume},
     client::context,
     daemon::{agent, relay, worker},
@@ -79,6 +81,9 @@ enum Command {
     /// Decides which namespaces' containers may have devices and privileges.
     #[command(subcommand)]
     Privileges(privileges::Privileges),
+    /// Restricts namespaces whose deployers are not trusted with the hosts.
+    #[command(subcommand)]
+    Namespace(namespaces::Namespaces),
     /// Manages secrets: values that goal files refer to and that are never shown.
     #[command(subcommand)]
     Secret(secret::Secret),
@@ -249,6 +254,7 @@ pub fn run(cli: Cli) -> anyhow::Result<()> {
         Command::Quota(quota) => quota.run(),
         Command::Publish(publish) => publish.run(),
         Command::Privileges(privileges) => privileges.run(),
+        Command::Namespace(namespaces) => namespaces.run(),
         Command::PortForward(forward) => forward.run(),
         Command::Secret(secret) => secret.run(),
         Command::Audit(audit) => audit.run(),

@@ -105,6 +105,8 @@ impl<D: Driver> Agent<D> {
         shutdown: CancellationToken,
     ) -> Result<(), AgentError> {
         let identity = self.credentials.identity.clone();
+        let namespaces = self.config.accepts.namespaces.as_ref();
+        let namespaces = namespaces.map(|it| it.iter().filter_map(|it| it.parse().ok()).collect());
         let (cluster, settings) = (self.config.cluster.clone(), self.config.restrictions());
         if !matches!(&identity.role, Role::Agent { cluster: named } if *named == cluster) {
             return Err(AgentError::Role {
@@ -205,6 +207,7 @@ impl<D: Driver> Agent<D> {
             lines,
             cluster: cluster.clone(),
             facts: known_facts,
+            namespaces,
             outbox: outgoing,
             conditions: telling,
             events: event,

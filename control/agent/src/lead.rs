@@ -5,6 +5,7 @@
 //! [`LONGEST_PAUSE`]. Incoming messages go to the engine. Only the newest report is sent; reports never queue.
 
 use std::{
+    collections::BTreeSet,
     collections::VecDeque,
     sync::Arc,
     time::{Duration, Instant},
@@ -13,7 +14,7 @@ use std::{
 use control_api::stream::{
     FromAgent, Hello, LeadDoorClient, MESSAGE_LIMIT, REPORT_AT_LEAST, ResumePoint, ToAgent, Welcome,
 };
-use control_model::{facts::ClusterFacts, report::Report, usage::Usage};
+use control_model::{facts::ClusterFacts, name::Name, report::Report, usage::Usage};
 use netmanager_api::{
     backoff::{doubled, jittered, part_of, random},
     causes::chain,
@@ -71,6 +72,8 @@ pub struct LeadClient {
     pub lines: Arc<dyn LeadConnector>,
     pub cluster: String,
     pub facts: watch::Receiver<ClusterFacts>,
+    /// The namespaces that the cluster accepts, so that the leads send nothing of the others.
+    pub namespaces: Option<BTreeSet<Name>>,
     pub outbox: watch::Receiver<Outbox>,
     /// Load, coordinates and candidates to send. Notifies on repeats as well as on changes.
     pub conditions: watch::Receiver<Conditions>,
@@ -221,6 +224,7 @@ impl LeadClient {
         let (sender, receiver) = mpsc::channel(8);
         let outbox = self.outbox.borrow().clone();
         let mut facts = self.facts.borrow_and_update().clone();
+        facts.namespaces.clone_from(&self.namespaces);
         let details = facts.take_details();
         let hello = FromAgent::Hello(Hello {
             cluster: self.cluster.clone(),

@@ -42,6 +42,8 @@ pub use self::{
         PlannedApplication, Totals,
     },
     report::{Account, Consumption, Period, Report, ReportDetailQuery, ReportQuery, ReportStep},
+    revocation::{ExposedSecret, RevocationResult},
+    stated::{Stated, StatementRequest, StatementResult, UnguardedSecrets},
 };
 use crate::{publish::PublishedPort, watch::Revision};
 
@@ -60,7 +62,9 @@ mod paths;
 mod placement;
 mod plan;
 mod report;
+mod revocation;
 pub mod schema;
+mod stated;
 
 /// The idempotency header: requests with the same key are executed once.
 pub const KEY: &str = "idempotency-key";
@@ -405,6 +409,12 @@ pub struct Cluster {
     /// The slots whose last backup has failed or is two periods old, each with the reason; only in lists.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub overdue_backups: BTreeMap<String, String>,
+    /// The facts that an admin has stated. Tier, region and labels above are those in force.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stated: Option<Stated>,
+    /// The secrets that only its own facts keep from it; only in lists.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unguarded: Option<UnguardedSecrets>,
 }
 
 /// A point on the Earth.

@@ -1,4 +1,4 @@
-//! Published ports, and the namespaces that an admin has opened for them or for privileges.
+//! Published ports, and the namespaces that an admin has opened for them or for privileges, or has restricted.
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -37,4 +37,11 @@ pub struct PrivilegedNamespace {
     pub namespace: String,
     /// Its services that have any.
     pub services: Vec<String>,
+}
+
+/// A namespace that gets nothing of its hosts, and whose deployers see no other.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct RestrictedNamespace {
+    /// Its name.
+    pub namespace: String,
 }

@@ -51,6 +51,10 @@ pub const REPORT_AT_LEAST: Duration = Duration::from_secs(10);
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
+#[expect(
+    clippy::large_enum_variant,
+    reason = "a stream queues only a few messages"
+)]
 pub enum FromAgent {
     /// The first message.
     Hello(Hello),

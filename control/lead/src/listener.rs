@@ -364,6 +364,8 @@ where
 
 #[cfg(test)]
 mod tests {
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
     use super::*;
 
     #[tokio::test]
@@ -379,5 +381,54 @@ mod tests {
         assert!(early.is_err(), "{early:?}");
         drop(place);
         let (_place, _, _) = timeout(HANDSHAKE, next).await.unwrap().unwrap();
+    }
+
+    #[tokio::test]
+    async fn a_handshake_has_5_s_and_a_join_15_s() {
+        let ca = weft_testkit::authority::Authority::new();
+        let own = ca.issue("lead/a");
+        let state = ListenerState {
+            names: None,
+            tls: tls(&own).unwrap(),
+            revoked: Some(own.revoked()),
+            routes: Router::new(),
+            joins: Some(JoinListener::new(joins::tls(&own).unwrap(), Router::new())),
+            renewals: None,
+            relay: None,
+            strangers: KeyedSemaphore::new(1),
+            limits: Arc::new(Limits::new(crate::REQUESTS)),
+        };
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let at = listener.local_addr().unwrap();
+
+        let client = own.client(&[control_api::join::ALPN], |_| true).unwrap();
+        let joining = TcpStream::connect(at).await.unwrap();
+        let (tcp, peer) = listener.accept().await.unwrap();
+        let name = SERVER_NAME.try_into().unwrap();
+        let joining = tokio_rustls::TlsConnector::from(client).connect(name, joining);
+        let (joining, accepted) = tokio::join!(joining, state.accept(tcp, peer));
+        let (mut joining, (join, joins)) = (joining.unwrap(), accepted.unwrap().unwrap());
+        let mut join = pin!(joins.unwrap().serve(join, peer));
+        // A first response ends the shorter wait for the first bytes.
+        let first = async {
+            joining
+                .write_all(b"GET / HTTP/1.1\r\nhost: a\r\n\r\n")
+                .await?;
+            joining.read_u8().await
+        };
+        tokio::select! {
+            () = &mut join => panic!("closed before its response"),
+            first = first => drop(first.unwrap()),
+        }
+
+        let _silent = TcpStream::connect(at).await.unwrap();
+        let (tcp, peer) = listener.accept().await.unwrap();
+        let stranger = state.strangers.take(peer.ip()).unwrap();
+
+        tokio::time::pause();
+        let handshake = state.connection(tcp, peer, stranger);
+        timeout(Duration::from_secs(6), handshake).await.unwrap();
+        // The first 5 s have passed with the handshake.
+        timeout(Duration::from_secs(11), join).await.unwrap();
     }
 }

@@ -165,7 +165,11 @@ struct IssueArgs {
 impl IssueArgs {
     fn run(self, format: Format) -> anyhow::Result<()> {
         let (dir, issuer) = (self.out.display().to_string(), self.issuer);
-        let identity = self.sign()?.to_string();
+        let identity = self.sign()?;
+        if let Role::User { access, .. } = &identity.role {
+            super::namespaces::warn_of_deployer(access, None);
+        }
+        let identity = identity.to_string();
         let files = if issuer {
             "certificate and intermediate CA"
         } else {

@@ -27,6 +27,8 @@ use crate::{
     user::Common,
 };
 
+mod facts;
+
 /// Polling interval while a cluster drains.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -39,7 +41,9 @@ pub(crate) enum Clusters {
     /// Lists the clusters: their state, and how much runs there.
     List(ListClusters),
     /// Prints a single-use string with which another machine joins as this cluster (weft join).
-    JoinString(Invite),
+    JoinString(facts::InviteCluster),
+    /// States a cluster's namespaces, region, tier or labels, which then hold whatever its agent reports.
+    Set(facts::Set),
     /// Drains a cluster: it gets no new instances, and its instances move to other clusters, except those with volumes there.
     Drain(Drain),
     /// Returns a drained cluster to service.
@@ -55,6 +59,7 @@ impl Clusters {
         match self {
             Self::List(list) => list.run(),
             Self::JoinString(invite) => invite.run(),
+            Self::Set(set) => set.run(),
             Self::Drain(drain) => drain.run(),
             Self::Undrain(undrain) => undrain.run(),
             Self::Leave(leave) => leave.run(),
@@ -110,16 +115,6 @@ pub(crate) struct Invite {
 }
 
 impl Invite {
-    fn run(self) -> anyhow::Result<()> {
-        let path = format!("/v1/clusters/{}/invitation", self.name);
-        if self.withdraw {
-            return self.withdraw_at(&path);
-        }
-        let string = self.new_string()?;
-        let usage = "on the new cluster's host, run weft join STRING, or pipe it into weft agent join --out DIR";
-        self.hand_out(&path, (string.hash(), None), &string.to_string(), usage)
-    }
-
     pub(crate) fn withdraw_at(&self, path: &str) -> anyhow::Result<()> {
         let ask = ApiRequest {
             method: Method::DELETE,
@@ -161,13 +156,13 @@ impl Invite {
         })
     }
 
-    /// Registers the secret's hash at `path`, and prints or stores the string.
+    /// Registers the secret's hash at `path`, runs `prepare`, and prints or stores the string.
     pub(crate) fn hand_out(
         &self,
         path: &str,
         (hash, sealed): (String, Option<String>),
-        string: &str,
-        usage: &str,
+        (string, usage): (&str, &str),
+        prepare: impl FnOnce() -> anyhow::Result<()>,
     ) -> anyhow::Result<()> {
         let request = InvitationRequest {
             hash,
@@ -180,7 +175,10 @@ impl Invite {
             ..ApiRequest::get(path)
         };
         let content = format!("{string}\n");
-        let invite = || self.common.leads.ask::<Changed>(&ask);
+        let invite = || {
+            self.common.leads.ask::<Changed>(&ask)?;
+            prepare()
+        };
         match &self.out {
             Some(out) => keep_secret(out, &content, "try to join with it", invite)?,
             None => invite()?,

@@ -11,7 +11,8 @@ use ::http::Method;
 use anyhow::{Context, bail};
 use clap::{Args, Subcommand};
 use control_api::http::{
-    AuditEntry, Changed, Revocation, RevocationRequest, Token as Shown, TokenRequest,
+    AuditEntry, Changed, Revocation, RevocationRequest, RevocationResult, Token as Shown,
+    TokenRequest,
 };
 use control_model::name::Name;
 use netmanager_api::identity::{Access, CertificateInfo as Certificate, fingerprint};
@@ -99,7 +100,9 @@ impl Create {
         let content = format!("{}.{secret}\n", self.name);
         keep_secret(&self.out, &content, "check with weft token list", || {
             self.common.answer(&ask, text)
-        })
+        })?;
+        super::namespaces::warn_of_deployer(&self.access, Some(&self.common));
+        Ok(())
     }
 }
 
@@ -202,6 +205,7 @@ impl List {
 #[derive(Debug, Args)]
 pub(crate) struct RevokeCertificate {
     /// The holder, as in weft://MESH/node/CLUSTER/NODE. Revokes all certificates issued so far; later ones are valid.
+    /// For a host, also revokes the identities that it obtained, and lists the secrets to change.
     #[arg(required_unless_present = "file")]
     holder: Option<String>,
     /// Revoke only the certificate in this file (a tls.crt).
@@ -233,17 +237,42 @@ impl RevokeCertificate {
             body: serde_json::to_vec(&request)?.into(),
             ..ApiRequest::get("/v1/revocations")
         };
-        let text = |_: &Changed| match &request.certificate {
+        let text = |result: &RevocationResult| match &request.certificate {
             Some(certificate) => {
                 format!("certificate {certificate} of {} is revoked", request.holder)
             }
-            None => format!(
-                "all certificates issued to {} so far are revoked: create a new one with weft cert issue",
-                request.holder
-            ),
+            None => revoked_by_name(&request.holder, result),
         };
         self.common.answer(&ask, text)
     }
+}
+
+fn revoked_by_name(holder: &str, result: &RevocationResult) -> String {
+    let mut lines = vec![format!(
+        "all certificates issued to {holder} so far are revoked: create a new one with weft cert issue"
+    )];
+    let others = result.also_revoked.iter();
+    lines.extend(others.map(|it| format!("also revoked: {it}")));
+    for (is_held, title) in [
+        (
+            true,
+            "if the host was stolen, change the secrets that it has:",
+        ),
+        (
+            false,
+            "if the host was stolen, change those that it may have had, since their services are or were in its cluster:",
+        ),
+    ] {
+        let secrets = result.secrets.iter().filter(|it| it.is_held == is_held);
+        let commands = secrets.map(|it| format!("  weft secret set {}/{}", it.namespace, it.name));
+        let commands = Vec::from_iter(commands);
+        if !commands.is_empty() {
+            lines.push(title.to_owned());
+            lines.extend(commands);
+        }
+    }
+    lines.extend(result.notes.iter().map(|it| format!("note: {it}")));
+    lines.join("\n")
 }
 
 /// Shows who changed what.
@@ -261,5 +290,36 @@ impl Audit {
         let path = format!("/v1/audit?limit={}", self.limit);
         self.common
             .answer(&ApiRequest::get(&path), show::list::<AuditEntry>)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use control_api::http::ExposedSecret;
+
+    use super::*;
+
+    #[test]
+    fn a_revocation_prints_the_command_for_each_secret_and_reads_an_old_lead_s_answer() {
+        let mut result: RevocationResult =
+            serde_json::from_str(r#"{"changed":true,"index":7}"#).unwrap();
+        assert_eq!(revoked_by_name("n", &result).lines().count(), 1);
+        result.also_revoked = vec!["weft://demo/agent/edge".to_owned()];
+        result.secrets =
+            Vec::from(
+                [("old", false), ("db", true)].map(|(name, is_held)| ExposedSecret {
+                    namespace: "shop".to_owned(),
+                    name: name.to_owned(),
+                    is_held,
+                }),
+            );
+        let text = revoked_by_name("n", &result);
+        for part in [
+            "also revoked: weft://demo/agent/edge\n",
+            "that it has:\n  weft secret set shop/db\n",
+            "its cluster:\n  weft secret set shop/old",
+        ] {
+            assert!(text.contains(part), "{text}");
+        }
     }
 }

@@ -246,9 +246,11 @@ impl<'a, T: DeserializeOwned, L: Listener<T>> Watch<'a, T, L> {
 
     /// Processes one event line.
     async fn hear(&mut self, line: &[u8]) -> anyhow::Result<WatchControl> {
-        let event = terminal::for_display(line).context(
-            "failed to parse the lead's response: check that its version matches this command's",
-        )?;
+        const UNREADABLE: &str =
+            "failed to parse the lead's response: check that its version matches this command's";
+        // Inside a tagged enum, serde reads no map with numbers as keys, which a node has.
+        let event: WatchEvent<serde_json::Value> =
+            terminal::for_display(line).context(UNREADABLE)?;
         if let (WatchEvent::Put { key, .. } | WatchEvent::Delete { key }, Some(within)) =
             (&event, &self.within)
             && !key.starts_with(within)
@@ -259,7 +261,10 @@ impl<'a, T: DeserializeOwned, L: Listener<T>> Watch<'a, T, L> {
             return Ok(WatchControl::Enough);
         }
         match event {
-            WatchEvent::Put { key, item } => self.told.push((key, Some(item))),
+            WatchEvent::Put { key, item } => {
+                let item = serde_json::from_value(item).context(UNREADABLE)?;
+                self.told.push((key, Some(item)));
+            }
             WatchEvent::Delete { key } => self.told.push((key, None)),
             WatchEvent::Bookmark { revision } => {
                 let told = std::mem::take(&mut self.told);

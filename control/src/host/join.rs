@@ -105,8 +105,8 @@ impl InviteNode {
         invite.hand_out(
             &path,
             (string.join.hash(), sealed),
-            &string.to_string(),
-            usage,
+            (&string.to_string(), usage),
+            || Ok(()),
         )
     }
 }

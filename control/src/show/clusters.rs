@@ -1,7 +1,10 @@
 //! The tables of clusters and nodes.
 
 use control_api::http::{Cluster, ClusterFigure, Node};
-use control_model::{facts::Figure, goal::location::Location};
+use control_model::{
+    facts::{Figure, stated::StatedFacts},
+    goal::location::Location,
+};
 
 use super::{
     paths,
@@ -48,6 +51,7 @@ impl Rows for Cluster {
         "POWER",
         "CARBON",
         "LOCATION",
+        "STATED",
     ];
 
     fn wide_row(&self) -> Vec<String> {
@@ -67,6 +71,7 @@ impl Rows for Cluster {
                 latitude_udeg: it.latitude_udeg,
                 longitude_udeg: it.longitude_udeg,
             })),
+            or_dash(self.stated.clone().map(StatedFacts::from)),
         ]
     }
 

@@ -10,6 +10,7 @@ mod names;
 mod nodes;
 mod operations;
 mod placement;
+mod promises;
 mod reference;
 mod spellings;
 mod ui;

@@ -31,7 +31,7 @@ impl Mesh {
             });
             let node = json!({
                 "ready": true, "cpu_milli": 4_000, "memory_bytes": 1 << 30, "gpus": 0, "public_key": key.repeat(42) + "A=",
-                "underlay": [], "applied": [0, 0], "rtt_us": {}, "reached": [], "draining_flows": [],
+                "underlay": [], "applied": [0, 0], "rtt_us": { "9": 500 }, "reached": [], "draining_flows": [],
             });
             scripted_cluster(&leads, (name, facts), move |assignments| {
                 let instances = assignments.list.iter().map(|it| {
@@ -232,6 +232,10 @@ fn the_lists_and_the_report_show_declared_figures_until_there_are_measured_ones(
     );
     mesh.shows("get links -n bank", 0, &["nothing there"]);
     mesh.shows("get links --watch", 1, &["leave --watch out"]);
+    let watch = crate::RunningCommand::start(&mesh.leads, &["get", "nodes", "--watch"]);
+    assert_eq!(watch.line()[..2], ["CHANGE", "NODE"]);
+    assert_eq!(watch.line()[0], "cloud/n1");
+    drop(watch);
     mesh.shows("get partitions", 0, &["shop/one mesh"]);
     mesh.shows("get services", 0, &["VIPS LOAD AUTOSCALE", "1 of 1..3"]);
     let figures = "100% 0.05 EUR/h (declared) 10 W (declared) 20 g/kWh (declared)";

@@ -1,6 +1,6 @@
 //! The `facts` of the agent's file as people write them. Placement decides on integers, so decimals are rounded here.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use control_model::{
     facts::{ClusterFacts, Figure, SourceStatus},
@@ -9,6 +9,7 @@ use control_model::{
         location::{Location, WrittenLocation},
         yaml::Numeral,
     },
+    name::Name,
 };
 use serde::{Deserialize, Deserializer, de};
 
@@ -38,6 +39,8 @@ pub(super) struct WrittenFacts {
     sources: BTreeMap<Figure, SourceStatus>,
     #[serde(default, deserialize_with = "location")]
     location: Option<Location>,
+    #[serde(skip)]
+    namespaces: Option<BTreeSet<Name>>,
 }
 
 fn uplink<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<u64>, D::Error> {

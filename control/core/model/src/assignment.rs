@@ -123,6 +123,9 @@ pub struct Run {
     pub mover: Option<Box<Mover>>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backup: Option<Box<BackupOrder>>,
+    /// Its limit on processes and threads, in a restricted namespace.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub max_processes: Option<u32>,
 }
 
 /// The slots that claims tie to one node. Until that node is known, it has the needs of all of them.
@@ -193,6 +196,19 @@ impl Run {
         (self.runtime.host_field())
             .or(shares.then_some(SHARED_CLAIM))
             .or(self.pushed_image().map(|_| PUSHED_IMAGE))
+    }
+
+    /// Removes the values of its namespace's secrets. A transfer's own key stays, so that the data can still leave.
+    pub fn withhold_secrets(&mut self) {
+        self.secrets.clear();
+        if let Some(backup) = &mut self.backup {
+            backup.secret = None;
+        }
+        if let Some(mover) = &mut self.mover
+            && matches!(mover.role, Role::Restore { .. })
+        {
+            mover.secret = Value::default();
+        }
     }
 
     #[must_use]

@@ -2,14 +2,20 @@
 //!
 //! A figure without an entry in [`ClusterFacts::sources`] is the declared one.
 
-use std::{collections::BTreeMap, fmt};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+};
 
 use serde::{Deserialize, Serialize};
 
 use crate::{
     feature::Feature,
     goal::{Bandwidth, Tier, location::Location},
+    name::Name,
 };
+
+pub mod stated;
 
 /// The fastest Ethernet port (IEEE 802.3df). More is a wrong unit, or a way to write "no limit".
 pub const MAX_UPLINK_BPS: u64 = 800_000_000_000;
@@ -87,7 +93,7 @@ impl SourceStatus {
     }
 }
 
-/// The facts of feature levels 12 and 13. An older lead refuses a [`ClusterFacts`] that has them, so a hello carries them
+/// The facts of feature levels 12 and later. An older lead refuses a [`ClusterFacts`] that has them, so a hello carries them
 /// beside it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FactDetails {
@@ -97,6 +103,8 @@ pub struct FactDetails {
     pub sources: BTreeMap<Figure, SourceStatus>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub location: Option<Location>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub namespaces: Option<BTreeSet<Name>>,
 }
 
 impl FactDetails {
@@ -148,19 +156,21 @@ impl ClusterFacts {
             uplink_bps: self.uplink_bps.take(),
             sources: std::mem::take(&mut self.sources),
             location: self.location.take(),
+            namespaces: self.namespaces.take(),
         }
     }
 
     /// Undoes [`ClusterFacts::take_details`].
     pub fn set_details(&mut self, details: FactDetails) {
         (self.uplink_bps, self.sources) = (details.uplink_bps, details.sources);
-        self.location = details.location;
+        (self.location, self.namespaces) = (details.location, details.namespaces);
     }
 
     /// The feature level that every lead must have to read them.
     #[must_use]
     pub fn level(&self) -> u32 {
         match self.location {
+            _ if self.namespaces.is_some() => Feature::StatedFacts.level(),
             Some(_) => Feature::Locations.level(),
             None if self.uplink_bps.is_some() || !self.sources.is_empty() => {
                 Feature::Sources.level()
@@ -176,6 +186,9 @@ impl ClusterFacts {
         } else if level < Feature::Locations.level() {
             self.location = None;
         }
+        // The agent still refuses the namespaces that a longer list leaves out.
+        self.namespaces
+            .take_if(|it| level < Feature::StatedFacts.level() || it.len() > stated::MAX_ENTRIES);
     }
 
     /// The reason why a lead refuses these facts. Declared figures have no limits.
@@ -247,6 +260,9 @@ pub struct ClusterFacts {
     /// For `constraints.location`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub location: Option<Location>,
+    /// The agent's `accepts.namespaces`. Only its hello has them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub namespaces: Option<BTreeSet<Name>>,
 }
 
 impl ClusterFacts {
@@ -266,6 +282,7 @@ impl ClusterFacts {
             uplink_bps: None,
             sources: BTreeMap::new(),
             location: None,
+            namespaces: None,
         }
     }
 }

@@ -118,6 +118,9 @@ features! {
     14 PodPolicies "a NetworkPolicy binds only the pods that it selects, those of goal files too",
     14 DetachedNodes "unready and terminating pods keep their connections while their NetManager restarts",
     14 ImportAddresses "an import's earlier addresses answer for as long as it exists",
+    14 StatedFacts "`weft cluster set`; a change of a cluster's own facts is audited; only a cluster that accepts a service gets its order",
+    14 Restrictions "`weft namespace restrict`",
+    14 StolenHosts "revoking a host revokes all that it obtained; a superseded certificate does not renew",
 }
 
 #[cfg(test)]

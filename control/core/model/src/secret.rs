@@ -49,3 +49,11 @@ impl TryFrom<String> for Value {
             .map_err(|_| "the value of a secret is not base64")
     }
 }
+
+/// The reason why an order lacks a secret's value, with the way out.
+#[must_use]
+pub fn missing(namespace: &str, name: &crate::name::Name) -> String {
+    format!(
+        "secret {name} is not set, or an admin has ruled this cluster out: weft secret set {namespace}/{name} sets it, and weft diagnose names a limit"
+    )
+}

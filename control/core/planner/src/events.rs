@@ -23,6 +23,8 @@ const MAX_MESSAGE_BYTES: usize = 300;
 const REPEAT_MS: u64 = 600_000;
 /// The [`Event::reason`] of a restart.
 const RESTARTED: &str = "restarted";
+/// That of an agent's change of its cluster's facts.
+pub const FACTS_CHANGED: &str = "facts_changed";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]

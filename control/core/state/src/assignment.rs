@@ -124,6 +124,7 @@ fn run(kb: &KnowledgeBase, slot: &Slot, epoch: u64, binding: &Binding) -> Run {
         transfer: kb.last_transfer(slot),
         copies: kb.copy_orders(slot, binding),
         mover: None,
+        max_processes: kb.max_processes(&slot.service.namespace),
         backup: kb
             .makes_backups(slot)
             .then(|| kb.backup_order(slot))
@@ -132,5 +133,8 @@ fn run(kb: &KnowledgeBase, slot: &Slot, epoch: u64, binding: &Binding) -> Run {
     };
     kb.order_mover(slot, &mut run);
     kb.order_check(slot, epoch, binding, &mut run);
+    if !kb.may_deliver(&slot.service, binding) {
+        run.withhold_secrets();
+    }
     run
 }

@@ -13,7 +13,7 @@ use std::{
 };
 
 use control_model::{
-    facts::ClusterFacts,
+    facts::{ClusterFacts, stated::StatedFacts},
     feature::Feature,
     goal::Application,
     host::ClusterKind,
@@ -43,6 +43,7 @@ pub use self::{
     numbers::Numbers,
     preemption::Preemption,
     scalings::{SCALINGS_KEPT, ScaleCause, ScaleReason, Scaling},
+    stated::{FactChange, Statement},
     template::Template,
     uploads::PushedImage,
 };
@@ -90,10 +91,12 @@ mod replicas;
 mod reports;
 mod restarts;
 mod restore;
+mod restrictions;
 pub(crate) mod rewind;
 mod scalings;
 mod services;
 mod slots;
+mod stated;
 mod template;
 mod transfers;
 mod updates;
@@ -166,6 +169,12 @@ pub struct KnowledgeBase {
     /// The namespaces whose containers may have power over their hosts.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub privileged: BTreeSet<Name>,
+    /// The namespaces that get nothing of their hosts, and whose deployers see no other.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub restricted: BTreeSet<Name>,
+    /// The facts that an admin has stated, by cluster; without empty entries.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub stated: BTreeMap<Name, StatedFacts>,
     #[serde(default, skip_serializing_if = "Secrets::is_empty")]
     pub secrets: Secrets,
     /// Exported Services, attached pods, and the clusters that keep goals.
@@ -223,7 +232,16 @@ fn default_lease_ms() -> u64 {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Cluster {
+    /// The facts in force: its agent's, except those that an admin has stated.
     pub facts: ClusterFacts,
+    /// Its agent's own values, while they differ from those.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub overridden: Option<Box<StatedFacts>>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub fact_change: Option<Box<FactChange>>,
+    /// The services that had instances here against the last statement of its facts.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub ruled_out: BTreeSet<ServiceName>,
     /// The session of its agent.
     pub session: u64,
     /// Whether its agent renews its lease.
@@ -552,7 +570,7 @@ impl KnowledgeBase {
             Command::RevokeCertificate {
                 holder,
                 certificate,
-            } => self.revoke_certificate(holder, certificate.as_ref()),
+            } => self.revoke_host(holder, certificate.as_ref()),
             Command::Invite {
                 cluster,
                 hash,
@@ -586,6 +604,9 @@ impl KnowledgeBase {
                 digest,
             } => self.push_image(namespace, name, digest.as_deref()),
             Command::DenyPrivileges { namespace } => self.deny_privileges(namespace),
+            Command::Restrict { namespace } => self.restrict(namespace),
+            Command::Unrestrict { namespace } => self.unrestrict(namespace),
+            Command::StateFacts(statement) => self.state_facts(statement),
             Command::PlanMoves(plan) => self.plan_moves(plan),
             Command::DropMoves { slot, .. } => self.drop_moves(slot),
             Command::Restart { service } => self.restart(service),

@@ -21,7 +21,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     backup,
-    base::{KnowledgeBase, Mesh, PlannedMove, ScaleReason},
+    base::{KnowledgeBase, Mesh, PlannedMove, ScaleReason, Statement},
     declared::Declaration,
     idempotency::Once,
     invitation::{Join, NodeRenewal, NodeSigning, Renewal, TakeOver},
@@ -367,6 +367,14 @@ pub enum Command {
     RequestBackup {
         slot: Slot,
     },
+    /// An admin states facts of a cluster, or leaves them to its agent again.
+    StateFacts(Box<Statement>),
+    Restrict {
+        namespace: Name,
+    },
+    Unrestrict {
+        namespace: Name,
+    },
 }
 
 impl Command {
@@ -404,6 +412,8 @@ impl Command {
             | Self::AllowPrivileges { .. }
             | Self::PushImage { .. }
             | Self::DenyPrivileges { .. }
+            | Self::Restrict { .. }
+            | Self::Unrestrict { .. }
             | Self::Restart { .. }
             | Self::Scale { .. } => false,
             Self::InitMesh(_)
@@ -412,6 +422,7 @@ impl Command {
             | Self::ReportChanges { .. }
             | Self::TakeOver(_) | Self::Rewind { .. } | Self::Lost { .. }
             | Self::ForgetCluster { .. }
+            | Self::StateFacts(_)
             | Self::DrainCluster { .. }
             | Self::UndrainCluster { .. }
             | Self::DrainNode { .. }
@@ -718,6 +729,16 @@ pub enum Refusal {
     MayNotBePrivileged { path: String, namespace: Name },
     #[error("the namespace has privileged services: change or delete {0} first")]
     StillPrivileged(String),
+    #[error(
+        "{path}: namespace {namespace} is restricted, and gets nothing of its hosts: {way_out}"
+    )]
+    Restricted {
+        path: String,
+        namespace: Name,
+        way_out: String,
+    },
+    #[error("services of the namespace reach their hosts: {0}; change or delete them first")]
+    StillOnHosts(String),
     /// The specification breaks a rule that the goal file's parser checks.
     #[error("{path}: {problem}")]
     Invalid { path: String, problem: String },

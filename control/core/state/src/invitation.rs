@@ -16,6 +16,7 @@ use serde::{Deserialize, Serialize};
 
 pub use self::{
     agent_nodes::{AgentNodes, NodeSigning},
+    exposure::Exposure,
     nodes::{NodeInvitation, NodeInvitations, NodeRenewal},
     takeover::{Successor, TakeOver},
 };
@@ -27,7 +28,10 @@ use crate::{
 };
 
 mod agent_nodes;
+mod exposure;
 mod nodes;
+mod stolen;
+mod superseded;
 mod takeover;
 
 /// The limit on open invitations.
@@ -81,6 +85,9 @@ pub struct Renewal {
     pub shown: String,
     /// The issue time in that certificate, Unix time.
     pub shown_issued_ms: u64,
+    /// Expiry of that certificate, or of the new one if that is earlier; Unix time, 0 if unknown.
+    #[serde(default, skip_serializing_if = "crate::base::is_zero")]
+    pub shown_ends_ms: u64,
     /// Expiry of the new certificate, Unix time.
     pub ends_ms: u64,
 }
@@ -236,11 +243,18 @@ impl KnowledgeBase {
         Ok(())
     }
 
-    /// Notes that an agent gets another certificate, unless the one that it has shown is revoked.
+    /// Notes that an agent gets another certificate, unless the one that it has shown is revoked or superseded.
     pub(crate) fn renewed(&mut self, renewal: &Renewal) -> Outcome {
         let holder = self.agent(&renewal.cluster);
-        self.check_not_revoked(holder, &renewal.shown, renewal.shown_issued_ms)?;
-        self.note_certificate(&renewal.cluster, renewal.ends_ms)
+        self.check_not_revoked(holder.clone(), &renewal.shown, renewal.shown_issued_ms)?;
+        if !self.clusters.contains_key(&renewal.cluster) {
+            return Err(Refusal::UnknownCluster(renewal.cluster.clone()));
+        }
+        let noted = self.note_renewal(holder, renewal.shown_ends_ms)?;
+        match self.note_certificate(&renewal.cluster, renewal.ends_ms)? {
+            Applied::Unchanged => Ok(noted),
+            applied => Ok(applied),
+        }
     }
 
     /// Records the expiry of an agent's certificate.
@@ -265,11 +279,13 @@ impl KnowledgeBase {
             .entry(holder.to_owned())
             .or_default();
         *until = (*until).max(until_ms);
+        self.forget_renewals(holder);
         Ok(())
     }
 
     /// Ends what would readmit a revoked `holder`: invitations, and the nodes that an agent had signed.
     pub(crate) fn withdraw_of(&mut self, holder: &str) {
+        self.forget_renewals(holder);
         self.revoke_nodes_of(holder);
         self.withdraw_nodes_of(holder);
         self.end_succession(holder);

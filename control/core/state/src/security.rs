@@ -58,6 +58,9 @@ pub struct Security {
     /// The nodes that are revoked with their agent.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub agent_nodes: AgentNodes,
+    /// Per agent and node: the expiry (ms) of the certificate that it last renewed with; 0 for a host that has only joined.
+    #[serde(default, with = "shared", skip_serializing_if = "BTreeMap::is_empty")]
+    pub renewals: Arc<BTreeMap<String, u64>>,
     /// Log time before a short rewind. Revocations reach up to it, since the clock may be wrong now instead.
     #[serde(default, skip_serializing_if = "crate::base::is_zero")]
     pub rewound_from_ms: u64,
@@ -126,18 +129,40 @@ impl Security {
         token.filter(|token| now_ms < token.expires_ms)
     }
 
-    /// The part that copies of the Knowledge Base must keep.
+    /// The part that copies of the Knowledge Base must keep at a feature level.
     #[must_use]
-    pub fn sketch(&self) -> Self {
-        Self {
+    pub fn sketch(&self, level: u32) -> Self {
+        let mut sketch = Self {
             holders: self.holders.clone(),
             certificates: self.certificates.clone(),
+            renewals: self.renewals.clone(),
             ..Self::default()
+        };
+        if level >= Feature::StolenHosts.level() {
+            sketch.agent_nodes.clone_from(&self.agent_nodes);
         }
+        sketch
     }
 
     /// Merges with `older`: the revocations of both hold, and no old token returns.
-    pub(crate) fn after(mut self, older: &Self) -> Self {
+    pub(crate) fn after(mut self, older: &Self, level: u32) -> Self {
+        let has_stolen_hosts = level >= Feature::StolenHosts.level();
+        // A join or a revocation since the backup has ended what that says of a holder.
+        let is_current = |holder: &str| {
+            !has_stolen_hosts || self.holders.get(holder) <= older.holders.get(holder)
+        };
+        for (agent, nodes) in &older.agent_nodes {
+            for node in nodes.iter().filter(|it| is_current(it)) {
+                let known = self.agent_nodes.entry(agent.clone()).or_default();
+                known.insert(node.clone());
+            }
+        }
+        for (holder, ends_ms) in &*older.renewals {
+            if has_stolen_hosts && is_current(holder) {
+                let renewals = Arc::make_mut(&mut self.renewals);
+                renewals.entry(holder.clone()).or_insert(*ends_ms);
+            }
+        }
         let holders = Arc::make_mut(&mut self.holders);
         for (holder, until) in &*older.holders {
             let known = holders.entry(holder.clone()).or_default();
@@ -145,10 +170,6 @@ impl Security {
         }
         let certificates = Arc::make_mut(&mut self.certificates);
         certificates.extend((*older.certificates).clone());
-        for (agent, nodes) in &older.agent_nodes {
-            let known = self.agent_nodes.entry(agent.clone()).or_default();
-            known.extend(nodes.iter().cloned());
-        }
         self
     }
 

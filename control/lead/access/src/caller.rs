@@ -8,6 +8,7 @@ use axum::{
     middleware::Next,
     response::{IntoResponse, Response},
 };
+use control_model::name::Name;
 use netmanager_api::identity::{Access, Identity, Role};
 use weft_lead_leader::Lead;
 
@@ -35,6 +36,15 @@ impl Caller {
             _ => None,
         }
     }
+
+    fn is_confined(&self, lead: &Lead) -> bool {
+        let Access::Deployer { namespaces } = &self.access else {
+            return false;
+        };
+        let mut names = namespaces.iter().filter_map(|it| it.parse::<Name>().ok());
+        lead.replica
+            .read(|base| names.any(|it| base.restricted.contains(&it)))
+    }
 }
 
 impl fmt::Display for Caller {
@@ -45,7 +55,7 @@ impl fmt::Display for Caller {
 
 type Check = dyn Fn(&Lead) -> Result<(), Refusal> + Send + Sync;
 
-/// Revalidates a token during a long-lived request. Certificates need none: their connection closes.
+/// Revalidates a token, or the right to read other namespaces, during a long-lived request. A revoked certificate's connection closes.
 #[derive(Clone)]
 pub struct TokenCheck(Arc<Check>);
 
@@ -63,6 +73,8 @@ impl TokenCheck {
 #[derive(Clone, Debug)]
 pub struct Authorisation {
     pub caller: Caller,
+    /// True for a deployer of a restricted namespace, who reads no other.
+    pub is_confined: bool,
     permission: Permission,
     method: Method,
     path: String,
@@ -77,6 +89,10 @@ impl Authorisation {
     fn check(&self, namespace: Option<&str>) -> Result<(), Refusal> {
         let (method, path) = (&self.method, &self.path);
         let access = &self.caller.access;
+        if self.is_confined && self.permission == Permission::Reading && namespace.is_some() {
+            return roles::authorise(access, Permission::Deploying, namespace)
+                .map_err(|_| Refusal::confined(&self.caller));
+        }
         roles::authorise(access, self.permission, namespace).map_err(|takes| {
             let caller = &self.caller;
             tracing::warn!(%caller, %method, path, namespace, required = takes, "API request refused: insufficient access rights");
@@ -94,6 +110,36 @@ impl<S: Send + Sync> FromRequestParts<S> for Authorisation {
     }
 }
 
+/// Marks the request of a deployer of a restricted namespace.
+#[derive(Clone, Copy, Debug)]
+struct Confined;
+
+/// Marks such requests for [`guard`], and ends a deployer's watches and logs when one of its namespaces becomes restricted.
+pub async fn confine(State(lead): State<Arc<Lead>>, mut request: Request, next: Next) -> Response {
+    let caller = request.extensions().get::<Caller>();
+    let Some(caller) = caller
+        .filter(|it| matches!(it.access, Access::Deployer { .. }))
+        .cloned()
+    else {
+        return next.run(request).await;
+    };
+    if caller.is_confined(&lead) {
+        request.extensions_mut().insert(Confined);
+    } else if request.method() == Method::GET {
+        let token = request.extensions().get::<TokenCheck>().cloned();
+        request
+            .extensions_mut()
+            .insert(TokenCheck::new(move |lead| {
+                token.as_ref().map_or(Ok(()), |it| it.check(lead))?;
+                match caller.is_confined(lead) {
+                    true => Err(Refusal::confined(&caller)),
+                    false => Ok(()),
+                }
+            }));
+    }
+    next.run(request).await
+}
+
 /// Authorises a request by its route's permission and its path, and applies the request timeout.
 pub async fn guard(
     State(permission): State<Permission>,
@@ -106,6 +152,7 @@ pub async fn guard(
     };
     let asking = Authorisation {
         caller: caller.clone(),
+        is_confined: request.extensions().get::<Confined>().is_some(),
         permission,
         method: request.method().clone(),
         path: request.uri().path().to_owned(),

@@ -205,4 +205,19 @@ mod tests {
         drop((places, last));
         assert!(limits.connections.is_empty());
     }
+
+    #[tokio::test]
+    async fn an_agent_waits_after_400_messages_and_after_20_logged_reports() {
+        use futures::FutureExt;
+        let limits = limits(1);
+        let [edge, fog]: [Name; 2] = ["edge", "fog"].map(|it| it.parse().unwrap());
+        // The limits run on the real clock, so a slow machine gets more than the burst.
+        let heard = (0..10_000).position(|_| limits.hear(&edge).now_or_never().is_none());
+        let logged = (0..10_000).position(|_| limits.log(&edge).now_or_never().is_none());
+        assert!(
+            heard >= Some(400) && logged >= Some(20),
+            "{heard:?} {logged:?}"
+        );
+        assert!(limits.hear(&fog).now_or_never().is_some());
+    }
 }

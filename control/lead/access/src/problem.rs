@@ -106,6 +106,13 @@ impl Refusal {
             .hint("ask an admin for a certificate (weft cert issue --role user --access ...) or a token (weft token create)")
     }
 
+    /// A deployer of a restricted namespace asks about others.
+    pub fn confined(caller: &Caller) -> Self {
+        let error = format!("{caller} has a restricted namespace, and may read only its own");
+        Self::new(StatusCode::FORBIDDEN, error)
+            .hint("name an application of your namespace, or ask an admin for access viewer")
+    }
+
     pub fn nobody() -> Self {
         Self::new(
             StatusCode::FORBIDDEN,
@@ -353,9 +360,10 @@ impl From<command::Refusal> for Refusal {
             | Why::UnknownService(_)
             | Why::UnknownSlot { .. } => StatusCode::NOT_FOUND,
             Why::NoMesh => StatusCode::SERVICE_UNAVAILABLE,
-            Why::OverQuota { .. } | Why::MayNotPublish { .. } | Why::MayNotBePrivileged { .. } => {
-                StatusCode::FORBIDDEN
-            }
+            Why::OverQuota { .. }
+            | Why::MayNotPublish { .. }
+            | Why::MayNotBePrivileged { .. }
+            | Why::Restricted { .. } => StatusCode::FORBIDDEN,
             Why::Invalid { .. } | Why::Vip { .. } | Why::OtherBackup(_) => StatusCode::BAD_REQUEST,
             _ => StatusCode::CONFLICT,
         };

@@ -17,6 +17,7 @@
 //! and nothing is withdrawn.
 
 use std::{
+    collections::BTreeSet,
     convert::Infallible,
     hash::{BuildHasher, RandomState},
     sync::{Arc, atomic::Ordering},
@@ -181,6 +182,7 @@ async fn session(
     hello.session = hello.session.or(hello.term);
     hello.facts.set_details(std::mem::take(&mut hello.details));
     facts::check(&hello.facts)?;
+    let namespaces = hello.facts.namespaces.clone();
     let mut witness = Witness::default();
     let in_hello = |base: &KnowledgeBase| base.evidence_in_revision(hello.revision?);
     witness.examine(lead, cluster, in_hello).await?;
@@ -220,6 +222,7 @@ async fn session(
         alive,
         conditions,
         facts,
+        namespaces,
         volumes,
         usage: watch::Sender::default(),
     };
@@ -415,6 +418,8 @@ struct LatestMessages {
     alive: watch::Sender<Option<u64>>,
     conditions: watch::Sender<Conditions>,
     facts: watch::Sender<Option<ClusterFacts>>,
+    /// Those of the hello, which later facts lack.
+    namespaces: Option<BTreeSet<Name>>,
     volumes: watch::Sender<Option<Arc<[VolumeReport]>>>,
     usage: watch::Sender<Option<Usage>>,
 }
@@ -484,7 +489,8 @@ async fn listen(
             FromAgent::Volumes(volumes) => {
                 heard.volumes.send_replace(Some(volumes.into()));
             }
-            FromAgent::Facts(facts) => {
+            FromAgent::Facts(mut facts) => {
+                facts.namespaces.clone_from(&heard.namespaces);
                 facts::check(&facts)?;
                 heard.facts.send_replace(Some(facts));
             }

@@ -426,4 +426,20 @@ mod tests {
             assert_eq!(said.nodes["n1"].used4.is_empty(), !is_taken);
         }
     }
+
+    #[test]
+    fn a_cluster_claims_no_ipv4_address_of_another() {
+        let mut base = base();
+        report(&mut base, &["n1"], 100);
+        base.mesh.as_mut().unwrap().prefix4 = Some("10.16.0.0/12".parse().unwrap());
+        let addr4: Ipv4Addr = "10.16.2.1".parse().unwrap();
+        let block = base.mesh.as_ref().unwrap().block_of(addr4).unwrap();
+        let nodes = &mut base.clusters.get_mut(&edge()).unwrap().nodes;
+        nodes.get_mut("n1").unwrap().blocks4.insert(block, None);
+        let mut said = Report::default();
+        said.instances.push(instance("fd00:1:2:0:0:77:0:2", 5));
+        said.instances[0].endpoint.as_mut().unwrap().addr4 = Some(addr4);
+        confine(&base, &"fog".parse().unwrap(), &mut said);
+        assert_eq!(said.instances[0].endpoint.as_ref().unwrap().addr4, None);
+    }
 }

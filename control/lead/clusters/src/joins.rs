@@ -260,19 +260,24 @@ async fn sign_node(
         cluster: cluster.to_string(),
         node: said.node.clone(),
     };
-    if !said.is_renewable {
-        return issue(lead, role, &said.request, Renewable::No);
+    let renewable = match said.is_renewable {
+        true => Renewable::Yes,
+        false => Renewable::No,
+    };
+    if !said.is_renewable && !lead.replica.read(|base| base.records_all_nodes(cluster)) {
+        return issue(lead, role, &said.request, renewable);
     }
     let request = NodeRenewal {
         cluster: cluster.clone(),
         node: parse_name(&said.node)?,
         shown: shown.fingerprint.clone(),
         shown_issued_ms: shown.issued_ms,
+        shown_ends_ms: 0,
     };
     check_level(lead, Feature::Hosts)?;
     // The join of a moment ago may have revoked this name, and the certificate must be dated after that.
     lead.catch_up().await.map_err(unavailable)?;
-    let issued = issue(lead, role, &said.request, Renewable::Yes)?;
+    let issued = issue(lead, role, &said.request, renewable)?;
     let issued_ms = issued.shown.issued_ms;
     let signing = Box::new(NodeSigning { request, issued_ms });
     commit(lead, cluster, Command::SignNode(signing)).await?;
@@ -291,11 +296,17 @@ async fn renew(
         cluster: cluster.clone(),
         shown: shown.fingerprint.clone(),
         shown_issued_ms: shown.issued_ms,
+        shown_ends_ms: shown_ends_ms(shown, &issued),
         ends_ms: issued.shown.expires_ms,
     };
     commit(lead, cluster, Command::Renew(Box::new(renewal))).await?;
     let chain = issued.chain;
     Ok(Certificate { chain })
+}
+
+/// The expiry that a renewal records. The new certificate must not count as superseded if the old one outlasts it.
+fn shown_ends_ms(shown: &CertificateInfo, issued: &IssuedCertificate) -> u64 {
+    shown.expires_ms.min(issued.shown.expires_ms)
 }
 
 fn check_level(lead: &Lead, feature: Feature) -> Result<(), Status> {

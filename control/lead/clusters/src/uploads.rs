@@ -25,6 +25,7 @@ use tokio::{
     time::{Instant, timeout},
 };
 
+mod allowance;
 mod delivery;
 
 /// The free space that uploads leave to the log: twice its own reserve.
@@ -38,6 +39,15 @@ pub(crate) struct Uploads {
     dir: PathBuf,
     /// Each with the last time at which it was needed or offered.
     stored: Mutex<BTreeMap<Key, Instant>>,
+    /// The uploads of restricted namespaces that are arriving, with their sizes.
+    arriving: Mutex<Vec<(Name, u64)>>,
+}
+
+fn refusal(error: &io::Error) -> Frame {
+    Frame::Refused(Box::new(control_api::http::Problem {
+        error: error.to_string(),
+        ..Default::default()
+    }))
 }
 
 impl Uploads {
@@ -57,6 +67,7 @@ impl Uploads {
         Self {
             dir,
             stored: Mutex::new(stored),
+            arriving: Mutex::default(),
         }
     }
 
@@ -81,10 +92,7 @@ impl Uploads {
         let _ = to.send(Frame::Taken).await;
         match self.store(offer, body, to).await {
             Ok(()) => Frame::Ended(0),
-            Err(error) => Frame::Refused(Box::new(control_api::http::Problem {
-                error: error.to_string(),
-                ..Default::default()
-            })),
+            Err(error) => refusal(&error),
         }
     }
 

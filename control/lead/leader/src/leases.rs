@@ -167,6 +167,9 @@ pub(crate) mod tests {
         let facts = ClusterFacts::new(Tier::Edge, "de");
         let cluster = |(number, state): (usize, &ClusterState)| {
             let cluster = Cluster {
+                overridden: None,
+                fact_change: None,
+                ruled_out: Default::default(),
                 facts: facts.clone(),
                 session: 1,
                 state: *state,

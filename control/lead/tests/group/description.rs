@@ -386,6 +386,13 @@ async fn administer(api: &Checker<'_>) {
         ("POST /v1/privileges/shop", ""),
         ("GET /v1/privileges", ""),
         ("DELETE /v1/privileges/shop", ""),
+        ("POST /v1/restrictions/team", ""),
+        ("GET /v1/restrictions", ""),
+        ("DELETE /v1/restrictions/team", ""),
+        (
+            "POST /v1/clusters/fog/facts",
+            r#"{"set":{"region":"DE","tier":"fog"},"unset":["labels"]}"#,
+        ),
         (&format!("POST /v1/uploads/shop/{abc}?bytes=3"), "abc"),
         (
             "POST /v1/images/shop",

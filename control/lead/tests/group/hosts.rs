@@ -1,7 +1,7 @@
 //! Digests, pulls, and draining and removing nodes, from the agent's stream to the API.
 
 use control_api::{
-    http::{ApplyResponse, AuditEntry, Binding, List, Node, NodeDrain, Service},
+    http::{ApplyResponse, AuditEntry, Binding, List, Node, NodeDrain, RevocationResult, Service},
     rollout::{Rollout, ServiceRevision},
     stream::FromAgent,
 };
@@ -261,6 +261,50 @@ async fn an_admin_drains_and_removes_a_node() {
                 1,
                 "{audit:?}"
             );
+        }
+        mesh.end().await;
+        Ok(())
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_revocation_names_the_secrets_to_change_and_never_their_values() {
+    undisturbed(async || {
+        let mesh = start().await;
+        let mut agent = join(&mesh, "edge").await?;
+        agent.say(workers(&["n1", "n2"], Vec::new())).await?;
+        for name in ["db", "login", "unused"] {
+            let path = format!("/v1/secrets/shop/{name}");
+            mesh.ask_ok("a", "POST", &path, "user:marker").await;
+        }
+        let fields = "image: web:1
+      imagePullSecrets: [login]
+      secrets: [{ name: db, env: DB }]";
+        deploy(&mesh, fields).await;
+        agent.hear("a run", |it| it.to_run().len() == 1).await?;
+        let instance = running(&agent.to_run()[0]);
+        agent.say(workers(&["n1", "n2"], vec![instance])).await?;
+        wait_until("the instance", LIMIT, async || {
+            items::<Binding>(&mesh, "/v1/bindings").await[0].phase == "ready"
+        })
+        .await;
+        for (holder, want, note) in [
+            ("node/edge/n2", "db? login?", "no record"),
+            ("node/edge/n1", "db login", "weft restart"),
+            ("agent/fog", "", "no record"),
+            ("agent/edge", "db login", "no record"),
+            ("lead/gone", "db login unused", "rotate the CA"),
+        ] {
+            let body = format!(r#"{{"holder":"weft://demo/{holder}"}}"#);
+            let text = mesh.ask_ok("a", "POST", "/v1/revocations", &body).await;
+            assert!(text.contains(note) && !text.contains("marker"), "{text}");
+            let result: RevocationResult = serde_json::from_str(&text).unwrap();
+            let names = result.secrets.iter().map(|it| match it.is_held {
+                true => it.name.clone(),
+                false => format!("{}?", it.name),
+            });
+            assert_eq!(Vec::from_iter(names).join(" "), want, "{holder}");
         }
         mesh.end().await;
         Ok(())

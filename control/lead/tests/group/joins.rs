@@ -3,7 +3,7 @@
 use std::{fs, sync::Arc};
 
 use control_api::{
-    http::{AuditEntry, Changed, Cluster, InvitationRequest, List},
+    http::{AuditEntry, Changed, Cluster, InvitationRequest, List, RevocationResult},
     join::{
         ALPN, Certificate, JoinDoorClient, JoinRequest, Joined, MembershipClient, NodeRequest,
         RenewDoorClient, RenewRequest, StatusRequest,
@@ -291,6 +291,72 @@ async fn a_host_s_node_renews_its_own_certificate_until_its_agent_is_revoked() {
     let body = r#"{"holder":"weft://demo/agent/dune"}"#;
     let _: (_, Changed) = mesh.post("a", "/v1/revocations", body).await;
     status().await.unwrap_err();
+    mesh.end().await;
+}
+
+/// A mesh whose cluster dune has joined and is connected. Its agent has a certificate signed for each of `nodes`,
+/// renewable or not.
+async fn with_host(nodes: &[(&str, bool)]) -> (TestMesh, TestAgent) {
+    let mesh = start(&["a"], &["a"]).await;
+    invite(&mesh, "a", "dune", '1').await;
+    let (key, request) = new_key();
+    let joined = join(&mesh, "a", ("dune", '1'), &request).await.unwrap();
+    keep(&mesh, &joined.chain, &key, "agent-dune");
+    let (agent, _) = TestAgent::open(&mesh, "a", "dune", None).await;
+    for &(node, is_renewable) in nodes {
+        let (key, request) = new_key();
+        let request = NodeRequest {
+            node: node.to_owned(),
+            request,
+            is_renewable,
+        };
+        let mut client = RenewDoorClient::new(mesh.channel("agent-dune", "a"));
+        let signed = client.sign_node(request).await.unwrap().into_inner();
+        keep(&mesh, &signed.chain, &key, node);
+    }
+    (mesh, agent)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn revoking_a_host_s_node_shuts_out_its_agent_and_every_certificate_that_it_fetched() {
+    let (mesh, mut agent) = with_host(&[("host", true), ("alias", true), ("pod", false)]).await;
+    let is_admitted = async |who: &str| {
+        let mut client = MembershipClient::new(mesh.channel(who, "a"));
+        client.status(StatusRequest::default()).await.is_ok()
+    };
+    assert!(is_admitted("pod").await);
+    let body = r#"{"holder":"weft://demo/node/dune/host"}"#;
+    let (_, result): (_, RevocationResult) = mesh.post("a", "/v1/revocations", body).await;
+    let want = ["agent/dune", "node/dune/alias", "node/dune/pod"];
+    assert_eq!(
+        result.also_revoked,
+        want.map(|it| format!("weft://demo/{it}"))
+    );
+    for node in ["host", "alias", "pod"] {
+        assert!(!is_admitted(node).await, "{node}");
+    }
+    wait_until("its stream to end", LIMIT, async || agent.has_ended().await).await;
+    mesh.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_renewal_records_the_expiry_of_the_certificate_that_was_shown() {
+    let (mesh, _agent) = with_host(&[("host", true)]).await;
+    let request = || RenewRequest {
+        request: new_key().1,
+        keeps_issue_time: true,
+    };
+    let mut agent = RenewDoorClient::new(mesh.channel("agent-dune", "a"));
+    agent.renew(request()).await.unwrap();
+    let mut node = MembershipClient::new(mesh.channel("host", "a"));
+    node.renew(request()).await.unwrap();
+    let text = mesh.ask_ok("a", "GET", "/v1/backup", "").await;
+    let (_, base) = control_state::backup::read(&text).unwrap();
+    for dir in ["agent-dune", "host"] {
+        let shown = CertificateInfo::of_file(&mesh.path().join(dir).join("tls.crt")).unwrap();
+        let recorded = base.security.renewals.get(&shown.identity.holder());
+        assert_eq!(recorded, Some(&shown.expires_ms), "{dir}");
+    }
     mesh.end().await;
 }
 

@@ -558,5 +558,6 @@ pub(crate) async fn send(
     }
     let request = request.body(Bytes::from(body.to_owned())).unwrap();
     let (status, body) = exchange(channel, request).await?;
-    Ok((status, String::from_utf8(body.to_vec()).unwrap()))
+    // An upload's answer is binary frames.
+    Ok((status, String::from_utf8_lossy(&body).into_owned()))
 }

@@ -22,7 +22,11 @@ use crate::{
 const MUCH: usize = 5 << 20;
 
 /// An answer that is not read yet.
-async fn open(channel: Channel, path: &str, bearer: Option<&str>) -> Option<(StatusCode, Lines)> {
+pub(crate) async fn open(
+    channel: Channel,
+    path: &str,
+    bearer: Option<&str>,
+) -> Option<(StatusCode, Lines)> {
     let mut request = Request::get(path);
     if let Some(bearer) = bearer {
         request = request.header(AUTHORIZATION, format!("Bearer {bearer}"));

@@ -30,6 +30,7 @@ mod publish;
 mod quotas;
 mod readiness;
 mod report;
+mod restrictions;
 mod rollouts;
 mod routes;
 mod scope;
@@ -54,7 +55,7 @@ use control_state::{
     base::KnowledgeBase,
     command::{Applied, Command, Outcome},
 };
-use weft_lead_access::problem::Refusal;
+use weft_lead_access::{caller::confine, problem::Refusal};
 use weft_lead_clusters::Clusters;
 use weft_lead_leader::Lead;
 
@@ -109,6 +110,7 @@ impl Users {
     /// The API's router. Requests must carry a `Caller` extension.
     pub fn routes(&self) -> Router {
         let router = routes::router()
+            .route_layer(from_fn_with_state(self.lead.clone(), confine))
             .route_layer(from_fn_with_state(self.lead.clone(), await_first_level))
             .method_not_allowed_fallback(no_method);
         router.fallback(no_path).with_state(self.clone())

@@ -1,11 +1,13 @@
 //! A simulated agent host: the real stream, engine and store over a simulated network, driver and state directory. It
 //! has two nodes of its own, and perhaps workers.
 
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
 use control_model::{
-    facts::ClusterFacts,
+    assignment::Assignment,
+    facts::{ClusterFacts, stated::StatedFacts},
     goal::{Bytes, Cpu, Requests, Tier},
+    name::Name,
 };
 use futures::{FutureExt, future::BoxFuture};
 use netmanager_api::{
@@ -56,6 +58,24 @@ pub(crate) struct AgentHost {
     network: Network,
     pub(crate) position: AgentPosition,
     trace: Trace,
+}
+
+/// The settings with which an agent starts on a machine.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct AgentSetup {
+    /// The facts that it reports in place of the true ones, and its `accepts.namespaces`.
+    pub(crate) claims: StatedFacts,
+    /// Gets a copy of all its orders.
+    pub(crate) witness: Option<std::sync::mpsc::Sender<Delivery>>,
+}
+
+/// The orders that have reached an agent.
+#[derive(Debug)]
+pub(crate) struct Delivery {
+    pub(crate) cluster: usize,
+    /// The agent's `accepts.namespaces`.
+    pub(crate) accepts: Option<BTreeSet<Name>>,
+    pub(crate) orders: Vec<Assignment>,
 }
 
 #[derive(Clone, Debug)]
@@ -259,6 +279,7 @@ pub(crate) struct Seat {
     lines: Lines,
     clock: HostClock,
     port: AgentPort,
+    setup: AgentSetup,
     trace: Trace,
 }
 
@@ -272,6 +293,7 @@ impl Seat {
             lines: machine.lines.clone(),
             clock: machine.clock.clone(),
             port: machine.port.clone(),
+            setup: machine.setup.clone(),
             trace: trace.clone(),
         }
     }
@@ -314,13 +336,16 @@ impl Seat {
         let (listener, accepted) = mpsc::unbounded_channel();
         self.port.open(listener, events.clone());
         let serving = serve_workers(name.clone(), accepted, events.clone());
+        let (claims, mut reported) = (&self.setup.claims, facts(self.position));
+        claims.override_in(&mut reported);
         let leads = LeadClient {
+            namespaces: claims.namespaces.clone(),
             declared: None,
             leads: self.leads(),
             term: succession.as_ref().map(|(term, _)| *term),
             lines: self.connector(false),
             cluster: name,
-            facts: watch::channel(facts(self.position)).1,
+            facts: watch::channel(reported).1,
             outbox: outgoing,
             conditions: telling,
             events: said,
@@ -329,6 +354,10 @@ impl Seat {
         let nodes = node_names(self.position).filter(|_| succession.is_none());
         let mut cluster = Cluster::new(nodes.map(|it| (it, capacity())).collect(), kept, now);
         cluster.is_successor = succession.is_some();
+        cluster.policy.namespaces = claims
+            .namespaces
+            .as_ref()
+            .map(|it| it.iter().map(Name::to_string).collect());
         cluster.await_leads();
         cluster.silent_node = succession.and_then(|(_, node)| node);
         if self.position.has_standbys {
@@ -349,6 +378,8 @@ impl Seat {
             routes: watch::Sender::default(),
         };
         let tap = Tap {
+            cluster: self.position.cluster,
+            setup: self.setup.clone(),
             host: self.host,
             clock: self.clock.clone(),
             plant: Some(self.plant.clone()).filter(|_| !self.position.has_standbys),
@@ -398,6 +429,8 @@ async fn serve_workers(
 
 /// Forwards the leads' messages and records them for the checker.
 struct Tap {
+    cluster: usize,
+    setup: AgentSetup,
     host: HostId,
     clock: HostClock,
     /// `None` where the agent may change.
@@ -423,6 +456,14 @@ impl Tap {
                         format_args!("agent {host} has {count} orders of {revision}"),
                     );
                     self.plant.iter().for_each(|it| it.ordered(orders));
+                    if let Some(witness) = &self.setup.witness {
+                        // The run may have ended.
+                        let _ = witness.send(Delivery {
+                            cluster: self.cluster,
+                            accepts: self.setup.claims.namespaces.clone(),
+                            orders: orders.list.clone(),
+                        });
+                    }
                 }
                 Event::Parted => {
                     self.trace.note(now, format_args!("agent {host} parted"));

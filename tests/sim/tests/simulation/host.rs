@@ -16,6 +16,7 @@ use std::{
 use axum::{Router, body::Body};
 use bytes::Bytes;
 use control_state::base::KnowledgeBase;
+use futures::{StreamExt, TryStreamExt};
 use http::Request;
 use netmanager_api::{
     causes::chain,
@@ -23,7 +24,7 @@ use netmanager_api::{
 };
 use tokio::{
     runtime::{Builder, Runtime},
-    time::{Instant, advance, sleep_until},
+    time::{Instant, advance, sleep, sleep_until},
 };
 use tokio_util::sync::CancellationToken;
 use tower::ServiceExt;
@@ -42,6 +43,8 @@ use crate::{
 pub(crate) const MORNING: u64 = 1_800_000_000_000;
 /// The largest answer that is read, bytes.
 const LIMIT: usize = 64 << 20;
+/// The time for which a deployer reads an answer that does not end, such as a watch.
+const STREAM_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// The host numbers that are reserved for leads. The clients have the next one.
 pub(crate) const LEADS: usize = 3;
@@ -374,9 +377,23 @@ impl InboundHandler {
             _ => return Err(io::Error::from(io::ErrorKind::ConnectionRefused).into()),
         };
         let mut request = request.map(Body::from);
-        request.extensions_mut().insert(self.identity(from, false));
+        let mut identity = self.identity(from, false);
+        // The request's `Access` stands in for another user's certificate.
+        let other = request.extensions_mut().remove::<Access>();
+        if let (Role::User { access, .. }, Some(other)) = (&mut identity.role, &other) {
+            access.clone_from(other);
+        }
+        request.extensions_mut().insert(identity);
         let answer = up.routes.oneshot(request).await?;
         let status = answer.status();
+        if other.is_some() {
+            let parts = answer.into_body().into_data_stream();
+            let parts: Vec<_> = parts
+                .take_until(sleep(STREAM_TIMEOUT))
+                .try_collect()
+                .await?;
+            return Ok((status, parts.concat().into()));
+        }
         let body = axum::body::to_bytes(answer.into_body(), LIMIT).await?;
         Ok((status, body))
     }

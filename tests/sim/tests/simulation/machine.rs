@@ -11,6 +11,7 @@ use tokio::{
 use weft_agent::event::Event;
 
 use crate::{
+    agent::AgentSetup,
     host::runtime,
     line::{End, Lines},
     network::{HostId, Network, SimMessage},
@@ -63,6 +64,7 @@ pub(crate) struct Machine {
     pub(crate) plant: Plant,
     pub(crate) lines: Lines,
     pub(crate) port: AgentPort,
+    pub(crate) setup: AgentSetup,
     /// The host whose agent its nodes follow.
     pub(crate) agent: HostId,
     /// The changes of the state directory when `agent` was read from it.
@@ -92,6 +94,7 @@ impl Machine {
             fence_grace: 0,
             lines: Lines::new(id, HostClock::default(), network.clone()),
             port: AgentPort::default(),
+            setup: AgentSetup::default(),
             agent: id,
             agent_read: None,
             network,

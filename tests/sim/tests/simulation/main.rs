@@ -213,11 +213,14 @@ fn play_all(seeds: Range<u64>) -> (u64, u64) {
     let replaced: u64 = reports.iter().map(|(_, report)| report.replaced).sum();
     let takeovers: u64 = reports.iter().map(|(_, report)| report.takeovers).sum();
     let transfers: u64 = reports.iter().map(|(_, report)| report.transfers).sum();
+    let withheld: u64 = reports.iter().map(|(_, report)| report.withheld).sum();
+    let confined: u64 = reports.iter().map(|(_, report)| report.confined).sum();
     let moved: u64 = reports.iter().map(|(_, report)| report.failovers.0).sum();
     let offline: u64 = reports.iter().map(|(_, report)| report.failovers.1).sum();
     println!(
         "{} seeds in {:?}, {:.2} s of a processor each: {answered} operations answered, {unanswered} not, {returns} clusters lost and \
-         returned, {replaced} leads with damaged data replaced, {moved} instances of dead hosts moved ({offline} without leads), {takeovers} agents replaced, {transfers} volumes moved",
+         returned, {replaced} leads with damaged data replaced, {moved} instances of dead hosts moved ({offline} without leads), {takeovers} agents replaced, {transfers} volumes moved, \
+         {withheld} orders without their secrets, {confined} answers to restricted deployers",
         reports.len(),
         began.elapsed(),
         processor_time() / reports.len() as f64
@@ -269,6 +272,7 @@ fn generated_users_find_no_fault() {
         );
     }
     assert!(reports.iter().any(|it| it.takeovers > 0) && reports.iter().any(|it| it.transfers > 0));
+    assert!(reports.iter().any(|it| it.withheld > 0) && reports.iter().any(|it| it.confined > 0));
 }
 
 #[test]

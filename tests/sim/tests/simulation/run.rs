@@ -179,6 +179,10 @@ pub(crate) struct Report {
     pub(crate) failovers: (u64, u64),
     pub(crate) takeovers: u64,
     pub(crate) transfers: u64,
+    /// Orders that named a secret which their cluster may not have.
+    pub(crate) withheld: u64,
+    /// Answers to deployers of restricted namespaces.
+    pub(crate) confined: u64,
 }
 
 /// Prefix of a report line.
@@ -195,12 +199,14 @@ impl fmt::Display for Report {
             failovers: (moved, offline),
             takeovers,
             transfers,
+            withheld,
+            confined,
             ..
         } = self;
         let broken = self.broken.as_deref().unwrap_or_default();
         write!(
             f,
-            "{REPORT}{hash:016x} {answered} {unanswered} {returns} {replaced} {moved} {offline} {takeovers} {transfers} {broken}"
+            "{REPORT}{hash:016x} {answered} {unanswered} {returns} {replaced} {moved} {offline} {takeovers} {transfers} {withheld} {confined} {broken}"
         )
     }
 }
@@ -208,7 +214,7 @@ impl fmt::Display for Report {
 impl Report {
     /// Parses the `Display` form.
     pub(crate) fn parse(line: &str) -> Option<Self> {
-        let mut parts = line.strip_prefix(REPORT)?.splitn(10, ' ');
+        let mut parts = line.strip_prefix(REPORT)?.splitn(12, ' ');
         Some(Self {
             hash: u64::from_str_radix(parts.next()?, 16).ok()?,
             answered: parts.next()?.parse().ok()?,
@@ -218,6 +224,8 @@ impl Report {
             failovers: (parts.next()?.parse().ok()?, parts.next()?.parse().ok()?),
             takeovers: parts.next()?.parse().ok()?,
             transfers: parts.next()?.parse().ok()?,
+            withheld: parts.next()?.parse().ok()?,
+            confined: parts.next()?.parse().ok()?,
             broken: Some(parts.next()?.to_owned()).filter(|it| !it.is_empty()),
         })
     }
@@ -267,7 +275,7 @@ pub(crate) fn run(seed: u64, profile: Profile, trace: Trace) -> Report {
         replaced: simulation.replaced,
         failovers: simulation.judge.failovers.counts,
         takeovers: simulation.judge.terms.len() as u64,
-        transfers: 0,
+        ..Report::default()
     }
 }
 

@@ -2,12 +2,12 @@
 //!
 //! ```text
 //!  seed --generate--> story --session--> commands --> the leads' API       faults --> machines
-//!                       ^        '--> oracles: exit codes, advice, the settled mesh, and at every turn data, traffic and starts
+//!                       ^        '--> oracles: exit codes, advice, the settled mesh, and at every turn data, traffic, starts and secrets
 //!                       '--shrink-- a violation
 //! ```
 //!
-//! The oracles read the API, the nodes' tables, the processes and their files. Only the faults and the movers read the leads'
-//! state. docs/testing.md lists the exceptions that each oracle makes.
+//! The oracles read the API, the agents' orders, the nodes' tables, the processes and their files. Only the faults and the movers
+//! read the leads' state. docs/testing.md lists the exceptions that each oracle makes.
 
 mod advice;
 mod command;
@@ -16,9 +16,12 @@ mod data;
 mod faults;
 mod fields;
 pub(crate) mod generate;
+mod guards;
 mod mesh;
 mod movers;
 mod promises;
+mod reads;
+mod secrets;
 mod session;
 mod settle;
 pub(crate) mod shrink;
@@ -47,6 +50,8 @@ pub(crate) fn run(story: &Story, trace: &Trace) -> Report {
         answered: session.answered,
         takeovers: mesh.faults.terms.len() as u64,
         transfers: mesh.movers.committed.len() as u64,
+        withheld: mesh.secrets.withheld,
+        confined: session.confined,
         ..Report::default()
     }
 }

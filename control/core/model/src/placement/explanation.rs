@@ -44,7 +44,7 @@ pub enum Stay {
     Pinned,
     /// Its data is there.
     #[error(
-        "its volumes are there: it stays, even if its cluster is drained or lost, unless a user passes --abandon-data"
+        "its volumes are there: it stays, even if its cluster is drained or lost, until weft migrate moves it, or a user passes --abandon-data"
     )]
     Volume,
     /// A user moved it there.
@@ -96,7 +96,7 @@ pub struct Wait {
 pub enum WaitCause {
     #[error("it is pinned, and stays until its cluster is drained or lost")]
     Pinned,
-    #[error("its volumes are there, and it stays unless a user passes --abandon-data")]
+    #[error("its volumes are there, and it stays until weft migrate moves it with them")]
     Volume,
     #[error("a user moved it there, and it stays until its own goals change")]
     ByHand,

@@ -12,7 +12,7 @@ use control_state::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::{Event, Kind, RESTARTED};
+use super::{Event, FACTS_CHANGED, Kind, RESTARTED};
 use crate::{
     health::{Code, ServiceHealth, Severity},
     measured::{Calls, InstanceReadings},
@@ -142,6 +142,15 @@ impl Observer<'_> {
                 }
             }
             self.drain(Kind::Cluster, name.as_str(), cluster.drained_since_ms);
+            if let Some(change) = cluster
+                .fact_change
+                .as_ref()
+                .filter(|it| self.is_new(it.at_ms))
+            {
+                let message = format!("its agent has changed {}", change.what);
+                let event = Event::new(Kind::Cluster, name, change.at_ms, FACTS_CHANGED, &message);
+                self.events.push(event.warning());
+            }
             for (short, node) in &cluster.nodes {
                 let name = format!("{name}/{short}");
                 let was_lost = self

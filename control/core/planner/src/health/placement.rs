@@ -135,6 +135,7 @@ const fn forbids_place(reason: &Unfit) -> bool {
     matches!(
         reason,
         Unfit::Cluster(_)
+            | Unfit::Namespace
             | Unfit::Tier { .. }
             | Unfit::Label { .. }
             | Unfit::Residency { .. }

@@ -141,7 +141,7 @@ impl<'v> Estimate<'v> {
         let admits = |(name, site): (&&Name, &&Site)| {
             let is_open = !site.is_lost && !site.is_drained && site.report == ReportAge::Lately;
             let mut reasons = Vec::new();
-            self.view.constraints(goal, name, &mut reasons);
+            self.view.constraints(service, goal, name, &mut reasons);
             is_open
                 && is_in_pool(site)
                 && reasons.is_empty()

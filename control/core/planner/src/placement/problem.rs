@@ -290,7 +290,7 @@ impl<'v> Problem<'v> {
         let has_policies = self.view.missing_policies(&slot).next().is_none();
         let fit = |cluster: &&Name| {
             let mut reasons = Vec::new();
-            self.view.constraints(goal, cluster, &mut reasons);
+            self.view.constraints(&name, goal, cluster, &mut reasons);
             let stands = |held| self.view.standing(&slot, cluster, held).is_empty();
             match reasons.is_empty() {
                 false => Fit::Wrong,

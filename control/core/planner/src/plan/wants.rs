@@ -170,7 +170,10 @@ pub(super) fn wants(
         wants.task.movable.clear();
         wants.task.settled.clear();
     } else if !wants.moving.is_empty() {
-        let leaves = |slot: &Slot| kb.live(slot).is_some_and(|(_, it)| is_drained(kb, it));
+        let leaves = |slot: &Slot| {
+            kb.live(slot)
+                .is_some_and(|(_, it)| is_drained(kb, slot, it))
+        };
         wants.task.movable.retain(leaves);
     }
     if wants.is_planned || !wants.moving.is_empty() {
@@ -223,7 +226,7 @@ impl PlacementNeeds {
             }
             return;
         }
-        let is_drained = is_drained(kb, binding);
+        let is_drained = is_drained(kb, &slot, binding);
         let is_evicted = !is_drained && kb.must_leave_node(&slot, binding);
         self.must_move |= is_drained || is_evicted;
         if binding.phase != Phase::Ready || just_rolled_back {
@@ -296,7 +299,7 @@ fn broken(
     binding: &Binding,
 ) -> Option<RebindScope> {
     // It never started, and a newer version has taken its place or its cluster is to be empty.
-    let must_leave = || is_drained(kb, binding) && !kb.is_tied(slot, &binding.cluster);
+    let must_leave = || is_drained(kb, slot, binding) && !kb.is_tied(slot, &binding.cluster);
     if binding.is_withheld
         && (!kb.is_current(&slot.service, binding)
             || kb.dependency_wait(&slot.service).is_none()
@@ -305,9 +308,11 @@ fn broken(
     {
         return Some(RebindScope::Anywhere);
     }
+    let is_expelled =
+        || kb.is_expelled(&slot.service, &binding.cluster) && must_leave() && !binding.runs_once();
     // It does not serve, so its replacement need not wait for it.
     if matches!(binding.phase, Phase::Starting | Phase::NotReady)
-        && kb.must_leave_node(slot, binding)
+        && (kb.must_leave_node(slot, binding) || is_expelled())
         && !kb.is_lost(&binding.cluster)
     {
         return Some(RebindScope::Anywhere);
@@ -443,8 +448,9 @@ pub(super) fn drained_since(kb: &KnowledgeBase, cluster: &Name) -> Option<u64> {
     kb.clusters.get(cluster)?.drained_since_ms
 }
 
-fn is_drained(kb: &KnowledgeBase, binding: &Binding) -> bool {
-    drained_since(kb, &binding.cluster).is_some()
+/// True if its cluster is drained, for all services or by a statement for this one.
+fn is_drained(kb: &KnowledgeBase, slot: &Slot, binding: &Binding) -> bool {
+    drained_since(kb, &binding.cluster).is_some() || kb.is_expelled(&slot.service, &binding.cluster)
 }
 
 /// Whether the slot's last move was rolled back recently, with no change by its owner or its cluster's operator since.

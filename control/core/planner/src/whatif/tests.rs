@@ -348,3 +348,14 @@ fn a_diff_has_the_words_of_a_goal_file_and_no_value_that_may_be_secret() {
     assert!(!format!("{:?}", diff(None, &parsed(&old))).contains("hunter"));
     assert_eq!(diff(Some(&parsed(SHOP)), &parsed(SHOP)), []);
 }
+
+#[test]
+fn a_diff_hides_a_pod_template() {
+    let mut goal = parsed(SHOP);
+    for service in goal.services.values_mut() {
+        let template = goal::runtime::PodTemplate("hunter2".to_owned());
+        service.runtime.pod_template = Some(template);
+    }
+    let rows = diff(Some(&parsed(SHOP)), &goal);
+    assert_eq!(rows[0].after.as_deref(), Some("(hidden)"));
+}

@@ -47,6 +47,8 @@ impl KnowledgeBase {
     ) -> Result<Admission, Refusal> {
         let reasons = match origin {
             Origin::Placement(held) => self.placement_objections(slot, cluster, held),
+            // Any agent can claim to run an instance.
+            Origin::Running(_) if self.rules_out(cluster, &slot.service) => vec![Unfit::Unknown],
             Origin::Transfer | Origin::Running(_) if !self.supports(Feature::Generations) => {
                 Vec::new()
             }

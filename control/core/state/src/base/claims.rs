@@ -342,7 +342,7 @@ impl KnowledgeBase {
             reasons.retain(|it| !matches!(it, crate::eligibility::Unfit::Volume(_)));
             let mut obstacles = Vec::new();
             if let Some(goal) = self.goal(&slot.service) {
-                view.constraints(goal, cluster, &mut obstacles);
+                view.constraints(&slot.service, goal, cluster, &mut obstacles);
             }
             // A host that is away may have them.
             let is_away = self.is_lost(cluster)

@@ -122,15 +122,16 @@ impl KnowledgeBase {
         if let Some(known) = self.clusters.get_mut(name)
             && known.session == session
             && known.state == ClusterState::Ready
-            && known.facts.decides_like(&facts)
+            && known.reports_like(&facts)
         {
-            if known.facts == facts {
+            if known.facts.sources == facts.sources {
                 return Ok(Applied::Unchanged);
             }
-            known.facts = facts;
+            known.facts.sources = facts.sources;
             self.mark(ObjectKey::Cluster(name.clone()));
             return Ok(Applied::Changed);
         }
+        let fact_change = self.audit_facts(name, &facts);
         let known = self.clusters.get(name);
         let drained_since_ms = known.and_then(|known| known.drained_since_ms);
         let leaving_since_ms = known.and_then(|known| known.leaving_since_ms);
@@ -148,6 +149,8 @@ impl KnowledgeBase {
         let reported = reported.map_or((0, 0), |it| (it.reported_ms, it.reported_index));
         let told = |it: &Cluster| (it.facts.carbon_g_kwh, it.without_ipv4.is_some());
         let is_other = known.map(told) != Some((facts.carbon_g_kwh, without_ipv4.is_some()));
+        let ruled_out = known.map(|it| it.ruled_out.clone()).unwrap_or_default();
+        let accepts_other = known.is_some_and(|it| it.facts.namespaces != facts.namespaces);
         let mut nodes = known.map(|known| known.nodes.clone()).unwrap_or_default();
         if without_ipv4.is_some() {
             for node in nodes.values_mut() {
@@ -157,8 +160,11 @@ impl KnowledgeBase {
         for node in nodes.keys().filter(|_| is_other) {
             self.lookup.touch_node(name, node);
         }
-        let cluster = Cluster {
+        let mut cluster = Cluster {
             facts,
+            overridden: None,
+            fact_change,
+            ruled_out,
             session,
             state: ClusterState::Ready,
             without_ipv4,
@@ -176,6 +182,7 @@ impl KnowledgeBase {
             nodes,
             kind: None,
         };
+        cluster.follow(self.stated.get(name));
         let before = self.clusters.insert(name.clone(), cluster);
         if before
             .as_ref()
@@ -185,8 +192,8 @@ impl KnowledgeBase {
         }
         self.touch_exports(name);
         self.mark_published(name);
-        if is_other {
-            // Its instances may get different addresses.
+        if is_other || accepts_other {
+            // Its instances may get different addresses, or secrets.
             self.lookup.touch_cluster(name);
         }
         self.mark(ObjectKey::Cluster(name.clone()));

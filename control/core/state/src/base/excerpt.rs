@@ -30,10 +30,12 @@ impl KnowledgeBase {
             adopt_until_ms: self.adopt_until_ms,
             incarnation_backoffs: BTreeMap::new(),
             memory: Memory::default(),
-            security: self.security.sketch(),
+            security: self.security.sketch(self.level),
             quotas: self.quotas.clone(),
             publishers: self.publishers.clone(),
             privileged: self.privileged.clone(),
+            restricted: self.restricted.clone(),
+            stated: self.stated.clone(),
             secrets: self.secrets.names(),
             declared: self.declared.clone(),
             volumes: self.volumes.clone(),
@@ -56,6 +58,7 @@ impl KnowledgeBase {
             index: self.index,
             log_time_ms: self.log_time_ms,
             clusters: self.clusters.iter().map(bare).collect(),
+            stated: self.stated.clone(),
             level: self.level,
             adopt_until_ms: self.adopt_until_ms,
             paths: self.paths.clone(),
@@ -74,6 +77,7 @@ impl KnowledgeBase {
                 }
             }
             excerpt.secrets.name_those(&self.secrets, &app.namespace);
+            (excerpt.restricted).extend(self.restricted.get(&app.namespace).cloned());
             if let Some(quota) = self.quotas.get(&app.namespace) {
                 excerpt.quotas.insert(app.namespace.clone(), *quota);
             }
@@ -140,6 +144,9 @@ impl KnowledgeBase {
 fn bare((name, cluster): (&Name, &Cluster)) -> (Name, Cluster) {
     let bare = Cluster {
         facts: cluster.facts.clone(),
+        overridden: None,
+        fact_change: None,
+        ruled_out: Default::default(),
         without_ipv4: cluster.without_ipv4.clone(),
         drained_nodes: cluster.drained_nodes.clone(),
         replaced: Vec::new(),

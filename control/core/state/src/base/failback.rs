@@ -169,7 +169,12 @@ impl KnowledgeBase {
             return false;
         };
         let mut broken = Vec::new();
-        View::around(self, self.log_time_ms, slot, name).constraints(goal, name, &mut broken);
+        View::around(self, self.log_time_ms, slot, name).constraints(
+            &slot.service,
+            goal,
+            name,
+            &mut broken,
+        );
         broken.is_empty()
             && cluster.drained_since_ms.is_none()
             && self

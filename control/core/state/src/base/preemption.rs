@@ -47,15 +47,17 @@ impl KnowledgeBase {
         service.preempted.get(&slot.instance)
     }
 
-    /// True if `by` may take the room of `victim`'s instances. A namespace with a quota is a tenant, whose priorities
-    /// count only among its own applications.
+    /// True if `by` may take the room of `victim`'s instances. A restricted namespace, or one with a quota, is a
+    /// tenant, whose priorities count only among its own applications.
     #[must_use]
     pub fn may_preempt(&self, by: &AppName, victim: &AppName) -> bool {
         let priority = |app: &AppName| self.applications.get(app).map(|it| it.spec.priority);
         let is_higher = priority(by)
             .zip(priority(victim))
             .is_some_and(|(a, b)| a > b);
-        is_higher && (by.namespace == victim.namespace || !self.quotas.contains_key(&by.namespace))
+        let is_tenant =
+            self.quotas.contains_key(&by.namespace) || self.restricted.contains(&by.namespace);
+        is_higher && (by.namespace == victim.namespace || !is_tenant)
     }
 
     pub(super) fn preempt(&mut self, slot: &Slot, epoch: u64, by: &Slot) -> Outcome {

@@ -4,18 +4,19 @@ use std::collections::BTreeSet;
 
 use control_model::{
     feature::Feature,
-    goal::{Application, Runtime},
+    goal::Application,
     name::{Name, ServiceName},
     text::listed,
 };
 
-use super::KnowledgeBase;
+use super::{KnowledgeBase, Template};
 use crate::command::{Applied, Outcome, Refusal};
 
 const MAX_NAMESPACES: usize = 10_000;
 
 impl KnowledgeBase {
     pub(super) fn check_privileges(&self, spec: &Application) -> Result<(), Refusal> {
+        self.check_restrictions(spec)?;
         let namespace = &spec.name.namespace;
         let mut services = spec.services.iter();
         let asked = services.find_map(|(name, it)| {
@@ -40,6 +41,13 @@ impl KnowledgeBase {
     pub(super) fn allow_privileges(&mut self, namespace: &Name) -> Outcome {
         if self.privileged.contains(namespace) {
             return Ok(Applied::Unchanged);
+        }
+        if self.restricted.contains(namespace) {
+            return Err(Refusal::Restricted {
+                path: "privileges".to_owned(),
+                namespace: namespace.clone(),
+                way_out: format!("run weft namespace unrestrict {namespace} first"),
+            });
         }
         if self.privileged.len() >= MAX_NAMESPACES {
             return Err(Refusal::Exhausted {
@@ -69,28 +77,28 @@ impl KnowledgeBase {
         })
     }
 
-    /// The services with privileges in their goal, in an instance, or in the version to which their update may go back.
     #[must_use]
     pub fn privileged_services(&self, namespace: &Name) -> BTreeSet<ServiceName> {
-        let asks = |runtime: &Runtime| runtime.privilege().is_some();
-        let services = self
-            .services
-            .iter()
-            .filter(|it| it.0.namespace == *namespace);
-        let wanted = services.filter(|(name, service)| {
-            let fallback = self
-                .updates
-                .get(name)
-                .and_then(|it| service.versions.get(it.fallback));
-            asks(&service.template.runtime) || fallback.is_some_and(|it| asks(&it.template.runtime))
+        let templates = self.templates_in_use(namespace);
+        let asking = templates.filter(|it| it.1.runtime.privilege().is_some());
+        asking.map(|it| it.0.clone()).collect()
+    }
+
+    /// The templates of a namespace's goals and instances, and of the versions to which its updates may go back.
+    pub(super) fn templates_in_use<'a>(
+        &'a self,
+        namespace: &'a Name,
+    ) -> impl Iterator<Item = (&'a ServiceName, &'a Template)> {
+        let services = (self.services.iter()).filter(move |it| it.0.namespace == *namespace);
+        let wanted = services.flat_map(|(name, service)| {
+            let update = self.updates.get(name);
+            let fallback = update.and_then(|it| service.versions.get(it.fallback));
+            let all = [Some(&*service.template), fallback.map(|it| &*it.template)];
+            all.into_iter().flatten().map(move |it| (name, it))
         });
-        let slots = self
-            .slots
-            .iter()
-            .filter(|it| it.0.service.namespace == *namespace);
-        let running =
-            slots.filter(|(_, bindings)| bindings.values().any(|it| asks(&it.template.runtime)));
-        let names = wanted.map(|it| it.0).chain(running.map(|it| &it.0.service));
-        names.cloned().collect()
+        let slots = (self.slots.iter()).filter(move |it| it.0.service.namespace == *namespace);
+        wanted.chain(slots.flat_map(|(slot, bindings)| {
+            bindings.values().map(|it| (&slot.service, &*it.template))
+        }))
     }
 }

@@ -523,7 +523,7 @@ impl KnowledgeBase {
             self.refused(cluster, &slot.service, &report.reason);
         }
         if changed {
-            self.touch_service(&slot.service, Touch::Backends);
+            self.touch_instance(cluster, &slot.service);
             self.end_gap(&slot);
             self.locate_volumes(&slot, id.epoch);
         }
@@ -666,7 +666,15 @@ impl KnowledgeBase {
         }
         (binding.endpoint, binding.failures) = (None, None);
         binding.terminating.clear();
-        self.touch_service(&slot.service, Touch::Backends);
+        self.touch_instance(cluster, &slot.service);
         self.mark(ObjectKey::Binding(slot.clone(), epoch));
+    }
+
+    /// Marks a service dirty after a change of an instance's node, which [`KnowledgeBase::may_deliver`] may read.
+    fn touch_instance(&mut self, cluster: &Name, service: &ServiceName) {
+        self.touch_service(service, Touch::Backends);
+        if self.refusing_agent(cluster, &service.namespace).is_some() {
+            self.lookup.touch_cluster(cluster);
+        }
     }
 }

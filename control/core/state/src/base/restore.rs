@@ -67,6 +67,7 @@ impl KnowledgeBase {
 
     pub(super) fn restore(&mut self, backup: &Self) -> Outcome {
         self.may_restore(backup)?;
+        self.check_restored(backup)?;
         if let Some(slot) = self
             .migrations
             .keys()
@@ -98,7 +99,7 @@ impl KnowledgeBase {
         if !self.supports(Feature::ImportAddresses) {
             new.declared.earlier_policies.clear();
         }
-        new.security = std::mem::take(&mut self.security).after(&backup.security);
+        new.security = std::mem::take(&mut self.security).after(&backup.security, self.level);
         let incarnation = |kb: &Self| kb.mesh.as_ref().map_or(0, |mesh| mesh.incarnation);
         let (now, then) = (incarnation(self), incarnation(backup));
         if let Some(mesh) = &mut new.mesh {
@@ -110,6 +111,8 @@ impl KnowledgeBase {
             new.face(self);
             new.restore_declared(&self.declared);
         }
+        new.keep_statements(self);
+        new.keep_restrictions(self);
         if !self.supports(Feature::Paths) {
             new.clear_paths();
         }

@@ -55,7 +55,9 @@ pub(crate) use log_times;
 log_times! {
     KnowledgeBase: log_time_ms, clusters, applications, services, slots, migrations, moves, numbers, adopt_until_ms,
         incarnation_backoffs, security, secrets, pushed, transfers, history;
-    super::Cluster: state, reported_ms, drained_since_ms, leaving_since_ms, drained_nodes, downtime, replaced, nodes;
+    super::Cluster: state, reported_ms, drained_since_ms, leaving_since_ms, drained_nodes, downtime, replaced, nodes,
+        fact_change;
+    super::FactChange: at_ms;
     super::Node: absent_since_ms, not_ready_since_ms, blocks4;
     super::AppState: changed_ms;
     super::Service: keeping_since_ms, refused_by, versions, completed, preempted, scalings;
@@ -77,7 +79,7 @@ log_times! {
     crate::migration::Migration: state, since_ms, state_since_ms;
     crate::secret::Secret: changed_ms;
     crate::security::AuditRecord: at_ms;
-    crate::security::Security: tokens, invitations, node_invitations, audit;
+    crate::security::Security: tokens, invitations, node_invitations, renewals, audit;
     crate::transfer::Transfer: stage_since_ms, heard_ms;
     crate::update::Version: since_ms;
     crate::update::Versions: since_ms, earlier;

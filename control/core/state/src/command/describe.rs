@@ -82,6 +82,21 @@ impl Command {
             Self::DenyPrivileges { namespace } => {
                 format!("forbid privileges in namespace {namespace}")
             }
+            Self::Restrict { namespace } => format!("restrict namespace {namespace}"),
+            Self::Unrestrict { namespace } => format!("unrestrict namespace {namespace}"),
+            Self::StateFacts(it) => {
+                let unset = it
+                    .unset
+                    .iter()
+                    .map(|it| format!("--unset {} ", it.as_str()));
+                let text = format!(
+                    "set cluster {} {}{}",
+                    it.cluster,
+                    String::from_iter(unset),
+                    it.set
+                );
+                text.trim_end().to_owned()
+            }
             Self::Restart { service } => format!("restart {service}"),
             Self::Scale { service, replicas } => format!("scale {service} to {replicas}"),
             Self::SetSecret {

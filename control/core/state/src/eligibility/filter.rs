@@ -54,6 +54,11 @@ pub enum Unfit {
     /// A service that shares its volumes cannot run there.
     #[error("{service} shares its volumes: {reason}")]
     Partner { service: Name, reason: Box<Unfit> },
+    #[error("namespace: an admin has limited the cluster to others, with weft cluster set")]
+    Namespace,
+    /// The agent's `accepts.namespaces`.
+    #[error("namespace: its operator takes {0}")]
+    NotAccepted(String),
     #[error("cluster: needs {0}")]
     Cluster(String),
     /// No ready and undrained node has the architecture, the labels or a container runtime.
@@ -185,7 +190,7 @@ impl View<'_> {
         // A slot that a drain leaves with its data must be able to start again there.
         reasons.retain(|it| *it != Unfit::Drained || !self.kb.is_tied(slot, name));
         reasons.extend(self.kb.volume_objection(slot, name).map(Unfit::Volume));
-        self.constraints(goal, name, &mut reasons);
+        self.constraints(&slot.service, goal, name, &mut reasons);
         // The same on a drained node, whose capacity only the agent counts.
         if self.kb.is_tied_to_drained_node(slot, name) {
             reasons.retain(|it| !matches!(it, Unfit::NoNode(_)));
@@ -253,6 +258,7 @@ impl View<'_> {
             {
                 reasons.push(Unfit::Refused(refused.reason.clone()));
             }
+            reasons.extend(self.not_accepted(slot, name));
             reasons.extend(self.missing_secrets(slot));
             if site.report != ReportAge::Never {
                 reasons.extend(self.missing_node(&slot.service, site));
@@ -260,6 +266,20 @@ impl View<'_> {
             }
         }
         reasons
+    }
+
+    fn not_accepted(&self, slot: &Slot, name: &Name) -> Option<Unfit> {
+        let namespace = &slot.service.namespace;
+        let accepted = self.kb.refusing_agent(name, namespace)?;
+        // A restricted namespace learns no other's name.
+        let is_hidden = accepted.is_empty() || self.kb.restricted.contains(namespace);
+        Some(Unfit::NotAccepted(match is_hidden {
+            true => format!("no instances of {namespace}"),
+            false => {
+                let names = listed(accepted.iter().map(Name::as_str));
+                format!("only namespaces {names}, not {namespace}")
+            }
+        }))
     }
 
     /// Keeps the first of the slots that share volumes out of a cluster to which the others cannot follow.
@@ -270,7 +290,7 @@ impl View<'_> {
         }
         partners.iter().find_map(|partner| {
             let mut reasons = Vec::new();
-            self.constraints(self.goal(partner)?, name, &mut reasons);
+            self.constraints(&partner.service, self.goal(partner)?, name, &mut reasons);
             reasons.extend(self.missing_node(&partner.service, site));
             let refused = self.kb.services.get(&partner.service)?.refused_by.get(name);
             let refused = refused.filter(|it| it.counts(self.now_ms));
@@ -295,10 +315,19 @@ impl View<'_> {
     }
 
     /// Checks the static constraints, which do not depend on other placements.
-    pub fn constraints(&self, goal: &goal::Service, name: &Name, reasons: &mut Vec<Unfit>) {
+    pub fn constraints(
+        &self,
+        service: &ServiceName,
+        goal: &goal::Service,
+        name: &Name,
+        reasons: &mut Vec<Unfit>,
+    ) {
         let Some(site) = self.site(name) else {
             return;
         };
+        if !self.kb.allows_namespace(name, &service.namespace) {
+            reasons.push(Unfit::Namespace);
+        }
         reasons.extend(self.far_from_users(goal, name));
         let want = &goal.constraints;
         if !want.clusters.is_empty() && !want.clusters.contains(name) {

@@ -1,14 +1,14 @@
 //! The node certificates that an agent asks for its own host.
 //!
 //! They renew themselves and admit a worker, and whoever has the agent's certificate chooses their names. So the names
-//! are recorded, and revoked with the agent.
+//! are recorded, and revoked with the agent. A revocation goes by name, so an agent gets no name of another host.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
 };
 
-use control_model::name::Name;
+use control_model::{feature::Feature, name::Name};
 use serde::{Deserialize, Serialize};
 
 use super::{NodeRenewal, nodes::refused};
@@ -41,6 +41,9 @@ impl KnowledgeBase {
         if self.revoked_until(&holder) >= *issued_ms {
             return Err(Refusal::Revoked { holder });
         }
+        if self.supports(Feature::StolenHosts) {
+            self.check_own_name(&request.cluster, &request.node)?;
+        }
         let nodes = self.security.agent_nodes.entry(agent).or_default();
         if nodes.len() >= NAMES && !nodes.contains(&holder) {
             let why = format!(
@@ -50,6 +53,44 @@ impl KnowledgeBase {
         }
         nodes.insert(holder);
         Ok(Applied::Changed)
+    }
+
+    /// Refuses a name that cannot be that of the agent's host.
+    fn check_own_name(&self, cluster: &Name, node: &Name) -> Result<(), Refusal> {
+        let known = self.clusters.get(cluster);
+        if known.is_some_and(|it| it.successor.is_some()) {
+            let why = format!(
+                "an agent that has taken over gets no node certificates; use weft node join-string {cluster}"
+            );
+            return Err(refused(cluster, why));
+        }
+        let holder = self.node_identity(cluster, node);
+        // The first name is free: a worker that joins as the agent keeps its own.
+        let names = self.security.agent_nodes.get(&self.agent(cluster));
+        let is_further = names.is_some_and(|it| !it.contains(&holder));
+        // A host from before the feature has no record until it renews.
+        let listed = known.and_then(|it| it.nodes.get(node.as_str()));
+        let is_taken = self.security.renewals.contains_key(&holder)
+            || listed.is_some_and(|it| it.is_worker() && it.absent_since_ms.is_none());
+        if is_further && is_taken {
+            let why = format!(
+                "the name {node} belongs to another host; use another --name, or run weft node remove {cluster}/{node} first"
+            );
+            return Err(refused(cluster, why));
+        }
+        Ok(())
+    }
+
+    /// True if even those node certificates of the cluster that do not renew go through the log: its agent runs on a
+    /// plain host. Kubernetes' nodes enrol without a majority of leads, and in any number.
+    #[must_use]
+    pub fn records_all_nodes(&self, cluster: &Name) -> bool {
+        // Standbys count, since a lead may lag behind the take-over.
+        let has_take_over = self.clusters.get(cluster).is_some_and(|it| {
+            it.successor.is_some() || it.nodes.values().any(|it| it.report.host.is_standby)
+        });
+        self.supports(Feature::StolenHosts)
+            && (has_take_over || self.security.agent_nodes.contains_key(&self.agent(cluster)))
     }
 
     /// Revokes the nodes that `agent` had certificates signed for. The limit on revocations does not hold this up.
@@ -81,7 +122,8 @@ impl KnowledgeBase {
         }
     }
 
-    fn revoke_signed(&mut self, node: String) {
+    pub(super) fn revoke_signed(&mut self, node: String) {
+        self.forget_renewals(&node);
         // A certificate that follows a revocation is dated to the next second, which may be ahead of the log.
         let signed_until_ms = self.revoked_until(&node).saturating_add(1_000);
         let until_ms = self.log_time_ms.max(signed_until_ms);

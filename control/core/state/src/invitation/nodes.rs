@@ -47,6 +47,9 @@ pub struct NodeRenewal {
     pub shown: String,
     /// The issue time in that certificate, Unix time.
     pub shown_issued_ms: u64,
+    /// Expiry of that certificate, or of the new one if that is earlier; Unix time, 0 if unknown.
+    #[serde(default, skip_serializing_if = "crate::base::is_zero")]
+    pub shown_ends_ms: u64,
 }
 
 pub(super) fn refused(cluster: &Name, why: String) -> Refusal {
@@ -215,6 +218,7 @@ impl KnowledgeBase {
         }
         let used = self.supersede(self.node_identity(&join.cluster, node), join)?;
         self.release_node(&join.cluster, node);
+        self.begin_renewals(self.node_identity(&join.cluster, node));
         if self
             .clusters
             .get(&join.cluster)
@@ -231,15 +235,17 @@ impl KnowledgeBase {
         Ok(Applied::Changed)
     }
 
-    /// Lets a node have another certificate while its cluster exists, unless the one that it has shown is revoked.
+    /// Lets a node have another certificate while its cluster exists, unless the one that it has shown is revoked or
+    /// superseded.
     pub(crate) fn renew_node(&mut self, renewal: &NodeRenewal) -> Outcome {
         let holder = self.node_identity(&renewal.cluster, &renewal.node);
-        self.check_not_revoked(holder, &renewal.shown, renewal.shown_issued_ms)?;
-        match self.clusters.contains_key(&renewal.cluster) {
-            // The only change is the audit record.
-            true => Ok(Applied::Changed),
-            false => Err(Refusal::UnknownCluster(renewal.cluster.clone())),
+        self.check_not_revoked(holder.clone(), &renewal.shown, renewal.shown_issued_ms)?;
+        if !self.clusters.contains_key(&renewal.cluster) {
+            return Err(Refusal::UnknownCluster(renewal.cluster.clone()));
         }
+        self.note_renewal(holder, renewal.shown_ends_ms)?;
+        // Each renewal gets an audit record.
+        Ok(Applied::Changed)
     }
 
     /// Drops the invitation that a revoked node used, which frees its name, and all those of a revoked agent's cluster.

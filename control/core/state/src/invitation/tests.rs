@@ -129,6 +129,7 @@ fn what_is_revoked_takes_its_invitation_along_and_is_not_renewed() {
             cluster: edge(),
             shown: hash('e'),
             shown_issued_ms,
+            shown_ends_ms: 0,
             ends_ms: 9_000,
         }))
     };

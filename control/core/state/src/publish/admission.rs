@@ -120,7 +120,11 @@ impl KnowledgeBase {
             for held in Claim::all(other) {
                 let mut same = claims.get(&held.port.key()).into_iter().flatten();
                 if let Some(claim) = same.find(|it| it.collides(&held)) {
-                    return Err(claim.taken_by(&other.name.service(held.service)));
+                    let refusal = claim.taken_by(&other.name.service(held.service));
+                    return Err(match self.restricted.get(&spec.name.namespace) {
+                        Some(namespace) => without_foreign_holder(refusal, namespace),
+                        None => refusal,
+                    });
                 }
             }
         }

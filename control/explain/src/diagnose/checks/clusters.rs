@@ -85,6 +85,21 @@ pub(super) fn check(mesh: &Inventory<'_>, found: &mut Findings) {
         let nodes = counted(mesh.nodes.len(), "node");
         mesh.ok(format!("{clusters} and {nodes} are ready"), found);
     }
+    for cluster in mesh.clusters {
+        if let Some(unguarded) = &cluster.unguarded {
+            let (name, secrets) = (&cluster.name, names(&unguarded.secrets));
+            found.warning(
+                format!(
+                    "only its own agent's word keeps these secrets from cluster {name}: {secrets}"
+                ),
+                &format!(
+                    "if those facts are true, state them: weft cluster set {name} {}",
+                    unguarded.flags
+                ),
+            );
+            found.about(ObjectKind::Cluster, name);
+        }
+    }
     for cluster in mesh.clusters.iter().filter(|it| !is_lost(it)) {
         for (slot, reason) in &cluster.overdue_backups {
             found.fault(

@@ -414,3 +414,24 @@ async fn known_keys_count_at_once_while_the_issuer_is_silent_and_for_a_day() {
         () = ask => {}
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_key_that_the_issuer_has_replaced_counts_for_ten_more_minutes() {
+    let provider = provider(CONFIG);
+    let [stolen, next] = ["one", "two"].map(Signer::new);
+    let published = Cell::new(&stolen);
+    let keep = provider.keep(|| ready(Ok(keys(&[published.replace(&next).published()]))));
+    let token = stolen.token(&claims(json!({})));
+    let ask = async {
+        // Only `caller` asks for the keys early.
+        sleep(REST).await;
+        provider.known(&token, NOW_S).unwrap();
+        sleep(Duration::from_secs(601)).await;
+        let unknown = TokenError::UnknownKey("one".to_owned());
+        assert_eq!(provider.known(&token, NOW_S), Err(unknown));
+    };
+    tokio::select! {
+        () = keep => {}
+        () = ask => {}
+    }
+}

@@ -323,4 +323,17 @@ mod tests {
             assert_eq!(own_view(foreign), HOME, "{foreign:?}");
         }
     }
+
+    #[test]
+    fn neither_scripts_nor_other_sites_get_the_cookies_with_tokens() {
+        let cookies = store("token", Some("refresh".to_owned())).unwrap();
+        assert_eq!(cookies.len(), TOKEN.parts + REFRESH.parts);
+        for line in cookies.values().map(|it| it.to_str().unwrap()) {
+            assert!(line.starts_with("__Host-"), "{line}");
+            assert!(
+                line.contains("; HttpOnly; Secure; SameSite=Strict"),
+                "{line}"
+            );
+        }
+    }
 }

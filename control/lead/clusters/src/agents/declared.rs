@@ -76,6 +76,12 @@ impl Round<'_> {
         if !self.base.supports(Feature::Declarations) {
             return Err("some leads run an older version: upgrade all of them".to_owned());
         }
+        if !self.base.allows_namespace(self.cluster, namespace) {
+            return Err(format!(
+                "an admin has limited cluster {0} to other namespaces than {namespace}: add it with weft cluster set {0} --namespaces",
+                self.cluster
+            ));
+        }
         if !self.shared.contains(namespace) {
             return Err(format!(
                 "the leads do not share namespace {namespace} with cluster {}: add it to their chart's value leads.share, or to weft lead --share",

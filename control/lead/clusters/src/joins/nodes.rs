@@ -16,7 +16,9 @@ use control_state::{
 use netmanager_api::identity::{CertificateInfo, Role};
 use tonic::{Request, Response, Status};
 
-use super::{Renewals, check_level, commit, parse_name, reissue, shown_in, takeover};
+use super::{
+    Renewals, check_level, commit, parse_name, reissue, shown_ends_ms, shown_in, takeover,
+};
 use crate::agents::unavailable;
 
 #[derive(Clone, Debug)]
@@ -69,6 +71,7 @@ impl MembershipService {
             node: caller.node.clone(),
             shown: shown.fingerprint.clone(),
             shown_issued_ms: shown.issued_ms,
+            shown_ends_ms: shown_ends_ms(shown, &issued),
         });
         commit(lead, &caller.cluster, Command::RenewNode(renewal)).await?;
         Ok(Certificate {

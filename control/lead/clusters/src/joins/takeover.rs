@@ -56,6 +56,7 @@ pub(super) async fn locate(
             node: node.clone(),
             shown: shown.map_or_else(|| fingerprint(&[]), |it| it.fingerprint.clone()),
             shown_issued_ms: shown.map_or(now_ms, |it| it.issued_ms),
+            shown_ends_ms: 0,
         };
         let signing = NodeSigning {
             request,

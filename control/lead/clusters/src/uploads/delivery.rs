@@ -59,6 +59,7 @@ fn waiting(base: &KnowledgeBase, stored: &BTreeSet<Key>, namespace: &Name) -> Ve
             matches!(it.phase, Phase::Starting | Phase::NotReady)
                 && it.state != BindingState::Stopping
                 && !it.node.is_empty()
+                && base.may_deliver(&slot.service, it)
                 && (it.is_pulling() || it.endpoint.is_none())
         }) {
             let image = base
@@ -95,8 +96,27 @@ impl Clusters {
         });
     }
 
+    /// Stores a user's upload, within the allowance of a restricted namespace.
+    pub async fn receive_user_upload(
+        &self,
+        offer: &UploadOffer,
+        body: impl Stream<Item = Bytes> + Unpin,
+        to: &mpsc::Sender<Frame>,
+    ) {
+        let is_restricted = |base: &KnowledgeBase| base.restricted.contains(&offer.namespace);
+        let uploads = self.uploads.get();
+        let uploads = uploads.filter(|_| self.lead.replica.read(is_restricted));
+        match uploads.map(|it| it.reserve(offer)).transpose() {
+            Ok(_reservation) => self.receive_upload(offer, body, to).await,
+            Err(error) => {
+                let _ = to.send(Frame::Taken).await;
+                let _ = to.send(super::refusal(&error)).await;
+            }
+        }
+    }
+
     /// Stores an upload. `to` gets every frame of the call.
-    pub async fn receive_upload(
+    pub(crate) async fn receive_upload(
         &self,
         offer: &UploadOffer,
         body: impl Stream<Item = Bytes> + Unpin,
@@ -283,3 +303,6 @@ impl Clusters {
         }
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -8,20 +8,23 @@ use axum::{
     },
 };
 use control_api::{
-    http::{Changed, Cluster, ForgetQuery, InvitationRequest, List, Problem, ReadQuery},
+    http::{
+        Changed, Cluster, ForgetQuery, InvitationRequest, List, Problem, ReadQuery,
+        StatementRequest, StatementResult,
+    },
     volume::DrainQuery,
 };
 use control_model::{feature::Feature, name::Name};
 use control_planner::plan::is_given_up;
 use control_state::{
-    base::KnowledgeBase,
+    base::{KnowledgeBase, Statement},
     command::{self, Command},
     security::check_hash,
 };
 use weft_lead_access::problem::Refusal;
 use weft_lead_leader::{Lead, leases::failover};
 
-use super::{Answer, Read, Shared, bad_query, change, check_level, list, show};
+use super::{Answer, Read, Shared, bad_query, change, check_level, list, scope::Scope, show};
 use crate::idempotency::{Key, Request};
 
 const WHAT: &str = "draining and forgetting clusters";
@@ -35,11 +38,66 @@ const MINUTES: u64 = 24 * 60;
 #[utoipa::path(get, path = "/v1/clusters", params(ReadQuery),
     operation_id = "clusters",
     responses((status = 200, body = List<Cluster>)))]
-pub(super) async fn list_all(State(lead): Shared, query: Read) -> Answer<List<Cluster>> {
-    list(&lead, query, |base| {
+pub(super) async fn list_all(
+    State(lead): Shared,
+    scope: Scope,
+    query: Read,
+) -> Answer<List<Cluster>> {
+    let mut all = list(&lead, query, |base| {
         show::clusters(base, lead.clock.now_ms())
     })
-    .await
+    .await?;
+    for cluster in all.items.iter_mut().filter(|_| scope.is_confined) {
+        cluster.overdue_backups.retain(|slot, _| scope.lists(slot));
+        (cluster.notices, cluster.stated, cluster.unguarded) = Default::default();
+    }
+    Ok(all)
+}
+
+/// States facts of a cluster that exists or is invited. They override those that its agent reports.
+#[utoipa::path(post, path = "/v1/clusters/{name}/facts", params(("name" = String, Path)),
+    request_body = StatementRequest,
+    responses((status = 200, body = StatementResult), (status = 404, body = Problem)))]
+pub(super) async fn state_facts(
+    State(lead): Shared,
+    key: Key,
+    Path(name): Path<String>,
+    body: Result<Json<StatementRequest>, JsonRejection>,
+) -> Answer<StatementResult> {
+    let Json(wish) = body.map_err(|error| Refusal::field("body", "", error.body_text()))?;
+    check_level(
+        &lead,
+        "stating a cluster's facts",
+        Feature::StatedFacts.level(),
+    )?;
+    let cluster: Name = name
+        .parse()
+        .map_err(|error| Refusal::name("cluster", &name, &error))?;
+    let request = key.request(format!("{wish:?}").as_bytes());
+    let statement = Statement {
+        cluster: cluster.clone(),
+        set: wish.set.into(),
+        unset: wish.unset,
+    };
+    let command = Command::StateFacts(Box::new(statement));
+    let Json(Changed { changed, index }) = change(&lead, &request, command).await?;
+    Ok(Json(lead.replica.read(|base| {
+        StatementResult {
+            changed,
+            index,
+            stated: base
+                .stated
+                .get(&cluster)
+                .cloned()
+                .unwrap_or_default()
+                .into(),
+            ruled_out: Vec::from_iter(
+                base.ruled_out_slots(&cluster)
+                    .iter()
+                    .map(ToString::to_string),
+            ),
+        }
+    })))
 }
 
 /// Drains a cluster: it gets no new instances, and its instances move away, except those with volumes there.

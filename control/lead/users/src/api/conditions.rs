@@ -13,15 +13,16 @@ use control_planner::{
 };
 use weft_explain::show::units::span;
 
-use super::{Answer, Freshness, Read, Users, measured::from_leader, params};
+use super::{Answer, Freshness, Read, Users, measured::from_leader, params, scope::Scope};
 
 /// The condition of each service, and of its slots that are not healthy.
 #[utoipa::path(get, path = "/v1/conditions", params(ReadQuery), responses((status = 200, body = List<ServiceCondition>)))]
 pub(super) async fn conditions(
     State(users): State<Users>,
+    scope: Scope,
     query: Read,
 ) -> Answer<List<ServiceCondition>> {
-    list(users, query, |all, now_ms| {
+    list(users, scope, query, |all, now_ms| {
         all.iter().map(|it| with_slots(it, now_ms)).collect()
     })
     .await
@@ -31,13 +32,15 @@ pub(super) async fn conditions(
 #[utoipa::path(get, path = "/v1/problems", params(ReadQuery), responses((status = 200, body = List<ServiceProblem>)))]
 pub(super) async fn problems(
     State(users): State<Users>,
+    scope: Scope,
     query: Read,
 ) -> Answer<List<ServiceProblem>> {
-    list(users, query, find_problems).await
+    list(users, scope, query, find_problems).await
 }
 
 async fn list<T: Send + 'static>(
     Users { lead, jobs, .. }: Users,
+    scope: Scope,
     query: Read,
     format: fn(Vec<ServiceHealth>, u64) -> Vec<T>,
 ) -> Answer<List<T>> {
@@ -47,10 +50,11 @@ async fn list<T: Send + 'static>(
     let (observed, now_ms) = (lead.observations(), lead.log_now_ms());
     let job = move |_| {
         let evidence = observed.evidence(Some(&live));
-        let (health, list) = lead.replica.read(|base| {
+        let (mut health, list) = lead.replica.read(|base| {
             let health = Judge::of_mesh(base, evidence, now_ms).services();
             (health, fresh.list(base, Vec::new()))
         });
+        health.retain(|it| scope.lists(it.name.namespace.as_str()));
         let items = format(health, now_ms);
         List {
             items,

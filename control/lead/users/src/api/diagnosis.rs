@@ -17,7 +17,7 @@ use weft_lead_access::problem::Refusal;
 use weft_lead_clusters::rollout::rollout;
 use weft_lead_leader::{Lead, Live};
 
-use super::{Answer, Freshness, Users, conditions, count, leads, measured, show};
+use super::{Answer, Freshness, Users, conditions, count, leads, measured, scope::Scope, show};
 
 /// A result is kept this many times as long as it took to compute, within the two limits below.
 const TTL_FACTOR: u32 = 20;
@@ -38,7 +38,8 @@ struct CachedDiagnosis {
 
 /// The findings of `weft diagnose`, without those on the caller's machine and credentials. It needs no quorum, and is cached for 3 to 10 s.
 #[utoipa::path(get, path = "/v1/diagnosis", responses((status = 200, body = Diagnosis)))]
-pub(super) async fn diagnosis(State(users): State<Users>) -> Answer<Diagnosis> {
+pub(super) async fn diagnosis(State(users): State<Users>, scope: Scope) -> Answer<Diagnosis> {
+    scope.check_unconfined()?;
     let mut cached = users.diagnosis.0.lock().await;
     let current = match cached.take().filter(|it| it.made.elapsed() < it.ttl) {
         Some(current) => current,

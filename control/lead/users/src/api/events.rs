@@ -7,7 +7,7 @@ use control_api::http::{
     EventQuery, List, MeshEvent, ObjectKind, ObjectRef, PageQuery, ReadQuery, SearchQuery,
 };
 use control_model::feature::Feature;
-use control_planner::events::{Event, Kind};
+use control_planner::events::{Event, FACTS_CHANGED, Kind};
 
 use super::{Answer, Params, Read, Shared, count, list, page::Page, params, scope::Scope};
 
@@ -63,7 +63,10 @@ fn is_visible(scope: &Scope, event: &Event) -> bool {
         .split('/')
         .next()
         .and_then(|it| it.parse().ok());
-    matches!(event.kind, Kind::Cluster | Kind::Node) || namespace.is_some_and(|it| scope.sees(&it))
+    // An agent's facts name namespaces.
+    let is_public = !scope.is_confined || event.reason != FACTS_CHANGED;
+    matches!(event.kind, Kind::Cluster | Kind::Node) && is_public
+        || event.kind != Kind::Cluster && namespace.is_some_and(|it| scope.sees(&it))
 }
 
 fn is_within(event: &Event, workload: &str) -> bool {

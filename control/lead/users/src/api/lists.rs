@@ -31,7 +31,8 @@ pub(super) async fn applications(
 ) -> Answer<List<Application>> {
     let filter = params(filter)?;
     if !page.is_requested() && filter == WorkloadQuery::default() {
-        return list(&users.lead, query, show::applications).await;
+        let all = list(&users.lead, query, show::applications).await?;
+        return Ok(scope.confine(all, |it| &it.name));
     }
     let cluster = optional_name("cluster", filter.cluster.as_deref())?;
     let answer = read(&users.lead, query, |base, fresh| {
@@ -69,7 +70,8 @@ pub(super) async fn services(
 ) -> Answer<List<Service>> {
     let filter = params(filter)?;
     if !page.is_requested() && filter == WorkloadQuery::default() {
-        return list(&users.lead, query, show::services).await;
+        let all = list(&users.lead, query, show::services).await?;
+        return Ok(scope.confine(all, |it| &it.name));
     }
     let cluster = optional_name("cluster", filter.cluster.as_deref())?;
     let answer = read(&users.lead, query, |base, fresh| {
@@ -114,8 +116,12 @@ fn hosted(base: &KnowledgeBase, cluster: &Name) -> BTreeSet<ServiceName> {
 /// The bindings of all slots.
 #[utoipa::path(get, path = "/v1/bindings", params(ReadQuery),
     responses((status = 200, body = List<Binding>)))]
-pub(super) async fn bindings(State(lead): Shared, query: Read) -> Answer<List<Binding>> {
-    list(&lead, query, show::bindings).await
+pub(super) async fn bindings(
+    State(lead): Shared,
+    scope: Scope,
+    query: Read,
+) -> Answer<List<Binding>> {
+    Ok(scope.confine(list(&lead, query, show::bindings).await?, |it| &it.slot))
 }
 
 /// The nodes of all clusters.

@@ -34,8 +34,12 @@ use crate::idempotency::Key;
 /// The last migration of each slot that ever moved.
 #[utoipa::path(get, path = "/v1/migrations", params(ReadQuery),
     responses((status = 200, body = List<Migration>)))]
-pub(super) async fn migrations(State(lead): Shared, query: Read) -> Answer<List<Migration>> {
-    list(&lead, query, show::migrations).await
+pub(super) async fn migrations(
+    State(lead): Shared,
+    scope: Scope,
+    query: Read,
+) -> Answer<List<Migration>> {
+    Ok(scope.confine(list(&lead, query, show::migrations).await?, |it| &it.slot))
 }
 
 /// The last 100 moves of an application that have ended, oldest first. A deployer sees its namespaces.

@@ -20,7 +20,7 @@ use control_state::{
 use weft_lead_access::problem::Refusal;
 use weft_lead_leader::Lead;
 
-use super::{Answer, Read, Shared, bad_query, change, check_level, read};
+use super::{Answer, Read, Shared, bad_query, change, check_level, read, scope::Scope};
 use crate::idempotency::Key;
 
 type NodeParts = Path<(String, String)>;
@@ -88,9 +88,11 @@ pub(super) async fn remove(
     responses((status = 200, body = NodeDrain), (status = 404, body = Problem)))]
 pub(super) async fn progress(
     State(lead): Shared,
+    scope: Scope,
     parts: NodeParts,
     query: Read,
 ) -> Answer<NodeDrain> {
+    scope.check_unconfined()?;
     let (path, now_ms) = (node_path(&lead, parts)?, lead.log_now_ms());
     let found = read(&lead, query, |base, _| node_drain(base, &path, now_ms)).await?;
     Ok(axum::Json(found.0?))

@@ -10,7 +10,7 @@ use control_state::command::Command;
 use weft_lead_access::problem::Refusal;
 use weft_lead_leader::Lead;
 
-use super::{Answer, Read, Shared, change, check_level, list, quotas::namespace};
+use super::{Answer, Read, Shared, change, check_level, list, quotas::namespace, scope::Scope};
 use crate::idempotency::Key;
 
 /// The namespaces whose containers may have devices and privileges.
@@ -18,6 +18,7 @@ use crate::idempotency::Key;
     responses((status = 200, body = List<PrivilegedNamespace>)))]
 pub(super) async fn privileged_namespaces(
     State(lead): Shared,
+    scope: Scope,
     query: Read,
 ) -> Answer<List<PrivilegedNamespace>> {
     list(&lead, query, |base| {
@@ -29,7 +30,11 @@ pub(super) async fn privileged_namespaces(
                     .map(ToString::to_string),
             ),
         };
-        base.privileged.iter().map(shown).collect()
+        base.privileged
+            .iter()
+            .filter(|it| scope.lists(it.as_str()))
+            .map(shown)
+            .collect()
     })
     .await
 }

@@ -17,7 +17,9 @@ use control_state::{
 use weft_lead_access::problem::Refusal;
 use weft_lead_leader::Lead;
 
-use super::{Answer, Read, Shared, change, check_level, list, quotas::namespace, show::word};
+use super::{
+    Answer, Read, Shared, change, check_level, list, quotas::namespace, scope::Scope, show::word,
+};
 use crate::idempotency::Key;
 
 pub(super) fn ports(base: &KnowledgeBase, service: &ServiceName) -> Vec<PublishedPort> {
@@ -35,7 +37,11 @@ pub(super) fn ports(base: &KnowledgeBase, service: &ServiceName) -> Vec<Publishe
 /// The namespaces that may publish ports.
 #[utoipa::path(get, path = "/v1/publishers", params(ReadQuery),
     responses((status = 200, body = List<Publisher>)))]
-pub(super) async fn publishers(State(lead): Shared, query: Read) -> Answer<List<Publisher>> {
+pub(super) async fn publishers(
+    State(lead): Shared,
+    scope: Scope,
+    query: Read,
+) -> Answer<List<Publisher>> {
     list(&lead, query, |base| {
         let shown = |namespace: &Name| Publisher {
             namespace: namespace.to_string(),
@@ -43,7 +49,12 @@ pub(super) async fn publishers(State(lead): Shared, query: Read) -> Answer<List<
                 .map(ToString::to_string)
                 .collect(),
         };
-        base.publishers.0.iter().map(shown).collect()
+        base.publishers
+            .0
+            .iter()
+            .filter(|it| scope.lists(it.as_str()))
+            .map(shown)
+            .collect()
     })
     .await
 }

@@ -9,7 +9,7 @@ use control_model::{feature::Feature, name::Name};
 use control_state::{base::KnowledgeBase, command::Command, quota};
 use weft_lead_access::problem::Refusal;
 
-use super::{Answer, Read, Shared, change, check_level, list};
+use super::{Answer, Read, Shared, change, check_level, list, scope::Scope};
 use crate::idempotency::Key;
 
 const WHAT: &str = "quotas";
@@ -34,7 +34,11 @@ fn amount<T: std::str::FromStr<Err: ToString>>(
 #[utoipa::path(get, path = "/v1/quotas", params(ReadQuery),
     operation_id = "quotas",
     responses((status = 200, body = List<Quota>)))]
-pub(super) async fn list_all(State(lead): Shared, query: Read) -> Answer<List<Quota>> {
+pub(super) async fn list_all(
+    State(lead): Shared,
+    scope: Scope,
+    query: Read,
+) -> Answer<List<Quota>> {
     let show = |base: &KnowledgeBase| {
         let quotas = base.quotas.iter();
         let quotas = quotas.map(|(namespace, most)| {
@@ -59,7 +63,7 @@ pub(super) async fn list_all(State(lead): Shared, query: Read) -> Answer<List<Qu
         });
         quotas.collect()
     };
-    list(&lead, query, show).await
+    Ok(scope.confine(list(&lead, query, show).await?, |it| &it.namespace))
 }
 
 /// Sets a namespace's quota; omitted resources are unlimited.

@@ -118,7 +118,8 @@ pub(super) fn no_service(base: &KnowledgeBase, name: &ServiceName) -> Refusal {
     let near: [&dyn Fn(&ServiceName) -> bool; 3] = [
         &|it| it.app() == name.app(),
         &|it| it.namespace == name.namespace,
-        &|_| true,
+        // The caller may be a deployer of a restricted namespace.
+        &|_| base.restricted.is_empty(),
     ];
     let found = near.iter().find_map(|is_near| {
         let names = base.services.keys().filter(|it| is_near(it));
@@ -126,6 +127,9 @@ pub(super) fn no_service(base: &KnowledgeBase, name: &ServiceName) -> Refusal {
         (!names.is_empty()).then_some(names)
     });
     let hint = match found {
+        None if !base.services.is_empty() => {
+            "its namespace has none: see weft get services".to_owned()
+        }
         None => "there are no services: create one with weft apply".to_owned(),
         Some(names) if names.len() > NAMES => {
             format!(

@@ -22,8 +22,8 @@ use weft_lead_access::{
 use super::{
     Users, application_status, applications, backup, calls, clusters, conditions, convert,
     description, diagnosis, events, explain, history, leads, lists, measured, migrations,
-    node_usage, nodes, overview, partitions, plan, privileges, publish, quotas, report, rollouts,
-    scope, secrets, security, uploads, volumes, watch,
+    node_usage, nodes, overview, partitions, plan, privileges, publish, quotas, report,
+    restrictions, rollouts, scope, secrets, security, uploads, volumes, watch,
 };
 
 #[rustfmt::skip]
@@ -49,6 +49,7 @@ pub(super) fn all() -> Vec<(Permission, UtoipaMethodRouter<Users>)> {
         (Reading, routes!(lists::status)),
         (Reading, routes!(clusters::list_all)),
         (Administration, routes!(clusters::forget)),
+        (Administration, routes!(clusters::state_facts)),
         (Administration, routes!(clusters::drain)),
         (Administration, routes!(clusters::undrain)),
         (Administration, routes!(clusters::invite)),
@@ -112,6 +113,9 @@ pub(super) fn all() -> Vec<(Permission, UtoipaMethodRouter<Users>)> {
         (Reading, routes!(privileges::privileged_namespaces)),
         (Administration, routes!(privileges::allow_privileges)),
         (Administration, routes!(privileges::deny_privileges)),
+        (Reading, routes!(restrictions::restricted_namespaces)),
+        (Administration, routes!(restrictions::restrict)),
+        (Administration, routes!(restrictions::unrestrict)),
         (Reading, routes!(secrets::list_all)),
         (Deploying, routes!(secrets::set)),
         (Deploying, routes!(secrets::remove)),

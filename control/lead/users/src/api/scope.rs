@@ -1,7 +1,8 @@
-//! The namespaces that a caller sees in plans, measurements, moves, partitions and reports.
+//! The namespaces that a caller sees in plans, measurements, moves, partitions and reports. A confined caller sees no other
+//! in any answer.
 
 use axum::{Json, extract::FromRequestParts, http::request::Parts};
-use control_api::http::{self, CallerRole};
+use control_api::http::{self, CallerRole, List};
 use control_model::name::{AppName, Name};
 use netmanager_api::identity::Access;
 use weft_lead_access::{
@@ -12,13 +13,41 @@ use weft_lead_access::{
 
 /// Viewers and admins see all namespaces, and deployers their own.
 #[derive(Clone, Debug)]
-pub(super) struct Scope(Caller);
+pub(super) struct Scope {
+    caller: Caller,
+    /// See [`Authorisation::is_confined`].
+    pub(super) is_confined: bool,
+}
 
 impl Scope {
     pub(super) fn sees(&self, namespace: &Name) -> bool {
-        match &self.0.access {
+        match &self.caller.access {
             Access::Viewer | Access::Admin => true,
             Access::Deployer { namespaces } => namespaces.contains(namespace.as_str()),
+        }
+    }
+
+    /// False if the caller is confined, and `name` begins with another namespace.
+    pub(super) fn lists(&self, name: &str) -> bool {
+        let namespace = name.split('/').next().unwrap_or_default();
+        !self.is_confined || namespace.parse().is_ok_and(|it| self.sees(&it))
+    }
+
+    /// Removes the items that a confined caller may not see.
+    pub(super) fn confine<T>(
+        &self,
+        mut list: Json<List<T>>,
+        name: fn(&T) -> &String,
+    ) -> Json<List<T>> {
+        list.items.retain(|it| self.lists(name(it)));
+        list
+    }
+
+    /// Refuses a confined caller an answer about the whole mesh.
+    pub(super) fn check_unconfined(&self) -> Result<(), Refusal> {
+        match self.is_confined {
+            true => Err(Refusal::confined(&self.caller)),
+            false => Ok(()),
         }
     }
 
@@ -35,8 +64,8 @@ impl Scope {
 
     pub(super) fn check_deployer(&self, namespace: &Name) -> Result<(), Refusal> {
         let namespace = Some(namespace.as_str());
-        roles::authorise(&self.0.access, Permission::Deploying, namespace)
-            .map_err(|takes| Refusal::access(&self.0, namespace, &takes))
+        roles::authorise(&self.caller.access, Permission::Deploying, namespace)
+            .map_err(|takes| Refusal::access(&self.caller, namespace, &takes))
     }
 }
 
@@ -45,14 +74,17 @@ impl<S: Send + Sync> FromRequestParts<S> for Scope {
 
     async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, Refusal> {
         let asking = Authorisation::from_request_parts(parts, state).await?;
-        Ok(Self(asking.caller))
+        Ok(Self {
+            caller: asking.caller,
+            is_confined: asking.is_confined,
+        })
     }
 }
 
 /// The caller's name and role.
 #[utoipa::path(get, path = "/v1/whoami", responses((status = 200, body = http::Caller)))]
 pub(super) async fn whoami(scope: Scope) -> Json<http::Caller> {
-    let Caller { name, access } = scope.0;
+    let Caller { name, access } = scope.caller;
     let (role, namespaces) = match access {
         Access::Viewer => (CallerRole::Viewer, Vec::new()),
         Access::Deployer { namespaces } => (CallerRole::Deployer, Vec::from_iter(namespaces)),

@@ -9,7 +9,7 @@ use control_model::{feature::Feature, name::Name, secret::Value};
 use control_state::{base::KnowledgeBase, command::Command};
 use weft_lead_access::problem::Refusal;
 
-use super::{Answer, Read, Shared, change, check_level, list};
+use super::{Answer, Read, Shared, change, check_level, list, scope::Scope};
 use crate::idempotency::Key;
 
 const WHAT: &str = "secrets";
@@ -26,7 +26,11 @@ fn names((namespace, name): &(String, String)) -> Result<(Name, Name), Refusal> 
 #[utoipa::path(get, path = "/v1/secrets", params(ReadQuery),
     operation_id = "secrets",
     responses((status = 200, body = List<Secret>)))]
-pub(super) async fn list_all(State(lead): Shared, query: Read) -> Answer<List<Secret>> {
+pub(super) async fn list_all(
+    State(lead): Shared,
+    scope: Scope,
+    query: Read,
+) -> Answer<List<Secret>> {
     let show = |base: &KnowledgeBase| {
         let secrets = base.secrets.iter();
         let show = |(namespace, name, secret): (&Name, &Name, &control_state::secret::Secret)| {
@@ -43,7 +47,7 @@ pub(super) async fn list_all(State(lead): Shared, query: Read) -> Answer<List<Se
         };
         secrets.map(show).collect()
     };
-    list(&lead, query, show).await
+    Ok(scope.confine(list(&lead, query, show).await?, |it| &it.namespace))
 }
 
 /// Sets a secret to the request body. Instances that start afterwards get the new value.

@@ -8,8 +8,8 @@ use axum::{
     },
 };
 use control_api::http::{
-    AuditEntry, AuditQuery, Changed, List, ReadQuery, Revocation, RevocationRequest, Token,
-    TokenRequest,
+    AuditEntry, AuditQuery, Changed, List, ReadQuery, Revocation, RevocationRequest,
+    RevocationResult, Token, TokenRequest,
 };
 use control_model::{feature::Feature, name::Name};
 use control_state::{base::KnowledgeBase, command::Command, security::check_hash};
@@ -18,6 +18,8 @@ use weft_lead_access::problem::Refusal;
 
 use super::{Answer, Read, Shared, bad_query, change, check_level, list};
 use crate::idempotency::Key;
+
+mod aftermath;
 
 /// The longest life of a token, days.
 const DAYS: u64 = 365;
@@ -120,14 +122,15 @@ pub(super) async fn revocations(State(lead): Shared, query: Read) -> Answer<List
     list(&lead, query, show).await
 }
 
-/// Revokes one certificate, or all that were issued to a holder until now.
+/// Revokes one certificate, or all that were issued to a holder until now together with the identities that its host
+/// obtained.
 #[utoipa::path(post, path = "/v1/revocations", request_body = RevocationRequest,
-    responses((status = 200, body = Changed)))]
+    responses((status = 200, body = RevocationResult)))]
 pub(super) async fn revoke(
     State(lead): Shared,
     key: Key,
     wish: Result<Json<RevocationRequest>, JsonRejection>,
-) -> Answer<Changed> {
+) -> Answer<RevocationResult> {
     let Json(wish) = wish.map_err(|error| Refusal::field("body", "", error.body_text()))?;
     let holder: Identity = wish
         .holder
@@ -159,7 +162,17 @@ pub(super) async fn revoke(
         certificate: wish.certificate.clone(),
     };
     let request = key.request(format!("{wish:?}").as_bytes());
-    change(&lead, &request, command).await
+    // The revocation ends the records that this reads.
+    let aftermath = match wish.certificate {
+        Some(_) => RevocationResult::default(),
+        None => lead.replica.read(|base| aftermath::of(base, &holder)),
+    };
+    let Json(Changed { changed, index }) = change(&lead, &request, command).await?;
+    Ok(Json(RevocationResult {
+        changed,
+        index,
+        ..aftermath
+    }))
 }
 
 /// The audit log of recent changes, newest first.

@@ -5,12 +5,15 @@ use std::{collections::BTreeSet, fmt::Display};
 use control_api::{
     http::{
         Application, Binding, Cause, Cluster, ClusterFigure, Member, Mesh, Migration, Node, Port,
-        Service, Status, Vip,
+        Service, Status, UnguardedSecrets, Vip,
     },
     watch::{Item, Kind},
 };
 use control_model::{
-    facts::{ClusterFacts, Figure},
+    facts::{
+        ClusterFacts, Figure,
+        stated::{Fact, StatedFacts},
+    },
     feature::Feature,
     goal::{Protocol, runtime::ProgramSource},
     name::{AppName, Atom, Name, ServiceName, Slot},
@@ -357,9 +360,11 @@ pub(super) fn binding(
 
 /// The clusters, with the fields that time alone changes. A watch would not learn of such a change.
 pub(super) fn clusters(base: &KnowledgeBase, now_ms: u64) -> Vec<Cluster> {
+    let secret_users = base.secret_users();
     let at_now = |(name, it): (&Name, &base::Cluster)| {
         let mut shown = cluster(base, name, it);
         shown.reported_ms = base.heard_ms(it, now_ms);
+        shown.unguarded = unguarded(&it.facts, base.unguarded_secrets(name, &secret_users));
         for (slot, status) in base.overdue_backups(name, now_ms) {
             let age = status.taken_s.map(|it| {
                 weft_explain::show::units::span(now_ms.saturating_sub(it.saturating_mul(1_000)))
@@ -398,6 +403,34 @@ fn figure(facts: &ClusterFacts, figure: Figure) -> ClusterFigure {
     }
 }
 
+fn unguarded(
+    facts: &ClusterFacts,
+    (secrets, unstated): (BTreeSet<String>, BTreeSet<Fact>),
+) -> Option<UnguardedSecrets> {
+    const LISTED: usize = 100;
+    let own = StatedFacts::of(facts);
+    // An admin may paste them into a shell, and the agent has chosen the values.
+    let is_plain = |it: &String| {
+        it == "''"
+            || !it.is_empty()
+                && it
+                    .chars()
+                    .all(|it| it.is_ascii_alphanumeric() || "-_.,=/".contains(it))
+    };
+    let flag = |fact: Fact| {
+        let value = own.text(fact).filter(is_plain);
+        format!(
+            "--{} {}",
+            fact.as_str(),
+            value.unwrap_or_else(|| fact.as_str().to_uppercase())
+        )
+    };
+    (!secrets.is_empty()).then(|| UnguardedSecrets {
+        secrets: secrets.into_iter().take(LISTED).collect(),
+        flags: Vec::from_iter(unstated.into_iter().map(flag)).join(" "),
+    })
+}
+
 fn cluster(base: &KnowledgeBase, name: &Name, cluster: &base::Cluster) -> Cluster {
     let count = |nodes: usize| u32::try_from(nodes).unwrap_or(u32::MAX);
     let (state, lost_since_ms) = match cluster.state {
@@ -432,6 +465,8 @@ fn cluster(base: &KnowledgeBase, name: &Name, cluster: &base::Cluster) -> Cluste
             }),
         downtime_ppm: None,
         overdue_backups: Default::default(),
+        stated: base.stated.get(name).cloned().map(Into::into),
+        unguarded: None,
         notices: base.declared.notices.get(name).cloned().unwrap_or_default(),
         figures: Figure::ALL.map(|it| figure(&cluster.facts, it)).into(),
     }

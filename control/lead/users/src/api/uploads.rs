@@ -52,7 +52,7 @@ pub(super) async fn upload(
         .scan((), |(), part| ready(part.ok()));
     let (to, mut frames) = mpsc::channel(1);
     tokio::spawn(async move {
-        clusters.receive_upload(&offer, body, &to).await;
+        clusters.receive_user_upload(&offer, body, &to).await;
         drop(place);
     });
     let frames = stream::poll_fn(move |context| frames.poll_recv(context));

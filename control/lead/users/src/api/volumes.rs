@@ -33,10 +33,9 @@ pub(super) async fn list_all(
     query: Read,
 ) -> Answer<List<Volume>> {
     let answer = read(&lead, query, |base, fresh| {
-        let all = base
-            .volumes
-            .iter()
-            .filter(|(slot, _)| !page.is_requested() || scope.sees(&slot.service.namespace));
+        let all = base.volumes.iter().filter(|(slot, _)| {
+            !page.is_requested() && !scope.is_confined || scope.sees(&slot.service.namespace)
+        });
         let all = all.flat_map(|(slot, records)| records.iter().map(move |it| (slot, it)));
         let matches: Vec<_> = all
             .filter(|(slot, it)| {

@@ -29,7 +29,7 @@ use weft_lead_access::{
 };
 use weft_lead_leader::{Lead, ask::CATCH_UP};
 
-use super::{Users, bad_query};
+use super::{Users, bad_query, scope::Scope};
 use crate::watches::{self, CutOff, Line, Watcher, Watches};
 
 /// Idle time after which a bookmark is sent as a keep-alive.
@@ -44,7 +44,7 @@ const CHUNK: usize = 64 << 10;
     responses((status = 200, body = WatchEvent<Item>, content_type = "application/x-ndjson"), (status = 410, body = Problem)))]
 pub(super) async fn watch(
     State(Users { lead, watches, .. }): State<Users>,
-    asking: Authorisation,
+    (asking, scope): (Authorisation, Scope),
     standing: Option<Extension<TokenCheck>>,
     limits: Option<Extension<Arc<Limits>>>,
     kind: Result<Path<Kind>, PathRejection>,
@@ -52,6 +52,10 @@ pub(super) async fn watch(
 ) -> Result<Response, Refusal> {
     let Path(kind) = kind.map_err(|error| Refusal::field("kind", "", error.body_text()))?;
     let Query(query) = query.map_err(|error| bad_query(&error))?;
+    // Their notices name other namespaces.
+    if kind == Kind::Clusters {
+        scope.check_unconfined()?;
+    }
     let from = query.from.as_deref().map(|text| {
         let from = text.parse::<Revision>();
         from.map_err(|error| Refusal::field("from", text, error))
@@ -67,6 +71,7 @@ pub(super) async fn watch(
     let stream = WatchStream {
         lead,
         standing: standing.map(|Extension(standing)| standing),
+        scope: Some(scope).filter(|it| it.is_confined && kind != Kind::Nodes),
         watcher,
         first: Some(first.into_iter()),
         told: from,
@@ -110,6 +115,8 @@ async fn begin(
 struct WatchStream {
     lead: Arc<Lead>,
     standing: Option<TokenCheck>,
+    /// Set if the events of other namespaces are left out.
+    scope: Option<Scope>,
     watcher: Watcher,
     /// The rest of the initial listing.
     first: Option<vec::IntoIter<Line>>,
@@ -134,7 +141,16 @@ impl WatchStream {
             watches::write(&mut text, &end);
             text.into()
         });
-        Some(lines)
+        let Some(scope) = &self.scope else {
+            return Some(lines);
+        };
+        // All watchers share the encoded steps.
+        let is_own = |line: &&[u8]| match serde_json::from_slice::<serde_json::Value>(line) {
+            Ok(event) => event["key"].as_str().is_none_or(|it| scope.lists(it)),
+            Err(_) => false,
+        };
+        let own = lines.split_inclusive(|it| *it == b'\n').filter(is_own);
+        Some(own.flatten().copied().collect())
     }
 
     async fn lines(&mut self) -> Result<Bytes, Refusal> {

@@ -7,6 +7,7 @@ use control_api::http::{Diagnosis, Finding};
 use super::{
     Checked,
     command::Command,
+    secrets::NAMESPACES,
     session::{Exit, Session},
 };
 use crate::host::cluster_name;
@@ -15,8 +16,9 @@ use crate::host::cluster_name;
 const MAX_DEPTH: u32 = 3;
 /// Marks an advice whose command is one step among others on a host.
 const BY_HAND: &str = "restart the agent";
-/// The starts of the refusals that come from a goal's own rules of placement.
-const RULES: [&str; 5] = [
+/// The starts of the refusals that come from a goal's own rules of placement, or from a cluster's namespaces.
+const RULES: [&str; 6] = [
+    ": namespace: ",
     ": latency: ",
     ": cluster: needs",
     ": tier: ",
@@ -32,9 +34,14 @@ fn commands_in(text: &str, object: Option<&str>) -> Vec<Command> {
         word.starts_with("--")
             || word.contains('/')
             || word.starts_with("cluster") && word != "cluster"
-            || ["shop", "team", "CLUSTER", "COPY"].contains(&word)
+            || NAMESPACES.contains(&word)
+            || ["CLUSTER", "COPY"].contains(&word)
     };
     let commands = text.split("weft ").skip(1).filter_map(|rest| {
+        // Its values are free text with commas.
+        if rest.starts_with("cluster set ") {
+            return Command::parse(&format!("weft {}", rest.split(';').next()?));
+        }
         let sentence = rest.split([',', ';', ':', ')']).next()?;
         let mut words = sentence.split_whitespace().peekable();
         let first = words.next()?;
@@ -212,5 +219,12 @@ fn a_text_yields_its_whole_commands() {
     assert_eq!(
         lines("if it is gone, use weft cluster forget", Some("cluster1")),
         ["weft cluster forget cluster1"]
+    );
+    assert_eq!(
+        lines(
+            "state them: weft cluster set cluster1 --namespaces shop,team --region fr",
+            None
+        ),
+        ["weft cluster set cluster1 --namespaces shop,team --region fr"]
     );
 }

@@ -4,7 +4,7 @@ use http::Method;
 use serde_json::{Value, json};
 
 /// The options that take a value.
-const VALUED: [&str; 7] = [
+const VALUED: [&str; 12] = [
     "--to",
     "--copy",
     "--to-revision",
@@ -12,10 +12,27 @@ const VALUED: [&str; 7] = [
     "--cluster",
     "--snapshot",
     "--instances",
+    "--namespaces",
+    "--region",
+    "--tier",
+    "--labels",
+    "--unset",
 ];
 
-/// The value of every secret. It also opens the repository.
-const SECRET: &str = "RESTIC_PASSWORD=a\nAWS_ACCESS_KEY_ID=a\nAWS_SECRET_ACCESS_KEY=a\n";
+/// The facts among the options of `weft cluster set`, as the API takes them.
+pub(super) fn facts<'a>(options: impl Iterator<Item = (&'a str, &'a str)>) -> Value {
+    let facts = options.filter_map(|(option, value)| {
+        let items = value.split(',').filter(|it| *it != "''");
+        let value = match option {
+            "--namespaces" => Value::from_iter(items),
+            "--labels" => Value::from_iter(items.filter_map(|it| it.split_once('='))),
+            "--region" | "--tier" => value.into(),
+            _ => return None,
+        };
+        Some((&option[2..], value))
+    });
+    facts.collect()
+}
 
 #[derive(Clone, Debug)]
 pub(super) struct Command {
@@ -176,6 +193,14 @@ impl Command {
                 format!("clusters/{object}/drain?abandon_data={abandon}"),
                 Value::Null,
             ),
+            "cluster set" => {
+                let set = facts(self.options.iter().map(|it| (&*it.0, &*it.1)));
+                let unset = Vec::from_iter(self.option("--unset"));
+                post(
+                    format!("clusters/{object}/facts"),
+                    json!({ "set": set, "unset": unset }),
+                )
+            }
             "cluster undrain" => delete(format!("clusters/{object}/drain")),
             "cluster forget" => delete(format!(
                 "clusters/{object}?abandon={}",
@@ -187,7 +212,8 @@ impl Command {
             ),
             "node undrain" => delete(format!("nodes/{object}/drain")),
             "node remove" => delete(format!("nodes/{object}?abandon_data={abandon}")),
-            "secret set" => (Method::POST, format!("secrets/{object}"), SECRET.to_owned()),
+            // The session adds the value.
+            "secret set" => post(format!("secrets/{object}"), Value::Null),
             "secret delete" => delete(format!("secrets/{object}")),
             "quota set" => post(
                 format!("quotas/{object}"),
@@ -198,6 +224,8 @@ impl Command {
             "publish deny" => delete(format!("publishers/{object}")),
             "privileges allow" => post(format!("privileges/{object}"), Value::Null),
             "privileges deny" => delete(format!("privileges/{object}")),
+            "namespace restrict" => post(format!("restrictions/{object}"), Value::Null),
+            "namespace unrestrict" => delete(format!("restrictions/{object}")),
             "lead drain" => post("leads/drain".to_owned(), Value::Null),
             "restore" => post("restore".to_owned(), Value::Null),
             _ => return None,

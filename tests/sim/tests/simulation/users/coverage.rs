@@ -4,10 +4,9 @@ use std::{collections::BTreeSet, sync::LazyLock};
 
 use serde_json::Value;
 
-use super::{command::Command, generate};
+use super::{command::Command, generate, reads::OPENAPI};
 
 const SCHEMA: &str = include_str!("../../../../../docs/goal-file.schema.json");
-const OPENAPI: &str = include_str!("../../../../../docs/openapi.json");
 
 /// The fields that are not drawn, with all below them.
 #[rustfmt::skip]

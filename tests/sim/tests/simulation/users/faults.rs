@@ -3,6 +3,7 @@
 //! ```text
 //!  [at STAGE] power-off|kill|cut HOST SECONDS|for-good    kill ends the agent or worker; cut isolates the host
 //!  snapshot HOST|leads, revert HOST|leads                 the disk goes back, over a reboot
+//!  reconfigure CLUSTER [OPTIONS]                          its first agent restarts, and claims these facts of `weft cluster set`
 //! ```
 //!
 //! HOST is a node or `leadN`, and after `at` also the `source` or `target` of the move, or of the take-over.
@@ -15,10 +16,10 @@ use std::{
 use control_model::name::Name;
 use control_state::{base::KnowledgeBase, migration::State, transfer::Stage};
 
-use super::mesh::Mesh;
+use super::{command, mesh::Mesh};
 use crate::{
     faults::{DirectedLinks, WorkerEvent},
-    host::{LEADS, agent_host},
+    host::{LEADS, agent_host, cluster_name},
     network::HostId,
     restic::Tree,
     state_dir::StateImage,
@@ -143,8 +144,10 @@ impl Mesh {
                     self.faults.struck.insert(lead, Some(self.now + 2_000));
                 }
                 self.forget_goals();
+                self.secrets.forget();
                 self.starts.leads_went_back = true;
             }
+            ["reconfigure", cluster, ref options @ ..] => self.reconfigure(cluster, options),
             ["snapshot", host] => self.snapshot(host_by_name(host)),
             ["revert", host] => self.revert(host_by_name(host)),
             _ => return false,
@@ -161,6 +164,17 @@ impl Mesh {
         self.data.note_fault();
         self.faults.disturb(self.now);
         self.traffic.exempt("");
+        self.starts.expect("");
+    }
+
+    fn reconfigure(&mut self, cluster: &str, options: &[&str]) {
+        let mut agents = self.agents.iter_mut();
+        let agent = agents.find(|it| cluster_name(it.cluster) == cluster);
+        let machine = &mut agent.expect("the story has the cluster").machine;
+        let claims = command::facts(options.chunks(2).map(|it| (it[0], it[1])));
+        machine.setup.claims = serde_json::from_value(claims).expect("they are facts");
+        let host = machine.id;
+        self.strike("kill", host, "1");
         self.starts.expect("");
     }
 

@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 use super::{
     faults::STAGES,
     fields::{BACKUP, DECISIVE, Field, OF_APPLICATION, PASSIVE},
+    guards,
     story::{ClusterShape, Story},
 };
 use crate::{
@@ -137,7 +138,7 @@ pub(crate) fn story(seed: u64) -> Story {
         generator.step(kind);
         generator.pause();
     }
-    generator.story
+    guards::weave(generator.story)
 }
 
 impl Generator {

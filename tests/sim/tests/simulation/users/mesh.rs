@@ -10,17 +10,17 @@ use std::{
 use bytes::Bytes;
 use control_api::http::{KEY, Problem};
 use control_state::base::KnowledgeBase;
-use http::{HeaderValue, Method, StatusCode};
+use http::{HeaderValue, Method, Request, StatusCode};
 use netmanager_api::table::Table;
 use serde::de::DeserializeOwned;
 use tokio::time::timeout;
 
 use super::{
-    Checked, data::DataOracle, faults::Faults, movers::Movers, starts::StartOracle, story::Story,
-    traffic::TrafficOracle,
+    Checked, data::DataOracle, faults::Faults, movers::Movers, secrets::SecretOracle,
+    starts::StartOracle, story::Story, traffic::TrafficOracle,
 };
 use crate::{
-    agent::{AgentHost, AgentPosition},
+    agent::{AgentHost, AgentPosition, Delivery},
     clients::request,
     entropy,
     faults::WorkerEvent,
@@ -53,6 +53,8 @@ pub(super) struct Mesh {
     pub(super) data: DataOracle,
     pub(super) traffic: TrafficOracle,
     pub(super) starts: StartOracle,
+    pub(super) secrets: SecretOracle,
+    deliveries: mpsc::Receiver<Delivery>,
     client: ClientHost,
     requests: u64,
     serving: Serving,
@@ -88,6 +90,7 @@ impl Mesh {
         });
         let (mut leads, site) = (Vec::from_iter(leads), Site::default());
         leads.iter_mut().for_each(|it| it.start(0));
+        let (witness, deliveries) = mpsc::channel();
         let agents = story.clusters.iter().enumerate().map(|(cluster, shape)| {
             let position = AgentPosition {
                 host: agent_host(LEADS, cluster),
@@ -110,6 +113,10 @@ impl Mesh {
                     ..site.clone()
                 })
             });
+            let workers = agent.workers.iter_mut().map(|it| &mut it.machine);
+            for machine in workers.chain([&mut agent.machine]) {
+                machine.setup.witness = Some(witness.clone());
+            }
             agent.start(0);
             (0..shape.workers).for_each(|it| agent.at_worker(it, WorkerEvent::Start, 0));
             agent
@@ -128,6 +135,8 @@ impl Mesh {
             data: DataOracle::default(),
             traffic: TrafficOracle::default(),
             starts: StartOracle::default(),
+            secrets: SecretOracle::default(),
+            deliveries,
             requests: 0,
             serving: Serving::new(),
             trace,
@@ -167,6 +176,9 @@ impl Mesh {
         self.client.step(self.now);
         for agent in &mut self.agents {
             agent.step(self.now, &self.serving);
+        }
+        for delivery in self.deliveries.try_iter() {
+            self.secrets.check(&delivery)?;
         }
         let has_struck = self.step_faults();
         self.step_movers();
@@ -229,6 +241,25 @@ impl Mesh {
         Ok(())
     }
 
+    /// Asks one lead once; `None` if it does not answer.
+    pub(super) fn exchange(
+        &mut self,
+        lead: HostId,
+        request: Request<Bytes>,
+    ) -> Checked<Option<(StatusCode, Bytes)>> {
+        let (wire, (sender, answer)) = (self.client.wire(), mpsc::channel());
+        self.client.spawn(async move {
+            // The run may have ended.
+            let _ = sender.send(timeout(RESPONSE_TIMEOUT, wire.ask(lead, request)).await);
+        });
+        loop {
+            self.step()?;
+            if let Ok(answer) = answer.try_recv() {
+                return Ok(answer.ok().and_then(Result::ok));
+            }
+        }
+    }
+
     /// Asks the leads in turn, as the CLI does.
     pub(super) fn ask(&mut self, method: &Method, path: &str, body: &str) -> Checked<Reply> {
         self.requests += 1;
@@ -240,18 +271,7 @@ impl Mesh {
             if method != Method::GET {
                 headers.insert(KEY, self.requests.into());
             }
-            let (wire, (sender, answer)) = (self.client.wire(), mpsc::channel());
-            self.client.spawn(async move {
-                // The run may have ended.
-                let _ = sender.send(timeout(RESPONSE_TIMEOUT, wire.ask(lead, request)).await);
-            });
-            let answer = loop {
-                self.step()?;
-                if let Ok(answer) = answer.try_recv() {
-                    break answer.ok().and_then(Result::ok);
-                }
-            };
-            match answer {
+            match self.exchange(lead, request)? {
                 Some((status, body)) if status.is_success() => return Ok(Ok(body)),
                 None
                 | Some((StatusCode::SERVICE_UNAVAILABLE | StatusCode::TOO_MANY_REQUESTS, _))

@@ -1,7 +1,8 @@
 //! A user who goes through a story, and tells the oracles what each command allows.
 //!
 //! Beside commands and [faults](super::faults), the steps are `sleep SECONDS`, `docker push app:latest`,
-//! `expect SERVICE 1 2`, [`settle`](super::settle) and [`follow N`](super::advice). `COPY-N` stands for a copy that `weft get volumes` lists.
+//! `expect SERVICE 1 2`, [`settle`](super::settle), [`follow N`](super::advice) and [`read NAMESPACE`](super::reads).
+//! `COPY-N` stands for a copy that `weft get volumes` lists.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,6 +22,8 @@ const JOINING: u64 = 5_000;
 pub(super) struct Session {
     pub(super) mesh: Mesh,
     pub(super) answered: u64,
+    /// The answers to deployers of restricted namespaces.
+    pub(super) confined: u64,
     /// The last refusal, with its command.
     pub(super) refusal: Option<(Command, String)>,
     /// True while nothing has happened since the mesh settled.
@@ -51,6 +54,7 @@ impl Session {
         Self {
             mesh,
             answered: 0,
+            confined: 0,
             refusal: None,
             is_settled: false,
             versions: Versions::default(),
@@ -80,6 +84,10 @@ impl Session {
             ["expect", service, ..] => self.mesh.starts.check_versions(service, &words[2..]),
             ["settle"] => self.settle(),
             ["follow", choice] => self.follow_advice(number(choice) as usize),
+            ["read", namespace] => {
+                self.confined += self.mesh.read_as_deployer(namespace)?;
+                Ok(())
+            }
             ["docker", "push", _] => {
                 self.mesh
                     .site
@@ -162,14 +170,19 @@ impl Session {
         // The command may take effect before its answer arrives.
         if !is_dry {
             self.allow_restarts(command);
+            self.mesh.secrets.note_request(command);
         }
         let pardons = self.mesh.data.clone();
         if !is_dry && !is_old_copy {
             self.allow_losses(command);
         }
-        let reply = self
-            .mesh
-            .ask(&command.method, &command.path, &command.body)?;
+        let body = match (command.verb.as_str(), command.object.split_once('/')) {
+            ("secret set", Some((namespace, _))) => self.mesh.secrets.new_value(namespace),
+            _ => command.body.clone(),
+        };
+        let reply = self.mesh.ask(&command.method, &command.path, &body)?;
+        let accepted = (reply.is_ok() && !is_dry).then_some(command);
+        self.mesh.secrets.note_answer(accepted);
         self.answered += 1;
         if reply.is_err() || is_dry {
             self.mesh.data.withdraw_pardons(&pardons);
@@ -294,7 +307,7 @@ impl Session {
             }
             "migrate" | "volume restore" | "volume use" => mesh.starts.expect(&application),
             "publish deny" => mesh.traffic.exempt_ports(""),
-            "cluster drain" | "node drain" | "node remove" | "cluster forget" => {
+            "cluster drain" | "node drain" | "node remove" | "cluster forget" | "cluster set" => {
                 mesh.traffic.note_constraints("", mesh.now);
                 mesh.starts.expect("")
             }

@@ -63,7 +63,7 @@ pub(crate) fn shrink(
     (story, last)
 }
 
-fn edit_goals(story: &Story, mut edit: impl FnMut(&mut Value)) -> Story {
+pub(super) fn edit_goals(story: &Story, mut edit: impl FnMut(&mut Value)) -> Story {
     let mut story = story.clone();
     for step in &mut story.steps {
         if let Some(at) = step.find('{') {

@@ -110,6 +110,7 @@ impl Agent {
         let (unmeasured, conditions) = watch::channel(Default::default());
         let client = LeadClient {
             declared: None,
+            namespaces: None,
             leads: common.leads.iter().map(|it| (*it).into()).collect(),
             lines: Arc::new(TlsLeadConnector {
                 tls,

@@ -58,7 +58,7 @@ impl<'a> Waits<'a> {
             return (WaitCause::Turn, None);
         };
         let must_leave = prospect.is_none_or(|it| it.must_leave);
-        let is_forced = is_drained(kb, binding)
+        let is_forced = is_drained(kb, slot, binding)
             || must_leave && (task.settled.contains(slot) || task.pending.contains(slot));
         if let Some(cause) = self
             .tie(slot, binding)

@@ -258,7 +258,7 @@ impl KnowledgeBase {
             .keys()
             .filter_map(|it| self.goal(&it.service))
         {
-            view.constraints(goal, to, &mut reasons);
+            view.constraints(&slot.service, goal, to, &mut reasons);
         }
         // A round trip may be unknown for a while.
         reasons

@@ -178,6 +178,7 @@ fn a_revoked_node_is_not_renewed_and_its_name_may_join_again() {
             node: name("n"),
             shown: hash('e'),
             shown_issued_ms,
+            shown_ends_ms: 0,
         }))
     };
     apply(&mut base, 3_000, renew(2_000)).unwrap();
@@ -200,6 +201,7 @@ fn sign(base: &mut KnowledgeBase, at_ms: u64, node: &str, agent_ms: u64) -> Outc
             node: name(node),
             shown: hash('e'),
             shown_issued_ms: agent_ms,
+            shown_ends_ms: 0,
         },
         issued_ms: at_ms,
     };

@@ -65,6 +65,7 @@ fn take_over(base: &mut KnowledgeBase, node: &str, replaces: u64, term: u64) -> 
         node: name(node),
         shown: "a".repeat(64),
         shown_issued_ms: 1_000,
+        shown_ends_ms: 0,
     };
     let signing = NodeSigning {
         request,

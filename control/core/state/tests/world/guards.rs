@@ -1,0 +1,355 @@
+//! Stated facts and restricted namespaces: the limits that the leads hold against agents and deployers.
+
+use control_model::{
+    assignment::{Run, Want},
+    facts::stated::{Fact, StatedFacts},
+    feature::LEVEL,
+    name::Name,
+    report::{InstanceReport, Phase},
+    secret::Value,
+};
+use control_planner::world::World;
+use control_state::{
+    assignment, backup,
+    base::Statement,
+    command::{Applied, Command, Outcome, Refusal},
+    fixture::{name, slot},
+};
+
+use crate::settled;
+
+const DB: &str = "default/shop/db#0";
+
+fn goal(fields: &str) -> String {
+    format!(
+        "{{ apiVersion: weft.dev/v1alpha1, kind: MeshApplication, metadata: {{ name: shop }}, spec: {{ weights: {{ cost: 1 }}, services: [{{ name: db, requests: {{ cpu: 500m }}, {fields} }}] }} }}"
+    )
+}
+
+fn secret_goal(more: &str) -> String {
+    goal(&format!(
+        "command: [db], secrets: [{{ name: password, env: PASSWORD }}], {more}"
+    ))
+}
+
+fn current() -> World {
+    let mut world = World::new();
+    world.one(Command::RaiseLevel { level: LEVEL }).unwrap();
+    world.run(2);
+    world
+}
+
+fn with_secret() -> World {
+    let mut world = current();
+    let command = Command::SetSecret {
+        namespace: name("default"),
+        name: name("password"),
+        value: Value::new(b"swordfish"),
+    };
+    world.one(command).unwrap();
+    world
+}
+
+fn state(world: &mut World, cluster: &str, set: &str, unset: &[Fact]) -> Outcome {
+    world.one(Command::StateFacts(Box::new(Statement {
+        cluster: name(cluster),
+        set: serde_json::from_str::<StatedFacts>(set).unwrap(),
+        unset: unset.iter().copied().collect(),
+    })))
+}
+
+fn runs(world: &World, cluster: &Name) -> Vec<Run> {
+    let orders = assignment::project(&world.kb, cluster).into_iter();
+    let runs = orders.filter_map(|it| match it.want {
+        Want::Run(run) => Some(*run),
+        Want::Stop => None,
+    });
+    runs.collect()
+}
+
+/// The clusters whose orders have a secret's value.
+fn holders(world: &World) -> Vec<String> {
+    let has_any = |it: &&Name| runs(world, it).iter().any(|it| !it.secrets.is_empty());
+    let clusters = world.kb.clusters.keys().filter(has_any);
+    clusters.map(Name::to_string).collect()
+}
+
+fn claim_region(world: &mut World, cluster: &str, region: &str) {
+    region.clone_into(&mut world.agent(cluster).facts.region);
+    world.register(cluster);
+}
+
+fn saved(world: &World) -> Command {
+    Command::RestoreText(backup::write(&world.kb).unwrap())
+}
+
+fn restrict(world: &mut World) -> Outcome {
+    let namespace = name("default");
+    world.one(Command::Restrict { namespace })
+}
+
+#[test]
+fn an_agent_gets_no_order_of_a_namespace_that_it_does_not_accept() {
+    let mut world = with_secret();
+    world.agent("cloud").facts.namespaces = Some([name("team")].into());
+    world.register("cloud");
+    world.apply(&secret_goal("")).unwrap();
+    for _ in 0..10 {
+        world.step();
+        assert_eq!(runs(&world, &name("cloud")), []);
+    }
+    assert_eq!(holders(&world), ["fog"]);
+}
+
+#[test]
+fn an_agent_that_accepts_less_keeps_what_runs_and_gets_no_secret_for_a_start() {
+    let mut world = settled(with_secret(), &secret_goal(""));
+    world.agent("cloud").facts.namespaces = Some([name("team")].into());
+    world.register("cloud");
+    world.settle();
+    assert_eq!(holders(&world), ["cloud"]);
+    let mut unstarted = world.kb.live(&slot(DB)).unwrap().1.clone();
+    unstarted.node = Default::default();
+    assert!(!world.kb.may_deliver(&slot(DB).service, &unstarted));
+}
+
+#[test]
+fn a_stated_fact_wins_over_the_agents_until_it_is_unset() {
+    let mut world = with_secret();
+    claim_region(&mut world, "cloud", "us");
+    state(&mut world, "cloud", r#"{"region":"us"}"#, &[]).unwrap();
+    claim_region(&mut world, "cloud", "de");
+    let mut world = settled(world, &secret_goal("constraints: { residency: [DE] }"));
+    assert_eq!(holders(&world), ["fog"]);
+    state(&mut world, "cloud", "{}", &[Fact::Region]).unwrap();
+    assert_eq!(world.kb.clusters[&name("cloud")].facts.region, "de");
+    assert!(world.kb.stated.is_empty());
+}
+
+#[test]
+fn a_statement_stops_the_secrets_at_once_and_moves_even_a_pinned_instance() {
+    let mut world = settled(with_secret(), &secret_goal("pinned: true"));
+    state(&mut world, "cloud", r#"{"namespaces":["team"]}"#, &[]).unwrap();
+    assert_eq!(holders(&world), [""; 0]);
+    assert_eq!(world.kb.ruled_out_slots(&name("cloud")), [slot(DB)]);
+    world.settle();
+    assert_eq!(holders(&world), ["fog"]);
+    assert_eq!(runs(&world, &name("cloud")), []);
+}
+
+#[test]
+fn only_a_statement_stops_the_secrets_of_an_instance_that_breaks_its_constraints() {
+    let mut world = settled(
+        with_secret(),
+        &secret_goal("constraints: { residency: [DE] }"),
+    );
+    state(&mut world, "cloud", r#"{"region":"de"}"#, &[]).unwrap();
+    world
+        .apply(&secret_goal("constraints: { residency: [FR] }"))
+        .unwrap();
+    world.run(3);
+    assert_eq!(holders(&world), ["cloud"]);
+    state(&mut world, "cloud", r#"{"region":"us"}"#, &[]).unwrap();
+    world.register("cloud");
+    assert_eq!(holders(&world), [""; 0]);
+}
+
+#[test]
+fn an_agent_that_keeps_changing_its_facts_fills_only_a_part_of_the_audit_log() {
+    let mut world = current();
+    for number in 0..120 {
+        claim_region(&mut world, "edge", &format!("r{number}"));
+    }
+    let audit = &world.kb.security.audit;
+    assert_eq!(audit.len(), 100);
+    assert!(audit[99].what.ends_with("to r119"));
+}
+
+#[test]
+fn a_restricted_namespace_neither_preempts_nor_learns_of_another() {
+    let mut world = current();
+    let ports = "image: 'db:1', ports: [{ name: a, port: 80, publish: 8080 }]";
+    let namespace = name("bank");
+    world.one(Command::AllowPublishing { namespace }).unwrap();
+    world
+        .apply(&goal(ports).replace("name: shop", "name: vault, namespace: bank"))
+        .unwrap();
+    world
+        .apply(&goal(CONTAINER).replace("weights:", "priority: 9, weights:"))
+        .unwrap();
+    let (own, other) = (
+        "default/shop".parse().unwrap(),
+        "bank/vault".parse().unwrap(),
+    );
+    assert!(world.kb.may_preempt(&own, &other));
+    restrict(&mut world).unwrap();
+    assert!(!world.kb.may_preempt(&own, &other));
+    let taken = world.apply(&goal(ports));
+    assert!(
+        matches!(taken, Err(Refusal::PortTaken { holder: None, .. })),
+        "{taken:?}"
+    );
+}
+
+#[test]
+fn a_restore_keeps_statements_and_adopts_no_instance_against_them() {
+    let mut world = with_secret();
+    world.apply(&secret_goal("")).unwrap();
+    let backup = saved(&world);
+    state(
+        &mut world,
+        "edge",
+        r#"{"namespaces":[],"region":"us"}"#,
+        &[],
+    )
+    .unwrap();
+    world.one(backup).unwrap();
+    assert_eq!(world.kb.clusters[&name("edge")].facts.region, "us");
+    let (cluster, session) = (name("edge"), world.agent("edge").session);
+    let (_, mut report) = world.kb.reported(&cluster, session).unwrap();
+    report.instances.push(InstanceReport {
+        id: slot(DB).at(77),
+        node: report.nodes.keys().next().unwrap().clone(),
+        phase: Phase::Ready,
+        endpoint: None,
+        reason: String::new(),
+        exit_code: None,
+        image: Default::default(),
+        terminating: Vec::new(),
+        is_listening: false,
+        has_other_template: false,
+    });
+    let report = Box::new(report);
+    world
+        .one(Command::Report {
+            cluster,
+            session,
+            report,
+        })
+        .unwrap();
+    assert_eq!(runs(&world, &name("edge")), []);
+}
+
+#[test]
+fn an_agents_change_of_its_facts_is_audited_once() {
+    let mut world = current();
+    claim_region(&mut world, "edge", "us");
+    claim_region(&mut world, "edge", "us");
+    let audit = Vec::from_iter(
+        world
+            .kb
+            .security
+            .audit
+            .iter()
+            .map(|it| (&*it.by, &*it.what)),
+    );
+    assert_eq!(
+        audit,
+        [("cluster:edge", "change its own region from de to us")]
+    );
+}
+
+#[test]
+fn a_secret_that_rests_on_a_clusters_own_word_is_named_until_that_is_stated() {
+    let mut world = settled(
+        with_secret(),
+        &secret_goal("constraints: { tier: [cloud] }"),
+    );
+    let unguarded = |world: &World, cluster| {
+        let (secrets, facts) = world
+            .kb
+            .unguarded_secrets(&name(cluster), &world.kb.secret_users());
+        (Vec::from_iter(secrets), Vec::from_iter(facts))
+    };
+    assert_eq!(unguarded(&world, "cloud"), (vec![], vec![]));
+    assert_eq!(
+        unguarded(&world, "edge"),
+        (vec!["default/password".to_owned()], vec![Fact::Tier])
+    );
+    state(&mut world, "edge", r#"{"tier":"edge"}"#, &[]).unwrap();
+    assert_eq!(unguarded(&world, "edge"), (vec![], vec![]));
+}
+
+#[test]
+fn a_statement_needs_a_known_cluster_and_valid_facts() {
+    let mut world = current();
+    let unknown = state(&mut world, "egde", r#"{"region":"us"}"#, &[]);
+    assert_eq!(unknown, Err(Refusal::UnknownCluster(name("egde"))));
+    let empty = state(&mut world, "edge", r#"{"region":""}"#, &[]);
+    assert!(matches!(empty, Err(Refusal::Invalid { path, .. }) if path == "region"));
+}
+
+const CONTAINER: &str = "image: 'db:1', entrypoint: [db]";
+const HOST_PATH: &str = "image: 'db:1', volumes: [{ name: m, mountPath: /m, hostPath: /srv }]";
+
+#[test]
+fn a_restricted_namespace_gets_nothing_of_its_hosts() {
+    let mut world = current();
+    let namespace = name("default");
+    let allow = Command::AllowPrivileges { namespace };
+    world.one(allow.clone()).unwrap();
+    assert_eq!(restrict(&mut world), Ok(Applied::Changed));
+    for (fields, field) in [
+        ("command: [sleep]", "command"),
+        ("image: 'db:1', command: [sleep]", "command"),
+        (HOST_PATH, "volumes[].hostPath (/srv)"),
+        ("image: 'db:1', hostNetwork: true", "hostNetwork"),
+        (
+            "image: 'db:1', podTemplate: { spec: { serviceAccountName: a } }",
+            "podTemplate",
+        ),
+        (
+            "image: 'db:1', volumes: [{ name: d, mountPath: /d }], backup: { every: 1h, secret: b, repository: /b }",
+            "backup.repository",
+        ),
+    ] {
+        let outcome = world.apply(&goal(fields));
+        let expected = format!("spec.services.db.{field}");
+        assert!(
+            matches!(&outcome, Err(Refusal::Restricted { path, .. }) if *path == expected),
+            "{outcome:?}"
+        );
+    }
+    assert!(matches!(world.one(allow), Err(Refusal::Restricted { .. })));
+    assert!(world.kb.privileged.is_empty());
+    let world = settled(world, &goal(CONTAINER));
+    assert_eq!(runs(&world, &name("cloud"))[0].max_processes, Some(4_096));
+}
+
+#[test]
+fn neither_a_rollback_nor_a_restore_brings_the_host_back() {
+    let mut world = settled(current(), &goal(HOST_PATH));
+    let backup = saved(&world);
+    assert!(matches!(
+        restrict(&mut world),
+        Err(Refusal::StillOnHosts(_))
+    ));
+    world.apply(&goal(CONTAINER)).unwrap();
+    // The earlier version still runs.
+    assert!(matches!(
+        restrict(&mut world),
+        Err(Refusal::StillOnHosts(_))
+    ));
+    world.run(90);
+    assert_eq!(restrict(&mut world), Ok(Applied::Changed));
+    let (service, version) = (slot(DB).service, Some(1));
+    let rolled_back = world.one(Command::RollBack { service, version });
+    assert!(
+        matches!(rolled_back, Err(Refusal::Restricted { .. })),
+        "{rolled_back:?}"
+    );
+    let refused = world.one(backup).unwrap_err().to_string();
+    assert!(
+        refused.contains("weft namespace unrestrict default"),
+        "{refused}"
+    );
+}
+
+#[test]
+fn a_restore_keeps_a_later_restriction() {
+    let mut world = settled(current(), &goal(CONTAINER));
+    let backup = saved(&world);
+    restrict(&mut world).unwrap();
+    world.one(backup).unwrap();
+    assert!(world.kb.restricted.contains(&name("default")));
+}

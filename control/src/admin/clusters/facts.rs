@@ -1,0 +1,202 @@
+//! `weft cluster set` and `weft cluster join-string`: the facts of a cluster that an admin states.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use ::http::Method;
+use anyhow::ensure;
+use clap::Args;
+use control_api::http::{Stated, StatementRequest, StatementResult, Status};
+use control_model::{
+    facts::stated::{Fact, StatedFacts},
+    feature::Feature,
+    goal::Tier,
+    name::Name,
+};
+
+use super::{Invite, some_of};
+use crate::{client::ApiRequest, user::Common};
+
+#[derive(Debug, Args)]
+struct FactArgs {
+    /// The only namespaces whose instances and secrets the cluster gets, as in shop,logs; '' is none.
+    #[arg(long, value_name = "NAMES", value_parser = namespaces)]
+    namespaces: Option<BTreeSet<Name>>,
+    /// The cluster's region, whatever its agent reports.
+    #[arg(long, value_name = "REGION")]
+    region: Option<String>,
+    /// The cluster's tier, whatever its agent reports: cloud, fog or edge.
+    #[arg(long, value_name = "TIER", value_parser = tier)]
+    tier: Option<Tier>,
+    /// All the cluster's labels, whatever its agent reports, as in site=shop,gpu=no; '' is none.
+    #[arg(long, value_name = "LABELS", value_parser = labels)]
+    labels: Option<BTreeMap<String, String>>,
+}
+
+fn items(text: &str) -> impl Iterator<Item = &str> {
+    text.split(',').map(str::trim).filter(|it| !it.is_empty())
+}
+
+fn namespaces(text: &str) -> anyhow::Result<BTreeSet<Name>> {
+    items(text).map(|it| Ok(it.parse()?)).collect()
+}
+
+fn labels(text: &str) -> Result<BTreeMap<String, String>, String> {
+    let mut labels = BTreeMap::new();
+    for item in items(text) {
+        let (key, value) = item
+            .split_once('=')
+            .ok_or_else(|| format!("{item:?} has no value: write KEY=VALUE"))?;
+        if labels
+            .insert(key.trim().to_owned(), value.trim().to_owned())
+            .is_some()
+        {
+            return Err(format!("{key:?} comes twice: give each key once"));
+        }
+    }
+    Ok(labels)
+}
+
+fn tier(text: &str) -> Result<Tier, &'static str> {
+    serde_json::from_value(text.to_ascii_lowercase().into()).map_err(|_| "use cloud, fog or edge")
+}
+
+fn fact(text: &str) -> Result<Fact, &'static str> {
+    let found = Fact::ALL.into_iter().find(|it| it.as_str() == text);
+    found.ok_or("use namespaces, region, tier or labels")
+}
+
+impl FactArgs {
+    fn checked(self) -> anyhow::Result<StatedFacts> {
+        let facts = StatedFacts {
+            namespaces: self.namespaces,
+            region: self.region,
+            tier: self.tier,
+            labels: self.labels,
+        };
+        match facts.problem() {
+            Some((fact, problem)) => anyhow::bail!("--{} {problem}", fact.as_str()),
+            None => Ok(facts),
+        }
+    }
+}
+
+fn state(
+    common: &Common,
+    name: &Name,
+    set: Stated,
+    unset: BTreeSet<Fact>,
+) -> anyhow::Result<StatementResult> {
+    let path = format!("/v1/clusters/{name}/facts");
+    let result: StatementResult = common.leads.ask(&ApiRequest {
+        method: Method::POST,
+        body: serde_json::to_vec(&StatementRequest { set, unset })?.into(),
+        ..ApiRequest::get(&path)
+    })?;
+    if !result.ruled_out.is_empty() {
+        let slots = Vec::from_iter(result.ruled_out.iter().map(String::as_str));
+        eprintln!(
+            "warning: cluster {name} may no longer run {}. They run until another cluster takes them, and those with volumes until weft migrate moves them; \
+             meanwhile they get no secrets, so they may fail to restart or to make backups. Change the secrets that the cluster has had",
+            some_of(&slots)
+        );
+    }
+    Ok(result)
+}
+
+fn describe(name: &Name, stated: &Stated) -> String {
+    let stated = StatedFacts::from(stated.clone());
+    let left = Fact::ALL
+        .into_iter()
+        .filter(|it| stated.text(*it).is_none());
+    let left = Vec::from_iter(left.map(Fact::as_str)).join(", ");
+    match (stated.is_empty(), left.is_empty()) {
+        (true, _) => format!("cluster {name} reports its own {left}"),
+        (_, true) => format!("cluster {name} has {stated}"),
+        _ => format!("cluster {name} has {stated}, and reports its own {left}"),
+    }
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct Set {
+    /// The cluster.
+    name: Name,
+    #[command(flatten)]
+    facts: FactArgs,
+    /// Leave these facts to the cluster's agent again: namespaces, region, tier or labels.
+    #[arg(long, value_name = "FACTS", value_delimiter = ',', value_parser = fact)]
+    unset: Vec<Fact>,
+    #[command(flatten)]
+    common: Common,
+}
+
+impl Set {
+    pub(super) fn run(self) -> anyhow::Result<()> {
+        let set = self.facts.checked()?;
+        ensure!(
+            !set.is_empty() || !self.unset.is_empty(),
+            "nothing to set: pass --namespaces, --region, --tier, --labels or --unset"
+        );
+        if let Some(both) = self.unset.iter().find(|it| set.text(**it).is_some()) {
+            anyhow::bail!(
+                "--{0} conflicts with --unset {0}: pass one of them",
+                both.as_str()
+            );
+        }
+        let unset = self.unset.into_iter().collect();
+        let result = state(&self.common, &self.name, set.into(), unset)?;
+        (self.common).write(&result, |it| describe(&self.name, &it.stated))
+    }
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct InviteCluster {
+    #[command(flatten)]
+    invite: Invite,
+    #[command(flatten)]
+    facts: FactArgs,
+}
+
+impl InviteCluster {
+    pub(super) fn run(self) -> anyhow::Result<()> {
+        let (invite, set) = (self.invite, self.facts.checked()?);
+        let (name, common) = (&invite.name, &invite.common);
+        let path = format!("/v1/clusters/{name}/invitation");
+        if invite.withdraw {
+            ensure!(
+                set.is_empty(),
+                "--withdraw states no facts: use weft cluster set {name}"
+            );
+            return invite.withdraw_at(&path);
+        }
+        let status: Status = common.leads.ask(&ApiRequest::get("/v1/status"))?;
+        // Level 0 is a new mesh, whose first change waits for a level.
+        let can_state = status.level >= Feature::StatedFacts.level();
+        ensure!(
+            can_state || status.level == 0 || set.is_empty(),
+            "the leads are too old to hold a cluster's facts: upgrade all of them, or leave out {set}"
+        );
+        // The facts are in force before anybody has the string.
+        let state_facts = || {
+            if !can_state && set.is_empty() {
+                return Ok(());
+            }
+            let stated = state(common, name, set.clone().into(), BTreeSet::new())?.stated;
+            match stated == Stated::default() {
+                false => eprintln!("{}", describe(name, &stated)),
+                true => eprintln!(
+                    "note: cluster {name} reports its own region, tier and labels, so whoever controls it can attract the secrets of any namespace; \
+                     limit it with weft cluster set {name} --namespaces NAMESPACES --region REGION --tier TIER --labels LABELS"
+                ),
+            }
+            Ok(())
+        };
+        let string = invite.new_string()?;
+        let usage = "on the new cluster's host, run weft join STRING, or pipe it into weft agent join --out DIR; on Kubernetes, pass it as the chart's value join";
+        invite.hand_out(
+            &path,
+            (string.hash(), None),
+            (&string.to_string(), usage),
+            state_facts,
+        )
+    }
+}
