@@ -15,7 +15,7 @@ use std::{
 
 use control_api::stream::{Assignments, Welcome};
 use control_model::{
-    assignment::Want,
+    assignment::{Assignment, Want},
     goal::Requests,
     name::InstanceId,
     report::{EndpointFact, Phase, Report},
@@ -42,6 +42,7 @@ use crate::{
     relays::Relays,
     remote_hosts::{Roster, Workers},
     report::report,
+    secrets,
 };
 
 mod admission;
@@ -68,6 +69,13 @@ pub struct LeadSession {
     pub cut_off: bool,
     /// Gates the start of instances. Restored after a restart only if `cut_off` is set.
     pub contact: Contact,
+    /// A copy of the ledger's. These orders have lost their secrets, so they must not start even if the ledger was not written.
+    #[serde(
+        default,
+        with = "crate::pairs",
+        skip_serializing_if = "BTreeMap::is_empty"
+    )]
+    pub verdicts: BTreeMap<InstanceId, Verdict>,
 }
 
 /// The state loaded from disk at startup.
@@ -110,6 +118,8 @@ pub struct Cluster {
     pub external_ips: ExternalIps,
     pub relays: Relays,
     charge: LeadSession,
+    /// True if the stored `charge` is out of date.
+    is_charge_unsaved: bool,
     orders: Option<Orders>,
     /// Instances whose `Run` changed since the driver last received it.
     renewed: BTreeSet<InstanceId>,
@@ -161,6 +171,7 @@ impl Cluster {
             nodes.insert(name.clone(), node);
         }
         let orders = kept.charge.orders.as_ref().map(by_id);
+        kept.ledger.verdicts.extend(kept.charge.verdicts.clone());
         // Stops that were pending before the restart still come first.
         if !kept.charge.cut_off {
             kept.charge.contact = Contact::Settled;
@@ -195,6 +206,7 @@ impl Cluster {
             relays: Relays::default(),
             orders,
             charge: kept.charge,
+            is_charge_unsaved: false,
             tables,
             ledger: kept.ledger,
             seen: BTreeMap::new(),
@@ -263,6 +275,7 @@ impl Cluster {
     pub fn welcomed(&mut self, welcome: Welcome, sent: Instant) {
         let before = self.charge.session.replace(welcome.session);
         self.charge.cut_off |= before.is_some_and(|before| before != welcome.session);
+        self.is_charge_unsaved = true;
         self.restore_at = None;
         self.hurried.clear();
         self.relays.welcomed(welcome.relays);
@@ -354,6 +367,8 @@ impl Cluster {
         }
         self.orders = Some(orders);
         self.charge.orders = Some(assignments);
+        self.charge.verdicts.clone_from(&self.ledger.verdicts);
+        self.is_charge_unsaved = true;
         self.tables.invalidate();
         self.expect_unheard(now);
         true
@@ -377,6 +392,32 @@ impl Cluster {
     #[must_use]
     pub fn charge(&self) -> &LeadSession {
         &self.charge
+    }
+
+    /// The session, if it has changed since the last call. Call after [`Cluster::step`], so that a refused order is never
+    /// stored with its secrets.
+    pub fn take_unsaved_charge(&mut self) -> Option<&LeadSession> {
+        std::mem::take(&mut self.is_charge_unsaved).then_some(&self.charge)
+    }
+
+    /// Strips the orders of instances that were given up or have completed.
+    fn strip_secrets(&mut self) {
+        let (verdicts, has_scheduler) = (&self.ledger.verdicts, self.has_scheduler);
+        let strip = |order: &mut Assignment| match &mut order.want {
+            // Kubernetes keeps a completed job, and its driver builds that from the order.
+            Want::Run(run)
+                if verdicts.contains_key(&order.id) || run.has_completed && !has_scheduler =>
+            {
+                secrets::strip(run)
+            }
+            _ => false,
+        };
+        let stored = self.charge.orders.iter_mut().flat_map(|it| &mut it.list);
+        let indexed = self.orders.iter_mut().flat_map(Orders::values_mut);
+        if stored.chain(indexed).map(strip).filter(|it| *it).count() > 0 {
+            self.charge.verdicts.clone_from(verdicts);
+            self.is_charge_unsaved = true;
+        }
     }
 
     #[must_use]
@@ -452,6 +493,7 @@ impl Cluster {
             let before = std::mem::replace(&mut statuses, self.statuses(driver, now));
             // Every action shows in the statuses or the ledger; when none did, the next change wakes the engine.
             if !verdict && before == statuses {
+                self.strip_secrets();
                 let mut report = report(&self.view(&statuses, now));
                 if self.has_scheduler {
                     let (pods, cluster) = (driver.terminating_pods(), (&statuses, &self.nodes));
@@ -551,7 +593,7 @@ impl Cluster {
         };
         if settled {
             self.charge.contact = Contact::Settled;
-            self.charge.cut_off = false;
+            self.is_charge_unsaved |= std::mem::take(&mut self.charge.cut_off);
             self.hurried.clear();
         }
     }

@@ -205,7 +205,6 @@ impl<D: Driver> Engine<D> {
             self.update_members(&mut streams, now);
             self.keep_lease(&mut lease, now);
             statuses.mark_unchanged();
-            let owed = self.cluster.charge().cut_off;
             let report = self.cluster.step(&self.driver, now);
             if self.send_tables(&mut streams) {
                 urgent.schedule();
@@ -224,8 +223,9 @@ impl<D: Driver> Engine<D> {
             for id in workers.set_suspects(suspects) {
                 self.driver.probe_early(&id);
             }
-            if self.cluster.charge().cut_off != owed {
-                self.store.keep_charge(self.cluster.charge());
+            if let Some(charge) = self.cluster.take_unsaved_charge() {
+                self.store.keep_charge(charge);
+                workers.invalidate();
             }
             self.keep_ledger(&mut ledger);
             workers.flush(&mut self.cluster, &self.store, &self.routes, now);
@@ -365,7 +365,6 @@ impl<D: Driver> Engine<D> {
                 self.gauges.send_modify(|gauges| gauges.streams += 1);
                 self.cluster.welcomed(welcome, sent);
                 self.cluster.lead_connections = self.cluster.lead_connections.wrapping_add(1);
-                self.store.keep_charge(self.cluster.charge());
             }
             Event::Renewed { lease, sent } => {
                 self.gauges.send_modify(|gauges| gauges.renewals += 1);
@@ -389,7 +388,6 @@ impl<D: Driver> Engine<D> {
                     self.driver.publish(&published);
 
                     self.revoked.set(revoked);
-                    self.store.keep_charge(self.cluster.charge());
                     self.shut_out(streams, now);
                 } else {
                     tracing::info!(

@@ -41,5 +41,6 @@ pub mod reconcile;
 pub mod relays;
 pub mod remote_hosts;
 pub mod report;
+mod secrets;
 pub mod store;
 pub mod worker;

@@ -1,8 +1,9 @@
 //! The agent's persistent state: one JSON file per subject in the state directory.
 //!
 //! One task replaces files atomically and in order (write, sync, rename, sync the directory), so the engine never waits
-//! for the disk. Without storage nothing persists. A damaged file is set aside. Orders, ledger and roster are dropped
-//! together, because the last two say what must *not* run. The lease is rewritten several times per period: it lives in the run directory, is not synced,
+//! for the disk. Without storage nothing persists. A damaged file is set aside, unless it may hold secrets.
+//! Orders, ledger and roster are dropped together, because the last two say what must *not* run.
+//! The lease is rewritten several times per period: it lives in the run directory, is not synced,
 //! waits for no other file and needs no new disk space. The roster of workers is acknowledged once it is on disk.
 
 use std::{
@@ -39,6 +40,11 @@ const LEDGER: &str = "ledger.json";
 /// The content of a file that counts as missing.
 const NOTHING: &[u8] = b"null";
 pub(crate) const WORKER: &str = "worker.json";
+/// The files with orders, which hold the values of secrets. No copy of them is kept.
+const WITH_SECRETS: [&str; 2] = [CHARGE, WORKER];
+/// The folders of a state directory for a host's other role: an agent's as a worker, and a worker's terms as the agent.
+pub(crate) const AS_WORKER: &str = "worker";
+pub(crate) const AS_AGENT: &str = "agent";
 /// The pause before the roster is written again after a failure.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
@@ -94,6 +100,9 @@ pub trait StateStorage: fmt::Debug + fmt::Display + Send + Sync {
 
     /// The boot ID and the time since boot, including suspension; `None` if unknown.
     fn boot_clock(&self) -> Option<BootClock>;
+
+    /// Removes the copies of orders that a crash or an earlier release has left.
+    fn remove_stale_copies(&self) {}
 }
 
 /// Storage in local directories.
@@ -225,6 +234,17 @@ impl StateStorage for Folder {
     fn boot_clock(&self) -> Option<BootClock> {
         Some((lease::boot().ok()?, lease::since_boot()))
     }
+
+    fn remove_stale_copies(&self) {
+        let files = WITH_SECRETS.iter().filter_map(|it| self.path(it));
+        for copy in files.flat_map(|it| ["new", "json.damaged"].map(|end| it.with_extension(end))) {
+            if let Err(error) = fs::remove_file(&copy)
+                && copy.exists()
+            {
+                tracing::warn!(path = %copy.display(), %error, "failed to remove a file that may hold secrets");
+            }
+        }
+    }
 }
 
 /// The engine's handle for queueing writes.
@@ -271,6 +291,7 @@ impl Store {
             let tables = load_all(shelf, "tables")?;
             let known = load_all(shelf, "nodes")?;
             claim(shelf, owner)?;
+            shelf.remove_stale_copies();
             let lease = shelf.read(lease::FILE);
             let lease = lease.map_err(|source| at(shelf, lease::FILE, source))?;
             // The lease is not synced, so a power cut may corrupt it; a reboot invalidates it anyway.
@@ -492,7 +513,7 @@ fn encode(value: &impl Serialize) -> Vec<u8> {
     serde_json::to_vec(value).expect("state types have string keys and no failing serializer")
 }
 
-/// A damaged file is set aside, and counts as missing.
+/// A damaged file counts as missing.
 pub(crate) fn load<T: DeserializeOwned>(
     shelf: &dyn StateStorage,
     name: &str,
@@ -502,9 +523,15 @@ pub(crate) fn load<T: DeserializeOwned>(
     };
     serde_json::from_slice(&bytes).or_else(|error| {
         let (path, aside) = (path(shelf, name), format!("{name}.damaged"));
-        tracing::warn!(path = %path.display(), %error, aside, "a state file is damaged: it is set aside and rebuilt");
-        // The copy is for people, and a full disk must not stop the start.
-        let _ = shelf.replace(&aside, &bytes);
+        if WITH_SECRETS.contains(&name) {
+            // The parser's message could quote a secret.
+            let (line, column) = (error.line(), error.column());
+            tracing::warn!(path = %path.display(), line, column, "a state file is damaged: it is rebuilt");
+        } else {
+            tracing::warn!(path = %path.display(), %error, aside, "a state file is damaged: it is set aside and rebuilt");
+            // The copy is for people, and a full disk must not stop the start.
+            let _ = shelf.replace(&aside, &bytes);
+        }
         let _ = shelf.replace(name, NOTHING);
         Ok(None)
     })
@@ -524,9 +551,36 @@ pub(crate) fn save(
 
 /// Makes the agent start without its orders and records, as one that waits until it knows what runs.
 pub(crate) fn forget_orders(shelf: &dyn StateStorage) -> Result<(), StoreError> {
+    shelf.remove_stale_copies();
     [CHARGE, LEDGER, ROSTER]
         .iter()
         .try_for_each(|name| save(shelf, name, &()))
+}
+
+/// Drops the orders in a state directory that no process uses, in all its roles. Hosts keep their IDs.
+///
+/// # Errors
+/// If a file cannot be read or written.
+pub fn forget_secrets(state: &Path) -> Result<(), StoreError> {
+    let folder = Folder {
+        state: Some(state.to_owned()),
+        run: state.to_owned(),
+    };
+    folder.remove_stale_copies();
+    if load::<LeadSession>(&folder, CHARGE)?.is_some() {
+        forget_orders(&folder)?;
+    }
+    if let Some(mut worker) = load::<WorkerState>(&folder, WORKER)?
+        && !std::mem::take(&mut worker.orders.instances).is_empty()
+    {
+        save(&folder, WORKER, &worker)?;
+    }
+    let terms = fs::read_dir(state.join(AS_AGENT)).into_iter().flatten();
+    let roles = terms.flatten().map(|it| it.path());
+    let mut roles = roles
+        .chain([state.join(AS_WORKER)])
+        .filter(|it| it.is_dir());
+    roles.try_for_each(|it| forget_secrets(&it))
 }
 
 /// True if the stored lease has not ended.
@@ -541,7 +595,8 @@ pub(crate) fn holds_lease(shelf: &dyn StateStorage) -> bool {
 /// The stored orders. Those that the agent has given up are stops.
 pub(crate) fn standing_orders(shelf: &dyn StateStorage) -> Result<Option<Assignments>, StoreError> {
     let charge: LeadSession = load(shelf, CHARGE)?.unwrap_or_default();
-    let ledger: Ledger = load(shelf, LEDGER)?.unwrap_or_default();
+    let mut ledger: Ledger = load(shelf, LEDGER)?.unwrap_or_default();
+    ledger.verdicts.extend(charge.verdicts);
     let stand = |order: Assignment| match ledger.verdicts.contains_key(&order.id) {
         true => Assignment {
             want: Want::Stop,

@@ -28,11 +28,10 @@ use crate::{
     config::{AgentOverrides, Config, WorkerConfig},
     connector::TlsLeadConnector,
     metrics,
-    store::{self, Folder, StoreError},
+    store::{self, AS_WORKER, Folder, StoreError},
     worker::{self, AgentRecord, Locator, WorkerError, step_down, successor},
 };
 
-const WORKER_STATE: &str = "worker";
 /// Interval between looks at the lease.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -77,7 +76,7 @@ impl<'a> FirstHost<'a> {
         let driver = Arc::new(driver);
         let (own, as_worker) = (
             self.folder(self.state.to_owned()),
-            self.folder(self.state.join(WORKER_STATE)),
+            self.folder(self.state.join(AS_WORKER)),
         );
         while !shutdown.is_cancelled() {
             let config = Config::load(&self.args.config)?;
@@ -93,7 +92,7 @@ impl<'a> FirstHost<'a> {
                     agent = location.node,
                     "another host has taken over as the cluster's agent: this one goes on as a worker, and its facts and policy apply only when it is the agent again"
                 );
-                let dir = self.state.join(WORKER_STATE);
+                let dir = self.state.join(AS_WORKER);
                 fs::create_dir_all(&dir).map_err(|source| StoreError::Io { path: dir, source })?;
                 let statuses = driver.statuses().borrow().clone();
                 step_down(
@@ -123,6 +122,8 @@ impl<'a> FirstHost<'a> {
         driver: Arc<LocalDriver>,
         shutdown: &CancellationToken,
     ) -> Result<Option<AgentLocation>, CommandError> {
+        // The orders that it had as a worker are out of date.
+        store::forget_secrets(&self.state.join(AS_WORKER))?;
         // It is there only if this host has been a worker since it booted.
         let _ = fs::remove_file(agent_file(&self.local.nodes[0].cni_socket));
         let standby = self.standby(&config);
@@ -183,7 +184,7 @@ impl<'a> FirstHost<'a> {
             config: worker,
             credentials: (self.node.clone(), credentials),
             leads: self.leads.clone(),
-            state: self.state.join(WORKER_STATE),
+            state: self.state.join(AS_WORKER),
         };
         let scrapes = async {
             if let Some(address) = self.args.metrics {

@@ -128,6 +128,10 @@ impl StateStorage for ConfigMapStorage {
     fn boot_clock(&self) -> Option<BootClock> {
         self.files.boot_clock()
     }
+
+    fn remove_stale_copies(&self) {
+        self.files.remove_stale_copies();
+    }
 }
 
 #[cfg(test)]

@@ -21,6 +21,7 @@ use weft_agent_driver::{Driver, State, Status, Statuses};
 use crate::{
     cluster::show,
     reconcile::{CUT_OFF_GRACE, RESTORE_DELAY},
+    secrets,
     store::WorkerState,
 };
 
@@ -166,8 +167,13 @@ impl Reconciler {
         self.stops.retain(|id, _| is_live(id));
         let has_stale = self.stop_unwanted(driver, &statuses);
         let mut report = Vec::new();
-        let orders = std::mem::take(&mut self.state.orders.instances);
-        for order in &orders {
+        let mut orders = std::mem::take(&mut self.state.orders.instances);
+        for order in &mut orders {
+            if let Want::Run(run) = &mut order.want
+                && self.state.ended.contains(&order.attempt)
+            {
+                secrets::strip(run);
+            }
             let status = match &order.want {
                 Want::Run(run) if !self.state.ended.contains(&order.attempt) => {
                     self.run(driver, (order, run), has_stale, now)

@@ -38,9 +38,9 @@ use crate::{
     config::{Config, DriverConfig, WorkerConfig},
     node_allocator::NodeStrategy,
     policy::Policy,
+    store::AS_AGENT,
 };
 
-const FOLDER: &str = "agent";
 /// Interval at which the node's trusted CAs are copied.
 const TRUST_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -99,7 +99,7 @@ impl Successor {
             as_agent,
         } = self.worker.clone();
         local.nodes.clear();
-        local.run_dir.push(FOLDER);
+        local.run_dir.push(AS_AGENT);
         Ok(Config {
             cluster: self.cluster.clone(),
             facts: as_agent.facts.unwrap_or_else(|| settings.facts.clone()),
@@ -118,7 +118,7 @@ impl Successor {
         shutdown: CancellationToken,
     ) -> Result<(), AnyError> {
         let config = self.config(&appointment.settings)?;
-        let state = self.state.join(FOLDER).join(format!("{term:x}"));
+        let state = self.state.join(AS_AGENT).join(format!("{term:x}"));
         let (dir, trusted) = (
             state.join("credentials"),
             self.node_credentials.join("ca.crt"),
@@ -183,7 +183,7 @@ impl StandbyAgent for Successor {
     fn forget(&self) {
         for dir in [&self.state, &self.worker.local.run_dir] {
             // Mostly there is none.
-            let _ = fs::remove_dir_all(dir.join(FOLDER));
+            let _ = fs::remove_dir_all(dir.join(AS_AGENT));
         }
     }
 }

@@ -12,6 +12,7 @@ mod node_messages;
 mod offline;
 mod paths;
 mod renewal;
+mod secrets;
 mod usage;
 mod volumes;
 mod workers;

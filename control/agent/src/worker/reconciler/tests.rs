@@ -129,3 +129,20 @@ fn a_completed_job_whose_record_is_lost_does_not_run_again() {
     assert_eq!(states(&mut worker, &driver, now), [State::Gone]);
     assert_eq!(driver.state(&id("s", 1)), None);
 }
+
+#[test]
+fn a_fenced_writers_secrets_leave_the_state_without_the_agent() {
+    let now = Instant::now();
+    let mut writer = order(1, Writers::One, Restart::Always);
+    if let Want::Run(run) = &mut writer.want {
+        let value = control_model::secret::Value::new(b"hush");
+        run.secrets.insert("marker".parse().unwrap(), value);
+    }
+    let (mut worker, driver) = ordered(&[writer], now);
+    worker.granted(now + SECOND, now);
+    for (at, is_stored) in [(now, true), (now + SECOND, false)] {
+        worker.step(&driver, at);
+        let stored = serde_json::to_string(worker.state()).unwrap();
+        assert_eq!(stored.contains("marker"), is_stored, "{stored}");
+    }
+}
