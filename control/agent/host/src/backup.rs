@@ -11,6 +11,7 @@ pub(crate) mod host_network;
 mod repository;
 pub(crate) mod restic;
 pub(crate) mod restore;
+mod sandbox;
 #[cfg(test)]
 mod tests;
 mod writer;
@@ -195,7 +196,7 @@ impl<'a> Backup<'a> {
     pub(crate) fn secret(self) -> io::Result<&'a Value> {
         self.order.secret.as_ref().ok_or_else(|| {
             let name = &self.order.policy.secret;
-            io::Error::other(format!("secret {name} is not set: see weft secret set"))
+            io::Error::other(format!("secret {name} is not set, or an admin has ruled this cluster out: see weft secret list and weft diagnose"))
         })
     }
 

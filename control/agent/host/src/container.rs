@@ -9,6 +9,7 @@
 //! killed. The launcher's mount namespace ends with the runtime, so nothing has to be unmounted. The runtime resolves
 //! mount points inside the container's root; the launcher opens no path of the image.
 
+mod apparmor;
 mod cdi;
 pub(crate) mod copy;
 pub(crate) mod devices;
@@ -66,6 +67,9 @@ pub(crate) struct Container {
     pub(crate) devices: ContainerEdits,
     #[serde(default)]
     pub(crate) options: ContainerOptions,
+    /// An AppArmor profile that the kernel has.
+    #[serde(default)]
+    pub(crate) apparmor_profile: Option<String>,
 }
 
 /// The container's first process.

@@ -173,6 +173,7 @@ impl LocalDriver {
             backups: Default::default(),
             has_frozen_probes: false,
             is_listening: false,
+            limit_failure: None,
             signalled,
         };
         self.shared.publish(&id, status);

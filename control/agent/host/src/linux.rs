@@ -1,5 +1,6 @@
 //! The kernel's processes, namespaces, cgroups and files.
 
+pub(crate) mod capabilities;
 pub(crate) mod cgroup;
 pub(crate) mod durable;
 pub(crate) mod listening;

@@ -127,7 +127,7 @@ fn parse_version(text: &str) -> Option<(Kind, String)> {
 }
 
 /// Waits for a child. Kills it on timeout, or once `may_run` returns false.
-fn wait(
+pub(crate) fn wait(
     child: &mut Child,
     timeout: Duration,
     mut may_run: impl FnMut() -> bool,

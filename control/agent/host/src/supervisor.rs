@@ -77,6 +77,8 @@ pub(crate) struct Supervisor {
     pub(crate) has_frozen_probes: bool,
     /// True once a process without probes has listened on one of its ports.
     pub(crate) is_listening: bool,
+    /// The reason why it runs without the limit on processes that it got after its start.
+    pub(crate) limit_failure: Option<String>,
 }
 
 impl Supervisor {
@@ -218,10 +220,12 @@ impl Supervisor {
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
             .take();
-        // A completed job has no folder left to write to.
-        let Some(run) =
-            pending_run.filter(|_| !matches!(self.lifecycle.state(), State::Completed(_)))
-        else {
+        // Its folder is gone, and a new record would keep its secrets there.
+        let has_ended = matches!(
+            self.lifecycle.state(),
+            State::Completed(_) | State::Gone | State::Refused
+        );
+        let Some(run) = pending_run.filter(|_| !has_ended) else {
             return;
         };
         self.apply_image_order(&run);
@@ -234,6 +238,7 @@ impl Supervisor {
         (ours.transfer, ours.mover, ours.backup) = (run.transfer, run.mover, run.backup);
         ours.keeps_image_volumes |= run.keeps_image_volumes;
         (ours.copies, ours.must_listen) = (run.copies, run.must_listen);
+        ours.max_processes = run.max_processes;
         if *ours == before {
             return;
         }
@@ -253,6 +258,9 @@ impl Supervisor {
             // Its status goes on to warn of the loss.
             self.record.run.keeps_image_volumes = false;
         }
+        if self.record.run.max_processes != before.max_processes && self.lifecycle.has_process() {
+            self.limit_failure = self.limit_processes().err();
+        }
         self.save_record();
         // Without a process, the next start writes the file.
         if self.lifecycle.has_process()
@@ -260,6 +268,15 @@ impl Supervisor {
         {
             tracing::error!(pod = self.pod.name(), %error, "failed to update an instance's hosts file");
         }
+    }
+
+    fn limit_processes(&self) -> Result<(), String> {
+        let (name, limit) = (self.pod.name(), self.record.run.max_processes);
+        let limited = self.shared.cgroups.limit_processes(name, limit);
+        limited.map_err(|error| {
+            tracing::warn!(pod = name, %error, "failed to limit an instance's processes");
+            format!("failed to set its namespace's limit on processes: {error}")
+        })
     }
 
     fn publish(&mut self) {
@@ -295,7 +312,8 @@ impl Supervisor {
             image.and_then(|it| image_volumes::warning(&it.config.volumes, &self.record.run));
         let warnings = of_image
             .into_iter()
-            .chain(self.shared.volumes.warning(&self.record.id));
+            .chain(self.shared.volumes.warning(&self.record.id))
+            .chain(self.limit_failure.clone());
         for warning in warnings.filter(|_| is_serving) {
             status.reason = match status.reason.as_str() {
                 "" => warning,
@@ -360,6 +378,10 @@ impl Supervisor {
     }
 
     fn start(&mut self) -> Event {
+        if let Err(reason) = self.limit_processes() {
+            return Event::StartRefused(reason);
+        }
+        self.limit_failure = None;
         if let Some(event) = self.prepare_container() {
             return event;
         }

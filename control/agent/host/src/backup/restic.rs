@@ -1,13 +1,15 @@
 //! Runs the restic program, in the same way for backups and restores.
 
 use std::{
+    collections::BTreeMap,
     env,
     ffi::OsStr,
-    fs::{self, File},
+    fs::{self, DirBuilder, File},
     io,
     num::NonZero,
+    os::unix::fs::DirBuilderExt,
     path::{Path, PathBuf},
-    process::{Command, Stdio},
+    process::{Child, Command, Stdio},
     sync::atomic::{AtomicBool, Ordering::Relaxed},
     thread::{available_parallelism, sleep},
     time::{Duration, Instant},
@@ -16,7 +18,17 @@ use std::{
 use control_model::secret::Value;
 use weft_volume::Space;
 
-/// restic runs as root, and other variables would let a secret name a command for it.
+use super::sandbox::Sandbox;
+use crate::{
+    error::with_path,
+    linux::{
+        capabilities::{ACCESS_FILES, CapabilitySet, OWN_FILES},
+        netns::on_thread,
+    },
+    oci::{DEFAULT_PATH, is_executable},
+};
+
+/// Other variables would let a secret name a command for restic.
 const SECRET_VARIABLES: [&str; 5] = [
     "RESTIC_PASSWORD",
     "AWS_ACCESS_KEY_ID",
@@ -48,8 +60,8 @@ pub(crate) fn host_variables() -> impl Iterator<Item = (String, String)> {
 }
 
 /// Reads a secret as an environment file. No error quotes it.
-fn secret_variables(secret: &Value) -> io::Result<Vec<(String, String)>> {
-    let (text, mut variables) = (String::from_utf8_lossy(secret.reveal()), Vec::new());
+fn secret_variables(secret: &Value) -> io::Result<BTreeMap<String, String>> {
+    let (text, mut variables) = (String::from_utf8_lossy(secret.reveal()), BTreeMap::new());
     let lines = text
         .trim_start_matches('\u{feff}')
         .lines()
@@ -69,17 +81,14 @@ fn secret_variables(secret: &Value) -> io::Result<Vec<(String, String)>> {
         let unquoted = ['"', '\'']
             .into_iter()
             .find_map(|quote| value.strip_prefix(quote)?.strip_suffix(quote));
-        variables.push((name.to_owned(), unquoted.unwrap_or(value).to_owned()));
+        let value = unquoted.unwrap_or(value).to_owned();
+        if variables.insert(name.to_owned(), value).is_some() {
+            return Err(io::Error::other(format!(
+                "backup.secret: line {number} sets {name} a second time: keep one of the lines"
+            )));
+        }
     }
-    match variables
-        .iter()
-        .any(|it| it.0 == SECRET_VARIABLES[0] && !it.1.is_empty())
-    {
-        true => Ok(variables),
-        false => Err(io::Error::other(
-            "backup.secret: add the line RESTIC_PASSWORD=...",
-        )),
-    }
+    Ok(variables)
 }
 
 /// The program, set up for one repository.
@@ -87,7 +96,7 @@ fn secret_variables(secret: &Value) -> io::Result<Vec<(String, String)>> {
 pub(crate) struct Restic<'a> {
     pub(super) program: &'a OsStr,
     pub(super) repository: &'a str,
-    variables: Vec<(String, String)>,
+    variables: BTreeMap<String, String>,
     /// Holds the volumes.
     pub(super) dir: &'a Path,
     /// Holds its cache and output.
@@ -95,6 +104,11 @@ pub(crate) struct Restic<'a> {
     is_cancelled: &'a AtomicBool,
     /// It is stopped before it fills this.
     pub(super) space: Option<&'a Space>,
+    /// The directory that a restore fills. It changes nothing else in `dir`.
+    pub(super) target: Option<&'a Path>,
+    /// For tests that run without root.
+    #[cfg(test)]
+    pub(super) is_unconfined: bool,
     #[cfg(feature = "testing")]
     pub(crate) fake: Option<&'a dyn FakeRestic>,
 }
@@ -127,10 +141,12 @@ impl<'a> Restic<'a> {
         }
         let variables = secret_variables(secret)?;
         // Without keys, restic would use the host's own role.
-        if let Some(name) = SECRET_VARIABLES[1..3].iter().find(|name| {
-            repository.starts_with("s3:")
-                && variables.iter().all(|it| it.0 != **name || it.1.is_empty())
-        }) {
+        let required = match repository.starts_with("s3:") {
+            true => &SECRET_VARIABLES[..3],
+            false => &SECRET_VARIABLES[..1],
+        };
+        let is_missing = |name: &&&str| variables.get(**name).is_none_or(String::is_empty);
+        if let Some(name) = required.iter().find(is_missing) {
             return Err(io::Error::other(format!(
                 "backup.secret: add the line {name}=..."
             )));
@@ -144,6 +160,9 @@ impl<'a> Restic<'a> {
             scratch: scratch.to_owned(),
             is_cancelled,
             space: None,
+            target: None,
+            #[cfg(test)]
+            is_unconfined: false,
             #[cfg(feature = "testing")]
             fake: None,
         })
@@ -196,6 +215,78 @@ impl<'a> Restic<'a> {
         }
     }
 
+    fn find_program(&self) -> io::Result<PathBuf> {
+        let path = env::var_os("PATH").unwrap_or_else(|| DEFAULT_PATH.into());
+        let mut files = env::split_paths(&path).map(|it| it.join(self.program));
+        let file = files.find(|it| is_executable(it)).ok_or_else(|| {
+            io::Error::other("failed to start restic: it is not in PATH: install it on this host")
+        })?;
+        file.canonicalize()
+    }
+
+    /// The command, and the sandbox with only the folders and capabilities that it needs.
+    fn prepare(&self, args: &[&str]) -> io::Result<(Command, Sandbox)> {
+        let make = |path: &Path| {
+            let made = DirBuilder::new().recursive(true).mode(0o700).create(path);
+            made.and_then(|()| path.canonicalize())
+                .map_err(with_path("make", path))
+        };
+        let scratch = |name| make(&self.scratch.join(name));
+        let (program, dir) = (self.find_program()?, self.dir.canonicalize()?);
+        let (cache, temporary) = (scratch("cache")?, scratch("tmp")?);
+        let mut command = Command::new(&program);
+        command
+            .args(args)
+            .current_dir(&dir)
+            .env_clear()
+            .envs(host_variables())
+            .envs(&self.variables)
+            .env("RESTIC_REPOSITORY", self.repository)
+            .env("RESTIC_CACHE_DIR", &cache)
+            .env("TMPDIR", &temporary)
+            .stdin(Stdio::null());
+        let mut sandbox = Sandbox {
+            root: scratch("root")?,
+            readable: vec![program, dir],
+            writable: vec![cache, temporary],
+            capabilities: ACCESS_FILES,
+        };
+        if let Some(file) = env::var_os("SSL_CERT_FILE").and_then(|it| fs::canonicalize(it).ok()) {
+            command.env("SSL_CERT_FILE", &file);
+            sandbox.readable.push(file);
+        }
+        let folder = Path::new(self.repository);
+        if folder.is_absolute() && (args[0] == "init" || folder.exists()) {
+            let folder = make(folder)?;
+            command.env("RESTIC_REPOSITORY", &folder);
+            match args.contains(&"--no-lock") {
+                true => sandbox.readable.push(folder),
+                false => sandbox.writable.push(folder),
+            }
+        }
+        if let Some(target) = self.target {
+            sandbox.writable.push(target.canonicalize()?);
+            // A file's capabilities are one of its extended attributes.
+            sandbox.capabilities = OWN_FILES | CapabilitySet::SETFCAP;
+        }
+        if args[0] == "unlock" {
+            // It takes the lock of a process that it cannot signal for stale.
+            sandbox.capabilities |= CapabilitySet::KILL;
+        }
+        Ok((command, sandbox))
+    }
+
+    fn spawn(&self, args: &[&str], output: File, errors: File) -> io::Result<Child> {
+        let (mut command, sandbox) = self.prepare(args)?;
+        command.stdout(output).stderr(errors);
+        #[cfg(test)]
+        if self.is_unconfined {
+            return command.spawn();
+        }
+        on_thread(|| sandbox.enter().and_then(|()| command.spawn()))
+            .map_err(|error| io::Error::other(format!("failed to start restic: {error}")))
+    }
+
     /// Returns its standard output. Another process's lock gives [`io::ErrorKind::WouldBlock`].
     pub(super) fn run(&self, args: &[&str], timeout: Duration) -> io::Result<String> {
         self.check_cancelled()?;
@@ -213,24 +304,7 @@ impl<'a> Restic<'a> {
             let _ = fs::remove_file(path);
             File::create(path)
         };
-        let child = Command::new(self.program)
-            .args(args)
-            .current_dir(self.dir)
-            .env_clear()
-            .envs(host_variables())
-            .envs(self.variables.clone())
-            .env("RESTIC_REPOSITORY", self.repository)
-            .env("RESTIC_CACHE_DIR", self.scratch.join("cache"))
-            .env("TMPDIR", &self.scratch)
-            .stdin(Stdio::null())
-            .stdout(fresh(&output)?)
-            .stderr(fresh(&errors)?)
-            .spawn();
-        let mut child = child.map_err(|error| {
-            io::Error::other(format!(
-                "failed to start restic: {error}: install it on this host"
-            ))
-        })?;
+        let mut child = self.spawn(args, fresh(&output)?, fresh(&errors)?)?;
         while child.try_wait()?.is_none() {
             if let Some(Err(error)) = self.space.map(Space::check_reserve) {
                 child.kill().and_then(|()| child.wait())?;
@@ -276,15 +350,36 @@ mod tests {
     fn a_secret_is_read_as_people_save_it_and_names_no_command() {
         let read = |text: &str| secret_variables(&Value::new(text.as_bytes()));
         assert_eq!(
-            read("\u{feff}# note\r\nexport RESTIC_PASSWORD='a=b'\r\n").unwrap()[0].1,
+            read("\u{feff}# note\r\nexport RESTIC_PASSWORD='a=b'\r\n").unwrap()["RESTIC_PASSWORD"],
             "a=b"
         );
         for text in [
             "hunter2",
-            "",
             "RESTIC_PASSWORD=a\nRESTIC_PASSWORD_COMMAND=hunter2",
         ] {
             assert!(!read(text).unwrap_err().to_string().contains("hunter2"));
+        }
+    }
+
+    #[test]
+    fn a_key_is_refused_if_it_is_missing_empty_or_given_twice() {
+        let (dir, never) = (tempfile::tempdir().unwrap(), AtomicBool::new(false));
+        let keys = "RESTIC_PASSWORD=a\nAWS_ACCESS_KEY_ID=hunter2\nAWS_SECRET_ACCESS_KEY=";
+        for (text, words) in [
+            (String::new(), "add the line RESTIC_PASSWORD="),
+            (keys.to_owned(), "add the line AWS_SECRET_ACCESS_KEY="),
+            (
+                format!("{keys}hunter2\nexport AWS_ACCESS_KEY_ID ="),
+                "line 4 sets AWS_ACCESS_KEY_ID a second time",
+            ),
+        ] {
+            let (secret, dirs) = (Value::new(text.as_bytes()), (dir.path(), dir.path()));
+            let made = Restic::new("s3:https://s3.invalid/b", &secret, dirs, &never);
+            let error = made.err().expect(words).to_string();
+            assert!(
+                error.contains(words) && !error.contains("hunter2"),
+                "{error}"
+            );
         }
     }
 

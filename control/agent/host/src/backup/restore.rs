@@ -249,7 +249,7 @@ fn fetch(restic: &Restic<'_>, part: &Part<'_>) -> io::Result<String> {
     let unchecked = restic.dir.join(UNCHECKED);
     fs::create_dir(&unchecked)?;
     let mut guarded = restic.clone();
-    guarded.space = Some(&space);
+    (guarded.space, guarded.target) = (Some(&space), Some(unchecked.as_path()));
     guarded.run(&args, DATA_TIMEOUT)?;
     keep_only(&unchecked, &sources)?;
     let mut warnings = String::new();

@@ -1,6 +1,10 @@
 //! Backups and restores against a restic whose answers the tests write.
 
-use std::{ffi::OsStr, path::PathBuf};
+use std::{
+    ffi::OsStr,
+    os::unix::fs::{MetadataExt, PermissionsExt, chown},
+    path::PathBuf,
+};
 
 use control_model::{goal::Backup, mover::RestoreContext, secret::Value};
 use tempfile::TempDir;
@@ -96,6 +100,7 @@ impl Host {
             env!("CARGO_MANIFEST_DIR"),
             "/src/backup/fake-restic.sh"
         ));
+        restic.is_unconfined = true;
         restic
     }
 
@@ -229,4 +234,63 @@ fn a_restored_copy_has_its_holes_and_a_new_line_and_starts_no_backup() {
             .bytes
             < 1 << 20
     );
+}
+
+#[test]
+#[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
+fn restic_sees_and_changes_only_its_folders() {
+    let host = Host::new();
+    let (marker, target) = (host.dir.path().join("marker"), host.staging.join("target"));
+    fs::write(&marker, "").unwrap();
+    fs::create_dir(&target).unwrap();
+    let mut restic = host.restic();
+    restic.is_unconfined = false;
+    let script = format!(
+        r#"for it in {} /proc/self /sys/kernel /etc/shadow /etc/resolv.conf a.b.c.0; do [ -e $it ] && echo sees $it; done
+        for it in / /usr/lib . target; do [ -w $it ] && echo writes $it; done
+        [ -w "$RESTIC_REPOSITORY" ] && echo writes repository
+        cd "$TMPDIR"; touch own; chown 7 own && echo owns; mknod null c 1 3 && echo makes devices; rm -f own null"#,
+        marker.display()
+    );
+    host.script("look", &script);
+    let look = |restic: &Restic<'_>, args| restic.run(args, RETRY_DELAY).unwrap();
+    let seen = "sees /etc/resolv.conf\nsees a.b.c.0\n";
+    assert_eq!(
+        look(&restic, &["look"]),
+        format!("{seen}writes repository\n")
+    );
+    restic.target = Some(&target);
+    let restoring = look(&restic, &["look", "--no-lock"]);
+    assert_eq!(restoring, format!("{seen}writes target\nowns\n"));
+}
+
+#[test]
+#[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
+fn the_real_restic_keeps_owners_modes_and_capabilities_in_its_sandbox() {
+    /// `cap_net_raw=ep`.
+    const CAPABILITY: [u8; 20] = *b"\x01\0\0\x02\0\x20\0\0\0\0\0\0\0\0\0\0\0\0\0\0";
+    let host = Host::new();
+    let volume = &host.order.volumes[0];
+    fs::remove_dir_all(host.dir.path().join("a")).unwrap();
+    let dir = host.staging.join(volume.path());
+    let file = dir.join("file");
+    fs::write(&file, "data").unwrap();
+    for (path, mode) in [(&file, 0o6710), (&dir, 0o700)] {
+        chown(path, Some(70), Some(71)).unwrap();
+        fs::set_permissions(path, fs::Permissions::from_mode(mode)).unwrap();
+    }
+    let no_flags = rustix::fs::XattrFlags::empty();
+    rustix::fs::setxattr(&file, "security.capability", &CAPABILITY, no_flags).unwrap();
+    let before = weft_volume::survey(&dir).unwrap().digest;
+    let mut restic = host.restic();
+    (restic.program, restic.is_unconfined) = (OsStr::new("restic"), false);
+    let records = [(volume.clone(), BackupRecord::default())];
+    let writer = Writer::open(&restic, &host.order, &records).unwrap();
+    writer.save().unwrap();
+    fs::remove_dir_all(&dir).unwrap();
+    let wanted = ("latest", &RestoreContext::default());
+    restore(&restic, wanted, &host.order.volumes, |_| {}).unwrap();
+    let restored = file.metadata().unwrap();
+    assert_eq!((restored.uid(), restored.mode() & 0o7777), (70, 0o6710));
+    assert_eq!(weft_volume::survey(&dir).unwrap().digest, before);
 }

@@ -1,11 +1,14 @@
 //! `weft cp` for a container, whose image may have no tar.
 //!
 //! A thread takes the container's root for its own, so no path or symbolic link leads to the host's files. It does without
-//! `/proc`, whose links lead to whatever a process has open, also for the runtime while that enters the container.
+//! any mount of procfs, whose links lead to whatever a process has open, also for the runtime while that enters the
+//! container. It keeps only the capabilities for the files' owners and modes.
 
 use std::{
+    ffi::OsString,
     fs::{self, File},
-    io::{self, BufWriter, Write},
+    io::{self, BufWriter, Read, Write},
+    os::unix::ffi::OsStringExt,
     path::PathBuf,
 };
 
@@ -16,6 +19,7 @@ use nix::{
     sched::{CloneFlags, setns, unshare},
     unistd::{chroot, fchdir},
 };
+use rustix::fs::{Mode, OFlags, openat};
 use tokio::{runtime::Handle, sync::mpsc, task::spawn_blocking};
 use weft_agent_driver::CallChannels;
 use weft_image::archive::{self, Links};
@@ -26,7 +30,10 @@ use crate::{
         pod::{Pod, PodRecord},
         sandbox::unshare_privately,
     },
-    linux::netns::on_thread,
+    linux::{
+        capabilities::{self, ACCESS_FILES, OWN_FILES},
+        netns::on_thread,
+    },
 };
 
 pub(crate) enum Copy {
@@ -59,11 +66,16 @@ impl Copy {
         let _ = to.send(Frame::Taken).await;
         let output = Output(to.clone());
         let copy = move || {
+            let thread = File::open("/proc/thread-self")?;
             unshare(CloneFlags::CLONE_FS)?;
             setns(mounts, CloneFlags::CLONE_NEWNS)?;
             fchdir(&root).and_then(|()| chroot("."))?;
             unshare_privately()?;
-            umount2("/proc", MntFlags::MNT_DETACH | MntFlags::UMOUNT_NOFOLLOW)?;
+            unmount_procfs(&thread)?;
+            capabilities::keep_only(match self {
+                Self::In(_) => OWN_FILES,
+                Self::Out(..) => ACCESS_FILES,
+            })?;
             match self {
                 Self::In(dir) => archive::unpack(
                     Input {
@@ -95,6 +107,34 @@ impl Copy {
         let _ = to.send(Frame::Errors(message.into())).await;
         Ok(code)
     }
+}
+
+/// Unmounts `/proc`, and the host's where a `hostPath` shows it. `thread` is the caller's directory in the latter.
+fn unmount_procfs(thread: &File) -> io::Result<()> {
+    loop {
+        let mut mounts = Vec::new();
+        let flags = OFlags::RDONLY | OFlags::CLOEXEC;
+        File::from(openat(thread, "mounts", flags, Mode::empty())?).read_to_end(&mut mounts)?;
+        let Some(path) = first_procfs(&mounts) else {
+            return Ok(());
+        };
+        umount2(&path, MntFlags::MNT_DETACH | MntFlags::UMOUNT_NOFOLLOW)?;
+    }
+}
+
+/// Reads the format of fstab(5), in which a backslash begins the octal number of a byte.
+fn first_procfs(mounts: &[u8]) -> Option<PathBuf> {
+    let escaped = mounts.split(|it| *it == b'\n').find_map(|line| {
+        let mut fields = line.split(|it| *it == b' ').skip(1);
+        fields.next().filter(|_| fields.next() == Some(b"proc"))
+    })?;
+    let mut parts = escaped.split(|it| *it == b'\\');
+    let mut path = parts.next().unwrap_or_default().to_vec();
+    for (digits, rest) in parts.filter_map(|it| it.split_at_checked(3)) {
+        path.push(digits.iter().fold(0, |byte, it| byte << 3 | it & 7));
+        path.extend(rest);
+    }
+    Some(OsString::from_vec(path).into())
 }
 
 /// The container's mount namespace and root directory.

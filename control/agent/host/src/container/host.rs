@@ -13,6 +13,7 @@ use weft_agent_driver::Hosts;
 use weft_image::{Settings, Store};
 
 use super::{
+    apparmor::AppArmor,
     cdi::{ContainerEdits, Inventory},
     lab,
     rootfs::check_overlay,
@@ -35,6 +36,7 @@ const CDI_DIRS: [&str; 2] = ["/etc/cdi", "/var/run/cdi"];
 pub(crate) struct ContainerHost {
     pub(crate) store: Store,
     pub(crate) settings: Settings,
+    pub(crate) apparmor: AppArmor,
     pub(super) wishes: Wishes,
     data: PathBuf,
     configured_runtime: Option<PathBuf>,
@@ -61,6 +63,7 @@ impl ContainerHost {
         let host = Arc::new(Self {
             store: lab::open_store(data).map_err(io::Error::other)?,
             settings: config.images.clone(),
+            apparmor: AppArmor::new(Path::new("/")),
             wishes: Wishes::default(),
             data: data.to_owned(),
             configured_runtime: config.runtime.clone(),

@@ -160,7 +160,7 @@ fn process(
             let kind = format!("RLIMIT_{}", name.to_uppercase());
             json!({"type": kind, "soft": soft.cast_unsigned(), "hard": hard.cast_unsigned()})
         });
-    json!({
+    let mut process = json!({
         "rlimits": limits.collect::<Value>(),
         "noNewPrivileges": container.options.no_new_privileges,
         "args": program.command,
@@ -169,7 +169,11 @@ fn process(
         "user": {"uid": uid, "gid": gid, "additionalGids": groups},
         // A user other than root loses them at exec, and regains them only by a setuid program or file capabilities.
         "capabilities": {"bounding": capabilities, "effective": capabilities, "permitted": capabilities},
-    })
+    });
+    if let Some(profile) = &container.apparmor_profile {
+        process["apparmorProfile"] = json!(profile);
+    }
+    process
 }
 
 fn file_system((destination, kind, options): (&str, &str, &str)) -> Value {
@@ -179,4 +183,39 @@ fn file_system((destination, kind, options): (&str, &str, &str)) -> Value {
 
 fn bind(from: &Path, to: &Path, access: &str) -> Value {
     json!({"destination": to, "type": "bind", "source": from, "options": ["rbind", "rprivate", access]})
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::*;
+    use crate::container::exec::ExecDir;
+
+    #[test]
+    fn the_first_process_and_each_command_have_the_apparmor_profile() {
+        let dir = tempfile::tempdir().unwrap();
+        let runtime = json!({"path": "runc", "kind": "Runc", "version": "1"});
+        let image = json!({
+            "resolved": {"digest": "", "architectures": []}, "layer_dir": "/", "layers": [],
+            "config": {},
+        });
+        let container: Container = serde_json::from_value(json!({
+            "bundle": {"runtime": runtime, "dir": dir.path()}, "image": image, "layer": "/", "image_volumes": [],
+            "is_read_only": false, "devices": {}, "apparmor_profile": "weft-default",
+        }))
+        .unwrap();
+        let program = Program {
+            command: &[],
+            env: &BTreeMap::new(),
+            working_dir: None,
+        };
+        let config = json!({"process": process(&container, &program, None, &[])});
+        assert_eq!(config["process"]["apparmorProfile"], "weft-default");
+        fs::write(container.bundle.config(), config.to_string()).unwrap();
+        let (_dir, exec) = ExecDir::create(container.bundle, &[], None).unwrap();
+        let exec: PathBuf = serde_json::from_value(json!(exec)["dir"].take()).unwrap();
+        let command = fs::read_to_string(exec.join("process.json")).unwrap();
+        assert!(command.contains(r#""apparmorProfile":"weft-default""#));
+    }
 }

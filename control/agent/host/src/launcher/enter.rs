@@ -51,8 +51,8 @@ use crate::{
     storage::account::Account,
 };
 
-/// Room for standard input and one file per cgroup hierarchy, of which v1 has three.
-const DESCRIPTORS: usize = cmsg_space!(ScmRights(4));
+/// Room for standard input and one file per cgroup hierarchy, of which v1 has four.
+const DESCRIPTORS: usize = cmsg_space!(ScmRights(5));
 
 /// The order for `weft enter`.
 #[derive(Debug, Serialize, Deserialize)]

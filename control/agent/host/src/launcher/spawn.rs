@@ -30,6 +30,7 @@ use crate::{
         sandbox::Sandbox,
     },
     linux::{
+        cgroup::Group,
         netns::on_thread,
         process::{Process, stat},
     },
@@ -66,6 +67,11 @@ pub(crate) fn start(
         Some(container) => container_launch(shared, pod, record, container, (private, folders))?,
         None => host_launch(shared, pod, record, private)?,
     };
+    let groups = &launch.sandbox.groups;
+    if record.run.max_processes.is_some() && !groups.iter().any(Group::counts_processes) {
+        let reason = "its namespace limits its processes, and its cgroup cannot be set up: check its requests and limits";
+        return Err(SpawnError::Permanent(reason.to_owned()));
+    }
     let lease = (record.run.writers == Writers::One).then(|| shared.lease.clone());
     let job = (!runtime.restart_policy().is_always()).then(|| shared.job(pod));
     let is_fenced = lease.is_some()
@@ -276,6 +282,7 @@ fn container_launch(
             is_read_only: runtime.read_only_root,
             devices,
             options: runtime.options().clone(),
+            apparmor_profile: shared.containers.apparmor.profile_for(runtime.options()),
         }),
     })
 }

@@ -1,4 +1,4 @@
-//! Control groups: an instance's CPU share, memory limit and usage, if the host permits them.
+//! Control groups: an instance's CPU share, limits on memory and processes, and usage, if the host permits them.
 //!
 //! ```text
 //!  system.slice/weft-HASH.scope/INSTANCE   cgroup v2 under systemd, which delegates the scope
@@ -11,6 +11,7 @@
 //! instance joins its groups before its program starts and sees no others, because programs size themselves by them.
 
 mod freezer;
+mod pids;
 mod scope;
 mod settings;
 #[cfg(test)]
@@ -77,6 +78,7 @@ enum Kind {
     V1Cpu,
     V1Memory,
     V1Usage,
+    V1Pids,
 }
 
 impl Cgroups {
@@ -102,7 +104,7 @@ impl Cgroups {
 
     /// Makes an instance's groups; where that does not work, it runs without.
     pub(crate) fn make(&self, name: &str, requests: Requests, limits: Limits) -> Vec<Group> {
-        let groups = self.hierarchies.iter().filter_map(|hierarchy| {
+        let groups = self.hierarchies_of(name).filter_map(|hierarchy| {
             let made = self.make_group(hierarchy, name).and_then(|dir| {
                 self.configure(&dir, settings(hierarchy.kind, requests, limits))?;
                 self.weigh_parent(hierarchy);
@@ -133,7 +135,7 @@ impl Cgroups {
 
     /// Opens an instance's `cgroup.procs` files. A process joins a group by writing `0` to one.
     pub(crate) fn open(&self, name: &str) -> Vec<fs::File> {
-        let files = self.hierarchies.iter().filter_map(|hierarchy| {
+        let files = self.hierarchies_of(name).filter_map(|hierarchy| {
             let procs = self.dir(hierarchy, name).join("cgroup.procs");
             let file = fs::File::options().write(true).open(procs);
             file.inspect_err(|error| {
@@ -150,7 +152,7 @@ impl Cgroups {
             let file = match hierarchy.kind {
                 Kind::V2 => "memory.events",
                 Kind::V1Memory => "memory.oom_control",
-                Kind::V1Cpu | Kind::V1Usage => return None,
+                Kind::V1Cpu | Kind::V1Usage | Kind::V1Pids => return None,
             };
             let events = fs::read_to_string(self.dir(hierarchy, name).join(file)).ok()?;
             let count = events
@@ -178,7 +180,7 @@ impl Cgroups {
             let (file, key) = match hierarchy.kind {
                 Kind::V2 => ("memory.current", "inactive_file "),
                 Kind::V1Memory => ("memory.usage_in_bytes", "total_inactive_file "),
-                Kind::V1Cpu | Kind::V1Usage => return None,
+                Kind::V1Cpu | Kind::V1Usage | Kind::V1Pids => return None,
             };
             let dir = self.dir(hierarchy, name);
             let read = |file| fs::read_to_string(dir.join(file)).ok();
@@ -221,7 +223,7 @@ impl Cgroups {
         let (file, one_cpu, most) = match hierarchy.kind {
             Kind::V2 => ("cpu.weight", 100, 10_000),
             Kind::V1Cpu => ("cpu.shares", 1024, 262_144),
-            Kind::V1Memory | Kind::V1Usage => return,
+            Kind::V1Memory | Kind::V1Usage | Kind::V1Pids => return,
         };
         let parent = self.unmanaged_parent(hierarchy);
         let children = fs::read_dir(&parent).into_iter().flatten().flatten();
@@ -291,6 +293,12 @@ impl Cgroups {
         Ok(())
     }
 
+    /// Under v1, only an instance with a limit on its processes has a group that counts them.
+    fn hierarchies_of(&self, name: &str) -> impl Iterator<Item = &Hierarchy> {
+        let all = self.hierarchies.iter();
+        all.filter(move |it| it.kind != Kind::V1Pids || self.dir(it, name).exists())
+    }
+
     fn unmanaged_parent(&self, hierarchy: &Hierarchy) -> PathBuf {
         hierarchy.root.join(format!("{}-instances", self.prefix))
     }
@@ -334,6 +342,10 @@ impl Group {
         (&self.root, &self.dir)
     }
 
+    pub(crate) fn counts_processes(&self) -> bool {
+        self.kind.counts_processes()
+    }
+
     /// Puts the calling process into the group.
     pub(crate) fn join(&self) -> io::Result<()> {
         fs::write(self.dir.join("cgroup.procs"), "0")
@@ -372,6 +384,8 @@ impl Hierarchy {
             (root.join("cpu"), "cpu.shares", Kind::V1Cpu),
             (root.join("memory"), "memory.limit_in_bytes", Kind::V1Memory),
             (root.join("cpuacct"), "cpuacct.usage", Kind::V1Usage),
+            // Its root has no file of the controller.
+            (root.join("pids"), "cgroup.procs", Kind::V1Pids),
         ];
         let usual = Vec::from_iter(usual.into_iter().filter_map(found));
         match found((root.join("unified"), "cgroup.controllers", Kind::V2)) {
@@ -402,7 +416,7 @@ impl Hierarchy {
                 let nanos = read("cpuacct.usage")?;
                 Some(Duration::from_nanos(nanos.trim().parse().ok()?))
             }
-            Kind::V1Cpu | Kind::V1Memory => None,
+            Kind::V1Cpu | Kind::V1Memory | Kind::V1Pids => None,
         }
     }
 }
@@ -416,7 +430,7 @@ fn enable_controllers(dir: &Path) {
         return;
     }
     let control = dir.join("cgroup.subtree_control");
-    for controller in ["cpu", "memory"] {
+    for controller in ["pids", "cpu", "memory"] {
         if lists(&dir.join("cgroup.controllers"), controller) && !lists(&control, controller) {
             let _ = fs::write(&control, format!("+{controller}"));
         }

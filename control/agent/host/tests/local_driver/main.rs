@@ -33,6 +33,7 @@ use weft_testkit::cgroups;
 mod containers;
 mod egress;
 mod exec;
+mod guards;
 mod health;
 mod image;
 mod jobs;

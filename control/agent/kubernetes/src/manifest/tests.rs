@@ -68,6 +68,15 @@ fn a_deployment_reads_as_if_a_person_had_written_it() {
 }
 
 #[test]
+fn a_limit_on_processes_is_left_to_the_kubelet() {
+    for mut run in [run(), with_claim()] {
+        let unlimited = of(&run).unwrap();
+        run.max_processes = Some(64);
+        assert_eq!(of(&run), Ok(unlimited));
+    }
+}
+
+#[test]
 fn spread_pods_avoid_their_siblings_and_not_the_pods_that_they_replace() {
     let [old, new] = [0, 1].map(|restarts| {
         let spread = Some(NodeSpread { restarts });

@@ -62,7 +62,7 @@ impl Scope {
                 .args(["--scope", "--quiet", "--collect", "--no-ask-password"])
                 .args(["--slice", SLICE, "--description=Weft instances", "--unit"])
                 .args(dir.file_name())
-                .args(["--property=Delegate=cpu memory"])
+                .args(["--property=Delegate=cpu memory pids"])
                 .args(["--property=TasksMax=infinity", "cat"]);
             command
         };

@@ -42,7 +42,7 @@ pub(super) fn settings(
             ("memory.limit_in_bytes", memory),
             ("memory.memsw.limit_in_bytes", memory),
         ],
-        Kind::V1Usage => Vec::new(),
+        Kind::V1Usage | Kind::V1Pids => Vec::new(),
     };
     all.into_iter()
         .filter_map(|(file, value)| Some((file, value?.to_string())))

@@ -242,6 +242,25 @@ fn a_scope_is_used_only_under_the_systemd_of_this_pid_namespace() {
 }
 
 #[test]
+fn the_limit_on_processes_needs_its_controller_under_either_version() {
+    for (root, group) in [("cgroup.controllers", ""), ("pids/cgroup.procs", "pids/")] {
+        let limit = |root: &FakeRoot, limit| root.cgroups().limit_processes(INSTANCE, limit);
+        let file = format!("{group}@-instances/%/pids.max");
+        let with = FakeRoot::new(&[(root, "pids"), (&file, "max")]);
+        limit(&with, Some(64)).unwrap();
+        assert_eq!(with.read(&file), "64");
+        assert!(!group.is_empty() || with.read("cgroup.subtree_control") == "+pids");
+        limit(&with, None).unwrap();
+        assert_eq!(with.read(&file), "max");
+        for without in [FakeRoot::new(&[(root, "")]), FakeRoot::new(&[])] {
+            limit(&without, None).unwrap();
+            let error = limit(&without, Some(64)).unwrap_err().to_string();
+            assert!(error.contains("no pids cgroup controller"), "{error}");
+        }
+    }
+}
+
+#[test]
 fn a_host_without_control_groups_is_no_error() {
     let root = FakeRoot::new(&[]);
     let cgroups = root.cgroups();
