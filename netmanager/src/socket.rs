@@ -280,4 +280,15 @@ mod tests {
             [(queue.join(key.file_name()), release)]
         );
     }
+
+    #[tokio::test]
+    async fn only_its_owner_can_open_the_socket() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("cni.sock");
+        let _socket = NodeSocket::bind(&path).await.unwrap();
+        assert_eq!(
+            fs::metadata(&path).unwrap().permissions().mode() & 0o777,
+            0o600
+        );
+    }
 }

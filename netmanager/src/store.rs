@@ -223,4 +223,15 @@ mod tests {
         fs::write(directory.path().join("x.json"), "{").unwrap();
         assert_eq!(store.load::<u32>("x.json").unwrap(), None);
     }
+
+    #[test]
+    fn only_its_owner_reaches_the_files_and_sockets_in_it() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("state");
+        let _store = Store::open(&path).unwrap();
+        assert_eq!(
+            fs::metadata(&path).unwrap().permissions().mode() & 0o777,
+            0o700
+        );
+    }
 }

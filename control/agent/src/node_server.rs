@@ -482,3 +482,27 @@ impl AsyncWrite for Connection {
         Pin::new(&mut self.stream).poll_shutdown(cx)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt;
+    use netmanager_api::codec::JsonCodec;
+    use tonic::{body::Body, codec::Codec};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_node_that_has_used_up_its_messages_is_not_read() {
+        let rates = Arc::new(Rates::new(NonZeroU32::MIN, NonZeroU32::MIN));
+        let (events, _received) = mpsc::channel(8);
+        let is_read = || {
+            let decoder = JsonCodec::<ToNode, FromNode>::default().decoder();
+            let ended = Streaming::new_request(decoder, Body::empty(), None, None);
+            let listening = listen("n1".to_owned(), 1, ended, (rates.clone(), events.clone()));
+            listening.now_or_never().is_some()
+        };
+        assert!(is_read());
+        // The limit runs on the real clock, so a stalled machine may get a second message.
+        assert!((0..3).any(|_| !is_read()));
+    }
+}

@@ -149,4 +149,21 @@ mod tests {
             assert_eq!(passed, want, "{host} {origin:?}");
         }
     }
+
+    #[test]
+    fn the_policy_allows_only_own_resources_and_no_framing() {
+        let response = harden(());
+        let policy = response.headers()["content-security-policy"]
+            .to_str()
+            .unwrap();
+        let directives = Vec::from_iter(policy.split("; "));
+        for needed in ["default-src 'none'", "frame-ancestors 'none'"] {
+            assert!(directives.contains(&needed), "{policy}");
+        }
+        let mut sources = directives.iter().filter_map(|it| it.split_once("-src "));
+        assert!(
+            sources.all(|it| ["'none'", "'self'"].contains(&it.1)),
+            "{policy}"
+        );
+    }
 }

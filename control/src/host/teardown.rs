@@ -30,7 +30,7 @@ pub(crate) struct Teardown {
 }
 
 impl Teardown {
-    /// Stops the instances and closes the published ports. Volumes stay.
+    /// Stops the instances, closes the published ports and deletes the secrets. Volumes stay.
     pub(crate) fn run(self) -> anyhow::Result<()> {
         let local = if self.daemon == "worker" {
             WorkerConfig::load(&self.config)?.local
@@ -44,7 +44,7 @@ impl Teardown {
         };
         let paths = AgentPaths {
             weft: "/proc/self/exe".into(),
-            state: Some(self.state),
+            state: Some(self.state.clone()),
         };
         let driver = LocalDriver::open(&local, paths)?;
         driver.publish(&[]);
@@ -64,6 +64,7 @@ impl Teardown {
                 "some instances in {} have not stopped",
                 local.run_dir.display()
             )
-        })
+        })?;
+        Ok(weft_agent::store::forget_secrets(&self.state)?)
     }
 }

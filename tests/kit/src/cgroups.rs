@@ -24,7 +24,7 @@ pub fn prefix(run_dir: &Path) -> String {
 /// Ends the processes in the groups of `run_dir` and removes the groups. systemd removes those in a scope by itself.
 pub fn clear(run_dir: &Path) {
     let name = format!("{}-instances", prefix(run_dir));
-    for hierarchy in ["", "cpu", "cpuacct", "memory"] {
+    for hierarchy in ["", "cpu", "cpuacct", "memory", "pids"] {
         let parent = Path::new("/sys/fs/cgroup").join(hierarchy).join(&name);
         let entries = fs::read_dir(&parent).into_iter().flatten().flatten();
         let groups: Vec<PathBuf> = entries.map(|entry| entry.path()).collect();

@@ -191,7 +191,7 @@ impl Manifest {
         for used in &runtime.secrets {
             let Some(value) = run.secrets.get(&used.name) else {
                 return Err(format!(
-                    "secrets: {} has no value: weft secret set",
+                    "secrets: {} has no value: weft secret set, unless an admin has ruled this cluster out",
                     used.name
                 ));
             };

@@ -218,3 +218,6 @@ async fn successor_of(own: &Folder, locator: &mut Locator) -> AgentLocation {
         beat::sleep(pause).await;
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -408,3 +408,6 @@ impl ServerCertVerifier for PinCheck {
         algorithms.supported_schemes()
     }
 }
+
+#[cfg(test)]
+mod tests;

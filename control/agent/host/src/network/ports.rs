@@ -281,4 +281,31 @@ mod tests {
         ports.reserve(&orders);
         assert_eq!(ports.redirects(&orders, |_| None), []);
     }
+
+    #[test]
+    fn host_ip_and_source_ranges_reach_the_socket_and_the_redirect() {
+        let dir = tempfile::tempdir().unwrap();
+        let ports = Ports::new(&dir.path().join("taken.json"));
+        let mut order = Publication {
+            reach: Default::default(),
+            restricted_vips: Vec::new(),
+            service: "default/shop/web".to_owned(),
+            protocol: Protocol::Tcp,
+            port: 80,
+            vips: ["10.24.0.7", "fd00::7"]
+                .map(|it| it.parse().unwrap())
+                .into(),
+            vip_port: 80,
+        };
+        // A redirect without sources takes everyone, so IPv6 must get none.
+        order.reach.source_ranges = ["198.51.100.0/24".parse().unwrap()].into();
+        let redirects = ports.redirects(&[order.clone()], |_| None);
+        let sources = Vec::from_iter(redirects.iter().map(|it| &it.sources));
+        assert_eq!(sources, [&order.reach.source_ranges]);
+
+        order.reach.host_ip = "192.0.2.1".parse().ok();
+        assert_eq!(address(&order).to_string(), "[::ffff:192.0.2.1]:80");
+        let redirects = ports.redirects(&[order.clone()], |_| None);
+        assert_eq!(redirects[0].address, order.reach.host_ip);
+    }
 }

@@ -359,4 +359,48 @@ mod tests {
         let ended = timeout(Duration::from_secs(60), second).await.unwrap();
         assert_eq!(ended.unwrap_err().kind(), io::ErrorKind::ConnectionReset);
     }
+
+    #[tokio::test]
+    async fn a_relay_passes_on_nothing_from_outside_its_source_ranges() {
+        let tcp_server = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let udp_server = UdpSocket::bind("127.0.0.1:0").await.unwrap();
+        let relay = |protocol, target: io::Result<SocketAddr>| {
+            let address = SocketAddrV6::new(Ipv4Addr::LOCALHOST.to_ipv6_mapped(), 0, 0, 0);
+            let relay = Relay::bind(protocol, address, |_| false, slots()).unwrap();
+            let reach = Reach {
+                source_ranges: ["127.0.0.2/32".parse().unwrap()].into(),
+                ..Reach::default()
+            };
+            relay.set_route(vec![target.unwrap()], reach);
+            relay
+        };
+        let tcp = relay(Protocol::Tcp, tcp_server.local_addr());
+        let stranger = async {
+            TcpStream::connect((Ipv4Addr::LOCALHOST, tcp.port))
+                .await?
+                .read_u8()
+                .await
+        };
+        tokio::select! {
+            ended = stranger => assert_eq!(ended.unwrap_err().kind(), io::ErrorKind::ConnectionReset),
+            _ = tcp_server.accept() => panic!("the stranger reached the server"),
+        }
+
+        let udp = relay(Protocol::Udp, udp_server.local_addr());
+        for host in [1, 2] {
+            let client = UdpSocket::bind((Ipv4Addr::new(127, 0, 0, host), 0))
+                .await
+                .unwrap();
+            client
+                .send_to(&[host], (Ipv4Addr::LOCALHOST, udp.port))
+                .await
+                .unwrap();
+        }
+        let mut first = [0];
+        timeout(Duration::from_secs(60), udp_server.recv(&mut first))
+            .await
+            .unwrap()
+            .unwrap();
+        assert_eq!(first, [2]);
+    }
 }

@@ -264,3 +264,25 @@ async fn delete_and(script: &str) -> io::Result<()> {
     let script = format!("add table inet {TABLE}\ndelete table inet {TABLE}\n{script}");
     program::run("nft", &["-f", "-"], &script).await.map(drop)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_rule_takes_only_its_sources_at_its_address() {
+        let redirect = Redirect {
+            protocol: Protocol::Udp,
+            address: "192.0.2.1".parse().ok(),
+            port: 53,
+            target: "10.24.0.7:53".parse().unwrap(),
+            is_sticky: false,
+            sources: ["198.51.100.0/24".parse().unwrap()].into(),
+            is_direct: false,
+        };
+        assert_eq!(
+            redirect.rule(),
+            "ip saddr { 198.51.100.0/24 } ip daddr 192.0.2.1 udp dport 53 dnat ip to 10.24.0.7:53"
+        );
+    }
+}

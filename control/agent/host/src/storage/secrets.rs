@@ -15,9 +15,7 @@ pub(crate) fn variables(namespace: &str, run: &Run) -> Result<BTreeMap<String, S
     for used in &run.runtime.secrets {
         let name = &used.name;
         let Some(value) = run.secrets.get(name) else {
-            return Err(format!(
-                "secret {name} is not set: weft secret set {namespace}/{name}"
-            ));
+            return Err(control_model::secret::missing(namespace, name));
         };
         if let Some(variable) = &used.env {
             let text = String::from_utf8(value.reveal().to_vec()).ok();
@@ -98,5 +96,13 @@ mod tests {
         let files: Vec<_> = files(&run, 0o400).collect();
         assert_eq!(files[0].content, b"sword\0fish");
         assert_eq!(format!("{files:?}"), "[/run/key (400)]");
+    }
+
+    #[test]
+    fn a_pull_secret_is_neither_a_variable_nor_a_file() {
+        let mut run = run(None, None, Some(b"swordfish"));
+        run.runtime.image_pull_secrets = vec![run.runtime.secrets.remove(0).name];
+        assert_eq!(variables("shop", &run), Ok(BTreeMap::new()));
+        assert_eq!(files(&run, 0o400).count(), 0);
     }
 }

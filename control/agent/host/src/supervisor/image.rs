@@ -283,7 +283,10 @@ impl Supervisor {
         let namespace = self.record.id.service.split('/').next().unwrap_or_default();
         match names.find(|name| !run.secrets.contains_key(*name)) {
             Some(name) => {
-                format!("secret {name} is not set: weft secret set {namespace}/{name}; {error}")
+                format!(
+                    "{}; {error}",
+                    control_model::secret::missing(namespace, name)
+                )
             }
             None => error.to_string(),
         }

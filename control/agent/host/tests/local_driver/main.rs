@@ -39,6 +39,7 @@ mod image;
 mod jobs;
 mod options;
 mod port_forward;
+mod promises;
 mod pulls;
 mod sandbox;
 mod volumes;

@@ -29,7 +29,7 @@ pub(super) fn login(run: &Run) -> Result<Option<String>, String> {
     let names = &run.runtime.image_pull_secrets;
     if let Some(name) = names.iter().find(|it| !run.secrets.contains_key(*it)) {
         return Err(format!(
-            "imagePullSecrets: {name} has no value: weft secret set"
+            "imagePullSecrets: {name} has no value: weft secret set, unless an admin has ruled this cluster out"
         ));
     }
     let Some(request) = weft_image::Request::of(run).filter(|_| !names.is_empty()) else {

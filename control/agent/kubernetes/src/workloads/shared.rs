@@ -112,3 +112,33 @@ impl Shared {
         });
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_pod_template_is_admitted_only_in_the_listed_namespaces() {
+        let shared = Shared {
+            attach: Attach::Chained,
+            orders: Mutex::default(),
+            ordered: Notify::new(),
+            open: watch::Sender::default(),
+            restricted: watch::Sender::default(),
+            statuses: watch::Sender::default(),
+            volumes: watch::Sender::default(),
+            unwanted_volumes: watch::Sender::default(),
+            retirements: watch::Sender::default(),
+            pod_template_namespaces: ["shop".to_owned()].into(),
+        };
+        let is_admitted = |namespace| {
+            let id = InstanceId {
+                service: format!("{namespace}/one/web"),
+                instance: 0,
+                epoch: 1,
+            };
+            shared.admit_pod_template(&id, namespace).is_ok()
+        };
+        assert_eq!(["shop", "bank"].map(is_admitted), [true, false]);
+    }
+}
