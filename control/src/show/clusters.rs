@@ -195,6 +195,7 @@ mod tests {
                 "9.5 W (declared; kepler not in use)",
                 "142 g/kWh (great_britain, 25 min old)",
                 "51.5074,-0.1278",
+                "-",
             ]
         );
         assert_eq!(
