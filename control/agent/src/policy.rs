@@ -108,11 +108,8 @@ impl Policy {
         if let Some(namespaces) = &self.namespaces
             && !namespaces.contains(namespace)
         {
-            let namespaces: Vec<_> = namespaces.iter().map(String::as_str).collect();
-            reasons.push(match namespaces.as_slice() {
-                [] => "no namespaces".to_owned(),
-                some => format!("only namespaces {}, not {namespace}", some.join(", ")),
-            });
+            // The reader may be a tenant who must not learn the others' names.
+            reasons.push(format!("no instances of {namespace} (accepts.namespaces)"));
         }
         let mut bound = |what: &str, asked: String, most: Option<String>| {
             if let Some(most) = most {
@@ -187,7 +184,7 @@ mod tests {
                 &none,
                 "lab/one/web",
                 1,
-                Some("its operator takes no namespaces"),
+                Some("its operator takes no instances of lab (accepts.namespaces)"),
             ),
             (
                 &policy,
@@ -200,7 +197,7 @@ mod tests {
                 "lab/one/web",
                 501,
                 Some(
-                    "its operator takes only namespaces bank, shop, not lab; at most 500m cpu for an instance, not \
+                    "its operator takes no instances of lab (accepts.namespaces); at most 500m cpu for an instance, not \
                      501m; at most 0 gpus for an instance, not 1",
                 ),
             ),

@@ -546,7 +546,7 @@ async fn what_the_operator_does_not_accept_is_refused_with_the_reason_and_never_
     let [instance] = &report.instances[..] else {
         panic!("{report:?}");
     };
-    let reason = "its operator takes only namespaces shop, not bank";
+    let reason = "its operator takes no instances of bank (accepts.namespaces)";
     assert_eq!((&instance.id, instance.reason.as_str()), (&foreign, reason));
     let told = agent.driver.told();
     assert!(told.is_empty(), "{told:?}");

@@ -21,7 +21,7 @@ use crate::{
 };
 
 const WEB: &str = "/v1/explain/shop/one/web";
-const REASON: &str = "its operator takes only namespaces bank, not shop";
+const REASON: &str = "its operator takes no instances of shop (accepts.namespaces)";
 
 /// The grounds of the decision about the one slot, once the lead has them.
 async fn grounds(mesh: &TestMesh, lead: &str) -> Result<(Explained, Grounds), String> {

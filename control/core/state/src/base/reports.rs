@@ -673,7 +673,7 @@ impl KnowledgeBase {
     /// Marks a service dirty after a change of an instance's node, which [`KnowledgeBase::may_deliver`] may read.
     fn touch_instance(&mut self, cluster: &Name, service: &ServiceName) {
         self.touch_service(service, Touch::Backends);
-        if self.refusing_agent(cluster, &service.namespace).is_some() {
+        if self.agent_refuses(cluster, &service.namespace) {
             self.lookup.touch_cluster(cluster);
         }
     }

@@ -202,14 +202,10 @@ impl KnowledgeBase {
         }
     }
 
-    /// The namespaces that a cluster's agent accepts, if this one is not among them.
-    pub(crate) fn refusing_agent(
-        &self,
-        cluster: &Name,
-        namespace: &Name,
-    ) -> Option<&BTreeSet<Name>> {
-        let accepted = self.clusters.get(cluster)?.facts.namespaces.as_ref();
-        accepted.filter(|it| !it.contains(namespace))
+    /// True if the `accepts.namespaces` of a cluster's agent leave this one out.
+    pub(crate) fn agent_refuses(&self, cluster: &Name, namespace: &Name) -> bool {
+        let accepted = (self.clusters.get(cluster)).and_then(|it| it.facts.namespaces.as_ref());
+        accepted.is_some_and(|it| !it.contains(namespace))
     }
 
     /// True if a statement has turned a service out of a cluster. One that only a later edit of its constraints rules out
@@ -226,9 +222,8 @@ impl KnowledgeBase {
     /// starts, so an instance that has a node goes on getting them.
     #[must_use]
     pub fn may_deliver(&self, service: &ServiceName, binding: &Binding) -> bool {
-        let refusing = self.refusing_agent(&binding.cluster, &service.namespace);
-        !self.is_expelled(service, &binding.cluster)
-            && (refusing.is_none() || !binding.node.is_empty())
+        let is_refused = self.agent_refuses(&binding.cluster, &service.namespace);
+        !self.is_expelled(service, &binding.cluster) && (!is_refused || !binding.node.is_empty())
     }
 
     /// The slots that are bound in a cluster although its stated facts rule them out.

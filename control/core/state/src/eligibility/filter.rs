@@ -56,9 +56,9 @@ pub enum Unfit {
     Partner { service: Name, reason: Box<Unfit> },
     #[error("namespace: an admin has limited the cluster to others, with weft cluster set")]
     Namespace,
-    /// The agent's `accepts.namespaces`.
-    #[error("namespace: its operator takes {0}")]
-    NotAccepted(String),
+    /// The message names no other namespace, since a decision keeps it for all readers.
+    #[error("namespace: its operator takes no instances of {0} (accepts.namespaces)")]
+    NotAccepted(Name),
     #[error("cluster: needs {0}")]
     Cluster(String),
     /// No ready and undrained node has the architecture, the labels or a container runtime.
@@ -270,16 +270,7 @@ impl View<'_> {
 
     fn not_accepted(&self, slot: &Slot, name: &Name) -> Option<Unfit> {
         let namespace = &slot.service.namespace;
-        let accepted = self.kb.refusing_agent(name, namespace)?;
-        // A restricted namespace learns no other's name.
-        let is_hidden = accepted.is_empty() || self.kb.restricted.contains(namespace);
-        Some(Unfit::NotAccepted(match is_hidden {
-            true => format!("no instances of {namespace}"),
-            false => {
-                let names = listed(accepted.iter().map(Name::as_str));
-                format!("only namespaces {names}, not {namespace}")
-            }
-        }))
+        (self.kb.agent_refuses(name, namespace)).then(|| Unfit::NotAccepted(namespace.clone()))
     }
 
     /// Keeps the first of the slots that share volumes out of a cluster to which the others cannot follow.

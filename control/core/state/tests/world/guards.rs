@@ -98,6 +98,8 @@ fn an_agent_gets_no_order_of_a_namespace_that_it_does_not_accept() {
         world.step();
         assert_eq!(runs(&world, &name("cloud")), []);
     }
+    let decisions = format!("{:?}", world.kb.services[&slot(DB).service].decisions);
+    assert!(decisions.contains("accepts.namespaces") && !decisions.contains("team"));
     assert_eq!(holders(&world), ["fog"]);
 }
 
