@@ -218,7 +218,7 @@ impl KnowledgeBase {
             && (was_named() || !self.allows_namespace(cluster, &service.namespace))
     }
 
-    /// Whether an instance's secrets, backup key and uploads may go to its cluster. An agent's own `accepts` apply only to
+    /// True if an instance's secrets, backup key and uploads may go to its cluster. An agent's own `accepts` apply only to
     /// starts, so an instance that has a node goes on getting them.
     #[must_use]
     pub fn may_deliver(&self, service: &ServiceName, binding: &Binding) -> bool {
