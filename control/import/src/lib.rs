@@ -34,6 +34,7 @@ mod field;
 mod format;
 mod kubernetes;
 mod names;
+mod node;
 mod number;
 mod oakestra;
 mod qonnect;

@@ -19,6 +19,7 @@ use crate::{
     draft::{Converted, Draft},
     field::{Field, Unread},
     names::{UNNAMED, label},
+    node::HostMount,
     number,
     report::Report,
     service::{Content, ServiceDraft, protocol},
@@ -210,7 +211,14 @@ fn program(service: &mut ServiceDraft<'_>) {
             .is_some_and(|it| it.contains("hostpath"))
             && id.starts_with('/')
         {
-            service.mount_host(volume, id, path, None);
+            service.mount_host(HostMount {
+                field: volume,
+                path: id,
+                target: path,
+                read_only: false,
+                create: false,
+                shared_root: None,
+            });
         } else {
             volume.changed(
                 "Weft has no CSI drivers, so the service gets a new persistent volume on its node",

@@ -214,47 +214,6 @@ impl<'a> ServiceDraft<'a> {
         self.mount(path, path).empty_dir = true;
     }
 
-    /// Mounts a directory of the node. The name tells a file or socket, since the node is not at hand.
-    pub(crate) fn mount_host(
-        &mut self,
-        source: Field<'a>,
-        host_path: &str,
-        path: &str,
-        read_only: Option<bool>,
-    ) {
-        let is_system = matches!(&*normal_path(path), "/" | "/proc" | "/sys" | "/dev");
-        let mut name = path.to_owned();
-        if !is_system
-            && read_only != Some(true)
-            && looks_like_file(host_path)
-            && may_hold_data(host_path)
-        {
-            if looks_like_file(path) {
-                return refuse_writable_file(source, host_path);
-            }
-            // A directory such as /srv/example.com. It must not take the name by which another volume finds its data.
-            name = format!("host{host_path}");
-        } else if is_system || looks_like_file(host_path) || host_path.starts_with("/dev/") {
-            return source.dropped("only directories of a node can be mounted, and not over /proc, /sys or /dev: mount the directory that holds it, or pass it as a file of the application");
-        }
-        note_host_path(source, host_path);
-        self.mount_host_as((&name, host_path), path, read_only == Some(true));
-    }
-
-    /// Mounts whatever the node has at `host_path`, as the volume `name`.
-    pub(crate) fn mount_host_as(
-        &mut self,
-        (name, host_path): (&str, &str),
-        path: &str,
-        read_only: bool,
-    ) -> &mut Volume {
-        let volume = self.mount(name, path);
-        volume.host_path = Some(normal_path(host_path));
-        volume.read_only = read_only;
-        volume.shared = (!volume.read_only).then_some(false);
-        volume
-    }
-
     pub(crate) fn set_memory(&mut self, request: Option<u64>, limit: Option<u64>) {
         let (request, limit) = (request.unwrap_or(0), limit.unwrap_or(0));
         self.goal.requests.memory = Bytes::new(request);
@@ -347,28 +306,6 @@ pub(crate) fn protocol(port: Field<'_>, name: Option<&str>) -> Option<Protocol> 
         other => port.dropped(format!("Weft carries TCP and UDP, not {other:?}")),
     }
     None
-}
-
-/// False for a node's sockets, devices, settings and programs.
-pub(crate) fn may_hold_data(host_path: &str) -> bool {
-    const SYSTEM: [&str; 8] = [
-        "/dev/",
-        "/etc/",
-        "/lib/",
-        "/proc/",
-        "/run/",
-        "/sys/",
-        "/usr/",
-        "/var/run/",
-    ];
-    !SYSTEM.iter().any(|it| host_path.starts_with(it))
-        && !matches!(host_path.rsplit('.').next(), Some("sock" | "socket"))
-}
-
-pub(crate) fn note_host_path(mount: Field<'_>, host_path: &str) {
-    mount.info(format!(
-        "{host_path} must exist on the node that runs the service"
-    ));
 }
 
 pub(crate) fn refuse_writable_file(mount: Field<'_>, source: &str) {

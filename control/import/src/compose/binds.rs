@@ -15,15 +15,9 @@ use super::{
 use crate::{
     Entry, Uploads,
     field::Field,
-    service::{
-        Content, DEFAULT_MODE, ServiceDraft, looks_like_file, may_hold_data, note_host_path,
-        refuse_writable_file,
-    },
+    node::{HostMount, is_local},
+    service::{ServiceDraft, looks_like_file, refuse_writable_file},
 };
-
-/// A folder that is missing below these is not one for data.
-const SYSTEM: [&str; 5] = ["/dev/", "/lib/", "/proc/", "/sys/", "/usr/"];
-const RESOLV_CONF: &str = "/etc/resolv.conf";
 
 /// A bind mount, as other services must know it.
 #[derive(Clone)]
@@ -270,43 +264,8 @@ impl<'a> Project<'a> {
         }
     }
 
-    /// Mounts a path of the node, whatever it is.
     fn bind_host(&mut self, service: &mut ServiceDraft<'a>, mount: &Mount<'a>, path: &str) {
-        let (field, target) = (mount.field, mount.target.as_str());
-        if matches!(path, "/etc/localtime" | "/etc/timezone") && path == target {
-            service.options.host_time_zone = true;
-        } else if path.ends_with("/docker.sock") || path.ends_with("/podman.sock") {
-            field.breaks("Weft does not run containers through Docker, so the service would find none of them: remove the service, or configure it without the socket");
-        } else if (path, target) == ("/dev", "/dev") && service.source.get("privileged").is_true() {
-            field.info("a privileged container has the devices that the node has at its start");
-        } else if matches!(target, "/" | "/proc" | "/sys" | "/dev") {
-            field.breaks(format!("nothing can be mounted over {target}: mount it at another path, or name single devices"));
-        } else if path == "/dev/null" {
-            service.set_file(target, Content::Text(String::new()), DEFAULT_MODE);
-        } else if matches!(path, "/dev/urandom" | "/dev/random")
-            || (path, target) == (RESOLV_CONF, RESOLV_CONF)
-        {
-            field.info("left out; the container has its own");
-        } else if matches!(target, "/etc/hosts" | "/etc/hostname" | RESOLV_CONF) {
-            field.dropped("Weft writes this file: use extra_hosts or hostname");
-        } else if Path::new(path).starts_with("/dev")
-            && !path.starts_with("/dev/shm")
-            && path != "/dev/log"
-        {
-            service
-                .options
-                .devices
-                .insert(target.to_owned(), path.to_owned());
-        } else {
-            self.mount_host(service, mount, path);
-        }
-    }
-
-    fn mount_host(&mut self, service: &mut ServiceDraft<'a>, mount: &Mount<'a>, path: &str) {
         let field = mount.field;
-        let is_new = |path: &str| looks_like_file(path) || path.starts_with("/dev/");
-        // A socket or a setting of the host ties the service to no node.
-        let is_local = |path: &str| !is_new(path) || may_hold_data(path);
         let is_folder = |it: &Bind| {
             it.found.is_none() && it.path.parent().is_some() && is_local(&string(&it.path))
         };
@@ -322,25 +281,16 @@ impl<'a> Project<'a> {
             && family
                 .iter()
                 .any(|it| it.is_replicated || it.service != service.name.as_str());
-        // Earlier releases mounted no such path, or under this name.
-        let name = match is_new(path) {
-            true => format!("host{path}"),
-            false => mount.target.clone(),
-        };
-        let volume = service.mount_host_as((&name, path), &mount.target, mount.read_only);
-        if let Some(root) = root.filter(|_| is_shared).map(|it| string(&it)) {
-            field.info(format!("all that mount {root} run on one host; if every host has the same there, write shared: true in a goal file"));
-            volume.claim_name = Some(claim(&format!("host{root}")));
-            volume.shared = Some(false);
-        } else if !is_local(path) {
-            volume.shared = volume.shared.and(Some(true));
-        }
-        let may_create = !field.is_map() || field.at("bind.create_host_path").is_true();
-        volume.create = may_create
-            && volume.shared == Some(false)
-            && !SYSTEM.iter().any(|it| path.starts_with(it));
-        if !volume.create {
-            note_host_path(field, path);
-        }
+        let root = root.filter(|_| is_shared).map(|it| string(&it));
+        // The options are read after the mounts.
+        service.options.privileged = service.source.get("privileged").is_true();
+        service.mount_host(HostMount {
+            field,
+            path,
+            target: &mount.target,
+            read_only: mount.read_only,
+            create: !field.is_map() || field.at("bind.create_host_path").is_true(),
+            shared_root: root.map(|it| (it.clone(), claim(&format!("host{it}")))),
+        });
     }
 }

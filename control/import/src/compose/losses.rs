@@ -1,16 +1,14 @@
 //! The settings without which an application cannot work, and which Weft lacks.
 
 use super::Project;
+use crate::node::OWN_PROCESSES;
 
 const FATAL: [(&str, &str); 6] = [
     (
         "network_mode",
         "a container shares no network with another: call services by name",
     ),
-    (
-        "pid",
-        "a container sees only its own processes: run the program as a service without an image",
-    ),
+    ("pid", OWN_PROCESSES),
     (
         "volumes_from",
         "a service mounts only the volumes that it lists: name a volume, and list it in both services",

@@ -1,33 +1,22 @@
 //! A Compose service's host names, privileges, limits and devices.
 
-use control_model::goal::options::{HOST_GATEWAY, HostAlias};
+use control_model::goal::options::HostAlias;
 
-use crate::{
-    field::Field,
-    service::{ServiceDraft, normal_path},
-};
+use crate::{field::Field, node::OWN_PROFILE, service::ServiceDraft};
 
 /// Docker Desktop defines it unasked.
 const HOST: &str = "host.docker.internal";
 
 pub(super) fn read(service: &mut ServiceDraft<'_>) {
-    let (source, options) = (service.source, &mut service.options);
+    let source = service.source;
+    service.set_capabilities(source.get("cap_add"), source.get("cap_drop"));
+    for (field, name, value) in pairs(source.get("sysctls"), &['=']) {
+        service.set_sysctl(field, name, value);
+    }
+    let options = &mut service.options;
     options.hostname = source.get("hostname").word().map(str::to_owned);
     options.privileged = source.get("privileged").is_true();
-    options
-        .added_capabilities
-        .extend(source.get("cap_add").texts());
-    options
-        .dropped_capabilities
-        .extend(source.get("cap_drop").texts());
     options.groups = source.get("group_add").texts();
-    for (field, name, value) in pairs(source.get("sysctls"), &['=']) {
-        if name.ends_with(".disable_ipv6") && value != "0" {
-            field.dropped("the mesh needs IPv6 inside the container");
-        } else {
-            options.sysctls.insert(name.to_owned(), value.to_owned());
-        }
-    }
     for (name, field) in source.get("ulimits").entries() {
         let number = |it: Field<'_>| {
             it.read("a limit: write a whole number, or -1", |text| {
@@ -48,9 +37,7 @@ pub(super) fn read(service: &mut ServiceDraft<'_>) {
             ("no-new-privileges", value) => options.no_new_privileges = value == "true",
             ("apparmor", "unconfined") | ("label", "disable") => {}
             (_, "unconfined") if options.privileged => {}
-            _ => field.dropped(
-                "a container has Weft's seccomp profile unless it is privileged, and no other",
-            ),
+            _ => field.dropped(OWN_PROFILE),
         }
     }
     extra_hosts(service);
@@ -89,17 +76,7 @@ pub(super) fn pairs<'a>(
 
 fn extra_hosts(service: &mut ServiceDraft<'_>) {
     for (field, name, address) in pairs(service.source.get("extra_hosts"), &['=', ':']) {
-        let ip = address.trim_matches(['[', ']']).parse().ok();
-        if ip.is_none() && address != HOST_GATEWAY {
-            field.refuse(format!(
-                "{address:?} is not an address: write one such as 192.0.2.7, or host-gateway"
-            ));
-        }
-        let hostnames = vec![name.to_owned()];
-        service
-            .options
-            .host_aliases
-            .push(HostAlias { ip, hostnames });
+        service.add_host_alias(field, address, vec![name.to_owned()]);
     }
     let mut aliases = service.options.host_aliases.iter();
     if !aliases.any(|it| it.hostnames == [HOST])
@@ -135,8 +112,5 @@ fn device(service: &mut ServiceDraft<'_>, field: Field<'_>) {
     {
         field.changed("the container can also write to the device");
     }
-    service
-        .options
-        .devices
-        .insert(normal_path(target), normal_path(source));
+    service.add_device(source, target);
 }

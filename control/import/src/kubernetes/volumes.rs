@@ -7,7 +7,8 @@ use control_model::goal::{Bytes, runtime::Volume};
 use super::{Manifests, Workload, container::quantity, data::Reference};
 use crate::{
     field::Field,
-    service::{Content, DEFAULT_MODE, ServiceDraft, may_hold_data, refuse_writable_file},
+    node::HostMount,
+    service::{Content, DEFAULT_MODE, ServiceDraft},
 };
 
 /// The size of a claim that is not in the files.
@@ -90,15 +91,15 @@ impl<'a> Manifests<'a> {
             ("configMap" | "secret", source) => self.project(service, workload, mount, (source, vec![volume])),
             ("projected", source) => self.project(service, workload, mount, (source, source.get("sources").items())),
             ("hostPath", source) => {
-                if let Some(kind) = source.get("type").word().filter(|it| !it.starts_with("Directory")) {
-                    let path = source.get("path").peek().unwrap_or_default();
-                    if kind.starts_with("File") && mount.read_only != Some(true) && may_hold_data(path) {
-                        return refuse_writable_file(source, path);
-                    }
-                    return source.dropped("only directories of a node can be mounted");
-                }
                 let parts: Vec<_> = source.require("path").word().into_iter().chain(mount.sub_path).collect();
-                service.mount_host(source, &parts.join("/"), mount.path, mount.read_only);
+                service.mount_host(HostMount {
+                    field: source,
+                    path: &parts.join("/"),
+                    target: mount.path,
+                    read_only: mount.read_only == Some(true),
+                    create: source.get("type").word() == Some("DirectoryOrCreate"),
+                    shared_root: None,
+                });
             }
             ("persistentVolumeClaim", source) => {
                 let name = source.require("claimName").text().unwrap_or_default();

@@ -174,7 +174,7 @@ fn writable_storage_that_weft_lacks_is_persistent_or_refused() {
         ("nfs: { server: s, path: /p }", Some(1)),
         ("nfs: { server: s, path: /p, readOnly: true }", Some(0)),
         ("downwardAPI: { items: [{ path: p }] }", Some(0)),
-        ("hostPath: { path: /srv/db, type: File }", None),
+        ("hostPath: { path: /srv/db, type: File }", Some(1)),
     ] {
         let text = format!(
             "apiVersion: v1
