@@ -19,7 +19,6 @@ use control_model::{
     goal::{self, Application, image_objection, is_digest},
     name::Name,
 };
-use tempfile::TempDir;
 use weft_image::{
     archive::{self, UPLOAD_ROOT},
     format_size,
@@ -50,10 +49,6 @@ fn no_room() -> String {
         "failed to write a temporary file in {}: make room, or set TMPDIR",
         temp_dir().display()
     )
-}
-
-pub(super) fn scratch_dir() -> anyhow::Result<TempDir> {
-    tempfile::tempdir_in(temp_dir()).with_context(no_room)
 }
 
 /// A temporary file without a name, so that an interruption leaves nothing.
@@ -114,7 +109,7 @@ impl Write for Spool {
 
 pub(super) struct Archive {
     spool: Spool,
-    digest: String,
+    pub(super) digest: String,
 }
 
 impl Archive {
@@ -331,7 +326,7 @@ impl Push {
             Some(file) => Archive::of_image(open_archive(file)?).with_context(|| format!("failed to read an image from {}", file.display()))?,
             None => Builder::with_image(&name)
                 .with_context(|| format!("no docker, podman or buildah here has {name}: build it, or pass its archive with --file"))?
-                .save(&name, scratch_dir()?.path())?,
+                .save(&name)?,
         };
         let upload = Upload {
             namespace,
