@@ -9,6 +9,7 @@
 
 mod endpoint;
 mod helper;
+mod oauth;
 mod puller;
 mod registry;
 

@@ -19,7 +19,9 @@ use crate::{
 };
 
 /// The key under which `docker login` stores Docker Hub's login.
-const DOCKER_HUB_KEY: &str = "https://index.docker.io/v1/";
+pub(crate) const DOCKER_HUB_KEY: &str = "https://index.docker.io/v1/";
+/// Docker's user name for a login whose password is an identity token.
+const TOKEN_USER: &str = "<token>";
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Request {
@@ -44,6 +46,10 @@ pub(crate) struct Login {
 }
 
 impl Login {
+    pub(crate) fn identity_token(&self) -> Option<&str> {
+        (self.user == TOKEN_USER).then_some(&self.password)
+    }
+
     /// The store's token for this login, salted with the repository.
     pub(crate) fn fingerprint(&self, repository: &str) -> Digest {
         Digest::of(json!([repository, self.user, self.password]).to_string())
@@ -102,7 +108,7 @@ impl Request {
             entries.retain(|(key, _)| covers(key, reference));
             entries.sort_by_key(|(key, _)| Reverse(scope(key).1.len()));
             for (key, entry) in entries {
-                let (user, password) = credentials(&entry).ok_or_else(|| {
+                let (user, password) = login_of(&entry).ok_or_else(|| {
                     secret.error(format_args!(
                         "its entry for {key} has no user and password, as when Docker keeps them in a credential \
                          store: use weft secret set --docker-server"
@@ -179,6 +185,17 @@ fn auths(secret: &[u8], registry: &str) -> Result<Map<String, Value>, Error> {
         let message = "the value is neither USER:PASSWORD nor Docker's config.json with `auths`";
         Error::new(ErrorKind::Denied, message)
     })
+}
+
+/// Beside an identity token, Docker stores a user without a password.
+fn login_of(entry: &Value) -> Option<(String, String)> {
+    let login = credentials(entry);
+    match entry["identitytoken"].as_str().filter(|it| !it.is_empty()) {
+        Some(token) if login.as_ref().is_none_or(|it| it.1.is_empty()) => {
+            Some((TOKEN_USER.to_owned(), token.to_owned()))
+        }
+        _ => login,
+    }
 }
 
 fn credentials(entry: &Value) -> Option<(String, String)> {

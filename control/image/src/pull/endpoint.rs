@@ -28,6 +28,7 @@ use oci_client::{
 };
 use rustls::pki_types::{CertificateDer, pem::PemObject};
 
+use super::oauth;
 use crate::{
     Error, ErrorKind, Settings,
     digest::Digest,
@@ -124,7 +125,9 @@ impl<'a> Endpoint<'a> {
     }
 
     fn auth(&self) -> RegistryAuth {
-        self.login.as_ref().map_or(RegistryAuth::Anonymous, |it| {
+        let login = self.login.as_ref();
+        let with_password = login.filter(|it| it.identity_token().is_none());
+        with_password.map_or(RegistryAuth::Anonymous, |it| {
             RegistryAuth::Basic(it.user.clone(), it.password.clone())
         })
     }
@@ -199,8 +202,12 @@ impl<'a> Endpoint<'a> {
     /// Tries HTTPS, then plain HTTP where that is allowed. A bad certificate never leads to plain HTTP.
     async fn connect(&self) -> Result<Client, Error> {
         let (target, auth) = (self.target(None), self.auth());
-        let log_in = async |protocol| {
-            let client = Client::try_from(self.config(protocol)?).map_err(|it| no_client(&it))?;
+        let log_in = async |protocol: ClientProtocol| {
+            let config = self.config(protocol)?;
+            if let Some(token) = self.login.as_ref().and_then(Login::identity_token) {
+                return Ok(bounded(self.redeem(config, token)).await);
+            }
+            let client = Client::try_from(config).map_err(|it| no_client(&it))?;
             let token = bounded(client.auth(&target, &auth, RegistryOperation::Pull)).await;
             if !matches!(token, Ok(None)) || !self.is_challenged.load(Relaxed) {
                 return Ok::<_, Error>(token.map(|_| client));
@@ -216,6 +223,23 @@ impl<'a> Endpoint<'a> {
         }
         let session = log_in(ClientProtocol::Http).await?;
         session.map_err(|error| self.classify(&error))
+    }
+
+    /// A client that has logged in with an identity token.
+    async fn redeem(&self, config: ClientConfig, token: &str) -> Result<Client, OciError> {
+        let target = self.target(self.reference.digest.as_ref());
+        let (path, name) = (target.repository(), target.digest().or(target.tag()));
+        let root = match config.protocol {
+            ClientProtocol::Http => format!("http://{}/v2/", self.host()),
+            _ => format!("https://{}/v2/", self.host()),
+        };
+        let manifest = format!("{root}{path}/manifests/{}", name.unwrap_or_default());
+        let bearer =
+            oauth::bearer_token(&oauth::client(&config)?, &[root, manifest], path, token).await?;
+        let auth = bearer.map_or(RegistryAuth::Anonymous, RegistryAuth::Bearer);
+        let client = Client::try_from(config)?;
+        client.auth(&target, &auth, RegistryOperation::Pull).await?;
+        Ok(client)
     }
 
     /// Gives the client the token for the challenge of the manifest's URL.

@@ -10,7 +10,11 @@ use std::{
 
 use serde::Deserialize;
 
-use crate::{Settings, reference::canonical_registry, request::Login};
+use crate::{
+    Settings,
+    reference::{DOCKER_HUB, canonical_registry},
+    request::{DOCKER_HUB_KEY, Login},
+};
 
 const MAX_ANSWER_BYTES: u64 = 64 << 10;
 
@@ -29,8 +33,13 @@ pub(super) fn login(settings: &Settings, registry: &str) -> Result<Option<Login>
     };
     let program = format!("docker-credential-{name}");
     let timeout = Duration::from_secs(settings.timeout_seconds.into());
-    let answer = ask(&program, registry, timeout)
-        .map_err(|error| format!("{program} gave no login ({error})"))?;
+    let ask = |server| ask(&program, server, timeout);
+    let answer = match registry {
+        // Docker stores this login under a URL, and Podman under the name.
+        DOCKER_HUB => ask(DOCKER_HUB_KEY).or_else(|_| ask(registry)),
+        _ => ask(registry),
+    };
+    let answer = answer.map_err(|error| format!("{program} gave no login ({error})"))?;
     Ok(Some(Login {
         secret_name: format!("from {program}"),
         user: answer.username,
@@ -56,5 +65,7 @@ fn ask(program: &str, registry: &str, timeout: Duration) -> io::Result<Answer> {
     let answer = answered.recv_timeout(timeout);
     child.kill().and_then(|()| child.wait())?;
     let answer = answer.map_err(|_| io::ErrorKind::TimedOut)?;
-    answer.map_err(|_| io::Error::other("its answer has no Username and Secret: run it by hand"))
+    // docker-credential-pass answers with empty fields for a server that it does not know.
+    let answer = answer.ok().filter(|it: &Answer| !it.secret.is_empty());
+    answer.ok_or_else(|| io::Error::other("its answer has no Username and Secret: run it by hand"))
 }

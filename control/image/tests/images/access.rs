@@ -2,12 +2,13 @@
 
 use std::fs;
 
+use serde_json::json;
 use weft_image::{ErrorKind, login_config};
 use weft_testkit::image::Layer;
 
 use crate::{
     Host, assert_fails,
-    mock::{Auth, Fault, LOGIN, Mock},
+    mock::{Auth, Fault, IDENTITY_TOKEN, LOGIN, Mock},
     pinned, request, with_secrets,
 };
 
@@ -147,27 +148,75 @@ fn a_registry_may_name_its_token_server_only_for_a_repository() {
     host.pull(&with_secrets(&tag, &[LOGIN])).unwrap();
 }
 
-#[test]
-fn a_credential_helper_is_asked_at_each_pull() {
-    let (mut host, registry) = (Host::new(), Mock::start());
-    registry.state().auth = Auth::Basic;
-    let (dir, tag) = (host.dir.path().to_owned(), registry.push("1", &[]));
+/// Makes a helper the one for `registry`, and gives it a login for `server`.
+fn store_login(host: &mut Host, registry: &str, server: &str, (user, password): (&str, &str)) {
+    let dir = host.dir.path();
     // A link, because a file that another thread's child still holds open for writing cannot be run.
     let script = concat!(
         env!("CARGO_MANIFEST_DIR"),
         "/tests/images/credential-helper.sh"
     );
-    std::os::unix::fs::symlink(script, dir.join("docker-credential-test")).unwrap();
-    host.settings
-        .credential_helpers
-        .insert(registry.address.clone(), "test".to_owned());
+    let link = dir.join("docker-credential-test");
+    if !link.exists() {
+        std::os::unix::fs::symlink(script, link).unwrap();
+    }
+    host.settings.credential_helpers = [(registry.to_owned(), "test".to_owned())].into();
+    host.environment = vec![
+        ("PATH", dir.display().to_string()),
+        ("SERVER", server.to_owned()),
+        ("LOGIN", user.to_owned()),
+        ("PASSWORD", password.to_owned()),
+    ];
+}
+
+#[test]
+fn a_credential_helper_is_asked_at_each_pull() {
+    let (mut host, registry) = (Host::new(), Mock::start());
+    registry.state().auth = Auth::Basic;
+    let (address, tag) = (&registry.address, registry.push("1", &[]));
     let mut pull = |password: &str| {
-        host.environment = vec![
-            ("PATH", dir.display().to_string()),
-            ("PASSWORD", password.to_owned()),
-        ];
+        store_login(&mut host, address, address, ("ada", password));
         host.pull(&tag)
     };
     assert_fails(pull("expired"), ErrorKind::Denied, "docker-credential-test");
     pull("pass:word").unwrap();
+}
+
+#[test]
+fn a_helper_is_asked_for_docker_hub_as_docker_and_podman_name_it() {
+    for server in ["https://index.docker.io/v1/", "docker.io"] {
+        let (mut host, hub) = (Host::new(), Mock::start());
+        trust(&mut host, &hub.enable_tls("registry-1.docker.io"));
+        hub.state().auth = Auth::Basic;
+        hub.push("1", &[]);
+        store_login(&mut host, "docker.io", server, ("ada", "pass:word"));
+        let proxy = format!("http://{}", hub.address);
+        host.environment.push(("HTTPS_PROXY", proxy));
+        host.pull(&request("shop/web:1")).unwrap();
+    }
+}
+
+#[test]
+fn an_identity_token_of_a_helper_or_a_secret_is_exchanged() {
+    for has_open_root in [false, true] {
+        let (mut host, registry) = (Host::new(), Mock::start());
+        registry.state().auth = Auth::Token;
+        registry.state().has_open_root = has_open_root;
+        if has_open_root {
+            trust(&mut host, &registry.enable_tls("127.0.0.1"));
+        }
+        let (address, tag) = (
+            &registry.address,
+            registry.push("1", &[Layer::file("a", "")]),
+        );
+        store_login(&mut host, address, address, ("<token>", "expired"));
+        assert_fails(host.pull(&tag), ErrorKind::Denied, "refuses the login");
+        // The user `ada` without a password.
+        let entry = json!({ "auth": "YWRhOg==", "identitytoken": IDENTITY_TOKEN });
+        let file = json!({ "auths": { address: entry } }).to_string();
+        host.pull(&with_secrets(&tag, &[&file])).unwrap();
+        store_login(&mut host, address, address, ("<token>", IDENTITY_TOKEN));
+        host.pull(&registry.push("2", &[Layer::file("b", "")]))
+            .unwrap();
+    }
 }

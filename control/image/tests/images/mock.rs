@@ -18,6 +18,7 @@ use weft_testkit::{
 };
 
 pub(crate) const LOGIN: &str = "ada:pass:word";
+pub(crate) const IDENTITY_TOKEN: &str = "refresh";
 const TLS_HANDSHAKE: u8 = 0x16;
 
 #[derive(Clone, Copy, Default, PartialEq)]
@@ -44,6 +45,7 @@ pub(crate) struct Logged {
     pub(crate) target: String,
     pub(crate) authorization: Option<String>,
     pub(crate) offset: Option<usize>,
+    body: String,
 }
 
 #[derive(Default)]
@@ -148,13 +150,15 @@ impl Mock {
 
     fn read_request(&self, stream: &mut impl Read) -> io::Result<Logged> {
         let mut request = Logged::default();
-        for line in BufReader::new(stream).lines() {
+        let (mut reader, mut length) = (BufReader::new(stream), 0);
+        for line in reader.by_ref().lines() {
             let line = line?;
             let Some((name, value)) = line.split_once(' ') else {
                 break;
             };
             match name.to_ascii_lowercase().as_str() {
-                "get" | "connect" => request.target = value.replace(" HTTP/1.1", ""),
+                "get" | "post" | "connect" => request.target = value.replace(" HTTP/1.1", ""),
+                "content-length:" => length = value.parse().unwrap(),
                 "authorization:" => request.authorization = Some(value.to_owned()),
                 "range:" => {
                     request.offset = value.trim_matches(|c: char| !c.is_numeric()).parse().ok()
@@ -162,6 +166,7 @@ impl Mock {
                 _ => {}
             }
         }
+        reader.take(length).read_to_string(&mut request.body)?;
         self.state().log.push(request.clone());
         Ok(request)
     }
@@ -218,6 +223,15 @@ impl State {
             .target
             .split_once('?')
             .unwrap_or((&request.target, ""));
+        if !request.body.is_empty() {
+            let form = format!(
+                "grant_type=refresh_token&refresh_token={IDENTITY_TOKEN}&client_id=weft&service=mock&scope=repository%3Ashop%2Fweb%3Apull"
+            );
+            return match path == "/token" && request.body == form {
+                true => (200, br#"{"access_token": "granted"}"#.to_vec()),
+                false => (401, Vec::new()),
+            };
+        }
         if path == "/token" {
             return match given {
                 None => (200, br#"{"token": "anonymous"}"#.to_vec()),
