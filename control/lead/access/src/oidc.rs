@@ -12,6 +12,7 @@
 
 mod claims;
 mod config;
+pub(crate) mod extension;
 mod fetch;
 #[cfg(feature = "fuzzed")]
 pub mod fuzzed;

@@ -34,7 +34,7 @@ use weft_lead_leader::{Lead, metrics::Area};
 use crate::{
     caller::{Caller, Peer, TokenCheck},
     limits::Limits,
-    oidc::{Provider, TokenError},
+    oidc::{Provider, TokenError, extension},
     problem::Refusal,
 };
 
@@ -192,14 +192,19 @@ impl Authenticator {
             (Some(Token::Own { name, secret }), _) => Ok(own(&self.lead, name, secret)?),
             (Some(Token::Identity(token)), Some(issuer)) => {
                 let now_s = |lead: &Lead| lead.time_of_day.now_ms() / 1_000;
-                let caller = issuer.caller(token, now_s(&self.lead)).await?;
+                let judged_at_s = |lead: &Lead, token: &str, now_s| {
+                    extension::judged_at_s(token, || extension::key(lead), now_s)
+                };
+                let at_s = judged_at_s(&self.lead, token, now_s(&self.lead));
+                let caller = issuer.caller(extension::identity(token), at_s).await?;
                 let (issuer, token) = (issuer.clone(), token.to_owned());
                 // Verify the signature at most once per second.
                 let looked_s = AtomicU64::new(0);
                 let standing = TokenCheck::new(move |lead| {
                     let now_s = now_s(lead);
                     if looked_s.load(Ordering::Relaxed) != now_s {
-                        let still = issuer.known(&token, now_s);
+                        let at_s = judged_at_s(lead, &token, now_s);
+                        let still = issuer.known(extension::identity(&token), at_s);
                         still.map_err(|denied| denied.refusal())?;
                         looked_s.store(now_s, Ordering::Relaxed);
                     }

@@ -266,6 +266,39 @@ async fn a_session_is_renewed_at_any_lead_for_as_long_as_the_issuer_agrees() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_renewal_without_an_identity_token_counts_if_the_userinfo_is_the_same() {
+    let signer = Signer::new("one");
+    let (mut mesh, issuer) = with_issuer(&signer).await;
+    let mut browser = Browser::open(&mut mesh).await;
+    let mut old = claims(&issuer, "all", -300);
+    old["iat"] = (old["exp"].as_i64().unwrap() - 600).into();
+    let expired = signer.token(&old);
+    for (user, group, is_renewed) in [
+        ("ann", "all", true),
+        ("bob", "all", false),
+        ("ann", "strangers", false),
+    ] {
+        let next = [("refresh_token".to_owned(), "next".to_owned())].into();
+        let refresh = issuer.grant(&next, json!({ "sub": user, "groups": [group] }).to_string());
+        let cookies = [
+            ("__Host-weft.0", &expired),
+            ("__Host-weft-refresh.0", &refresh),
+        ];
+        browser.cookies = cookies
+            .map(|(name, value)| (name.to_owned(), format!("{name}={value}")))
+            .into();
+        browser.lead = "a";
+        let session = browser.session().await;
+        assert_eq!(session["logged_in"], is_renewed, "{session}");
+        assert!(is_renewed || session["reason"].to_string().contains("userinfo"));
+        assert!(browser.cookies["__Host-weft-refresh.0"].ends_with("=next"));
+        browser.lead = "b";
+        assert_eq!(browser.status(READ, &[PAGE]).await == 200, is_renewed);
+    }
+    mesh.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_oidc_login_begins_at_one_lead_and_ends_at_another() {
     let signer = Signer::new("one");
     let (mut mesh, issuer) = with_issuer(&signer).await;

@@ -58,6 +58,7 @@ impl TestIssuer {
         let discovery = json!({
             "issuer": name, "jwks_uri": format!("{name}/keys"),
             "authorization_endpoint": format!("{name}/authorize"), "token_endpoint": format!("{name}/token"),
+            "userinfo_endpoint": format!("{name}/userinfo"),
         });
         let grants = Grants::default();
         let published = keys.clone();
@@ -71,6 +72,7 @@ impl TestIssuer {
                 get(async || Json(discovery)),
             )
             .route("/staff/token", post(redeem).with_state(grants.clone()))
+            .route("/staff/userinfo", get(userinfo))
             .route("/staff/keys", get(publish));
         let serving = tokio::spawn(serve(listener, TlsAcceptor::from(tls), routes));
         Self {
@@ -83,7 +85,7 @@ impl TestIssuer {
     }
 
     /// Approves an authorization request, and returns the code for `token`, which is also a refresh token for it.
-    /// The request's `refresh_token` comes with the answer.
+    /// The request's `refresh_token` comes with the answer. A `token` in JSON is sent as an access token with that userinfo.
     pub(crate) fn grant(&self, request: &Parameters, token: String) -> String {
         let code = weft_console::random_secret();
         let mut grants = self.grants.lock().unwrap();
@@ -128,6 +130,10 @@ async fn redeem(
             && (form["grant_type"] == "refresh_token" || is_login())
     });
     match grant {
+        Some((request, token)) if token.starts_with('{') => (
+            StatusCode::OK,
+            Json(json!({ "access_token": token, "refresh_token": request.get("refresh_token") })),
+        ),
         Some((request, token)) => (
             StatusCode::OK,
             Json(json!({ "id_token": token, "refresh_token": request.get("refresh_token") })),
@@ -137,6 +143,11 @@ async fn redeem(
             Json(json!({ "error": "invalid_grant", "error_description": "Token is not active" })),
         ),
     }
+}
+
+async fn userinfo(headers: HeaderMap) -> String {
+    let credentials = headers["authorization"].to_str().unwrap();
+    credentials.strip_prefix("Bearer ").unwrap().to_owned()
 }
 
 async fn serve(listener: TcpListener, tls: TlsAcceptor, routes: Router) {

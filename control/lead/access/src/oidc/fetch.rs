@@ -11,7 +11,7 @@ use std::{io, str::FromStr, sync::Arc, time::Duration};
 use axum::body::{Body, Bytes, to_bytes};
 use control_api::https;
 use http::{
-    Method, Request, StatusCode, Uri,
+    HeaderValue, Method, Request, StatusCode, Uri,
     header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, HOST, USER_AGENT},
 };
 use netmanager_api::dial::{self, HostPort};
@@ -83,7 +83,15 @@ pub(super) struct Discovery {
     jwks_uri: String,
     pub(super) authorization_endpoint: Option<String>,
     pub(super) token_endpoint: Option<String>,
+    pub(super) userinfo_endpoint: Option<String>,
     pub(super) token_endpoint_auth_methods_supported: Option<Vec<String>>,
+}
+
+pub(super) enum Call {
+    Get,
+    /// A GET with this `Authorization`.
+    GetAs(HeaderValue),
+    Post(Form),
 }
 
 /// A POST to the token endpoint.
@@ -97,7 +105,7 @@ pub(super) async fn discover(
     issuer: &str,
 ) -> Result<Discovery, FetchError> {
     let place: HttpsUrl = format!("{}{DISCOVERY}", issuer.trim_end_matches('/')).parse()?;
-    let body = request(tls, &place, None).await?;
+    let body = request(tls, &place, Call::Get).await?;
     let found: Discovery = serde_json::from_slice(&body)
         .map_err(|error| FetchError::Form(place.uri.clone(), error))?;
     if found.issuer != issuer {
@@ -110,15 +118,15 @@ pub(super) async fn discover(
 /// The keys that `issuer` signs with now.
 pub(super) async fn keys(tls: &Arc<ClientConfig>, issuer: &str) -> Result<Keys, FetchError> {
     let place: HttpsUrl = discover(tls, issuer).await?.jwks_uri.parse()?;
-    let body = request(tls, &place, None).await?;
+    let body = request(tls, &place, Call::Get).await?;
     Keys::parse(&body).map_err(|error| FetchError::Form(place.uri, error))
 }
 
-/// Sends a GET, or a POST of `form`. For a POST the body of a 400 or 401 is returned too (RFC 6749, 5.2).
+/// Returns the body of a success, or of a refusal of the call's credentials (RFC 6749, 5.2; RFC 6750, 3.1).
 pub(super) async fn request(
     tls: &Arc<ClientConfig>,
     HttpsUrl { uri, name, target }: &HttpsUrl,
-    form: Option<Form>,
+    call: Call,
 ) -> Result<Bytes, FetchError> {
     let host = name.to_str();
     let connector = TlsConnector::from(tls.clone());
@@ -134,15 +142,22 @@ pub(super) async fn request(
         .header(USER_AGENT, "weft");
     let mut body = String::new();
     let mut expected = vec![StatusCode::OK];
-    if let Some(form) = form {
-        request = request
-            .method(Method::POST)
-            .header(CONTENT_TYPE, "application/x-www-form-urlencoded");
-        if let Some(credentials) = form.authorization {
+    match call {
+        Call::Get => {}
+        Call::GetAs(credentials) => {
             request = request.header(AUTHORIZATION, credentials);
+            expected.extend([StatusCode::UNAUTHORIZED, StatusCode::FORBIDDEN]);
         }
-        body = form.body;
-        expected.extend([StatusCode::BAD_REQUEST, StatusCode::UNAUTHORIZED]);
+        Call::Post(form) => {
+            request = request
+                .method(Method::POST)
+                .header(CONTENT_TYPE, "application/x-www-form-urlencoded");
+            if let Some(credentials) = form.authorization {
+                request = request.header(AUTHORIZATION, credentials);
+            }
+            body = form.body;
+            expected.extend([StatusCode::BAD_REQUEST, StatusCode::UNAUTHORIZED]);
+        }
     }
     let request = request
         .body(body.into())

@@ -12,7 +12,10 @@ use weft_console::{digest, random_secret};
 
 use super::{
     ANSWER, Provider,
-    fetch::{self, FetchError, Form, HttpsUrl},
+    claims::judge,
+    extension::Extension,
+    fetch::{self, Call, FetchError, Form, HttpsUrl},
+    keys::Claims,
 };
 
 const MAX_ERROR_CHARS: usize = 300;
@@ -49,6 +52,10 @@ pub(crate) enum LoginError {
     Missing(&'static str),
     #[error("the identity provider refused the login: {0:?}")]
     Refused(String),
+    #[error(
+        "the identity provider renewed the session without an id_token, and its userinfo does not confirm the user and their access: log in again"
+    )]
+    Unconfirmed,
     #[error("the lead failed to read its client_secret_file")]
     Secret(#[source] std::io::Error),
     #[error("too many logins are in progress: try again")]
@@ -72,6 +79,7 @@ impl From<FetchError> for LoginError {
 #[derive(Default, Deserialize)]
 struct TokenResponse {
     id_token: Option<String>,
+    access_token: Option<String>,
     refresh_token: Option<String>,
     error: Option<String>,
     error_description: Option<String>,
@@ -79,7 +87,9 @@ struct TokenResponse {
 
 /// The issuer's answer to a login or its renewal. The caller must verify the identity token.
 pub(crate) struct Tokens {
-    pub(crate) identity: String,
+    /// A renewal may bring none (OpenID Connect Core 12.2).
+    pub(crate) identity: Option<String>,
+    pub(crate) access: Option<String>,
     pub(crate) refresh: Option<String>,
 }
 
@@ -135,6 +145,44 @@ impl Provider {
         Ok(tokens)
     }
 
+    /// Extends the expired `identity` by its own lifetime, if the issuer says that the owner of the access token is the
+    /// same user, with the same access (OpenID Connect Core 5.3).
+    pub(crate) async fn confirm(
+        &self,
+        identity: &str,
+        access: &str,
+        now_s: u64,
+    ) -> Result<Extension, LoginError> {
+        let found = self
+            .bounded(fetch::discover(&self.tls, &self.config.issuer))
+            .await?;
+        let endpoint: HttpsUrl = found
+            .userinfo_endpoint
+            .ok_or(LoginError::Missing("id_token or userinfo_endpoint"))?
+            .parse()?;
+        let bearer = format!("Bearer {access}").parse();
+        let call = Call::GetAs(bearer.map_err(|_| LoginError::Missing("valid access_token"))?);
+        let body = self
+            .bounded(fetch::request(&self.tls, &endpoint, call))
+            .await?;
+        let compare = || {
+            let old = self.keys.borrow().open(identity).ok()?;
+            let mut new: Claims = serde_json::from_slice(&body).ok()?;
+            for claim in ["iss", "aud", "iat", "exp"] {
+                new.insert(claim.to_owned(), old.get(claim)?.clone());
+            }
+            let [issued_s, expired_s] = ["iat", "exp"].map(|it| Some(old[it].as_f64()? as u64));
+            let valid_at_s = expired_s?;
+            let caller = |claims| judge(claims, &self.config, valid_at_s).ok();
+            let is_same = old.get("sub")? == new.get("sub")? && caller(&old)? == caller(&new)?;
+            is_same.then_some(Extension {
+                valid_at_s,
+                until_s: now_s.saturating_add(valid_at_s.saturating_sub(issued_s?)),
+            })
+        };
+        compare().ok_or(LoginError::Unconfirmed)
+    }
+
     async fn exchange(&self, grant: &[(&str, &str)]) -> Result<Tokens, LoginError> {
         let found = self
             .bounded(fetch::discover(&self.tls, &self.config.issuer))
@@ -161,14 +209,15 @@ impl Provider {
             authorization,
         };
         let body = self
-            .bounded(fetch::request(&self.tls, &endpoint, Some(form)))
+            .bounded(fetch::request(&self.tls, &endpoint, Call::Post(form)))
             .await?;
         let response: TokenResponse = serde_json::from_slice(&body).unwrap_or_default();
         if let Some(error) = response.error {
             return Err(LoginError::refused(&error, response.error_description));
         }
         Ok(Tokens {
-            identity: response.id_token.ok_or(LoginError::Missing("id_token"))?,
+            identity: response.id_token,
+            access: response.access_token,
             refresh: response.refresh_token,
         })
     }

@@ -25,7 +25,7 @@ use crate::{
     caller::Peer,
     limits::Limits,
     oidc::{
-        Provider,
+        Provider, extension,
         login::{Attempt, LoginError, Tokens},
     },
 };
@@ -117,12 +117,12 @@ async fn session(State(console): State<Console>, request: Parts) -> Response {
         .as_ref()
         .map(|_| FAILURE.clear())
         .unwrap_or_default();
-    let mut verified = match token {
-        Some(token) => Some(console.verify(&token, &request).await),
+    let mut verified = match &token {
+        Some(token) => Some(console.verify(token, &request).await),
         None => None,
     };
-    if let Some((Err(_), refresh)) = verified.as_ref().zip(refresh) {
-        match console.renew(refresh, &request, &mut cookies).await {
+    if let (Some(Err(_)), Some(token), Some(refresh)) = (&verified, token, refresh) {
+        match console.renew(&token, refresh, &request, &mut cookies).await {
             // The session may well go on: the page asks again.
             Err(denied)
                 if denied.status == StatusCode::TOO_MANY_REQUESTS
@@ -218,7 +218,10 @@ impl Console {
             return Err(LoginError::refused(&error, description).into());
         }
         let code = parameter(request, "code").ok_or(LoginError::Missing("code"))?;
-        let Tokens { identity, refresh } = issuer.redeem(attempt, &code).await?;
+        let Tokens {
+            identity, refresh, ..
+        } = issuer.redeem(attempt, &code).await?;
+        let identity = identity.ok_or(LoginError::Missing("id_token"))?;
         self.verify(&identity, request).await?;
         if !issuer.has_nonce(&identity, attempt) {
             return Err(LoginError::Missing("token with the nonce of this login").into());
@@ -230,13 +233,34 @@ impl Console {
     /// Adds the new tokens to `cookies` even if they do not count yet, since the old refresh token may be spent.
     async fn renew(
         &self,
+        old: &str,
         refresh: String,
         request: &Parts,
         cookies: &mut HeaderMap,
     ) -> Result<(), Denied> {
-        let Tokens { identity, refresh } = self.issuer(request)?.renew(refresh).await?;
-        append(cookies, &store(&identity, refresh)?);
-        self.verify(&identity, request).await
+        let issuer = self.issuer(request)?;
+        let tokens = issuer.renew(refresh).await?;
+        let renewed = match tokens.identity {
+            Some(identity) => Ok(identity),
+            None => self.extend(issuer, old, tokens.access).await,
+        };
+        let kept = renewed.as_deref().unwrap_or(old);
+        append(cookies, &store(kept, tokens.refresh)?);
+        self.verify(&renewed?, request).await
+    }
+
+    async fn extend(
+        &self,
+        issuer: &Provider,
+        token: &str,
+        access: Option<String>,
+    ) -> Result<String, LoginError> {
+        let (lead, identity) = (&self.tokens.lead, extension::identity(token));
+        let missing = || LoginError::Missing("id_token");
+        let (access, key) = access.zip(extension::key(lead)).ok_or_else(missing)?;
+        let now_s = lead.time_of_day.now_ms() / 1_000;
+        let extension = issuer.confirm(identity, &access, now_s).await?;
+        extension.attach(identity, &key).ok_or_else(missing)
     }
 }
 
