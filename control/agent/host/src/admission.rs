@@ -6,7 +6,7 @@ use control_model::{assignment::Run, goal::runtime::ProgramSource, name::Instanc
 
 use super::shared::Shared;
 use crate::{
-    container::devices,
+    container::{check_capabilities, devices},
     instance::{pod::ContainerRecord, program},
     storage::mounts::host_path_objection,
 };
@@ -57,6 +57,7 @@ pub(crate) fn admit(
         };
     }
     devices::binds(run.runtime.options())?;
+    check_capabilities(run.runtime.options())?;
     let runtime = shared.containers.runtime().map_err(|reason| {
         let image = run.image.as_deref().unwrap_or_default();
         match (run.program_source(), run.command.first()) {

@@ -44,7 +44,7 @@ use crate::{
         pod::{Pod, identity},
         sandbox::{Sandbox, reset_oom_score, unshare_mounts},
     },
-    linux::removal::remove_all,
+    linux::{capabilities::bounding_set, read_only::protect_tree, removal::remove_all},
     storage::{
         mounts::{self, Bind},
         private_dirs::{MountSource, tmpfs},
@@ -131,13 +131,19 @@ impl Container {
     }
 
     /// Mounts the parts of volumes here first, under the name `kind`, since their users could redirect a path.
+    /// So too the read-only volumes, whose inner mounts the runtime would leave writable.
     fn with_parts(&self, kind: &str, binds: &[Bind]) -> io::Result<Vec<Bind>> {
         let mut binds = binds.to_vec();
         for (number, bind) in binds.iter_mut().enumerate() {
-            if let Some(part) = &bind.sub_path {
-                let source = MountSource::beneath(&bind.from, part)?;
-                bind.from = self.bundle.dir.join(format!("files/{kind}.{number}"));
-                source.create_and_bind(&bind.from)?;
+            let source = match &bind.sub_path {
+                Some(part) => MountSource::beneath(&bind.from, part)?,
+                None if bind.read_only && bind.from.is_dir() => MountSource::new(&bind.from)?,
+                None => continue,
+            };
+            bind.from = self.bundle.dir.join(format!("files/{kind}.{number}"));
+            source.create_and_bind(&bind.from)?;
+            if bind.read_only {
+                protect_tree(&bind.from)?;
             }
         }
         Ok(binds)
@@ -148,7 +154,7 @@ impl Container {
         let pod = Pod::named(&sandbox.pods, sandbox.pod.clone());
         let resolv_conf = match self.options.host_network {
             true => "/etc/resolv.conf".into(),
-            false => pod.resolv_conf(),
+            false => pod.container_resolv_conf(),
         };
         let generated = [
             (pod.hosts(), "/etc/hosts".into()),
@@ -194,11 +200,19 @@ impl Container {
     }
 }
 
-/// The capabilities that this process can pass on, one bit each.
-fn bounding_set() -> io::Result<u64> {
-    let status = fs::read_to_string("/proc/self/status")?;
-    let line = status.lines().find_map(|it| it.strip_prefix("CapBnd:"));
-    u64::from_str_radix(line.unwrap_or_default().trim(), 16).map_err(io::Error::other)
+/// Refuses a capability that the goal names and this host cannot give. `privileged` and `ALL` take what there is.
+pub(crate) fn check_capabilities(options: &ContainerOptions) -> Result<(), String> {
+    let available = bounding_set().map_err(|error| format!("failed to read /proc: {error}"))?;
+    let lacking = options.capabilities().filter(|(number, name)| {
+        available >> number & 1 == 0 && options.added_capabilities.contains(*name)
+    });
+    match &*Vec::from_iter(lacking.map(|it| it.1)).join(", ") {
+        "" => Ok(()),
+        names => Err(format!(
+            "securityContext.capabilities.add: this node's agent or worker lacks {names}: leave that out, or allow it \
+             in the CapabilityBoundingSet of its unit or in the container that it runs in"
+        )),
+    }
 }
 
 /// Makes all cgroup hierarchies read-only for the calling process. runc would otherwise move the container into groups

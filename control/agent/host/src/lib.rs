@@ -14,7 +14,7 @@
 //!
 //! A node is a network namespace of this machine, or the machine's own. Instances outlive the agent: all that
 //! is needed to take one over is in its folder. One driver works on a run directory at a time.
-#![forbid(unsafe_code)]
+#![deny(unsafe_code)]
 
 mod access;
 mod admission;

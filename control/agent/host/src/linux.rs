@@ -7,5 +7,6 @@ pub(crate) mod listening;
 pub(crate) mod netns;
 pub(crate) mod orphans;
 pub(crate) mod process;
+pub(crate) mod read_only;
 pub(crate) mod removal;
 pub(crate) mod signals;

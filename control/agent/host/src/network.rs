@@ -51,7 +51,7 @@ use self::{
 };
 pub(crate) use self::{
     program::run_nft,
-    resolver::{CONTAINER_RESOLVER, servers as name_servers},
+    resolver::{CONTAINER_RESOLVER, container_file, servers as name_servers},
     state::Server,
     veth::GATEWAY,
 };

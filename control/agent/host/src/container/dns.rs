@@ -4,6 +4,7 @@
 //! container's own server; rules in the container's network namespace swap the two, without connection tracking.
 
 use std::{
+    collections::BTreeSet,
     fs, io,
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
     path::PathBuf,
@@ -11,6 +12,7 @@ use std::{
     time::Duration,
 };
 
+use futures::{StreamExt, stream::FuturesUnordered};
 use simple_dns::{CLASS, Packet, PacketFlag, QTYPE, RCODE, ResourceRecord, TYPE, rdata::RData};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
@@ -28,12 +30,15 @@ use crate::{
 const PORT: u16 = 1;
 /// The addresses are VIPs, and change only when a service is made anew.
 const TTL_S: u32 = 5;
-/// The C library waits 5 s for this server, which must have tried two others by then.
-const UPSTREAM_TIMEOUT: Duration = Duration::from_millis(2_400);
+/// The C library waits 5 s for this server, which must have asked all three of the node's by then.
+const NEXT_SERVER_DELAY: Duration = Duration::from_secs(2);
+const UPSTREAM_TIMEOUT: Duration = Duration::from_secs(5);
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The fence is outside the container's memory limit.
 const MAX_QUERIES: usize = 256;
 const MAX_DATAGRAM_BYTES: usize = 4_096;
+/// The limit for a client that names none (RFC 1035, 4.2.1).
+const PLAIN_DATAGRAM_BYTES: u16 = 512;
 
 /// Leads port 53 of the server's address to its sockets, in the calling thread's network namespace.
 pub(crate) fn redirect() -> io::Result<()> {
@@ -91,7 +96,7 @@ impl Server {
             let query = buffer[..length].to_vec();
             // Services' names resolve even while queries for a dead upstream server take every place.
             if let Some(answer) = self.answer(&query) {
-                let _ = socket.send_to(&answer, client).await;
+                let _ = socket.send_to(&truncate(answer, &query), client).await;
             } else if let Ok(place) = places.clone().try_acquire_owned() {
                 let (server, socket) = (self.clone(), socket.clone());
                 tokio::spawn(async move {
@@ -106,7 +111,7 @@ impl Server {
         let places = Arc::new(Semaphore::new(MAX_QUERIES / 8));
         while let Ok(place) = places.clone().acquire_owned().await {
             let Ok((mut client, _)) = listener.accept().await else {
-                sleep(UPSTREAM_TIMEOUT).await;
+                sleep(NEXT_SERVER_DELAY).await;
                 continue;
             };
             let server = self.clone();
@@ -138,14 +143,20 @@ impl Server {
         ask: fn(SocketAddr, Vec<u8>) -> F,
     ) -> Option<Vec<u8>> {
         let text = fs::read_to_string(&self.resolv_conf).unwrap_or_default();
-        for server in name_servers(&text)
-            .into_iter()
-            .filter(|it| it.ip() != CONTAINER_RESOLVER)
-        {
-            let is_failure = |code: &u8| {
-                [RCODE::ServerFailure, RCODE::Refused].contains(&u16::from(code & 15).into())
-            };
-            if let Ok(Ok(answer)) = timeout(UPSTREAM_TIMEOUT, ask(server, query.to_vec())).await
+        let servers = name_servers(&text).into_iter();
+        let mut servers = servers.filter(|it| it.ip() != CONTAINER_RESOLVER);
+        let is_failure = |code: &u8| {
+            [RCODE::ServerFailure, RCODE::Refused].contains(&u16::from(code & 15).into())
+        };
+        // A slow server may still answer after the next has been asked.
+        let mut pending = FuturesUnordered::new();
+        loop {
+            match servers.next() {
+                Some(it) => pending.push(timeout(UPSTREAM_TIMEOUT, ask(it, query.to_vec()))),
+                None if pending.is_empty() => break,
+                None => {}
+            }
+            if let Ok(Some(Ok(Ok(answer)))) = timeout(NEXT_SERVER_DELAY, pending.next()).await
                 && !answer.get(3).is_none_or(is_failure)
             {
                 return Some(answer);
@@ -181,19 +192,38 @@ fn answer(query: &[u8], hosts: &str) -> Option<Vec<u8>> {
             .any(|it| it.eq_ignore_ascii_case(&name))
             .then_some(address)
     });
-    let mut addresses = addresses.peekable();
-    addresses.peek()?;
-    let records = addresses.filter_map(|address| match (address, question.qtype) {
+    let addresses = BTreeSet::from_iter(addresses);
+    addresses.first()?;
+    let record = |address| match (address, question.qtype) {
         (IpAddr::V4(address), QTYPE::TYPE(TYPE::A)) => Some(RData::A(address.into())),
         (IpAddr::V6(address), QTYPE::TYPE(TYPE::AAAA)) => Some(RData::AAAA(address.into())),
         _ => None,
-    });
+    };
+    let mut records = Vec::from_iter(addresses.into_iter().filter_map(record));
+    // Most clients take the first address, and a query's ID is random.
+    let first = usize::from(query.id()) % records.len().max(1);
+    records.rotate_left(first);
     let mut reply = reply_to(&query);
     reply.set_flags(PacketFlag::AUTHORITATIVE_ANSWER);
     reply.answers = records
+        .into_iter()
         .map(|it| ResourceRecord::new(question.qname.clone(), CLASS::IN, TTL_S, it))
         .collect();
     reply.build_bytes_vec_compressed().ok()
+}
+
+/// Replaces an answer that is too long for the client's datagrams by the request to ask over TCP.
+fn truncate(answer: Vec<u8>, query: &[u8]) -> Vec<u8> {
+    let Ok(query) = Packet::parse(query) else {
+        return answer;
+    };
+    let limit = query.opt().map_or(0, |it| it.udp_packet_size);
+    if answer.len() <= limit.max(PLAIN_DATAGRAM_BYTES).into() {
+        return answer;
+    }
+    let mut reply = reply_to(&query);
+    reply.set_flags(PacketFlag::TRUNCATION);
+    reply.build_bytes_vec().unwrap_or(answer)
 }
 
 async fn ask_by_udp(server: SocketAddr, query: Vec<u8>) -> io::Result<Vec<u8>> {
@@ -273,6 +303,54 @@ mod tests {
                 records,
                 "{name}"
             );
+        }
+    }
+
+    #[test]
+    fn a_shared_name_has_each_address_once_and_any_may_come_first() {
+        let hosts = "10.24.0.7 a db\n10.24.0.8 b db\n10.24.0.7 db\n";
+        let addresses = |id: u8| {
+            let mut query = query("db", TYPE::A);
+            query[1] = id;
+            let bytes = answer(&query, hosts).unwrap();
+            let records = Packet::parse(&bytes).unwrap().answers.into_iter();
+            Vec::from_iter(records.map(|it| it.rdata.into_owned()))
+        };
+        let [a, b] = [7, 8].map(|it| RData::A(Ipv4Addr::new(10, 24, 0, it).into()));
+        assert_eq!(addresses(0), [a.clone(), b.clone()]);
+        assert_eq!(addresses(1), [b, a]);
+    }
+
+    #[test]
+    fn an_answer_beyond_a_datagram_sends_the_client_to_tcp() {
+        for (count, is_truncated) in [(30, false), (31, true)] {
+            let hosts: String = (0..count).map(|it| format!("10.24.0.{it} db\n")).collect();
+            let query = query("db", TYPE::A);
+            let bytes = truncate(answer(&query, &hosts).unwrap(), &query);
+            let reply = Packet::parse(&bytes).unwrap();
+            assert_eq!(reply.has_flags(PacketFlag::TRUNCATION), is_truncated);
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_slow_server_and_one_behind_two_dead_ones_answer_before_the_client_gives_up() {
+        // The last byte of a server's address is its delay in seconds.
+        let ask = |server: SocketAddr, _| async move {
+            let delay = server.ip().to_string()["192.0.2.".len()..].parse().unwrap();
+            sleep(Duration::from_secs(delay)).await;
+            Ok(vec![0; 12])
+        };
+        for delays in [&[4][..], &[3, 99], &[99, 99, 0]] {
+            let file = tempfile::NamedTempFile::new().unwrap();
+            let lines = delays.iter().map(|it| format!("nameserver 192.0.2.{it}\n"));
+            fs::write(&file, lines.collect::<String>()).unwrap();
+            let server = Server {
+                hosts: PathBuf::new(),
+                resolv_conf: file.path().to_owned(),
+            };
+            let query = query("example.com", TYPE::A);
+            let answer = timeout(Duration::from_millis(4_500), server.forward(&query, ask)).await;
+            assert_eq!(answer, Ok(Some(vec![0; 12])), "{delays:?}");
         }
     }
 

@@ -193,6 +193,13 @@ impl Pod {
         self.identity_dir().join(RESOLV_CONF)
     }
 
+    /// An agent of 0.3.0 whose program was replaced writes only [`Pod::resolv_conf`].
+    pub(crate) fn container_resolv_conf(&self) -> PathBuf {
+        Some(network::container_file(&self.resolv_conf()))
+            .filter(|it| it.exists())
+            .unwrap_or_else(|| self.resolv_conf())
+    }
+
     pub(crate) fn network_files(&self, record: &PodRecord) -> network::Instance {
         network::Instance {
             has_name_server: record.has_name_server(),

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use super::pod::Pod;
 use crate::{
     error::with_path,
-    linux::{cgroup::Group, netns::is_netns},
+    linux::{capabilities::restrict_host_program, cgroup::Group, netns::is_netns},
     network::mount_resolv_conf,
     storage::{
         account::Account,
@@ -58,7 +58,7 @@ impl Sandbox {
         for group in &self.groups {
             group.show()?;
         }
-        Ok(())
+        restrict_host_program()
     }
 
     /// Mounts its hosts file, host name and private directories, and its identity over the folder of all pods.

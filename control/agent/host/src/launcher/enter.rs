@@ -46,7 +46,7 @@ use crate::{
         pod::{Pod, PodRecord},
         sandbox::reset_oom_score,
     },
-    linux::{netns::on_thread, process::kill_command},
+    linux::{capabilities::restrict_host_program, netns::on_thread, process::kill_command},
     shared::Shared,
     storage::account::Account,
 };
@@ -230,6 +230,9 @@ impl ExecOrder {
         reset_oom_score()?;
         for procs in descriptors {
             rustix::io::write(procs, b"0")?;
+        }
+        if self.container.is_none() {
+            restrict_host_program()?;
         }
         self.account.iter().try_for_each(Account::switch_to)?;
         Ok(input)

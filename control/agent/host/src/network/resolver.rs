@@ -146,12 +146,34 @@ fn needs_relay(server: &SocketAddr) -> bool {
     address.is_loopback() || address.is_unspecified() || is_link_local
 }
 
-/// Writes an instance's file. A container's own server comes first, and the node's stand in if that fails.
+/// Writes an instance's files.
 pub(super) fn write_for(instance: &Instance, text: &str) -> io::Result<()> {
-    let own = instance
-        .has_name_server
-        .then(|| format!("nameserver {CONTAINER_RESOLVER}\n"));
-    write(&instance.resolv_conf, &(own.unwrap_or_default() + text))
+    if !instance.has_name_server {
+        return write(&instance.resolv_conf, text);
+    }
+    // A container that 0.3.0 has started sees this file, and its name server reads it.
+    let all = format!("nameserver {CONTAINER_RESOLVER}\n{text}");
+    write(&instance.resolv_conf, &all)?;
+    write(&container_file(&instance.resolv_conf), &for_container(text))
+}
+
+/// The file that a container sees. Its name server takes the node's servers from `resolv_conf`.
+pub(crate) fn container_file(resolv_conf: &Path) -> PathBuf {
+    resolv_conf.with_added_extension("container")
+}
+
+/// Lists the container's own server alone: nginx asks its servers in turn and musl all at once, and no other knows the
+/// services. A short timeout would end a look-up before that server has tried the node's second one.
+fn for_container(text: &str) -> String {
+    let mut own = format!("nameserver {CONTAINER_RESOLVER}\n");
+    for line in text.lines() {
+        let words = line.split_whitespace();
+        let words: Vec<_> = words.filter(|it| !it.starts_with("timeout:")).collect();
+        if !matches!(words[..], ["nameserver", ..] | ["options"]) {
+            own += &(words.join(" ") + "\n");
+        }
+    }
+    own
 }
 
 /// Replaces a file's text in place, because it is mounted in a running instance. A reader sees no rest of the old text.
@@ -214,6 +236,15 @@ fn refuse(query: &mut [u8]) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_container_keeps_the_nodes_settings_but_not_its_servers_or_timeout() {
+        let text = "nameserver 192.0.2.1\nsearch a\noptions timeout:1\noptions timeout:1 edns0\n";
+        assert_eq!(
+            for_container(text),
+            "nameserver 127.0.0.11\nsearch a\noptions edns0\n"
+        );
+    }
 
     #[test]
     fn local_servers_become_the_relay_and_their_upstream_servers_follow() {

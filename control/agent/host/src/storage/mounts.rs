@@ -31,7 +31,10 @@ use super::{
     private_dirs::MountSource,
     volumes::{Covered, Owner, VolumeStore},
 };
-use crate::error::{SpawnError, with_path};
+use crate::{
+    error::{SpawnError, with_path},
+    linux::read_only::protect_tree,
+};
 
 /// The staging directory for files, in the instance's private `/run`.
 const STAGING_DIR: &str = "/run/.weft-files";
@@ -209,14 +212,14 @@ impl<'a> Volumes<'a> {
         for (source, bind) in &self.0 {
             source.bind_inside(&bind.to, &self.paths())?;
             if bind.read_only {
-                read_only(&bind.to)?;
+                protect_tree(&bind.to)?;
             }
         }
         Ok(())
     }
 }
 
-/// Makes what is mounted at `path` read-only for the calling process.
+/// Makes the mount at `path` read-only for the calling process, but none below it.
 pub(crate) fn read_only(path: &Path) -> io::Result<()> {
     let flags = MsFlags::MS_REMOUNT | MsFlags::MS_BIND | MsFlags::MS_RDONLY;
     let done = mount(None::<&str>, path, None::<&str>, flags, None::<&str>);

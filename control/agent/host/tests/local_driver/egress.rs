@@ -132,6 +132,28 @@ fn names_resolve_by_the_hosts_loopback_resolver_whichever_file_names_it() {
 
 #[test]
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
+fn a_container_has_one_name_server_for_services_and_all_other_names() {
+    private_etc();
+    replace("/etc/resolv.conf", "nameserver 127.0.0.53\n");
+    let (site, driver) = containers::site_with(&image::TestImage::new());
+    name_server(&site, "127.0.0.53", 1);
+    image::serve(&driver, &id(1), &image::of_image("app:1"));
+    let exec = |script: &str| image::exec(&driver, &id(1), script);
+    assert_eq!(
+        exec("grep ^nameserver /etc/resolv.conf"),
+        "nameserver 127.0.0.11\n"
+    );
+    for (name, address) in [("ratings.", "10.24.0.7"), ("web.example", "192.0.2.1")] {
+        containers::assert_has(
+            &exec(&format!("echo $(nslookup -type=a {name})")),
+            &[address],
+        );
+    }
+    image::remove(&driver, &id(1));
+}
+
+#[test]
+#[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
 fn egress_is_closed_by_the_goal_by_the_settings_and_with_a_reason_without_nft() {
     private_etc();
     let site = Site::new();

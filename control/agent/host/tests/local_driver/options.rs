@@ -2,7 +2,11 @@
 
 use std::os::unix::fs::{MetadataExt, symlink};
 
-use rustix::pty::{OpenptFlags, openpt, ptsname, unlockpt};
+use nix::sched::{CloneFlags, unshare};
+use rustix::{
+    pty::{OpenptFlags, openpt, ptsname, unlockpt},
+    thread::{CapabilitySet, remove_capability_from_bounding_set},
+};
 use serde_json::{Value, json};
 
 use super::{
@@ -224,4 +228,70 @@ fn a_program_with_the_file_capability_of_debians_ping_starts() {
         &["1 packets received"],
     );
     remove(&driver, &id(1));
+}
+
+#[test]
+#[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
+fn a_capability_that_the_agent_lacks_is_refused_by_its_name() {
+    remove_capability_from_bounding_set(CapabilitySet::SYS_TIME).unwrap();
+    let (_site, driver) = site_with(&TestImage::new());
+    let adding = |names: &[&str]| with(of_image("app:1"), json!({ "added_capabilities": names }));
+    assert_has(
+        &refusal(&driver, &id(1), &adding(&["NET_ADMIN", "SYS_TIME"])),
+        &["capabilities.add", "lacks SYS_TIME:"],
+    );
+    serve(&driver, &id(2), &adding(&["ALL"]));
+    remove(&driver, &id(2));
+}
+
+#[test]
+#[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
+fn only_a_container_and_its_commands_get_the_capabilities_over_kernel_and_clock() {
+    let (_site, driver) = site_with(&TestImage::new());
+    let names = "MAC_OVERRIDE SYS_BOOT SYS_MODULE SYS_PACCT SYS_RAWIO SYS_TIME".split(' ');
+    let all: CapabilitySet = names.clone().flat_map(CapabilitySet::from_name).collect();
+    let options = json!({ "added_capabilities": Vec::from_iter(names) });
+    // The first file is the instance's own, and the second the command's.
+    let script = "grep ^Cap[PB] /proc/self/status >/dev/shm/own; exec sleep 1000";
+    let mut program = shell(script);
+    program.ports.clear();
+    for (epoch, run, want) in [
+        (1, with(in_image(script), options), all.bits()),
+        (2, program, 0),
+    ] {
+        serve(&driver, &id(epoch), &run);
+        let script = "grep -sh ^Cap[PB] /dev/shm/own /proc/self/status | cut -f2";
+        let sets = || exec(&driver, &id(epoch), script);
+        wait_for("four sets", || sets().lines().count() == 4);
+        for set in sets().lines() {
+            assert_eq!(u64::from_str_radix(set, 16).unwrap() & all.bits(), want);
+        }
+        remove(&driver, &id(epoch));
+    }
+}
+
+#[test]
+#[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
+fn a_read_only_volume_protects_the_disks_below_it_but_not_a_volume_inside_it() {
+    unshare(CloneFlags::CLONE_NEWNS).unwrap();
+    ok("mount", &["--make-rprivate", "/"]);
+    let (site, driver) = site_with(&TestImage::new());
+    let (media, disk) = (site.path("media"), site.path("media/disk"));
+    fs::create_dir_all(&disk).unwrap();
+    fs::create_dir(media.join("own")).unwrap();
+    ok("mount", &["-t", "tmpfs", "disk", disk.to_str().unwrap()]);
+    let volumes = json!([
+        { "name": "a", "mount_path": "/tmp/ro", "host_path": media, "read_only": true },
+        { "name": "b", "mount_path": "/tmp/ro/own", "host_path": disk },
+        { "name": "c", "mount_path": "/tmp/rw", "host_path": media },
+    ]);
+    for (epoch, mut run) in [(1, of_image("app:1")), (2, sandbox::printing("true"))] {
+        run.runtime.volumes = serde_json::from_value(volumes.clone()).unwrap();
+        serve(&driver, &id(epoch), &run);
+        let script = "cd /tmp; echo $(for it in ro ro/disk ro/own rw/disk; do touch $it/x 2>/dev/null && echo $it; done)";
+        assert_eq!(exec(&driver, &id(epoch), script), "ro/own rw/disk\n");
+        remove(&driver, &id(epoch));
+    }
+    fs::write(disk.join("host"), "").unwrap();
+    ok("umount", &[disk.to_str().unwrap()]);
 }
