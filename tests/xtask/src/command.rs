@@ -6,8 +6,9 @@ use anyhow::Result;
 use clap::{Parser, Subcommand};
 
 use crate::{
-    bench, build, check, console, demo, ebpf, faults, fuzz, host, imports, kubernetes, lab, lint,
-    mixed, network, package, sim, software, stories, suites, tally::Tally, upgrade, vm, year,
+    bench, build, check, compose, console, demo, ebpf, faults, fuzz, host, imports, kubernetes,
+    lab, lint, mixed, network, package, sim, software, stories, suites, tally::Tally, upgrade, vm,
+    year,
 };
 
 /// Builds, tests, measures and shows Weft.
@@ -70,6 +71,8 @@ enum Command {
     Scenario(stories::Binaries),
     /// Converts a folder of other systems' applications, and tries each on a lead.
     Imports(imports::ImportsArgs),
+    /// Runs generated Compose projects under Docker and in a lab, and compares what their containers see.
+    Compose(compose::ComposeArgs),
     /// Runs meshes behind NATs and firewalls, with no network flag, each claim checked.
     Network(network::NetworkArgs),
     /// Runs Weft on a real Kubernetes cluster of this machine.
@@ -122,6 +125,7 @@ impl Xtask {
             Command::Lab(args) => lab::run(&args),
             Command::Scenario(args) => stories::check_runner(&args),
             Command::Imports(args) => imports::run(&args),
+            Command::Compose(args) => compose::run(&args),
             Command::Network(args) => network::run(&args),
             Command::Kubernetes(kubernetes) => kubernetes.run(),
             Command::Image(args) => kubernetes::release_image(&args),

@@ -8,6 +8,7 @@ mod build;
 mod check;
 mod checkout;
 mod command;
+mod compose;
 mod console;
 mod cross;
 mod debian;

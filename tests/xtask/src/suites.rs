@@ -51,6 +51,7 @@ const BESIDE: [&str; 3] = [ROOT_TESTS, PACKAGE, TAKEOVER];
 const CI: &[&str] = &[
     "network",
     "lab",
+    "compose",
     "console check",
     SOFTWARE,
     PACKAGE,
@@ -61,6 +62,7 @@ const CI: &[&str] = &[
 const LONG: &[&str] = &[
     "ebpf --check",
     "console keycloak",
+    "compose --seeds 100",
     "software --only bad-day",
     "software --only images,hosts,imports",
     "software --only trust,postgres,etcd",

@@ -153,6 +153,30 @@ pub(crate) fn busybox(page: &str) -> Result<Image> {
     })
 }
 
+/// BusyBox with the script `puppet`, the user `app`, and folders for volumes to start from.
+pub(crate) fn puppet(script: &str, config: Value) -> Result<Image> {
+    let users = "root:x:0:0::/root:/bin/sh\napp:x:1000:1000::/home/app:/bin/sh\n";
+    let groups = "root:x:0:\napp:x:1000:\nstaff:x:50:app\n";
+    let layer = LayerBuilder::default()
+        .packages(&["busybox-static"])?
+        .link("bin", "usr/bin")
+        .link("usr/bin/sh", "busybox")
+        .link("usr/bin/test", "busybox")
+        .file("usr/bin/puppet", 0o755, script)
+        .file("etc/passwd", 0o644, users)
+        .file("etc/group", 0o644, groups)
+        .file("seeded/notes.txt", 0o666, "image\n")
+        .directory("seeded", 0o755, 1000)
+        .directory("state", 0o750, 1000)
+        .directory("scratch", 0o777, 0)
+        .directory("tmp", 0o1777, 0);
+    Ok(Image {
+        architecture: output(Command::new("dpkg").arg("--print-architecture"))?,
+        config,
+        layers: vec![layer.pack("gzip")?],
+    })
+}
+
 pub(crate) fn nginx() -> Result<Image> {
     let layer = server(&["nginx"], "nginx", PLAIN_ENTRYPOINT)?
         .file("etc/nginx/nginx.conf", 0o644, NGINX_CONF)

@@ -1,0 +1,185 @@
+//! A lab of one node, and the commands that stand for those of Compose.
+
+use std::{
+    collections::BTreeMap,
+    env, fs,
+    path::{Path, PathBuf},
+    process::{self, Command, Output},
+    sync::{
+        Arc, Mutex, PoisonError,
+        atomic::{AtomicUsize, Ordering},
+    },
+};
+
+use anyhow::{Context, Result, ensure};
+use serde_json::Value;
+
+use super::{
+    case::{Action, Project},
+    play::{Platform, logged},
+    puppets::Puppets,
+};
+use crate::{debian::output, demo::mesh::text};
+
+/// The exit code of a change that is accepted and does not complete, as with a job that fails.
+const INCOMPLETE: i32 = 3;
+const MAX_ATTEMPTS: usize = 10;
+
+/// Goes down when it is dropped.
+#[derive(Debug)]
+pub(super) struct Lab {
+    weft: PathBuf,
+    home: PathBuf,
+    id: String,
+    puppets: Arc<Puppets>,
+    /// `NAMESPACE/APPLICATION`, by the project's name.
+    applications: Mutex<BTreeMap<String, String>>,
+    /// The number of changes so far.
+    commands: AtomicUsize,
+}
+
+impl Lab {
+    pub(super) fn up(binaries: &Path, home: &Path) -> Result<Self> {
+        let mut lab = Self {
+            weft: binaries.join("weft"),
+            home: home.to_owned(),
+            id: String::new(),
+            puppets: Puppets::watch("weft"),
+            applications: Mutex::default(),
+            commands: AtomicUsize::default(),
+        };
+        fs::write(home.join("lab.yaml"), "clusters: [{ name: main }]")?;
+        let owner = process::id();
+        let said = lab.say(&format!(
+            "lab up -f lab.yaml -o json --lease 2m --owner {owner}"
+        ))?;
+        text(&serde_json::from_str(&said)?, "lab").clone_into(&mut lab.id);
+        for archive in lab.puppets.images()? {
+            fs::write(home.join("image.tar"), archive)?;
+            lab.say(&format!("image load --lab {} image.tar", lab.id))?;
+        }
+        lab.say("privileges allow default")?;
+        Ok(lab)
+    }
+
+    /// `weft` without the caller's contexts and variables.
+    fn command(&self, line: &str) -> Command {
+        let mut command = Command::new(&self.weft);
+        command.args(line.split(' ')).current_dir(&self.home);
+        command.env_clear().env("WEFT_LAB", &self.id);
+        command.env("PATH", env::var_os("PATH").unwrap_or_default());
+        command.env("HOME", &self.home);
+        command
+    }
+
+    fn say(&self, line: &str) -> Result<String> {
+        answer(&mut self.command(line))
+    }
+
+    fn on_files(&self, verb: &str, project: &Project, root: &Path) -> Command {
+        let mut command = self.command(&format!("{verb} -f {}", project.file().unwrap_or(".")));
+        project.enter(root, &mut command);
+        command
+    }
+
+    fn application(&self, project: &Project, root: &Path) -> Result<String> {
+        let known = || (self.applications.lock()).unwrap_or_else(PoisonError::into_inner);
+        if let Some(name) = known().get(&project.name) {
+            return Ok(name.clone());
+        }
+        let goal = answer(&mut self.on_files("convert", project, root))?;
+        let name = goal.split_once(" name: ");
+        let name = name.and_then(|(_, rest)| rest.split([' ', ',', '\n']).next());
+        let name = format!("default/{}", name.context("the goal has no name")?);
+        known().insert(project.name.clone(), name.clone());
+        Ok(name)
+    }
+}
+
+impl Platform for Lab {
+    fn puppets(&self) -> &Puppets {
+        &self.puppets
+    }
+
+    fn act(&self, action: &Action, project: &Project, root: &Path) -> Result<Option<String>> {
+        let mut command = match action {
+            Action::Restart(service) => {
+                let application = self.application(project, root)?;
+                let service = service.replace('_', "-");
+                self.command(&format!("restart {application}/{service}"))
+            }
+            Action::Down => self.on_files("delete", project, root),
+            _ => self.on_files("apply", project, root),
+        };
+        if *action != Action::Down {
+            let is_sick = project.services.values().any(|it| it.is_sick);
+            let timeout = if is_sick { "20s" } else { "2m" };
+            command.args(["--wait", "--no-trial", "--timeout", timeout]);
+        }
+        let key = self.commands.fetch_add(1, Ordering::Relaxed);
+        command.arg(format!("--idempotency-key=command-{key}"));
+        let output = until_served(|| logged(&mut command, root))?;
+        let is_accepted = has_timed_out(&output) && !output.stdout.is_empty();
+        if is_accepted || matches!(output.status.code(), Some(0 | INCOMPLETE)) {
+            return Ok(None);
+        }
+        let said = String::from_utf8_lossy(&output.stderr);
+        let refusal = said.lines().find(|it| it.starts_with("refused:"));
+        let last = said.lines().last().unwrap_or_default();
+        Ok(Some(refusal.context(last.to_owned())?.to_owned()))
+    }
+
+    fn running(&self, project: &Project, root: &Path) -> Result<usize> {
+        let prefix = format!("{}/", self.application(project, root)?);
+        // A deleted application cannot be named, although its instances still stop.
+        let listed: Value = serde_json::from_str(&self.say("get bindings -o json")?)?;
+        let bindings = listed["items"].as_array().into_iter().flatten();
+        let own = bindings.filter(|it| text(it, "slot").starts_with(&prefix));
+        let live = Vec::from_iter(own.filter(|it| it["phase"] != "completed"));
+        for binding in &live {
+            let [slot, state, phase, reason] =
+                ["slot", "state", "phase", "reason"].map(|it| text(binding, it));
+            ensure!(
+                state == "active" && phase != "refused",
+                "{slot} is {state} and {phase}: {reason}"
+            );
+        }
+        Ok(live.len())
+    }
+}
+
+impl Drop for Lab {
+    fn drop(&mut self) {
+        if !self.id.is_empty()
+            && let Err(error) = output(&mut self.command(&format!("lab down --lab {}", self.id)))
+        {
+            eprintln!("{error:#}");
+        }
+    }
+}
+
+/// Whether a command has lost the lead, which a busy machine can starve for longer than a handshake may take.
+fn has_timed_out(output: &Output) -> bool {
+    let said = String::from_utf8_lossy(&output.stderr);
+    let last = said.lines().last().unwrap_or_default();
+    output.status.code() == Some(1) && (last.contains("no handshake") || last.contains("timed out"))
+}
+
+/// Repeats a command that has timed out before it has printed a result.
+fn until_served(mut run: impl FnMut() -> Result<Output>) -> Result<Output> {
+    for _ in 1..MAX_ATTEMPTS {
+        let output = run()?;
+        if !has_timed_out(&output) || !output.stdout.is_empty() {
+            return Ok(output);
+        }
+    }
+    run()
+}
+
+/// The output of a command that must succeed. Its notes are not shown.
+fn answer(command: &mut Command) -> Result<String> {
+    let output = until_served(|| command.output().context("failed to start weft"))?;
+    let said = String::from_utf8_lossy(&output.stderr);
+    ensure!(output.status.success(), "{}", said.trim());
+    Ok(String::from_utf8(output.stdout)?)
+}
