@@ -10,6 +10,7 @@ pub(crate) mod migrate;
 pub(crate) mod plan;
 pub(crate) mod rollout;
 pub(crate) mod secret;
+mod stop_order;
 pub(crate) mod subject;
 pub(crate) mod upload;
 pub(crate) mod volume;

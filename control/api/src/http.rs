@@ -228,6 +228,9 @@ pub struct PlacedSlot {
 pub struct Application {
     /// `namespace/application`.
     pub name: String,
+    /// The Compose project that it stands for.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub project: Option<String>,
     /// Raised by every change.
     pub generation: u64,
     /// Its services.

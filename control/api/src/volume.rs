@@ -10,6 +10,12 @@ pub struct Volume {
     pub slot: String,
     /// Its name in the goal file.
     pub name: String,
+    /// The Compose project whose data it is.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub project: Option<String>,
+    /// The `claimName` whose directory it is.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub claim: Option<String>,
     /// The cluster whose host has it.
     pub cluster: String,
     /// That host, once it is known.

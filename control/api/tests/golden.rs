@@ -237,6 +237,7 @@ fn what_a_lead_says_has_a_golden_file() {
     };
     golden("to_agent_renewed", &renewed);
     let run = Run {
+        keeps_layer: false,
         has_begun: false,
         must_listen: false,
         preferred_node: None,
@@ -364,6 +365,7 @@ fn what_is_said_to_join_and_to_renew_has_a_golden_file() {
 fn what_a_watch_tells_has_a_golden_file() {
     let key = "shop/bookinfo".to_owned();
     let item = Application {
+        project: None,
         completed: 0,
         name: key.clone(),
         generation: 2,

@@ -30,7 +30,7 @@ const NODE_PORTS: Range<u16> = 30_000..32_768;
 
 pub(crate) struct Draft<'a> {
     pub(crate) source: Field<'a>,
-    /// Without services, and with only the links that are spelled out.
+    /// With only the services that need no conversion, and the links that are spelled out.
     pub(crate) goal: Application,
     pub(crate) calls: Calls,
     pub(crate) services: BTreeMap<Name, ServiceDraft<'a>>,
@@ -51,6 +51,7 @@ impl<'a> Draft<'a> {
             partition: None,
             domain: None,
             budget: None,
+            project: None,
         };
         Self {
             source,
@@ -130,12 +131,12 @@ impl<'a> Draft<'a> {
             wanted: publications.filter_map(|it| it.node_port).collect(),
             taken: BTreeSet::new(),
         };
-        let (mut goal, mut origins) = (self.goal, Vec::new());
+        let (mut goal, mut origins) = (self.goal, BTreeMap::new());
         for (name, mut service) in self.services {
             for publication in std::mem::take(&mut service.publications) {
                 ports.open(&goal.name, &mut service, &publication);
             }
-            origins.push(service.source.origin.clone());
+            origins.insert(name.clone(), service.source.origin.clone());
             goal.services.insert(name, service.finish());
         }
         let used: BTreeSet<_> = goal
@@ -300,8 +301,7 @@ pub(crate) struct Converted {
     pub(crate) secrets: Vec<Secret>,
     pub(crate) builds: Vec<Build>,
     pub(crate) origin: Origin,
-    /// Those of its services, in their order.
-    origins: Vec<Origin>,
+    origins: BTreeMap<Name, Origin>,
 }
 
 impl Converted {
@@ -315,7 +315,8 @@ impl Converted {
             let service = error.path.strip_prefix("spec.services[").and_then(|rest| {
                 let (index, field) = rest.split_once(']')?;
                 Some((
-                    self.origins.get(index.parse::<usize>().ok()?)?,
+                    self.origins
+                        .get(self.goal.services.keys().nth(index.parse().ok()?)?)?,
                     field.trim_start_matches('.'),
                 ))
             });

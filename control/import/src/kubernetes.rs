@@ -1,9 +1,13 @@
 //! Kubernetes manifests. All objects form one application, whose services also run on plain hosts.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use control_model::name::Name;
 
+use self::{
+    claims::{Store, StoreUse},
+    settings::Setting,
+};
 pub(crate) use self::{
     objects::{Object, Objects},
     workload::Workload,
@@ -17,12 +21,20 @@ use crate::{
     report::Report,
 };
 
+mod api;
+mod claims;
 mod container;
 mod data;
+mod downward;
 mod environment;
+mod ingress;
+mod init;
 mod objects;
+mod peers;
 mod pod;
+mod security;
 mod services;
+mod settings;
 mod volumes;
 mod workload;
 
@@ -38,16 +50,8 @@ const UNREAD: Unread = Unread {
             "instances get no access to a Kubernetes API; podTemplate sets an account, on Kubernetes only",
         ),
         (
-            "capabilities privileged allowPrivilegeEscalation seccompProfile seLinuxOptions appArmorProfile sysctls supplementalGroups",
-            "containers run with Weft's fixed capabilities and seccomp profile",
-        ),
-        (
-            "runAsNonRoot runAsGroup",
+            "runAsNonRoot",
             "without runAsUser, the image's user applies unchecked",
-        ),
-        (
-            "fsGroup fsGroupChangePolicy",
-            "volumes and files belong to the container's user",
         ),
         (
             "affinity tolerations topologySpreadConstraints schedulerName",
@@ -62,33 +66,25 @@ const UNREAD: Unread = Unread {
             "each version of a service is pinned to one digest",
         ),
         (
-            "preStop postStart",
-            "Weft runs no hooks: do that work in the entrypoint, or on the stop signal",
+            "hostIPC shareProcessNamespace",
+            "a container shares neither memory nor processes with another",
         ),
         (
-            "hostNetwork hostPID hostIPC shareProcessNamespace",
-            "a container shares no namespace with its node: publish its ports",
-        ),
-        (
-            "dnsConfig dnsPolicy hostAliases",
+            "dnsConfig dnsPolicy",
             "an instance resolves the application's services, and other names as its node does",
         ),
+        ("subdomain", "the files have no such Service"),
         (
-            "hostname subdomain",
-            "an instance's host name is SERVICE-NUMBER",
-        ),
-        (
-            "clusterIP clusterIPs externalIPs loadBalancerIP",
+            "clusterIP clusterIPs loadBalancerIP",
             "the mesh assigns addresses: call the service by name",
         ),
-        ("publishNotReadyAddresses", "only ready instances get calls"),
         (
-            "medium sizeLimit ephemeral-storage",
+            "sizeLimit ephemeral-storage",
             "scratch space is on the node's disk, without a limit",
         ),
         (
             "defaultMode mode",
-            "only the container's user can read a secret's file",
+            "with an fsGroup, a secret's file has Weft's default mode",
         ),
         ("behavior", "Weft's autoscaler has fixed scaling rates"),
         (
@@ -118,8 +114,13 @@ pub(crate) struct Manifests<'a> {
     namespace: String,
     /// The service that each Kubernetes Service became part of.
     pub(crate) hosts: BTreeMap<&'a str, Name>,
-    /// A service that mounts each PersistentVolumeClaim.
-    claim_users: BTreeMap<&'a str, Name>,
+    /// The declared port for each port of a Service, by its number and by its name.
+    service_ports: BTreeMap<(&'a str, &'a str), u16>,
+    /// The headless Services, with each service that they select.
+    headless: BTreeSet<(&'a str, Name)>,
+    written_claims: BTreeSet<&'a str>,
+    stores: BTreeMap<Store<'a>, Vec<StoreUse<'a>>>,
+    settings: Vec<Setting<'a>>,
 }
 
 pub(crate) fn read(inputs: &[Input], options: &Options, report: &Report) -> Option<Vec<Converted>> {
@@ -135,7 +136,8 @@ pub(crate) fn read(inputs: &[Input], options: &Options, report: &Report) -> Opti
             options,
         ));
     }
-    if let Some(object) = objects.iter().find(|it| qonnect::is_application(it)) {
+    let qonnect = objects.iter().find(|it| qonnect::is_application(it));
+    if let Some(object) = qonnect {
         applications.extend(qonnect::read(&objects, object, &workloads, options));
     } else if let Some(first) = workloads.first() {
         // Standard input has no path to name it after.
@@ -155,9 +157,12 @@ pub(crate) fn read(inputs: &[Input], options: &Options, report: &Report) -> Opti
             options,
         ));
     }
+    if qonnect.is_none() {
+        applications.iter_mut().for_each(Manifests::routes);
+    }
     if applications.is_empty() {
         for object in objects.of_kind("CronJob") {
-            object.root.refuse(objects::NO_SCHEDULES);
+            object.take().refuse(objects::NO_SCHEDULES);
         }
     }
     objects.sweep(&UNREAD);
@@ -191,22 +196,23 @@ impl<'a> Manifests<'a> {
             draft,
             namespace,
             hosts: BTreeMap::new(),
-            claim_users: BTreeMap::new(),
+            service_ports: BTreeMap::new(),
+            headless: BTreeSet::new(),
+            written_claims: workloads.iter().flat_map(volumes::written_claims).collect(),
+            stores: BTreeMap::new(),
+            settings: Vec::new(),
         };
         let selections = services::select(objects, workloads);
         for workload in workloads {
             manifests.workload(workload, selections.name_of(workload));
         }
         manifests.services(&selections);
+        manifests.share_stores();
         for workload in workloads {
-            if let Some(service) = manifests
-                .draft
-                .services
-                .get_mut(&selections.name_of(workload))
-            {
-                container::ports(service, workload.container);
-            }
+            manifests.finish(workload, &selections.name_of(workload));
         }
+        manifests.check_names();
+        manifests.check_api_settings();
         Some(manifests)
     }
 }

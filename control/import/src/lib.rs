@@ -10,25 +10,27 @@
 #![forbid(unsafe_code)]
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     io,
     path::{Path, PathBuf},
 };
 
 use control_model::{
-    goal::Tier,
+    goal::{Service, Tier},
     name::{AppName, Name},
 };
 
-use self::{draft::Converted, report::Report};
 pub use self::{
+    compose::identity::{Identity, compose_files, identify},
     format::Format,
     report::{Note, Refused, Severity, summary},
     writer::write,
 };
+use self::{draft::Converted, report::Report};
 
 mod codeco;
 mod compose;
+mod downgrade;
 mod draft;
 mod field;
 mod format;
@@ -74,17 +76,43 @@ pub struct Options {
     pub uploads: Uploads,
     /// Builds also the images that a registry may have.
     pub build: bool,
+    /// The folder whose `.env` has chosen the Compose files, and sets variables before the project's does.
+    pub env_folder: Option<PathBuf>,
+    pub deployed: Deployed,
+}
+
+/// The facts of a mesh that a conversion for it depends on. The default is a mesh of this version without the application.
+#[derive(Clone, Debug, Default)]
+pub struct Deployed {
+    /// True if the leads lack `Feature::Projects`.
+    pub is_old: bool,
+    /// True if the application has its [former name](Identity::former).
+    pub has_former_name: bool,
+    /// True if its goal is from before projects were recorded, and so ignores a volume's `name`.
+    pub lacks_project: bool,
+    /// True if its volumes are on several hosts, so that its services cannot begin to share a file.
+    pub is_spread: bool,
+    /// The paths of the `files` and secrets in its goal.
+    pub texts: BTreeSet<String>,
+    /// The claims in its goal, and those of its volumes.
+    pub claims: BTreeSet<Name>,
+    /// Its services that run.
+    pub running: BTreeMap<Name, Service>,
 }
 
 /// The use of uploads for a Compose project's folders and images. The goal then has paths, which the caller must pack.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Uploads {
     #[default]
     Never,
     /// Only for what the text of a goal cannot hold.
     Needed,
-    /// Also for every writable folder.
-    Preferred,
+    /// Also for every writable folder. Text files stay in the goal, since Kubernetes takes no uploads.
+    Folders,
+    /// Also for every writable file.
+    Writable,
+    /// For all but secrets.
+    Always,
 }
 
 /// The machine on which a Compose file is read.
@@ -150,7 +178,10 @@ pub fn convert(
     let applications = read(format, inputs, options, host, &report);
     let (mut texts, mut secrets, mut names) = (Vec::new(), Vec::new(), BTreeSet::new());
     let mut builds = Vec::new();
-    for application in applications {
+    for mut application in applications {
+        if options.deployed.is_old {
+            downgrade::apply(&mut application, &report);
+        }
         let name = &application.goal.name;
         if !names.insert(name.clone()) {
             let reason =

@@ -8,6 +8,9 @@ use crate::Options;
 
 /// Names of files and folders that many projects share, so that one application would replace another.
 const GENERIC: &str = "all base compose deploy deployment deployments docker docker-compose k8s kube kubernetes manifest manifests sla yaml";
+/// Words of which the names of Compose files are made that many projects share.
+const VARIANTS: &str = "app apps base beta ci common compose config debug default demo deploy dev development docker example full infra \
+    live local main override preview prod production qa release server service services stack stage staging swarm test testing";
 const MAX_LABEL_BYTES: usize = 63;
 
 /// The closest RFC 1123 label. One that is cut short ends in a hash of the whole.
@@ -72,9 +75,29 @@ fn distinctive(path: &Path) -> Option<&str> {
             .find_map(|it| part.strip_suffix(it))
             .unwrap_or(part)
     });
-    stems.find(|stem| {
-        !GENERIC
-            .split(' ')
-            .any(|it| stem.split('.').next() == Some(it))
-    })
+    stems.find(|stem| !is_generic(stem))
+}
+
+pub(crate) fn is_generic(stem: &str) -> bool {
+    GENERIC
+        .split(' ')
+        .any(|it| stem.split('.').next() == Some(it))
+}
+
+/// The name for a Compose file such as `shop/production.yml` or `shop/docker-compose-arm.yml`, which adds its folder's.
+/// `None` if the file's own name tells projects apart, or is passed over.
+pub(crate) fn qualified(path: &Path) -> Option<Name> {
+    let (file, stem) = (path.file_name()?.to_str()?, distinctive(path)?);
+    if !matches!(file.strip_prefix(stem)?, ".yaml" | ".yml" | ".json") {
+        return None;
+    }
+    let (stem, folder) = (label(stem), label(distinctive(path.parent()?)?));
+    let words = Vec::from_iter(stem.as_str().split('-'));
+    let is_variant = |word: &&str| VARIANTS.split(' ').any(|it| it == *word);
+    let is_shared = words.contains(&"compose") || words.iter().all(is_variant);
+    let variant = words
+        .iter()
+        .filter(|it| !matches!(**it, "docker" | "compose") && **it != folder.as_str());
+    let name = variant.fold(folder.to_string(), |name, word| format!("{name}-{word}"));
+    is_shared.then(|| label(&name))
 }

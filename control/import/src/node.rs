@@ -82,7 +82,7 @@ impl<'a> ServiceDraft<'a> {
             volume.shared = Some(false);
         }
         volume.create = mount.create
-            && volume.shared == Some(false)
+            && (volume.shared == Some(false) || mount.read_only && is_local(path))
             && !SYSTEM.iter().any(|it| path.starts_with(it));
         if !volume.create {
             field.info(format!(

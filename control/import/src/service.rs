@@ -7,7 +7,7 @@ use control_model::{
         Bytes, Condition, PolicyName, Port, Protocol, Runtime, Service,
         options::ContainerOptions,
         publish::Reach,
-        runtime::{ConfigFile, SecretUse, StopSignal, Volume},
+        runtime::{ConfigFile, SecretUse, StopSignal, Tmpfs, Volume},
     },
     name::Name,
 };
@@ -52,6 +52,8 @@ pub(crate) struct ServiceDraft<'a> {
     pub(crate) publications: Vec<Publication<'a>>,
     /// False if an instance without a probe is ready once it runs, as in all the formats.
     pub(crate) waits_for_ports: bool,
+    /// By path.
+    pub(crate) secret_modes: BTreeMap<String, u32>,
     files: BTreeMap<String, (Content, u32)>,
 }
 
@@ -77,6 +79,7 @@ impl<'a> ServiceDraft<'a> {
 
             waits_for_ports: false,
             files: BTreeMap::new(),
+            secret_modes: BTreeMap::new(),
         }
     }
 
@@ -207,11 +210,17 @@ impl<'a> ServiceDraft<'a> {
             sub_path: None,
             create: false,
             upload: None,
+            memory: None,
         })
     }
 
     pub(crate) fn mount_empty(&mut self, path: &str) {
         self.mount(path, path).empty_dir = true;
+    }
+
+    pub(crate) fn mount_memory(&mut self, path: &str, tmpfs: Tmpfs) {
+        let volume = self.mount(path, path);
+        (volume.empty_dir, volume.memory) = (true, Some(tmpfs));
     }
 
     pub(crate) fn set_memory(&mut self, request: Option<u64>, limit: Option<u64>) {
@@ -266,6 +275,7 @@ impl<'a> ServiceDraft<'a> {
                     name,
                     env: Some(key),
                     path: None,
+                    mode: None,
                 }),
             }
         }
@@ -279,6 +289,7 @@ impl<'a> ServiceDraft<'a> {
                 Content::Secret(name) => runtime.secrets.push(SecretUse {
                     name,
                     env: None,
+                    mode: self.secret_modes.get(&path).copied(),
                     path: Some(path),
                 }),
             }
@@ -291,7 +302,7 @@ impl<'a> ServiceDraft<'a> {
     }
 }
 
-fn is_variable(name: &str) -> bool {
+pub(crate) fn is_variable(name: &str) -> bool {
     name.bytes()
         .all(|b| b.is_ascii_alphanumeric() || b"_.-".contains(&b))
         && name.starts_with(|c: char| c.is_ascii_alphabetic() || c == '_')

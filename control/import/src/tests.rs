@@ -5,9 +5,12 @@ use control_model::goal::{self, Application};
 use super::*;
 
 mod compose;
+mod compose_identity;
+mod compose_lifecycle;
 mod compose_mounts;
 mod compose_options;
 mod kubernetes;
+mod kubernetes_losses;
 mod orchestrators;
 mod writer;
 
@@ -94,15 +97,23 @@ impl Conversion {
         goal::parse(&self.goal).unwrap().remove(0)
     }
 
-    /// Compares its first application with the indented `spec` of a goal file.
+    /// Compares its first application with the indented `spec` of a goal file. One without `project` may leave out what
+    /// every Compose project has.
     #[track_caller]
     fn assert_spec(&self, spec: &str) {
         let (head, _) = self.goal.split_once("\nspec:").unwrap();
         let wanted = goal::parse(&format!("{head}\nspec:{spec}"))
             .unwrap()
             .remove(0);
+        let mut got = self.application();
+        if wanted.project.is_none() && got.project.take().is_some() {
+            for service in got.services.values_mut() {
+                service.keeps_layer = false;
+                service.networks.remove("shop_default");
+            }
+        }
         assert!(
-            self.application() == wanted,
+            got == wanted,
             "got:\n{}wanted:\n{}",
             self.goal,
             write(&wanted)

@@ -45,6 +45,7 @@ pub(crate) fn write_with(application: &Application, calls: Calls) -> String {
         partition,
         domain,
         budget,
+        project,
     } = application;
     let written: Vec<_> = links
         .iter()
@@ -56,6 +57,7 @@ pub(crate) fn write_with(application: &Application, calls: Calls) -> String {
         all => list(all.into_iter().chain(written), |it| it),
     };
     let spec = map([
+        ("project", maybe(project.as_ref(), text)),
         ("domain", maybe(domain.as_ref(), text)),
         ("priority", unless(*priority, 0)),
         ("weights", self::weights(*weights)),

@@ -16,14 +16,12 @@ use control_model::{
     name::AppName,
 };
 
-use weft_import::Uploads;
-
 use crate::{
     admin::publish,
     applications::{
         import::{ImportArgs, scratch, secrets},
         rollout::Wait,
-        upload,
+        stop_order, upload,
     },
     client::{ApiRequest, IdempotencyArgs, is_undone},
     show,
@@ -57,7 +55,7 @@ pub(crate) struct Apply {
 
 impl Apply {
     pub(crate) fn run(self) -> anyhow::Result<()> {
-        let mut files = self.import.read(&self.files, Uploads::Preferred)?;
+        let mut files = self.import.read(&self.files, Some(&self.common.leads))?;
         let is_one = files.len() == 1;
         ensure!(
             is_one || self.once.key().is_none(),
@@ -273,7 +271,7 @@ pub(crate) struct Delete {
 impl Delete {
     pub(crate) fn run(self) -> anyhow::Result<()> {
         let mut names = self.applications.clone();
-        names.extend(self.import.names(&self.files)?);
+        names.extend(self.import.names(&self.files, &self.common.leads)?);
         ensure!(
             names.len() == 1 || self.once.key().is_none(),
             "--idempotency-key covers a single change: delete the applications one by one with a key each"
@@ -287,7 +285,9 @@ impl Delete {
             };
             let text =
                 |_: &Changed| format!("{application} is deleted; its instances drain and stop");
-            let answer = self.common.answer(&ask, text);
+            let stopped =
+                stop_order::stop_dependants(&self.common.leads, application, ask.key.as_deref());
+            let answer = stopped.and_then(|()| self.common.answer(&ask, text));
             answer.map_err(|error| after(done, names.len(), "deleted", error))?;
         }
         Ok(())

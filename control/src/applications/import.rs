@@ -10,17 +10,20 @@ use std::{
 
 use anyhow::{Context, anyhow, bail, ensure};
 use clap::Args;
+use control_api::http::Application;
 use control_model::{
     goal::{self, Tier},
     name::{AppName, Name},
 };
-use weft_import::{Entry, Format, Host, Input, Options, Uploads};
+use weft_import::{Deployed, Entry, Format, Host, Input, Options, Uploads};
 
 use crate::{
     applications::goals::{self, File},
+    client::Leads,
     terminal,
 };
 
+pub(crate) mod deployed;
 pub(crate) mod scratch;
 pub(crate) mod secrets;
 
@@ -47,7 +50,7 @@ enum GoalFormat {
 
 impl Convert {
     pub(crate) fn run(self) -> anyhow::Result<()> {
-        let (files, mut documents) = (self.import.read(&self.files, Uploads::Needed)?, Vec::new());
+        let (files, mut documents) = (self.import.read(&self.files, None)?, Vec::new());
         for File {
             name,
             text,
@@ -123,7 +126,7 @@ pub(crate) struct ImportArgs {
     /// Refuse a conversion that changes or drops any field.
     #[arg(long, requires = "files")]
     strict: bool,
-    /// Convert a Compose file even if a loss would stop the application or leave data behind.
+    /// Convert files even if a loss would stop the application or leave data behind.
     #[arg(long, requires = "files", conflicts_with = "strict")]
     allow_losses: bool,
     /// Build also the images of a Compose file that a registry may have.
@@ -156,21 +159,92 @@ struct Group {
     options: Options,
 }
 
+impl Group {
+    /// `None` unless it is a Compose project.
+    fn identity(&self) -> Option<weft_import::Identity> {
+        let is_compose = self.format == Format::Compose;
+        is_compose.then(|| weft_import::identify(&self.inputs, &self.options, &LocalHost))?
+    }
+
+    /// Settles the name of a Compose project.
+    fn find(&mut self, leads: &Leads) -> anyhow::Result<Option<AppName>> {
+        let identity = self.identity();
+        identity
+            .map(|it| deployed::find(leads, &it, &mut self.options))
+            .transpose()
+    }
+
+    /// Gives the options the facts of the mesh.
+    fn fit(&mut self, leads: &Leads) -> anyhow::Result<()> {
+        self.options.uploads = Uploads::Always;
+        self.options.deployed.is_old = deployed::is_old(leads)?;
+        if let Some(name) = self.find(leads)? {
+            deployed::describe(leads, &name, &mut self.options)?;
+        } else if self.format == Format::Kubernetes && !self.options.allow_losses {
+            self.keep_accepting(leads)?;
+        }
+        Ok(())
+    }
+
+    /// Allows the losses of manifests whose application runs: 0.3.0 refused none, and a file that worked must still apply.
+    fn keep_accepting(&mut self, leads: &Leads) -> anyhow::Result<()> {
+        let converts = |it| weft_import::convert(self.format, &self.inputs, it, &LocalHost);
+        let allowing = Options {
+            allow_losses: true,
+            ..self.options.clone()
+        };
+        let (Err(_), Ok(allowed)) = (converts(&self.options), converts(&allowing)) else {
+            return Ok(());
+        };
+        let goals = goal::parse(&allowed.goal)?;
+        let known: Vec<Application> = deployed::list(leads, "/v1/applications")?;
+        let runs = |goal: &goal::Application| {
+            let mut same = known.iter().filter(|it| it.name == goal.name.to_string());
+            same.any(|it| it.ready > 0 && it.ready + it.completed >= it.wanted)
+        };
+        if goals.iter().all(runs) {
+            eprintln!(
+                "warning: {} has losses for which a new application is refused; they are dropped, because this one runs",
+                self.name
+            );
+            self.options = allowing;
+        }
+        Ok(())
+    }
+}
+
 impl ImportArgs {
-    /// Reads goal files as they are, and converts the others. It prints the notes of each conversion.
-    pub(crate) fn read(&self, paths: &[PathBuf], uploads: Uploads) -> anyhow::Result<Vec<File>> {
+    /// Reads goal files as they are, and converts the others, for the mesh of `leads` if there is one. It prints the notes
+    /// of each conversion.
+    pub(crate) fn read(
+        &self,
+        paths: &[PathBuf],
+        leads: Option<&Leads>,
+    ) -> anyhow::Result<Vec<File>> {
         let (mut files, groups) = self.sort(paths)?;
-        for Group {
-            name,
-            format,
-            inputs,
-            options,
-        } in groups
-        {
-            let options = Options { uploads, ..options };
+        for mut group in groups {
+            if let Some(former) = group
+                .identity()
+                .filter(|_| leads.is_none())
+                .and_then(|it| it.former)
+            {
+                eprintln!(
+                    "note: 0.3.0 called this application {0}: if you run it under that name, pass --name {0}",
+                    former.name
+                );
+            }
+            // The faults of the files come first, also without a lead.
+            let fitted = leads.map_or(Ok(()), |it| group.fit(it));
+            let Group {
+                name,
+                format,
+                inputs,
+                options,
+            } = group;
             let conversion = weft_import::convert(format, &inputs, &options, &LocalHost);
             let conversion =
                 conversion.map_err(|error| anyhow!("{name} cannot be converted:\n{error}"))?;
+            fitted.with_context(|| format!("{name} cannot be converted for this mesh"))?;
             for line in weft_import::summary(&conversion.notes) {
                 eprintln!("{line}");
             }
@@ -185,14 +259,15 @@ impl ImportArgs {
     }
 
     /// The applications that the files describe.
-    pub(crate) fn names(&self, paths: &[PathBuf]) -> anyhow::Result<Vec<AppName>> {
+    pub(crate) fn names(&self, paths: &[PathBuf], leads: &Leads) -> anyhow::Result<Vec<AppName>> {
         let ((files, groups), mut names) = (self.sort(paths)?, Vec::new());
         for File { name, text, .. } in files {
             names.extend(
                 goal::names(&text).with_context(|| format!("{name} is not a valid goal file"))?,
             );
         }
-        for group in groups {
+        for mut group in groups {
+            group.find(leads)?;
             names.extend(weft_import::names(
                 group.format,
                 &group.inputs,
@@ -259,9 +334,8 @@ impl ImportArgs {
         let is_one = format == Format::Compose || sources.len() == 1;
         let path = match argument.file_name() {
             Some(file) if is_one && argument.is_file() => Some(input.folder.join(file)),
-            _ if argument.is_file() || argument.is_dir() || format == Format::Compose => {
-                Some(input.folder.clone())
-            }
+            _ if argument.is_dir() => argument.canonicalize().ok(),
+            _ if argument.is_file() || format == Format::Compose => Some(input.folder.clone()),
             _ => None,
         };
         Group {
@@ -274,19 +348,21 @@ impl ImportArgs {
             options: Options {
                 name: self.name.clone(),
                 namespace: self.namespace.clone(),
+                env_folder: path.clone().filter(|_| argument.is_dir()),
                 path,
                 strict: self.strict,
                 allow_losses: self.allow_losses,
                 total_watts: self.total_watts,
                 build: self.build,
-                uploads: Uploads::Never,
+                uploads: Uploads::Needed,
+                deployed: Deployed::default(),
             },
             inputs: sources.into_iter().map(|it| it.input).collect(),
         }
     }
 }
 
-/// Reads one argument. A folder with a Compose file stands for that and its override, as it does for Compose.
+/// Reads one argument. As for Compose, a folder stands for those of `COMPOSE_FILE`, or its Compose file and the override.
 fn read(argument: &Path) -> anyhow::Result<Vec<Source<'_>>> {
     let folder = match argument.parent() {
         _ if argument.is_dir() => argument,
@@ -316,13 +392,27 @@ fn read(argument: &Path) -> anyhow::Result<Vec<Source<'_>>> {
             .map(|it| argument.join(it))
             .find(|it| it.is_file())
     };
-    if let Some(main) = find("") {
-        let project = sources(
-            &[main]
-                .into_iter()
-                .chain(find(".override"))
-                .collect::<Vec<_>>(),
-        )?;
+    let chosen = match argument.is_dir() {
+        true => weft_import::compose_files(&folder, &LocalHost),
+        false => Vec::new(),
+    };
+    // The shell's variable may be meant for another folder.
+    let is_meant =
+        |it: &PathBuf| find("").is_some() || it.is_relative() && argument.join(it).is_file();
+    let paths: Vec<_> = match chosen.first().is_some_and(is_meant) {
+        true => chosen.iter().map(|it| argument.join(it)).collect(),
+        false => find("")
+            .into_iter()
+            .flat_map(|it| [Some(it), find(".override")])
+            .flatten()
+            .collect(),
+    };
+    if let Some(first) = paths.first() {
+        let mut project = sources(&paths)?;
+        let home = first.parent().and_then(|it| it.canonicalize().ok());
+        for source in &mut project {
+            source.input.folder = home.clone().unwrap_or_else(|| folder.clone());
+        }
         if project[0].format == Some(Format::Compose) {
             let names: Vec<_> = project.iter().map(|it| &*it.input.name).collect();
             eprintln!(

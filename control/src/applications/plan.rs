@@ -8,8 +8,6 @@ use clap::Args;
 use control_api::http::{self, PlanQuery, PlanRequest};
 use control_model::name::{AppName, Name};
 
-use weft_import::Uploads;
-
 use crate::{
     applications::{
         goals::{self, File},
@@ -52,7 +50,7 @@ pub(crate) struct Plan {
 
 impl Plan {
     pub(crate) fn run(self) -> anyhow::Result<()> {
-        let mut files = self.import.read(&self.files, Uploads::Preferred)?;
+        let mut files = self.import.read(&self.files, Some(&self.common.leads))?;
         upload::pack(&mut files, false)?;
         let request = PlanRequest {
             goals: joined(&files),

@@ -6,7 +6,7 @@ use crate::{GOAL, Leads, done, refused, text, weft};
 
 const COMPOSE: &str = "
 services:
-  web: { image: 'web:${WEB_TAG}', secrets: [db_password], tty: true }
+  web: { image: 'web:${WEB_TAG}', secrets: [db_password], ipc: host }
 secrets:
   db_password: { file: password.txt }
 ";
@@ -35,14 +35,14 @@ fn convert_needs_no_lead_and_its_output_converts_to_itself() {
         assert!(goal.contains(part), "{goal}{notes}");
     }
     assert!(
-        notes.contains("dropped: blog/compose.yaml:3: services.web.tty: "),
+        notes.contains("dropped: blog/compose.yaml:3: services.web.ipc: "),
         "{notes}"
     );
     assert!(!format!("{goal}{notes}").contains("swordfish"));
     fs::write(dir.join("goal.yaml"), &goal).unwrap();
     assert_eq!(done(dir, &["convert", "-f", "goal.yaml", "--strict"]), goal);
     for (file, option, cause) in [
-        ("blog", "--strict", "tty"),
+        ("blog", "--strict", "ipc"),
         ("goal.yaml", "--name=a", "edit its metadata"),
         ("blog", "--tier=fog=goal.yaml", "has none"),
     ] {

@@ -91,6 +91,11 @@ spec:
                   A higher priority preempts lower ones when capacity is short; 0 when it is left
                   out.
                 type: integer
+              project:
+                description: >-
+                  The Compose project that it stands for. Each apply then starts the services
+                  that have exited.
+                x-kubernetes-int-or-string: true
               services:
                 description: Its services.
                 items:
@@ -246,6 +251,11 @@ spec:
                     env:
                       description: "Environment of its instances: `{ NAME: value }`, or a list of `NAME=value` or of `name` and `value`."
                       x-kubernetes-preserve-unknown-fields: true
+                    failOpen:
+                      description: >-
+                        While no instance is ready, the unready ones get the calls. None is replaced
+                        for being unready.
+                      type: boolean
                     files:
                       description: Files that are written before an instance starts.
                       items:
@@ -324,10 +334,18 @@ spec:
                         - rate
                         type: object
                       type: array
+                    init:
+                      description: PID 1 of the container is a program that forwards signals and reaps orphans.
+                      type: boolean
                     keepImageVolumes:
                       description: >-
                         The `VOLUME`s of its image outlast an instance. They then keep the slot on its
                         host, like a volume of its own.
+                      type: boolean
+                    keepWritableLayer:
+                      description: >-
+                        On hosts, the container's files outlast a restart of its process. They still
+                        end with the instance.
                       type: boolean
                     limits:
                       description: Resource limits of one instance.
@@ -575,6 +593,9 @@ spec:
                           description: The timeout of one check; 1 when it is left out.
                           x-kubernetes-int-or-string: true
                       type: object
+                    maxRestarts:
+                      description: "On hosts, with `mayComplete` or `restart: onFailure`: the restarts after which a failure is final."
+                      type: integer
                     maxSurge:
                       description: "Instances that updates and moves may start beyond `replicas`: `1`, `25%`."
                       x-kubernetes-int-or-string: true
@@ -595,6 +616,27 @@ spec:
                     name:
                       description: An RFC 1123 label, unique in the application.
                       x-kubernetes-int-or-string: true
+                    networks:
+                      description: >-
+                        Networks of the namespace. It may call the services of other applications on
+                        them, by their plain names.
+                      items:
+                        description: A service's place on a network.
+                        properties:
+                          aliases:
+                            description: >-
+                              Further host names, for callers on this network. Several services may have the
+                              same.
+                            items:
+                              x-kubernetes-int-or-string: true
+                            type: array
+                          name:
+                            description: The network's name in the namespace.
+                            x-kubernetes-int-or-string: true
+                        required:
+                        - name
+                        type: object
+                      type: array
                     nodeSelector:
                       additionalProperties:
                         x-kubernetes-int-or-string: true
@@ -650,10 +692,67 @@ spec:
                         - port
                         type: object
                       type: array
+                    postStart:
+                      description: >-
+                        Commands that run in turn in a new container, before it is ready. A failure
+                        restarts it.
+                      items:
+                        description: A command inside the container.
+                        properties:
+                          command:
+                            description: Program and arguments.
+                            items:
+                              x-kubernetes-int-or-string: true
+                            type: array
+                          env:
+                            additionalProperties:
+                              x-kubernetes-int-or-string: true
+                            description: Variables beside the container's.
+                            type: object
+                          user:
+                            description: The user it runs as; the container's when it is left out.
+                            x-kubernetes-int-or-string: true
+                          workingDir:
+                            description: Its working directory; the container's when it is left out.
+                            x-kubernetes-int-or-string: true
+                        required:
+                        - command
+                        type: object
+                      type: array
+                    preStop:
+                      description: Commands that run in turn before the stop signal, within the grace period.
+                      items:
+                        description: A command inside the container.
+                        properties:
+                          command:
+                            description: Program and arguments.
+                            items:
+                              x-kubernetes-int-or-string: true
+                            type: array
+                          env:
+                            additionalProperties:
+                              x-kubernetes-int-or-string: true
+                            description: Variables beside the container's.
+                            type: object
+                          user:
+                            description: The user it runs as; the container's when it is left out.
+                            x-kubernetes-int-or-string: true
+                          workingDir:
+                            description: Its working directory; the container's when it is left out.
+                            x-kubernetes-int-or-string: true
+                        required:
+                        - command
+                        type: object
+                      type: array
                     publishNotReadyAddresses:
                       description: >-
                         An instance gets calls as soon as it runs, as the members of a quorum must to
                         get ready.
+                      type: boolean
+                    readOnlyFiles:
+                      description: >-
+                        The container cannot write to its `files` and `secrets`, as always on
+                        Kubernetes.
                       type: boolean
                     readOnlyRoot:
                       description: The container may write only to its volumes.
@@ -930,6 +1029,9 @@ spec:
                           env:
                             description: The variable that holds it.
                             x-kubernetes-int-or-string: true
+                          mode:
+                            description: The permissions of that file, octal.
+                            x-kubernetes-int-or-string: true
                           name:
                             description: The name by which `weft secret set` knows it.
                             x-kubernetes-int-or-string: true
@@ -998,6 +1100,9 @@ spec:
                         The time that an instance may take to get ready; by default 60 s until it runs,
                         and 600 s from then on.
                       x-kubernetes-int-or-string: true
+                    stdin:
+                      description: The container's standard input stays open.
+                      type: boolean
                     stopSignal:
                       description: The signal that asks an instance to end; SIGTERM when it is left out.
                       x-kubernetes-int-or-string: true
@@ -1009,6 +1114,9 @@ spec:
                         The time for which it waits for a lost cluster before its instances there are
                         replaced; 0 when it is left out.
                       x-kubernetes-int-or-string: true
+                    tty:
+                      description: The container's standard streams are a terminal.
+                      type: boolean
                     ulimits:
                       description: Limits of the container's processes.
                       items:
@@ -1027,6 +1135,11 @@ spec:
                         - name
                         - soft
                         type: object
+                      type: array
+                    unsetEnv:
+                      description: On hosts, the variables of the image that the container does not get.
+                      items:
+                        x-kubernetes-int-or-string: true
                       type: array
                     user:
                       description: "The user it runs as: `postgres`, `999` or `user:group`; root when it is left out."
@@ -1058,10 +1171,26 @@ spec:
                               `hostPath` share one directory.
                             x-kubernetes-int-or-string: true
                           create:
-                            description: "With `hostPath` and `shared: false`: the directory is created if no host has it and the slot never had data there."
+                            description: "With `hostPath`, and `shared: false` or `readOnly`: the directory is created if no host has it and the slot never had data there."
                             type: boolean
                           emptyDir:
                             description: "`{}`: each instance gets an empty directory that ends with it, as for logs or caches. It keeps the slot nowhere."
+                            properties:
+                              gid:
+                                description: On hosts, its group; root when it is left out.
+                                type: integer
+                              medium:
+                                description: "`Memory` makes it a tmpfs, which on hosts is empty at each start. The other fields need it."
+                                x-kubernetes-int-or-string: true
+                              mode:
+                                description: "On hosts, its permissions, octal. When it is left out: for root those of the image's directory, or else `1777`."
+                                x-kubernetes-int-or-string: true
+                              sizeLimit:
+                                description: The most that it holds; half of the node's memory when it is left out.
+                                x-kubernetes-int-or-string: true
+                              uid:
+                                description: On hosts, its owner; root when it is left out.
+                                type: integer
                             type: object
                           hostPath:
                             description: >-

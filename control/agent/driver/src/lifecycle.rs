@@ -239,6 +239,14 @@ impl Lifecycle {
         matches!(self.phase, Phase::Running(_) | Phase::Ending(_))
     }
 
+    /// The end of its grace period, also before the stop signal is sent.
+    pub fn grace_end(&self) -> Option<Instant> {
+        match self.phase {
+            Phase::Ending(ending) => Some(ending.kill_at),
+            _ => None,
+        }
+    }
+
     /// The SIGKILL deadline, once it is terminating.
     pub fn kill_deadline(&self) -> Option<Instant> {
         match self.phase {

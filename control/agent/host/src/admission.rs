@@ -70,6 +70,7 @@ pub(crate) fn admit(
         }
     })?;
     Ok(Some(ContainerRecord {
+        hooks_done: 0,
         runtime,
         image: None,
         gpus: Vec::new(),

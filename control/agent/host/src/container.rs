@@ -26,7 +26,7 @@ pub(crate) mod uploads;
 use std::{
     collections::BTreeMap,
     fs, io,
-    os::unix::process::CommandExt,
+    os::{fd::AsRawFd, unix::process::CommandExt},
     path::{Path, PathBuf},
 };
 
@@ -37,29 +37,34 @@ use weft_image::Image;
 use self::cdi::ContainerEdits;
 use super::{
     error::{SpawnError, failed_to, with_path},
-    oci::Bundle,
+    oci::{Bundle, CONSOLE},
 };
 use crate::{
     instance::{
+        etc,
         pod::{Pod, identity},
         sandbox::{Sandbox, reset_oom_score, unshare_mounts},
     },
     linux::{capabilities::bounding_set, read_only::protect_tree, removal::remove_all},
     storage::{
-        mounts::{self, Bind},
-        private_dirs::{MountSource, tmpfs},
+        mounts::{self, Bind, MountedFile},
+        private_dirs::{MountSource, tmpfs, tmpfs_with},
     },
 };
 
 /// The directory of the identity file inside a container.
 pub(crate) const IDENTITY_DIR: &str = "/run/weft";
+/// The program `init/main.rs`; empty on an architecture that it does not know.
+pub(crate) const INIT: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/init"));
+/// Every container has a writable /dev, also one with a read-only root.
+const INIT_PATH: &str = "/dev/init";
 
 /// The part of a launcher's order that only a container has.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Container {
     pub(crate) bundle: Bundle,
     pub(crate) image: Image,
-    /// The directory of its writable layer, which [`rootfs::reset_layer`] has prepared.
+    /// The directory of its writable layer, which [`rootfs::prepare_layer`] has prepared.
     pub(crate) layer: PathBuf,
     pub(crate) image_volumes: Vec<Bind>,
     pub(crate) is_read_only: bool,
@@ -83,8 +88,15 @@ pub(crate) struct Program<'a> {
 impl Container {
     /// Executes the runtime; returns only on failure.
     pub(crate) fn start(&self, program: &Program<'_>, sandbox: &Sandbox) -> SpawnError {
-        match self.prepare(program, sandbox) {
-            Ok(()) => failed_to("run the container runtime")(self.bundle.run().exec()),
+        let mut runtime = self.bundle.run(self.options.tty.then_some(CONSOLE));
+        let prepared = self.prepare(program, sandbox).and_then(|()| {
+            if self.options.stdin {
+                runtime.stdin(endless_input()?);
+            }
+            Ok(())
+        });
+        match prepared {
+            Ok(()) => failed_to("run the container runtime")(runtime.exec()),
             Err(error) => failed_to("prepare its container")(error),
         }
     }
@@ -130,17 +142,24 @@ impl Container {
         protect_cgroups()
     }
 
-    /// Mounts the parts of volumes here first, under the name `kind`, since their users could redirect a path.
-    /// So too the read-only volumes, whose inner mounts the runtime would leave writable.
+    /// Mounts here first, under the name `kind`, what the runtime would get wrong: the parts of volumes, whose users could
+    /// redirect a path; read-only volumes, whose inner mounts would stay writable; a tmpfs, whose mode runc 1.1.5 overwrites.
     fn with_parts(&self, kind: &str, binds: &[Bind]) -> io::Result<Vec<Bind>> {
         let mut binds = binds.to_vec();
         for (number, bind) in binds.iter_mut().enumerate() {
+            let staged = self.bundle.dir.join(format!("files/{kind}.{number}"));
+            if let Some(options) = &bind.tmpfs {
+                fs::create_dir(&staged)?;
+                tmpfs_with(&staged, options)?;
+                bind.from = staged;
+                continue;
+            }
             let source = match &bind.sub_path {
                 Some(part) => MountSource::beneath(&bind.from, part)?,
                 None if bind.read_only && bind.from.is_dir() => MountSource::new(&bind.from)?,
                 None => continue,
             };
-            bind.from = self.bundle.dir.join(format!("files/{kind}.{number}"));
+            bind.from = staged;
             source.create_and_bind(&bind.from)?;
             if bind.read_only {
                 protect_tree(&bind.from)?;
@@ -192,12 +211,42 @@ impl Container {
             binds.push(Bind {
                 from,
                 to: PathBuf::from(&file.path),
-                read_only: self.is_read_only,
+                read_only: self.is_read_only || self.options.read_only_files,
+                ..Bind::default()
+            });
+        }
+        let own = [pod.hosts(), pod.host_name(), pod.container_resolv_conf()];
+        for bind in binds
+            .iter_mut()
+            .filter(|it| !self.is_read_only && own.contains(&it.from))
+        {
+            bind.from = etc::copy(&bind.from, &sandbox.private)?;
+            bind.read_only = false;
+        }
+        if self.options.init {
+            let (from, to) = (staging.join("init"), INIT_PATH.into());
+            let file = MountedFile {
+                path: INIT_PATH.to_owned(),
+                content: INIT.to_vec(),
+                mode: 0o755,
+            };
+            file.write(&from, None)?;
+            binds.push(Bind {
+                from,
+                to,
+                read_only,
                 ..Bind::default()
             });
         }
         Ok(binds)
     }
+}
+
+/// A pipe that never ends, because its reader is a writer too.
+fn endless_input() -> io::Result<fs::File> {
+    let (reader, _writer) = io::pipe()?;
+    let path = format!("/proc/self/fd/{}", reader.as_raw_fd());
+    fs::File::options().read(true).write(true).open(path)
 }
 
 /// Refuses a capability that the goal names and this host cannot give. `privileged` and `ALL` take what there is.

@@ -1,6 +1,7 @@
 //! One instance's records, sandbox and output.
 
 pub(crate) mod cni;
+pub(crate) mod etc;
 pub(crate) mod job;
 pub(crate) mod logs;
 pub(crate) mod output;

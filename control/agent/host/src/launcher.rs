@@ -1,5 +1,6 @@
 //! Starts programs in an instance, through helper processes.
 
+mod console;
 pub(crate) mod enter;
 mod environment;
 pub(crate) mod fence;

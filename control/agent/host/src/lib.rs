@@ -167,6 +167,7 @@ impl LocalDriver {
             child: None,
             is_in_netns: false,
             probes: Vec::new(),
+            hooks: Default::default(),
             pulls: Default::default(),
             folders: Default::default(),
             local_ports: Default::default(),

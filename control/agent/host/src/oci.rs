@@ -26,6 +26,8 @@ use crate::linux::process::describe_status;
 
 /// Each bundle has its own state directory, so one ID serves all.
 const ID: &str = "weft-container";
+/// The socket on which the runtime sends a container's terminal. It is beside the bundle, which the launcher makes anew.
+pub(crate) const CONSOLE: &str = "../console";
 /// The default `PATH` of Docker and containerd, for the image, the runtime and its hooks.
 pub(crate) const DEFAULT_PATH: &str =
     "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
@@ -158,8 +160,11 @@ impl Bundle {
     }
 
     /// The command that starts the container. [`started`] reads its outcome from the bundle's directory.
-    pub(crate) fn run(&self) -> Command {
+    pub(crate) fn run(&self, console: Option<&str>) -> Command {
         let mut command = self.detached("run", &self.dir);
+        if let Some(socket) = console {
+            command.args(["--console-socket", socket]);
+        }
         command.arg("--bundle").arg(&self.dir).arg(ID);
         command
     }

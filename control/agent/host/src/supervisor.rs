@@ -4,6 +4,7 @@
 //! exits when the instance is gone or the driver is dropped. In the latter case the instance keeps running for the next
 //! driver to adopt.
 
+mod hooks;
 mod image;
 mod local_ports;
 pub(crate) mod mailbox;
@@ -30,7 +31,9 @@ use weft_agent_driver::{
     lifecycle::{Event, Lifecycle, LifecycleAction},
 };
 
-use self::{image::PullState, local_ports::LocalPorts, mailbox::Mailbox, probe::RunningProbe};
+use self::{
+    hooks::Hooks, image::PullState, local_ports::LocalPorts, mailbox::Mailbox, probe::RunningProbe,
+};
 use super::{error::SpawnError, shared::Shared};
 use crate::{
     backup::Schedule,
@@ -66,6 +69,7 @@ pub(crate) struct Supervisor {
     pub(crate) is_in_netns: bool,
     /// The probes of its goal file that are under way.
     pub(crate) probes: Vec<(Check, RunningProbe)>,
+    pub(crate) hooks: Hooks,
     /// The processes that have received the stop signal.
     pub(crate) signalled: SignalledSet,
     pub(crate) pulls: PullState,
@@ -93,6 +97,7 @@ impl Supervisor {
             self.apply_pending_run();
             self.reconcile_image();
             self.collect_probes();
+            self.run_post_start();
             self.publish();
             self.offer_local_ports();
             self.keep_volumes();
@@ -194,8 +199,11 @@ impl Supervisor {
             self.record.is_serving = false;
             self.save_record();
             self.probes.clear();
+            self.hooks = Hooks::default();
             self.is_listening = false;
-            match exit.filter(|exit| exit.completes(self.record.run.runtime.restart_policy())) {
+            let (runtime, life) = (&self.record.run.runtime, self.record.starts);
+            let (restart, most) = (runtime.restart_policy(), runtime.options().max_restarts);
+            match exit.filter(|exit| exit.completes(restart, life, most)) {
                 Some(exit) => self.complete(exit.code, reason),
                 None => self.lifecycle.on(Event::Ended(reason), Instant::now()),
             }
@@ -239,6 +247,7 @@ impl Supervisor {
         ours.keeps_image_volumes |= run.keeps_image_volumes;
         (ours.copies, ours.must_listen) = (run.copies, run.must_listen);
         ours.max_processes = run.max_processes;
+        ours.keeps_layer = run.keeps_layer;
         if *ours == before {
             return;
         }
@@ -395,6 +404,11 @@ impl Supervisor {
         // Leftovers of an earlier process would hold its ports.
         if let Err(reason) = self.kill_remaining() {
             return Event::StartFailed(reason);
+        }
+        if !spawn::keeps_layer(&self.shared, &self.pod, &self.record)
+            && let Some(container) = &mut self.record.container
+        {
+            container.hooks_done = 0;
         }
         match spawn::start(&self.shared, &self.pod, &self.record, &self.folders) {
             Ok((child, process)) => {

@@ -169,7 +169,11 @@ impl Manifest {
                     "persistentVolumeClaim",
                     json!({ "claimName": claim.name }),
                 ),
-                None => (format!("empty-{number}"), "emptyDir", json!({})),
+                None => (
+                    format!("empty-{number}"),
+                    "emptyDir",
+                    options::empty_dir(volume),
+                ),
             };
             volumes.push(json!({ "name": name, kind: source }));
             mounts.push(json!({ "name": name, "mountPath": volume.mount_path, "readOnly": volume.read_only }));
@@ -202,7 +206,7 @@ impl Manifest {
                 }));
             }
             if let Some(path) = &used.path {
-                mounts.push(secret.mount(&key, path, 0o400));
+                mounts.push(secret.mount(&key, path, used.mode.unwrap_or(0o400)));
             }
         }
         let group = security.share(&mut secret.items);

@@ -15,7 +15,7 @@ pub struct ConvertRequest {
     /// The namespace of a converted application; by default the one in its file, or `default`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub namespace: Option<String>,
-    /// Converts a Compose file even if a loss would stop the application or leave data behind.
+    /// Converts files even if a loss would stop the application or leave data behind.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub allow_losses: bool,
 }

@@ -91,7 +91,8 @@ pub struct Run {
     /// The names in `hosts` that a container resolves to its own addresses instead, so that it can bind to them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub own_names: Vec<String>,
-    /// The host names of its callees' instances, which those may announce. Kubernetes' driver leaves them out.
+    /// The host names of its callees' instances, which those may announce, and the long names that Docker gives them.
+    /// Kubernetes' driver leaves them out.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub instance_hosts: Vec<HostLine>,
     /// True if its callers also reach it at its own addresses.
@@ -109,6 +110,9 @@ pub struct Run {
     pub new_folders: Vec<Name>,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub keeps_image_volumes: bool,
+    /// `keepWritableLayer`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub keeps_layer: bool,
     /// The uploads that fill only a new volume, because an existing one may have had a later upload.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub old_uploads: BTreeSet<String>,

@@ -121,6 +121,7 @@ features! {
     14 StatedFacts "`weft cluster set`; a change of a cluster's own facts is audited; only a cluster that accepts a service gets its order",
     14 Restrictions "`weft namespace restrict`",
     14 StolenHosts "revoking a host revokes all that it obtained; a superseded certificate does not renew",
+    14 Projects "`project`, `networks`, `failOpen`, `keepWritableLayer`, `maxRestarts`, `tty`, `stdin`, `init`, `postStart`, `preStop`, `unsetEnv`, `readOnlyFiles`, a secret's `mode` and an `emptyDir` in memory; `started` waits until an instance without probes takes calls",
 }
 
 #[cfg(test)]

@@ -82,6 +82,9 @@ pub struct Application {
     pub domain: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub budget: Option<Budget>,
+    /// The Compose project that it stands for.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub project: Option<String>,
 }
 
 /// Limits for all instances of an application together; at least one is set.
@@ -212,6 +215,7 @@ impl Application {
             self.partition.is_some().then_some(Feature::Partitions),
             self.domain.is_some().then_some(Feature::Aliases),
             self.budget.map(|_| Feature::Budgets),
+            self.project.is_some().then_some(Feature::Projects),
         ];
         let features = services.chain(links.chain(own).flatten());
         features.map(Feature::level).max().unwrap_or(0)
@@ -285,6 +289,15 @@ pub struct Service {
     /// True with `move: auto`: it moves with its volumes when that pays.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub moves_data: bool,
+    /// True if its unready instances get calls while none is ready.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub fails_open: bool,
+    /// True if a container's files outlast a restart of its process.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub keeps_layer: bool,
+    /// The networks of its namespace that it is on, each with its aliases there.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub networks: BTreeMap<String, Vec<String>>,
 }
 
 impl Service {
@@ -329,6 +342,16 @@ impl Service {
                 Feature::PortScopes,
             ),
             (self.any_port, Feature::OpenCalls),
+            (
+                self.fails_open
+                    || self.keeps_layer
+                    || !self.networks.is_empty()
+                    || self.runtime.secrets.iter().any(|it| it.mode.is_some())
+                    || *self.runtime.options() != self.runtime.options().before_projects()
+                    || (self.runtime.volumes.iter())
+                        .any(|it| it.memory.is_some() || it.creates_untied()),
+                Feature::Projects,
+            ),
             (self.moves_data, Feature::Transfers),
             (self.backup.is_some(), Feature::VolumeBackups),
             (self.keeps_outliers, Feature::OutlierDetection),

@@ -145,7 +145,10 @@ impl Application {
                 ));
             }
             let old = old.into_iter().flat_map(|it| &it.runtime.volumes);
-            for path in old.filter(|it| it.empty_dir).map(|it| &it.mount_path) {
+            for path in old
+                .filter(|it| it.empty_dir && !it.read_only)
+                .map(|it| &it.mount_path)
+            {
                 let mut new = service.runtime.volumes.iter();
                 if new.any(|it| it.mount_path == *path && !it.empty_dir && !it.read_only) {
                     losses.push(format!(

@@ -42,6 +42,7 @@ pub use self::{
     nodes::{NodeDrain, Removal},
     numbers::Numbers,
     preemption::Preemption,
+    projects::Project,
     scalings::{SCALINGS_KEPT, ScaleCause, ScaleReason, Scaling},
     stated::{FactChange, Statement},
     template::Template,
@@ -74,6 +75,7 @@ mod cluster;
 mod dependencies;
 mod downtime;
 mod excerpt;
+mod fail_open;
 mod failback;
 mod failures;
 mod gaps;
@@ -87,6 +89,7 @@ mod numbers;
 mod paths;
 mod preemption;
 mod privileges;
+mod projects;
 mod replicas;
 mod reports;
 mod restarts;
@@ -183,6 +186,9 @@ pub struct KnowledgeBase {
     /// The directory of each claim, by application. It stays the same when services come and go.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub claims: BTreeMap<AppName, BTreeMap<Name, VolumeId>>,
+    /// The Compose project of each application that has one, also of a deleted one that has left volumes.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub projects: BTreeMap<AppName, Project>,
     /// The images of `weft image push`, by namespace and short name.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub pushed: BTreeMap<Name, BTreeMap<String, PushedImage>>,

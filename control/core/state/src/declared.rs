@@ -233,6 +233,7 @@ impl Declared {
             partition: None,
             domain: None,
             budget: None,
+            project: None,
         }
     }
 }

@@ -23,8 +23,8 @@ use control_model::{
 
 pub(crate) use self::measured::RoundTrips;
 use self::{
-    links::Links, measured::ClusterRtts, promised::ReservedCapacity, published::PublishedServices,
-    trail::Trail,
+    links::Links, measured::ClusterRtts, networks::Networks, promised::ReservedCapacity,
+    published::PublishedServices, trail::Trail,
 };
 pub use self::{query::DirtyTables, trail::ObjectKey};
 use crate::{
@@ -34,6 +34,7 @@ use crate::{
 
 mod links;
 mod measured;
+mod networks;
 mod promised;
 mod published;
 mod query;
@@ -57,8 +58,9 @@ pub struct Index {
     hosted: BTreeMap<Name, BTreeMap<Atom, BTreeSet<ServiceName>>>,
     /// The number of bindings per cluster.
     bound: BTreeMap<Name, u32>,
-    /// Calls that links permit.
+    /// Calls that links and shared networks permit.
     calls: Links,
+    networks: Networks,
     /// The callees whose addresses each service's instances get.
     told: Links,
     /// From each service with `backends` to those. It counts as being wherever they are.
@@ -132,6 +134,7 @@ impl Default for Index {
             hosted: BTreeMap::new(),
             bound: BTreeMap::new(),
             calls: Links::default(),
+            networks: Networks::default(),
             told: Links::default(),
             members: Links::default(),
             awaiting: BTreeSet::new(),
@@ -266,7 +269,11 @@ impl Index {
         for cluster in touched.clusters {
             self.dirt.entry(cluster).or_default().orders = kb.index;
         }
+        let mut applications = touched.applications.clone();
         for application in &touched.applications {
+            applications.extend(self.networks.put(kb, application));
+        }
+        for application in &applications {
             self.respecify(kb, application, touched.services.keys());
             self.select(kb, application);
         }
@@ -311,6 +318,7 @@ impl Index {
         assert_eq!(self.hosted, new.hosted);
         assert_eq!(self.bound, new.bound);
         assert_eq!(self.calls, new.calls);
+        assert_eq!(self.networks, new.networks);
         assert_eq!(self.told, new.told);
         assert_eq!(self.members, new.members);
         assert_eq!(self.awaiting, new.awaiting);
@@ -381,9 +389,13 @@ impl Index {
             }
             self.put_places(&service, BindingSummary::of(kb, &service).places);
         }
+        self.networks = Networks::default();
+        for name in kb.applications.keys() {
+            self.networks.put(kb, name);
+        }
         for name in kb.applications.keys() {
             self.select(kb, name);
-            for (caller, called) in links(kb, name) {
+            for (caller, called) in links(kb, &self.networks, name) {
                 self.calls.put(&caller, called);
             }
         }
@@ -457,7 +469,7 @@ impl Index {
         gone: impl Iterator<Item = &'a ServiceName>,
     ) {
         let of = |name: &&ServiceName| name.app() == *application;
-        let mut links = links(kb, application);
+        let mut links = links(kb, &self.networks, application);
         let mut services: BTreeSet<ServiceName> = gone.filter(of).cloned().collect();
         let first = application.service(&Name::least());
         let callers = self.calls.from.range(first.clone()..).map(|(name, _)| name);
@@ -535,7 +547,8 @@ impl Index {
 
     /// Marks the callers of a service dirty after its addresses changed.
     fn mark_dirty_callers(&mut self, kb: &KnowledgeBase, service: &ServiceName) {
-        let callers: Vec<_> = self.told.callers_of(service).cloned().collect();
+        let mut callers = self.networks.neighbours(kb, service);
+        callers.extend(self.told.callers_of(service).cloned());
         for caller in callers {
             self.mark_dirty_orders(kb, &caller);
         }
@@ -653,14 +666,24 @@ impl BindingSummary {
     }
 }
 
-/// The links of an application within its namespace, by caller.
-fn links(kb: &KnowledgeBase, name: &AppName) -> BTreeMap<ServiceName, BTreeSet<ServiceName>> {
+/// The links of an application within its namespace, by caller, with those that its networks imply.
+fn links(
+    kb: &KnowledgeBase,
+    networks: &Networks,
+    name: &AppName,
+) -> BTreeMap<ServiceName, BTreeSet<ServiceName>> {
     let mut links: BTreeMap<_, BTreeSet<_>> = BTreeMap::new();
     let state = kb.applications.get(name);
     for link in state.into_iter().flat_map(|state| &state.spec.links) {
         if link.to.namespace == name.namespace && link.implied != Some(Implied::Backend) {
             let called = links.entry(name.service(&link.from)).or_default();
             called.insert(link.to.clone());
+        }
+    }
+    for service in state.into_iter().flat_map(|it| it.spec.services.keys()) {
+        let service = name.service(service);
+        for neighbour in networks.neighbours(kb, &service) {
+            links.entry(service.clone()).or_default().insert(neighbour);
         }
     }
     links

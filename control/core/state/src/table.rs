@@ -215,7 +215,7 @@ fn service(
 /// The backends of a service, with the ports of those whose template has others than the goal.
 fn backends(kb: &KnowledgeBase, name: &ServiceName, access: &Access<'_>) -> Vec<Backend> {
     let goal = kb.goal(name).map(|goal| &goal.ports);
-    let publishes_unready = kb.goal(name).is_some_and(|it| it.publishes_unready);
+    let publishes_unready = kb.publishes_unready(name);
     let is_called_by_replicas = kb.supports(Feature::PeerAddresses)
         && access.services.contains(name)
         && kb.vips(name).iter().any(|vip| vip.instance.is_some());

@@ -5,7 +5,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use control_model::goal::runtime::MAX_FILES;
+use control_model::{goal::runtime::MAX_FILES, name::Name};
 
 use super::{
     Project, disk,
@@ -37,8 +37,10 @@ enum Found {
     Nothing,
     EmptyFolder,
     Folder,
-    /// A file that `files` can stand for.
+    /// A file that `files` stands for.
     Text,
+    /// A text file that is uploaded, unless the volume of a folder has it.
+    Setting,
     File,
 }
 
@@ -49,6 +51,8 @@ pub(super) struct Later<'a> {
     pub(super) new: Vec<Mount<'a>>,
     /// The folders within mounted ones that are volumes of their own.
     pub(super) inner: Vec<Mount<'a>>,
+    /// True if the goal holds a file that the service may write to.
+    pub(super) has_writable_files: bool,
 }
 
 impl Bind {
@@ -82,12 +86,27 @@ impl<'a> Project<'a> {
             &origin.file.folder,
         );
         let is_in_project = path.starts_with(folder) && folder.parent().is_some();
+        let uploads = self.options.uploads;
+        // A path that was written to keeps its data when `:ro` is added.
+        let deployed = &self.options.deployed;
+        let has_claim = deployed.claims.contains(&self.claim_at(&path));
+        let is_writable = !mount.read_only || has_claim;
+        let is_uploaded = |text: &str| match is_writable {
+            _ if has_claim => true,
+            _ if (deployed.is_spread || !is_writable) && self.was_text(mount) => false,
+            // Programs do write to their `.env`.
+            true => {
+                uploads >= Uploads::Writable
+                    && !self.is_secret(mount.target.trim_end_matches(".env"), text)
+            }
+            false => uploads == Uploads::Always && !self.is_secret(&mount.target, text),
+        };
         let found = || match disk::entry(origin, &path, self.host, mount.field.report) {
             Ok(Entry::File {
                 bytes, is_private, ..
             }) => match text(&bytes).filter(|it| it.len() <= MAX_FILES) {
                 // An empty file is there to be written to.
-                Some("") if !mount.read_only => Found::File,
+                Some("") if is_writable => Found::File,
                 // Programs check the owner and the mode of such a file.
                 Some(it)
                     if is_private
@@ -96,6 +115,7 @@ impl<'a> Project<'a> {
                 {
                     Found::File
                 }
+                Some(it) if is_uploaded(it) => Found::Setting,
                 Some(_) => Found::Text,
                 None => Found::File,
             },
@@ -109,11 +129,40 @@ impl<'a> Project<'a> {
         Bind {
             service: String::new(),
             target: mount.target.clone(),
-            is_writable: !mount.read_only,
+            is_writable,
             is_replicated: false,
             found,
             path,
         }
+    }
+
+    /// True if the deployed goal holds the mount's text. An upload would differ in modes and links, which may break it.
+    fn was_text(&self, mount: &Mount<'a>) -> bool {
+        let texts = &self.options.deployed.texts;
+        let below = format!("{}/", mount.target);
+        texts.contains(&mount.target)
+            || texts
+                .range(below.clone()..)
+                .next()
+                .is_some_and(|it| it.starts_with(&below))
+    }
+
+    /// True if the service mounts something within the folder, which has no mount point for it and cannot get one.
+    fn lacks_mount_point(
+        &self,
+        service: &ServiceDraft<'a>,
+        mount: &Mount<'a>,
+        path: &Path,
+    ) -> bool {
+        let (origin, report) = (mount.field.origin, mount.field.report);
+        let items = service.source.get("volumes").items();
+        mount.field.spend(items.len())
+            && Mount::all(service.source).iter().any(|inner| {
+                let rest = Path::new(&inner.target).strip_prefix(&mount.target);
+                rest.is_ok_and(|it| {
+                    it != "" && disk::entry(origin, &path.join(it), self.host, report).is_err()
+                })
+            })
     }
 
     /// The binds for which `is_meant` holds.
@@ -123,20 +172,37 @@ impl<'a> Project<'a> {
             .iter()
             .take_while(|_| is_within)
             .filter(|it| is_meant(it))
-            .cloned()
+            .map(|it| self.settled(field, it.clone()))
             .collect()
+    }
+
+    /// Decides on a [`Found::Setting`], once all binds are noted.
+    fn settled(&self, field: Field<'a>, mut bind: Bind) -> Bind {
+        if bind.found == Some(Found::Setting) && field.spend(self.binds.len()) {
+            let mut folders = self
+                .binds
+                .iter()
+                .filter(|it| it.is_writable && it.found == Some(Found::Folder));
+            bind.found = Some(match folders.any(|it| bind.path.starts_with(&it.path)) {
+                true => Found::Text,
+                false => Found::File,
+            });
+        }
+        bind
+    }
+
+    fn claim_at(&self, path: &Path) -> Name {
+        let mut outer = self.folder.ancestors().enumerate();
+        let relative = outer
+            .find_map(|(up, it)| Some("../".repeat(up) + &string(path.strip_prefix(it).ok()?)));
+        claim(&format!("dir/{}", relative.unwrap_or_default()))
     }
 
     /// The volume that a folder or a file of the project becomes.
     fn storage(&self, bind: &Bind) -> Storage {
         let is_file = bind.found == Some(Found::File);
-        let mut outer = self.folder.ancestors().enumerate();
-        let relative = outer.find_map(|(up, it)| {
-            Some("../".repeat(up) + &string(bind.path.strip_prefix(it).ok()?))
-        });
-        let identity = format!("dir/{}", relative.unwrap_or_default());
         Storage {
-            claim_name: bind.is_writable.then(|| claim(&identity)),
+            claim_name: bind.is_writable.then(|| self.claim_at(&bind.path)),
             upload: (is_file || bind.found == Some(Found::Folder)).then(|| string(&bind.path)),
             sub_path: bind
                 .path
@@ -153,15 +219,19 @@ impl<'a> Project<'a> {
         mut mount: Mount<'a>,
         later: &mut Later<'a>,
     ) {
-        let (bind, field, source) = (self.locate(&mount), mount.field, mount.source);
+        let (field, source) = (mount.field, mount.source);
+        let bind = self.settled(field, self.locate(&mount));
         let Some(found) = bind.found else {
             return self.bind_host(service, &mount, &bind.path.to_string_lossy());
         };
         let mut files = Vec::new();
         let collected = self.collect(field, &bind.path, &mount.target, &mut files);
         let is_text = collected.is_ok() && files.iter().all(|it| text(&it.bytes).is_some());
-        let own = service.name.to_string();
-        let can_upload = self.options.uploads != Uploads::Never;
+        let has_secret = files
+            .iter()
+            .any(|it| text(&it.bytes).is_some_and(|text| self.is_secret(&it.path, text)));
+        let (own, uploads) = (service.name.to_string(), self.options.uploads);
+        let can_upload = uploads != Uploads::Never;
         let is_other = |it: &Bind| it.service != own || can_upload && it.target != bind.target;
         let related = self.binds_with(field, |it| {
             it.found.is_some()
@@ -218,12 +288,16 @@ impl<'a> Project<'a> {
         }
         let is_uploaded = can_upload
             && match found {
-                Found::File => true,
+                Found::File | Found::Setting => true,
                 Found::Folder => {
                     !is_text
                         || is_shared
                         || files.is_empty()
-                        || bind.is_writable && self.options.uploads == Uploads::Preferred
+                        || bind.is_writable && uploads >= Uploads::Folders
+                        || uploads == Uploads::Always
+                            && !has_secret
+                            && !self.was_text(&mount)
+                            && !self.lacks_mount_point(service, &mount, &bind.path)
                 }
                 Found::Nothing | Found::EmptyFolder | Found::Text => false,
             };
@@ -240,6 +314,7 @@ impl<'a> Project<'a> {
             }
             match collected {
                 Ok(()) if is_copied => {
+                    later.has_writable_files |= !mount.read_only;
                     self.copy(service, &mount, files);
                     if is_shared && found == Found::Folder {
                         field.breaks("is not shared with the other services or replicas: run weft apply in the project's folder");
@@ -250,8 +325,8 @@ impl<'a> Project<'a> {
                 Err(_) if looks_like_file(source) && (mount.read_only || looks_like_file(&mount.target)) => {
                     return field.breaks(format!("{source} does not exist: provide it beside the Compose file"));
                 }
-                _ if mount.read_only => {
-                    field.changed(format!("{source} holds no files, so the service gets an empty directory"));
+                _ if !bind.is_writable => {
+                    field.info(format!("{source} holds no files, so the service gets an empty directory"));
                     return later.new.push(mount);
                 }
                 _ => field.info(format!("{source} holds no files, so the service gets a new persistent volume there")),
@@ -289,7 +364,7 @@ impl<'a> Project<'a> {
             path,
             target: &mount.target,
             read_only: mount.read_only,
-            create: !field.is_map() || field.at("bind.create_host_path").is_true(),
+            create: !field.is_map() || field.at("bind.create_host_path").flag() != Some(false),
             shared_root: root.map(|it| (it.clone(), claim(&format!("host{it}")))),
         });
     }

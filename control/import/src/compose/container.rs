@@ -1,11 +1,13 @@
-//! A Compose service's program, resources and health check.
+//! A Compose service's program, hooks, resources and health check.
 
 use control_model::goal::{
     Cpu,
+    options::Hook,
     runtime::{Probe, ProbeCheck},
     time,
 };
 
+use super::options::pairs;
 use crate::{
     field::Field,
     number,
@@ -14,7 +16,22 @@ use crate::{
 
 pub(super) fn read(service: &mut ServiceDraft<'_>) {
     let source = service.source;
-    source.accept_defaults(&[("tty", "false"), ("stdin_open", "false"), ("init", "false")]);
+    let options = &mut service.options;
+    options.tty = source.get("tty").is_true();
+    options.stdin = source.get("stdin_open").is_true();
+    options.init = source.get("init").is_true();
+    options.post_start = source
+        .get("post_start")
+        .items()
+        .into_iter()
+        .map(hook)
+        .collect();
+    options.pre_stop = source
+        .get("pre_stop")
+        .items()
+        .into_iter()
+        .map(hook)
+        .collect();
     program(service);
     resources(service);
     healthcheck(service);
@@ -47,6 +64,24 @@ fn program(service: &mut ServiceDraft<'_>) {
         entrypoint
             .or(command)
             .dropped("the image's entrypoint cannot be cleared: name the program in entrypoint");
+    }
+}
+
+fn hook(field: Field<'_>) -> Hook {
+    let privileged = field.get("privileged");
+    if privileged.is_true() {
+        privileged.changed(
+            "the hook has only the container's capabilities: add those that it needs to cap_add",
+        );
+    }
+    let env = pairs(field.get("environment"), &['=']).into_iter();
+    Hook {
+        command: words(field.require("command")),
+        user: field.get("user").word().map(str::to_owned),
+        working_dir: field.get("working_dir").word().map(normal_path),
+        env: env
+            .map(|(_, name, value)| (name.to_owned(), value.to_owned()))
+            .collect(),
     }
 }
 
@@ -160,7 +195,9 @@ fn healthcheck(service: &mut ServiceDraft<'_>) {
         .unwrap_or(3);
     let start_s = seconds(check.get("start_period")).unwrap_or(0);
     service.allow_startup(start_s.saturating_add(period_s.saturating_mul(failure_threshold)));
-    check.info("is the readiness probe: an instance gets calls only while it passes");
+    check.info(
+        "is the readiness probe: an instance that fails it gets calls only while none passes",
+    );
     service.goal.runtime.readiness = Some(Probe {
         check: ProbeCheck::Exec { command },
         initial_delay_s: 0,

@@ -25,10 +25,17 @@ pub(super) fn is_ignored(name: &str) -> bool {
     matches!(name, ".git" | ".gitignore" | ".gitkeep" | ".keep")
 }
 
+/// The access that Docker gives to a config or secret: it binds a file, and copies other values into the container.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Access {
+    ReadOnly,
+    Writable,
+}
+
 /// A file of the project.
 pub(super) struct Copied {
     /// In the container.
-    path: String,
+    pub(super) path: String,
     pub(super) bytes: Vec<u8>,
     mode: u32,
 }
@@ -89,6 +96,7 @@ impl<'a> Project<'a> {
         let texts = files.iter().filter(|it| text(&it.bytes).is_some());
         let texts: Vec<_> = texts.map(|it| it.path.as_str()).collect();
         if mount.read_only {
+            service.options.read_only_files = true;
             mount
                 .field
                 .info("is copied into the goal: apply again after you edit it");
@@ -140,7 +148,7 @@ impl<'a> Project<'a> {
         let text = text(bytes)?;
         if self.is_secret(path, text) {
             field.info(format!(
-                "{path} is a secret, which only the container's user can read"
+                "{path} is a secret, whose file belongs to the container's user"
             ));
             return Some(self.draft.secret(
                 field,
@@ -157,7 +165,7 @@ impl<'a> Project<'a> {
         service: &mut ServiceDraft<'a>,
         section: &str,
         field: Field<'a>,
-    ) -> Option<()> {
+    ) -> Option<Access> {
         let is_secret = section == "secrets";
         let option = |key| field.is_map().then(|| field.get(key));
         let name = if field.is_map() {
@@ -211,12 +219,35 @@ impl<'a> Project<'a> {
             }
         };
         let mode = option("mode").filter(|_| matches!(content, Content::Text(_)));
+        let (file, report) = (declared.get("file"), declared.report);
+        let entry = file.word().map(|it| {
+            disk::entry(
+                file.origin,
+                &disk::resolve(file.origin, it, self.host),
+                self.host,
+                report,
+            )
+        });
+        let default = match entry {
+            Some(Ok(Entry::File {
+                is_executable: true,
+                ..
+            })) => 0o755,
+            Some(_) => DEFAULT_MODE,
+            None => 0o444,
+        };
         service.set_file(
             &path,
             content,
-            mode.and_then(Field::mode).unwrap_or(DEFAULT_MODE),
+            mode.and_then(Field::mode).unwrap_or(default),
         );
-        Some(())
+        let is_bound = file.is_set();
+        service.options.read_only_files |= is_bound;
+        Some(if is_bound {
+            Access::ReadOnly
+        } else {
+            Access::Writable
+        })
     }
 
     fn value(&self, declared: Field<'a>) -> Result<Vec<u8>, String> {

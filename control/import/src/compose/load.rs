@@ -2,9 +2,14 @@
 
 use std::collections::BTreeMap;
 
-use super::{disk, variables::Variables};
+use super::{
+    disk,
+    identity::{Identity, origin_in},
+    variables::Variables,
+};
 use crate::{
     Host, Input, Options, Severity,
+    names::UNNAMED,
     report::Report,
     tree::{self, Node, Origin, Usage, Value},
 };
@@ -26,13 +31,16 @@ impl<'a> Loader<'a> {
         options: &Options,
         host: &'a dyn Host,
         report: &'a Report,
-    ) -> Option<(Node, Variables<'a>)> {
+    ) -> Option<(Node, Variables<'a>, Identity)> {
         let first = inputs.first()?;
-        let mut variables = Variables {
-            host,
-            report,
-            defaults: BTreeMap::new(),
-        };
+        let mut variables = Variables::new(host, report);
+        if let Some(folder) = options
+            .env_folder
+            .as_ref()
+            .filter(|it| **it != first.folder)
+        {
+            variables.load(&origin_in(folder));
+        }
         variables.load(&Origin::of(first));
         let mut documents = Vec::new();
         for input in inputs {
@@ -47,20 +55,20 @@ impl<'a> Loader<'a> {
         }
         let written = documents.iter().rev().find_map(|it| it.get("name"));
         let written = written.and_then(|it| Some(variables.interpolate(it.text()?, &it.origin)));
-        let name = options
-            .name
-            .as_ref()
-            .map(ToString::to_string)
-            .or(variables.get(PROJECT_NAME))
-            .or(written);
+        let name = variables
+            .get(PROJECT_NAME)
+            .or(written)
+            .filter(|it| !it.is_empty());
+        let Some(identity) = Identity::of(name.as_deref(), &first.folder, options) else {
+            report.add(Severity::Refused, &Origin::of(first), UNNAMED);
+            return None;
+        };
         let name = name
-            .filter(|it| !it.is_empty())
-            .or_else(|| Some(options.application(None, None)?.name.to_string()));
-        variables
-            .defaults
-            .extend(name.map(|it| (PROJECT_NAME.to_owned(), it)));
+            .filter(|_| options.name.is_none())
+            .unwrap_or_else(|| identity.application.name.to_string());
+        variables.defaults.insert(PROJECT_NAME.to_owned(), name);
         let loader = Self { variables, report };
-        Some((loader.merged(documents, 0)?, loader.variables))
+        Some((loader.merged(documents, 0)?, loader.variables, identity))
     }
 
     fn refuse<T>(&self, node: &Node, reason: &str) -> Option<T> {

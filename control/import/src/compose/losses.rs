@@ -15,7 +15,7 @@ const FATAL: [(&str, &str); 6] = [
     ),
     (
         "external_links",
-        "Docker's other containers are out of reach: put the service into this file",
+        "Docker's other containers are out of reach: put both services on one external network",
     ),
     (
         "runtime",
@@ -39,9 +39,6 @@ fn mentions(text: &str, address: &str) -> bool {
 impl Project<'_> {
     pub(super) fn losses(&mut self) {
         let services = &mut self.draft.services;
-        let mut ports = services.values().flat_map(|it| &it.publications);
-        let is_closed = ports.all(|it| it.reach.host_ip.is_some_and(|it| it.is_loopback()));
-        let has_host_network = services.values().any(|it| it.options.host_network);
         let mut addresses = Vec::new();
         for service in services.values() {
             let source = service.source;
@@ -54,14 +51,11 @@ impl Project<'_> {
             }
             for (name, network) in source.get("networks").entries() {
                 addresses.extend([network.get("ipv4_address"), network.get("ipv6_address")]);
-                let declared = self.root.get("networks").get(name);
-                let (driver, external) = (declared.get("driver"), declared.get("external"));
+                let driver = self.root.get("networks").get(name).get("driver");
                 if matches!(driver.peek(), Some("macvlan" | "ipvlan" | "host")) {
                     driver.breaks(
                         "a container has no address in the node's network: publish its ports",
                     );
-                } else if is_closed && !has_host_network && external.is_unread() {
-                    external.breaks("Docker's network is not attached and no port is published, so nobody would reach the application: add ports");
                 }
             }
         }

@@ -5,16 +5,21 @@
 
 use std::collections::BTreeSet;
 
-use control_model::{goal::runtime::Volume, name::Name};
+use control_model::{
+    goal::{
+        Bytes,
+        runtime::{Tmpfs, Volume},
+    },
+    name::Name,
+};
 
-use super::{Project, binds::Later};
+use super::{Project, binds::Later, files::Access, load::PROJECT_NAME, networks::given_name};
 use crate::{
     field::Field,
     names::{hash, label},
+    number,
     service::{ServiceDraft, normal_path},
 };
-
-const ON_DISK: &str = "is an emptyDir: on disk, and without its options";
 
 #[derive(Clone)]
 pub(super) struct Mount<'a> {
@@ -144,7 +149,7 @@ impl<'a> Project<'a> {
                         declared.get(key).breaks("Weft has no volume drivers, so the service would start with an empty directory: mount the storage on the node, and name it by its absolute path");
                     }
                     mount.storage.claim_name =
-                        (!mount.source.is_empty()).then(|| claim(mount.source));
+                        (!mount.source.is_empty()).then(|| self.claim_of(mount.source, declared));
                     mount.add_to(service);
                 }
                 "bind" => self.bind(service, mount, &mut later),
@@ -155,8 +160,16 @@ impl<'a> Project<'a> {
                     later.folders.push(mount);
                 }
                 "tmpfs" => {
-                    mount.field.changed(ON_DISK);
-                    service.mount_empty(&mount.target);
+                    let options = mount.field.get("tmpfs");
+                    let size = options
+                        .get("size")
+                        .read("a size: write it as in 64m", number::docker_bytes);
+                    let tmpfs = Tmpfs {
+                        size: size.filter(|it| *it > 0).map(Bytes::new),
+                        mode: options.get("mode").mode().map(|it| it & 0o7777),
+                        ..Tmpfs::default()
+                    };
+                    service.mount_memory(&mount.target, tmpfs);
                 }
                 other => mount
                     .field
@@ -164,16 +177,14 @@ impl<'a> Project<'a> {
             }
         }
         for field in source.get("tmpfs").items() {
-            field.changed(ON_DISK);
-            let path = field
-                .word()
-                .and_then(|it| it.split(':').next())
-                .map(normal_path);
-            if let Some(path) = path.filter(|it| targets.insert(it.clone())) {
-                service.mount_empty(&path);
+            let Some(text) = field.word() else { continue };
+            let (path, options) = text.split_once(':').unwrap_or((text, ""));
+            if targets.insert(normal_path(path)) {
+                service.mount_memory(&normal_path(path), tmpfs(field, options));
             }
         }
         later.inner.retain(|it| targets.insert(it.target.clone()));
+        let mut has_writable_files = later.has_writable_files;
         for mount in [later.folders, later.new, later.inner]
             .into_iter()
             .flatten()
@@ -184,10 +195,73 @@ impl<'a> Project<'a> {
         }
         for section in ["configs", "secrets"] {
             for field in source.get(section).items() {
-                self.grant(service, section, field);
+                has_writable_files |= self.grant(service, section, field) == Some(Access::Writable);
+            }
+        }
+        service.options.read_only_files &=
+            !has_writable_files && !source.get("read_only").is_true();
+    }
+
+    /// Gives a service that runs on from an earlier import the claims that its volumes' names now stand for.
+    pub(super) fn rename_claims(&mut self, name: &str, source: Field<'a>) {
+        for mount in Mount::all(source)
+            .iter()
+            .filter(|it| it.kind == "volume" && !it.source.is_empty())
+        {
+            let new = self.claim_of(mount.source, self.root.get("volumes").get(mount.source));
+            let service = self.draft.goal.services.get_mut(&label(name)).into_iter();
+            for volume in service.flat_map(|it| &mut it.runtime.volumes) {
+                if volume.claim_name == Some(claim(mount.source)) {
+                    volume.claim_name = Some(new.clone());
+                }
             }
         }
     }
+
+    /// The claim of a named volume. As under Docker its `name` says which data it is, and by default that has its key.
+    fn claim_of(&self, key: &'a str, declared: Field<'a>) -> Name {
+        // An external volume is a loss, and stays the project's own.
+        let is_own = declared
+            .get("external")
+            .peek()
+            .is_none_or(|it| it == "false")
+            && !declared.get("external").is_map();
+        let Some(name) = is_own.then(|| given_name(key, declared)).flatten() else {
+            return claim(key);
+        };
+        let variable = self.variables.get(PROJECT_NAME).unwrap_or_default();
+        let prefixes = [&self.identity.prefix, &self.identity.project, &variable];
+        let own = prefixes
+            .iter()
+            .find_map(|it| name.strip_prefix(*it)?.strip_prefix('_'));
+        if own.is_none() {
+            declared.get("name").info("tells this application's volumes apart; another application with the same name gets other data");
+        }
+        own.map_or_else(|| claim(&format!("volume/{name}")), claim)
+    }
+}
+
+/// Reads the options of the short form.
+fn tmpfs(field: Field<'_>, options: &str) -> Tmpfs {
+    let mut tmpfs = Tmpfs::default();
+    for option in options.split(',').filter(|it| !it.is_empty()) {
+        let is_known = match option.split_once('=').unwrap_or((option, "")) {
+            ("size", value) => {
+                number::docker_bytes(value).map(|it| tmpfs.size = (it > 0).then(|| Bytes::new(it)))
+            }
+            ("mode", value) => u32::from_str_radix(value, 8)
+                .ok()
+                .map(|it| tmpfs.mode = Some(it & 0o7777)),
+            ("uid", value) => number::whole(value).map(|it| tmpfs.uid = it),
+            ("gid", value) => number::whole(value).map(|it| tmpfs.gid = it),
+            ("rw" | "exec" | "nosuid" | "nodev" | "noatime" | "relatime", "") => Some(()),
+            _ => None,
+        };
+        if is_known.is_none() {
+            field.changed(format!("is mounted without the option {option}"));
+        }
+    }
+    tmpfs
 }
 
 /// The claim for a volume's name, or for a folder's path after `dir/` or `host`. It depends on no other mount, because

@@ -8,7 +8,7 @@ use super::{Project, disk};
 use crate::{
     Host, Input, Severity,
     report::Report,
-    service::{Content, ServiceDraft},
+    service::{Content, ServiceDraft, is_variable},
     tree::{NODE_BYTES, Origin},
 };
 
@@ -22,7 +22,15 @@ pub(super) struct Variables<'a> {
     pub(super) defaults: Values,
 }
 
-impl Variables<'_> {
+impl<'a> Variables<'a> {
+    pub(super) fn new(host: &'a dyn Host, report: &'a Report) -> Self {
+        Self {
+            host,
+            report,
+            defaults: Values::new(),
+        }
+    }
+
     pub(super) fn get(&self, name: &str) -> Option<String> {
         self.host
             .variable(name)
@@ -274,6 +282,10 @@ impl<'a> Project<'a> {
                 service.set_variable(field, name, Content::Text(value));
             } else {
                 service.env.remove(name);
+                service
+                    .options
+                    .unset_env
+                    .extend(is_variable(name).then(|| name.to_owned()));
                 field.info("has no value in your shell or in .env, and stays unset as in Compose");
             }
         }

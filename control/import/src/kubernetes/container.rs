@@ -1,7 +1,11 @@
 //! The fields of a container that refer to no other object.
 
+use std::net::IpAddr;
+
 use control_model::goal::{
     Cpu,
+    options::Hook,
+    publish::Reach,
     runtime::{Probe, ProbeCheck},
 };
 
@@ -11,31 +15,31 @@ use crate::{
     service::{ServiceDraft, normal_path, protocol},
 };
 
-pub(super) fn read<'a>(service: &mut ServiceDraft<'a>, pod: Field<'a>, container: Field<'a>) {
+/// The resources whose vendors describe their GPUs by CDI.
+const GPUS: [&str; 2] = ["nvidia.com/gpu", "amd.com/gpu"];
+
+pub(super) fn read<'a>(service: &mut ServiceDraft<'a>, container: Field<'a>) {
     container.get("name").accept();
-    container.accept_defaults(&[
-        ("imagePullPolicy", "IfNotPresent"),
-        ("stdin", "false"),
-        ("tty", "false"),
-    ]);
+    container.accept_defaults(&[("imagePullPolicy", "IfNotPresent")]);
+    let options = &mut service.options;
+    (options.tty, options.stdin) = (
+        container.get("tty").is_true(),
+        container.get("stdin").is_true(),
+    );
+    let [post_start, pre_stop] =
+        ["lifecycle.postStart", "lifecycle.preStop"].map(|it| container.at(it));
+    (options.post_start, options.pre_stop) = (hook(post_start), hook(pre_stop));
+    let way_out = "a hook is a command: write it with exec";
+    post_start.get("httpGet").breaks(way_out);
+    pre_stop.get("httpGet").dropped(way_out);
+    if pre_stop.get("sleep").is_set() {
+        pre_stop.accept();
+        pre_stop.info("left out; an instance gets no new calls before its stop signal");
+    }
     service.goal.image = container.require("image").word().map(str::to_owned);
     service.set_stop_signal(container.at("lifecycle.stopSignal"));
     let runtime = &mut service.goal.runtime;
     runtime.working_dir = container.get("workingDir").word().map(normal_path);
-    let [own, shared] = [container, pod].map(|it| it.get("securityContext"));
-    let id = |key| own.get(key).count().or(shared.get(key).count());
-    runtime.user = id("runAsUser")
-        .map(|user| id("runAsGroup").map_or(user.to_string(), |group| format!("{user}:{group}")));
-    runtime.read_only_root = own.get("readOnlyRootFilesystem").is_true();
-    for context in [own, shared] {
-        context.accept_defaults(&[("privileged", "false"), ("runAsNonRoot", "false")]);
-        context
-            .get("seccompProfile")
-            .accept_defaults(&[("type", "RuntimeDefault")]);
-        if id("runAsUser").is_some_and(|it| it > 0) {
-            context.get("runAsNonRoot").accept();
-        }
-    }
     runtime.readiness = probe(container.get("readinessProbe"), container);
     runtime.liveness = probe(container.get("livenessProbe"), container);
     let field = container.get("startupProbe");
@@ -53,6 +57,14 @@ pub(super) fn read<'a>(service: &mut ServiceDraft<'a>, pod: Field<'a>, container
         runtime.readiness.get_or_insert(startup);
         service.allow_startup(seconds);
     }
+}
+
+fn hook(field: Field<'_>) -> Vec<Hook> {
+    let command = field.at("exec.command").texts();
+    Vec::from_iter((!command.is_empty()).then(|| Hook {
+        command,
+        ..Hook::default()
+    }))
 }
 
 /// A quantity times `scale`, rounded up.
@@ -77,9 +89,14 @@ pub(super) fn resources(service: &mut ServiceDraft<'_>, container: Field<'_>) {
     service.goal.runtime.limits.cpu = Cpu::milli(limit.unwrap_or(0));
     let (request, limit) = amounts("memory", 1.0);
     service.set_memory(request, limit);
-    service.goal.requests.gpus = amounts("nvidia.com/gpu", 1.0)
-        .0
-        .map_or(0, |it| it.try_into().unwrap_or(u32::MAX));
+    let gpus = GPUS.iter().filter_map(|it| amounts(it, 1.0).0).max();
+    service.goal.requests.gpus = gpus.map_or(0, |it| it.try_into().unwrap_or(u32::MAX));
+    for (key, field) in container.at("resources.limits").entries() {
+        let is_device = key.contains('/') && !GPUS.contains(&key) || key.starts_with("hugepages-");
+        if is_device && field.peek() != Some("0") {
+            field.breaks(format!("Weft has no device plugins, so the container would lack {key}: mount its path in /dev with hostPath"));
+        }
+    }
 }
 
 /// Declares the ports that no Service has, and publishes each `hostPort`.
@@ -104,8 +121,21 @@ pub(super) fn ports<'a>(service: &mut ServiceDraft<'a>, container: Field<'a>) {
         match (leading(service), field.get("hostPort").port()) {
             (None, _) => field.dropped("a Service maps this port number to another target port"),
             (_, None) => {}
-            _ if field.get("hostIP").word().is_some_and(|it| it != "0.0.0.0") => field.changed("is not published, because Weft would open it on all addresses of the nodes: leave hostIP out"),
-            (Some(port), host_port) => service.publish(field, protocol, port, host_port),
+            (Some(port), host_port) => {
+                let host_ip = field
+                    .get("hostIP")
+                    .parse()
+                    .filter(|it: &IpAddr| !it.is_unspecified());
+                service.publish_to(
+                    Reach {
+                        host_ip,
+                        ..Reach::default()
+                    },
+                    field,
+                    protocol,
+                    (port, host_port),
+                );
+            }
         }
     }
 }
@@ -127,6 +157,13 @@ pub(super) fn port_number(field: Field<'_>, container: Field<'_>) -> Option<u16>
 
 fn probe(field: Field<'_>, container: Field<'_>) -> Option<Probe> {
     if field.is_empty() {
+        return None;
+    }
+    if ["httpGet.host", "tcpSocket.host"]
+        .iter()
+        .any(|it| !field.at(it).is_empty())
+    {
+        field.dropped("a probe calls only the instance's own address: leave host out, or use exec");
         return None;
     }
     let Some(check) = check(field, container) else {

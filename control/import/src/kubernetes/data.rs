@@ -131,9 +131,9 @@ impl<'a> Reference<'a> {
         let problem = format!("the files have no {} {what}", self.kind);
         match self.is_optional {
             true => self.field.dropped(format!("{problem}, and it is optional")),
-            false => self.field.refuse(format!(
-                "{problem}: pass its manifest too, or write optional: true"
-            )),
+            false => self
+                .field
+                .refuse(format!("{problem}: pass its manifest too")),
         }
     }
 }

@@ -2,14 +2,36 @@
 
 use std::collections::BTreeMap;
 
-use super::{Manifests, Workload, container::quantity, data::Reference};
+use control_model::goal::runtime::ProbeCheck;
+
+use super::{
+    Manifests,
+    data::Reference,
+    downward::{ADDRESS_WORD, Downward, INDEX_WORD},
+    pod::Container,
+    settings::{has_word, is_telemetry},
+};
 use crate::{
     field::Field,
     service::{Content, ServiceDraft},
 };
 
-/// The variables whose values only a running instance knows, each with the shell word that gives it, if there is one.
-type Late<'a> = BTreeMap<&'a str, Option<&'static str>>;
+/// Words in the names of common images that have no shell.
+const WITHOUT_SHELL: &str =
+    "chainguard cloudflared coredns distroless etcd nats opentelemetry scratch";
+/// Words in the names of variables by which a program learns its own address.
+const OWN_ADDRESS: &str = "addr address advertise advertised announce bind broadcast host listen";
+
+/// A variable whose value only a running instance knows.
+struct LateVariable<'a> {
+    field: Field<'a>,
+    /// The shell's word for its value, if there is one.
+    word: Option<String>,
+    /// True if the program does not work without it.
+    is_needed: bool,
+}
+
+type Late<'a> = BTreeMap<&'a str, LateVariable<'a>>;
 
 /// Splits text into pairs of a literal and the name of the reference after it. `$$` is a dollar sign.
 fn references(mut rest: &str) -> Vec<(String, Option<&str>)> {
@@ -40,102 +62,226 @@ enum Part<'t> {
     Variable(&'t str),
 }
 
-/// An unknown reference stays as it is, as on Kubernetes.
-fn expand<'t>(field: Field<'t>, service: &ServiceDraft<'_>, late: &Late<'_>) -> Vec<Part<'t>> {
-    let (mut parts, mut text) = (Vec::new(), String::new());
-    for (literal, name) in references(field.text().unwrap_or_default()) {
-        text += &literal;
-        let Some(name) = name else { break };
-        match service.env.get(name) {
-            Some((_, Content::Text(value))) if field.spend(value.len()) => text += value,
-            None if !late.contains_key(name) => text += &format!("$({name})"),
-            _ => parts.extend([Part::Text(std::mem::take(&mut text)), Part::Variable(name)]),
-        }
+fn quoted(text: &str) -> String {
+    match text {
+        "" => String::new(),
+        _ => format!("'{}'", text.replace('\'', r"'\''")),
     }
-    parts.push(Part::Text(text));
-    parts
+}
+
+fn is_identifier(name: &str) -> bool {
+    name.bytes()
+        .all(|it| it.is_ascii_alphanumeric() || it == b'_')
+        && !name.starts_with(|c: char| c.is_ascii_digit())
+}
+
+/// The shell's word for a secret or a late variable.
+fn word_of(name: &str, late: &Late<'_>) -> Option<String> {
+    match late.get(name) {
+        Some(variable) => variable
+            .word
+            .clone()
+            .filter(|it| variable.field.spend(it.len())),
+        None => Some(format!("\"${name}\"")),
+    }
 }
 
 impl<'a> Manifests<'a> {
+    /// An unknown reference stays as it is, as on Kubernetes.
+    fn expand(
+        &self,
+        field: Field<'a>,
+        service: &ServiceDraft<'_>,
+        late: &Late<'_>,
+    ) -> Vec<Part<'a>> {
+        let (mut parts, mut text) = (Vec::new(), String::new());
+        for (literal, name) in references(field.text().unwrap_or_default()) {
+            text += &literal;
+            let Some(name) = name else { break };
+            match service.env.get(name) {
+                Some((_, Content::Text(value))) if field.spend(value.len()) => text += value,
+                None if !late.contains_key(name) => {
+                    text += &self
+                        .service_link(name)
+                        .unwrap_or_else(|| format!("$({name})"))
+                }
+                _ => parts.extend([Part::Text(std::mem::take(&mut text)), Part::Variable(name)]),
+            }
+        }
+        parts.push(Part::Text(text));
+        parts
+    }
+
+    /// The container's files must be read first, since they may refer to variables.
     pub(super) fn environment(
         &mut self,
         service: &mut ServiceDraft<'a>,
-        workload: &Workload<'a>,
-        container: Field<'a>,
+        container: &Container<'_, 'a>,
     ) {
-        for source in container.get("envFrom").items() {
+        let (source, workload) = (container.field, container.workload);
+        for from in source.get("envFrom").items() {
             let Some(reference) =
-                Reference::of(source, ["configMapRef", "secretRef"], self, workload.object)
+                Reference::of(from, ["configMapRef", "secretRef"], self, workload.object)
             else {
                 continue;
             };
             for key in reference.keys() {
-                let name = format!("{}{key}", source.get("prefix").text().unwrap_or_default());
+                let name = format!("{}{key}", from.get("prefix").text().unwrap_or_default());
                 if let Some((field, content)) = reference.entry(key, self) {
                     service.set_variable(field, &name, content);
                 }
             }
         }
         let mut late = Late::new();
-        for variable in container.get("env").items() {
+        let mode = workload.source.at("spec.completionMode");
+        if mode.word() == Some("Indexed") {
+            let word = Some(INDEX_WORD.to_owned());
+            match service.goal.replicas {
+                1 => service.set_variable(
+                    mode,
+                    "JOB_COMPLETION_INDEX",
+                    Content::Text("0".to_owned()),
+                ),
+                _ => drop(late.insert(
+                    "JOB_COMPLETION_INDEX",
+                    LateVariable {
+                        field: mode,
+                        word,
+                        is_needed: true,
+                    },
+                )),
+            }
+        }
+        for variable in source.get("env").items() {
             let Some(name) = variable.require("name").word() else {
                 continue;
             };
-            let from = variable.get("valueFrom");
-            let entry = if !from.is_set() {
-                self.value(service, name, variable.get("value"), &late)
-                    .map(|it| (variable, it))
-            } else if let Some(reference) = Reference::of(
-                from,
-                ["configMapKeyRef", "secretKeyRef"],
-                self,
-                workload.object,
-            ) {
-                let Some(entry) = reference
-                    .field
-                    .require("key")
-                    .word()
-                    .and_then(|key| reference.entry(key, self))
-                else {
-                    continue;
-                };
-                Some(entry)
-            } else {
-                from.accept();
-                self.downward(service, workload, from)
-                    .map(|it| (variable, Content::Text(it)))
-            };
-            if let Some((field, content)) = entry {
-                service.set_variable(field, name, content);
-                continue;
+            match self.variable(service, container, (name, variable), &late) {
+                Ok(None) => {}
+                Ok(Some((field, content))) => {
+                    late.remove(name);
+                    service.set_variable(field, name, content);
+                }
+                Err(unknown) => {
+                    service.env.remove(name);
+                    late.insert(name, unknown);
+                }
             }
-            variable.dropped(format!("{name} is not set, since its value is not known before the instance runs: derive it in the entrypoint, where HOSTNAME is the instance's name and resolves to its address"));
-            service.env.remove(name);
-            late.insert(
-                name,
-                match from.at("fieldRef.fieldPath").peek() {
-                    Some("metadata.name") => Some("\"$HOSTNAME\""),
-                    _ => None,
-                },
-            );
         }
-        command(service, container, &late);
+        for (name, (field, content)) in &service.env {
+            self.record(service, *field, name, content);
+        }
+        for field in ["command", "args"]
+            .into_iter()
+            .flat_map(|it| source.get(it).items())
+        {
+            self.record_raw(service, field, "", &late);
+        }
+        for (name, variable) in &mut late {
+            variable.is_needed |= self
+                .settings_of(&service.name)
+                .any(|it| it.variable.is_empty() && it.reads(name));
+            variable.is_needed &= !is_telemetry(name);
+        }
+        self.service_links(service);
+        self.command(service, source, &late);
     }
 
-    /// A value that contains a secret is a secret itself.
+    /// Records a text with its known references replaced, and the others as `${NAME}`.
+    fn record_raw(
+        &mut self,
+        service: &ServiceDraft<'a>,
+        field: Field<'a>,
+        variable: &str,
+        late: &Late<'a>,
+    ) {
+        let parts = self
+            .expand(field, service, late)
+            .into_iter()
+            .map(|it| match it {
+                Part::Text(text) => text,
+                Part::Variable(name) => format!("${{{name}}}"),
+            });
+        self.record(service, field, variable, &Content::Text(parts.collect()));
+    }
+
+    /// The value of an entry of `env` with its source, unless it is optional and missing.
+    fn variable(
+        &mut self,
+        service: &ServiceDraft<'a>,
+        container: &Container<'_, 'a>,
+        (name, field): (&str, Field<'a>),
+        late: &Late<'a>,
+    ) -> Result<Option<(Field<'a>, Content)>, LateVariable<'a>> {
+        let (from, object) = (field.get("valueFrom"), container.workload.object);
+        if !from.is_set() {
+            let parts = self.expand(field.get("value"), service, late);
+            if let Some(content) = self.value(service, (name, field.get("value")), &parts) {
+                return Ok(Some((field, content)));
+            }
+            self.record_raw(service, field.get("value"), name, late);
+            let words = parts.iter().map(|it| match it {
+                Part::Text(text) => Some(quoted(text)),
+                Part::Variable(name) => word_of(name, late),
+            });
+            return Err(LateVariable {
+                field,
+                word: words.collect(),
+                is_needed: true,
+            });
+        }
+        if let Some(reference) =
+            Reference::of(from, ["configMapKeyRef", "secretKeyRef"], self, object)
+        {
+            return Ok(reference
+                .field
+                .require("key")
+                .word()
+                .and_then(|key| reference.entry(key, self)));
+        }
+        let word = match self.downward(service, container, from) {
+            Downward::Text(text) => return Ok(Some((field, Content::Text(text)))),
+            Downward::Word(word) => Some(word.to_owned()),
+            Downward::Unknown => None,
+        };
+        let path = from.at("fieldRef.fieldPath").peek().unwrap_or_default();
+        let is_member = object.kind == "StatefulSet" && service.goal.most_replicas() > 1;
+        let is_needed = match path.starts_with("status.podIP") {
+            true => is_member || has_word(name, OWN_ADDRESS),
+            false => {
+                is_member
+                    && path.starts_with("metadata.")
+                    && word.is_some()
+                    // No shell sets such a name, and `node.name` and its like default to the host name.
+                    && is_identifier(name)
+                    && !has_word(name, "hostname")
+            }
+        };
+        Err(LateVariable {
+            field,
+            word,
+            is_needed,
+        })
+    }
+
+    /// A value that contains a secret is a secret itself. One that contains a late variable is not known.
     fn value(
         &mut self,
         service: &ServiceDraft<'a>,
-        name: &str,
-        field: Field<'a>,
-        late: &Late<'a>,
+        (name, field): (&str, Field<'a>),
+        parts: &[Part<'a>],
     ) -> Option<Content> {
-        let (parts, mut bytes) = (expand(field, service, late), Vec::new());
-        if let [Part::Text(text)] = &parts[..] {
+        if let [Part::Text(text)] = parts {
             return Some(Content::Text(text.clone()));
         }
-        let own = format!("{}/{name}", service.name);
-        for part in &parts {
+        if parts
+            .iter()
+            .any(|it| matches!(it, Part::Variable(name) if !service.env.contains_key(*name)))
+        {
+            return None;
+        }
+        let (own, mut bytes) = (format!("{}/{name}", service.name), Vec::new());
+        for part in parts {
             match part {
                 Part::Text(text) => bytes.extend(text.as_bytes()),
                 Part::Variable(other) => {
@@ -162,96 +308,144 @@ impl<'a> Manifests<'a> {
         Some(self.draft.secret(field, &own, &bytes))
     }
 
-    /// The values of the downward API that are the same for all instances.
-    fn downward(
-        &self,
-        service: &ServiceDraft<'a>,
-        workload: &Workload<'a>,
-        from: Field<'a>,
-    ) -> Option<String> {
-        let (goal, resource) = (&service.goal, from.get("resourceFieldRef"));
-        let (amount, scale) = match from
-            .at("fieldRef.fieldPath")
-            .or(resource.get("resource"))
-            .word()?
-        {
-            "metadata.namespace" => {
-                return Some(
-                    workload
-                        .object
-                        .namespace
-                        .unwrap_or(&self.namespace)
-                        .to_owned(),
-                );
-            }
-            "metadata.name" if goal.most_replicas() == 1 => {
-                from.changed("is the name of the first instance, also if you scale the service");
-                return Some(format!("{}-0", service.name));
-            }
-            "requests.cpu" => (goal.requests.cpu.as_milli(), 1e3),
-            "limits.cpu" => (goal.runtime.limits.cpu.as_milli(), 1e3),
-            "requests.memory" => (goal.requests.memory.get(), 1.0),
-            "limits.memory" => (goal.runtime.limits.memory.get(), 1.0),
-            path => {
-                let key = path.strip_prefix("metadata.labels['")?.strip_suffix("']")?;
-                return workload
-                    .labels
-                    .get(key)
-                    .filter(|it| from.spend(it.len()))
-                    .map(ToString::to_string);
-            }
-        };
-        let divisor = quantity(resource.get("divisor"), scale).filter(|it| *it > 0);
-        (amount > 0).then(|| amount.div_ceil(divisor.unwrap_or(scale as u64)).to_string())
-    }
-}
-
-/// A shell inserts the values that may not stand in the goal, or are not known yet.
-fn command(service: &mut ServiceDraft<'_>, container: Field<'_>, late: &Late<'_>) {
-    let [command, args] = ["command", "args"].map(|key| container.get(key).items());
-    let (mut words, mut script, mut needs_shell) = (Vec::new(), "exec".to_owned(), false);
-    for field in command.iter().chain(&args) {
-        let (mut word, mut quoted) = (String::new(), String::new());
-        for part in expand(*field, service, late) {
-            let text = match part {
-                Part::Text(text) => text,
-                Part::Variable(name) => {
-                    let secret = service
-                        .env
-                        .contains_key(name)
-                        .then(|| format!("\"${name}\""));
-                    let inserted = secret.as_deref().or_else(|| *late.get(name)?);
-                    if let Some(inserted) = inserted.filter(|_| !command.is_empty()) {
-                        field.changed(format!(
-                            "/bin/sh inserts {name} at the start, so the image must have a shell"
-                        ));
-                        (quoted, needs_shell) = (quoted + inserted, true);
-                        continue;
-                    }
-                    match secret {
-                        Some(_) => field.refuse(format!("the secret {name} would be text in the goal: add command with the image's program, so that a shell can insert it")),
-                        None => field.changed(format!("$({name}) stays as it is, since its value is not known")),
-                    }
-                    format!("$({name})")
+    /// Sets those of Kubernetes' variables for Services that the container's settings name.
+    fn service_links(&self, service: &mut ServiceDraft<'a>) {
+        for setting in self.settings_of(&service.name.clone()) {
+            let words = setting
+                .lines()
+                .flat_map(|it| it.split(|c: char| !c.is_ascii_alphanumeric() && c != '_'));
+            for (name, value) in words.filter_map(|it| Some((it, self.service_link(it)?))) {
+                if !service.env.contains_key(name) {
+                    service.set_variable(setting.field, name, Content::Text(value));
                 }
-            };
-            word += &text;
-            if !text.is_empty() {
-                quoted += &format!("'{}'", text.replace('\'', r"'\''"));
             }
         }
-        words.push(word);
-        script += &format!(" {}", if quoted.is_empty() { "''" } else { &quoted });
     }
-    if needs_shell {
-        if let Some(name) = service.env.keys().find(|it| it.contains(['.', '-'])) {
+
+    /// A shell inserts the values that may not stand in the goal, or are not known yet.
+    fn command(&self, service: &mut ServiceDraft<'a>, container: Field<'a>, late: &Late<'a>) {
+        let [command, args] = ["command", "args"].map(|key| container.get(key).items());
+        let program = command.first().and_then(|it| it.peek()).unwrap_or_default();
+        let name = program.rsplit('/').next().unwrap_or_default();
+        let image = service.goal.image.as_deref().unwrap_or_default();
+        let has_shell = matches!(name, "ash" | "bash" | "sh") || name.ends_with(".sh");
+        let lacks_shell = !has_shell
+            && has_word(image, WITHOUT_SHELL)
+            && !has_word(image, "alpine bitnami box debug");
+        let (mut words, mut script, mut needs_shell) = (Vec::new(), "exec".to_owned(), false);
+        for field in command.iter().chain(&args) {
+            let (mut word, mut shell_word) = (String::new(), String::new());
+            for part in self.expand(*field, service, late) {
+                let text = match part {
+                    Part::Text(text) => text,
+                    Part::Variable(name) => {
+                        if let Some(inserted) = word_of(name, late).filter(|_| !command.is_empty())
+                        {
+                            match lacks_shell {
+                                true => field.breaks(format!("only a shell can insert {name}, and the image has none: pass the setting as a variable, or use an image with /bin/sh")),
+                                false => field.changed(format!("/bin/sh inserts {name} at the start, so the image must have a shell")),
+                            }
+                            (shell_word, needs_shell) = (shell_word + &inserted, true);
+                            continue;
+                        }
+                        match late.get(name) {
+                            None => field.refuse(format!("the secret {name} would be text in the goal: add command with the image's program, so that a shell can insert it")),
+                            Some(variable) => field.breaks(format!("$({name}) would stay as it is: {}", way_out(name, variable, &command))),
+                        }
+                        format!("$({name})")
+                    }
+                };
+                word += &text;
+                shell_word += &quoted(&text);
+            }
+            words.push(word);
+            script += &format!(
+                " {}",
+                if shell_word.is_empty() {
+                    "''"
+                } else {
+                    &shell_word
+                }
+            );
+        }
+        // Unlike bash, a small shell does not pass on variables with other names.
+        let lost = service
+            .env
+            .keys()
+            .find(|it| name != "bash" && !is_identifier(it));
+        if let Some(name) = lost.filter(|_| needs_shell) {
             container.refuse(format!(
                 "its command needs a shell, which would lose the variable {name}: rename that"
             ));
         }
-        service.goal.command = vec!["/bin/sh".to_owned(), "-c".to_owned(), script];
-    } else {
-        service.goal.runtime.args = words.split_off(command.len());
-        service.goal.command = words;
+        let is_worth = has_shell
+            || !command.is_empty() && !lacks_shell && late.values().any(|it| it.is_needed);
+        let may_export = needs_shell || is_worth && lost.is_none();
+        let mut exports = String::new();
+        for (name, variable) in late {
+            let field = variable.field;
+            match variable
+                .word
+                .as_ref()
+                .filter(|_| may_export && is_identifier(name))
+            {
+                Some(word) => {
+                    if !has_shell {
+                        field.changed(format!(
+                            "/bin/sh sets {name} at the start, so the image must have a shell"
+                        ));
+                    }
+                    exports += &format!("export {name}={word}; ");
+                }
+                None if *name == "HOSTNAME" && variable.word.is_some() => {}
+                None if variable.is_needed => field.breaks(format!(
+                    "{name} would not be set: {}",
+                    way_out(name, variable, &command)
+                )),
+                None => field.dropped(format!(
+                    "{name} is not set: {}",
+                    way_out(name, variable, &command)
+                )),
+            }
+        }
+        // Others reach an instance's own address only with `anyPort`.
+        service.goal.any_port |= exports.contains(ADDRESS_WORD) || script.contains(ADDRESS_WORD);
+        if !needs_shell && exports.is_empty() {
+            service.goal.runtime.args = words.split_off(command.len());
+            service.goal.command = words;
+            return;
+        }
+        let shell = [if name == "bash" { program } else { "/bin/sh" }, "-c"].map(str::to_owned);
+        service.goal.command = [&shell[..], &[exports.clone() + &script]].concat();
+        // Probes and hooks do not descend from the process, so they need the variables too.
+        let (runtime, options) = (&mut service.goal.runtime, &mut service.options);
+        let probes = runtime.readiness.iter_mut().chain(&mut runtime.liveness);
+        let probes = probes.filter_map(|it| match &mut it.check {
+            ProbeCheck::Exec { command } => Some(command),
+            _ => None,
+        });
+        let hooks = options.post_start.iter_mut().chain(&mut options.pre_stop);
+        for command in probes
+            .chain(hooks.map(|it| &mut it.command))
+            .filter(|_| !exports.is_empty())
+        {
+            *command = [
+                &shell[..],
+                &[exports.clone() + "exec \"$0\" \"$@\""],
+                command,
+            ]
+            .concat();
+        }
+    }
+}
+
+fn way_out(name: &str, variable: &LateVariable<'_>, command: &[Field<'_>]) -> &'static str {
+    match (&variable.word, command) {
+        (Some(_), []) if is_identifier(name) => {
+            "only a running instance knows the value, so add command with the image's program, and a shell sets it"
+        }
+        _ => {
+            "write the value, or derive it in the entrypoint, where HOSTNAME is the instance's name and resolves to its address"
+        }
     }
 }

@@ -4,6 +4,7 @@ use std::{cell::Cell, collections::BTreeMap, rc::Rc};
 
 use control_model::goal::{self, Tier};
 
+use super::ingress::ROUTES;
 use crate::{
     Input,
     field::{Field, Unread},
@@ -13,6 +14,11 @@ use crate::{
 
 pub(super) const NO_SCHEDULES: &str =
     "Weft has no schedules: make it a Job, and run weft restart from a timer";
+
+/// The ends of the API groups whose objects watch, guard, scale or route to workloads, and run none.
+const PASSIVE_GROUPS: &str = "autoscaling.k8s.io cert-manager.io cilium.io cloud.google.com containo.us external-secrets.io flowcontrol.apiserver.k8s.io gateway.networking.k8s.io image.openshift.io istio.io keda.sh konghq.com linkerd.io networking.gke.io projectcalico.org security.openshift.io traefik.io";
+/// Such kinds of other groups.
+const PASSIVE_KINDS: &str = "AlertmanagerConfig EndpointSlice Endpoints GrafanaDashboard IngressClass LimitRange PodMonitor PodMonitoring PodSecurityPolicy PriorityClass Probe PrometheusRule ResourceQuota SealedSecret ServiceMonitor VolumeSnapshotClass";
 
 pub(crate) struct Object<'a> {
     pub(crate) root: Field<'a>,
@@ -31,16 +37,64 @@ impl<'a> Object<'a> {
         self.root
     }
 
+    /// A value that does not count as read, and whose form is not checked.
+    pub(super) fn node(&self, keys: &[&str]) -> Option<&'a Node> {
+        keys.iter().try_fold(self.node, |node, key| node.get(key))
+    }
+
+    pub(super) fn text(&self, keys: &[&str]) -> Option<&'a str> {
+        self.node(keys)?.text()
+    }
+
+    pub(super) fn items(&self, keys: &[&str]) -> &'a [Node] {
+        let items = self.node(keys).map_or(&[][..], Node::items);
+        if self.root.spend(items.len() * NODE_BYTES / 8) {
+            items
+        } else {
+            &[]
+        }
+    }
+
     pub(super) fn label(&self, key: &str) -> Option<&'a str> {
-        self.node.get("metadata")?.get("labels")?.get(key)?.text()
+        self.text(&["metadata", "labels", key])
     }
 
     pub(crate) fn annotation(&self, key: &str) -> Option<&'a str> {
-        self.node
-            .get("metadata")?
-            .get("annotations")?
-            .get(key)?
-            .text()
+        self.text(&["metadata", "annotations", key])
+    }
+
+    /// Reports an object that nothing has used.
+    fn report(&self, objects: &Objects<'a>) {
+        let (root, kind) = (self.root, self.kind);
+        let version = self.text(&["apiVersion"]).unwrap_or_default();
+        let group = version.split_once('/').map_or("", |it| it.0);
+        let is_passive = PASSIVE_KINDS.split(' ').any(|it| it == kind)
+            || kind != "ScaledJob" && PASSIVE_GROUPS.split(' ').any(|it| group.ends_with(it));
+        let is_hook = self
+            .annotation("helm.sh/hook")
+            .is_some_and(|it| !it.contains("install"));
+        let has_endpoints = objects.find("Endpoints", self.name, self).is_some()
+            || objects
+                .of_kind("EndpointSlice")
+                .any(|it| it.label("kubernetes.io/service-name") == Some(self.name));
+        let is_external = self.node(&["spec", "externalName"]).is_some()
+            || has_endpoints && self.node(&["spec", "selector"]).is_none();
+        match kind {
+            "ConfigMap" | "Secret" | "PersistentVolumeClaim" => root.dropped("no converted container uses it"),
+            "Service" if is_external => root.breaks("only a Service with a selector gets a name: write the host that it stands for into its callers' settings, or into their hostAliases"),
+            "Service" if self.node(&["spec", "selector", super::downward::POD_NAME_LABEL]).is_some() => root.breaks("a Service cannot select one replica: call it as NAME-0.SERVICE below the headless Service"),
+            "Service" if group.is_empty() => root.dropped("it selects no workload of these files"),
+            "HorizontalPodAutoscaler" => root.dropped("its workload is not in these files, or has another autoscaler"),
+            _ if ["Ingress", "Gateway"].contains(&kind) || ROUTES.contains(&kind) => root.dropped("Weft does no HTTP routing: visitors use the published ports"),
+            "NetworkPolicy" => root.dropped("all services of the application may call each other: replace links: all in the goal file"),
+            "ServiceAccount" | "Role" | "RoleBinding" | "ClusterRole" | "ClusterRoleBinding" => root.dropped("instances get no access to a Kubernetes API"),
+            "CronJob" if self.text(&["spec", "suspend"]) == Some("true") => root.dropped(NO_SCHEDULES),
+            "CronJob" => root.breaks(NO_SCHEDULES),
+            "PodDisruptionBudget" => root.dropped("maxUnavailable in the goal file bounds updates and moves"),
+            "PersistentVolume" | "StorageClass" => root.dropped("each cluster provides its own storage"),
+            _ if is_passive || is_hook => root.dropped("Weft has no objects of this kind"),
+            _ => root.breaks(format!("only Kubernetes or an operator acts on a {kind}: write what it stands for as a Deployment, StatefulSet or Job, or remove it")),
+        }
     }
 
     /// An object without a namespace goes wherever it is applied.
@@ -141,18 +195,7 @@ impl<'a> Objects<'a> {
                 object.root.sweep(unread);
                 continue;
             }
-            object.root.dropped(match object.kind {
-                "ConfigMap" | "Secret" | "PersistentVolumeClaim" => "no converted container uses it",
-                "Service" => "it selects no workload of these files",
-                "HorizontalPodAutoscaler" => "its workload is not in these files, or has another autoscaler",
-                "Ingress" | "Gateway" | "HTTPRoute" | "Route" | "VirtualService" => "Weft does no HTTP routing: give the Service the type LoadBalancer to publish its ports",
-                "NetworkPolicy" => "all services of the application may call each other: replace links: all in the goal file",
-                "ServiceAccount" | "Role" | "RoleBinding" | "ClusterRole" | "ClusterRoleBinding" => "instances get no access to a Kubernetes API",
-                "CronJob" => NO_SCHEDULES,
-                "PodDisruptionBudget" => "maxUnavailable in the goal file bounds updates and moves",
-                "PersistentVolume" | "StorageClass" => "each cluster provides its own storage",
-                _ => "Weft has no objects of this kind",
-            });
+            object.report(self);
         }
     }
 }

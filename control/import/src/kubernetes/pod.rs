@@ -1,16 +1,24 @@
-//! A pod's settings and its further containers. An instance is one container, so init containers become jobs.
+//! A pod's settings and its further containers.
 
-use std::collections::BTreeSet;
-
-use control_model::goal::{Condition, Restart, runtime::PodTemplate};
+use control_model::{goal::runtime::PodTemplate, name::Name};
 use serde_json::json;
 
-use super::{Manifests, Workload, container};
+use super::{Manifests, Workload, container, security, settings::has_word};
 use crate::{
     field::Field,
-    names::label,
     service::{Content, ServiceDraft},
 };
+
+/// Words in the names and images of sidecars that only watch the main container.
+const OBSERVERS: &str = "configreloader datadog exporter filebeat fluent fluentbit fluentd jaeger log logger logrotate logs logshipper metrics otel promtail reload reloader telegraf";
+
+/// The main container of a pod, or an init container.
+pub(super) struct Container<'c, 'a> {
+    pub(super) field: Field<'a>,
+    pub(super) workload: &'c Workload<'a>,
+    /// The service of the main container.
+    pub(super) owner: &'c Name,
+}
 
 impl<'a> Manifests<'a> {
     pub(super) fn pod(&mut self, service: &mut ServiceDraft<'a>, workload: &Workload<'a>) {
@@ -21,12 +29,13 @@ impl<'a> Manifests<'a> {
             ("serviceAccountName", "default"),
             ("automountServiceAccountToken", "false"),
             ("enableServiceLinks", "false"),
-            ("hostNetwork", "false"),
-            ("hostPID", "false"),
+            ("enableServiceLinks", "true"),
+            ("dnsPolicy", "ClusterFirstWithHostNet"),
             ("hostIPC", "false"),
             ("shareProcessNamespace", "false"),
         ]);
-        self.container(service, workload, workload.container);
+        self.container(service, workload, workload.container, &service.name.clone());
+        security::check_pod(service, workload);
         let inits = pod.get("initContainers").items().into_iter();
         let (sidecars, steps): (Vec<_>, Vec<_>) =
             inits.partition(|it| it.get("restartPolicy").peek() == Some("Always"));
@@ -56,65 +65,26 @@ impl<'a> Manifests<'a> {
         }
     }
 
-    fn init_steps(
-        &mut self,
-        service: &mut ServiceDraft<'a>,
-        workload: &Workload<'a>,
-        steps: Vec<Field<'a>>,
-    ) {
-        let volumes = workload.pod.get("volumes").items().into_iter();
-        let copied = volumes.filter(|it| {
-            ["configMap", "secret", "projected"]
-                .iter()
-                .any(|key| it.get(key).exists())
-        });
-        let copied: BTreeSet<_> = copied.filter_map(|it| it.get("name").peek()).collect();
-        let mut previous = None;
-        for step in steps {
-            let mut mounted = step
-                .get("volumeMounts")
-                .items()
-                .into_iter()
-                .filter_map(|it| it.get("name").peek());
-            if let Some(volume) = mounted.find(|it| !copied.contains(it)) {
-                step.dropped(format!("containers share no volumes, so nothing prepares {volume}: do that in the main container's entrypoint"));
-                continue;
-            }
-            if step.at("securityContext.privileged").is_true() {
-                step.dropped("containers are never privileged: prepare the nodes beforehand");
-                continue;
-            }
-            let name = label(&format!(
-                "{}-{}",
-                service.name,
-                step.require("name").text().unwrap_or_default()
-            ));
-            step.changed(format!("is the job {name}: it runs once before the service starts, not before each instance"));
-            let mut job = ServiceDraft::new(name.clone(), step);
-            job.goal.runtime.restart = Restart::OnFailure;
-            container::resources(&mut job, step);
-            self.container(&mut job, workload, step);
-            if let Some(previous) = previous.replace(name) {
-                job.depend_on(previous, Condition::Completed);
-            }
-            self.draft.add(job);
-        }
-        if let Some(last) = previous {
-            service.depend_on(last, Condition::Completed);
-        }
-    }
-
     /// Converts one container, with the settings that it has from its pod.
-    fn container(
+    pub(super) fn container(
         &mut self,
         service: &mut ServiceDraft<'a>,
         workload: &Workload<'a>,
-        source: Field<'a>,
+        field: Field<'a>,
+        owner: &Name,
     ) {
-        let pod = workload.pod;
-        container::read(service, pod, source);
-        self.environment(service, workload, source);
-        self.volumes(service, workload, source);
+        let (pod, source) = (
+            workload.pod,
+            Container {
+                field,
+                workload,
+                owner,
+            },
+        );
+        container::read(service, field);
+        security::read(service, pod, field);
+        self.volumes(service, &source);
+        self.environment(service, &source);
         let grace = pod.get("terminationGracePeriodSeconds");
         service.set_grace(grace, grace.count());
         service.goal.constraints.tiers.extend(workload.object.tier);
@@ -126,6 +96,9 @@ impl<'a> Manifests<'a> {
         for (key, value) in pod.get("nodeSelector").pairs().into_iter().chain(node) {
             match (key.trim_start_matches("beta."), value) {
                 ("kubernetes.io/os", "linux") => {}
+                ("kubernetes.io/os", _) => pod.get("nodeSelector").breaks(format!(
+                    "Weft's nodes run Linux, not {value}: use an image for Linux"
+                )),
                 ("kubernetes.io/arch", _) => drop(runtime.arch.insert(value.to_owned())),
                 _ => drop(
                     runtime
@@ -160,9 +133,43 @@ fn sidecar(container: Field<'_>) -> Option<serde_json::Value> {
         || !container.get("envFrom").is_empty()
         || container.get("env").items().iter().any(refers)
     {
-        container.dropped("a sidecar with volumes, ConfigMaps or Secrets is not converted: make it a workload of its own, or write a podTemplate in the goal file");
+        let reason = "a sidecar with volumes, ConfigMaps or Secrets is not converted: make it a workload of its own and replace localhost by its Service's name, or write a podTemplate in the goal file";
+        match ["name", "image"]
+            .iter()
+            .any(|it| has_word(container.get(it).peek().unwrap_or_default(), OBSERVERS))
+        {
+            true => container.dropped(reason),
+            false => container.breaks(reason),
+        }
         return None;
     }
     container.changed("a sidecar needs podTemplate, so the service runs only on Kubernetes: make it a workload of its own to run on hosts");
     Some(container.json())
+}
+
+/// Refuses a service that needs Kubernetes for its sidecars, and a host for something else.
+pub(super) fn check_sidecars(service: &mut ServiceDraft<'_>, pod: Field<'_>) {
+    let runtime = &service.goal.runtime;
+    // Most programs that ask for a capability need it only for a part of their work.
+    if runtime.pod_template.is_some()
+        && service
+            .options
+            .privilege()
+            .is_some_and(|it| it.starts_with("securityContext.capabilities"))
+    {
+        service.options.added_capabilities.clear();
+        let reason = "its sidecars run only on Kubernetes, where it gets no added capabilities";
+        pod.report.add(crate::Severity::Dropped, pod.origin, reason);
+    }
+    let volume = runtime
+        .volumes
+        .iter()
+        .find(|it| it.host_path.is_some() || it.claim_name.is_some());
+    let need = service
+        .options
+        .privilege()
+        .or(volume.map(|it| format!("the volume at {}", it.mount_path)));
+    if let Some(need) = need.filter(|_| runtime.pod_template.is_some()) {
+        pod.report.add_fatal(pod.origin, &format!("its sidecars run only on Kubernetes, and only hosts offer {need}: make the sidecars workloads of their own, and replace localhost by their Services' names"));
+    }
 }

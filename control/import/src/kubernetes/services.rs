@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use control_model::{
-    goal::{PolicyName, Protocol},
+    goal::{PolicyName, Protocol, publish::Reach},
     name::Name,
 };
 use ebpf_common::addr::Policy;
@@ -14,6 +14,7 @@ use crate::{
     field::Field,
     names::label,
     service::{DEFAULT_POLICIES, ServiceDraft, protocol},
+    tree::Node,
 };
 
 /// The Services that select something, each with its workloads.
@@ -44,9 +45,7 @@ pub(super) fn select<'w, 'a>(
                     codeco::KIND => {
                         it.name == service.name || selector.values().any(|value| *value == it.name)
                     }
-                    _ => selector
-                        .iter()
-                        .all(|(key, value)| it.labels.get(key) == Some(value)),
+                    _ => selector.iter().all(|(key, value)| it.has_label(key, value)),
                 }
         };
         let mut selected: Vec<_> = workloads.iter().filter(is_selected).collect();
@@ -132,6 +131,18 @@ impl<'a> Manifests<'a> {
             let ports = spec.get("ports").items().into_iter();
             let ports: Vec<_> = ports.filter_map(|it| port(spec, it, workloads)).collect();
             let names: Vec<_> = workloads.iter().map(|it| selections.name_of(it)).collect();
+            for port in &ports {
+                let keys = ["port", "name"]
+                    .into_iter()
+                    .filter_map(|it| port.field.get(it).peek());
+                let keys = keys.filter(|_| port.protocol == Protocol::Tcp);
+                self.service_ports
+                    .extend(keys.map(|it| ((object.name, it), port.port)));
+            }
+            if is_headless(spec) {
+                self.headless
+                    .extend(names.iter().map(|it| (object.name, it.clone())));
+            }
             let only = self
                 .draft
                 .services
@@ -162,10 +173,33 @@ impl<'a> Manifests<'a> {
                     forms.map(|form| (object.root, format!("{}.{namespace}{form}", object.name))),
                 );
             }
-            object.root.at("metadata.name").info("the name is in the instances' /etc/hosts and not in DNS: nginx's resolver, SRV lookups and names with a final dot do not find it");
             expose(service, spec, &ports);
             self.hosts.insert(object.name, name);
         }
+    }
+
+    /// The value of `NAME_SERVICE_HOST`, `NAME_SERVICE_PORT` or `NAME_SERVICE_PORT_PORTNAME`. The host is a name, not an address.
+    pub(super) fn service_link(&self, variable: &str) -> Option<String> {
+        let (name, wanted) = variable.rsplit_once("_SERVICE_")?;
+        let is_called = |own: &str, name: &str| own.to_ascii_uppercase().replace('-', "_") == name;
+        let service = self
+            .objects
+            .of_kind("Service")
+            .find(|it| is_called(it.name, name))?;
+        let mut ports = service.items(&["spec", "ports"]).iter();
+        let port = match wanted {
+            "HOST" => return Some(service.name.to_owned()),
+            "PORT" => ports.next(),
+            _ => {
+                let name = wanted.strip_prefix("PORT_")?;
+                ports.find(|it| {
+                    it.get("name")
+                        .and_then(Node::text)
+                        .is_some_and(|own| is_called(own, name))
+                })
+            }
+        };
+        port?.get("port")?.text().map(str::to_owned)
     }
 }
 
@@ -179,7 +213,6 @@ fn expose<'a>(service: &mut ServiceDraft<'a>, spec: Field<'a>, ports: &[ServiceP
         ("sessionAffinity", "ClientIP"),
         ("internalTrafficPolicy", "Cluster"),
         ("externalTrafficPolicy", "Cluster"),
-        ("publishNotReadyAddresses", "false"),
     ]);
     let goal = &mut service.goal;
     if is_headless(spec) {
@@ -188,11 +221,26 @@ fn expose<'a>(service: &mut ServiceDraft<'a>, spec: Field<'a>, ports: &[ServiceP
             spec.get("clusterIP").changed("the name resolves to one address that leads to all instances, not to a list of them");
         }
     }
+    // The names of single replicas lead to them before they are ready anyway.
+    let unready = spec.get("publishNotReadyAddresses");
+    if unready.is_true()
+        && !(is_headless(spec) && goal.policies.contains(&PolicyName(Policy::Instance)))
+    {
+        match goal.backends.is_empty() {
+            true => goal.publishes_unready = true,
+            false => unready.dropped("a name over several workloads leads only to ready instances"),
+        }
+    }
     if spec.get("sessionAffinity").peek() == Some("ClientIP") {
         goal.policies.retain(|it| !DEFAULT_POLICIES.contains(it));
         goal.policies.insert(PolicyName(Policy::Sticky));
     }
-    let ranges = spec.get("loadBalancerSourceRanges");
+    let ranges = spec.get("loadBalancerSourceRanges").items().into_iter();
+    let reach = Reach {
+        source_ranges: ranges.filter_map(Field::parse).collect(),
+        ..Reach::default()
+    };
+    let addresses = spec.get("externalIPs").items();
     for &ServicePort {
         field,
         protocol,
@@ -202,14 +250,31 @@ fn expose<'a>(service: &mut ServiceDraft<'a>, spec: Field<'a>, ports: &[ServiceP
     {
         service.declare(field.get("name").word(), protocol, port, target);
         match spec.get("type").peek() {
-            Some("NodePort") => service.publish(field, protocol, port, field.get("nodePort").port()),
-            Some("LoadBalancer") if !ranges.is_empty() => ranges.dropped("Weft does not filter by source address, so the ports are not published: use a firewall, and leave this out"),
+            Some("NodePort") => {
+                service.publish(field, protocol, port, field.get("nodePort").port())
+            }
             Some("LoadBalancer") => {
-                for node_port in [port].into_iter().chain(field.get("nodePort").port()) {
-                    service.publish(field, protocol, port, Some(node_port));
+                let mut numbers = vec![Some(port)];
+                numbers.extend(field.get("nodePort").port().map(Some));
+                if (protocol, port) == (Protocol::Tcp, 22) {
+                    field.changed(
+                        "nodes keep TCP port 22 for themselves, so it has another number there",
+                    );
+                    numbers = vec![field.get("nodePort").port()];
+                }
+                for number in numbers {
+                    service.publish_to(reach.clone(), field, protocol, (port, number));
                 }
             }
-            _ => {}
+            _ => {
+                if let Some(address) = addresses.first() {
+                    let reach = Reach {
+                        host_ip: address.parse(),
+                        ..Reach::default()
+                    };
+                    service.publish_to(reach, field, protocol, (port, Some(port)));
+                }
+            }
         }
     }
 }

@@ -2,9 +2,20 @@
 
 use std::collections::BTreeSet;
 
-use control_model::goal::{Bytes, runtime::Volume};
+use control_model::goal::{
+    Bytes,
+    runtime::{Tmpfs, Volume},
+};
 
-use super::{Manifests, Workload, container::quantity, data::Reference};
+use super::{
+    Manifests, Object, Workload,
+    api::ACCOUNT_DIR,
+    claims::{Binding, Store, StoreUse, is_database},
+    container::quantity,
+    data::Reference,
+    downward::Downward,
+    pod::Container,
+};
 use crate::{
     field::Field,
     node::HostMount,
@@ -13,8 +24,20 @@ use crate::{
 
 /// The size of a claim that is not in the files.
 const DEFAULT_CLAIM_BYTES: u64 = 1 << 30;
-/// The unsupported kinds of volume that end with their pod.
-const SCRATCH_KINDS: [&str; 4] = ["downwardAPI", "ephemeral", "gitRepo", "image"];
+/// The kind that [`source_of`] gives to an entry of `volumeClaimTemplates`.
+const TEMPLATE: &str = "volumeClaimTemplate";
+/// Parts of the paths at which only a node of Kubernetes has something.
+const KUBELET_PATHS: [&str; 9] = [
+    "/containerd.sock",
+    "/crio.sock",
+    "/etc/cni",
+    "/etc/kubernetes",
+    "/opt/cni",
+    "/var/lib/docker/containers",
+    "/var/lib/kubelet",
+    "/var/log/containers",
+    "/var/log/pods",
+];
 
 struct Mount<'a> {
     field: Field<'a>,
@@ -24,15 +47,77 @@ struct Mount<'a> {
     read_only: Option<bool>,
 }
 
+impl Mount<'_> {
+    /// The place of a volume's file in the container, unless it lies outside the `subPath`.
+    fn target(&self, path: &str) -> Option<String> {
+        let below = match self.sub_path {
+            Some(part) => path
+                .strip_prefix(part)
+                .filter(|it| it.is_empty() || it.starts_with('/'))?,
+            None => path,
+        };
+        Some(format!("{}/{below}", self.path))
+    }
+}
+
+/// The kind and the settings of a pod's volume, and its entry in the list.
+pub(super) fn source_of<'a>(
+    workload: &Workload<'a>,
+    name: &str,
+) -> Option<(&'a str, Field<'a>, Field<'a>)> {
+    let named = |list: Field<'a>, key| {
+        list.items()
+            .into_iter()
+            .find(|it| it.at(key).peek() == Some(name))
+            .inspect(|it| it.at(key).accept())
+    };
+    let volume = named(workload.pod.get("volumes"), "name");
+    if let Some(template) = named(
+        workload.source.at("spec.volumeClaimTemplates"),
+        "metadata.name",
+    ) {
+        // The template takes the place of a volume of that name.
+        volume.into_iter().for_each(Field::accept);
+        return Some((TEMPLATE, template, template));
+    }
+    let mut entries = volume?.entries().into_iter();
+    let (kind, source) = entries
+        .find(|it| it.0 != "name" && it.1.is_set())
+        .unwrap_or(("emptyDir", volume?));
+    Some((kind, source, volume?))
+}
+
+/// The PersistentVolumeClaims that a container of the workload may write to.
+pub(super) fn written_claims<'a>(workload: &Workload<'a>) -> Vec<&'a str> {
+    let containers = ["containers", "initContainers"]
+        .into_iter()
+        .flat_map(|it| workload.pod.get(it).items());
+    let is_writable = |it: &Field<'_>| it.get("readOnly").peek() != Some("true");
+    let mounts = containers
+        .flat_map(|it| it.get("volumeMounts").items())
+        .filter(is_writable);
+    let names = BTreeSet::from_iter(mounts.filter_map(|it| it.get("name").peek()));
+    let volumes = workload.pod.get("volumes").items().into_iter();
+    let written = volumes.filter(|it| {
+        it.get("name")
+            .peek()
+            .is_some_and(|name| names.contains(name))
+    });
+    written
+        .map(|it| it.get("persistentVolumeClaim"))
+        .filter(is_writable)
+        .filter_map(|it| it.get("claimName").peek())
+        .collect()
+}
+
 impl<'a> Manifests<'a> {
     pub(super) fn volumes(
         &mut self,
         service: &mut ServiceDraft<'a>,
-        workload: &Workload<'a>,
-        container: Field<'a>,
+        container: &Container<'_, 'a>,
     ) {
         let mut seen = BTreeSet::new();
-        for field in container.get("volumeMounts").items() {
+        for field in container.field.get("volumeMounts").items() {
             let (Some(name), Some(path)) = (
                 field.require("name").word(),
                 field.require("mountPath").word(),
@@ -51,23 +136,13 @@ impl<'a> Manifests<'a> {
                     "does not see what is written to the other mount of {name}"
                 ));
             }
-            let named = |list: Field<'a>, key| {
-                list.items()
-                    .into_iter()
-                    .find(|it| it.at(key).peek() == Some(name))
-                    .inspect(|it| it.at(key).accept())
-            };
-            if let Some(template) = named(
-                workload.source.at("spec.volumeClaimTemplates"),
-                "metadata.name",
-            ) {
-                template
-                    .accept_defaults(&[("apiVersion", "v1"), ("kind", "PersistentVolumeClaim")]);
-                claim(lasting(service, &mount), template);
-            } else if let Some(volume) = named(workload.pod.get("volumes"), "name") {
-                self.volume(service, workload, &mount, volume);
-            } else {
-                field.refuse(format!("the pod has no volume {name}: add it"));
+            field.accept_defaults(&[("mountPropagation", "None")]);
+            if field.get("mountPropagation").peek() == Some("Bidirectional") {
+                field.get("mountPropagation").breaks("the node does not see a container's mounts: mount the storage on the node itself");
+            }
+            match source_of(container.workload, name) {
+                Some(source) => self.volume(service, container, mount, source),
+                None => field.refuse(format!("the pod has no volume {name}: add it")),
             }
         }
     }
@@ -75,50 +150,150 @@ impl<'a> Manifests<'a> {
     fn volume(
         &mut self,
         service: &mut ServiceDraft<'a>,
-        workload: &Workload<'a>,
-        mount: &Mount<'a>,
-        volume: Field<'a>,
+        container: &Container<'_, 'a>,
+        mut mount: Mount<'a>,
+        (kind, source, volume): (&'a str, Field<'a>, Field<'a>),
     ) {
-        let source = volume
-            .entries()
-            .into_iter()
-            .find(|it| it.0 != "name" && it.1.is_set());
-        match source.unwrap_or(("emptyDir", volume)) {
-            ("emptyDir", source) => {
-                source.accept_defaults(&[("medium", "")]);
-                service.mount(mount.name, mount.path).empty_dir = true;
+        let mut store = Store::Pod(container.owner.clone(), mount.name);
+        if !matches!(kind, "emptyDir" | TEMPLATE) && source.get("readOnly").is_true() {
+            mount.read_only = Some(true);
+        }
+        let read_only = mount.read_only == Some(true);
+        match kind {
+            "configMap" | "secret" | "downwardAPI" => {
+                return self.project(service, container, &mount, (source, vec![volume]));
             }
-            ("configMap" | "secret", source) => self.project(service, workload, mount, (source, vec![volume])),
-            ("projected", source) => self.project(service, workload, mount, (source, source.get("sources").items())),
-            ("hostPath", source) => {
-                let parts: Vec<_> = source.require("path").word().into_iter().chain(mount.sub_path).collect();
-                service.mount_host(HostMount {
-                    field: source,
-                    path: &parts.join("/"),
-                    target: mount.path,
-                    read_only: mount.read_only == Some(true),
-                    create: source.get("type").word() == Some("DirectoryOrCreate"),
-                    shared_root: None,
+            "projected" => {
+                return self.project(
+                    service,
+                    container,
+                    &mount,
+                    (source, source.get("sources").items()),
+                );
+            }
+            "emptyDir" | "ephemeral" => {
+                source.get("volumeClaimTemplate").accept();
+                let volume = service.mount(mount.name, mount.path);
+                volume.empty_dir = true;
+                volume.memory = source.get("medium").word().map(|_| Tmpfs {
+                    size: quantity(source.get("sizeLimit"), 1.0)
+                        .filter(|it| *it > 0)
+                        .map(Bytes::new),
+                    mode: Some(0o1777),
+                    ..Tmpfs::default()
                 });
             }
-            ("persistentVolumeClaim", source) => {
-                let name = source.require("claimName").text().unwrap_or_default();
-                let other = self.claim_users.insert(name, service.name.clone());
-                if other.is_some_and(|it| it != service.name) || service.goal.most_replicas() > 1 {
-                    source.changed("is not shared, since each instance has its own volume: to share data, use a hostPath that all nodes have, such as NFS");
-                }
-                let volume = lasting(service, mount);
-                volume.read_only |= source.get("readOnly").is_true();
-                match self.objects.find("PersistentVolumeClaim", name, workload.object) {
-                    Some(object) => claim(volume, object.take()),
-                    None => source.changed(format!("the files have no claim {name}, so the service gets a new persistent volume")),
+            "hostPath" => {
+                let create = matches!(source.get("type").word(), None | Some("DirectoryOrCreate"));
+                let path = source.require("path").word().unwrap_or_default();
+                host_path(service, &mount, (source, path), create);
+            }
+            TEMPLATE => {
+                source.accept_defaults(&[("apiVersion", "v1"), ("kind", "PersistentVolumeClaim")]);
+                self.claimed(service, &mount, source, None);
+            }
+            "persistentVolumeClaim" => {
+                let (name, user) = (
+                    source.require("claimName").text().unwrap_or_default(),
+                    container.workload.object,
+                );
+                store = Store::Claim(
+                    user.namespace
+                        .filter(|it| *it != self.namespace)
+                        .unwrap_or_default(),
+                    name,
+                );
+                match self.objects.find("PersistentVolumeClaim", name, user) {
+                    Some(object) => self.claimed(service, &mount, object.take(), Some(object)),
+                    None => {
+                        source.changed(format!("the files have no claim {name}, so the service gets a new persistent volume"));
+                        lasting(service, &mount);
+                    }
                 }
             }
-            (kind, source) if !SCRATCH_KINDS.contains(&kind) && mount.read_only != Some(true) && !source.get("readOnly").is_true() => {
-                source.changed(format!("Weft has no {kind} volumes, so each instance gets a new persistent volume at {}: to reach the data, mount the storage on the nodes, and use hostPath", mount.path));
-                lasting(service, mount);
+            _ => {
+                let way_out = "mount the storage on the nodes, and use hostPath";
+                if read_only || matches!(kind, "gitRepo" | "image") {
+                    return source.breaks(format!(
+                        "Weft has no {kind} volumes, so nothing would be at {}: {way_out}",
+                        mount.path
+                    ));
+                }
+                let reason = format!(
+                    "Weft has no {kind} volumes, so each instance starts with an empty one at {}: {way_out}",
+                    mount.path
+                );
+                match is_database(mount.path) {
+                    true => {
+                        source.accept();
+                        source.changed(reason);
+                    }
+                    false => source.breaks(reason),
+                }
+                lasting(service, &mount);
             }
-            (kind, source) => source.dropped(format!("Weft has no {kind} volumes, so nothing is mounted at {}: mount the storage on the nodes, and use hostPath", mount.path)),
+        }
+        self.stores.entry(store).or_default().push(StoreUse {
+            field: mount.field,
+            service: service.name.clone(),
+            path: mount.path,
+            sub_path: mount.sub_path.unwrap_or_default(),
+            read_only,
+        });
+    }
+
+    /// `object` is the claim, unless `source` is a template.
+    fn claimed(
+        &self,
+        service: &mut ServiceDraft<'a>,
+        mount: &Mount<'a>,
+        source: Field<'a>,
+        object: Option<&Object<'a>>,
+    ) {
+        let read_only = object.is_some_and(|it| !self.written_claims.contains(it.name));
+        match self.binding((source, object), mount.path, read_only) {
+            Binding::New => claim(lasting(service, mount), source),
+            Binding::Host(path) => host_path(
+                service,
+                &Mount {
+                    read_only: Some(true),
+                    ..*mount
+                },
+                (mount.field, path),
+                false,
+            ),
+        }
+    }
+
+    /// Mounts the values of the downward API that all instances have in common.
+    fn downward_files(
+        &self,
+        service: &mut ServiceDraft<'a>,
+        container: &Container<'_, 'a>,
+        mount: &Mount<'a>,
+        source: Field<'a>,
+    ) {
+        for item in source.get("items").items() {
+            let path = item.require("path").word().unwrap_or_default();
+            let labels = container
+                .workload
+                .labels
+                .iter()
+                .map(|(key, value)| format!("{key}={value:?}"));
+            let value = match item.at("fieldRef.fieldPath").peek() {
+                Some("metadata.labels") => Downward::Text(Vec::from_iter(labels).join("\n")),
+                _ => self.downward(service, container, item),
+            };
+            item.accept();
+            match (mount.target(path), value) {
+                (Some(target), Downward::Text(text)) if item.spend(text.len()) => {
+                    service.set_file(&target, Content::Text(text), DEFAULT_MODE)
+                }
+                (None, _) => {}
+                _ => item.dropped(format!(
+                    "the file {path} is missing, since only a running pod knows its content"
+                )),
+            }
         }
     }
 
@@ -126,15 +301,32 @@ impl<'a> Manifests<'a> {
     fn project(
         &mut self,
         service: &mut ServiceDraft<'a>,
-        workload: &Workload<'a>,
+        container: &Container<'_, 'a>,
         mount: &Mount<'a>,
         (volume, sources): (Field<'a>, Vec<Field<'a>>),
     ) {
         let mut is_folder = true;
+        if mount.field.get("subPathExpr").is_set() {
+            mount.field.get("subPathExpr").breaks("all instances get the same files: write subPath, or choose the file in the entrypoint");
+        }
         for source in sources {
-            let Some(reference) =
-                Reference::of(source, ["configMap", "secret"], self, workload.object)
-            else {
+            self.downward_files(service, container, mount, source.get("downwardAPI"));
+            is_folder &= mount.sub_path.is_none() || !source.get("downwardAPI").is_set();
+            // Kubernetes adds the account's own token to every pod, whether it needs one or not.
+            match source.get("serviceAccountToken") {
+                token if mount.path == ACCOUNT_DIR => {
+                    token.dropped("instances get no access to a Kubernetes API")
+                }
+                token => token.breaks(
+                    "no Kubernetes API issues tokens to instances: give the program a Secret",
+                ),
+            }
+            let Some(reference) = Reference::of(
+                source,
+                ["configMap", "secret"],
+                self,
+                container.workload.object,
+            ) else {
                 continue;
             };
             let default_mode = volume.get("defaultMode");
@@ -161,26 +353,28 @@ impl<'a> Manifests<'a> {
                 );
             }
             for (key, path, mode) in items {
-                let below = match mount.sub_path {
-                    Some(part) => path
-                        .strip_prefix(part)
-                        .filter(|it| it.is_empty() || it.starts_with('/')),
-                    None => Some(path),
-                };
-                let Some((below, (_, content))) =
-                    below.and_then(|it| Some((it, reference.entry(key, self)?)))
+                let Some((target, (field, content))) = mount
+                    .target(path)
+                    .and_then(|it| Some((it, reference.entry(key, self)?)))
                 else {
                     continue;
                 };
-                is_folder &= !below.is_empty();
-                let mode = matches!(content, Content::Text(_))
-                    .then(|| mode.mode())
-                    .flatten();
-                service.set_file(
-                    &format!("{}/{below}", mount.path),
-                    content,
-                    mode.unwrap_or(DEFAULT_MODE),
-                );
+                is_folder &= Some(path) != mount.sub_path;
+                self.record(service, field, "", &content);
+                // With an `fsGroup` the group may read it too, which a secret's default allows.
+                let has_group = container
+                    .workload
+                    .pod
+                    .at("securityContext.fsGroup")
+                    .is_set();
+                let is_secret = matches!(content, Content::Secret(_));
+                let mode = (!is_secret || !has_group).then(|| mode.mode()).flatten();
+                if let Some(mode) = mode.filter(|it| is_secret && *it != DEFAULT_MODE) {
+                    service
+                        .secret_modes
+                        .insert(crate::service::normal_path(&target), mode & 0o777);
+                }
+                service.set_file(&target, content, mode.unwrap_or(DEFAULT_MODE));
             }
         }
         // A mounted folder hides what the image has there.
@@ -188,6 +382,28 @@ impl<'a> Manifests<'a> {
             service.mount(mount.name, mount.path).empty_dir = true;
         }
     }
+}
+
+fn host_path<'a>(
+    service: &mut ServiceDraft<'a>,
+    mount: &Mount<'a>,
+    (field, path): (Field<'a>, &str),
+    create: bool,
+) {
+    let path = Vec::from_iter([path].into_iter().chain(mount.sub_path)).join("/");
+    if let Some(part) = KUBELET_PATHS.iter().find(|it| path.contains(*it)) {
+        field.breaks(format!(
+            "only a node of Kubernetes has {part}: leave the workload there"
+        ));
+    }
+    service.mount_host(HostMount {
+        field,
+        path: &path,
+        target: mount.path,
+        read_only: mount.read_only == Some(true),
+        create,
+        shared_root: None,
+    });
 }
 
 /// It has a size, without which Kubernetes clusters do not take the service.
@@ -207,7 +423,7 @@ fn lasting<'s>(service: &'s mut ServiceDraft<'_>, mount: &Mount<'_>) -> &'s mut 
 fn claim(volume: &mut Volume, claim: Field<'_>) {
     let spec = claim.get("spec");
     spec.accept_defaults(&[("volumeMode", "Filesystem")]);
-    // A claim that is really shared has its own note.
+    // The mounts show whether it is shared.
     spec.get("accessModes").accept();
     volume.size = quantity(spec.at("resources.requests.storage"), 1.0)
         .map(Bytes::new)

@@ -8,7 +8,10 @@ use control_model::{
 };
 use ebpf_common::addr::Policy;
 
-use super::{Manifests, Object};
+use super::{
+    Manifests, Object, container,
+    downward::{POD_INDEX_LABEL, POD_NAME_LABEL},
+};
 use crate::{field::Field, service::ServiceDraft};
 
 pub(crate) struct Workload<'a> {
@@ -41,6 +44,32 @@ impl<'a> Workload<'a> {
             pod,
             container: *named.or(containers.first())?,
         })
+    }
+
+    /// An annotation of its pods.
+    pub(super) fn annotation(&self, key: &str) -> Option<&'a str> {
+        match self.object.kind {
+            "Pod" => self.object.annotation(key),
+            _ => self
+                .object
+                .text(&["spec", "template", "metadata", "annotations", key]),
+        }
+    }
+
+    /// True if its pods have the label. A StatefulSet adds two to each, which select all only if it has one.
+    pub(super) fn has_label(&self, key: &str, value: &str) -> bool {
+        let is_single = || {
+            self.object.kind == "StatefulSet"
+                && self
+                    .object
+                    .text(&["spec", "replicas"])
+                    .is_none_or(|it| it == "1")
+        };
+        match key {
+            POD_NAME_LABEL => value.strip_suffix("-0") == Some(self.name) && is_single(),
+            POD_INDEX_LABEL => value == "0" && is_single(),
+            _ => self.labels.get(key) == Some(&value),
+        }
     }
 
     pub(super) fn of(object: &'a Object<'a>) -> Option<Self> {
@@ -125,6 +154,10 @@ impl<'a> Manifests<'a> {
             ),
             "StatefulSet" => {
                 spec.get("serviceName").accept();
+                let first = spec.at("ordinals.start");
+                if first.count().is_some_and(|it| it > 0) {
+                    first.breaks("replicas are numbered from 0: leave it out, and change the names in the settings");
+                }
                 service.goal.policies.insert(PolicyName(Policy::Instance));
                 let order = spec.get("podManagementPolicy");
                 if order.word() != Some("Parallel") && service.goal.replicas > 1 {
@@ -140,23 +173,38 @@ impl<'a> Manifests<'a> {
                 && target.get("kind").peek() == Some(object.kind)
                 && it.shares_namespace(object)
         });
-        super::container::resources(&mut service, workload.container);
+        container::resources(&mut service, workload.container);
         if let Some(autoscaler) = autoscaler {
             autoscale(&mut service, autoscaler.take());
         }
         self.pod(&mut service, workload);
-        updates(&mut service, spec);
+        self.check_rights(workload);
         self.draft.add(service);
+    }
+
+    /// Converts the fields that depend on Services and on other workloads.
+    pub(super) fn finish(&mut self, workload: &Workload<'a>, name: &Name) {
+        if let Some(service) = self.draft.services.get_mut(name) {
+            container::ports(service, workload.container);
+            updates(service, workload.source.get("spec"));
+        }
+        self.host_network(workload, name);
+        self.pod_names(workload, name);
+        if let Some(service) = self.draft.services.get_mut(name) {
+            super::pod::check_sidecars(service, workload.pod);
+        }
     }
 }
 
 fn job(service: &mut ServiceDraft<'_>, spec: Field<'_>) {
-    spec.accept_defaults(&[("suspend", "false"), ("completionMode", "NonIndexed")]);
     let (completions, limit) = (spec.get("completions"), spec.get("backoffLimit"));
     let parallelism = spec.get("parallelism").count().unwrap_or(1);
     service.goal.replicas = completions.count().unwrap_or(parallelism);
     if service.goal.replicas > parallelism {
         completions.changed("all completions run in parallel");
+    }
+    if spec.get("suspend").is_true() {
+        service.goal.replicas = 0;
     }
     // Kubernetes replaces a failed pod also with restartPolicy: Never.
     service.goal.runtime.restart = match limit.count() {
@@ -218,7 +266,7 @@ fn autoscale(service: &mut ServiceDraft<'_>, autoscaler: Field<'_>) {
             continue;
         }
         resource.at("target.type").accept();
-        let absolute = super::container::quantity(resource.at("target.averageValue"), 1e3);
+        let absolute = container::quantity(resource.at("target.averageValue"), 1e3);
         let share = absolute
             .and_then(|it| u32::try_from(it.saturating_mul(100).checked_div(requested)?).ok());
         cpu_percent = resource

@@ -53,6 +53,9 @@ services:
       ports: [{ name: tcp-5432, port: 5432 }]
       readiness: { exec: { command: [/bin/sh, -c, ping $HOST] }, periodSeconds: 90 }
       startupSeconds: 870
+      failOpen: true
+      mayComplete: true
+      maxRestarts: 0
       stopSignal: SIGINT
       limits: { cpu: 500m, memory: 512Mi }
     - { name: init, image: app, entrypoint: [migrate], restart: never, anyPort: true }"#,
@@ -77,7 +80,7 @@ fn variables_come_from_the_shell_then_dotenv_and_environment_beats_env_file() {
     environment: ['A=${EMPTY:-${X}=}', 'B=${EMPTY-b}$NO', 'C=${X:+c}${NO+d}', 'D=$$X $1 ${COMPOSE_PROJECT_NAME}', X, NO]", &host).assert_spec(r#"
   links: all
   services:
-    - { name: a, image: "a:shell", anyPort: true, keepImageVolumes: true, mayComplete: true, env: { A: x=, B: "", C: c, D: $X $1 shop, F: "$X\n#", G: "x\n$", H: "lost#1", X: x } }"#);
+    - { name: a, image: "a:shell", anyPort: true, keepImageVolumes: true, mayComplete: true, maxRestarts: 0, unsetEnv: ['NO'], env: { A: x=, B: "", C: c, D: $X $1 shop, F: "$X\n#", G: "x\n$", H: "lost#1", X: x } }"#);
 }
 
 #[test]
@@ -95,18 +98,20 @@ fn overrides_extends_and_includes_merge_as_in_compose() {
 services:
   a: { extends: { file: lib/base.yaml, service: base }, command: [x], environment: [A=1, B=1], expose: [1/udp], ports: [80], volumes: ['v:/d'] }");
     let second = Input { name: "override".to_owned(), ..input("services:
-  a: { command: [y], environment: { B: 2 }, expose: [2/udp], ports: !override [], user: !reset null, volumes: ['w:/d'], tty: true }") };
+  a: { command: [y], environment: { B: 2 }, expose: [2/udp], ports: !override [], user: !reset null, volumes: ['w:/d'], ipc: host }") };
     let result = attempt(&[first, second], &options(), &host).unwrap();
     result.assert_spec(
         "
   links: all
   services:
-    - { name: b, image: b, anyPort: true, keepImageVolumes: true, mayComplete: true }
+    - { name: b, image: b, anyPort: true, keepImageVolumes: true, mayComplete: true, maxRestarts: 0 }
     - name: a
       image: base
       args: [y]
       anyPort: true
       keepImageVolumes: true
+      mayComplete: true
+      maxRestarts: 0
       env: { A: 1, B: 2, E: e }
       ports: [{ name: udp-1, port: 1, protocol: UDP }, { name: udp-2, port: 2, protocol: UDP }]
       volumes: [{ name: w, mountPath: /d, claimName: w }]",
@@ -115,7 +120,7 @@ services:
         summary(&result.notes)
             .pop()
             .unwrap()
-            .starts_with("dropped: override:2: services.a.tty: ")
+            .starts_with("dropped: override:2: services.a.ipc: ")
     );
 }
 
@@ -152,6 +157,7 @@ configs: { motd: { content: hello } }",
       anyPort: true
       keepImageVolumes: true
       mayComplete: true
+      maxRestarts: 0
       volumes:
         - { name: conf, mountPath: /conf, emptyDir: {} }
         - { name: data, mountPath: /data, claimName: dir-data }
@@ -255,6 +261,7 @@ fn a_writable_folder_is_persistent_and_takes_no_other_volumes_name() {
       anyPort: true
       keepImageVolumes: true
       mayComplete: true
+      maxRestarts: 0
       volumes:
         - {{ name: db, mountPath: /d, claimName: db }}
         - {{ name: host-srv-a-org, mountPath: /f, hostPath: /srv/a.org, shared: false, create: true }}

@@ -16,7 +16,7 @@ const HOST: [(&str, &str); 9] = [
 
 fn applied(services: &str) -> Result<Conversion, Refused> {
     let options = Options {
-        uploads: Uploads::Preferred,
+        uploads: Uploads::Always,
         allow_losses: false,
         ..options()
     };
@@ -117,7 +117,7 @@ fn a_hosts_folder_is_created_and_ties_those_that_share_it() {
         ),
         (
             "'/:/m:ro'",
-            "{ name: m, mountPath: /m, hostPath: /, readOnly: true }",
+            "{ name: m, mountPath: /m, hostPath: /, readOnly: true, create: true }",
         ),
     ]);
 }
@@ -143,7 +143,8 @@ fn uploads_change_the_name_of_no_volume() {
                 .map(|it| (it.name.clone(), it.mount_path.clone())),
         )
     };
-    assert_eq!(names(Uploads::Preferred), names(Uploads::Never));
+    assert_eq!(names(Uploads::Folders), names(Uploads::Never));
+    assert_eq!(names(Uploads::Always), names(Uploads::Never));
 }
 
 #[test]
@@ -232,4 +233,129 @@ fn a_file_that_only_its_owner_may_read_keeps_that_owner() {
         "'./keyfile:/k:ro'",
         "{ name: keyfile, mountPath: /k, emptyDir: {}, readOnly: true, upload: /shop/keyfile, subPath: keyfile }",
     )]);
+}
+
+#[test]
+fn a_text_file_is_mounted_like_any_other() {
+    let file = "claimName: dir-conf-a-conf-HASH, upload: /shop/conf/a.conf, subPath: a.conf";
+    let file = file.replace("HASH", &format!("{:08x}", names::hash("dir/conf/a.conf")));
+    assert_volumes(&[
+        (
+            "./conf/a.conf:/a",
+            &format!("{{ name: conf-a-conf, mountPath: /a, {file} }}"),
+        ),
+        (
+            "'./conf/a.conf:/a:ro'",
+            &format!("{{ name: conf-a-conf, mountPath: /a, readOnly: true, {file} }}"),
+        ),
+        (
+            "'./site:/s:ro'",
+            "{ name: site, mountPath: /s, emptyDir: {}, readOnly: true, upload: /shop/site }",
+        ),
+    ]);
+    assert_volumes(&[
+        (
+            "./conf:/c",
+            "{ name: conf, mountPath: /c, claimName: dir-conf, upload: /shop/conf }",
+        ),
+        (
+            "./conf/a.conf:/a",
+            "{ name: conf-a-conf, mountPath: /a, claimName: dir-conf, upload: /shop/conf, subPath: a.conf }",
+        ),
+    ]);
+}
+
+#[test]
+fn text_stays_in_the_goal_for_kubernetes_and_a_key_stays_a_secret() {
+    let host = [
+        ("a.conf", "a"),
+        ("b.conf", "b"),
+        ("tls.pem", "PRIVATE KEY-----"),
+    ];
+    let text =
+        "services: { a: { image: a, volumes: ['./a.conf:/a:ro', './b.conf:/b', './tls.pem:/k'] } }";
+    for (uploads, files) in [
+        (Uploads::Folders, 2),
+        (Uploads::Writable, 1),
+        (Uploads::Always, 0),
+    ] {
+        let result = attempt(
+            &[input(text)],
+            &Options {
+                uploads,
+                ..options()
+            },
+            &host,
+        )
+        .unwrap();
+        let (_, service) = result.application().services.pop_first().unwrap();
+        assert_eq!(
+            (service.runtime.files.len(), result.secrets.len()),
+            (files, 1),
+            "{uploads:?}"
+        );
+    }
+}
+
+#[test]
+fn a_folder_that_becomes_read_only_keeps_its_data() {
+    let mut options = Options {
+        uploads: Uploads::Always,
+        ..options()
+    };
+    options.deployed.claims.insert("dir-conf".parse().unwrap());
+    let text = "services: { a: { image: a, restart: always, volumes: ['./conf:/c:ro'] } }";
+    attempt(&[input(text)], &options, &HOST).unwrap().assert_spec(
+        "
+  links: all
+  services:
+    - name: a
+      image: a
+      anyPort: true
+      keepImageVolumes: true
+      volumes: [{ name: conf, mountPath: /c, claimName: dir-conf, upload: /shop/conf, readOnly: true }]",
+    );
+}
+
+#[test]
+fn a_missing_folder_of_the_host_is_created_in_every_form() {
+    assert_volumes(&[
+        (
+            "'/srv/a:/m:ro'",
+            "{ name: m, mountPath: /m, hostPath: /srv/a, create: true, readOnly: true }",
+        ),
+        (
+            "{ type: bind, source: /srv/b, target: /m }",
+            "{ name: m, mountPath: /m, hostPath: /srv/b, create: true, shared: false }",
+        ),
+        (
+            "{ type: bind, source: /srv/c, target: /m, bind: { create_host_path: false } }",
+            "{ name: m, mountPath: /m, hostPath: /srv/c, shared: false }",
+        ),
+    ]);
+}
+
+#[test]
+fn text_stays_in_the_goal_where_an_upload_could_break_the_service() {
+    let files = |mounts: &str, texts: &[&str], is_spread| {
+        let mut options = Options {
+            uploads: Uploads::Always,
+            ..options()
+        };
+        options
+            .deployed
+            .texts
+            .extend(texts.iter().map(|it| (*it).to_owned()));
+        options.deployed.is_spread = is_spread;
+        let text = format!("services: {{ a: {{ image: a, volumes: [{mounts}] }} }}");
+        let mut goal = attempt(&[input(&text)], &options, &HOST)
+            .unwrap()
+            .application();
+        goal.services.pop_first().unwrap().1.runtime.files.len()
+    };
+    assert_eq!(files("'./conf:/c:ro'", &["/cc/a.conf"], false), 0);
+    assert_eq!(files("'./conf:/c:ro'", &["/c/a.conf"], false), 1);
+    assert_eq!(files("'./conf:/c:ro', 'v:/c/new'", &[], false), 1);
+    assert_eq!(files("./conf/a.conf:/a", &["/a"], false), 0);
+    assert_eq!(files("./conf/a.conf:/a", &["/a"], true), 1);
 }

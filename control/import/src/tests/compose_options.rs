@@ -65,15 +65,19 @@ fn names_privileges_limits_and_devices_are_carried_over_without_a_loss() {
       devices: [{ hostPath: /dev/zero, path: /dev/ttyUSB0 }, { hostPath: /dev/dri }, { hostPath: /dev/snd }]
       volumes:
         - { name: host-run-a-sock, mountPath: /a.sock, hostPath: /run/a.sock, shared: true }
-        - { name: etc-sitefile, mountPath: /etc/Sitefile, hostPath: /srv/Sitefile, readOnly: true }
+        - { name: etc-sitefile, mountPath: /etc/Sitefile, hostPath: /srv/Sitefile, readOnly: true, create: true }
       hostTimeZone: true
       mayComplete: true
+      maxRestarts: 0
       dependsOn: [{ service: b, condition: ready }]
     - name: b
       image: b
       anyPort: true
       keepImageVolumes: true
       imageHealthcheck: true
+      failOpen: true
+      mayComplete: true
+      maxRestarts: 0
       hostNetwork: true
       securityContext: { privileged: true, sysctls: [{ name: kernel.msgmax, value: 9000 }] }",
     );
@@ -127,11 +131,6 @@ fn a_loss_that_stops_the_application_or_leaves_data_behind_is_refused_unless_all
             "networks: [n]",
             "networks: { n: { driver: macvlan } }",
             "networks.n.driver: ",
-        ),
-        (
-            "networks: [n]",
-            "networks: { n: { external: true } }",
-            "networks.n.external: ",
         ),
         (
             "networks: { default: { ipv4_address: 10.5.0.2 } }",

@@ -47,7 +47,7 @@ spec:
       securityContext: { runAsUser: 7, runAsNonRoot: true, fsGroup: 7 }
       initContainers:
       - { name: wait, image: tool }
-      - { name: chown, image: tool, volumeMounts: [{ name: data, mountPath: /d }] }
+      - { name: chown, image: tool, command: [chown, db, /d], volumeMounts: [{ name: data, mountPath: /d }] }
       containers:
       - image: db
         resources: { requests: { memory: 129e6 }, limits: { cpu: 0.1 } }
@@ -67,11 +67,12 @@ spec:
   links: all
   services:
     - { name: seed, image: tool, restart: never }
-    - { name: db-wait, image: tool, user: 7, restart: onFailure }
+    - { name: db-wait, image: tool, user: 7, restart: onFailure, securityContext: { supplementalGroups: [7] } }
     - name: db
       aliases: [peers]
       image: db
       user: 7
+      securityContext: { supplementalGroups: [7] }
       anyPort: true
       policies: [balanced, closest, instance]
       dependsOn: [{ service: db-wait, condition: completed }]
@@ -84,7 +85,7 @@ spec:
     );
     assert_eq!(
         result.losses(),
-        "7 dropped fsGroup, 9 changed initContainers[0], 10 dropped initContainers[1], 19 changed clusterIP"
+        "9 changed initContainers[0], 10 dropped initContainers[1], 19 changed clusterIP"
     );
 }
 
@@ -102,7 +103,7 @@ spec:
     - { name: PW, valueFrom: { secretKeyRef: { name: s, key: pw } } }
     - { name: URL, value: "db://$(C_USER):$(PW)" }
     - { name: TOKEN, valueFrom: { secretKeyRef: { name: vault, key: token } } }
-    - { name: IP, valueFrom: { fieldRef: { fieldPath: status.podIP } } }
+    - { name: IP, valueFrom: { fieldRef: { fieldPath: status.hostIP } } }
     volumeMounts: [{ name: c, mountPath: /user, subPath: USER }, { name: s, mountPath: /s }]
   volumes: [{ name: c, configMap: { name: c, defaultMode: 493 } }, { name: s, secret: { secretName: s, items: [{ key: key, path: k }] } }]
 ---

@@ -8,6 +8,7 @@ kind: MeshApplication
 metadata: { name: "123", namespace: "no" }
 spec:
   domain: shop.svc
+  project: my_shop
   priority: -5
   weights: { energy: 0.001, cost: 1000, latency: 2.5, performance: 1 }
   budget: { watts: 50, carbon: 20 }
@@ -34,7 +35,7 @@ spec:
       splice: true
       egress: none
       env: { A: "1" }
-      secrets: [{ name: s, env: S, path: /s }]
+      secrets: [{ name: s, env: S, path: /s, mode: '0440' }]
       requests: { cpu: 1.5, memory: 1.2Gi, gpu: 1 }
       limits: { cpu: 2, memory: none }
       constraints: { labels: { a: b }, tier: [fog, edge, cloud], residency: ["NO"], cluster: edge, arch: [386], location: { latitude: -0.000001, longitude: 180, maxDistance: 1234m } }
@@ -67,9 +68,21 @@ spec:
       hostTimeZone: true
       imageHealthcheck: true
       mayComplete: true
+      maxRestarts: 0
+      keepWritableLayer: true
+      tty: true
+      stdin: true
+      init: true
+      postStart: [{ command: [a, "1"], user: "0", workingDir: /a, env: { A: "1", B: "" } }]
+      preStop: [{ command: [a] }, { command: [b] }]
+      unsetEnv: ["NO"]
+      readOnlyFiles: true
+      failOpen: true
+      networks: [{ name: "1" }, { name: a_b, aliases: [db, "2"] }]
       volumes:
         - { name: a, mountPath: /a, hostPath: /h, shared: true, readOnly: true }
         - { name: b, mountPath: /b, emptyDir: {} }
+        - { name: m, mountPath: /m, emptyDir: { medium: Memory, sizeLimit: 1025B, mode: "1777", uid: 1, gid: 2 } }
         - { name: c, mountPath: /c, size: 5G, storageClassName: fast }
       files: [{ path: /f, content: "a\n  b\n", mode: "0600" }]
       podTemplate: { spec: { priority: 1, subdomain: "1", tolerations: [{}], enableServiceLinks: false } }

@@ -48,6 +48,9 @@ pub(super) fn write(name: &Name, service: &Service) -> Yaml {
         depends_on,
         publishes_unready,
         keeps_image_volumes,
+        fails_open,
+        keeps_layer,
+        networks,
     } = service;
     let Runtime {
         readiness,
@@ -125,6 +128,12 @@ pub(super) fn write(name: &Name, service: &Service) -> Yaml {
     let fields = [
         ("name", text(name)),
         ("aliases", list(aliases, text)),
+        (
+            "networks",
+            list(networks, |(name, aliases)| {
+                map([("name", text(name)), ("aliases", list(aliases, text))])
+            }),
+        ),
         ("backends", list(backends, text)),
         ("image", maybe(image.as_ref(), text)),
         ("imagePullSecrets", list(image_pull_secrets, text)),
@@ -160,6 +169,7 @@ pub(super) fn write(name: &Name, service: &Service) -> Yaml {
         ("move", bare("auto").when(*moves_data)),
         ("ingress", list(ingress, self::ingress)),
         ("readiness", maybe(readiness.as_ref(), probe)),
+        ("failOpen", unless(*fails_open, false)),
         ("liveness", maybe(liveness.as_ref(), probe)),
         ("startupSeconds", maybe(*startup_s, bare)),
         ("stopSignal", maybe(*stop_signal, |it| bare(it.name()))),
@@ -170,6 +180,7 @@ pub(super) fn write(name: &Name, service: &Service) -> Yaml {
         ("readOnlyRoot", unless(*read_only_root, false)),
         ("volumes", list(volumes, volume)),
         ("keepImageVolumes", unless(*keeps_image_volumes, false)),
+        ("keepWritableLayer", unless(*keeps_layer, false)),
         (
             "backup",
             maybe(backup.as_ref(), |it| {
@@ -345,11 +356,19 @@ fn probe(probe: &Probe) -> Yaml {
     ])
 }
 
-fn secret(SecretUse { name, env, path }: &SecretUse) -> Yaml {
+fn secret(
+    SecretUse {
+        name,
+        env,
+        path,
+        mode,
+    }: &SecretUse,
+) -> Yaml {
     map([
         ("name", text(name)),
         ("env", maybe(env.as_ref(), text)),
         ("path", maybe(path.as_ref(), text)),
+        ("mode", maybe(*mode, |it| text(format!("{it:04o}")))),
     ])
 }
 
@@ -367,7 +386,17 @@ fn volume(volume: &Volume) -> Yaml {
         sub_path,
         create,
         upload,
+        memory,
     } = volume;
+    let settings = memory.map_or(bare("{}"), |it| {
+        map([
+            ("medium", bare("Memory")),
+            ("sizeLimit", maybe(it.size, text)),
+            ("mode", maybe(it.mode, |it| text(format!("{it:04o}")))),
+            ("uid", unless(it.uid, 0)),
+            ("gid", unless(it.gid, 0)),
+        ])
+    });
     map([
         ("name", text(name)),
         ("mountPath", text(mount_path)),
@@ -377,7 +406,7 @@ fn volume(volume: &Volume) -> Yaml {
         ("claimName", maybe(claim_name.as_ref(), text)),
         ("upload", maybe(upload.as_ref(), text)),
         ("subPath", maybe(sub_path.as_ref(), text)),
-        ("emptyDir", bare("{}").when(*empty_dir)),
+        ("emptyDir", settings.when(*empty_dir)),
         ("size", maybe(*size, bare)),
         ("storageClassName", maybe(storage_class.as_ref(), text)),
         ("readOnly", unless(*read_only, false)),

@@ -6,6 +6,7 @@
 //! ```
 
 use std::{
+    collections::BTreeMap,
     fs::{self, File},
     io,
     os::{
@@ -33,6 +34,7 @@ use crate::{
     error::{SpawnError, failed_to},
     linux::removal::remove_all,
     oci::{self, Bundle},
+    storage::account::Account,
 };
 
 /// The socket on which the runtime sends the master of a terminal that it has opened in the container.
@@ -46,6 +48,24 @@ pub(crate) struct ContainerExec {
     has_terminal: bool,
 }
 
+/// A command, and its differences from the container's first process.
+#[derive(Debug, Default)]
+pub(crate) struct ExecCommand {
+    pub(crate) words: Vec<String>,
+    pub(crate) account: Option<Account>,
+    pub(crate) working_dir: Option<String>,
+    pub(crate) env: BTreeMap<String, String>,
+}
+
+impl From<&[String]> for ExecCommand {
+    fn from(words: &[String]) -> Self {
+        Self {
+            words: words.to_vec(),
+            ..Self::default()
+        }
+    }
+}
+
 /// The agent's end of a command's start. Dropping it removes the command's directory.
 #[derive(Debug)]
 pub(crate) struct ExecDir {
@@ -57,15 +77,35 @@ impl ExecDir {
     /// Describes `command` as a process like the container's first, on a terminal of (rows, columns) if one is given.
     pub(crate) fn create(
         bundle: Bundle,
-        command: &[String],
+        command: &ExecCommand,
         terminal: Option<(u16, u16)>,
     ) -> io::Result<(Self, ContainerExec)> {
         static NEXT: AtomicU64 = AtomicU64::new(0);
         let mut config: Value = serde_json::from_slice(&fs::read(bundle.config())?)?;
         let mut spec = config["process"].take();
-        spec["args"] = json!(command);
+        spec["args"] = json!(command.words);
+        spec["terminal"] = json!(terminal.is_some());
+        if let Some(account) = &command.account {
+            let owner = account.owner();
+            spec["user"] =
+                json!({"uid": owner.uid, "gid": owner.gid, "additionalGids": account.groups()});
+        }
+        if let Some(dir) = &command.working_dir {
+            spec["cwd"] = json!(dir);
+        }
+        if let Some(env) = spec["env"].as_array_mut() {
+            env.retain(|it| {
+                let name = it.as_str().and_then(|it| it.split('=').next());
+                name.is_none_or(|it| !command.env.contains_key(it))
+            });
+            env.extend(
+                command
+                    .env
+                    .iter()
+                    .map(|(name, value)| json!(format!("{name}={value}"))),
+            );
+        }
         if let Some((rows, columns)) = terminal {
-            spec["terminal"] = json!(true);
             spec["consoleSize"] = json!({"height": rows, "width": columns});
             let is_term = |it: &Value| it.as_str().is_some_and(|it| it.starts_with("TERM="));
             if let Some(env) = spec["env"]

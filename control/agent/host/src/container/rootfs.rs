@@ -1,8 +1,9 @@
 //! A container's root file system: an overlay of the image's layers and a writable one.
 //!
 //! ```text
-//!  DATA_DIR/pods/POD/layer/     emptied before each start, removed with the instance
+//!  DATA_DIR/pods/POD/layer/     emptied before each start unless it is kept, removed with the instance
 //!      upper/, work/   the writable layer      empty/   a mount point, and the bottom layer of a view
+//!      image           the digest of the image that the writable layer belongs to
 //! ```
 
 use std::{
@@ -37,8 +38,31 @@ const OPEN_TRIES: usize = 32;
 /// The kernel's limit of symbolic links in one path.
 const MAX_LINKS: usize = 40;
 
+/// Makes the writable layer for a start, and opens the image. With `keeps`, that of an earlier start of the image stays.
+pub(crate) fn prepare_layer(image: &Image, layer: &Path, keeps: bool) -> io::Result<ImageView> {
+    if keeps && has_layer(image, layer) {
+        // The kernel marks a volatile layer as used. Its files are sound, because no layer outlasts a reboot.
+        remove_all(&layer.join("work"))?;
+        fs::create_dir(layer.join("work"))?;
+        return ImageView::open(image, layer);
+    }
+    reset_layer(layer)?;
+    let view = ImageView::open(image, layer)?;
+    restore_dirs(image, &view, layer)?;
+    fs::write(layer.join("image"), &image.resolved.digest)?;
+    Ok(view)
+}
+
+/// True if `layer` is one of this image. One that an earlier version has made names no image.
+pub(crate) fn has_layer(image: &Image, layer: &Path) -> bool {
+    match fs::read_to_string(layer.join("image")) {
+        Ok(digest) => digest == image.resolved.digest,
+        Err(_) => layer.join("work/work").is_dir(),
+    }
+}
+
 /// Replaces a writable layer by an empty one.
-pub(crate) fn reset_layer(layer: &Path) -> io::Result<()> {
+fn reset_layer(layer: &Path) -> io::Result<()> {
     remove_all(layer)?;
     // These directories hide any symbolic link by which an image would redirect the kernel's file systems.
     for name in [
@@ -57,7 +81,7 @@ pub(crate) fn reset_layer(layer: &Path) -> io::Result<()> {
 }
 
 /// Gives the directories that the image's upper layers do not list the owners and modes of the lower ones'.
-pub(crate) fn restore_dirs(image: &Image, view: &ImageView, layer: &Path) -> io::Result<()> {
+fn restore_dirs(image: &Image, view: &ImageView, layer: &Path) -> io::Result<()> {
     for dir in &image.inherited {
         let (inside, path) = (
             Path::new("/").join(&dir.path),
@@ -81,7 +105,7 @@ pub(crate) fn mount_writable(image: &Image, layer: &Path, target: &Path) -> io::
 fn mount_layer(lower: &str, layer: &Path, target: &Path) -> io::Result<()> {
     let layer = File::open(layer)?;
     let layer = fd_path(&layer);
-    // `volatile` skips all syncs, which a layer that no restart keeps does not need. The unmount would sync the disk.
+    // `volatile` skips all syncs, which a layer that no reboot keeps does not need. The unmount would sync the disk.
     let options =
         format!("lowerdir={lower},upperdir={layer}/upper,workdir={layer}/work,index=off,volatile");
     mount_overlay(&options, target)

@@ -7,7 +7,7 @@ use std::{
 
 use serde_json::{Value, json};
 
-use super::{Container, Program, seccomp};
+use super::{Container, INIT_PATH, Program, seccomp};
 use crate::{
     instance::{pod::Pod, sandbox::Sandbox},
     linux::cgroup::Group,
@@ -160,10 +160,15 @@ fn process(
             let kind = format!("RLIMIT_{}", name.to_uppercase());
             json!({"type": kind, "soft": soft.cast_unsigned(), "hard": hard.cast_unsigned()})
         });
+    let init = container.options.init.then_some(INIT_PATH).into_iter();
+    let args: Vec<_> = init
+        .chain(program.command.iter().map(String::as_str))
+        .collect();
     let mut process = json!({
         "rlimits": limits.collect::<Value>(),
         "noNewPrivileges": container.options.no_new_privileges,
-        "args": program.command,
+        "terminal": container.options.tty,
+        "args": args,
         "env": env,
         "cwd": program.working_dir.unwrap_or("/"),
         "user": {"uid": uid, "gid": gid, "additionalGids": groups},
@@ -213,7 +218,7 @@ mod tests {
         let config = json!({"process": process(&container, &program, None, &[])});
         assert_eq!(config["process"]["apparmorProfile"], "weft-default");
         fs::write(container.bundle.config(), config.to_string()).unwrap();
-        let (_dir, exec) = ExecDir::create(container.bundle, &[], None).unwrap();
+        let (_dir, exec) = ExecDir::create(container.bundle, &Default::default(), None).unwrap();
         let exec: PathBuf = serde_json::from_value(json!(exec)["dir"].take()).unwrap();
         let command = fs::read_to_string(exec.join("process.json")).unwrap();
         assert!(command.contains(r#""apparmorProfile":"weft-default""#));

@@ -30,19 +30,30 @@ pub(crate) struct Exit {
     /// 128 plus the signal, if one ended it.
     pub(crate) code: i32,
     pub(crate) reason: String,
+    /// False if the process has ended by itself.
+    #[serde(default)]
+    pub(crate) is_interrupted: bool,
 }
 
 impl Exit {
     pub(crate) fn with(code: i32) -> Self {
         let reason = format!("exited with code {code}");
-        Self { code, reason }
+        Self {
+            code,
+            reason,
+            is_interrupted: false,
+        }
     }
 
     /// The end of a process that was told to stop. It has not finished its work, so it fails even if it exits with 0.
     pub(crate) fn interrupted(code: i32, signal: Signal, cause: &str) -> Self {
         let code = if code == 0 { 128 + signal as i32 } else { code };
         let reason = format!("interrupted with code {code}: {cause}");
-        Self { code, reason }
+        Self {
+            code,
+            reason,
+            is_interrupted: true,
+        }
     }
 
     /// The end of a process that left no exit code.
@@ -51,11 +62,12 @@ impl Exit {
         Self::interrupted(0, Signal::SIGKILL, cause)
     }
 
-    /// True if the job is not started again.
-    pub(crate) fn completes(&self, restart: Restart) -> bool {
+    /// True if the job is not started again. `life` counts its starts, this one included.
+    pub(crate) fn completes(&self, restart: Restart, life: u64, max_restarts: Option<u32>) -> bool {
+        let is_last = !self.is_interrupted && max_restarts.is_some_and(|it| life > it.into());
         match restart {
             Restart::Always => false,
-            Restart::OnFailure => self.code == 0,
+            Restart::OnFailure => self.code == 0 || is_last,
             Restart::Never => true,
         }
     }
@@ -67,6 +79,8 @@ struct Start {
     node: String,
     life: u64,
     restart: Restart,
+    #[serde(default)]
+    max_restarts: Option<u32>,
 }
 
 #[derive(Clone, Debug)]
@@ -99,6 +113,7 @@ impl Job {
             node: record.node.clone(),
             life: record.starts + 1,
             restart: record.run.runtime.restart_policy(),
+            max_restarts: record.run.runtime.options().max_restarts,
         };
         durable::write(&self.start_path(), &start)
     }
@@ -125,7 +140,7 @@ impl Job {
             return Ok(None);
         };
         let exit = self.exit(None);
-        if !exit.completes(start.restart) {
+        if !exit.completes(start.restart, start.life, start.max_restarts) {
             return Ok(None);
         }
         let status = Status {

@@ -35,6 +35,7 @@ use weft_agent_driver::Families;
 use weft_atomic_file::{AtomicFile, Fsync};
 use weft_image::Image;
 
+use super::etc;
 use crate::{
     linux::{
         netns::{bind, enter, is_netns, loopback_up, on_thread},
@@ -96,6 +97,9 @@ pub(crate) struct ContainerRecord {
     pub(crate) image: Option<Image>,
     /// The IDs of its GPUs (`cdi.rs`).
     pub(crate) gpus: Vec<String>,
+    /// The number of `postStart` hooks that have succeeded on its writable layer.
+    #[serde(default)]
+    pub(crate) hooks_done: usize,
 }
 
 impl PodRecord {
@@ -447,23 +451,15 @@ impl Pod {
         Ok(found)
     }
 
-    /// Writes the host name and the hosts file. The latter is written in place, because it is mounted over a running
-    /// instance's /etc/hosts. Concurrent readers see whole lines, because the old tail is overwritten before
-    /// truncation.
+    /// Writes the host name and the hosts file, and brings the changes into a container's copy.
     pub(crate) fn write_hosts(&self, record: &PodRecord) -> io::Result<()> {
         fs::write(self.host_name(), host_name(record) + "\n")?;
-        let mut text = hosts(record);
-        let length = text.len();
-        let path = self.hosts();
-        let mut file = File::options()
-            .create(true)
-            .write(true)
-            .truncate(false)
-            .open(path)?;
-        let before = usize::try_from(file.metadata()?.len()).unwrap_or(length);
-        text.extend(std::iter::repeat_n('\n', before.saturating_sub(length)));
-        file.write_all(text.as_bytes())?;
-        file.set_len(length as u64)
+        let (old, new) = (
+            fs::read_to_string(self.hosts()).unwrap_or_default(),
+            hosts(record),
+        );
+        etc::update_hosts(&self.dir.join("private"), &old, &new)?;
+        etc::overwrite(&self.hosts(), new)
     }
 
     /// Its private directories below `data`; makes them when they are not there.
@@ -588,14 +584,24 @@ fn hosts(record: &PodRecord) -> String {
         .own_names
         .iter()
         .filter(|it| record.container.is_some() && Some(*it) != options.hostname.as_ref());
-    let mut default = at_own_addresses(vec![host_name(record)]);
+    // `hostname -f` prints the first name of the line that has the host name.
+    let below = format!("{}.", host_name(record));
+    let full = own
+        .clone()
+        .filter(|it| options.hostname.is_none() && it.starts_with(&below))
+        .max_by_key(|it| it.len());
+    let names = full.cloned().into_iter().chain([host_name(record)]);
+    let mut default = at_own_addresses(names.collect());
     // Scripts announce the output of `hostname -i`, which under Docker is one address.
     if run.any_port && record.container.is_some() && default.iter().any(|it| it.0.is_ipv4()) {
         default.retain(|it| it.0.is_ipv4());
     }
     let sources = [
         aliases.collect(),
-        at_own_addresses(options.hostname.iter().cloned().collect()),
+        match full {
+            Some(_) => default.clone(),
+            None => at_own_addresses(options.hostname.iter().cloned().collect()),
+        },
         at_own_addresses(own.cloned().collect()),
         Vec::from_iter(run.hosts.iter().map(|it| (it.address, it.names.clone()))),
         default,

@@ -40,7 +40,7 @@ use super::{
     launch::{LaunchError, helper_command, read_order, send_order},
 };
 use crate::{
-    container::exec::{self, ContainerExec, ExecDir},
+    container::exec::{self, ContainerExec, ExecCommand, ExecDir},
     error::{SpawnError, exec_error, failed_to},
     instance::{
         pod::{Pod, PodRecord},
@@ -73,14 +73,11 @@ pub(crate) fn spawn(
     command: &[String],
     streams: [OwnedFd; 3],
 ) -> Result<Child, String> {
+    if record.container.is_some() {
+        return spawn_in_container(shared, record, &command.into(), streams);
+    }
     let pod = Pod::of(&shared.pods, &record.id)?;
     let mut order = ExecOrder::new(command)?;
-    if let Some(container) = &record.container {
-        let (_dir, exec) =
-            ExecDir::create(pod.bundle(container), command, None).map_err(not_entered)?;
-        order.container = Some(exec);
-        return start_helper(shared, &pod, record, &order, streams);
-    }
     order.env = environment(&shared.pods, record);
     order.account = record
         .run
@@ -93,6 +90,24 @@ pub(crate) fn spawn(
         let term = order.env.entry("TERM".to_owned());
         term.or_insert_with(|| "xterm".to_owned());
     }
+    start_helper(shared, &pod, record, &order, streams)
+}
+
+pub(crate) fn spawn_in_container(
+    shared: &Shared,
+    record: &PodRecord,
+    command: &ExecCommand,
+    streams: [OwnedFd; 3],
+) -> Result<Child, String> {
+    let pod = Pod::of(&shared.pods, &record.id)?;
+    let container = record
+        .container
+        .as_ref()
+        .ok_or("the instance is not a container")?;
+    let mut order = ExecOrder::new(&command.words)?;
+    let (_dir, exec) =
+        ExecDir::create(pod.bundle(container), command, None).map_err(not_entered)?;
+    order.container = Some(exec);
     start_helper(shared, &pod, record, &order, streams)
 }
 
@@ -111,7 +126,7 @@ pub(crate) fn spawn_on_container_terminal(
             .ok_or("the instance is not a container")?,
     );
     let mut order = ExecOrder::new(command)?;
-    let (dir, exec) = ExecDir::create(bundle, command, Some(size)).map_err(not_entered)?;
+    let (dir, exec) = ExecDir::create(bundle, &command.into(), Some(size)).map_err(not_entered)?;
     order.container = Some(exec);
     let null = || {
         let file = File::options().read(true).write(true).open("/dev/null");
@@ -255,7 +270,7 @@ fn send_descriptors(socket: &UnixStream, descriptors: &[BorrowedFd<'_>]) -> io::
     Ok(())
 }
 
-fn receive_descriptors(socket: impl AsFd) -> io::Result<Vec<OwnedFd>> {
+pub(super) fn receive_descriptors(socket: impl AsFd) -> io::Result<Vec<OwnedFd>> {
     let mut space = [MaybeUninit::uninit(); DESCRIPTORS];
     let mut control = RecvAncillaryBuffer::new(&mut space);
     let mut byte = [0];

@@ -33,8 +33,11 @@ pub(crate) fn container_environment(
     let mut env = account.env().clone();
     env.insert("PATH".to_owned(), DEFAULT_PATH.to_owned());
     env.insert("HOSTNAME".to_owned(), host_name(record));
+    let options = record.run.runtime.options();
+    env.extend(options.tty.then(|| ("TERM".to_owned(), "xterm".to_owned())));
     let of_image = image.env.iter().filter_map(|it| it.split_once('='));
-    let of_image = of_image.filter(|(name, _)| !name.is_empty());
+    let of_image =
+        of_image.filter(|(name, _)| !name.is_empty() && !options.unset_env.contains(*name));
     env.extend(of_image.map(|(name, value)| (name.to_owned(), value.to_owned())));
     with_own_variables(env, Path::new(IDENTITY_DIR), record)
 }

@@ -41,7 +41,10 @@ use tokio::{
 };
 use weft_agent_driver::lease::{LeaseRecord, boot, since_boot};
 
-use super::launch::{Launch, helper_command, read_order, send_order};
+use super::{
+    console::Console,
+    launch::{Launch, helper_command, read_order, send_order},
+};
 use crate::{
     container::dns,
     error::SpawnError,
@@ -209,6 +212,9 @@ fn start(
     {
         dns::spawn(&Pod::named(&order.launch.sandbox.pods, pod.clone())).map_err(run)?;
     }
+    let console = order.launch.container.as_ref().filter(|it| it.options.tty);
+    let console = console.map(|it| Console::listen(&it.bundle));
+    let console = console.transpose().map_err(run)?;
     let (mut command, socket) =
         helper_command(Path::new("/proc/self/exe"), "launch", pod).map_err(run)?;
     let mut child = command.process_group(0).spawn().map_err(run)?;
@@ -232,7 +238,10 @@ fn start(
             oci::started(&mut child, &container.bundle.dir, program, has_lease)?
         }
     };
-    let instance = Instance::new(child, order.signal());
+    let instance = Instance {
+        _console: console,
+        ..Instance::new(child, order.signal())
+    };
     Ok((instance, FenceDeadline::new(expiry, order.grace)))
 }
 
@@ -262,6 +271,7 @@ struct Instance {
     /// The reason for which the command got the stop signal.
     interruption: Option<&'static str>,
     signalled: SignalledSet,
+    _console: Option<Console>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -282,6 +292,7 @@ impl Instance {
             is_terminating: false,
             interruption: None,
             signalled: SignalledSet::default(),
+            _console: None,
         }
     }
 

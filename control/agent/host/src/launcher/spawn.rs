@@ -19,8 +19,8 @@ use super::{
 use crate::{
     backup::{host_network, restic},
     container::{
-        Container, devices, dns, image_volumes,
-        rootfs::{ImageView, reset_layer, restore_dirs},
+        Container, INIT, devices, dns, image_volumes,
+        rootfs::{ImageView, has_layer, prepare_layer},
     },
     error::{SpawnError, failed_to},
     instance::{
@@ -207,7 +207,7 @@ fn host_launch(
     Ok(launch)
 }
 
-/// The order for a container whose image is on this machine. Empties its writable layer.
+/// The order for a container whose image is on this machine. Prepares its writable layer.
 fn container_launch(
     shared: &Shared,
     pod: &Pod,
@@ -225,6 +225,10 @@ fn container_launch(
         let reason = "the image has no entrypoint or command: give the service an entrypoint";
         return Err(SpawnError::Permanent(reason.to_owned()));
     }
+    if runtime.options().init && INIT.is_empty() {
+        let reason = "init: it is built only for amd64 and arm64: leave it out, and make tini the entrypoint";
+        return Err(SpawnError::Permanent(reason.to_owned()));
+    }
     if let Some(plugin) = shared
         .plugin(&record.node)
         .filter(|_| runtime.options().host_network)
@@ -238,8 +242,7 @@ fn container_launch(
         kept.map_err(failed_to("enter its node's network"))?;
     }
     let layer = private.join("layer");
-    let view = reset_layer(&layer).and_then(|()| ImageView::open(&image, &layer));
-    let view = view.and_then(|view| restore_dirs(&image, &view, &layer).map(|()| view));
+    let view = prepare_layer(&image, &layer, keeps_layer(shared, pod, record));
     let view = view.map_err(failed_to("mount its image"))?;
     let account = image_account(&view, runtime, &image.config.user)?;
     // Admission has seen them, so one that is missing was unplugged and may return.
@@ -285,6 +288,29 @@ fn container_launch(
             apparmor_profile: shared.containers.apparmor.profile_for(runtime.options()),
         }),
     })
+}
+
+/// True if the container's next start gets the files of its last.
+pub(crate) fn keeps_layer(shared: &Shared, pod: &Pod, record: &PodRecord) -> bool {
+    let is_there =
+        |image| (pod.private(&shared.data)).is_ok_and(|it| has_layer(image, &it.join("layer")));
+    record.run.keeps_layer && record.starts > 0 && record.image().is_some_and(is_there)
+}
+
+/// Looks a user up in a running container's image.
+pub(crate) fn find_account(
+    shared: &Shared,
+    pod: &Pod,
+    record: &PodRecord,
+    user: &str,
+) -> Result<Account, String> {
+    let image = record.image().ok_or("the instance is not a container")?;
+    let view = pod
+        .private(&shared.data)
+        .and_then(|it| ImageView::open(image, &it.join("layer")));
+    let view = view.map_err(|error| format!("failed to mount its image: {error}"))?;
+    image_account(&view, &Runtime::default(), user)
+        .map_err(|(SpawnError::Permanent(reason) | SpawnError::Transient(reason))| reason)
 }
 
 fn image_volumes_of(

@@ -3,6 +3,7 @@
 //! ```text
 //!  volume with hostPath   the host's directory, file or socket
 //!  volume with emptyDir   among the instance's private directories, and removed with them
+//!  the same in memory     a tmpfs, which ends with the container
 //!  any other volume       the slot's own directory (volumes.rs)
 //!  file                   in memory, below /run, until it is bound to its path
 //! ```
@@ -20,7 +21,7 @@ use std::{
 
 use control_model::{
     assignment::Run,
-    goal::runtime::{NO_COPY_FILE, Volume, holds_devices},
+    goal::runtime::{NO_COPY_FILE, Tmpfs, Volume, holds_devices},
     name::InstanceId,
 };
 use nix::mount::{MsFlags, mount};
@@ -53,6 +54,8 @@ pub(crate) struct Bind {
     pub(crate) sub_path: Option<PathBuf>,
     /// True if a container cannot open the device nodes in it.
     pub(crate) hides_devices: bool,
+    /// The mount options of a tmpfs that a container gets in place of `from`.
+    pub(crate) tmpfs: Option<String>,
 }
 
 /// A file to mount into an instance.
@@ -105,9 +108,7 @@ pub(crate) fn volumes(
         let from = match (&volume.host_path, upload) {
             (Some(path), _) => create_host_path(Path::new(path), user),
             (None, Some((_, folder))) if volume.empty_dir => Ok(folder.clone()),
-            (None, None) if volume.empty_dir => {
-                empty_dir(private.join(format!("volume.{}", volume.name)))
-            }
+            (None, None) if volume.empty_dir => empty_dir(private, volume),
             (None, _) => covered(&to).and_then(|mut covered| {
                 if let Covered::Image(seed) = &mut covered {
                     let marker = to.join(NO_COPY_FILE);
@@ -128,6 +129,7 @@ pub(crate) fn volumes(
         let from = from
             .map_err(|error| SpawnError::Transient(format!("volumes[{}]: {error}", volume.name)))?;
         binds.push(Bind {
+            tmpfs: volume.memory.map(|it| tmpfs_options(it, covered(&to).ok())),
             from,
             to,
             read_only: volume.read_only,
@@ -141,6 +143,30 @@ pub(crate) fn volumes(
     // Mount parents before their children.
     binds.sort_by(|a, b| a.to.cmp(&b.to));
     Ok(binds)
+}
+
+/// As under Docker, a tmpfs has the mode of the directory that it covers, unless that would lock the container's user out.
+fn tmpfs_options(tmpfs: Tmpfs, covered: Option<Covered>) -> String {
+    let Tmpfs {
+        size,
+        mode,
+        uid,
+        gid,
+    } = tmpfs;
+    let inherited = match covered {
+        Some(Covered::Image(seed)) if seed.user.uid == uid => {
+            seed.dir.and_then(|it| it.metadata().ok())
+        }
+        _ => None,
+    };
+    let mode = mode.or(inherited.map(|it| it.permissions().mode() & 0o7777));
+    let size = size
+        .map(|it| format!(",size={}", it.get()))
+        .unwrap_or_default();
+    format!(
+        "mode={:o},uid={uid},gid={gid}{size}",
+        mode.unwrap_or(0o1777)
+    )
 }
 
 /// The reason why this machine cannot give an instance a `hostPath`.
@@ -182,10 +208,12 @@ pub(crate) fn is_device(kind: fs::FileType) -> bool {
 }
 
 /// Creates an `emptyDir`, which any user may write to, as on Kubernetes.
-fn empty_dir(dir: PathBuf) -> io::Result<PathBuf> {
+fn empty_dir(private: &Path, volume: &Volume) -> io::Result<PathBuf> {
+    let dir = private.join(format!("volume.{}", volume.name));
+    let mode = if volume.read_only { 0o755 } else { 0o777 };
     if !dir.is_dir() {
         fs::create_dir(&dir).map_err(with_path("make", &dir))?;
-        fs::set_permissions(&dir, fs::Permissions::from_mode(0o777))?;
+        fs::set_permissions(&dir, fs::Permissions::from_mode(mode))?;
     }
     Ok(dir)
 }

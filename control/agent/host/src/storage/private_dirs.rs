@@ -270,9 +270,12 @@ fn open_beneath(root: &File, path: &Path) -> Result<File, Errno> {
 }
 
 pub(crate) fn tmpfs(path: &Path, mode: u32) -> io::Result<()> {
+    tmpfs_with(path, &format!("mode={mode:o}"))
+}
+
+pub(crate) fn tmpfs_with(path: &Path, options: &str) -> io::Result<()> {
     let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV;
-    let options = format!("mode={mode:o}");
-    let mounted = mount(Some("tmpfs"), path, Some("tmpfs"), flags, Some(&*options));
+    let mounted = mount(Some("tmpfs"), path, Some("tmpfs"), flags, Some(options));
     mounted.map_err(|error| with_path("mount", path)(error.into()))
 }
 

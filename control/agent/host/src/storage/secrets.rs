@@ -29,13 +29,13 @@ pub(crate) fn variables(namespace: &str, run: &Run) -> Result<BTreeMap<String, S
     Ok(variables)
 }
 
-/// The files that hold the secrets which a service names, as far as they are set.
+/// The files that hold the secrets which a service names, as far as they are set. `mode` is their default.
 pub(crate) fn files(run: &Run, mode: u32) -> impl Iterator<Item = MountedFile> {
     run.runtime.secrets.iter().filter_map(move |used| {
         Some(MountedFile {
             path: used.path.clone()?,
             content: run.secrets.get(&used.name)?.reveal().to_vec(),
-            mode,
+            mode: used.mode.unwrap_or(mode),
         })
     })
 }
@@ -55,6 +55,7 @@ mod tests {
             name: name(),
             env: env.map(str::to_owned),
             path: path.map(str::to_owned),
+            mode: None,
         };
         Run {
             runtime: Runtime {

@@ -22,6 +22,9 @@ impl Supervisor {
     /// Sends the stop signal to the main process group. Leftovers get it after the main process exits.
     pub(super) fn terminate(&mut self) {
         self.probes.clear();
+        if !self.run_pre_stop() {
+            return self.mailbox.wait(self.record.process, POLL_INTERVAL);
+        }
         if let Some(process) = self.record.process {
             // A fence sends the configured stop signal itself.
             let signal = match is_fence(process) {
@@ -73,7 +76,13 @@ impl Supervisor {
         }
         let reason = self.lifecycle.reason().to_owned();
         let path = self.shared.job(&self.pod).exit_path();
-        if let Err(error) = durable::write(&path, &Exit { code, reason }) {
+        if let Err(error) = durable::write(
+            &path,
+            &Exit {
+                reason,
+                ..Exit::with(code)
+            },
+        ) {
             tracing::error!(pod = self.pod.name(), %error, "failed to record the exit code of a job");
         }
     }

@@ -37,6 +37,7 @@ mod guards;
 mod health;
 mod image;
 mod jobs;
+mod lives;
 mod options;
 mod port_forward;
 mod promises;

@@ -15,7 +15,7 @@ use super::{
     *,
 };
 
-fn with(mut run: Run, options: Value) -> Run {
+pub(super) fn with(mut run: Run, options: Value) -> Run {
     run.runtime.options = serde_json::from_value(options).unwrap();
     run
 }

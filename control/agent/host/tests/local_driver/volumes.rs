@@ -15,6 +15,7 @@ fn with_volume(script: &str) -> Run {
         sub_path: None,
         create: false,
         upload: None,
+        memory: None,
         name: "data".parse().unwrap(),
         mount_path: "/mnt".into(),
         host_path: None,

@@ -37,6 +37,7 @@ pub(crate) fn adapt(run: &Run, mover: &Mover, profile: Profile) -> Result<Run, S
             sub_path: None,
             create: false,
             upload: None,
+            memory: None,
         }
     }));
     if mover.role == Role::Check {

@@ -1,6 +1,12 @@
 //! A container's names and security context. Whatever hands over a node is left to `podTemplate`, which the cluster's admin opens.
 
-use control_model::{goal::options::ContainerOptions, name::Name};
+use control_model::{
+    goal::{
+        options::{ContainerOptions, Hook},
+        runtime::Volume,
+    },
+    name::Name,
+};
 use serde_json::{Value, json};
 
 use super::host_aliases::host_name;
@@ -65,7 +71,37 @@ pub(super) fn apply(spec: &mut Value, options: &ContainerOptions) -> Result<(), 
             json!({ "name": name, "value": value }),
         );
     }
+    if options.init {
+        // The pod's pause process is then PID 1.
+        spec["shareProcessNamespace"] = json!(true);
+    }
     let container = &mut spec["containers"][0];
+    // Without an open input, a terminal's shell ends at once.
+    for (key, is_set) in [
+        ("tty", options.tty),
+        ("stdin", options.stdin || options.tty),
+    ] {
+        if is_set {
+            container[key] = json!(true);
+        }
+    }
+    for (key, hooks) in [
+        ("postStart", &options.post_start),
+        ("preStop", &options.pre_stop),
+    ] {
+        let is_plain =
+            |it: &Hook| it.user.is_none() && it.working_dir.is_none() && it.env.is_empty();
+        match &hooks[..] {
+            [] => {}
+            [hook] if is_plain(hook) => {
+                container["lifecycle"][key] = json!({ "exec": { "command": hook.command } });
+            }
+            _ => {
+                let what = format!("{key} with several commands, or with user, workingDir or env,");
+                return Err(refusal(&what, "write one plain command"));
+            }
+        }
+    }
     for (key, names) in [
         ("add", &options.added_capabilities),
         ("drop", &options.dropped_capabilities),
@@ -81,6 +117,14 @@ pub(super) fn apply(spec: &mut Value, options: &ContainerOptions) -> Result<(), 
         container["securityContext"]["allowPrivilegeEscalation"] = json!(false);
     }
     Ok(())
+}
+
+pub(super) fn empty_dir(volume: &Volume) -> Value {
+    match volume.memory.map(|it| it.size) {
+        None => json!({}),
+        Some(None) => json!({ "medium": "Memory" }),
+        Some(Some(size)) => json!({ "medium": "Memory", "sizeLimit": size.to_string() }),
+    }
 }
 
 fn push(list: &mut Value, item: Value) {
@@ -113,8 +157,18 @@ mod tests {
             "containers": [{ "securityContext": { "capabilities": { "drop": ["ALL"] } } }],
         });
         assert_eq!(applied(options), Ok(pod));
+        let options = json!({ "init": true, "tty": true, "pre_stop": [{ "command": ["drain"] }] });
+        let lifecycle = json!({ "preStop": { "exec": { "command": ["drain"] } } });
+        let pod = json!({
+            "shareProcessNamespace": true, "containers": [{ "tty": true, "stdin": true, "lifecycle": lifecycle }],
+        });
+        assert_eq!(applied(options), Ok(pod));
         for (options, field) in [
             (json!({ "privileged": true }), "securityContext.privileged"),
+            (
+                json!({ "post_start": [{ "command": ["a"], "user": "root" }] }),
+                "postStart",
+            ),
             (
                 json!({ "devices": { "/dev/a": "/dev/b" } }),
                 "devices (/dev/b)",

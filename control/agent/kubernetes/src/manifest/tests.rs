@@ -102,6 +102,7 @@ fn files_and_secrets_are_in_a_secret_and_nowhere_else() {
         mode: 0o644,
     }];
     run.runtime.secrets = vec![control_model::goal::runtime::SecretUse {
+        mode: None,
         name: "key".parse().unwrap(),
         env: Some("KEY".to_owned()),
         path: Some("/etc/key".to_owned()),
@@ -150,6 +151,7 @@ fn a_user_other_than_root_reads_its_secrets_and_runs_its_files() {
         mode: 0o700,
     }];
     run.runtime.secrets = vec![control_model::goal::runtime::SecretUse {
+        mode: None,
         name: "key".parse().unwrap(),
         env: None,
         path: Some("/etc/key".to_owned()),
@@ -199,6 +201,7 @@ fn what_a_pod_cannot_be_is_refused_by_its_field() {
                 sub_path: None,
                 create: false,
                 upload: None,
+                memory: None,
                 name: "data".parse().unwrap(),
                 mount_path: "/data".to_owned(),
                 host_path: Some("/".to_owned()),
@@ -319,6 +322,7 @@ fn an_empty_dir_becomes_the_pods() {
         sub_path: None,
         create: false,
         upload: None,
+        memory: None,
         name: "log".parse().unwrap(),
         mount_path: "/var/log".to_owned(),
         host_path: None,

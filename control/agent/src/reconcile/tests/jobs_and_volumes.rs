@@ -23,6 +23,7 @@ fn with_volume(host_path: Option<&str>) -> Want {
         sub_path: None,
         create: false,
         upload: None,
+        memory: None,
         name: "data".parse().unwrap(),
         mount_path: "/data".to_owned(),
         host_path: host_path.map(str::to_owned),

@@ -143,6 +143,7 @@ impl Check {
         let (priority, partition) = (self.priority(spec), self.partition(spec));
         let mut application = Application {
             domain: None,
+            project: None,
             budget: self.budget(spec),
             priority,
             partition,
@@ -284,6 +285,9 @@ impl Check {
             keeps_outliers: document.outlier_detection == Some(false),
             publishes_unready: document.publish_not_ready_addresses,
             keeps_image_volumes: document.keep_image_volumes,
+            keeps_layer: document.keep_writable_layer,
+            fails_open: document.fail_open,
+            networks: self.networks(path, document),
             ..Service::default()
         };
         self.autoscale_fits(path, document, &service);

@@ -25,7 +25,7 @@ mod autoscale;
 mod backup;
 mod graph;
 mod lists;
-mod options;
+pub(super) mod options;
 pub(super) mod publish;
 mod runtime;
 mod variables;
@@ -123,6 +123,10 @@ pub(super) struct SpecDoc {
     /// Limits for all its instances together.
     #[serde(default)]
     pub(super) budget: Option<BudgetDoc>,
+    /// The Compose project that it stands for. Each apply then starts the services that have exited.
+    #[serde(default)]
+    #[schemars(with = "Option<String>")]
+    pub(super) project: Option<Text>,
 }
 
 /// Limits on the power and carbon of the CPU that an application requests.
@@ -197,6 +201,35 @@ pub(super) struct ServiceDoc {
     /// On hosts, an exit with 0 completes the container. Until then it is a server, not a job.
     #[serde(default)]
     pub(super) may_complete: bool,
+    /// On hosts, with `mayComplete` or `restart: onFailure`: the restarts after which a failure is final.
+    #[serde(default)]
+    #[schemars(with = "Option<u32>")]
+    pub(super) max_restarts: Option<Whole>,
+    /// On hosts, the container's files outlast a restart of its process. They still end with the instance.
+    #[serde(default)]
+    pub(super) keep_writable_layer: bool,
+    /// The container's standard streams are a terminal.
+    #[serde(default)]
+    pub(super) tty: bool,
+    /// The container's standard input stays open.
+    #[serde(default)]
+    pub(super) stdin: bool,
+    /// PID 1 of the container is a program that forwards signals and reaps orphans.
+    #[serde(default)]
+    pub(super) init: bool,
+    /// Commands that run in turn in a new container, before it is ready. A failure restarts it.
+    #[serde(default)]
+    pub(super) post_start: Vec<options::HookDoc>,
+    /// Commands that run in turn before the stop signal, within the grace period.
+    #[serde(default)]
+    pub(super) pre_stop: Vec<options::HookDoc>,
+    /// On hosts, the variables of the image that the container does not get.
+    #[serde(default)]
+    #[schemars(with = "Vec<String>")]
+    pub(super) unset_env: Vec<Text>,
+    /// The container cannot write to its `files` and `secrets`, as always on Kubernetes.
+    #[serde(default)]
+    pub(super) read_only_files: bool,
     /// `none`: instances reach only their links; `host` when it is left out.
     #[serde(default)]
     #[schemars(with = "Option<super::runtime::Egress>")]
@@ -216,6 +249,12 @@ pub(super) struct ServiceDoc {
     /// An instance gets calls as soon as it runs, as the members of a quorum must to get ready.
     #[serde(default)]
     pub(super) publish_not_ready_addresses: bool,
+    /// While no instance is ready, the unready ones get the calls. None is replaced for being unready.
+    #[serde(default)]
+    pub(super) fail_open: bool,
+    /// Networks of the namespace. It may call the services of other applications on them, by their plain names.
+    #[serde(default)]
+    pub(super) networks: Vec<options::NetworkDoc>,
     /// The `VOLUME`s of its image outlast an instance. They then keep the slot on its host, like a volume of its own.
     #[serde(default)]
     pub(super) keep_image_volumes: bool,

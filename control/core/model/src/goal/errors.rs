@@ -10,7 +10,7 @@ use crate::text::{printable, shortened};
 /// Bytes of a path.
 const PATH_BYTES: usize = 200;
 /// Bytes of any message.
-const MESSAGE_BYTES: usize = 1_000;
+const MESSAGE_BYTES: usize = 1_200;
 /// Bytes of a message that is a value and a way out.
 const LISTED_MESSAGE_BYTES: usize = 400;
 

@@ -1,4 +1,4 @@
-//! A container's names, privileges, limits and devices.
+//! A container's names, privileges, limits, devices and hooks.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -42,7 +42,7 @@ pub(super) fn is_in(list: &str, word: &str) -> bool {
     list.split_whitespace().any(|it| it == word)
 }
 
-/// The settings of [`Feature::ContainerOptions`](crate::feature::Feature::ContainerOptions).
+/// The settings that only containers have.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ContainerOptions {
@@ -68,6 +68,39 @@ pub struct ContainerOptions {
     pub image_healthcheck: bool,
     /// True if an exit with 0 completes it, although it is a server until then.
     pub may_complete: bool,
+    /// The restarts after which a failure of its process ends an instance for good.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub max_restarts: Option<u32>,
+    /// True if its standard streams are a terminal.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub tty: bool,
+    /// True if its standard input never ends.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub stdin: bool,
+    /// True if PID 1 is a program that forwards signals and reaps orphans.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub init: bool,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub post_start: Vec<Hook>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub pre_stop: Vec<Hook>,
+    /// The variables of the image that it does not get.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub unset_env: BTreeSet<String>,
+    /// True if it cannot write to its `files` and `secrets`.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub read_only_files: bool,
+}
+
+/// A command that runs inside a container, by default as its first process does.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Hook {
+    pub command: Vec<String>,
+    pub user: Option<String>,
+    pub working_dir: Option<String>,
+    /// Further variables.
+    pub env: BTreeMap<String, String>,
 }
 
 /// A line of `/etc/hosts`.
@@ -94,6 +127,14 @@ impl ContainerOptions {
         host_time_zone: false,
         image_healthcheck: false,
         may_complete: false,
+        max_restarts: None,
+        tty: false,
+        stdin: false,
+        init: false,
+        post_start: Vec::new(),
+        pre_stop: Vec::new(),
+        unset_env: BTreeSet::new(),
+        read_only_files: false,
     };
 
     /// The form in which [`Runtime`](super::Runtime) holds them.
@@ -130,6 +171,14 @@ impl ContainerOptions {
         if self.no_new_privileges {
             context["allowPrivilegeEscalation"] = json!(false);
         }
+        let hook = |it: &Hook| {
+            object([
+                ("command", json!(it.command)),
+                ("user", json!(it.user)),
+                ("workingDir", json!(it.working_dir)),
+                ("env", json!(it.env)),
+            ])
+        };
         let fields = [
             ("hostname", json!(self.hostname)),
             ("hostAliases", aliases.collect()),
@@ -140,6 +189,14 @@ impl ContainerOptions {
             ("hostTimeZone", json!(self.host_time_zone)),
             ("imageHealthcheck", json!(self.image_healthcheck)),
             ("mayComplete", json!(self.may_complete)),
+            ("maxRestarts", json!(self.max_restarts)),
+            ("tty", json!(self.tty)),
+            ("stdin", json!(self.stdin)),
+            ("init", json!(self.init)),
+            ("postStart", self.post_start.iter().map(hook).collect()),
+            ("preStop", self.pre_stop.iter().map(hook).collect()),
+            ("unsetEnv", json!(self.unset_env)),
+            ("readOnlyFiles", json!(self.read_only_files)),
         ];
         fields.into_iter().filter(|it| is_set(&it.1)).collect()
     }
@@ -162,6 +219,14 @@ impl ContainerOptions {
             host_time_zone: _,
             image_healthcheck: _,
             may_complete: _,
+            max_restarts: _,
+            tty: _,
+            stdin: _,
+            init: _,
+            post_start: _,
+            pre_stop: _,
+            unset_env: _,
+            read_only_files: _,
         } = self;
         let lengths = [
             host_aliases.len(),
@@ -177,6 +242,22 @@ impl ContainerOptions {
             || *privileged
             || *no_new_privileges
             || lengths != [0; 7]
+    }
+
+    /// These options without those of [`Feature::Projects`](crate::feature::Feature::Projects).
+    #[must_use]
+    pub fn before_projects(&self) -> Self {
+        Self {
+            max_restarts: None,
+            tty: false,
+            stdin: false,
+            init: false,
+            post_start: Vec::new(),
+            pre_stop: Vec::new(),
+            unset_env: BTreeSet::new(),
+            read_only_files: false,
+            ..self.clone()
+        }
     }
 
     /// True if it holds something of its host, which two instances cannot share.

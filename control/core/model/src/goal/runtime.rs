@@ -412,9 +412,29 @@ pub struct Volume {
     /// The digest of the folder that fills it. In a client it may still be that folder's path.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub upload: Option<String>,
+    /// Set for an `emptyDir` in memory.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub memory: Option<Tmpfs>,
+}
+
+/// The settings of a file system in memory.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Tmpfs {
+    pub size: Option<Bytes>,
+    /// The permissions of its root.
+    pub mode: Option<u32>,
+    pub uid: u32,
+    pub gid: u32,
 }
 
 impl Volume {
+    /// True if it creates a `host_path` on which its slot has no data.
+    #[must_use]
+    pub fn creates_untied(&self) -> bool {
+        self.create && !self.is_local()
+    }
+
     /// Whether its data is in one cluster only.
     #[must_use]
     pub fn is_local(&self) -> bool {
@@ -443,6 +463,9 @@ pub struct SecretUse {
     pub name: Name,
     pub env: Option<String>,
     pub path: Option<String>,
+    /// The permissions of its file.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub mode: Option<u32>,
 }
 
 /// Ceilings of one instance; 0 means that none is given.

@@ -24,6 +24,8 @@ pub const MAX_LINKS: usize = 20_000;
 /// Services of an application with `links: all`, which links each pair.
 pub const MAX_ALL_LINKED: usize = 100;
 pub const MAX_ALIASES: usize = 32;
+/// Networks of one service.
+pub const MAX_NETWORKS: usize = 64;
 pub const MAX_BACKENDS: usize = 16;
 /// Replicas of all services together. The state machine checks it for `weft scale`, so another value needs a feature.
 pub const MAX_SLOTS: usize = 10_000;

@@ -32,6 +32,7 @@ mod options;
 mod partitions;
 mod parts;
 mod paths;
+mod projects;
 mod rescue;
 mod seeded;
 mod shares;

@@ -342,6 +342,13 @@ fn broken(
         }
         // The verdict on its update decides.
         Phase::NotReady | Phase::Starting if is_on_trial(kb, slot, binding) => None,
+        // It may never get ready, and neither may the successor that a migration would wait for.
+        Phase::NotReady | Phase::Starting if kb.runs_unready(&slot.service, binding) => {
+            let is_outdated = !kb.is_current(&slot.service, binding)
+                && !kb.updates.contains_key(&slot.service)
+                && kb.dependency_wait(&slot.service).is_none();
+            (is_outdated || must_leave()).then_some(RebindScope::Anywhere)
+        }
         Phase::NotReady => {
             let limit_ms = not_ready_limit_ms((kb, inputs), binding);
             (since_ms >= limit_ms).then_some(RebindScope::Elsewhere)

@@ -129,6 +129,7 @@ fn fields(goal: &Application) -> Values {
         partition,
         domain,
         budget,
+        project,
     } = goal;
     let mut values = BTreeMap::new();
     let mut all = Fields {
@@ -140,6 +141,7 @@ fn fields(goal: &Application) -> Values {
     }
     all.option("links", goal.links_all().then_some("all"));
     all.option("domain", domain.as_ref());
+    all.option("project", project.as_ref());
     if let Some(Budget { watts, carbon_g_h }) = *budget {
         all.option("budget.watts", watts);
         all.option("budget.carbon", carbon_g_h);
@@ -247,6 +249,9 @@ fn service(mut fields: Fields<'_>, goal: &Service) {
         aliases,
         backends,
         depends_on,
+        fails_open,
+        keeps_layer,
+        networks,
     } = goal;
     fields.option("image", image.as_ref());
     match runtime.in_image {
@@ -290,6 +295,14 @@ fn service(mut fields: Fields<'_>, goal: &Service) {
     fields.unless_default("anyPort", any_port);
     fields.unless_default("publishNotReadyAddresses", publishes_unready);
     fields.unless_default("keepImageVolumes", keeps_image_volumes);
+    fields.unless_default("keepWritableLayer", keeps_layer);
+    fields.unless_default("failOpen", fails_open);
+    for (name, aliases) in networks {
+        fields.put(
+            &format!("networks.{name}"),
+            format_args!("[{}]", aliases.join(", ")),
+        );
+    }
     fields.option("outlierDetection", keeps_outliers.then_some(false));
     fields.flow("aliases", aliases);
     fields.flow("backends", backends);
@@ -391,7 +404,11 @@ fn runtime_fields(mut fields: Fields<'_>, runtime: &Runtime) {
         options,
     } = runtime;
     for (name, value) in options.iter().flat_map(|it| it.fields()) {
-        fields.put(name, value);
+        match name {
+            // Their variables may be confidential.
+            "postStart" | "preStop" => fields.hide(name, &value.to_string()),
+            _ => fields.put(name, value),
+        }
     }
     for (name, it) in [("readiness", readiness), ("liveness", liveness)] {
         if let Some(it) = it {
@@ -416,10 +433,17 @@ fn runtime_fields(mut fields: Fields<'_>, runtime: &Runtime) {
         file.hide("content", content);
         file.put("mode", format_args!("{mode:04o}"));
     }
-    for SecretUse { name, env, path } in secrets {
+    for SecretUse {
+        name,
+        env,
+        path,
+        mode,
+    } in secrets
+    {
         let mut secret = fields.below(format_args!("secrets.{name}"));
         secret.option("env", env.as_ref());
         secret.option("path", path.as_ref());
+        secret.option("mode", mode.map(|it| format!("{it:04o}")));
     }
     fields.unless_default("limits.cpu", cpu);
     fields.unless_default("limits.memory", memory);
@@ -485,6 +509,7 @@ fn volume(mut fields: Fields<'_>, volume: &Volume) {
         sub_path,
         create,
         upload,
+        memory,
     } = volume;
     fields.option("claimName", claim_name.as_ref());
     fields.option("subPath", sub_path.as_ref());
@@ -495,6 +520,14 @@ fn volume(mut fields: Fields<'_>, volume: &Volume) {
     fields.unless_default("readOnly", read_only);
     fields.option("shared", *shared);
     fields.option("emptyDir", empty_dir.then_some("{}"));
+    if let Some(it) = memory {
+        let mut tmpfs = fields.below("emptyDir");
+        tmpfs.put("medium", "Memory");
+        tmpfs.option("sizeLimit", it.size);
+        tmpfs.option("mode", it.mode.map(|it| format!("{it:04o}")));
+        tmpfs.unless_default("uid", &it.uid);
+        tmpfs.unless_default("gid", &it.gid);
+    }
     fields.option("size", *size);
     fields.option("storageClassName", storage_class.as_ref());
 }

@@ -18,11 +18,14 @@ use std::{
 use control_model::{
     assignment::HostLine,
     declared::Vip,
-    goal::{Application, PolicyName},
-    name::{Name, ServiceName},
+    goal::{Application, PolicyName, Service},
+    name::{Name, ServiceName, Slot},
 };
+use ebpf_common::addr::Policy;
 
 use crate::base::KnowledgeBase;
+
+mod networks;
 
 /// Names of the instance's own loopback.
 const LOOPBACK: [&str; 2] = ["localhost", "ip6-localhost"];
@@ -61,7 +64,7 @@ impl Callees {
             .is_none_or(|it| it.without_ipv4.is_none());
         let policies = link_policies(kb, caller);
         let own = kb.applications.get(&caller.app()).map(|it| &it.spec);
-        for callee in callees {
+        for &callee in &callees {
             let short = short(caller, callee);
             let by4 = has_ipv4 && !kb.index().is_reached_by_ipv6_alone(callee);
             let (vips, named) = (kb.vips(callee), policies.get(callee));
@@ -91,6 +94,7 @@ impl Callees {
                 }
             }
         }
+        told.name_on_networks(kb, (caller, has_ipv4), &callees);
         told
     }
 
@@ -161,15 +165,31 @@ impl Callees {
     }
 }
 
-/// The names by which a service's only instance reaches nothing but itself, at the same ports.
-pub(super) fn own_names(kb: &KnowledgeBase, service: &ServiceName) -> Vec<String> {
-    let is_alone = kb.goal(service).is_some_and(|goal| {
-        goal.any_port
-            && goal.most_replicas() == 1
-            && goal.ports.iter().all(|it| it.port == it.target_port)
-    });
-    let state = kb.applications.get(&service.app()).filter(|_| is_alone);
-    state.map_or_else(Vec::new, |it| further_names(&it.spec, &service.service, ""))
+/// The names by which an instance reaches nothing but itself, at the same ports.
+pub(super) fn own_names(kb: &KnowledgeBase, slot: &Slot) -> Vec<String> {
+    let (service, state) = (
+        &slot.service.service,
+        kb.applications.get(&slot.service.app()),
+    );
+    let is_direct =
+        |goal: &&Service| goal.any_port && goal.ports.iter().all(|it| it.port == it.target_port);
+    let Some((goal, state)) = kb.goal(&slot.service).filter(is_direct).zip(state) else {
+        return Vec::new();
+    };
+    let (spec, mut names) = (&state.spec, Vec::new());
+    if goal.most_replicas() == 1 {
+        names = further_names(spec, service, "");
+        names.extend(networks::aliases(spec, service));
+        names.retain(|name| !networks::is_shared(spec, service, name));
+    }
+    if spec.domain.is_some() && goal.policies.contains(&PolicyName(Policy::Instance)) {
+        names.extend(further_names(
+            spec,
+            service,
+            &format!("{service}-{}.", slot.instance),
+        ));
+    }
+    names
 }
 
 /// A service's name and aliases after `prefix`: alone, and below each beginning of the application's domain.

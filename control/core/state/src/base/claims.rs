@@ -79,6 +79,13 @@ impl KnowledgeBase {
         let mut claims = self.claims.get(&spec.name).cloned().unwrap_or_default();
         claims.retain(|claim, held| mounts.contains_key(claim) || self.has_records(held));
         taken.extend(mounts.keys().filter_map(|it| claims.get(*it).cloned()));
+        // In a project another claim is other data. Elsewhere it may be a new name for the same.
+        if let Some(project) = spec.project.as_ref().and(self.projects.get(&spec.name)) {
+            let own = claims
+                .iter()
+                .filter(|it| !project.earlier_claims.contains(it.0));
+            taken.extend(own.map(|it| it.1.clone()));
+        }
         for (claim, mut mounts) in mounts {
             if claims.contains_key(claim) {
                 continue;
@@ -95,9 +102,17 @@ impl KnowledgeBase {
                         && claim.as_str().contains(id.name.as_str())
                         && !spec.services.contains_key(&slot.service.service)
                         && !claims.values().any(|it| *it == id);
+                    // Earlier imports called a claim after the volume's key, and ignored its `name`.
+                    let is_renamed = spec.project.is_some()
+                        && claims.iter().any(|(old, held)| {
+                            let is_its_key = |own: &VolumeId| {
+                                own.name == id.name && old.as_str().starts_with(own.name.as_str())
+                            };
+                            *held == id && mounts.iter().any(|(_, own)| is_its_key(own))
+                        });
                     let is_data =
                         slot.instance == 0 && record.host_path.is_none() && record.is_kept_data();
-                    (is_data && is_free(&id) && (mount.is_some() || is_orphan))
+                    (is_data && is_free(&id) && (mount.is_some() || is_orphan || is_renamed))
                         .then(|| (mount.map(|(read_only, _)| !read_only), record.bytes, id))
                 });
             let first = &mounts[0].1;
@@ -125,8 +140,9 @@ impl KnowledgeBase {
         };
     }
 
-    /// Forgets the claims of a deleted application that have no data.
+    /// Forgets the claims of a deleted application that have no data, and its project with the last.
     pub(super) fn prune_claims(&mut self, app: &AppName) {
+        self.prune_project(app);
         if let Some(claims) = self
             .claims
             .get(app)
@@ -312,8 +328,14 @@ impl KnowledgeBase {
         let is_new = |volume: &&Volume| {
             let mut records = self.volumes_of(slot).iter();
             let path = volume.host_path.as_deref().unwrap_or_default();
-            VOLATILE.iter().any(|it| path.starts_with(it))
-                || !records.any(|it| it.is_used && it.is_home() && it.host_path == volume.host_path)
+            // A folder that is only read has no record.
+            let was_there = match volume.creates_untied() {
+                true => (self.services.get(&slot.service)).is_some_and(|it| it.versions.has_worked),
+                false => {
+                    records.any(|it| it.is_used && it.is_home() && it.host_path == volume.host_path)
+                }
+            };
+            VOLATILE.iter().any(|it| path.starts_with(it)) || !was_there
         };
         let new = volumes.filter(|it| it.create).filter(is_new);
         new.filter(|_| self.may_create_folders(slot, binding))

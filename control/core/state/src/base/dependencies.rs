@@ -6,13 +6,14 @@
 use std::sync::Arc;
 
 use control_model::{
-    goal::{self, Condition},
+    feature::Feature,
+    goal::{self, Condition, Protocol},
     name::{Atom, ServiceName},
     report::Phase,
     text::listed,
 };
 
-use super::{KnowledgeBase, Template};
+use super::{Binding, KnowledgeBase, Template};
 use crate::index::{ObjectKey, Touch};
 
 impl KnowledgeBase {
@@ -92,11 +93,25 @@ impl KnowledgeBase {
         ends.clone().all(|it| it == Some(Some(0)))
             || match condition {
                 Condition::Started => {
-                    running.any(|it| it.endpoint.is_some()) || ends.any(|it| it.is_some())
+                    running.any(|it| self.has_started(it)) || ends.any(|it| it.is_some())
                 }
                 Condition::Ready => running.any(|it| it.phase == Phase::Ready),
                 Condition::Completed => false,
             }
+    }
+
+    /// An instance has an endpoint once its process runs. Without probes it takes calls a moment later, and a dependant
+    /// that is not restarted must not miss that.
+    fn has_started(&self, binding: &Binding) -> bool {
+        if !self.supports(Feature::Projects) || binding.phase != Phase::Starting {
+            return binding.endpoint.is_some();
+        }
+        let Template { runtime, ports, .. } = &*binding.template;
+        let mut tcp = ports.iter().filter(|it| it.protocol == Protocol::Tcp);
+        let is_probed = runtime.readiness.is_some()
+            || runtime.options().image_healthcheck
+            || tcp.any(|it| !runtime.unprobed_ports.contains(&it.target_port));
+        is_probed && binding.endpoint.is_some()
     }
 
     pub(super) fn release(&mut self, name: &ServiceName) {

@@ -41,6 +41,7 @@ impl KnowledgeBase {
             volumes: self.volumes.clone(),
             transfers: self.public_transfers(),
             claims: self.claims.clone(),
+            projects: self.projects.clone(),
             pushed: self.pushed.clone(),
             updates: self.updates.clone(),
             paths: self.paths.clone(),
@@ -90,6 +91,7 @@ impl KnowledgeBase {
             excerpt
                 .claims
                 .extend(self.claims.get(app).map(|it| (app.clone(), it.clone())));
+            (excerpt.projects).extend(self.projects.get(app).map(|it| (app.clone(), it.clone())));
             let first = app.service(&Name::least());
             let services = self.services.range(first.clone()..);
             let services = services.take_while(|(name, _)| name.is_of(app));

@@ -18,7 +18,7 @@ use super::{Binding, KnowledgeBase};
 use crate::{
     command::Refusal,
     index::{ObjectKey, Touch},
-    migration::Migration,
+    migration::{FailureCode, Migration},
 };
 
 /// The end of one instance of a job.
@@ -99,6 +99,13 @@ impl KnowledgeBase {
             && self.migrating(slot).is_some_and(is_target)
             && self.is_current(&slot.service, binding)
         {
+            if report.exit_code.is_some_and(|it| it != 0) {
+                // The verdict on an update cancels its migrations itself.
+                if !self.updates.contains_key(&slot.service) {
+                    self.cancel_migration(slot, FailureCode::Other, &report.reason);
+                }
+                return;
+            }
             // It will never serve, and its work is done, so the instance that it replaces has no more use.
             self.forget_migration(slot);
             for (_, epoch) in self.bindings_at(slot.clone()..=slot.clone()) {

@@ -672,7 +672,12 @@ impl KnowledgeBase {
 
     /// Marks a service dirty after a change of an instance's node, which [`KnowledgeBase::may_deliver`] may read.
     fn touch_instance(&mut self, cluster: &Name, service: &ServiceName) {
-        self.touch_service(service, Touch::Backends);
+        // With `failOpen`, each instance's order depends on the readiness of all.
+        let touch = match self.goal(service).is_some_and(|it| it.fails_open) {
+            true => Touch::Bindings,
+            false => Touch::Backends,
+        };
+        self.touch_service(service, touch);
         if self.agent_refuses(cluster, &service.namespace) {
             self.lookup.touch_cluster(cluster);
         }

@@ -5,12 +5,12 @@
 
 use std::sync::Arc;
 
-use control_model::name::ServiceName;
+use control_model::{feature::Feature, name::ServiceName};
 
 use super::{KnowledgeBase, Service};
 use crate::{
     command::{Applied, Outcome, Refusal},
-    index::ObjectKey,
+    index::{ObjectKey, Touch},
     migration::State,
 };
 
@@ -29,12 +29,19 @@ impl KnowledgeBase {
         if self.activity(&name.slot(0)).is_mover() {
             self.check_idle(&name.slot(0))?;
         }
+        let has_dependencies = self.supports(Feature::Projects)
+            && self.goal(name).is_some_and(|it| !it.depends_on.is_empty());
         let unknown = || Refusal::UnknownService(name.clone());
         let service = self.services.get_mut(name).ok_or_else(unknown)?;
         let service = Arc::make_mut(service);
         let before = service.template.clone();
         service.refused_by.clear();
         service.restarted(service.restarts.saturating_add(1));
+        // Jobs that run again keep their order.
+        if has_dependencies && !service.completed.is_empty() {
+            service.awaits_dependencies = true;
+            self.touch_service(name, Touch::Bindings);
+        }
         if let Some(state) = self.applications.get(&name.app()).cloned() {
             self.begin_version(name, before, &state.spec);
         }

@@ -40,6 +40,7 @@ impl KnowledgeBase {
         self.check_privileges(spec)?;
         self.check_bandwidths(spec)?;
         self.check_claims(spec)?;
+        self.check_networks(spec)?;
         self.check_reserved_names(spec)?;
         self.numbered_all(&self.scaled(spec), &self.claims_for(spec))
             .map(|_| ())
@@ -80,7 +81,12 @@ impl KnowledgeBase {
     }
 
     pub(crate) fn apply_application(&mut self, spec: &Application) -> Outcome {
-        self.change_application(spec, ScaleCause::Goal)
+        let applied = self.change_application(spec, ScaleCause::Goal)?;
+        for name in self.exited_services(spec) {
+            // Only a mover refuses, and that has no project.
+            let _ = self.restart(&name);
+        }
+        Ok(applied)
     }
 
     /// `cause` is recorded for the replicas that change.
@@ -96,6 +102,7 @@ impl KnowledgeBase {
         self.check_privileges(spec)?;
         self.check_bandwidths(spec)?;
         self.check_claims(spec)?;
+        self.check_networks(spec)?;
         self.check_reserved_names(spec)?;
         self.respecify(spec, cause)
     }
@@ -118,6 +125,7 @@ impl KnowledgeBase {
             self.numbers = numbers;
         }
         self.put_claims(&spec.name, claims);
+        self.put_project(spec);
         for service in gone {
             self.end_service(&service);
         }

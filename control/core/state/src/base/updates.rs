@@ -55,6 +55,7 @@ impl KnowledgeBase {
         let mut bindings = slots.flat_map(|(_, bindings)| bindings.values());
         let is_kept =
             |it: &Arc<Binding>| it.state != BindingState::Stopping && self.is_current(name, it);
+        let counts_failures = self.supports(Feature::Projects);
         let is_group = self.members(name).next().is_some();
         let has_instances = bindings.clone().any(is_kept);
         let serves = bindings.any(|it| it.phase == Phase::Ready && it.template == before);
@@ -62,6 +63,7 @@ impl KnowledgeBase {
             return;
         };
         let has_completed = service.completed.values().any(|it| it.exit_code == Some(0));
+        let has_exited = has_completed || counts_failures && !service.completed.is_empty();
         service.completed.clear();
         let versions = &mut service.versions;
         let runtime = &service.template.runtime;
@@ -117,7 +119,7 @@ impl KnowledgeBase {
         // Going back would run a job a second time.
         let is_server = service.template.runtime.restart.is_always()
             && !is_group
-            && !(has_completed && service.template.runtime.options().may_complete);
+            && !(has_exited && service.template.runtime.options().may_complete);
         if let Some((fallback, restart)) = fallback
             && is_server
             && restart.is_always()
@@ -181,6 +183,10 @@ impl KnowledgeBase {
                 }
                 let (lasted, needed) = (lasted_ms / 1_000, needed_ms / 1_000);
                 format!("{slot} was ready in {cluster} for only {lasted} of {needed} s: {reason}")
+            }
+            // It has used up its `maxRestarts`.
+            Phase::Completed if report.exit_code.is_some_and(|it| it != 0) && !before.is_job() => {
+                format!("{slot} failed in {cluster}: {reason}")
             }
             // The cluster ran the version before, so the refusal is the new version's fault.
             Phase::Refused

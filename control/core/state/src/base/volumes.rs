@@ -314,6 +314,12 @@ impl KnowledgeBase {
 
     /// Takes the present's records into a restored state: they are newer than the backup's.
     pub(super) fn merge_volumes(&mut self, present: &Self) {
+        for (app, project) in &present.projects {
+            // A restored goal without a project knows its claims by their earlier names.
+            if !self.applications.contains_key(app) {
+                self.projects.insert(app.clone(), project.clone());
+            }
+        }
         for (app, claims) in &present.claims {
             // The restored templates name the backup's directories.
             let restored = self.claims.entry(app.clone()).or_default();

@@ -69,6 +69,15 @@ impl Index {
         self.calls.callers_of(to)
     }
 
+    /// The services of other applications that share a network with `service`.
+    pub(crate) fn neighbours(
+        &self,
+        kb: &KnowledgeBase,
+        service: &ServiceName,
+    ) -> BTreeSet<ServiceName> {
+        self.networks.neighbours(kb, service)
+    }
+
     pub(crate) fn node_by_number(&self, number: u32) -> Option<&NodeKey> {
         self.measured.owners.get(&number)
     }

@@ -97,15 +97,52 @@ pub(super) async fn apply(
             trial = tried.await??;
         }
     }
+    let effects: Vec<_> =
+        (users.lead.replica).read(|base| goals.iter().map(|it| side_effects(base, it)).collect());
+    let with_effects = |mut response: ApplyResponse| {
+        for (application, effects) in response.applications.iter_mut().zip(effects) {
+            application.warnings.extend(effects);
+        }
+        Json(response)
+    };
     if let Some(trial) = trial {
         let preview = move |cancellation| trial.preview(&goals, cancellation, deadline);
-        return users.previews.run(preview).await.map(Json);
+        return users.previews.run(preview).await.map(with_effects);
     }
     let results = commit(&users.lead, &request, &goals, recalled).await?;
     let lead = users.lead.clone();
     let size = lead.replica.read(|base| response_size(base, &goals));
     let show = move |cancellation| committed(&lead, &goals, &results, Budget::new(cancellation));
-    users.jobs.run_sized(size, show).await.map(Json)
+    users.jobs.run_sized(size, show).await.map(with_effects)
+}
+
+/// Names the services that a goal removes or starts again, and a host that would ignore some of its fields.
+fn side_effects(before: &KnowledgeBase, goal: &Goal) -> Vec<String> {
+    let known = before.applications.get(&goal.name).into_iter();
+    let known = known.flat_map(|it| it.spec.services.keys());
+    let removed = known.filter(|it| !goal.services.contains_key(*it));
+    let removed = removed
+        .map(|it| format!("service {it} is removed, since the file lacks it; its volumes stay"));
+    let exited = before.exited_services(goal).into_iter();
+    let exited = exited.map(|it| {
+        format!(
+            "service {} has exited and starts again, as with docker compose up",
+            it.service
+        )
+    });
+    let mut options = goal.services.values().map(|it| it.runtime.options());
+    let has_new_options = options.any(|it| *it != it.before_projects());
+    let clusters = before.clusters.iter().filter(|_| has_new_options);
+    let mut nodes = clusters.flat_map(|(cluster, it)| {
+        it.nodes
+            .iter()
+            .map(move |(name, it)| (cluster, name, &it.report.version))
+    });
+    let old = nodes.find(|it| ["0.2.", "0.3."].iter().any(|old| it.2.starts_with(old)));
+    let old = old.map(|(cluster, node, version)| {
+        format!("{cluster}/{node} runs Weft {version}, which ignores maxRestarts, tty, stdin, init, hooks, unsetEnv and readOnlyFiles: upgrade it")
+    });
+    removed.chain(exited).chain(old).collect()
 }
 
 /// A response evaluates slots on every cluster, against the mesh's bindings. Links bring in other applications.

@@ -129,6 +129,7 @@ pub(super) fn application(base: &KnowledgeBase, name: &AppName, app: &AppState) 
     let counts = Readiness::sum(services.iter().map(|it| Readiness::of(base, it)));
     Application {
         name: name.to_string(),
+        project: app.spec.project.clone(),
         generation: app.generation,
         wanted: counts.wanted,
         ready: counts.ready,

@@ -82,6 +82,13 @@ fn volume(base: &KnowledgeBase, slot: &Slot, record: &VolumeRecord) -> Volume {
     Volume {
         slot: slot.to_string(),
         name: record.listed_name().to_string(),
+        project: base
+            .projects
+            .get(&slot.service.app())
+            .map(|it| it.name.clone()),
+        claim: (base.claims.get(&slot.service.app()).into_iter().flatten())
+            .find(|it| *it.1 == control_model::volume::VolumeId::of(slot, &record.name))
+            .map(|it| it.0.to_string()),
         copy: base
             .supports(Feature::Generations)
             .then(|| base.copy_name(record).to_string()),

@@ -48,6 +48,7 @@ fn mounting(name: &str, host_path: Option<&Path>) -> Run {
         sub_path: None,
         create: false,
         upload: None,
+        memory: None,
         name: name.parse().unwrap(),
         mount_path: "/data".to_owned(),
         host_path: host_path.map(|path| path.display().to_string()),

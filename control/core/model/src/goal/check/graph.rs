@@ -1,16 +1,16 @@
-//! Validates the fields by which services refer to each other: `aliases`, `backends`, `dependsOn` and `domain`.
+//! Validates the fields by which services refer to each other: `aliases`, `networks`, `backends`, `dependsOn` and `domain`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use ebpf_common::addr::Policy;
 use serde_saphyr::Spanned;
 
-use super::Check;
+use super::{Check, options::MAX_NAME_BYTES};
 use crate::{
     goal::{
         Application, Condition, PolicyName, Service,
         document::{ServiceDoc, SpecDoc, Text},
-        size::{MAX_ALIASES, MAX_ALL_LINKED, MAX_BACKENDS},
+        size::{MAX_ALIASES, MAX_ALL_LINKED, MAX_BACKENDS, MAX_NETWORKS},
     },
     name::Name,
     text::listed,
@@ -63,6 +63,8 @@ impl Check {
         }
         self.cycles(spec, app);
         app.domain = spec.domain.as_ref().and_then(|text| self.domain(text));
+        let project = spec.project.as_ref();
+        app.project = project.map(|it| self.short_name(("spec", "project"), it, MAX_NAME_BYTES));
         match spec.services.get(MAX_ALL_LINKED) {
             _ if !spec.links.has_all() => {}
             None => app.link_all(),
@@ -133,6 +135,36 @@ impl Check {
             aliases.extend(self.host_name(&path, text));
         }
         aliases
+    }
+
+    pub(super) fn networks(
+        &mut self,
+        path: &str,
+        document: &ServiceDoc,
+    ) -> BTreeMap<String, Vec<String>> {
+        let (path, mut networks) = (format!("{path}.networks"), BTreeMap::new());
+        for (i, network) in document.networks.iter().enumerate() {
+            let (path, line) = (format!("{path}[{i}]"), network.name.referenced.line());
+            if i == MAX_NETWORKS {
+                self.error(
+                    &path,
+                    line,
+                    format!("is one too many: keep at most {MAX_NETWORKS}"),
+                );
+                break;
+            }
+            let name = self.short_name((&path, "name"), &network.name, MAX_NAME_BYTES);
+            let field = format!("{path}.aliases");
+            let aliases = self.at_most(&field, &network.aliases, MAX_ALIASES).iter();
+            let aliases = aliases
+                .filter_map(|it| self.host_name(&field, it))
+                .collect();
+            if networks.insert(name, aliases).is_some() {
+                let message = format!("{:?} is named twice: keep one", network.name.value);
+                self.error(&path, line, message);
+            }
+        }
+        networks
     }
 
     fn backends(

@@ -1,19 +1,19 @@
-//! Validates a container's names, privileges, limits and devices.
+//! Validates a container's names, privileges, limits, devices and hooks.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::Check;
 use crate::goal::{
-    document::{ServiceDoc, Text},
+    document::{ServiceDoc, Text, options::HookDoc},
     options::{
-        ALL, CAPABILITIES, ContainerOptions, HOST_GATEWAY, HostAlias, SYSCTLS, ULIMITS, is_in,
+        ALL, CAPABILITIES, ContainerOptions, HOST_GATEWAY, Hook, HostAlias, SYSCTLS, ULIMITS, is_in,
     },
     size::MAX_OPTION_BYTES,
 };
 
 /// `HOST_NAME_MAX`, and the limit of a domain name.
 const MAX_HOSTNAME_BYTES: usize = 64;
-const MAX_NAME_BYTES: usize = 253;
+pub(super) const MAX_NAME_BYTES: usize = 253;
 
 fn is_name(text: &str, most: usize) -> bool {
     let is_allowed = |it: u8| it.is_ascii_alphanumeric() || b"_.-".contains(&it);
@@ -55,6 +55,17 @@ impl Check {
             host_time_zone: document.host_time_zone,
             image_healthcheck: document.image_healthcheck,
             may_complete: document.may_complete,
+            max_restarts: (document.max_restarts.as_ref())
+                .and_then(|it| self.whole(&format!("{path}.maxRestarts"), it, 0..=u32::MAX.into())),
+            tty: document.tty,
+            stdin: document.stdin,
+            init: document.init,
+            post_start: self.hooks((path, "postStart"), document, &document.post_start),
+            pre_stop: self.hooks((path, "preStop"), document, &document.pre_stop),
+            unset_env: (document.unset_env.iter())
+                .map(|it| self.short_name((path, "unsetEnv"), it, MAX_NAME_BYTES))
+                .collect(),
+            read_only_files: document.read_only_files,
         };
         let options = options.boxed()?;
         for (field, value) in options.fields() {
@@ -77,6 +88,40 @@ impl Check {
             self.host_network(path, document, &options);
         }
         Some(options)
+    }
+
+    fn hooks(
+        &mut self,
+        (path, field): (&str, &str),
+        service: &ServiceDoc,
+        documents: &[HookDoc],
+    ) -> Vec<Hook> {
+        let mut hooks = Vec::new();
+        for (i, document) in documents.iter().enumerate() {
+            let path = format!("{path}.{field}[{i}]");
+            let line = service.name.referenced.line();
+            if document.command.is_empty() {
+                self.error(&format!("{path}.command"), line, "is empty: name a program");
+            }
+            self.arguments(&format!("{path}.command"), &document.command);
+            for (name, value) in &document.env {
+                if !is_name(name, MAX_NAME_BYTES) || value.value.contains('\0') {
+                    let message = format!(
+                        "{name:?} is not a valid variable: use letters, digits, '.', '-' and '_' in its name, and no NUL in its value"
+                    );
+                    self.error(&format!("{path}.env"), value.referenced.line(), message);
+                }
+            }
+            let (user, dir) = (document.user.as_ref(), document.working_dir.as_ref());
+            let env = document.env.iter();
+            hooks.push(Hook {
+                command: document.command.iter().map(|it| it.value.clone()).collect(),
+                user: user.and_then(|it| self.user(&format!("{path}.user"), it)),
+                working_dir: dir.and_then(|it| self.absolute(&format!("{path}.workingDir"), it)),
+                env: env.map(|it| (it.0.clone(), it.1.value.clone())).collect(),
+            });
+        }
+        hooks
     }
 
     /// Refuses the fields that act on a network of the container's own.
@@ -120,7 +165,12 @@ impl Check {
         );
     }
 
-    fn short_name(&mut self, (path, field): (&str, &str), text: &Text, most: usize) -> String {
+    pub(super) fn short_name(
+        &mut self,
+        (path, field): (&str, &str),
+        text: &Text,
+        most: usize,
+    ) -> String {
         if !is_name(&text.value, most) {
             let problem =
                 format!("is not a valid name: use 1 to {most} letters, digits, '.', '-' and '_'");

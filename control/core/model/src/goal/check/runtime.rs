@@ -86,8 +86,20 @@ impl Check {
             ..self.container(path, document)
         };
         runtime.options = self.options(path, document, &mut taken);
+        if let Some(number) = &document.max_restarts
+            && runtime.restart_policy() != Restart::OnFailure
+        {
+            let message = "limits the restarts after failures: add mayComplete or restart: onFailure, or leave it out";
+            self.error(
+                &format!("{path}.maxRestarts"),
+                number.referenced.line(),
+                message,
+            );
+        }
         // A program of the host would run without them.
-        runtime.in_image |= runtime.options.is_some() || runtime.host_field().is_some();
+        runtime.in_image |= runtime.options.is_some()
+            || runtime.host_field().is_some()
+            || runtime.volumes.iter().any(|it| it.memory.is_some());
         runtime
     }
 
@@ -136,7 +148,7 @@ impl Check {
         Some(place)
     }
 
-    fn user(&mut self, path: &str, text: &Text) -> Option<String> {
+    pub(super) fn user(&mut self, path: &str, text: &Text) -> Option<String> {
         let is_name = |name: &str| {
             let mut bytes = name.bytes();
             bytes
@@ -174,7 +186,7 @@ impl Check {
             let path = format!("{path}.files[{i}]");
             let place = self.place(&format!("{path}.path"), &document.path, taken);
             let mode = match &document.mode {
-                Some(text) => self.mode(&format!("{path}.mode"), text),
+                Some(text) => self.mode(&format!("{path}.mode"), text, 0o777),
                 None => Some(0o644),
             };
             if let (Some(place), Some(mode)) = (place, mode) {
@@ -188,10 +200,10 @@ impl Check {
         files
     }
 
-    fn mode(&mut self, path: &str, text: &Text) -> Option<u32> {
+    pub(super) fn mode(&mut self, path: &str, text: &Text, most: u32) -> Option<u32> {
         let digits = text.value.trim_start_matches("0o");
         let mode = u32::from_str_radix(digits, 8).ok();
-        let mode = mode.filter(|mode| *mode <= 0o777);
+        let mode = mode.filter(|mode| *mode <= most);
         if mode.is_none() {
             let message = format!(
                 "{:?} is not a valid file mode: write it in octal, as in \"0640\"",
@@ -216,6 +228,7 @@ impl Check {
                 name,
                 env,
                 path: file,
+                mode,
             } = document;
             let line = name.referenced.line();
             if env.is_none() && file.is_none() {
@@ -238,6 +251,9 @@ impl Check {
                     name,
                     env: env.as_ref().map(|text| text.value.clone()),
                     path: file.flatten(),
+                    mode: mode
+                        .as_ref()
+                        .and_then(|it| self.mode(&format!("{path}.mode"), it, 0o777)),
                 });
             }
         }

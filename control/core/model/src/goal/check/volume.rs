@@ -5,9 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::Check;
 use crate::{
     goal::{
-        Application, Backup, Runtime,
-        document::{ServiceDoc, SpecDoc, Text, VolumeDoc},
-        runtime::{IMAGE_VOLUMES, Volume},
+        Application, Backup, Bytes, Runtime,
+        document::{ServiceDoc, SpecDoc, Text, VolumeDoc, Whole},
+        runtime::{IMAGE_VOLUMES, Tmpfs, Volume},
         size::MAX_PATH_BYTES,
     },
     name::Name,
@@ -59,6 +59,7 @@ impl Check {
                 claim_name,
                 sub_path: sub_path.and_then(|text| self.sub_path(&path, text)),
                 create: document.create,
+                memory: self.memory(&path, document, service),
                 upload: document.upload.as_ref().map(|it| it.value.clone()),
                 size,
                 storage_class,
@@ -71,6 +72,38 @@ impl Check {
             });
         }
         volumes
+    }
+
+    fn memory(&mut self, path: &str, volume: &VolumeDoc, service: &ServiceDoc) -> Option<Tmpfs> {
+        let (document, path) = (volume.empty_dir.as_ref()?, format!("{path}.emptyDir"));
+        let mut id = |field: &str, number: &Option<Whole>| {
+            let most = i64::from(u32::MAX - 1);
+            self.whole(&format!("{path}.{field}"), number.as_ref()?, 0..=most)
+        };
+        let (uid, gid) = (id("uid", &document.uid), id("gid", &document.gid));
+        let (size, mode) = (document.size_limit.as_ref(), document.mode.as_ref());
+        let tmpfs = Tmpfs {
+            size: size.and_then(|it| self.parse(&format!("{path}.sizeLimit"), it)),
+            mode: mode.and_then(|it| self.mode(&format!("{path}.mode"), it, 0o7777)),
+            uid: uid.unwrap_or(0),
+            gid: gid.unwrap_or(0),
+        };
+        let problem = match &document.medium {
+            None if tmpfs == Tmpfs::default() => return None,
+            None => "has settings that only a tmpfs takes: add medium: Memory, or leave them out",
+            Some(_) if service.image.is_none() => {
+                "is in memory only for containers: add image, or leave medium out"
+            }
+            Some(_) if volume.upload.is_some() || volume.sub_path.is_some() => {
+                "starts empty in memory: leave medium out beside upload and subPath"
+            }
+            Some(_) if tmpfs.size == Some(Bytes::default()) => {
+                "has a sizeLimit of 0: write it as in 64Mi, or leave it out"
+            }
+            Some(text) => return self.word(&format!("{path}.medium"), text, &[("Memory", tmpfs)]),
+        };
+        self.error(&path, volume.name.referenced.line(), problem);
+        None
     }
 
     /// Refuses the fields that a volume's kind rules out.
@@ -87,7 +120,7 @@ impl Check {
             ),
             (
                 "create",
-                volume.create && !(is_host && is_tied),
+                volume.create && !(is_host && (is_tied || volume.read_only && shared.is_none())),
                 "makes a directory of one host: add hostPath and shared: false, or leave it out",
             ),
             (

@@ -1,4 +1,6 @@
-//! A container's names, privileges, limits and devices, as written in a goal file.
+//! A container's names, privileges, limits, devices and hooks, as written in a goal file.
+
+use std::collections::BTreeMap;
 
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -85,4 +87,38 @@ pub(crate) struct DeviceDoc {
     #[serde(default)]
     #[schemars(with = "Option<String>")]
     pub(crate) path: Option<Text>,
+}
+
+/// A command inside the container.
+#[derive(Debug, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields, rename_all = "camelCase")]
+pub(crate) struct HookDoc {
+    /// Program and arguments.
+    #[schemars(with = "Vec<String>")]
+    pub(crate) command: Vec<Text>,
+    /// The user it runs as; the container's when it is left out.
+    #[serde(default)]
+    #[schemars(with = "Option<String>")]
+    pub(crate) user: Option<Text>,
+    /// Its working directory; the container's when it is left out.
+    #[serde(default)]
+    #[schemars(with = "Option<String>")]
+    pub(crate) working_dir: Option<Text>,
+    /// Variables beside the container's.
+    #[serde(default)]
+    #[schemars(with = "BTreeMap<String, String>")]
+    pub(crate) env: BTreeMap<String, Text>,
+}
+
+/// A service's place on a network.
+#[derive(Debug, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct NetworkDoc {
+    /// The network's name in the namespace.
+    #[schemars(with = "String")]
+    pub(crate) name: Text,
+    /// Further host names, for callers on this network. Several services may have the same.
+    #[serde(default)]
+    #[schemars(with = "Vec<String>")]
+    pub(crate) aliases: Vec<Text>,
 }

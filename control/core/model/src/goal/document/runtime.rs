@@ -141,7 +141,7 @@ pub(crate) struct VolumeDoc {
     #[serde(default)]
     #[schemars(with = "Option<String>")]
     pub(crate) sub_path: Option<Text>,
-    /// With `hostPath` and `shared: false`: the directory is created if no host has it and the slot never had data there.
+    /// With `hostPath`, and `shared: false` or `readOnly`: the directory is created if no host has it and the slot never had data there.
     #[serde(default)]
     pub(crate) create: bool,
     /// A folder or file that `weft apply` uploads to fill the volume, relative to the goal file; or the digest of an upload.
@@ -150,10 +150,26 @@ pub(crate) struct VolumeDoc {
     pub(crate) upload: Option<Text>,
 }
 
-/// The settings of an `emptyDir`: there are none.
-#[derive(Debug, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-pub(crate) struct EmptyDirDoc {}
+/// The settings of an `emptyDir`.
+#[derive(Debug, Default, Deserialize, JsonSchema)]
+#[serde(default, deny_unknown_fields, rename_all = "camelCase")]
+pub(crate) struct EmptyDirDoc {
+    /// `Memory` makes it a tmpfs, which on hosts is empty at each start. The other fields need it.
+    #[schemars(with = "Option<String>")]
+    pub(crate) medium: Option<Text>,
+    /// The most that it holds; half of the node's memory when it is left out.
+    #[schemars(with = "Option<String>")]
+    pub(crate) size_limit: Option<Text>,
+    /// On hosts, its permissions, octal. When it is left out: for root those of the image's directory, or else `1777`.
+    #[schemars(with = "Option<String>")]
+    pub(crate) mode: Option<Text>,
+    /// On hosts, its owner; root when it is left out.
+    #[schemars(with = "Option<u32>")]
+    pub(crate) uid: Option<Whole>,
+    /// On hosts, its group; root when it is left out.
+    #[schemars(with = "Option<u32>")]
+    pub(crate) gid: Option<Whole>,
+}
 
 /// A file that is written before an instance starts.
 #[derive(Debug, Deserialize, JsonSchema)]
@@ -185,6 +201,10 @@ pub(crate) struct SecretDoc {
     #[serde(default)]
     #[schemars(with = "Option<String>")]
     pub(crate) path: Option<Text>,
+    /// The permissions of that file, octal.
+    #[serde(default)]
+    #[schemars(with = "Option<String>")]
+    pub(crate) mode: Option<Text>,
 }
 
 /// Resource limits of one instance.

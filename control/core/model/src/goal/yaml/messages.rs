@@ -10,7 +10,7 @@ use crate::{goal::GoalError, text::shortened};
 /// Characters of a line that are quoted.
 const QUOTED: usize = 120;
 /// Bytes of the parser's own message, which may list all fields of a service.
-const PROBLEM_BYTES: usize = 850;
+const PROBLEM_BYTES: usize = 1_050;
 
 pub(super) fn explain(text: &str, error: &serde_saphyr::Error) -> GoalError {
     let message = error.to_string();

@@ -166,6 +166,7 @@ impl KnowledgeBase {
             partition: None,
             domain: None,
             budget: None,
+            project: None,
         }
     }
 

@@ -1,0 +1,249 @@
+//! Finds the application that a Compose project is in a mesh, and the facts that its conversion depends on.
+
+use std::collections::BTreeSet;
+
+use anyhow::{Context, ensure};
+use control_api::{
+    http::{Application, Binding, List, Node, Status, StoredGoal},
+    volume::Volume,
+};
+use control_model::{feature::Feature, goal, name::AppName};
+use serde::de::DeserializeOwned;
+use weft_import::{Identity, Options, Uploads};
+
+use crate::client::{ApiRequest, Leads, Refused};
+
+/// `None` if the leads are too old for the route, the caller's role lacks it, or there is no such object.
+pub(crate) fn ask<T: DeserializeOwned>(leads: &Leads, path: &str) -> anyhow::Result<Option<T>> {
+    match leads.ask(&ApiRequest::get(path)) {
+        Err(error) if error.is::<Refused>() => Ok(None),
+        answer => answer.map(Some),
+    }
+}
+
+pub(crate) fn list<T: DeserializeOwned>(leads: &Leads, path: &str) -> anyhow::Result<Vec<T>> {
+    Ok(ask(leads, path)?.map_or_else(Vec::new, |it: List<T>| it.items))
+}
+
+pub(crate) fn stored_goal(
+    leads: &Leads,
+    name: &AppName,
+) -> anyhow::Result<Option<goal::Application>> {
+    let stored: Option<StoredGoal> = ask(leads, &format!("/v1/applications/{name}/goal"))?;
+    Ok(stored.and_then(|it| goal::parse(&it.text).ok()?.pop()))
+}
+
+pub(super) fn is_old(leads: &Leads) -> anyhow::Result<bool> {
+    let status: Status = leads.ask(&ApiRequest::get("/v1/status"))?;
+    // A new mesh is at level 0 only for a moment.
+    Ok((1..Feature::Projects.level()).contains(&status.level))
+}
+
+/// An application, or the volumes that a deleted one has left.
+struct Holder {
+    project: Option<String>,
+    /// `namespace/application/service`.
+    services: BTreeSet<String>,
+}
+
+struct Holders {
+    applications: Vec<Application>,
+    volumes: Vec<Volume>,
+}
+
+impl Holders {
+    fn of(&self, name: &AppName) -> Option<Holder> {
+        if let Some(it) = self
+            .applications
+            .iter()
+            .find(|it| it.name == name.to_string())
+        {
+            return Some(Holder {
+                project: it.project.clone(),
+                services: it.services.iter().cloned().collect(),
+            });
+        }
+        let prefix = format!("{name}/");
+        let volumes = self
+            .volumes
+            .iter()
+            .filter(|it| it.slot.starts_with(&prefix));
+        Some(Holder {
+            project: volumes.clone().next()?.project.clone(),
+            services: volumes
+                .filter_map(|it| Some(it.slot.split_once('#')?.0.to_owned()))
+                .collect(),
+        })
+    }
+}
+
+/// Chooses between the project's name and its former one. Refuses a name that another project has, unless the user gave it.
+pub(super) fn find(
+    leads: &Leads,
+    identity: &Identity,
+    options: &mut Options,
+) -> anyhow::Result<AppName> {
+    // A refusal here must not pass for an absence, or the project would start anew without its data.
+    let applications: List<Application> = leads.ask(&ApiRequest::get("/v1/applications"))?;
+    let volumes = match leads.ask::<List<Volume>>(&ApiRequest::get("/v1/volumes")) {
+        Err(error) if crate::client::is_too_old(&error) => Vec::new(),
+        volumes => volumes.context("failed to list the volumes")?.items,
+    };
+    let holders = Holders {
+        applications: applications.items,
+        volumes,
+    };
+    let name = choose(identity, &holders)?;
+    options.deployed.has_former_name = *name != identity.application;
+    let project = holders.of(name).and_then(|it| it.project);
+    if let Some(other) =
+        project.filter(|_| options.name.is_none() && !options.deployed.has_former_name)
+    {
+        ensure!(
+            other == identity.project,
+            "{name} and its volumes belong to the Compose project {other}, and this one is {}: pass --name with another name, \
+             or once --name {} if they are the same",
+            identity.project,
+            name.name
+        );
+    }
+    let prefix = format!("{name}/");
+    let volumes = holders
+        .volumes
+        .iter()
+        .filter(|it| it.slot.starts_with(&prefix));
+    let claims = volumes
+        .clone()
+        .filter_map(|it| it.claim.as_ref()?.parse().ok());
+    options.deployed.claims = claims.collect();
+    let hosts = volumes
+        .filter(|it| it.state == "in_use")
+        .map(|it| (&it.cluster, &it.node));
+    options.deployed.is_spread = BTreeSet::from_iter(hosts).len() > 1;
+    Ok(name.clone())
+}
+
+fn choose<'a>(identity: &'a Identity, holders: &Holders) -> anyhow::Result<&'a AppName> {
+    let (new, former) = (&identity.application, identity.former.as_ref());
+    let Some((former, holder)) = former.and_then(|it| Some((it, holders.of(it)?))) else {
+        return Ok(new);
+    };
+    // The console records the application's own name.
+    let project = holder
+        .project
+        .filter(|it| *it == identity.project || it != former.name.as_str());
+    if project.as_ref() == Some(&identity.project) {
+        return Ok(former);
+    }
+    if holders.of(new).is_some() {
+        return Ok(new);
+    }
+    let ours = BTreeSet::from_iter(
+        identity
+            .services
+            .iter()
+            .map(|it| former.service(it).to_string()),
+    );
+    if project.is_some() || holder.services.is_disjoint(&ours) {
+        eprintln!(
+            "note: {former} is another project's, so this one is {new}; if they are the same, pass --name {}",
+            former.name
+        );
+        return Ok(new);
+    }
+    ensure!(
+        holder.services.is_subset(&ours),
+        "{former} is named after this file, but has services that it lacks: pass once --name {} if it is this project, or --name {}",
+        former.name,
+        new.name
+    );
+    eprintln!(
+        "note: {former} is named after this file, so it is taken for this project; if it is another's, pass --name {}",
+        new.name
+    );
+    Ok(former)
+}
+
+/// Adds the application's claims and running services, and uses uploads as far as they keep no service off Kubernetes.
+pub(super) fn describe(leads: &Leads, name: &AppName, options: &mut Options) -> anyhow::Result<()> {
+    let nodes: Vec<Node> = list(leads, "/v1/nodes")?;
+    let (hosts, pods): (Vec<_>, Vec<_>) = nodes.iter().partition(|it| it.managed_by.is_some());
+    let goal = stored_goal(leads, name)?;
+    let mut bindings: Vec<Binding> = match goal {
+        Some(_) => list(leads, "/v1/bindings")?,
+        None => Vec::new(),
+    };
+    bindings.retain(|it| it.slot.starts_with(&format!("{name}/")) && it.phase != "completed");
+    let is_on_kubernetes = bindings
+        .iter()
+        .any(|it| pods.iter().any(|node| node.cluster == it.cluster));
+    options.uploads = match (hosts.is_empty(), pods.is_empty()) {
+        (_, true) => Uploads::Always,
+        (false, false) if !is_on_kubernetes => Uploads::Writable,
+        (_, false) => Uploads::Folders,
+    };
+    options.deployed.lacks_project = goal.as_ref().is_some_and(|it| it.project.is_none());
+    for (service, goal) in goal.into_iter().flat_map(|it| it.services) {
+        let claims = goal
+            .runtime
+            .volumes
+            .iter()
+            .filter_map(|it| it.claim_name.clone());
+        options.deployed.claims.extend(claims);
+        let files = goal.runtime.files.iter().map(|it| &it.path);
+        let secrets = goal
+            .runtime
+            .secrets
+            .iter()
+            .filter_map(|it| it.path.as_ref());
+        options.deployed.texts.extend(files.chain(secrets).cloned());
+        let prefix = format!("{}#", name.service(&service));
+        if bindings.iter().any(|it| it.slot.starts_with(&prefix)) {
+            options.deployed.running.insert(service, goal);
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_application_that_is_named_after_the_file_is_taken_only_if_it_fits() {
+        let text = "services: { web: { image: a }, db: { image: a } }".to_owned();
+        let input = weft_import::Input {
+            name: "f".to_owned(),
+            folder: "/shop".into(),
+            text,
+            tier: None,
+        };
+        let options = Options {
+            path: Some("/shop/staging.yml".into()),
+            uploads: Uploads::Always,
+            ..Options::default()
+        };
+        let identity = weft_import::identify(&[input], &options, &super::super::LocalHost).unwrap();
+        for (project, services, chosen) in [
+            (None, &["web", "db"][..], Some("staging")),
+            (None, &["web", "cache"], None),
+            (None, &["cache"], Some("shop-staging")),
+            (Some("shop"), &["cache"], Some("staging")),
+            (Some("staging"), &["web"], Some("staging")),
+            (Some("blog"), &["web", "db"], Some("shop-staging")),
+        ] {
+            let services =
+                Vec::from_iter(services.iter().map(|it| format!("default/staging/{it}")));
+            let known = serde_json::json!([{
+                "name": "default/staging", "project": project, "services": services,
+                "generation": 1, "wanted": 1, "ready": 1, "changed_ms": 0,
+            }]);
+            let holders = Holders {
+                applications: serde_json::from_value(known).unwrap(),
+                volumes: Vec::new(),
+            };
+            let name = choose(&identity, &holders).ok().map(|it| it.name.as_str());
+            assert_eq!(name, chosen, "{project:?} {services:?}");
+        }
+    }
+}
