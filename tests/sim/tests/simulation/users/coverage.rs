@@ -20,8 +20,12 @@ const EXCUSED_FIELDS: &[(&[&str], &str)] = &[
     (&["volumes.create", "volumes.hostPath", "volumes.subPath", "volumes.readOnly", "keepImageVolumes"], "they need mounts or an image's files"),
     (&["volumes.upload"], "the leads' store of uploads is not simulated"),
     (&["podTemplate", "volumes.storageClassName", "volumes.shared"], "there is no Kubernetes, and no storage that hosts share"),
-    (&["mayComplete"], "the oracles take a service with ports for one that must answer"),
-    (&["spec.grants.services", "spec.partition", "vips"], "the oracles call every service from every host, by its name in the table"),
+    (&["init", "tty", "stdin", "postStart", "preStop", "unsetEnv", "keepWritableLayer", "readOnlyFiles", "secrets.mode"], "only a real container shows them"),
+    (&["volumes.emptyDir.medium", "volumes.emptyDir.sizeLimit", "volumes.emptyDir.mode", "volumes.emptyDir.uid", "volumes.emptyDir.gid"], "they only change a mount"),
+    (&["mayComplete", "maxRestarts"], "the oracles take a service with ports for one that must answer"),
+    (&["failOpen"], "the oracles take a call to an unready instance for a fault"),
+    (&["spec.project"], "the oracles take a second run of a job for a fault"),
+    (&["spec.grants.services", "spec.partition", "vips", "networks"], "the oracles call every service from every host, by its name in the table"),
 ];
 
 #[rustfmt::skip]
