@@ -166,7 +166,9 @@ fn choose<'a>(identity: &'a Identity, holders: &Holders) -> anyhow::Result<&'a A
 
 /// Adds the application's claims and running services, and uses uploads as far as they keep no service off Kubernetes.
 pub(super) fn describe(leads: &Leads, name: &AppName, options: &mut Options) -> anyhow::Result<()> {
-    let nodes: Vec<Node> = list(leads, "/v1/nodes")?;
+    let mut nodes: Vec<Node> = list(leads, "/v1/nodes")?;
+    // A host that its agent has yet to describe would pass for a node of Kubernetes.
+    nodes.retain(|it| it.managed_by.is_some() || it.arch.is_some());
     let (hosts, pods): (Vec<_>, Vec<_>) = nodes.iter().partition(|it| it.managed_by.is_some());
     let goal = stored_goal(leads, name)?;
     let mut bindings: Vec<Binding> = match goal {
