@@ -11,7 +11,7 @@ services:
       test: grep -q ':0050 00000000:0000 0A' /proc/net/tcp
       interval: 1s
   visitor:
-    restart: always
+    restart: on-failure
     image: ${REGISTRY}/visits:1
     deploy: *size
     depends_on:
