@@ -1,4 +1,4 @@
-//! What Docker's containers saw after each step of a case, and the file that keeps it.
+//! The facts that Docker's containers saw after each step of a case, and the file that keeps it.
 
 use std::{collections::BTreeMap, fs, path::Path};
 

@@ -1,4 +1,4 @@
-//! What a seed draws: one or two projects, and the steps that a user takes with them.
+//! A seed's case: one or two projects, and the steps that a user takes with them.
 
 use std::{
     collections::BTreeMap,
@@ -120,7 +120,7 @@ pub(super) enum Storage {
 }
 
 impl Case {
-    /// Whether a step starts a project that has no containers.
+    /// True if a step starts a project that has no containers.
     pub(super) fn is_fresh_start(&self, index: usize) -> bool {
         let target = self.steps[index].target;
         let before = self.steps[..index].iter().rfind(|it| it.target == target);
@@ -262,7 +262,7 @@ impl Service {
         }
     }
 
-    /// Whether it mounts this file of the project.
+    /// True if it mounts this file of the project.
     pub(super) fn shows(&self, file: &str) -> bool {
         self.places.values().any(|storage| match storage {
             Storage::Bind(path) | Storage::Secret(Some(path)) | Storage::Config(Some(path)) => {

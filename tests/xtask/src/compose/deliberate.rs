@@ -1,4 +1,4 @@
-//! Where Weft differs from Docker on purpose. Each rule stands in the table "Differences from Docker" of docs/import.md.
+//! The deliberate differences from Docker. Each rule stands in the table "Differences from Docker" of docs/import.md.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -74,7 +74,7 @@ pub(super) fn unexplained(
     found
 }
 
-/// Whether a step replaces a service by a version that never becomes healthy, or fails. The comparison ends before it.
+/// True if a step replaces a service by a version that never becomes healthy, or fails. The comparison ends before it.
 pub(super) fn fails_to_update(step: &Step) -> bool {
     let services = step.project().services.iter();
     let mut failing = services.filter(|(_, it)| it.is_sick || it.ends.is_some_and(|code| code > 0));
