@@ -49,8 +49,9 @@ pub(crate) const WEFT: &str = "weft";
 pub(crate) const ETCD: &str = "etcd";
 pub(crate) const OLDER: &str = "weft, older";
 const WITH_CLUSTER: &str = "weft, a cluster";
-/// The nodes of the simulated cluster: room for two instances of each key.
-const NODES: usize = 16;
+/// The nodes of the simulated cluster: room for five instances of each key, because superseded ones keep theirs until they
+/// have stopped.
+const NODES: usize = 32;
 const DISK: &str = "disk";
 
 pub(crate) const WRITES: &str = "writes_per_second";

@@ -16,6 +16,7 @@ use control_state::{
 
 use super::{
     Inputs,
+    reservations::is_leaving,
     wants::{not_ready_limit_ms, start_limit_ms},
 };
 use crate::placement;
@@ -32,6 +33,8 @@ pub enum Delay {
         "it runs a version that the leads have lost: apply that goal file again, or weft restart {0} starts their older one on its volumes"
     )]
     Downgrade(ServiceName),
+    #[error("it needs the room of an instance of {0} that is stopping")]
+    Stopping(Slot),
 }
 
 /// The reason why an outdated slot cannot be updated at `now_ms`, if there is one.
@@ -105,14 +108,30 @@ pub(super) fn target(
     });
     match others.min() {
         Some((_, other)) => Ok(to(&other, way)),
-        None if fits_alone => Ok(Target {
-            is_last_resort: true,
-            ..to(here, pace.without_room(slot)?)
-        }),
+        None if fits_alone => match stopping(kb, &slot.service).filter(|_| kb.is_ready(binding)) {
+            Some(other) => Err(Delay::Stopping(other.clone())),
+            None => Ok(Target {
+                is_last_resort: true,
+                ..to(here, pace.without_room(slot)?)
+            }),
+        },
         None => Err(Delay::Unfit(
             reasons.iter().map(ToString::to_string).collect(),
         )),
     }
+}
+
+/// A slot whose superseded or removed instance is about to free its room. Migrations are waited for anyway, and an instance on
+/// a silent node may never report its end.
+fn stopping<'a>(kb: &'a KnowledgeBase, service: &ServiceName) -> Option<&'a Slot> {
+    let slots = kb.slots.range(service.slots());
+    let mut idle = slots.filter(|(slot, _)| kb.migrating(slot).is_none());
+    let found = idle.find(|(slot, bindings)| {
+        bindings.iter().any(|(epoch, it)| {
+            is_leaving(kb, (slot, *epoch, it)) && kb.takes_room(it) && kb.is_in_touch(it)
+        })
+    });
+    found.map(|(slot, _)| slot)
 }
 
 /// Whether the slot's new version has room once its instance has stopped.

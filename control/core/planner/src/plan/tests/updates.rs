@@ -246,6 +246,32 @@ fn without_room_the_old_instance_stops_first_unless_the_goal_forbids_it() {
 }
 
 #[test]
+fn an_update_waits_for_the_room_of_the_version_that_it_supersedes() {
+    let fits_twice = "requests: { cpu: 3 }, constraints: { tier: [edge] }";
+    for seconds in 1..15 {
+        let mut world = updating(fits_twice, "new");
+        world.run(seconds);
+        let newer = single(&format!("command: [newer], {fits_twice}"));
+        world.apply(&newer).unwrap();
+        // The leader plans before the agent has stopped anything.
+        world.entry(plan(&world.kb, &world.inputs, world.now_ms));
+        assert_eq!(world.backends(A).len(), 1, "after {seconds} s");
+        assert_eq!(watch(&mut world, 40).least_ready, 1, "after {seconds} s");
+        assert_eq!(programs(&world), ["newer"]);
+    }
+}
+
+#[test]
+fn an_update_waits_for_the_room_of_the_replica_that_it_removes() {
+    let fits_twice = "requests: { cpu: 3 }, constraints: { tier: [edge] }";
+    let mut world = running(&format!("command: [old], replicas: 2, {fits_twice}"));
+    let one = single(&format!("command: [new], {fits_twice}"));
+    world.apply(&one).unwrap();
+    assert_eq!(watch(&mut world, 60).least_ready, 1);
+    assert_eq!(programs(&world), ["new"]);
+}
+
+#[test]
 fn nothing_stops_for_a_version_whose_secret_is_missing() {
     let mut world = running("command: [old], writers: one");
     world
