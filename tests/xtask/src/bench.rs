@@ -102,7 +102,7 @@ fn console(args: &BenchArgs) -> Result<()> {
     let script = crate::console::in_a_browser("bench")?;
     let binaries = match &args.binaries {
         Some(dir) => dir.canonicalize()?,
-        None => build::executables(&["weft-tests"]).and_then(|_| build::release())?,
+        None => release_with_bench()?,
     };
     let status = Command::new(binaries.join("weft-bench"))
         .args(["console", "--binaries"])
@@ -143,17 +143,7 @@ pub(crate) fn run(args: &BenchArgs) -> Result<()> {
         Bench::Control | Bench::Agents | Bench::Loss | Bench::Soak => host::Needs::NETWORK,
         _ => host::Needs::NETFILTER,
     })?;
-    let built = match args.name {
-        // Without `weft`, which is half of the build.
-        Bench::Vip | Bench::Balance | Bench::Datapath | Bench::Tunnel | Bench::Table => {
-            data_path_programs()?
-        }
-        _ => build::release().and_then(|_| build::executables(&["weft-tests"]))?,
-    };
-    let bench = built
-        .get("weft-bench")
-        .context("cargo built no weft-bench")?;
-    let binaries = bench.with_file_name("");
+    let binaries = release_with_bench()?;
     let own = match args.name {
         Bench::Control => control(args, &binaries)?,
         Bench::Agents => on_disk(
@@ -173,7 +163,7 @@ pub(crate) fn run(args: &BenchArgs) -> Result<()> {
         Bench::Soak => on_disk(&binaries, &[("--minutes", args.minutes)]),
         _ => Vec::new(),
     };
-    let status = Command::new(bench)
+    let status = Command::new(binaries.join("weft-bench"))
         .arg(name)
         .args(own)
         .arg("--binaries")
@@ -201,11 +191,11 @@ fn volumes(args: &BenchArgs) -> Result<()> {
     host::check(host::Needs::SOFTWARE)?;
     host::check(host::Needs::VOLUMES)?;
     let (built, binaries) = (
-        build::executables(&[PROGRAM])?,
+        build::beside_release(PROGRAM, PROGRAM)?,
         args.binaries.clone().map_or_else(build::release, Ok)?,
     );
     let lines = debian::output(
-        Command::new(&built[PROGRAM])
+        Command::new(built)
             .arg(args.rounds.to_string())
             .stderr(std::process::Stdio::inherit()),
     )?;
@@ -240,8 +230,7 @@ fn volumes(args: &BenchArgs) -> Result<()> {
 /// Runs the planner's benchmark, which needs only the pure core.
 fn placement(args: &BenchArgs) -> Result<()> {
     const PROGRAM: &str = "weft-bench-placement";
-    let built = build::executables(&[PROGRAM])?;
-    let mut command = Command::new(built.get(PROGRAM).context("cargo built no benchmark")?);
+    let mut command = Command::new(build::beside_release(PROGRAM, PROGRAM)?);
     if let Some(series) = &args.series {
         command.arg("--series").arg(series);
     }
@@ -254,17 +243,10 @@ fn placement(args: &BenchArgs) -> Result<()> {
     Ok(())
 }
 
-/// Builds the node's programs and the benchmark, and none of the tests' other programs.
-fn data_path_programs() -> Result<BTreeMap<String, PathBuf>> {
-    let mut args = vec!["build", "--release"];
-    for (package, program) in [
-        ("weft-netmanager", "weft-netmanager"),
-        ("weft-cni", "weft-cni"),
-        ("weft-tests", "weft-bench"),
-    ] {
-        args.extend(["--package", package, "--bin", program]);
-    }
-    Ok(build::announced(&args)?.into_iter().collect())
+/// Builds the release's programs and `weft-bench`; returns their folder.
+fn release_with_bench() -> Result<PathBuf> {
+    let folder = build::release()?;
+    build::beside_release("weft-tests", "weft-bench").map(|_| folder)
 }
 
 /// wireguard-go, from the cache or built into it from the Go module proxy.

@@ -8,7 +8,7 @@ use std::{
     process::{Command, Stdio},
 };
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, ensure};
 use clap::ValueEnum;
 use serde_json::Value;
 
@@ -108,11 +108,20 @@ pub(crate) fn product(arch: Arch, profile: Profile) -> Result<PathBuf> {
 /// Builds the product for the demo, all at once: what its parts have in common is built once.
 pub(crate) fn demo() -> Result<PathBuf> {
     // Without the client of Kubernetes, which takes long to build.
-    folder_of(&built(
+    let mut args = vec![
+        "build",
+        "--profile",
         "demo",
-        &[&DAEMONS[..], &[PLUGIN]].concat(),
-        &["--no-default-features"],
-    )?)
+        "--bins",
+        "--no-default-features",
+    ];
+    args.extend(
+        DAEMONS
+            .iter()
+            .chain(&[PLUGIN])
+            .flat_map(|package| ["--package", package]),
+    );
+    folder_of(&announced(&args)?.into_iter().collect())
 }
 
 fn folder_of(executables: &BTreeMap<String, PathBuf>) -> Result<PathBuf> {
@@ -131,24 +140,19 @@ pub(crate) fn debug() -> Result<PathBuf> {
     Ok(target().join("debug"))
 }
 
-/// Builds the binaries of `packages` for release and returns their paths.
-pub(crate) fn executables(packages: &[&str]) -> Result<BTreeMap<String, PathBuf>> {
-    built("release", packages, &[])
-}
-
-fn built(profile: &str, packages: &[&str], options: &[&str]) -> Result<BTreeMap<String, PathBuf>> {
-    let mut args = vec!["build", "--profile", profile, "--bins"];
-    args.extend(packages.iter().flat_map(|package| ["--package", package]));
-    args.extend(options);
-    let found = announced(&args)?;
-    if found.is_empty() {
-        bail!("cargo built no binary of {}", packages.join(", "));
-    }
-    Ok(found.into_iter().collect())
+/// Builds a benchmark or another `program` of the tests for release, and returns its path. Selecting the product's
+/// packages too gives the libraries the release's features, so that they are the same build.
+pub(crate) fn beside_release(package: &str, program: &str) -> Result<PathBuf> {
+    let mut args = vec!["build", "--release", "--package", package, "--bin", program];
+    args.extend(DAEMONS.iter().flat_map(|package| ["--package", package]));
+    let built = announced(&args)?.into_iter().find(|it| it.0 == program);
+    Ok(built
+        .with_context(|| format!("cargo built no {program}"))?
+        .1)
 }
 
 /// Runs cargo with `args` and returns the executables that it reports, by target name.
-pub(crate) fn announced(args: &[&str]) -> Result<Vec<(String, PathBuf)>> {
+fn announced(args: &[&str]) -> Result<Vec<(String, PathBuf)>> {
     announced_by(cargo(args), args)
 }
 

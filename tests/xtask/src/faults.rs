@@ -33,7 +33,7 @@ pub(crate) fn run(args: &FaultsArgs) -> Result<()> {
     let binaries = if args.debug {
         build::debug()?
     } else {
-        build::executables(&["weft-tests"])?;
+        build::beside_release("weft-tests", "weft-faults")?;
         build::release()?
     };
     let now = SystemTime::now().duration_since(UNIX_EPOCH)?;

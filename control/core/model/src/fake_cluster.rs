@@ -1,4 +1,5 @@
-//! A model of a cluster, for tests and benchmarks only (feature `testing`).
+//! A model of a cluster, for tests and benchmarks only. It has no cargo feature, because benchmarks would then
+//! compile the release again; the linker leaves it out of the product.
 //!
 //! ```text
 //!  assignments --Cluster::follow--> instances --.

@@ -9,7 +9,6 @@ pub mod copy;
 pub mod copy_order;
 pub mod declared;
 pub mod facts;
-#[cfg(any(test, feature = "testing"))]
 pub mod fake_cluster;
 pub mod feature;
 pub mod goal;
