@@ -12,7 +12,10 @@ use std::{
 use anyhow::{Context, Result, ensure};
 use clap::Args;
 
-pub(crate) use self::install::{Page, on, script};
+pub(crate) use self::{
+    install::{Page, on, script},
+    licences::copyright,
+};
 use crate::{
     arch::Arch,
     build::{self, Profile},
@@ -167,7 +170,7 @@ impl Packer {
             } else {
                 1
             },
-            copyright: licences::copyright(&PROGRAMS, arch)?,
+            copyright: copyright(&PROGRAMS, arch)?,
             out,
         })
     }

@@ -20,7 +20,7 @@ use crate::{
     arch::Arch,
     build::{self, Profile},
     checkout::git,
-    debian::output,
+    debian::{self, output},
     elf::{self, Elf},
     host, kubernetes,
     package::{self, PROGRAMS, VERSION},
@@ -72,6 +72,9 @@ pub(crate) fn run(args: &ReleaseArgs) -> Result<()> {
         host::check_privileges()?;
     }
 
+    // A second run would remove this one's files, so it waits.
+    fs::create_dir_all(build::target())?;
+    let _lock = debian::lock(&build::target())?;
     let out = path::absolute(build::target().join(name))?;
     let partial = out.with_extension("partial");
     // An earlier run's folder would pass for the result of this one, if this one fails.

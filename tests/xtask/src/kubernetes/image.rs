@@ -1,6 +1,7 @@
 //! Container images as OCI archives, made of programs of this machine: no registry, no container engine.
 //!
 //! An image has one layer: busybox with all its applets, CA certificates, the programs, and the libraries that they are linked with.
+//! Weft's own image also has the licences of all those.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -15,6 +16,7 @@ use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 use tar::{Builder, EntryType, Header};
 
+use self::licences::Files;
 use super::{cluster::said, programs::busybox};
 use crate::{
     arch::Arch,
@@ -23,6 +25,7 @@ use crate::{
     elf::{self, Elf},
 };
 
+mod licences;
 pub(super) mod release;
 
 /// The chart's image, and its programs.
@@ -47,7 +50,7 @@ pub(super) fn write_busybox(name: &str, user: &str, path: &Path) -> Result<()> {
         programs: &[],
     };
     let mut blobs = Blobs::default();
-    let manifest = image.manifest(&mut blobs, user)?;
+    let manifest = image.manifest(&mut blobs, user, &Files::new())?;
     blobs.write(name, vec![manifest], path)
 }
 
@@ -82,7 +85,11 @@ fn write_platforms(
             },
             programs: &Vec::from_iter(programs.iter().map(|it| lean.join(it))),
         };
-        let earlier = manifests.insert(arch, image.manifest(&mut blobs, "")?);
+        let licences = match programs == WEFT.1 {
+            true => licences::files(arch, image.busybox)?,
+            false => Files::new(),
+        };
+        let earlier = manifests.insert(arch, image.manifest(&mut blobs, "", &licences)?);
         ensure!(earlier.is_none(), "two folders hold binaries for {arch}");
     }
     blobs.write(name, manifests.into_values().collect(), path)
@@ -101,14 +108,14 @@ pub(crate) struct Image<'a> {
 impl Image<'_> {
     pub(crate) fn write(&self, path: &Path) -> Result<()> {
         let mut blobs = Blobs::default();
-        let manifest = self.manifest(&mut blobs, "")?;
+        let manifest = self.manifest(&mut blobs, "", &Files::new())?;
         blobs.write(self.name, vec![manifest], path)
     }
 
     /// Adds the image's blobs and returns the descriptor of its manifest. An empty `user` means root.
-    fn manifest(&self, blobs: &mut Blobs, user: &str) -> Result<Value> {
+    fn manifest(&self, blobs: &mut Blobs, user: &str, licences: &Files) -> Result<Value> {
         let arch = Elf::read(self.busybox)?.arch;
-        let layer = blobs.add("layer.v1.tar", self.layer(arch)?)?;
+        let layer = blobs.add("layer.v1.tar", self.layer(arch, licences)?)?;
         let mut config = json!({
             "architecture": arch.to_string(), "os": "linux",
             "config": { "Env": ["PATH=/bin:/usr/bin"], "Cmd": ["/bin/sleep", "2147483647"] },
@@ -127,7 +134,7 @@ impl Image<'_> {
         Ok(manifest)
     }
 
-    fn layer(&self, arch: Arch) -> Result<Vec<u8>> {
+    fn layer(&self, arch: Arch, licences: &Files) -> Result<Vec<u8>> {
         let mut layer = Builder::new(Vec::new());
         for folder in [
             "bin",
@@ -159,6 +166,9 @@ impl Image<'_> {
             &root_certificates()?,
             0o644,
         )?;
+        for (path, text) in licences {
+            put(&mut layer, path, text, 0o644)?;
+        }
         let mut files = BTreeMap::from([("bin/busybox".to_owned(), self.busybox.to_owned())]);
         for program in self.programs {
             let name = program.file_name().context("a program has no name")?;

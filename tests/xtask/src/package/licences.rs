@@ -33,7 +33,7 @@ struct Crate {
     manifest_path: PathBuf,
 }
 
-pub(super) fn copyright(programs: &[&str], arch: Arch) -> Result<String> {
+pub(crate) fn copyright(programs: &[&str], arch: Arch) -> Result<String> {
     let mut page = read(&build::root().join("packaging/copyright"))?;
     let mut titles_by_text = BTreeMap::<String, BTreeSet<String>>::new();
     let mut add = |file: &Path, title: &str| {
