@@ -29,11 +29,13 @@ use std::{
 use axum::{
     Extension, Router,
     extract::{Request, State},
+    http::HeaderMap,
     middleware::{Next, from_fn_with_state},
     response::Response,
 };
 use control_api::{
-    join::RENEW_ALPN,
+    http::{EXPIRES, LEADS},
+    join::{RENEW_ALPN, address_list},
     line,
     permits::{KeyedPermit, KeyedSemaphore, host},
     preface::PrefaceTimeout,
@@ -65,10 +67,7 @@ use weft_lead_access::{
     roles,
     tokens::AuthDeadline,
 };
-use weft_lead_leader::{
-    Lead,
-    metrics::{Area, Counters},
-};
+use weft_lead_leader::{Lead, metrics::Area};
 use weft_relay::RelayThread;
 
 use self::{joins::JoinListener, server_names::ServerNames};
@@ -125,18 +124,18 @@ pub(crate) fn tls_for_tokens(
 }
 
 /// Puts `routes` behind the role check, the rate limit and the request counters.
-pub(crate) fn guard(lead: &Lead, routes: Router) -> Router {
-    routes.layer(from_fn_with_state(lead.counters.clone(), count))
+pub(crate) fn guard(lead: &Arc<Lead>, routes: Router) -> Router {
+    routes.layer(from_fn_with_state(lead.clone(), count))
 }
 
-async fn count(State(counters): State<Arc<Counters>>, request: Request, next: Next) -> Response {
+async fn count(State(lead): State<Arc<Lead>>, request: Request, next: Next) -> Response {
     let area = Area::of(request.uri().path());
-    let answer = admit(request, next).await;
-    counters.answered(area, answer.status());
+    let answer = admit(&lead, request, next).await;
+    lead.counters.answered(area, answer.status());
     answer
 }
 
-async fn admit(mut request: Request, next: Next) -> Response {
+async fn admit(lead: &Lead, mut request: Request, next: Next) -> Response {
     let identity = request
         .extensions()
         .get::<Identity>()
@@ -150,10 +149,28 @@ async fn admit(mut request: Request, next: Next) -> Response {
         tracing::warn!(%identity, path = request.uri().path(), required = expected, "request refused: the certificate has the wrong role");
         return Refusal::role(identity, expected).answer();
     }
+    let mut wants_leads = false;
     if let Some(caller) = Caller::of(identity) {
         request.extensions_mut().insert(caller);
+        wants_leads = request.headers().contains_key(LEADS);
     }
-    next.run(request).await
+    let mut response = next.run(request).await;
+    if wants_leads {
+        describe_leads(lead, response.headers_mut());
+    }
+    response
+}
+
+/// Adds the leads' addresses and this lead's expiry.
+fn describe_leads(lead: &Lead, headers: &mut HeaderMap) {
+    if let Ok(leads) = address_list(&lead.addresses()).try_into() {
+        headers.insert(LEADS, leads);
+    }
+    let issuer = lead.issuer.get().into_iter();
+    let ends = issuer.flat_map(|it| [it.ends_ms(), it.holder_ends_ms()]);
+    if let Some(ends_ms) = ends.flatten().min() {
+        headers.insert(EXPIRES, ends_ms.into());
+    }
 }
 
 impl Listener {

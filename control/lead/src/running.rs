@@ -2,16 +2,7 @@
 
 use std::{collections::BTreeMap, net::SocketAddr, path::PathBuf, sync::Arc, time::Duration};
 
-use axum::{
-    Extension, Router,
-    extract::{Request, State},
-    middleware::{Next, from_fn_with_state},
-    response::Response,
-};
-use control_api::{
-    http::{EXPIRES, LEADS},
-    join::address_list,
-};
+use axum::{Extension, Router};
 use control_raft::{Cause, FailureSignal, Replica, World};
 use control_state::base::KnowledgeBase;
 use netmanager_api::{
@@ -87,11 +78,7 @@ impl Running {
 
     /// The routes of the main listener. Requests must carry an [`Identity`] extension.
     pub fn routes(&self) -> Router {
-        let users = self
-            .users
-            .routes()
-            .layer(from_fn_with_state(self.lead.clone(), tell_client));
-        let services = users.merge(self.clusters.routes());
+        let services = self.users.routes().merge(self.clusters.routes());
         listener::guard(&self.lead, services.merge(peers::routes(self.lead.clone())))
     }
 
@@ -244,27 +231,6 @@ impl Running {
         end(&self.lead, &self.tasks).await;
         fatal.map_or(Ok(()), Err)
     }
-}
-
-/// Adds the leads' addresses and this lead's expiry for a client that asks for them.
-async fn tell_client(State(lead): State<Arc<Lead>>, request: Request, next: Next) -> Response {
-    let is_asked = request.headers().contains_key(LEADS);
-    let mut response = next.run(request).await;
-    if is_asked {
-        let headers = response.headers_mut();
-        if let Ok(leads) = address_list(&lead.addresses()).try_into() {
-            headers.insert(LEADS, leads);
-        }
-        let ends = lead
-            .issuer
-            .get()
-            .into_iter()
-            .flat_map(|it| [it.ends_ms(), it.holder_ends_ms()]);
-        if let Some(ends_ms) = ends.flatten().min() {
-            headers.insert(EXPIRES, ends_ms.into());
-        }
-    }
-    response
 }
 
 impl From<Cause> for LeadError {

@@ -147,7 +147,7 @@ async fn every_command_of_every_entry_has_its_effect_and_its_own_outcome() {
              spec: {{ services: [{{ name: a, command: [a] }}] }}"
         );
         let mut parsed = goal::parse(&yaml).unwrap();
-        Command::Apply(Box::new(parsed.remove(0)))
+        Command::Apply(parsed.remove(0).into())
     };
     let unknown = Command::ForgetCluster {
         cluster: "nowhere".parse().unwrap(),
@@ -228,7 +228,7 @@ async fn a_snapshot_is_of_the_last_checkpoint_and_of_the_same_bytes_on_every_lea
              spec: {{ services: [{{ name: a, command: [a] }}] }}"
         );
         let mut parsed = goal::parse(&yaml).unwrap();
-        Command::Apply(Box::new(parsed.remove(0)))
+        Command::Apply(parsed.remove(0).into())
     };
     let entries = || {
         let first = entry(0, vec![init_mesh()]);

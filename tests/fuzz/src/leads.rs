@@ -1,6 +1,10 @@
 //! Input from users and agents: goal files, the agent stream, log commands and names.
 
-use std::{fmt::Display, str::FromStr, sync::LazyLock};
+use std::{
+    fmt::Display,
+    str::FromStr,
+    sync::{Arc, LazyLock},
+};
 
 use control_api::{
     join::JoinString,
@@ -81,7 +85,7 @@ fn goals(data: &[u8]) -> Vec<Command> {
     };
     match goal::parse(text) {
         Ok(applications) => {
-            let apply = |application| Command::Apply(Box::new(application));
+            let apply = |application| Command::Apply(Arc::new(application));
             applications.into_iter().map(apply).collect()
         }
         Err(errors) => {

@@ -95,7 +95,7 @@ impl Mesh {
     pub(crate) fn apply(&mut self, applications: &[Application]) -> Result<()> {
         let mut commands = applications
             .iter()
-            .map(|it| Command::Apply(Box::new(it.clone())));
+            .map(|it| Command::Apply(it.clone().into()));
         commands.try_for_each(|command| self.commit(command))
     }
 

@@ -298,7 +298,7 @@ impl World {
 
     pub fn apply(&mut self, yaml: &str) -> Outcome {
         let application = goal::parse(yaml).unwrap().remove(0);
-        self.one(Command::Apply(Box::new(application)))
+        self.one(Command::Apply(application.into()))
     }
 
     pub fn one(&mut self, command: Command) -> Outcome {

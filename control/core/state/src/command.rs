@@ -3,7 +3,7 @@
 //! A command carries the session, generation or epoch that its proposer saw, so a late or repeated one changes nothing.
 //! Time and random numbers are passed in as data.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, sync::Arc};
 
 use control_model::{
     copy::CopyName,
@@ -43,6 +43,7 @@ pub struct Batch {
 }
 
 shared_codec!(Command);
+shared_codec!(Refusal);
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(remote = "Self", rename_all = "snake_case")]
@@ -111,7 +112,7 @@ pub enum Command {
         data: NodeData,
     },
     /// A user applies a goal file.
-    Apply(Box<Application>),
+    Apply(Arc<Application>),
     /// A user deletes an application.
     Delete {
         application: AppName,
@@ -586,7 +587,7 @@ pub enum Applied {
 
 /// A command that was not carried out, and why; nothing has changed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
-#[serde(rename_all = "snake_case")]
+#[serde(rename_all = "snake_case", remote = "Self")]
 pub enum Refusal {
     #[error("the mesh is not set up: run weft init and start the leads with its mesh file")]
     NoMesh,

@@ -115,15 +115,15 @@ impl<S: Send + Sync> FromRequestParts<S> for Authorisation {
 struct Confined;
 
 /// Marks such requests for [`guard`], and ends a deployer's watches and logs when one of its namespaces becomes restricted.
-pub async fn confine(State(lead): State<Arc<Lead>>, mut request: Request, next: Next) -> Response {
+pub fn confine(lead: &Lead, request: &mut Request) {
     let caller = request.extensions().get::<Caller>();
     let Some(caller) = caller
         .filter(|it| matches!(it.access, Access::Deployer { .. }))
         .cloned()
     else {
-        return next.run(request).await;
+        return;
     };
-    if caller.is_confined(&lead) {
+    if caller.is_confined(lead) {
         request.extensions_mut().insert(Confined);
     } else if request.method() == Method::GET {
         let token = request.extensions().get::<TokenCheck>().cloned();
@@ -137,7 +137,6 @@ pub async fn confine(State(lead): State<Arc<Lead>>, mut request: Request, next: 
                 }
             }));
     }
-    next.run(request).await
 }
 
 /// Authorises a request by its route's permission and its path, and applies the request timeout.

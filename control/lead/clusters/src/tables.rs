@@ -349,7 +349,7 @@ spec:
   links: [{ from: front, to: stock }]
 ";
         for goal in control_model::goal::parse(goal).unwrap() {
-            apply(base, Command::Apply(Box::new(goal)));
+            apply(base, Command::Apply(goal.into()));
         }
         let now_ms = base.log_time_ms;
         for command in control_planner::plan::plan(base, &Inputs::default(), now_ms) {
@@ -426,7 +426,7 @@ spec:
     - { name: web, image: web, ports: [{ name: http, port: 80, publish: { port: 8080, clusters: [edge] } }] }
 ";
         for goal in control_model::goal::parse(goal).unwrap() {
-            apply(&mut base, Command::Apply(Box::new(goal)));
+            apply(&mut base, Command::Apply(goal.into()));
         }
         for (is_old_agent, services) in [(false, 1), (true, 0)] {
             let mut sent = SentState {

@@ -55,7 +55,10 @@ use control_state::{
     base::KnowledgeBase,
     command::{Applied, Command, Outcome},
 };
-use weft_lead_access::{caller::confine, problem::Refusal};
+use weft_lead_access::{
+    caller::confine,
+    problem::{Refusal, as_problem},
+};
 use weft_lead_clusters::Clusters;
 use weft_lead_leader::Lead;
 
@@ -110,8 +113,7 @@ impl Users {
     /// The API's router. Requests must carry a `Caller` extension.
     pub fn routes(&self) -> Router {
         let router = routes::router()
-            .route_layer(from_fn_with_state(self.lead.clone(), confine))
-            .route_layer(from_fn_with_state(self.lead.clone(), await_first_level))
+            .route_layer(from_fn_with_state(self.lead.clone(), around_handler))
             .method_not_allowed_fallback(no_method);
         router.fallback(no_path).with_state(self.clone())
     }
@@ -203,21 +205,27 @@ async fn list<T>(
     read(lead, query, |base, fresh| fresh.list(base, items(base))).await
 }
 
-/// Holds a change until a new mesh has a feature level, which it gets a lease after its first election.
-async fn await_first_level(
+/// The steps that all routes share. They are one layer, because each layer clones and boxes all those inside it for each request.
+async fn around_handler(
     State(lead): Shared,
-    request: axum::extract::Request,
+    mut request: axum::extract::Request,
     next: Next,
 ) -> Response {
     if request.method() != Method::GET {
-        let mut applied = lead.replica.watch();
-        let raised = async {
-            while lead.replica.read(|base| base.level) == 0 && applied.changed().await.is_ok() {}
-        };
-        // The handler refuses what needs a level.
-        let _ = tokio::time::timeout(FOLLOW, raised).await;
+        await_first_level(&lead).await;
     }
-    next.run(request).await
+    confine(&lead, &mut request);
+    as_problem(next.run(request).await).await
+}
+
+/// Holds a change until a new mesh has a feature level, which it gets a lease after its first election.
+async fn await_first_level(lead: &Lead) {
+    let mut applied = lead.replica.watch();
+    let raised = async {
+        while lead.replica.read(|base| base.level) == 0 && applied.changed().await.is_ok() {}
+    };
+    // The handler refuses what needs a level.
+    let _ = tokio::time::timeout(FOLLOW, raised).await;
 }
 
 /// Refuses `what` unless the mesh has reached feature level `wanted`.

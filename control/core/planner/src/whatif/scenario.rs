@@ -215,7 +215,7 @@ impl Scenario {
         let others = goals.keys().filter(|name| !in_file.contains(name));
         let names = self.goals.iter().map(|it| &it.name).chain(others);
         let ordered = names.filter_map(|name| goals.get(name));
-        commands.extend(ordered.map(|goal| Command::Apply(Box::new(goal.clone()))));
+        commands.extend(ordered.map(|goal| Command::Apply(goal.clone().into())));
         Ok(commands)
     }
 

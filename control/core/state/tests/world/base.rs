@@ -432,7 +432,7 @@ fn a_user_gets_the_address_asked_for_or_is_told_why_not() {
     let error = |world: &mut World, policy: &str, address: &str| {
         let application = goal::parse(&asking(policy, address)).unwrap().remove(0);
         world
-            .refusal(Command::Apply(Box::new(application)))
+            .refusal(Command::Apply(application.into()))
             .to_string()
     };
     let no = error(&mut world, "balanced", "10.25.1.2");
@@ -454,7 +454,7 @@ fn a_user_gets_the_address_asked_for_or_is_told_why_not() {
     );
     let other = asking("balanced", "10.24.1.2").replace("name: shop", "name: other");
     let application = goal::parse(&other).unwrap().remove(0);
-    let taken = world.refusal(Command::Apply(Box::new(application.clone())));
+    let taken = world.refusal(Command::Apply(application.clone().into()));
     assert!(
         taken.to_string().contains("is another service's"),
         "{taken}"
@@ -463,14 +463,14 @@ fn a_user_gets_the_address_asked_for_or_is_told_why_not() {
         application: "default/shop".parse().unwrap(),
     };
     world.one(delete).unwrap();
-    let resting = world.refusal(Command::Apply(Box::new(application.clone())));
+    let resting = world.refusal(Command::Apply(application.clone().into()));
     assert!(
         resting.to_string().contains("rests for 10 minutes"),
         "{resting}"
     );
     world.now_ms += REST_MS;
     world.one(Command::Tick).unwrap();
-    world.one(Command::Apply(Box::new(application))).unwrap();
+    world.one(Command::Apply(application.into())).unwrap();
 }
 
 #[test]
@@ -584,9 +584,9 @@ fn an_absurd_bandwidth_is_refused_unless_the_link_has_it_already() {
             .remove(0)
     };
     let mut kb = control_state::fixture::founded();
-    let mut apply = |level, application| {
+    let mut apply = |level, application: goal::Application| {
         kb.level = level;
-        control_state::fixture::apply(&mut kb, 1, Command::Apply(Box::new(application)))
+        control_state::fixture::apply(&mut kb, 1, Command::Apply(application.into()))
     };
     let level = Feature::Uplinks.level();
     let refusal = apply(level, linked("1000Gbps", 1)).unwrap_err().to_string();

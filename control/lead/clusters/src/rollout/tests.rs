@@ -56,7 +56,7 @@ impl Mesh {
         }]);
         mesh.report(&[]);
         let goals = goals.iter().flat_map(|it| goal::parse(it).unwrap());
-        mesh.apply(goals.map(|it| Command::Apply(Box::new(it))).collect());
+        mesh.apply(goals.map(|it| Command::Apply(it.into())).collect());
         mesh.apply(plan::plan(&mesh.base, &Inputs::default(), mesh.now_ms));
         mesh.report(&[]);
         mesh.now_ms += 2 * LASTING_MS;

@@ -94,7 +94,7 @@ async fn fill(lead: &Lead, goals: &str) {
         sleep(LOOK).await;
     }
     let goals = goal::parse(goals).unwrap().into_iter();
-    let goals = goals.map(|goal| Command::Apply(Box::new(goal)));
+    let goals = goals.map(|goal| Command::Apply(goal.into()));
     let commands = (0..CLUSTERS).flat_map(joins).chain(goals);
     let done = lead.propose(commands.collect()).await.unwrap();
     assert!(done.outcomes.iter().all(Result::is_ok), "{done:?}");

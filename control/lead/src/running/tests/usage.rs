@@ -44,7 +44,7 @@ async fn usage_that_a_follower_hears_scales_the_service_and_shows_on_that_follow
             facts: Box::new(ClusterFacts::new(Tier::Edge, "de")),
             term: 0,
         },
-        Command::Apply(Box::new(goal::parse(SCALED).unwrap().remove(0))),
+        Command::Apply(goal::parse(SCALED).unwrap().remove(0).into()),
     ];
     let done = follower.propose(commands).await.unwrap();
     assert!(done.outcomes.iter().all(Result::is_ok), "{done:?}");

@@ -49,7 +49,7 @@ const PREVIEW_TIME: Duration = Duration::from_secs(3);
 /// The wait for a placement that was not ready with the commit, which has waited 1 s for it.
 const PLAN_TIMEOUT: Duration = Duration::from_secs(2);
 
-type Goals = Arc<[Goal]>;
+type Goals = Arc<[Arc<Goal>]>;
 
 /// Applies a goal file (YAML): all of its applications, or none.
 #[utoipa::path(post, path = "/v1/applications", params(ApplyQuery),
@@ -73,7 +73,8 @@ pub(super) async fn apply(
         false => JobSize::Unknown,
     };
     let checked = users.jobs.run_sized(size, move |_| {
-        let goals = Goals::from(goal::parse(&goal::decode(&body)?)?);
+        let goals = goal::parse(&goal::decode(&body)?)?;
+        let goals: Goals = goals.into_iter().map(Arc::new).collect();
         for goal in &*goals {
             asking.within(goal.name.namespace.as_str())?;
             check_level(&lead, "fields of this goal file", goal.level())?;
@@ -130,7 +131,10 @@ fn side_effects(before: &KnowledgeBase, goal: &Goal) -> Vec<String> {
             it.service
         )
     });
-    let mut options = goal.services.values().map(|it| it.runtime.options());
+    let mut options = goal
+        .services
+        .values()
+        .filter_map(|it| it.runtime.options.as_deref());
     let has_new_options = options.any(|it| *it != it.before_projects());
     let clusters = before.clusters.iter().filter(|_| has_new_options);
     let mut nodes = clusters.flat_map(|(cluster, it)| {
@@ -146,7 +150,7 @@ fn side_effects(before: &KnowledgeBase, goal: &Goal) -> Vec<String> {
 }
 
 /// A response evaluates slots on every cluster, against the mesh's bindings. Links bring in other applications.
-fn response_size(base: &KnowledgeBase, goals: &[Goal]) -> JobSize {
+fn response_size(base: &KnowledgeBase, goals: &[Arc<Goal>]) -> JobSize {
     let services = goals.iter().flat_map(|goal| goal.services.values());
     let slots: u32 = services.map(|service| service.replicas.max(1)).sum();
     let has_links = goals.iter().any(|goal| !goal.links.is_empty());
@@ -167,7 +171,7 @@ struct Trial {
 }
 
 impl Trial {
-    fn run(lead: &Lead, goals: &[Goal]) -> Result<Self, Refusal> {
+    fn run(lead: &Lead, goals: &[Arc<Goal>]) -> Result<Self, Refusal> {
         let mut base = lead.replica.read(KnowledgeBase::sketch);
         let now = lead.clock.now_ms().max(base.log_time_ms);
         let index = base.index;
@@ -189,7 +193,7 @@ impl Trial {
     /// The response to a dry run, with as much placed as `deadline` allows.
     fn preview(
         mut self,
-        goals: &[Goal],
+        goals: &[Arc<Goal>],
         cancellation: Cancellation,
         deadline: Instant,
     ) -> ApplyResponse {
@@ -199,7 +203,7 @@ impl Trial {
         let moment = (self.now, &*self.measurements);
         let unfinished = plan::preview_measured(&mut self.base, names, moment, &interrupt);
         let mut budget = Budget::new(cancellation);
-        let application = |(goal, result): (&Goal, ApplyResult)| {
+        let application = |(goal, result): (&Arc<Goal>, ApplyResult)| {
             let planning = match unfinished.contains(&goal.name) {
                 true => Planning::Interrupted,
                 false => Planning::Finished,
@@ -219,7 +223,7 @@ impl Trial {
 
 /// Whether the trial run can be skipped. The state machine accepts or refuses a single application atomically. The
 /// commands must have keys: without catching up they may go to a dead leader, and must be safe to resend.
-fn is_clear(lead: &Lead, goals: &[Goal]) -> bool {
+fn is_clear(lead: &Lead, goals: &[Arc<Goal>]) -> bool {
     match goals {
         [goal] => lead
             .replica
@@ -232,7 +236,7 @@ fn is_clear(lead: &Lead, goals: &[Goal]) -> bool {
 async fn commit(
     lead: &Lead,
     request: &Request,
-    goals: &[Goal],
+    goals: &[Arc<Goal>],
     recalled: Option<Vec<Outcome>>,
 ) -> Result<Vec<ApplyResult>, Refusal> {
     let index = lead.replica.applied();
@@ -267,13 +271,13 @@ async fn commit(
 /// The response to a real apply. The replica is locked only to copy one application at a time.
 fn committed(
     lead: &Lead,
-    goals: &[Goal],
+    goals: &[Arc<Goal>],
     results: &[ApplyResult],
     mut budget: Budget,
 ) -> ApplyResponse {
     let (index, now) = (lead.replica.read(|base| base.index), lead.clock.now_ms());
     let measurements = lead.measurements();
-    let application = |(goal, result): (&Goal, &ApplyResult)| {
+    let application = |(goal, result): (&Arc<Goal>, &ApplyResult)| {
         let copy = |base: &KnowledgeBase| Outlook::of(base, &goal.name, now, &measurements);
         let outlook = || lead.replica.read(copy);
         let slots = budget.slots(goal, Planning::Finished, outlook);
@@ -291,9 +295,8 @@ fn committed(
     }
 }
 
-fn commands(goals: &[Goal]) -> Vec<Command> {
-    let apply = |goal: &Goal| Command::Apply(Box::new(goal.clone()));
-    goals.iter().map(apply).collect()
+fn commands(goals: &[Arc<Goal>]) -> Vec<Command> {
+    goals.iter().cloned().map(Command::Apply).collect()
 }
 
 /// Applies `commands` to a scratch copy of the Knowledge Base.

@@ -3,11 +3,7 @@
 //! A new route is a handler with `#[utoipa::path]` and a line in [`all`]. The handler declares its method, path, result
 //! and the errors of its own; [`description`] adds those that routes share.
 
-use axum::{
-    Router,
-    extract::DefaultBodyLimit,
-    middleware::{from_fn_with_state, map_response},
-};
+use axum::{Router, extract::DefaultBodyLimit, middleware::from_fn_with_state};
 use utoipa_axum::{
     router::{OpenApiRouter, UtoipaMethodRouter, UtoipaMethodRouterExt},
     routes,
@@ -15,7 +11,6 @@ use utoipa_axum::{
 use weft_lead_access::{
     caller::guard,
     limits::BACKUP,
-    problem::as_problem,
     roles::Permission::{self, Administration, Deploying, DeployingByBody, Reading},
 };
 
@@ -130,5 +125,5 @@ pub(super) fn router() -> Router<Users> {
         let guard = from_fn_with_state(permission, guard);
         router = router.routes(route.map(|handler| handler.route_layer(guard)));
     }
-    Router::from(router).route_layer(map_response(as_problem))
+    Router::from(router)
 }

@@ -164,7 +164,7 @@ spec:
     - {{ name: back, image: back, replicas: {replicas} }}
 "
     );
-    Command::Apply(Box::new(goal::parse(&goal).unwrap().remove(0)))
+    Command::Apply(goal::parse(&goal).unwrap().remove(0).into())
 }
 
 fn register(base: &KnowledgeBase, at: usize) -> Command {

@@ -96,7 +96,7 @@ fn document(app: &str, spec: &str) -> String {
 fn deploy(kb: &mut KnowledgeBase, app: &str, spec: &str) -> AppName {
     let application = goal::parse(&document(app, spec)).unwrap().remove(0);
     let name = application.name.clone();
-    apply(kb, NOW_MS, Command::Apply(Box::new(application))).unwrap();
+    apply(kb, NOW_MS, Command::Apply(application.into())).unwrap();
     name
 }
 

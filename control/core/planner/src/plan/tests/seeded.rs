@@ -137,7 +137,7 @@ impl Mesh {
         while asked < capacity * load_percent / 100 {
             let (goal, cpu_milli) = goal(&mut random, number);
             let application = control_model::goal::parse(&goal).unwrap().remove(0);
-            mesh.entry(vec![Command::Apply(Box::new(application))]);
+            mesh.entry(vec![Command::Apply(application.into())]);
             mesh.run(1_000, 1_000);
             asked += cpu_milli;
             number += 1;

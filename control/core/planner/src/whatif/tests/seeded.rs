@@ -183,7 +183,7 @@ fn the_plan_of_other_weights_comes_true() {
             weighted: [app].into(),
             ..Scenario::default()
         };
-        let apply = Command::Apply(Box::new(goal));
+        let apply = Command::Apply(goal.into());
         (scenario, move |world: &mut World| {
             _ = world.one(apply).unwrap()
         })

@@ -337,7 +337,7 @@ fn the_secrets_of_a_service_that_has_left_the_cluster_count_as_exposed() {
         .replace("writers: one", fields)
         .replace("command: [stock]", other);
     let application = goal::parse(&text).unwrap().remove(0);
-    run(&mut base, Command::Apply(Box::new(application))).unwrap();
+    run(&mut base, Command::Apply(application.into())).unwrap();
     assert!(base.exposed_secrets(&name("edge"), None).is_empty());
     let record = MoveRecord {
         at_ms: 0,

@@ -69,7 +69,7 @@ fn a_slot_that_is_back_has_its_address_again_and_so_has_a_service_that_asks_for_
         format!("command: [stock]\n      vips: [{{ policy: balanced, address: {stock} }}]");
     let other = SHOP.replace("command: [stock]", &asking);
     let application = goal::parse(&other.replace("name: shop", "name: other")).unwrap();
-    let refusal = world.refusal(Command::Apply(Box::new(application[0].clone())));
+    let refusal = world.refusal(Command::Apply(application[0].clone().into()));
     assert!(
         refusal.to_string().contains("rests for 10 minutes"),
         "{refusal}"

@@ -73,7 +73,7 @@ fn command() -> impl Strategy<Value = Command> {
         if cost > 1 {
             text = text.replace("[front]", "[front]\n      autoscale: { max: 3, cpu: 70% }");
         }
-        Command::Apply(Box::new(goal::parse(&text).unwrap().remove(0)))
+        Command::Apply(goal::parse(&text).unwrap().remove(0).into())
     });
     prop_oneof![
             1 => Just(Command::InitMesh(mesh())),
@@ -195,7 +195,7 @@ fn history() -> impl Strategy<Value = Vec<(u64, Command)>> {
             register("fog"),
             report("cloud"),
             report("fog"),
-            Command::Apply(Box::new(shop)),
+            Command::Apply(shop.into()),
         ]
     };
     let time = prop_oneof![40 => 0u64..2000, 4 => 0u64..700_000, 1 => Just(u64::MAX)];

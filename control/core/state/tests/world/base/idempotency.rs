@@ -17,7 +17,7 @@ fn once(key: &str, body: &str, command: Command) -> Command {
 #[test]
 fn a_command_with_a_key_is_carried_out_once_and_answers_the_same() {
     let mut world = World::new();
-    let app = |yaml: &str| Command::Apply(Box::new(goal::parse(yaml).unwrap().remove(0)));
+    let app = |yaml: &str| Command::Apply(goal::parse(yaml).unwrap().remove(0).into());
     let first = once("ann/k", "one", app(SHOP));
     assert_eq!(world.one(first.clone()), Ok(Applied::Generation(1)));
     let changed = SHOP.replace("cpu: 250m", "cpu: 300m");

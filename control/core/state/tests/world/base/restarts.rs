@@ -118,7 +118,7 @@ fn scaling_keeps_to_the_limit_on_replicas_once_all_leads_agree() {
         control_state::fixture::apply(&mut kb, 1, command)
     };
     let level = Feature::ScaleLimit.level();
-    apply(level, Command::Apply(Box::new(application))).unwrap();
+    apply(level, Command::Apply(application.into())).unwrap();
     apply(level, scale(5)).unwrap();
     let refusal = apply(level, scale(100)).unwrap_err().to_string();
     assert!(refusal.contains("the limit is 10000"), "{refusal}");

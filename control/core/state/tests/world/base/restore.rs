@@ -58,11 +58,12 @@ fn a_restore_brings_wishes_and_addresses_back_and_leaves_alone_what_runs() {
 
     // An address that was given since is not given to another before it has rested.
     let mut later = kb.clone();
-    let new = Command::Apply(Box::new(
+    let new = Command::Apply(
         goal::parse(&other.replace("later", "third"))
             .unwrap()
-            .remove(0),
-    ));
+            .remove(0)
+            .into(),
+    );
     let now = later.log_time_ms;
     assert!(later.apply(later.index + 1, &batch(now, vec![new]))[0].is_ok());
     let given: Vec<u32> = later

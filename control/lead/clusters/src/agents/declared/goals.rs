@@ -254,7 +254,7 @@ mod tests {
         assert_eq!(phase(&mesh), GoalPhase::Running);
 
         let spec = goal::parse(&goal.replace("tier: [cloud]", "residency: [jp]"));
-        mesh.apply(vec![Command::Apply(Box::new(spec.unwrap().remove(0)))]);
+        mesh.apply(vec![Command::Apply(spec.unwrap().remove(0).into())]);
         mesh.now_ms += 10_000;
         assert_eq!(phase(&mesh), GoalPhase::Stalled);
     }
