@@ -21,6 +21,9 @@ use super::{
 };
 use crate::placement;
 
+/// An update waits for a stopping instance for its grace period and this long: its longest drain, and time for the reports.
+const STOP_MARGIN_MS: u64 = 120_000;
+
 /// The reason why an outdated slot is not being updated.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Delay {
@@ -106,9 +109,14 @@ pub(super) fn target(
         Verdict::Eligible(parts) if name != *here => Some((parts.total(), name)),
         _ => None,
     });
+    let is_usable = |cluster: &Name| {
+        cluster == here || may_leave && view.refusals(slot, cluster, held).iter().all(lacks_room)
+    };
+    let awaited =
+        || stopping(kb, &slot.service, view.now_ms, is_usable).filter(|_| kb.is_ready(binding));
     match others.min() {
         Some((_, other)) => Ok(to(&other, way)),
-        None if fits_alone => match stopping(kb, &slot.service).filter(|_| kb.is_ready(binding)) {
+        None if fits_alone => match awaited() {
             Some(other) => Err(Delay::Stopping(other.clone())),
             None => Ok(Target {
                 is_last_resort: true,
@@ -121,15 +129,26 @@ pub(super) fn target(
     }
 }
 
-/// A slot whose superseded or removed instance is about to free its room. Migrations are waited for anyway, and an instance on
-/// a silent node may never report its end.
-fn stopping<'a>(kb: &'a KnowledgeBase, service: &ServiceName) -> Option<&'a Slot> {
+/// A slot whose superseded or removed instance is about to free room in a usable cluster. Migrations are waited for anyway.
+fn stopping<'a>(
+    kb: &'a KnowledgeBase,
+    service: &ServiceName,
+    now_ms: u64,
+    is_usable: impl Fn(&Name) -> bool,
+) -> Option<&'a Slot> {
+    let waited_ms = now_ms.saturating_sub(kb.services.get(service)?.versions.since_ms);
+    let frees_room = |it: &Binding| {
+        waited_ms < it.template.runtime.stop_grace_ms() + STOP_MARGIN_MS
+            && kb.takes_room(it)
+            && kb.is_in_touch(it)
+            && !kb.is_on_drained_node(it)
+            && is_usable(&it.cluster)
+    };
     let slots = kb.slots.range(service.slots());
     let mut idle = slots.filter(|(slot, _)| kb.migrating(slot).is_none());
     let found = idle.find(|(slot, bindings)| {
-        bindings.iter().any(|(epoch, it)| {
-            is_leaving(kb, (slot, *epoch, it)) && kb.takes_room(it) && kb.is_in_touch(it)
-        })
+        let mut bindings = bindings.iter();
+        bindings.any(|(epoch, it)| is_leaving(kb, (slot, *epoch, it)) && frees_room(it))
     });
     found.map(|(slot, _)| slot)
 }

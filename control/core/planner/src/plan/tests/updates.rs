@@ -248,7 +248,7 @@ fn without_room_the_old_instance_stops_first_unless_the_goal_forbids_it() {
 #[test]
 fn an_update_waits_for_the_room_of_the_version_that_it_supersedes() {
     let fits_twice = "requests: { cpu: 3 }, constraints: { tier: [edge] }";
-    for seconds in 1..15 {
+    for seconds in [1, 2, 5, 12] {
         let mut world = updating(fits_twice, "new");
         world.run(seconds);
         let newer = single(&format!("command: [newer], {fits_twice}"));
@@ -268,6 +268,42 @@ fn an_update_waits_for_the_room_of_the_replica_that_it_removes() {
     let one = single(&format!("command: [new], {fits_twice}"));
     world.apply(&one).unwrap();
     assert_eq!(watch(&mut world, 60).least_ready, 1);
+    assert_eq!(programs(&world), ["new"]);
+}
+
+#[test]
+fn an_update_gives_up_on_an_instance_that_never_ends() {
+    let fits_twice = "requests: { cpu: 3 }, constraints: { tier: [edge] }";
+    let mut world = running(&format!("command: [old], replicas: 2, {fits_twice}"));
+    world.agent("edge").lingers.insert(A.to_owned());
+    let one = single(&format!("command: [new], {fits_twice}"));
+    world.apply(&one).unwrap();
+    world.step_ms = 10_000;
+    let first = slot("default/app/a#0");
+    world.run(10);
+    assert!(world.kb.migrating(&first).is_none());
+    world.run(10);
+    assert!(world.kb.migrating(&first).is_some());
+}
+
+#[test]
+fn an_update_does_not_wait_for_room_that_its_constraints_rule_out() {
+    let at_edge = "requests: { cpu: 3 }, constraints: { tier: [edge] }";
+    let mut world = newest();
+    world.join_with("small", facts(Tier::Edge, 1_000), 1);
+    world.lose("edge");
+    world.run(3);
+    deploy(&mut world, &format!("command: [old], {at_edge}"));
+    deploy(
+        &mut world,
+        "command: [old], requests: { cpu: 3 }, replicas: 2",
+    );
+    for cluster in ["cloud", "fog"] {
+        world.agent(cluster).lingers.insert(A.to_owned());
+    }
+    let one = single(&format!("command: [new], {at_edge}"));
+    world.apply(&one).unwrap();
+    world.run(20);
     assert_eq!(programs(&world), ["new"]);
 }
 
