@@ -274,9 +274,7 @@ fn missing(needs: Needs) -> Vec<&'static str> {
 /// Installs the programs that are missing; needs root only then.
 pub(crate) fn provide(needs: Needs) -> Result<()> {
     // Suites run side by side, and apt refuses a second caller.
-    let lock = fs::File::open(crate::build::root().join("Cargo.toml"))?;
-    lock.lock()
-        .context("failed to wait for another installation")?;
+    let _lock = crate::debian::lock(crate::build::root())?;
     let packages = missing(needs);
     if packages.is_empty() {
         return Ok(());
