@@ -28,9 +28,14 @@ pub(crate) fn cache(name: &str) -> Result<PathBuf> {
 
 /// Locks a folder against other threads and processes until the result is dropped. Unlike apt's lock, this one waits.
 pub(crate) fn lock(folder: &Path) -> Result<fs::File> {
-    fs::File::open(folder)
-        .and_then(|file| file.lock().map(|()| file))
-        .with_context(|| format!("failed to lock {}", folder.display()))
+    let locked = fs::File::open(folder).and_then(|file| {
+        if file.try_lock().is_err() {
+            eprintln!("waiting for another command that uses {}", folder.display());
+            file.lock()?;
+        }
+        Ok(file)
+    });
+    locked.with_context(|| format!("failed to lock {}", folder.display()))
 }
 
 /// Runs a command and returns its trimmed output.
