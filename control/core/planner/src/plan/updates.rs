@@ -91,8 +91,8 @@ pub(super) fn target(
     };
     let reasons = view.refusals(slot, here, held);
     let lacks_room = |it: &Unfit| matches!(it, Unfit::Room { .. } | Unfit::Node { .. });
-    let fits_alone =
-        is_paced && reasons.iter().all(lacks_room) && fits_in_its_place(view, kb, slot, binding);
+    let lacks_only_room = is_paced && reasons.iter().all(lacks_room);
+    let fits_alone = lacks_only_room && fits_in_its_place(view, kb, slot, binding);
     if reasons.is_empty() || fits_alone && way == Way::StopFirst {
         return Ok(to(here, way));
     }
@@ -112,21 +112,22 @@ pub(super) fn target(
     let is_usable = |cluster: &Name| {
         cluster == here || may_leave && view.refusals(slot, cluster, held).iter().all(lacks_room)
     };
-    let awaited =
-        || stopping(kb, &slot.service, view.now_ms, is_usable).filter(|_| kb.is_ready(binding));
-    match others.min() {
-        Some((_, other)) => Ok(to(&other, way)),
-        None if fits_alone => match awaited() {
-            Some(other) => Err(Delay::Stopping(other.clone())),
-            None => Ok(Target {
-                is_last_resort: true,
-                ..to(here, pace.without_room(slot)?)
-            }),
-        },
-        None => Err(Delay::Unfit(
-            reasons.iter().map(ToString::to_string).collect(),
-        )),
+    if let Some((_, other)) = others.min() {
+        return Ok(to(&other, way));
     }
+    // An instance that serves nobody may as well make room itself.
+    let should_wait = lacks_only_room && (kb.is_ready(binding) || !fits_alone);
+    if should_wait && let Some(other) = stopping(kb, &slot.service, view.now_ms, is_usable) {
+        return Err(Delay::Stopping(other.clone()));
+    }
+    if !fits_alone {
+        let reasons = reasons.iter().map(ToString::to_string);
+        return Err(Delay::Unfit(reasons.collect()));
+    }
+    Ok(Target {
+        is_last_resort: true,
+        ..to(here, pace.without_room(slot)?)
+    })
 }
 
 /// A slot whose superseded or removed instance is about to free room in a usable cluster. Migrations are waited for anyway.

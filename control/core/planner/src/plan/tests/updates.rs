@@ -3,7 +3,10 @@
 use std::collections::BTreeSet;
 
 use control_model::table::BindingState;
-use control_state::update::{self, HISTORY};
+use control_state::{
+    command::NodeData,
+    update::{self, HISTORY},
+};
 
 use super::*;
 
@@ -269,6 +272,27 @@ fn an_update_waits_for_the_room_of_the_replica_that_it_removes() {
     world.apply(&one).unwrap();
     assert_eq!(watch(&mut world, 60).least_ready, 1);
     assert_eq!(programs(&world), ["new"]);
+}
+
+#[test]
+fn an_update_from_a_drained_node_is_not_stuck_while_room_is_being_freed() {
+    let fits_twice = "requests: { cpu: 3 }, constraints: { tier: [edge] }";
+    let mut world = on_workers();
+    let two = format!("command: [old], replicas: 2, {fits_twice}");
+    deploy(&mut world, &two);
+    world.agent("edge").lingers.insert(A.to_owned());
+    let one = single(&format!("command: [new], {fits_twice}"));
+    world.apply(&one).unwrap();
+    world.run(3);
+    let first = slot("default/app/a#0");
+    let node = format!("edge/{}", world.kb.live(&first).unwrap().1.node);
+    let (node, data) = (node.parse().unwrap(), NodeData::Keep);
+    world.one(Command::DrainNode { node, data }).unwrap();
+    let view = View::new(&world.kb, world.now_ms);
+    assert_eq!(
+        update_delay(&world.kb, &view, &first, world.now_ms),
+        Some(Delay::Stopping(slot("default/app/a#1")))
+    );
 }
 
 #[test]
