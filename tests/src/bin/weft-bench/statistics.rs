@@ -4,12 +4,11 @@
 //! `kernel.bpf_stats_enabled` is not touched.
 
 use std::{
-    fs,
     os::fd::OwnedFd,
     path::{Path, PathBuf},
 };
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use aya::{
     programs::ProgramInfo,
     sys::{Stats, enable_stats},
@@ -62,16 +61,11 @@ pub(crate) struct Runs {
 }
 
 impl Program {
-    /// The program of this name in the pin folder of whatever layout is there.
+    /// The dispatcher of this name among a NetManager's pins.
     pub(crate) fn pinned_below(bpffs: &Path, name: &str) -> Result<Self> {
-        let layouts =
-            fs::read_dir(bpffs).with_context(|| format!("failed to list {}", bpffs.display()))?;
-        layouts
-            .flatten()
-            .map(|layout| layout.path().join("programs").join(name))
-            .find(|pin| pin.exists())
-            .map(|pin| Self { pin })
-            .with_context(|| format!("no program {name} is pinned below {}", bpffs.display()))
+        let pin = bpffs.join("programs").join(name);
+        ensure!(pin.exists(), "no program is pinned at {}", pin.display());
+        Ok(Self { pin })
     }
 
     pub(crate) fn runs(&self) -> Result<Runs> {
