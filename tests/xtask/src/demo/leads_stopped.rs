@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use anyhow::{Result, ensure};
+use serde_json::Value;
 
 use super::{
     LEASE_S, TIMEOUT,
@@ -20,7 +21,7 @@ type StateSummary = BTreeMap<String, String>;
 /// Kills every lead, lets the mesh go on alone, and starts them again.
 pub(super) fn show(mesh: &Mesh, report: &Report, load: &Load) -> Result<()> {
     report.step("g. all leads are killed, and come back");
-    let before = known(mesh)?;
+    let mut before = known(mesh)?;
     let mark = load.mark();
     mesh.lab("kill", &LEADS)?;
     let alone = load.mark();
@@ -39,7 +40,8 @@ pub(super) fn show(mesh: &Mesh, report: &Report, load: &Load) -> Result<()> {
     mesh.nodes_ready(TIMEOUT)?;
     mesh.settled(TIMEOUT)?;
     let seen = load.since(mark)?;
-    let after = known(mesh)?;
+    let mut after = known(mesh)?;
+    forget_spread(&mesh.get("migrations")?, [&mut before, &mut after]);
     report.claim(
         "nothing was lost",
         if after == before {
@@ -72,6 +74,16 @@ fn known(mesh: &Mesh) -> Result<StateSummary> {
     Ok(known)
 }
 
+/// Leaves out the replicas that the leads have spread. Those that the dead node of step d left on one host are due
+/// two minutes after their start, which can be during this step.
+fn forget_spread(migrations: &[Value], summaries: [&mut StateSummary; 2]) {
+    for summary in summaries {
+        for migration in migrations.iter().filter(|it| it["reason"] == "spread") {
+            summary.remove(text(migration, "slot"));
+        }
+    }
+}
+
 fn difference(before: &StateSummary, after: &StateSummary) -> String {
     let names: Vec<&String> = before.keys().chain(after.keys()).collect();
     let mut lines: Vec<String> = names
@@ -85,7 +97,21 @@ fn difference(before: &StateSummary, after: &StateSummary) -> String {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
+
+    #[test]
+    fn only_a_replica_that_was_spread_may_have_another_place() {
+        let on = |node: &str| StateSummary::from(["a", "b"].map(|it| (it.into(), node.into())));
+        let (mut before, mut after) = (on("1"), on("2"));
+        let migrations = [
+            json!({ "slot": "a", "reason": "spread" }),
+            json!({ "slot": "b", "reason": "not_ready" }),
+        ];
+        forget_spread(&migrations, [&mut before, &mut after]);
+        assert_eq!(difference(&before, &after), r#"b: Some("1") is Some("2")"#);
+    }
 
     #[test]
     fn what_is_lost_and_what_is_new_is_named() {
