@@ -10,15 +10,16 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
-use control_api::stream::{Assignments, Welcome};
+use control_api::stream::{Assignments, SealedRecord, Welcome};
 use control_model::{
     assignment::{Assignment, Want},
     goal::Requests,
-    name::InstanceId,
-    report::{EndpointFact, Phase, Report},
+    name::{AppName, InstanceId},
+    report::{EndpointFact, NodeAddresses, Phase, Report},
 };
 use netmanager_api::{conditions::Conditions, table::Table};
 use serde::{Deserialize, Serialize};
@@ -76,6 +77,8 @@ pub struct LeadSession {
         skip_serializing_if = "BTreeMap::is_empty"
     )]
     pub verdicts: BTreeMap<InstanceId, Verdict>,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub records: Arc<BTreeMap<AppName, SealedRecord>>,
 }
 
 /// The state loaded from disk at startup.
@@ -374,6 +377,16 @@ impl Cluster {
         true
     }
 
+    /// Keeps or drops the record of an application.
+    pub fn keep_record(&mut self, app: AppName, record: Option<SealedRecord>) {
+        let records = Arc::make_mut(&mut self.charge.records);
+        match record {
+            Some(record) => records.insert(app, record),
+            None => records.remove(&app),
+        };
+        self.is_charge_unsaved = true;
+    }
+
     /// Clears the state of nodes whose certificate the orders revoke, and returns their names.
     pub fn shut_out(&mut self, now: Instant) -> Vec<String> {
         let Some(orders) = &self.charge.orders else {
@@ -503,6 +516,11 @@ impl Cluster {
                 self.confirm_standbys(&mut report);
                 let state = known_state(&report, &statuses, &self.nodes);
                 self.tables.update(self.charge.orders.as_ref(), state);
+                for (node, (name, shown)) in self.nodes.values().zip(&mut report.nodes) {
+                    let table = self.tables.get(name).map(|it| &**it);
+                    let endpoint = node.known.endpoints.last().map(|it| it.addr6);
+                    shown.addresses = NodeAddresses::of(table, endpoint).map(Box::new);
+                }
                 return report;
             }
         }

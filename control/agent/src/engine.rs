@@ -233,6 +233,7 @@ impl<D: Driver> Engine<D> {
             self.outbox.send_if_modified(|outbox| {
                 outbox.revision = self.cluster.revision();
                 outbox.session = self.cluster.charge().session;
+                outbox.records = self.cluster.charge().records.clone();
                 false
             });
             if let Some(volumes) = &mut volumes {
@@ -401,6 +402,7 @@ impl<D: Driver> Engine<D> {
                     self.store.keep_table(&node, &table);
                 }
             }
+            Event::Record(app, record) => self.cluster.keep_record(app, record),
             Event::Conditions(conditions) => {
                 if self.cluster.heard(conditions, now) {
                     urgent.schedule();

@@ -7,9 +7,10 @@ use std::{
 };
 
 use control_api::{
-    stream::{Assignments, Call, Welcome},
+    stream::{Assignments, Call, SealedRecord, Welcome},
     worker::{self, FromWorker, Grant, Refusal, WorkerOrders},
 };
+use control_model::name::AppName;
 use netmanager_api::{
     conditions::Conditions,
     identity::RevocationKey,
@@ -54,6 +55,8 @@ pub enum Event {
     },
     Ordered(Assignments),
     Tabled(BTreeMap<String, Table>),
+    /// A record to keep, or `None` to drop one.
+    Record(AppName, Option<SealedRecord>),
     Conditions(Conditions),
     /// The leads' addresses as nodes can dial them, `HOST:PORT`.
     LeadAddresses(Vec<String>),

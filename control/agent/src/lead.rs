@@ -5,16 +5,21 @@
 //! [`LONGEST_PAUSE`]. Incoming messages go to the engine. Only the newest report is sent; reports never queue.
 
 use std::{
-    collections::BTreeSet,
-    collections::VecDeque,
+    collections::{BTreeMap, BTreeSet, VecDeque},
     sync::Arc,
     time::{Duration, Instant},
 };
 
 use control_api::stream::{
-    FromAgent, Hello, LeadDoorClient, MESSAGE_LIMIT, REPORT_AT_LEAST, ResumePoint, ToAgent, Welcome,
+    FromAgent, Hello, LeadDoorClient, MESSAGE_LIMIT, REPORT_AT_LEAST, ResumePoint, SealedRecord,
+    ToAgent, Welcome,
 };
-use control_model::{facts::ClusterFacts, name::Name, report::Report, usage::Usage};
+use control_model::{
+    facts::ClusterFacts,
+    name::{AppName, Name},
+    report::Report,
+    usage::Usage,
+};
 use netmanager_api::{
     backoff::{doubled, jittered, part_of, random},
     causes::chain,
@@ -58,6 +63,7 @@ pub struct Outbox {
     pub revision: Option<(u64, u64)>,
     /// The session that the agent has.
     pub session: Option<u64>,
+    pub records: Arc<BTreeMap<AppName, SealedRecord>>,
     pub volumes: VolumeList,
     /// The newest usage. A stream that is not quiet sends each allocation, even if it equals the one before.
     pub usage: Option<Arc<Usage>>,
@@ -226,6 +232,7 @@ impl LeadClient {
         let mut facts = self.facts.borrow_and_update().clone();
         facts.namespaces.clone_from(&self.namespaces);
         let details = facts.take_details();
+        let stamps = (outbox.records.iter()).map(|(app, it)| (app.clone(), it.stamp));
         let hello = FromAgent::Hello(Hello {
             cluster: self.cluster.clone(),
             facts,
@@ -239,6 +246,7 @@ impl LeadClient {
             is_quiet: true,
             term: self.term,
             takes_port_forwards: self.calls.is_some(),
+            records: Some(stamps.collect()),
         });
         let greeted = now();
         sender
@@ -256,6 +264,11 @@ impl LeadClient {
         let (welcome, messages) = timeout(WELCOME, welcome)
             .await
             .map_err(|_| DisconnectReason::Unwelcome)??;
+        for record in outbox.records.values().filter(|_| welcome.wants_records) {
+            let sent = sender.send(FromAgent::Record(record.sealed.clone()));
+            let sent = timeout(welcome.lease(), sent).await.ok();
+            sent.and_then(Result::ok).ok_or(DisconnectReason::Ended)?;
+        }
         Ok(Stream {
             renewals: Renewals::new(welcome.lease(), greeted),
             welcome,
@@ -330,6 +343,7 @@ impl LeadClient {
                         }
                         ToAgent::Assignments(assignments) => Event::Ordered(assignments),
                         ToAgent::Tables(tables) => Event::Tabled(tables),
+                        ToAgent::Record(app, record) => Event::Record(app, record),
                         ToAgent::Conditions(conditions) => Event::Conditions(conditions),
                         ToAgent::Addresses(addresses) => {
                             self.answered(|it| it.addresses = addresses);
@@ -564,6 +578,7 @@ mod tests {
                 takes_usage: false,
                 takes_location: false,
                 takes_policies: false,
+                wants_records: false,
                 goes_on: false,
                 orders_stand: false,
                 relays: false,

@@ -122,6 +122,7 @@ fn node_report(view: &View<'_>, node: &Node) -> NodeReport {
         tunnel_mtu: node.measured.tunnel_mtu,
         path_mtu: node.paths.mtus(),
         version: hello.map(|hello| hello.version.clone()).unwrap_or_default(),
+        addresses: None,
         is_unheard: hello.is_none() && !node.is_shut_out,
         host: HostFacts {
             spreads: view.strategy == NodeStrategy::Spread && !view.has_scheduler,

@@ -322,7 +322,7 @@ pub struct Binding {
     pub cluster: String,
     /// Its node; empty until one is chosen.
     pub node: String,
-    /// `active`, `probing`, `draining` or `stopping`.
+    /// `active`, `probing`, `draining` or `stopping`; in lists also `orphan`, for an instance that the leads have no binding for.
     pub state: String,
     /// `starting`, `ready`, `not_ready`, `refused`, `stopped` or `completed`; `unknown` while its cluster is lost.
     pub phase: String,
@@ -383,7 +383,7 @@ pub struct Cluster {
     pub nodes: u32,
     /// The number of ready nodes.
     pub ready: u32,
-    /// The number of instances bound to it.
+    /// The number of instances bound to it, in lists with its orphans.
     pub bindings: u32,
     /// The time of its agent's last report; 0 before the first.
     pub reported_ms: u64,
@@ -409,6 +409,9 @@ pub struct Cluster {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schema(value_type = Vec<Object>)]
     pub notices: Vec<control_model::declared::Notice>,
+    /// The applications with instances there that no goal asks for; only in lists.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub orphans: Vec<String>,
     /// The slots whose last backup has failed or is two periods old, each with the reason; only in lists.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub overdue_backups: BTreeMap<String, String>,

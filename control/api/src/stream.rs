@@ -8,10 +8,12 @@
 //!                  Volumes                    after Welcome, then whenever they changed
 //!                  Conditions                 load and coordinates: when they changed, and every few seconds
 //!                  Usage                      traffic and CPU use, every five seconds
+//!                  Record                     after Welcome, if the leads have lost changes
 //!  lead -> agent   Welcome{session, lease}    once, first, when the leader registered the cluster
 //!                  Call                       somebody wants to talk to an instance: see [`call`](crate::call)
 //!                  Renewed{sequence, reached} the leader counted this Alive
 //!                  Assignments, Tables        after Welcome what the agent has not, then whenever they changed
+//!                  Record                     whenever an application that it keeps has changed
 //!                  Conditions                 of the mesh: the answer to the agent's, and when candidates or relays changed
 //! ```
 //!
@@ -28,7 +30,7 @@ use control_model::{
     copy_order::Retirement,
     facts::{ClusterFacts, FactDetails},
     host::NodeOrder,
-    name::InstanceId,
+    name::{AppName, InstanceId},
     publish::Publication,
     report::{Changes, Report},
     usage::Usage,
@@ -79,6 +81,16 @@ pub enum FromAgent {
     Volumes(Vec<VolumeReport>),
     /// Traffic and CPU use of the last few seconds; never logged. Needs [`Welcome::takes_usage`].
     Usage(Usage),
+    /// A [`SealedRecord::sealed`]. All of them come before the first report, if [`Welcome::wants_records`].
+    Record(String),
+}
+
+/// An application's goal, addresses and volumes, which a cluster keeps in case the leads lose them. Only a lead can read it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SealedRecord {
+    /// Rises with each change of the application.
+    pub stamp: u64,
+    pub sealed: String,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -113,6 +125,9 @@ pub struct Hello {
     /// Set if it has taken over from another agent: [`AgentLocation::term`](crate::join::AgentLocation::term).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub term: Option<u64>,
+    /// The stamps of its records; `None` if the agent does not take [`ToAgent::Record`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub records: Option<BTreeMap<AppName, u64>>,
 }
 
 /// The point up to which an agent has received all its updates.
@@ -159,6 +174,8 @@ pub enum ToAgent {
     Imports(Imports),
     /// A later [`Exports::elected_ms`] than the agent's own.
     Elected(i64),
+    /// A record to keep, or `None` to drop one. Needs [`Hello::records`].
+    Record(AppName, Option<SealedRecord>),
 }
 
 /// A call that waits for the agent, on another connection to the same lead.
@@ -240,6 +257,9 @@ pub struct Welcome {
     /// True if neither side repeats reports, conditions or usage: they hold for as long as the lease does.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_quiet: bool,
+    /// True if the agent has a record that is newer than the leads'.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub wants_records: bool,
 }
 
 impl Welcome {

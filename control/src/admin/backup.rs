@@ -109,7 +109,7 @@ impl Restore {
         let _progress = Progress::timed(format!("restoring {file} ({size})"));
         let text = |restored: &Restored| {
             format!(
-                "restored the mesh to log entry {}, as incarnation {}: agents resynchronise, and running instances that are not in the backup keep running",
+                "restored the mesh to log entry {}, as incarnation {}: applications, services and replicas that the backup lacks keep running",
                 restored.backup_index, restored.incarnation
             )
         };

@@ -1,4 +1,4 @@
-# Leads that went back do not start their older version on a volume unasked.
+# Leads that went back do not start their older version on a volume.
 seed 4941
 leads 1
 cluster 1
@@ -15,4 +15,4 @@ settle
 expect shop/app/db 1 2
 weft restart shop/app/db
 settle
-expect shop/app/db 1 2 1
+expect shop/app/db 1 2

@@ -90,6 +90,7 @@ pub(crate) fn welcome(session: u64, lease: Duration) -> Welcome {
         takes_usage: true,
         takes_location: true,
         takes_policies: true,
+        wants_records: false,
         spread_ms: 0,
         goes_on: false,
         orders_stand: false,
@@ -185,6 +186,7 @@ impl AgentStream {
             | FromAgent::Goals(_)
             | FromAgent::Volumes(_)
             | FromAgent::Usage(_)
+            | FromAgent::Record(_)
             | FromAgent::Facts(_) => None,
         })
         .await

@@ -8,7 +8,9 @@ use std::{
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
 };
 
-use netmanager_table::{Backend, BackendState};
+use ebpf_common::addr::{Mesh6, Name6};
+use ipnet::{Ipv4Net, Ipv6Net};
+use netmanager_table::{Backend, BackendState, Table};
 pub use netmanager_table::{PathCause, PathState, PeerPath};
 use serde::{Deserialize, Serialize};
 
@@ -62,6 +64,36 @@ pub struct NodeReport {
     /// and clears this.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_unheard: bool,
+    /// The addresses that it uses. A lead clears this unless the leads may have forgotten them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub addresses: Option<Box<NodeAddresses>>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NodeAddresses {
+    /// Its number in its endpoints' IPv6 addresses.
+    pub number: u32,
+    /// The first address of each of its IPv4 blocks.
+    pub blocks4: Vec<Ipv4Addr>,
+}
+
+impl NodeAddresses {
+    /// Reads them from the node's table and one of its endpoints, which may be older.
+    #[must_use]
+    pub fn of(table: Option<&Table>, endpoint: Option<Ipv6Addr>) -> Option<Self> {
+        let in_use = endpoint.and_then(|it| {
+            let mesh = Ipv6Net::new(it, Mesh6::LEN).ok()?.network();
+            match Mesh6::new(mesh.to_bits())?.decode(it.to_bits())? {
+                Name6::Endpoint { node, .. } => Some(node),
+                Name6::Vip { .. } => None,
+            }
+        });
+        let blocks = table.iter().flat_map(|it| &it.node.blocks4);
+        Some(Self {
+            number: in_use.or(table.map(|it| it.node.number))?,
+            blocks4: blocks.map(Ipv4Net::network).collect(),
+        })
+    }
 }
 
 fn is_zero(number: &u32) -> bool {

@@ -42,6 +42,16 @@ impl KnowledgeBase {
     /// If the slot has one.
     pub fn check_idle(&self, slot: &Slot) -> Result<(), Refusal> {
         match self.activity(slot) {
+            _ if self.is_relearning() => Err(Refusal::WrongEvent {
+                slot: slot.clone(),
+                problem: match self.awaits_restore() {
+                    true => "waits for the leads, which have started empty: run weft restore first",
+                    false => {
+                        "waits until the clusters have told the leads what they run: try again"
+                    }
+                }
+                .to_owned(),
+            }),
             Activity::Migrating(_) | Activity::Transferring(_) => {
                 Err(Refusal::Migrating(slot.clone()))
             }

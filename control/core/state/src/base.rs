@@ -43,6 +43,7 @@ pub use self::{
     numbers::Numbers,
     preemption::Preemption,
     projects::Project,
+    recovery::{AppRecord, Orphan, Recovery},
     scalings::{SCALINGS_KEPT, ScaleCause, ScaleReason, Scaling},
     stated::{FactChange, Statement},
     template::Template,
@@ -90,6 +91,7 @@ mod paths;
 mod preemption;
 mod privileges;
 mod projects;
+mod recovery;
 mod replicas;
 mod reports;
 mod restarts;
@@ -161,6 +163,8 @@ pub struct KnowledgeBase {
     /// The clusters that have shown the leads to be behind them.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub incarnation_backoffs: BTreeMap<Name, IncarnationBackoff>,
+    #[serde(default, skip_serializing_if = "Recovery::is_default")]
+    pub recovery: Recovery,
     /// Outcomes of recent requests, by idempotency key.
     #[serde(default)]
     pub memory: Memory,
@@ -431,6 +435,7 @@ impl KnowledgeBase {
         self.begin_trail();
         self.index = self.index.max(index);
         self.log_time_ms = self.log_time_ms.max(entry.log_time_ms.min(LAST));
+        self.recovery.start_clock(self.log_time_ms);
         let outcomes = entry
             .commands
             .iter()
@@ -472,6 +477,8 @@ impl KnowledgeBase {
                 incarnation,
                 steps,
             } => self.pass_member(cluster, *incarnation, *steps),
+            Command::Learn(record) => self.learn(record),
+            Command::Resume => self.resume(),
             Command::Unseal { hash } => self.unseal(hash),
             Command::Report {
                 cluster,
@@ -491,12 +498,17 @@ impl KnowledgeBase {
             Command::DrainNode { node, data } => self.drain_node(node, *data),
             Command::UndrainNode { node } => self.undrain_node(node),
             Command::RemoveNode { node, data } => self.remove_node(node, *data),
-            Command::Apply(application) => {
-                self.edit(&application.name, |kb| kb.apply_application(application))
-            }
-            Command::Delete { application } => {
-                self.edit(application, |kb| kb.delete_application(application))
-            }
+            Command::Apply(application) => self.edit(&application.name, |kb| {
+                let applied = kb.apply_application(application)?;
+                Ok(kb.stop_orphans(&application.name, applied))
+            }),
+            Command::Delete { application } => self.edit(application, |kb| {
+                let deleted = kb.delete_application(application);
+                match kb.stop_orphans(application, Applied::Unchanged) {
+                    Applied::Unchanged => deleted,
+                    stopped => Ok(stopped),
+                }
+            }),
             Command::Declare {
                 cluster,
                 session,
@@ -554,6 +566,12 @@ impl KnowledgeBase {
                 }
                 if before < Feature::Rollouts.level() {
                     self.try_unfinished_updates();
+                }
+                if before < Feature::Relearning.level() {
+                    self.revise_all();
+                }
+                if before == 0 && self.supports(Feature::Relearning) {
+                    self.recovery.origin = self.log_time_ms;
                 }
                 self.mark_all_paths();
                 // The level decides whether refused bindings use capacity.

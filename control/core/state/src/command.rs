@@ -21,7 +21,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     backup,
-    base::{KnowledgeBase, Mesh, PlannedMove, ScaleReason, Statement},
+    base::{AppRecord, KnowledgeBase, Mesh, PlannedMove, ScaleReason, Statement},
     declared::Declaration,
     idempotency::Once,
     invitation::{Join, NodeRenewal, NodeSigning, Renewal, TakeOver},
@@ -144,6 +144,10 @@ pub enum Command {
         incarnation: u64,
         steps: u64,
     },
+    /// A cluster has handed back the record of an application, and a lead has checked its seal.
+    Learn(Box<AppRecord>),
+    /// Ends the relearning, if that is due.
+    Resume,
     /// Every lead knows the commands of this feature level.
     RaiseLevel {
         level: u32,
@@ -442,6 +446,8 @@ impl Command {
             | Self::SetSecret { .. }
             | Self::DeleteSecret { .. }
             | Self::Reincarnate { .. }
+            | Self::Learn(_)
+            | Self::Resume
             | Self::Restore(_)
             | Self::RestoreText(_)
             | Self::AbandonVolumes { .. }

@@ -194,6 +194,11 @@ impl Declared {
         })
     }
 
+    /// The cluster of each export of a generated application.
+    pub(crate) fn exporters(&self, app: &AppName) -> impl Iterator<Item = &Name> {
+        self.parts(app).map(|(_, cluster, _)| cluster)
+    }
+
     pub(crate) fn is_generated(&self, app: &AppName) -> bool {
         !self.exports.is_empty() && self.parts(app).next().is_some()
     }
@@ -277,6 +282,7 @@ impl KnowledgeBase {
                 self.may_keep(cluster, spec)?;
                 let hide = |it| crate::publish::without_foreign_holder(it, &spec.name.namespace);
                 let applied = self.apply_application(spec).map_err(hide)?;
+                self.note_declaration(&spec.name, &applied);
                 let owners = &mut self.declared.owners;
                 Ok(match owners.insert(spec.name.clone(), cluster.clone()) {
                     None if applied == Applied::Unchanged => Applied::Changed,
@@ -290,7 +296,9 @@ impl KnowledgeBase {
             }
             Declaration::Delete(app) => {
                 self.declared.owners.remove(app);
-                self.delete_application(app)
+                let applied = self.delete_application(app)?;
+                self.note_declaration(app, &applied);
+                Ok(applied)
             }
             Declaration::Release(app) => {
                 self.declared.owners.remove(app);
@@ -345,10 +353,16 @@ impl KnowledgeBase {
         change: impl FnOnce(&mut Self) -> Outcome,
     ) -> Outcome {
         self.check_unowned(app)?;
-        let applied = change(self)?;
+        let mut applied = change(self)?;
         if applied != Applied::Unchanged {
             self.declared.owners.remove(app);
+        } else if self.is_relearning() {
+            // A cluster may have yet to hand back another goal.
+            applied = Applied::Changed;
+        } else {
+            return Ok(applied);
         }
+        self.note_edit(app);
         Ok(applied)
     }
 
@@ -421,10 +435,12 @@ impl KnowledgeBase {
 
     fn regenerate(&mut self, app: &AppName) -> Outcome {
         let spec = self.declared.generate(app);
-        match spec.services.is_empty() {
-            true => self.delete_application(app),
-            false => self.apply_application(&spec),
-        }
+        let applied = match spec.services.is_empty() {
+            true => self.delete_application(app)?,
+            false => self.apply_application(&spec)?,
+        };
+        self.note_declaration(app, &applied);
+        Ok(applied)
     }
 
     fn touch_export(&mut self, service: &ServiceName) {

@@ -87,6 +87,8 @@ pub struct Index {
     applications: BTreeMap<AppName, u64>,
     /// The last entry that changed the set of usable clusters and nodes.
     standing: u64,
+    /// The last entry that changed an application's record.
+    records: u64,
 }
 
 #[derive(Debug, Default)]
@@ -149,6 +151,7 @@ impl Default for Index {
             trail: Trail::default(),
             applications: BTreeMap::new(),
             standing: 0,
+            records: 0,
         }
     }
 }
@@ -190,6 +193,10 @@ impl Index {
     /// Records a change of the usable clusters or nodes at entry `index`.
     pub(crate) fn touch_standing(&mut self, index: u64) {
         self.standing = index;
+    }
+
+    pub(crate) fn touch_records(&mut self, index: u64) {
+        self.records = index;
     }
 
     pub(crate) fn facts(&self) -> u64 {

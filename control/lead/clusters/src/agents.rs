@@ -9,7 +9,8 @@
 //!     |-- Alive  --> newest only --> the leader's leases --> Renewed
 //!     |-- Conditions --> newest only --> the leader's board --> Conditions of the mesh
 //!     |-- Usage  --> newest only --> the leader's monitor
-//!     '-- the replica changes    --> what is new of Assignments and Tables
+//!     |-- Record --> log, if it is newer than the leads' own
+//!     '-- the replica changes    --> what is new of Assignments, Tables and Records
 //! ```
 //!
 //! A stream ends when its session does (the cluster was lost, or its agent came back on another lead), and when this
@@ -64,6 +65,7 @@ mod conditions;
 mod declared;
 mod facts;
 mod lost_history;
+mod records;
 mod report;
 mod volumes;
 pub(crate) mod withheld;
@@ -184,7 +186,11 @@ async fn session(
     facts::check(&hello.facts)?;
     let namespaces = hello.facts.namespaces.clone();
     let mut witness = Witness::default();
-    let in_hello = |base: &KnowledgeBase| base.evidence_in_revision(hello.revision?);
+    let stamps = hello.records.clone();
+    let in_hello = |base: &KnowledgeBase| {
+        let in_stamps = || base.evidence_in_stamps(hello.revision?.0, stamps.as_ref()?);
+        (base.evidence_in_revision(hello.revision?)).or_else(in_stamps)
+    };
     witness.examine(lead, cluster, in_hello).await?;
     hello
         .reached
@@ -210,6 +216,13 @@ async fn session(
     } else {
         with_refusals
     };
+    let mut first_report = newest_report.clone();
+    let keeping_records = async {
+        match (stamps, first_report.changed().await) {
+            (Some(stamps), Ok(())) => records::keep(lead, cluster, stamps, &outbound).await,
+            _ => std::future::pending().await,
+        }
+    };
     let (volumes, newest_volumes) = watch::channel(None);
     let (alive, newest_alive) = watch::channel(None);
     let (conditions, newest_conditions) = watch::channel(Conditions::default());
@@ -231,6 +244,7 @@ async fn session(
     tokio::select! {
         never = repeat(lead, cluster, &heard), if welcome.is_quiet => match never {},
         ended = noting => ended,
+        ended = keeping_records => ended,
         ended = listen(lead, limits, cluster, inbound, &heard) => ended,
         ended = exchange.run(newest_conditions, &outbound) => ended,
         ended = report::keep(lead, limits, (cluster, session), newest_report, witness) => ended,
@@ -299,7 +313,10 @@ async fn register(
     let session = match continued {
         Some(session) if says_the_same => session,
         _ => {
-            let session = continued.unwrap_or_else(new_session);
+            // In another session the agent would take its cluster for lost.
+            let is_trusted = lead.replica.read(|base| base.trusts_session(cluster));
+            let forgotten = hello.session.filter(|_| is_trusted);
+            let session = continued.or(forgotten).unwrap_or_else(new_session);
             let is_known = lead
                 .replica
                 .read(|base| base.clusters.contains_key(cluster));
@@ -331,6 +348,12 @@ async fn register(
         let sent = SentState::up_to(base, cluster, reached);
         (lease_ms, base.clusters.len(), sent)
     });
+    let mut stamps = hello.records.iter().flatten();
+    let (wants_records, awaits_restore) = lead.replica.read(|base| {
+        let is_newer = |(app, stamp): (_, &u64)| *stamp > base.stamp(app);
+        let takes = base.supports(Feature::Relearning);
+        (takes && stamps.any(is_newer), base.awaits_restore())
+    });
     let welcome = Welcome {
         session,
         lease_ms,
@@ -343,7 +366,9 @@ async fn register(
         takes_location: true,
         takes_policies: true,
         goes_on: sent.reached().is_some(),
-        orders_stand: sent.orders_stand(),
+        // The cluster must go on by itself until then.
+        orders_stand: sent.orders_stand() || awaits_restore,
+        wants_records,
         relays: false,
         is_quiet: hello.is_quiet,
     };
@@ -494,6 +519,7 @@ async fn listen(
                 facts::check(&facts)?;
                 heard.facts.send_replace(Some(facts));
             }
+            FromAgent::Record(sealed) => records::learn(lead, cluster, &sealed).await?,
             FromAgent::Usage(usage) => {
                 let usage = usage.bounded();
                 heard.usage.send_replace(Some(usage.clone()));

@@ -146,7 +146,8 @@ pub(crate) fn confine(base: &KnowledgeBase, cluster: &Name, report: &mut Report)
         if !base.supports(Feature::Hosts) {
             node.host = HostFacts::default();
         }
-        if base.supports(Feature::LostHistory) && base.is_behind(node) {
+        (node.addresses).take_if(|it| !base.takes_addresses(cluster, name, it));
+        if base.supports(Feature::LostHistory) && base.is_behind(node) || base.awaits_restore() {
             "it has a later one than the leads, which have lost changes: run weft restore with the latest backup, or apply your goal files again"
                 .clone_into(&mut node.host.table_failure);
         }

@@ -118,7 +118,7 @@ impl SentState {
 
     /// Starts a round unless one is running. Returns urgent assignments, which do not wait for its end.
     pub(crate) fn begin(&mut self, base: &KnowledgeBase, cluster: &Name) -> Option<ToAgent> {
-        if self.round.is_some() {
+        if self.round.is_some() || self.is_held(base, cluster) {
             return None;
         }
         let nodes = self.changed_nodes(base, cluster).into_iter();
@@ -134,6 +134,11 @@ impl SentState {
         self.round = Some(Round { upto, nodes });
         let stops = self.has_much().then(|| self.new_stops(base, cluster));
         stops.flatten()
+    }
+
+    /// True while the cluster may know more than the leads. An agent without state reports only after its first orders.
+    fn is_held(&self, base: &KnowledgeBase, cluster: &Name) -> bool {
+        base.is_relearning() || base.is_unheard(cluster) && !self.is_blank_agent
     }
 
     /// New orders, if there are any that do not wait for tables.
@@ -166,7 +171,7 @@ impl SentState {
 
     /// Continues the round and returns its next messages.
     pub(crate) fn look(&mut self, base: &KnowledgeBase, cluster: &Name) -> Vec<ToAgent> {
-        let Some(mut round) = self.round.take() else {
+        let Some(mut round) = self.round.take().filter(|_| !self.is_held(base, cluster)) else {
             return Vec::new();
         };
         let tables = self.new_tables(base, cluster, round.nodes.by_ref().take(AT_ONCE));

@@ -126,7 +126,7 @@ fn set_newer_aside(folder: &Path, text: &str) -> io::Result<()> {
     let header = |text: &str| serde_json::from_str::<backup::Header>(text.lines().next()?).ok();
     let saved = fs::read_to_string(folder.join("latest.backup")).unwrap_or_default();
     match header(&saved).zip(header(text)) {
-        Some((saved, own)) if (saved.incarnation, saved.index) > (own.incarnation, own.index) => {
+        Some((saved, own)) if saved.incarnation > own.incarnation || saved.index > own.index => {
             let aside = folder.with_extension(saved.taken_ms.to_string());
             tracing::warn!(folder = %aside.display(), "the backups are newer than this lead's data: moved them aside");
             fs::rename(folder, aside)

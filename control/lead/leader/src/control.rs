@@ -25,7 +25,11 @@ use std::{
 use control_model::{name::Slot, placement::Measurements};
 use control_planner::plan::{self, Failover, Inputs, Optimisation, Part, Planner};
 use control_raft::{Done, Replica, pieces};
-use control_state::{base::Mesh, command::Command, eligibility::Interrupt};
+use control_state::{
+    base::{KnowledgeBase, Mesh},
+    command::Command,
+    eligibility::Interrupt,
+};
 use netmanager_api::beat;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 
@@ -168,6 +172,13 @@ async fn decide(
         });
     };
     declare_lost(lead, lease_ms).await?;
+    if let Some(ends_ms) = lead.replica.read(KnowledgeBase::relearning_ends_ms) {
+        *planner = Planner::default();
+        return Some(Part {
+            commands: Vec::from_iter((ends_ms <= lead.log_now_ms()).then_some(Command::Resume)),
+            ..Part::default()
+        });
+    }
     let paused = lead.replica.read(|base| failover(base, lease_ms));
     note(alarm, paused);
     let (measurements, optimisation) = match lead.planning_measurements() {

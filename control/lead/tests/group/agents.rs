@@ -187,6 +187,7 @@ impl TestAgent {
             takes_calls: cluster != "fog",
             takes_jobs: cluster != "fog",
             takes_port_forwards: cluster != "fog",
+            records: None,
             is_quiet: false,
             term: None,
         };
@@ -274,6 +275,7 @@ impl TestAgent {
                 ToAgent::GoalStates(goals) => self.goals = goals,
                 ToAgent::Imports(imports) => self.imports = Some(imports),
                 ToAgent::Elected(at_ms) => self.elected_ms = Some(at_ms),
+                ToAgent::Record(..) => return Err("it got a record that it did not ask for".into()),
             }
         }
         Ok(())

@@ -1,18 +1,19 @@
 //! Backup, restore, and recovery from the loss of a majority.
 
 use control_api::{
-    http::{List, Node, Problem, Restored, Service, Status, Vip},
+    http::{Binding, List, Node, Problem, Restored, Service, Status, Vip},
     stream::{FromAgent, ResumePoint},
 };
 use control_model::{
     assignment::{Assignment, Want},
     feature::LEVEL,
+    name::InstanceId,
 };
 use http::StatusCode;
 use weft_testkit::wait::{undisturbed, wait_until};
 
 use crate::{
-    agents::{TestAgent, is_ready, report, report_of, running},
+    agents::{TestAgent, report, running},
     apply,
     members::{add, leads},
     mesh::{LIMIT, TestMesh},
@@ -77,36 +78,30 @@ async fn a_backup_brings_a_deleted_application_back_with_its_addresses() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_a_restore_left_alone_is_stopped_once_its_slot_is_bound_again() {
+async fn an_instance_that_no_goal_asks_for_is_listed_until_its_application_is_deleted() {
     undisturbed(async || {
         let mesh = TestMesh::elected(&["a"]).await;
         let level = async || status(&mesh, "a").await.level >= LEVEL;
         wait_until("the feature level", LIMIT, level).await;
-        let (_, backup) = mesh.ask("a", "GET", "/v1/backup", "").await;
         let (mut agent, _) = TestAgent::open(&mesh, "a", "edge", None).await;
         agent.stay_alive();
         agent.say(report(Vec::new())).await?;
-        assert_eq!(apply(&mesh, "a", "one").await.0, StatusCode::OK);
-        agent.hear("a run", |it| !it.to_run().is_empty()).await?;
-        let id = agent.to_run().remove(0);
+        agent.hear("a table", |it| !it.tables.is_empty()).await?;
+        let id = InstanceId {
+            service: "shop/one/web".to_owned(),
+            instance: 0,
+            epoch: 0,
+        };
         agent.say(report(vec![running(&id)])).await?;
-        wait_until("it to run", LIMIT, async || is_ready(&mesh, "a").await).await;
-
-        let (code, _): (_, Restored) = mesh.post("a", "/v1/restore", &backup).await;
-        assert_eq!(code, StatusCode::OK);
-        agent
-            .hear("no order", |it| it.assignments.list.is_empty())
-            .await?;
-        let more = ["n1", "n2", "n3"];
-        agent.say(report_of(&more[..2], vec![running(&id)])).await?;
-        let is_heard = |it: &TestAgent| it.tables.contains_key("n2");
-        agent.hear("that this was heard", is_heard).await?;
-        assert_eq!(apply(&mesh, "a", "one").await.0, StatusCode::OK);
-        agent
-            .hear("another run", |it| !it.to_run().is_empty())
-            .await?;
-        // Nothing is new of the instance.
-        agent.say(report_of(&more, vec![running(&id)])).await?;
+        wait_until("it to be listed", LIMIT, async || {
+            let bindings: Vec<Binding> = mesh.list("a", "/v1/bindings").await;
+            bindings.iter().any(|it| it.state == "orphan")
+        })
+        .await;
+        let diagnosis = mesh.ask_ok("a", "GET", "/v1/diagnosis", "").await;
+        assert!(diagnosis.contains("weft delete shop/one"), "{diagnosis}");
+        let path = "/v1/applications/shop/one";
+        mesh.ask_ok("a", "DELETE", path, "").await;
         let stop = |it: &Assignment| it.id == id && it.want == Want::Stop;
         agent
             .hear("its stop", |it| it.assignments.list.iter().any(stop))
@@ -181,7 +176,7 @@ async fn one_survivor_of_three_becomes_a_group_and_grows_again() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn leads_go_past_a_node_or_an_agent_that_has_seen_more_unless_they_are_empty() {
+async fn empty_leads_send_nothing_to_a_cluster_that_has_seen_more_until_a_user_goes_on() {
     undisturbed(async || {
         let mesh = TestMesh::at_level(&["a"], LEVEL).await;
         let (mut agent, _) = TestAgent::open(&mesh, "a", "edge", None).await;
@@ -205,17 +200,14 @@ async fn leads_go_past_a_node_or_an_agent_that_has_seen_more_unless_they_are_emp
             )
         };
         agent.say(ahead(Vec::new())).await?;
-        agent.hear("a table", |it| !it.tables.is_empty()).await?;
         wait_until("the node is not ready", LIMIT, async || {
             states().await == [(false, true)]
         })
         .await;
-        assert_eq!(incarnation(&mesh, "a").await, 0, "a restore may follow");
-
         assert_eq!(apply(&mesh, "a", "one").await.0, StatusCode::OK);
-        agent.say(ahead(Vec::new())).await?;
-        let is_later = |it: &TestAgent| it.tables["n1"].revision.incarnation == 1;
-        agent.hear("a table that the node takes", is_later).await?;
+        agent.hear("a table", |it| !it.tables.is_empty()).await?;
+        assert_eq!(agent.tables["n1"].revision.incarnation, 1);
+        agent.say(report(Vec::new())).await?;
         wait_until("the node is ready", LIMIT, async || {
             states().await == [(true, false)]
         })
@@ -228,14 +220,9 @@ async fn leads_go_past_a_node_or_an_agent_that_has_seen_more_unless_they_are_emp
             by: String::new(),
             revoked: None,
         };
-        let (mut agent, _) = TestAgent::go_on(&mesh, "a", "fog", (None, Some(reached)))
-            .await
-            .unwrap();
-        agent
-            .hear("orders that the agent takes", |it| {
-                it.assignments.revision.0 == 3
-            })
-            .await?;
+        let fog = TestAgent::go_on(&mesh, "a", "fog", (None, Some(reached)));
+        let _fog = fog.await.unwrap();
+        assert_eq!(incarnation(&mesh, "a").await, 3);
         mesh.end().await;
         Ok(())
     })

@@ -272,6 +272,7 @@ impl KnowledgeBase {
         };
         let fenced_ms = match known.state {
             _ if session == Some(known.session) => return true,
+            _ if session.is_some() && self.trusts_session(name) => return true,
             ClusterState::Ready => return false,
             ClusterState::Lost { since_ms } => {
                 since_ms + self.fence_margin_ms(self.longest_fence_ms(name))
@@ -430,6 +431,7 @@ impl KnowledgeBase {
         self.update_paths(name);
         self.mark_all_paths();
         self.owed_stops.remove(name);
+        self.take_orphans(|_, it| it.cluster == *name);
         self.prune_declared();
         self.mark_published(name);
         self.touch_everything();

@@ -29,6 +29,7 @@ impl KnowledgeBase {
             level: self.level,
             adopt_until_ms: self.adopt_until_ms,
             incarnation_backoffs: BTreeMap::new(),
+            recovery: self.recovery.sketch(),
             memory: Memory::default(),
             security: self.security.sketch(self.level),
             quotas: self.quotas.clone(),

@@ -151,6 +151,7 @@ impl KnowledgeBase {
             };
             let completed = &mut Arc::make_mut(service).completed;
             completed.entry(slot.instance).or_insert(completion);
+            self.revise(&slot.service.app());
             self.forget_moves(&slot.service.app());
             self.mark(ObjectKey::Application(slot.service.app()));
         }

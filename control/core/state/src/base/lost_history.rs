@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use control_model::{
     feature::Feature,
-    name::{Name, Slot},
+    name::{AppName, Name, Slot},
     report::{NodeReport, Report},
 };
 use serde::{Deserialize, Serialize};
@@ -55,6 +55,18 @@ impl KnowledgeBase {
     pub fn evidence_in_revision(&self, revision: (u64, u64)) -> Option<Evidence> {
         (revision > (self.revision().incarnation, self.index))
             .then(|| self.evidence_of("its agent", revision))
+    }
+
+    /// Checks the stamps of the records that an agent has got up to this incarnation.
+    #[must_use]
+    pub fn evidence_in_stamps(
+        &self,
+        incarnation: u64,
+        stamps: &BTreeMap<AppName, u64>,
+    ) -> Option<Evidence> {
+        let (app, _) = stamps.iter().find(|it| *it.1 > self.stamp(it.0))?;
+        (incarnation == self.revision().incarnation)
+            .then(|| self.evidence(1, format!("its agent has a later goal of {app}")))
     }
 
     /// Checks the tables of a cluster's nodes and the epochs of its instances.
@@ -123,7 +135,7 @@ impl KnowledgeBase {
             Some("not every lead has the feature level")
         } else if !(1..=MAX_STEPS).contains(&steps) {
             Some("the member is implausibly far ahead")
-        } else if self.may_await_restore(now_ms) {
+        } else if !self.supports(Feature::Relearning) && self.may_await_restore(now_ms) {
             Some("the leads have no application, and may be waiting for weft restore")
         } else if backoff.is_some_and(|it| now_ms < it.until_ms) {
             Some("the cluster has caused one a short time ago")
@@ -165,8 +177,14 @@ impl KnowledgeBase {
             .or_default();
         backoff.until_ms = now_ms + steps * (BACKOFF_MS << backoff.times.min(MAX_DOUBLINGS));
         backoff.times = backoff.times.saturating_add(1);
+        let is_new = (self.clusters.get(cluster)).is_none_or(|it| it.first_epoch == 0);
+        let awaits_restore = is_new && self.adopt_until_ms == 0 && self.may_await_restore(now_ms);
         for _ in 0..steps {
             self.reincarnate();
+        }
+        self.begin_relearning();
+        if awaits_restore {
+            self.recovery.set_awaits_restore(true);
         }
         Ok(Applied::Changed)
     }

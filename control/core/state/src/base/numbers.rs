@@ -28,6 +28,21 @@ pub struct Numbers {
     pub blocks4: Pool,
 }
 
+impl Numbers {
+    /// Passes over the numbers that a lost history is likely to have given next. Their clusters may report late.
+    pub(super) fn skip(&mut self) {
+        const SKIPPED: u32 = 256;
+        for pool in [
+            &mut self.services6,
+            &mut self.services4,
+            &mut self.instances4,
+            &mut self.blocks4,
+        ] {
+            pool.last = pool.last.saturating_add(SKIPPED);
+        }
+    }
+}
+
 /// One number space, from 1.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "StoredPool")]
@@ -139,6 +154,32 @@ impl Pool {
         } else {
             self.used.insert_mut(number);
             NumberStatus::Free
+        }
+    }
+
+    /// Allocates a number that its holder has never stopped using, even if it rests. Returns false if it is allocated.
+    pub(super) fn claim(&mut self, number: u32) -> bool {
+        self.wake_one(number);
+        self.take_this(number) == NumberStatus::Free
+    }
+
+    /// Swaps an allocated number for `wanted`, unless that is allocated.
+    pub(super) fn exchange(&mut self, own: &mut u32, wanted: u32, until_ms: u64) {
+        if self.claim(wanted) {
+            self.used.remove_mut(own);
+            self.disturb(std::mem::replace(own, wanted), until_ms);
+        }
+    }
+
+    /// Lets an unallocated number rest for `owner` to [take back](Pool::take_back).
+    pub(super) fn reserve(&mut self, number: u32, (service, slot): Owner, until_ms: u64) {
+        if !self.used.contains(&number) {
+            let rest = Quarantine {
+                until_ms,
+                after: Some((service, 0)),
+                slot,
+            };
+            self.rest(number, rest);
         }
     }
 

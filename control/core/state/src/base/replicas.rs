@@ -145,6 +145,8 @@ impl KnowledgeBase {
             failed: known.failed.clone(),
         };
         self.applications.insert(app.clone(), Arc::new(state));
+        self.adopt_orphans(&app);
+        self.revise(&app);
         self.touch_service(name, Touch::Bindings);
         if has_instance_vips {
             // Its callers get other addresses.

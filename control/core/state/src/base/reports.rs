@@ -40,6 +40,8 @@ impl KnowledgeBase {
         self.session(name, session)?;
         let is_gone = |node: &str| !report.nodes.contains_key(node);
         self.report_nodes(name, &report.nodes, is_gone);
+        let listed = BTreeSet::from_iter(report.instances.iter().map(|it| &it.id));
+        self.take_orphans(|_, it| it.cluster == *name && !listed.contains(&it.report.id));
         self.report_instances(name, &report.instances);
         for (slot, epoch) in self.unreported(name, &report.instances) {
             self.forget_instance(name, &slot, epoch);
@@ -81,7 +83,9 @@ impl KnowledgeBase {
                 .collect(),
             instances: instances.filter_map(instance).collect(),
         };
-        (cluster.reported_index > 0).then_some((cluster.reported_index, report))
+        // Orphans are not among these, so a difference would not tell which are gone.
+        let has_orphans = self.orphans().any(|(_, it)| it.cluster == *name);
+        (cluster.reported_index > 0 && !has_orphans).then_some((cluster.reported_index, report))
     }
 
     /// The instances that must be logged again even if unchanged, because their effect also depends on the desired
@@ -165,6 +169,7 @@ impl KnowledgeBase {
         self.report_instances(name, &changes.instances);
         for id in &changes.gone {
             if let Ok(slot) = Slot::of(id) {
+                self.take_orphan(name, &slot, id.epoch);
                 self.forget_instance(name, &slot, id.epoch);
             }
         }
@@ -182,11 +187,13 @@ impl KnowledgeBase {
         let Some(cluster) = self.clusters.get(name) else {
             return;
         };
-        let with4 = cluster.without_ipv4.is_none();
+        // A free block may be that of a node which has yet to report.
+        let with4 = cluster.without_ipv4.is_none() && !self.is_relearning();
         let mut nodes = cluster.nodes.clone();
         for (node, facts) in reports {
             self.report_node(&mut nodes, node, facts);
         }
+        self.keep_addresses(name, &mut nodes, reports);
         for (name, node) in &mut nodes {
             if is_gone(name) {
                 node.absent_since_ms.get_or_insert(self.log_time_ms);
@@ -232,6 +239,7 @@ impl KnowledgeBase {
     fn report_node(&mut self, nodes: &mut BTreeMap<Atom, Node>, name: &str, facts: &NodeReport) {
         let now = self.log_time_ms;
         let mut facts = facts.clone();
+        facts.addresses = None;
         if !self.supports(Feature::Paths) {
             facts.clear_paths();
         }
@@ -353,7 +361,7 @@ impl KnowledgeBase {
     }
 
     /// Gives a node its blocks: those in use, and one spare. The first one is kept for the node endpoint.
-    fn balance_blocks(&mut self, node: &mut Node) {
+    pub(super) fn balance_blocks(&mut self, node: &mut Node) {
         let Some(mesh) = self.mesh.as_ref() else {
             return;
         };
@@ -604,6 +612,9 @@ impl KnowledgeBase {
     /// assignments. It is stopped if this Knowledge Base ended its binding, and left alone if it is unknown (after a
     /// restore) and no other serves its slot.
     fn report_unbound(&mut self, cluster: &Name, slot: &Slot, report: &InstanceReport) {
+        if self.supports(Feature::Relearning) {
+            return self.report_orphan(cluster, slot, report);
+        }
         let gone = matches!(report.phase, Phase::Stopped | Phase::Refused);
         let bound_later = self
             .slots

@@ -56,6 +56,7 @@ impl KnowledgeBase {
         for slot in rolled_back {
             self.forget_migration(&slot);
         }
+        self.note_edit(&name.app());
         self.mark(ObjectKey::Application(name.app()));
         Ok(Applied::Changed)
     }

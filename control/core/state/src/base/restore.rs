@@ -1,16 +1,13 @@
-//! Restore and recovery: merges a backup with the present state into a new incarnation.
+//! Restore and recovery: a backup's state in a new incarnation.
 //!
-//! ```text
-//!  wishes  (mesh, applications, services and their numbers)    from the backup
-//!  reality (clusters, nodes, bindings, owed stops)             from the present, where there is one
-//! ```
+//! Leads that know what runs take only the backup's goals and settings. Any others take all of it, and then
+//! [learn](super::recovery) the rest from the clusters. Below [`Feature::Relearning`], goals come from the backup and clusters and
+//! bindings from the present, if it has any.
 //!
 //! A restored state knows less than the clusters do. Therefore:
 //! - its incarnation is higher, so agents and nodes treat it as newer whatever the index;
 //! - its counters skip all numbers that can have been issued since the backup;
-//! - numbers allocated since the backup are quarantined;
-//! - an unknown instance is adopted if its slot is free and otherwise left alone, never stopped for being unknown;
-//! - it counts as the current version until its agent, which compares the templates' hashes, says otherwise.
+//! - an adopted instance counts as the current version until its agent, which compares the templates' hashes, says otherwise.
 
 use std::sync::Arc;
 
@@ -22,7 +19,8 @@ use control_model::{
 };
 
 use super::{
-    Binding, Cluster, ClusterState, Downtime, KnowledgeBase, LAST, REST_MS, admission::Origin,
+    Binding, ClusterState, Downtime, KnowledgeBase, LAST, REST_MS,
+    admission::{Admission, Origin},
 };
 use crate::{
     command::{Applied, Outcome, Refusal},
@@ -42,6 +40,7 @@ impl KnowledgeBase {
     /// Continues from this state in a new incarnation, after `lead` survived the permanent loss of a majority.
     pub fn recover(&mut self, lead: &str) {
         self.reincarnate();
+        self.begin_relearning();
         self.security.note(AuditRecord {
             index: self.index,
             at_ms: self.log_time_ms,
@@ -80,6 +79,12 @@ impl KnowledgeBase {
                         .to_owned(),
             });
         }
+        let knows_clusters = !self.clusters.is_empty();
+        let is_own_past = self.recovery.origin == backup.recovery.origin && !self.is_relearning();
+        let relearns = self.supports(Feature::Relearning);
+        if relearns && knows_clusters && is_own_past {
+            return self.restore_in_place(backup);
+        }
         let mut new = backup.sketch();
         new.index = self.index;
         new.log_time_ms = self.log_time_ms.max(backup.log_time_ms.min(LAST));
@@ -105,7 +110,11 @@ impl KnowledgeBase {
         if let Some(mesh) = &mut new.mesh {
             mesh.incarnation = now.max(then);
         }
-        if self.clusters.is_empty() {
+        if relearns {
+            new.numbers.last_node = new.numbers.last_node.max(self.numbers.last_node);
+            new.recovery.restored_stamp = new.log_time_ms;
+        }
+        if relearns || !knows_clusters {
             new.believe();
         } else {
             new.face(self);
@@ -122,6 +131,28 @@ impl KnowledgeBase {
         }
         new.clear_unsupported_records();
         new.record_running_volumes();
+        new.reincarnate();
+        new.begin_relearning();
+        *self = new;
+        Ok(Applied::Changed)
+    }
+
+    /// Restores a backup of these leads' own past. They know what runs, and all of that stays.
+    fn restore_in_place(&mut self, backup: &Self) -> Outcome {
+        let mut new = self.clone();
+        new.settle();
+        new.restore_goals(backup)?;
+        new.quotas.clone_from(&backup.quotas);
+        new.publishers.clone_from(&backup.publishers);
+        new.privileged.clone_from(&backup.privileged);
+        new.restricted.clone_from(&backup.restricted);
+        new.stated.clone_from(&backup.stated);
+        for (namespace, images) in backup.pushed.clone() {
+            new.pushed.entry(namespace).or_default().extend(images);
+        }
+        new.security = std::mem::take(&mut new.security).after(&backup.security, self.level);
+        new.keep_statements(self);
+        new.keep_restrictions(self);
         new.reincarnate();
         *self = new;
         Ok(Applied::Changed)
@@ -320,19 +351,7 @@ impl KnowledgeBase {
         if serves || !wanted || !runs || self.migrating(slot).is_some() {
             return false;
         }
-        let Some(Cluster { session, .. }) = self.clusters.get(cluster) else {
-            return false;
-        };
-        let (session, now) = (*session, self.log_time_ms);
-        let generation = self
-            .applications
-            .get(&slot.service.app())
-            .map_or(0, |app| app.generation);
-        let Some(template) = self
-            .services
-            .get(&slot.service)
-            .map(|it| it.template.clone())
-        else {
+        let Some(binding) = self.running_binding(cluster, slot, report) else {
             return false;
         };
         let Ok(admission) = self.admit(slot, cluster, Origin::Running(&report.node)) else {
@@ -341,30 +360,50 @@ impl KnowledgeBase {
         if let Some((epoch, _)) = self.live(slot) {
             self.stop_binding(slot, epoch);
         }
-        let binding = Binding {
+        self.put_running_binding(admission, slot, binding, report);
+        true
+    }
+
+    /// A binding of the current version for an instance that already runs.
+    pub(super) fn running_binding(
+        &self,
+        cluster: &Name,
+        slot: &Slot,
+        report: &InstanceReport,
+    ) -> Option<Binding> {
+        Some(Binding {
             is_withheld: false,
             checks: None,
             failures: None,
             cluster: cluster.clone(),
-            session,
-            generation,
-            template,
+            session: self.clusters.get(cluster)?.session,
+            generation: self.applications.get(&slot.service.app())?.generation,
+            template: self.services.get(&slot.service)?.template.clone(),
             state: BindingState::Active,
-            since_ms: now,
+            since_ms: self.log_time_ms,
             phase: report.phase,
-            phase_since_ms: now,
+            phase_since_ms: self.log_time_ms,
             reason: (&*report.reason).into(),
             node: (&*report.node).into(),
             endpoint: report.endpoint.clone(),
             digest: Atom::default(),
             pull: None,
             terminating: Vec::new(),
-        };
+        })
+    }
+
+    pub(super) fn put_running_binding(
+        &mut self,
+        admission: Admission,
+        slot: &Slot,
+        binding: Binding,
+        report: &InstanceReport,
+    ) {
+        let cluster = binding.cluster.clone();
         self.put_binding(admission, report.id.epoch, binding);
         self.report_image(slot, report);
-        self.check_digest(cluster, slot, report);
+        self.check_digest(&cluster, slot, report);
         self.locate_volumes(slot, report.id.epoch);
         self.touch_service(&slot.service, Touch::Bindings);
-        true
     }
 }

@@ -54,7 +54,7 @@ pub(crate) use log_times;
 
 log_times! {
     KnowledgeBase: log_time_ms, clusters, applications, services, slots, migrations, moves, numbers, adopt_until_ms,
-        incarnation_backoffs, security, secrets, pushed, transfers, history;
+        incarnation_backoffs, recovery, security, secrets, pushed, transfers, history;
     super::Cluster: state, reported_ms, drained_since_ms, leaving_since_ms, drained_nodes, downtime, replaced, nodes,
         fact_change;
     super::FactChange: at_ms;

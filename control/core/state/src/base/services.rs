@@ -150,6 +150,8 @@ impl KnowledgeBase {
             }
         }
         self.scale_down(spec);
+        self.adopt_orphans(&spec.name);
+        self.revise(&spec.name);
         self.touch_application(&spec.name);
         self.mark(ObjectKey::Application(spec.name.clone()));
         Ok(Applied::Generation(generation))

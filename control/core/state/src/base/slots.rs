@@ -298,6 +298,7 @@ impl KnowledgeBase {
         };
         if migration.reason == Reason::User {
             service.by_hand.insert(slot.instance);
+            self.revise(&slot.service.app());
         } else if migration.from != migration.to {
             service.by_hand.remove(&slot.instance);
         }
@@ -528,8 +529,13 @@ impl KnowledgeBase {
             })
             // Their nodes are no longer known.
             .map(|(cluster, _)| until(cluster, "", None));
+        let forgotten = (self.services.get(&slot.service))
+            .filter(|_| wanted && self.recovery.leased_until_ms > 0)
+            .map(|it| self.fence_margin_ms(it.template.runtime.fence_grace_ms()))
+            .map(|margin_ms| self.recovery.leased_until_ms + margin_ms);
         bound
             .chain(owed)
+            .chain(forgotten)
             .max()
             .map_or(0, |until| until.saturating_sub(now_ms))
     }

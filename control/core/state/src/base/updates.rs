@@ -258,6 +258,7 @@ impl KnowledgeBase {
             Some(failure) => self.undo_update(name, failure),
             None => {
                 self.updates.remove(name);
+                self.revise(&name.app());
                 if self.goal(name).is_some_and(|goal| goal.replicas > 0) {
                     self.note_working(name);
                 }

@@ -413,6 +413,7 @@ impl KnowledgeBase {
         if !records.is_empty() {
             self.volumes.insert(slot.clone(), records);
         }
+        self.revise_if_moved(slot, &before);
         self.prune_claims(&slot.service.app());
         self.lookup.touch_facts(self.index);
         self.mark(ObjectKey::Application(slot.service.app()));

@@ -18,6 +18,7 @@ impl Command {
             Self::Apply(application) => format!("apply {}", application.name),
             Self::Delete { application } => format!("delete {application}"),
             Self::StartMigration(start) => format!("move {} to {}", start.slot, start.to),
+            Self::Learn(record) => format!("hand back the lost changes of {}", record.name),
             Self::Restore(_) | Self::RestoreText(_) => "restore a backup".to_owned(),
             Self::CreateToken { name, access, .. } => format!("create token {name} ({access})"),
             Self::RevokeToken { name } => format!("revoke token {name}"),

@@ -226,6 +226,12 @@ impl Index {
 }
 
 impl KnowledgeBase {
+    /// Whether the records that `cluster` keeps may have changed after entry `seen`.
+    #[must_use]
+    pub fn records_changed(&self, cluster: &Name, seen: u64) -> bool {
+        self.lookup.records > seen || self.orders_changed(cluster, seen)
+    }
+
     /// Whether the assignments of `cluster` may have changed after entry `seen`.
     #[must_use]
     pub fn orders_changed(&self, cluster: &Name, seen: u64) -> bool {

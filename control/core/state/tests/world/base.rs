@@ -23,6 +23,7 @@ mod histories;
 mod idempotency;
 mod moves;
 mod preemption;
+mod recovery;
 mod reports;
 mod restarts;
 mod restore;

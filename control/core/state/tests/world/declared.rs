@@ -202,11 +202,14 @@ fn a_restore_brings_back_an_exports_addresses_and_none_of_its_old_pods() {
     export(&mut world, "cloud", 80).unwrap();
     let backup = world.kb.sketch();
     declare(&mut world, "cloud", Declaration::Export(service(WEB), None)).unwrap();
+    world.now_ms += control_state::base::REST_MS;
+    world.run(2);
     world
         .one(Command::Restore(Box::new(backup.clone())))
         .unwrap();
-    assert_eq!(world.kb.vips(&service(WEB)), backup.vips(&service(WEB)));
     assert_eq!(states(&world), []);
+    export(&mut world, "cloud", 80).unwrap();
+    assert_eq!(world.kb.vips(&service(WEB)), backup.vips(&service(WEB)));
 }
 
 fn edit(world: &mut World, cluster: &str, change: impl FnOnce(&mut Export)) {

@@ -108,6 +108,16 @@ pub(super) fn check(mesh: &Inventory<'_>, found: &mut Findings) {
             );
             found.about(ObjectKind::Volume, slot);
         }
+        for application in &cluster.orphans {
+            found.warning(
+                format!(
+                    "cluster {} runs instances of {application} that no goal asks for, and that get no new calls",
+                    cluster.name
+                ),
+                &format!("apply its goal file to adopt them; or weft delete {application} stops the whole application"),
+            );
+            found.about(ObjectKind::Cluster, &cluster.name);
+        }
         for notice in &cluster.notices {
             let message = format!("cluster {}: {}", cluster.name, notice.message);
             match notice.severity {

@@ -154,6 +154,15 @@ pub(super) async fn keep(
                 addresses
             });
             let states = parsed.compare(&mut round, observed.evidence(None), now_ms);
+            // The leads may have yet to learn the addresses that the cluster has published.
+            let is_unreported = base
+                .clusters
+                .get(cluster)
+                .is_none_or(|it| it.first_epoch == 0);
+            if base.is_relearning() || is_unreported && base.supports(Feature::Relearning) {
+                round.due.retain(|_| !is_unreported);
+                return ([None, None, None, None], round.due);
+            }
             (
                 [
                     addresses.map(ToAgent::Addresses),

@@ -72,6 +72,12 @@ impl Witness {
             return Ok(());
         };
         let seen = printable(&evidence.seen).into_owned();
+        if lead.replica.read(|base| base.level == 0) {
+            // They would give its nodes other numbers.
+            return Err(Status::unavailable(
+                "the leads are new, and wait until all of them have started",
+            ));
+        }
         if let Some(reason) = obstacle(lead, cluster, evidence) {
             if is_new {
                 tracing::warn!(%cluster, seen, reason, "a cluster has seen more than the leads have, but they begin no new incarnation yet");

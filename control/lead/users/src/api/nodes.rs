@@ -11,7 +11,7 @@ use control_api::{
 use control_model::{feature::Feature, host::NodePath, name::Slot, table::BindingState};
 use control_planner::plan::drain_obstacle;
 use control_state::{
-    base::{Binding, KnowledgeBase},
+    base::{Binding, KnowledgeBase, Orphan},
     command::{self, Command, NodeData},
     eligibility::View,
     update::Pace,
@@ -107,10 +107,10 @@ fn node_drain(
     let is_drained = base.node_drain(&path.cluster, &path.node).is_some();
     let mut tied = BTreeMap::new();
     for (slot, record) in base.volumes_on(path) {
-        let is_wanted = base
-            .goal(&slot.service)
-            .is_some_and(|it| slot.instance < it.replicas);
-        if is_wanted && record.state == VolumeState::Current && base.is_tied(slot, &path.cluster) {
+        if base.is_wanted(slot)
+            && record.state == VolumeState::Current
+            && base.is_tied(slot, &path.cluster)
+        {
             tied.insert(slot, &record.name);
         }
     }
@@ -118,7 +118,10 @@ fn node_drain(
     others.retain(|(slot, _, it)| !it.has_ended() && !tied.contains_key(slot));
     let mut unreported = base.unreported_at_drain(path, now_ms);
     unreported.retain(|slot| !tied.contains_key(slot) && others.iter().all(|it| it.0 != slot));
-    let remaining = u32::try_from(others.len() + tied.len() + unreported.len()).unwrap_or(u32::MAX);
+    let is_here = |it: &Orphan| it.cluster == path.cluster && it.report.node == *path.node;
+    let orphans = Vec::from_iter(base.orphans().filter(|it| is_here(it.1)).map(|it| it.0));
+    let remaining = others.len() + tied.len() + unreported.len() + orphans.len();
+    let remaining = u32::try_from(remaining).unwrap_or(u32::MAX);
     // Those that are under way come first and need no placement, which bounds the work while a drain goes on.
     others.sort_by_key(|(slot, _, it)| {
         it.state == BindingState::Active && base.migrating(slot).is_none()
@@ -147,7 +150,15 @@ fn node_drain(
         .iter()
         .take(NAMED)
         .map(|slot| instance(slot, "its node is not known yet".to_owned()));
-    let mut instances: Vec<_> = others.chain(unreported).chain(tied).collect();
+    let orphans = orphans.iter().take(NAMED).map(|slot| RemainingInstance {
+        is_stuck: !base.is_wanted(slot),
+        ..instance(slot, "it is an orphan: see weft diagnose".to_owned())
+    });
+    let mut instances: Vec<_> = others
+        .chain(unreported)
+        .chain(tied)
+        .chain(orphans)
+        .collect();
     instances.sort_by_key(|it| it.is_stuck);
     instances.truncate(NAMED);
     Ok(NodeDrain {

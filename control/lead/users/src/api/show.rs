@@ -1,6 +1,9 @@
 //! Converts the Knowledge Base to the control API's types.
 
-use std::{collections::BTreeSet, fmt::Display};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt::Display,
+};
 
 use control_api::{
     http::{
@@ -303,7 +306,32 @@ pub(super) fn bindings(base: &KnowledgeBase) -> Vec<Binding> {
         .iter()
         .flat_map(|(slot, lives)| lives.iter().map(move |(epoch, life)| (slot, epoch, life)))
         .map(|(slot, epoch, life)| binding(base, slot, *epoch, life))
+        .chain(base.orphans().map(|(slot, it)| orphan(base, slot, it)))
         .collect()
+}
+
+fn orphan(base: &KnowledgeBase, slot: &Slot, orphan: &base::Orphan) -> Binding {
+    let (report, endpoint) = (&orphan.report, orphan.report.endpoint.as_ref());
+    Binding {
+        slot: slot.to_string(),
+        epoch: report.id.epoch,
+        cluster: orphan.cluster.to_string(),
+        node: report.node.clone(),
+        state: "orphan".to_owned(),
+        phase: match base.is_lost(&orphan.cluster) {
+            true => "unknown".to_owned(),
+            false => word(report.phase),
+        },
+        reason: report.reason.clone(),
+        exit_code: report.exit_code,
+        generation: 0,
+        addr6: endpoint.map(|it| it.addr6),
+        addr4: endpoint.and_then(|it| it.addr4),
+        since_ms: orphan.since_ms,
+        image: None,
+        digest: None,
+        is_pulling: false,
+    }
 }
 
 /// All bindings of a service's slots, of every epoch.
@@ -362,8 +390,17 @@ pub(super) fn binding(
 /// The clusters, with the fields that time alone changes. A watch would not learn of such a change.
 pub(super) fn clusters(base: &KnowledgeBase, now_ms: u64) -> Vec<Cluster> {
     let secret_users = base.secret_users();
+    let mut orphans = BTreeMap::<_, Vec<_>>::new();
+    for (slot, it) in base.orphans() {
+        orphans.entry(&it.cluster).or_default().push(slot);
+    }
     let at_now = |(name, it): (&Name, &base::Cluster)| {
         let mut shown = cluster(base, name, it);
+        for slot in orphans.get(name).into_iter().flatten() {
+            shown.bindings += 1;
+            (shown.orphans).extend((!base.is_wanted(slot)).then(|| slot.service.app().to_string()));
+        }
+        shown.orphans.dedup();
         shown.reported_ms = base.heard_ms(it, now_ms);
         shown.unguarded = unguarded(&it.facts, base.unguarded_secrets(name, &secret_users));
         for (slot, status) in base.overdue_backups(name, now_ms) {
@@ -465,6 +502,7 @@ fn cluster(base: &KnowledgeBase, name: &Name, cluster: &base::Cluster) -> Cluste
                 longitude_udeg: it.longitude_udeg,
             }),
         downtime_ppm: None,
+        orphans: Vec::new(),
         overdue_backups: Default::default(),
         stated: base.stated.get(name).cloned().map(Into::into),
         unguarded: None,

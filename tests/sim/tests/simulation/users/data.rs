@@ -35,8 +35,6 @@ pub(super) struct DataOracle {
     pub(super) abandoned: BTreeSet<HostId>,
     /// The volumes' writers at each host's snapshot.
     snapshots: BTreeMap<HostId, BTreeSet<InstanceId>>,
-    /// True from a restore of the leads until the mesh has settled.
-    pub(super) leads_went_back: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -75,7 +73,7 @@ impl DataOracle {
     pub(super) fn withdraw_pardons(&mut self, earlier: &Self) {
         self.abandoned.clone_from(&earlier.abandoned);
         self.pardoned.clone_from(&earlier.pardoned);
-        for (id, volume) in self.volumes.iter_mut().filter(|_| !self.leads_went_back) {
+        for (id, volume) in &mut self.volumes {
             if let Some(earlier) = earlier.volumes.get(id) {
                 volume.pardons.clone_from(&earlier.pardons);
             }
@@ -143,7 +141,6 @@ impl DataOracle {
 
     /// Withdraws the pardons of the volumes that are served.
     pub(super) fn settle(&mut self, processes: &[ProcessView]) {
-        self.leads_went_back = false;
         self.stale.clear();
         self.pardoned.clear();
         for process in processes

@@ -3,6 +3,7 @@
 //! ```text
 //!  [at STAGE] power-off|kill|cut HOST SECONDS|for-good    kill ends the agent or worker; cut isolates the host
 //!  snapshot HOST|leads, revert HOST|leads                 the disk goes back, over a reboot
+//!  wipe leads                                             they start with empty disks
 //!  reconfigure CLUSTER [OPTIONS]                          its first agent restarts, and claims these facts of `weft cluster set`
 //! ```
 //!
@@ -51,8 +52,6 @@ pub(super) struct Faults {
     is_new: bool,
     hosts: BTreeMap<HostId, (StateImage, Tree)>,
     leads: Vec<Vec<u8>>,
-    /// True once the leads have gone back to an earlier state.
-    pub(super) has_lost_goals: bool,
     pub(super) terms: BTreeSet<u64>,
 }
 
@@ -137,16 +136,9 @@ impl Mesh {
             }
             ["revert", "leads"] if self.faults.leads.is_empty() => {}
             ["revert", "leads"] => {
-                for (lead, image) in self.leads.iter_mut().zip(&self.faults.leads) {
-                    lead.revert(image.clone());
-                }
-                for lead in 0..self.leads.len() {
-                    self.faults.struck.insert(lead, Some(self.now + 2_000));
-                }
-                self.forget_goals();
-                self.secrets.forget();
-                self.starts.leads_went_back = true;
+                self.reboot_leads(&self.faults.leads.clone());
             }
+            ["wipe", "leads"] => self.reboot_leads(&vec![Vec::new(); self.leads.len()]),
             ["reconfigure", cluster, ref options @ ..] => self.reconfigure(cluster, options),
             ["snapshot", host] => self.snapshot(host_by_name(host)),
             ["revert", host] => self.revert(host_by_name(host)),
@@ -155,16 +147,14 @@ impl Mesh {
         true
     }
 
-    /// Tells the oracles that the leads have an earlier state.
-    pub(super) fn forget_goals(&mut self) {
-        if !self.faults.is_calm(self.now) || self.faults.has_dead() {
-            self.data.pardon("");
+    /// Starts the leads from other disks. That excuses no failed call and no restart.
+    fn reboot_leads(&mut self, images: &[Vec<u8>]) {
+        for (at, (lead, image)) in self.leads.iter_mut().zip(images).enumerate() {
+            lead.revert(image.clone());
+            self.faults.struck.insert(at, Some(self.now + 2_000));
         }
-        (self.data.leads_went_back, self.faults.has_lost_goals) = (true, true);
         self.data.note_fault();
-        self.faults.disturb(self.now);
-        self.traffic.exempt("");
-        self.starts.expect("");
+        self.secrets.forget();
     }
 
     fn reconfigure(&mut self, cluster: &str, options: &[&str]) {
@@ -226,9 +216,6 @@ impl Mesh {
             .or((!may_die).then_some(20))
             .map(|it: u64| self.now + it * 1_000);
         self.note(format_args!("  {kind} {host} until {end:?}"));
-        if self.data.leads_went_back && !self.faults.is_calm(self.now) {
-            self.data.pardon("");
-        }
         self.data.note_fault();
         self.faults.disturb(end.unwrap_or(self.now));
         let agent = self

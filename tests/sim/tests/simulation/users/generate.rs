@@ -460,6 +460,10 @@ impl Generator {
                     json!({ "metadata": { "name": "other", "namespace": "team" }, "spec": { "services": [service], "grants": grants } })
                 )
             }
+            Kind::RestoreLeads if heads && self.version.is_multiple_of(2) => {
+                self.due.push("replace leads".to_owned());
+                "weft backup --out mesh.backup".to_owned()
+            }
             Kind::RestoreLeads => {
                 self.due.push(
                     (if heads {

@@ -50,15 +50,7 @@ impl Session {
             self.mesh.sleep(PROPAGATION)?;
             return self.check_rollout(command, was_settled);
         }
-        // Restored leads leave the instances of slots that they do not know alone.
-        let is_known = |it: &&ProcessView| {
-            let replicas = || {
-                self.mesh
-                    .read(|base| Some(base.goal(&it.id.service.parse().ok()?)?.replicas))
-            };
-            !self.mesh.faults.has_lost_goals || Some(it.id.instance) < replicas().flatten()
-        };
-        let mut processes = self.mesh.view.processes.iter().filter(is_known);
+        let mut processes = self.mesh.view.processes.iter();
         let fail = |what: String| {
             Err(format!(
                 "exit: {} has exited with 0, but {what}",

@@ -1,6 +1,6 @@
 //! A user who goes through a story, and tells the oracles what each command allows.
 //!
-//! Beside commands and [faults](super::faults), the steps are `sleep SECONDS`, `docker push app:latest`,
+//! Beside commands and [faults](super::faults), the steps are `sleep SECONDS`, `docker push app:latest`, `replace leads`,
 //! `expect SERVICE 1 2`, [`settle`](super::settle), [`follow N`](super::advice) and [`read NAMESPACE`](super::reads).
 //! `COPY-N` stands for a copy that `weft get volumes` lists.
 
@@ -33,6 +33,8 @@ pub(super) struct Session {
     /// The `spec` that each application was last given.
     pub(super) goals: BTreeMap<String, Value>,
     backup: Option<String>,
+    /// The goals in it, unless the leads are new and so keep the clusters' later ones.
+    backup_goals: BTreeMap<String, Value>,
 }
 
 /// The outcome of a command.
@@ -61,6 +63,7 @@ impl Session {
             reverted: BTreeSet::new(),
             goals: BTreeMap::new(),
             backup: None,
+            backup_goals: BTreeMap::new(),
         }
     }
 
@@ -95,11 +98,19 @@ impl Session {
                     .fetch_add(1, std::sync::atomic::Ordering::Relaxed);
                 Ok(())
             }
+            ["replace", "leads"] if self.backup.is_none() => Ok(()),
+            ["replace", "leads"] => {
+                self.step("wipe leads")?;
+                // Agents reach the empty leads first, or not.
+                self.mesh.sleep(self.answered % 3 * 4_000)?;
+                self.step("weft restore mesh.backup")
+            }
             ["weft", "backup", ..] => {
                 let file = self.mesh.ask(&Method::GET, "/v1/backup", "")?;
                 self.backup = file
                     .ok()
                     .map(|it| String::from_utf8_lossy(&it).into_owned());
+                self.backup_goals = self.goals.clone();
                 Ok(())
             }
             ["weft", ..] => {
@@ -112,10 +123,13 @@ impl Session {
             }
             _ => {
                 assert!(self.mesh.inject(&words), "{line:?} is no step");
-                if let ["revert", host] = words[..] {
-                    self.reverted
-                        .extend((host != "leads").then(|| host_of(host)));
-                    self.goals.clear();
+                match words[..] {
+                    ["wipe", "leads"] => self.backup_goals.clear(),
+                    ["revert", host] if host != "leads" => {
+                        self.reverted.insert(host_of(host));
+                        self.goals.clear();
+                    }
+                    _ => {}
                 }
                 (self.is_settled, self.versions) = Default::default();
                 Ok(())
@@ -208,7 +222,10 @@ impl Session {
                     .insert(command.object.clone(), command.goal["spec"].clone())
             }
             "scale" => self.note_scaling(command),
-            "restore" => self.goals.clear(),
+            "restore" => {
+                let restored = self.restored_goals();
+                self.goals.extend(restored);
+            }
             _ => {}
         }
         let verdict = self.mesh.wait(command)?;
@@ -282,7 +299,6 @@ impl Session {
                     .abandoned
                     .extend(agents.flat_map(|it| it.machines()).map(|it| it.id));
             }
-            "restore" => mesh.forget_goals(),
             _ => {}
         }
     }
@@ -290,7 +306,12 @@ impl Session {
     fn allow_restarts(&mut self, command: &Command) {
         let (mesh, application, object) = (&mut self.mesh, command.application(), &command.object);
         match command.verb.as_str() {
-            "apply" => self.allow_update(command),
+            "apply" => self.allow_update(object, &command.goal["spec"]),
+            "restore" => {
+                for (application, spec) in self.restored_goals() {
+                    self.allow_update(&application, &spec);
+                }
+            }
             "delete" => {
                 mesh.traffic.exempt(object);
                 mesh.starts.expect(object);
@@ -323,8 +344,25 @@ impl Session {
         }
     }
 
-    fn allow_update(&mut self, command: &Command) {
-        let (mesh, application, new) = (&mut self.mesh, &command.object, &command.goal["spec"]);
+    /// The goals of the backup, with the services and replicas that were added since.
+    fn restored_goals(&self) -> BTreeMap<String, Value> {
+        let mut goals = self.backup_goals.clone();
+        for (application, spec) in &mut goals {
+            let all = spec["services"].as_array_mut().expect("a goal has them");
+            let replicas = |it: &Value| it["replicas"].as_u64().unwrap_or(1);
+            for (name, present) in self.goals.get(application).into_iter().flat_map(services) {
+                match all.iter_mut().find(|it| it["name"] == name) {
+                    Some(own) if replicas(own) >= replicas(present) => {}
+                    Some(own) => own["replicas"] = present["replicas"].clone(),
+                    None => all.push(present.clone()),
+                }
+            }
+        }
+        goals
+    }
+
+    fn allow_update(&mut self, application: &str, new: &Value) {
+        let mesh = &mut self.mesh;
         let Some(old) = self.goals.get(application) else {
             mesh.traffic.exempt(application);
             return mesh.starts.expect(application);

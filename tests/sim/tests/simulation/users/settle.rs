@@ -5,10 +5,12 @@ use std::collections::BTreeSet;
 
 use control_api::{
     http::{
-        Application, Binding, InstanceAction, Migration, Plan, Service, ServiceCondition, Severity,
+        Application, Binding, Cluster, InstanceAction, Migration, Plan, Service, ServiceCondition,
+        Severity,
     },
     volume::Volume,
 };
+use control_state::base::KnowledgeBase;
 use http::Method;
 
 use super::{Checked, command::Command, mesh::name, session::Session, traffic::Call};
@@ -70,9 +72,7 @@ impl Session {
             }
         }
         let mesh = &mut self.mesh;
-        // Until empty leads get an application, the nodes keep tables with the services that those have forgotten.
-        let awaits_restore = last.is_empty() && mesh.faults.has_lost_goals;
-        let is_sound = !awaits_restore && last.iter().all(|it| it.ends_with("Ok"));
+        let is_sound = last.iter().all(|it| it.ends_with("Ok"));
         if is_sound {
             mesh.data.settle(&mesh.view.processes);
             mesh.starts.settle(&mesh.view.processes);
@@ -84,6 +84,9 @@ impl Session {
     }
 
     fn under_way(&mut self, conditions: &[ServiceCondition]) -> Checked<Option<String>> {
+        if self.mesh.read(KnowledgeBase::is_relearning) == Some(true) {
+            return Ok(Some("the leads learn from the clusters".to_owned()));
+        }
         // A dependant waits for as long as its dependency fails, and only that is listed as the fault.
         let has_failure = conditions
             .iter()
@@ -109,9 +112,8 @@ impl Session {
                 .iter()
                 .any(|own| own.id.epoch == it.epoch)
         };
-        if let Some(it) =
-            bindings.find(|it| it.state != "active" && runs(it) && !is_failing(&it.slot))
-        {
+        let is_at_rest = |it: &Binding| it.state == "active" || it.state == "orphan";
+        if let Some(it) = bindings.find(|it| !is_at_rest(it) && runs(it) && !is_failing(&it.slot)) {
             return Ok(Some(format!("{} is {}", it.slot, it.state)));
         }
         let mut migrations = self.mesh.list::<Migration>("migrations")?.into_iter();
@@ -145,6 +147,12 @@ impl Session {
     }
 
     fn disagreement(&mut self, conditions: &[ServiceCondition]) -> Checked<Option<String>> {
+        let bindings = self.mesh.list::<Binding>("bindings")?;
+        let mut processes = self.mesh.view.processes.iter();
+        let is_listed = |epoch| bindings.iter().any(|it| it.epoch == epoch);
+        if let Some(it) = processes.find(|it| !is_listed(it.id.epoch) && !it.is_ending) {
+            return Ok(Some(format!("{} runs, and is not listed", name(it))));
+        }
         let services = self.mesh.list::<Service>("services")?;
         let mut servers = services.iter().filter(|it| {
             !it.ports.is_empty()
@@ -192,25 +200,14 @@ impl Session {
     }
 
     pub(super) fn delete_everything(&mut self) -> Checked {
-        let ready = self
-            .mesh
-            .list::<Binding>("bindings")?
-            .into_iter()
-            .filter(|it| it.phase == "ready");
-        let known = Vec::from_iter(ready.map(|it| it.slot));
-        for application in self
-            .mesh
-            .list::<Application>("applications")?
-            .iter()
-            .filter(|it| !it.name.contains("/weft-move-"))
-        {
-            self.run(
-                &Command::parse(&format!("weft delete {}", application.name))
-                    .expect("it is a command"),
-            )?;
+        let applications = self.mesh.list::<Application>("applications")?.into_iter();
+        let clusters = self.mesh.list::<Cluster>("clusters")?.into_iter();
+        let names = (applications.map(|it| it.name)).chain(clusters.flat_map(|it| it.orphans));
+        for name in BTreeSet::from_iter(names.filter(|it| !it.contains("/weft-move-"))) {
+            self.run(&Command::parse(&format!("weft delete {name}")).expect("it is a command"))?;
         }
         let end = self.mesh.now + 60_000;
-        while let Some(what) = self.remains(&known)? {
+        while let Some(what) = self.remains()? {
             if self.mesh.now > end {
                 return Err(format!("remains: {what}"));
             }
@@ -219,7 +216,7 @@ impl Session {
         self.mesh.data.check_kept(&self.reverted)
     }
 
-    fn remains(&mut self, known: &[String]) -> Checked<Option<String>> {
+    fn remains(&mut self) -> Checked<Option<String>> {
         let mesh = &mut self.mesh;
         let application = mesh
             .list::<Application>("applications")?
@@ -246,22 +243,10 @@ impl Session {
                 && !mesh.faults.has_dead()
         };
         let volume = volumes.iter().find(is_left).map(|it| format!("{it:?}"));
-        // Leads that have gone back leave the instances of slots that they do not know alone.
-        let mut processes = mesh.view.processes.iter().filter(|it| {
-            !mesh.faults.has_lost_goals
-                || known.contains(&format!("{}#{}", it.id.service, it.id.instance))
-        });
-        let process = processes
-            .next()
-            .map(|it| format!("{} runs on {}", name(it), it.host));
-        let port = mesh
-            .view
-            .published
-            .iter()
-            .find(|it| {
-                !mesh.faults.has_lost_goals || known.iter().any(|slot| slot.starts_with(*it))
-            })
-            .map(|it| format!("a port of {it} is open"));
+        let process = mesh.view.processes.first();
+        let process = process.map(|it| format!("{} runs on {}", name(it), it.host));
+        let port = mesh.view.published.first();
+        let port = port.map(|it| format!("a port of {it} is open"));
         Ok(application
             .or(migration)
             .or(binding)

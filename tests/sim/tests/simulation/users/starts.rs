@@ -9,7 +9,7 @@ use control_model::{
 };
 
 use super::{Checked, mesh::name};
-use crate::{plant::ProcessView, worker::first_host};
+use crate::plant::ProcessView;
 
 #[derive(Debug, Default)]
 pub(super) struct StartOracle {
@@ -19,8 +19,6 @@ pub(super) struct StartOracle {
     expected: BTreeSet<String>,
     /// The service and the version of each start.
     versions: Vec<(String, String)>,
-    /// True from the time that the leads go back until the mesh has settled. Only each agent keeps writers apart then.
-    pub(super) leads_went_back: bool,
 }
 
 /// The part of an order that a goal file decides.
@@ -58,7 +56,6 @@ impl StartOracle {
 
     pub(super) fn settle(&mut self, processes: &[ProcessView]) {
         self.expected.clear();
-        self.leads_went_back = false;
         for it in processes {
             self.last
                 .entry((it.id.service.clone(), it.id.instance))
@@ -79,7 +76,6 @@ impl StartOracle {
             (&it.id.service, it.id.instance) == (&slot.0, slot.1)
                 && (it.id.epoch, it.host) != (new.id.epoch, new.host)
                 && it.run.writers == Writers::One
-                && (!self.leads_went_back || first_host(it.host) == first_host(new.host))
         };
         if let Some(other) = all
             .iter()

@@ -38,6 +38,7 @@ pub(super) const OF_USERS: &[Bug] = &[
     ("old-copy", &[("control/core/state/src/base.rs", "self.level >= feature.level()", "$0 && !(matches!(feature, Feature::Generations) && $on)")]),
     ("lost-history", &[
         ("control/core/state/src/base/lost_history.rs", "(revision > (self.revision().incarnation, self.index))", "(!$on && $0)"),
+        ("control/core/state/src/base/lost_history.rs", "(incarnation == self.revision().incarnation)", "(!$on && $0)"),
         ("control/core/state/src/base/lost_history.rs", "let nodes = report.nodes.iter()", "if $on { return None; } $0"),
     ]),
     ("late-pull", &[("control/core/state/src/base/checks.rs", "self.supports(Feature::Checks)", "!$on && $0")]),
@@ -45,7 +46,7 @@ pub(super) const OF_USERS: &[Bug] = &[
     ("closed-port", &[("control/core/state/src/base/gaps.rs", "self.supports(Feature::Checks)", "!$on && $0")]),
     ("deaf-update", &[("control/core/state/src/base/updates.rs", "self.supports(Feature::Listeners)", "!$on && $0")]),
     ("no-hold", &[("control/core/state/src/base/gaps.rs", "self.supports(Feature::Holds)", "!$on && $0")]),
-    ("duplicate", &[("control/core/state/src/base/reports.rs", "let is_duplicate =", "$0 !$on &&")]),
+    ("duplicate", &[("control/core/state/src/base/recovery/orphans.rs", "let is_replaced =", "$0 !$on &&")]),
     ("old-orders", &[("control/agent/src/cluster.rs", "self.restore_at = Some(self.started + RESTORE_DELAY);", "if !$on { $0 }")]),
     ("placeholder", &[("control/agent/src/reconcile/eligibility.rs", "run.env.get(\"WEFT_CLUSTER\")", "$0.filter(|_| !$on)")]),
     ("blamed-update", &[("control/core/planner/src/plan/updates.rs", "binding.node.is_empty() && kb.node_data_wait(&slot).is_some()", "!$on && $0")]),

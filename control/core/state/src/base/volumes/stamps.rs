@@ -50,17 +50,13 @@ impl KnowledgeBase {
 
     /// Prepares the records of a new incarnation, which may be older than the disks.
     pub(in crate::base) fn doubt_copies(&mut self) {
-        self.elect_all(|record| {
-            // Another copy may have taken its place since, under the same name.
-            if record.state == VolumeState::Deleting {
-                record.state = VolumeState::Abandoned;
-            }
-            // A start under these leads must show on the disk.
-            let is_home = record.is_home();
-            if let Some(stamp) = record.stamp.as_mut().filter(|_| is_home) {
-                stamp.generation = stamp.generation.saturating_add(GENERATIONS);
-            }
-        });
+        self.elect_all(doubt);
+    }
+
+    /// Takes a slot's records from a history that the leads have lost.
+    pub(in crate::base) fn doubt_records(&mut self, slot: &Slot, mut records: Vec<VolumeRecord>) {
+        records.iter_mut().for_each(doubt);
+        self.follow_copies(slot, records);
     }
 
     fn elect_all(&mut self, prepare: impl Fn(&mut VolumeRecord)) {
@@ -84,6 +80,18 @@ impl KnowledgeBase {
             }
         }
         self.volumes.retain(|_, it| !it.is_empty());
+    }
+}
+
+fn doubt(record: &mut VolumeRecord) {
+    // Another copy may have taken its place since, under the same name.
+    if record.state == VolumeState::Deleting {
+        record.state = VolumeState::Abandoned;
+    }
+    // A start under these leads must show on the disk.
+    let is_home = record.is_home();
+    if let Some(stamp) = record.stamp.as_mut().filter(|_| is_home) {
+        stamp.generation = stamp.generation.saturating_add(GENERATIONS);
     }
 }
 

@@ -270,6 +270,8 @@ proptest! {
         find_numbers("", &serde_json::to_value(&kb).unwrap(), &(59 * YEAR_MS..61 * YEAR_MS), &mut ahead);
         // A revocation goes by the times in certificates, which stay as they were issued.
         ahead.retain(|it| !it.starts_with(".security.holders"));
+        // Clusters and backups hold copies of these, which must stay comparable.
+        ahead.retain(|it| !it.starts_with(".recovery.") || it.contains("_ms"));
         prop_assert!(ahead.is_empty(), "LogTimes overlooks {ahead:?}");
     }
 }

@@ -105,7 +105,8 @@ struct RestoredMesh {
 impl RestoredMesh {
     fn new() -> Self {
         let mut world = World::new();
-        let level = LEVEL;
+        // Logs of this level replay by the rules from before the relearning.
+        let level = Feature::Duplicates.level();
         world.one(Command::RaiseLevel { level }).unwrap();
         world.apply(SHOP).unwrap();
         world.settle();

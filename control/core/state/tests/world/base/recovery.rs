@@ -1,0 +1,322 @@
+//! Leads that know less than the clusters.
+
+use control_model::{
+    assignment::Want,
+    feature::LEVEL,
+    name::{AppName, Name},
+    report::NodeAddresses,
+};
+use control_planner::plan::{Inputs, plan, request_move};
+use control_state::{assignment, base::AppRecord, command::Outcome, table};
+
+use super::*;
+
+const STORE: &str = "default/shop/store#0";
+
+fn shop() -> World {
+    let mut world = World::new();
+    world.one(Command::RaiseLevel { level: LEVEL }).unwrap();
+    settled(world, SHOP)
+}
+
+fn later() -> String {
+    SHOP.replace("name: shop }", "name: later }")
+}
+
+fn app(name: &str) -> AppName {
+    name.parse().unwrap()
+}
+
+/// Leads with an earlier state than `world`, whose clusters run on.
+struct Behind<'a> {
+    kb: KnowledgeBase,
+    world: &'a World,
+    has_records: bool,
+}
+
+impl<'a> Behind<'a> {
+    /// Their disks have gone back, and a cluster has shown that.
+    fn reverted(kb: KnowledgeBase, world: &'a World) -> Self {
+        let mut leads = Self {
+            kb,
+            world,
+            has_records: true,
+        };
+        leads.kb.log_time_ms = world.now_ms;
+        let command = Command::Reincarnate {
+            cluster: name("edge"),
+            incarnation: 0,
+            steps: 1,
+        };
+        leads.one(command).unwrap();
+        leads
+    }
+
+    fn empty(world: &'a World) -> Self {
+        let mut kb = KnowledgeBase::default();
+        let start = vec![
+            Command::InitMesh(mesh()),
+            Command::RaiseLevel { level: LEVEL },
+        ];
+        kb.apply(1, &batch(world.now_ms, start));
+        Self::reverted(kb, world)
+    }
+
+    fn one(&mut self, command: Command) -> Outcome {
+        self.after(0, command)
+    }
+
+    fn after(&mut self, wait_ms: u64, command: Command) -> Outcome {
+        let entry = batch(self.kb.log_time_ms + wait_ms, vec![command]);
+        self.kb.apply(self.kb.index + 1, &entry).remove(0)
+    }
+
+    /// A cluster connects, hands back its records and reports.
+    fn hear(&mut self, cluster: &Name) {
+        let real = &self.world.kb;
+        let session = real.clusters[cluster].session;
+        assert!(self.kb.admits(cluster, Some(session), 0));
+        let register = Command::RegisterCluster {
+            cluster: cluster.clone(),
+            session,
+            facts: Box::new(real.clusters[cluster].facts.clone()),
+            term: 0,
+        };
+        self.one(register).unwrap();
+        for app in real.kept_by(cluster).iter().filter(|_| self.has_records) {
+            let record = AppRecord::unpack(&real.record(app).unwrap().pack()).unwrap();
+            let entry = batch(0, vec![Command::Learn(Box::new(record))]);
+            assert!(self.kb.apply(self.kb.index + 1, &entry)[0].is_ok());
+        }
+        let (_, mut report) = real.reported(cluster, session).unwrap();
+        for (node, it) in &mut report.nodes {
+            let table = table::project(real, cluster, node);
+            it.addresses = NodeAddresses::of(table.as_ref(), None).map(Box::new);
+        }
+        let report = Command::Report {
+            cluster: cluster.clone(),
+            session,
+            report: Box::new(report),
+        };
+        self.one(report).unwrap();
+    }
+
+    fn hear_all(&mut self) {
+        for cluster in self.world.kb.clusters.keys().rev() {
+            self.hear(cluster);
+        }
+    }
+
+    fn resume(&mut self) {
+        assert_eq!(self.after(5_000, Command::Resume), Ok(Applied::Changed));
+    }
+
+    fn stops(&self) -> Vec<String> {
+        let all = (self.kb.clusters.keys()).flat_map(|it| assignment::project(&self.kb, it));
+        // Those that have ended in the lost history do not count.
+        let runs = |id| (self.world.agents.values()).any(|it| it.cluster.running.contains_key(&id));
+        let stops = all.filter(|it| it.want == Want::Stop && runs(it.id.clone()));
+        stops.map(|it| it.id.service).collect()
+    }
+
+    /// The clusters get the orders and tables that they have.
+    #[track_caller]
+    fn change_nothing(&self) {
+        assert_eq!(self.stops(), [""; 0]);
+        for (cluster, real) in &self.world.kb.clusters {
+            let [own, theirs] = [&self.kb, &self.world.kb].map(|kb| {
+                let mut orders = assignment::project(kb, cluster);
+                orders.retain(|it| it.want != Want::Stop);
+                let tables = real.nodes.keys().map(|node| {
+                    let table = table::project(kb, cluster, node).unwrap();
+                    (table.node, table.peers, table.services)
+                });
+                (orders, tables.collect::<Vec<_>>())
+            });
+            assert_eq!(own, theirs, "{cluster}");
+        }
+        assert_eq!(plan(&self.kb, &Inputs::default(), self.kb.log_time_ms), []);
+    }
+}
+
+/// The shop at a backup, and after an update, another application and another cluster.
+fn grown() -> (KnowledgeBase, World) {
+    let mut world = shop();
+    let backup = world.kb.clone();
+    world.join("far", facts(Tier::Cloud, 10_000));
+    world.apply(&later()).unwrap();
+    let updated = SHOP.replace("[stock]", "[stock, two]\n      replicas: 2");
+    world = settled(world, &updated);
+    // Until the old instance has drained.
+    world.run(15);
+    (backup, world)
+}
+
+#[test]
+fn leads_whose_disks_went_back_learn_goals_addresses_and_instances() {
+    let (backup, world) = grown();
+    let mut leads = Behind::reverted(backup, &world);
+    assert_eq!(leads.after(9_000, Command::Resume), Ok(Applied::Unchanged));
+    leads.hear_all();
+    leads.resume();
+    leads.change_nothing();
+    assert_eq!(leads.kb.orphans().count(), 0);
+}
+
+#[test]
+fn a_restore_changes_nothing_that_runs_although_agents_have_reached_the_empty_leads() {
+    let (backup, world) = grown();
+    let mut leads = Behind::empty(&world);
+    leads.hear_all();
+    assert!(leads.kb.awaits_restore());
+    assert_eq!(
+        leads.after(REST_MS, Command::Resume),
+        Ok(Applied::Unchanged)
+    );
+    let restore = Command::Restore(Box::new(backup.sketch()));
+    leads.one(restore).unwrap();
+    leads.hear_all();
+    leads.resume();
+    leads.change_nothing();
+}
+
+#[test]
+fn a_user_who_applies_a_goal_to_empty_leads_ends_their_wait_and_restarts_nothing() {
+    let world = shop();
+    let mut leads = Behind::empty(&world);
+    leads.hear_all();
+    let goal = goal::parse(SHOP).unwrap().remove(0);
+    leads.one(Command::Apply(goal.into())).unwrap();
+    leads.resume();
+    leads.change_nothing();
+}
+
+#[test]
+fn an_earlier_record_undoes_no_deletion() {
+    let mut world = shop();
+    let application = app("default/shop");
+    let record = Box::new(world.kb.record(&application).unwrap());
+    world.one(Command::Delete { application }).unwrap();
+    assert_eq!(world.one(Command::Learn(record)), Ok(Applied::Unchanged));
+}
+
+#[test]
+fn instances_without_a_goal_are_listed_until_a_user_applies_or_deletes_it() {
+    let mut world = shop();
+    let backup = world.kb.clone();
+    world = settled(world, &later());
+    let mut leads = Behind::reverted(backup, &world);
+    leads.has_records = false;
+    leads.hear_all();
+    leads.resume();
+    assert_eq!((leads.kb.orphans().count(), leads.stops().len()), (4, 0));
+    let unknown = leads.kb.clone();
+
+    let goal = goal::parse(&later()).unwrap().remove(0);
+    leads.one(Command::Apply(goal.into())).unwrap();
+    assert_eq!((leads.kb.orphans().count(), leads.stops().len()), (0, 0));
+    assert!(leads.kb.slots.keys().eq(world.kb.slots.keys()));
+
+    leads.kb = unknown;
+    let application = app("default/later");
+    leads.one(Command::Delete { application }).unwrap();
+    assert_eq!((leads.kb.orphans().count(), leads.stops().len()), (0, 4));
+}
+
+/// The shop before and after its single writer has moved.
+fn moved() -> (KnowledgeBase, World) {
+    let mut world = shop();
+    let backup = world.kb.clone();
+    let command = request_move(&world.kb, &slot(STORE), &name("fog"), world.now_ms).unwrap();
+    world.one(command).unwrap();
+    world.settle();
+    (backup, world)
+}
+
+#[test]
+fn a_single_writer_that_has_moved_stays_although_its_cluster_reports_last() {
+    let (backup, world) = moved();
+    let mut leads = Behind::reverted(backup, &world);
+    leads.hear(&name("cloud"));
+    leads.hear(&name("edge"));
+    assert_eq!(leads.after(9_000, Command::Resume), Ok(Applied::Unchanged));
+    leads.hear(&name("fog"));
+    leads.resume();
+    leads.change_nothing();
+}
+
+#[test]
+fn a_single_writer_whose_cluster_stays_away_waits_for_its_fence_and_gets_a_new_epoch() {
+    let (backup, world) = moved();
+    let mut leads = Behind::reverted(backup, &world);
+    leads.hear(&name("cloud"));
+    leads.hear(&name("edge"));
+    let cluster = name("fog");
+    let session = leads.kb.clusters[&cluster].session;
+    let lost = Command::Lost { cluster, session };
+    leads.after(10_000, lost).unwrap();
+    leads.resume();
+    assert_eq!(leads.kb.live(&slot(STORE)), None);
+    // As if its old cluster had confirmed the stop.
+    leads.kb.slots.remove(&slot(STORE));
+    let wait_ms = leads
+        .kb
+        .fence_wait(&slot(STORE), leads.kb.log_time_ms - 5_000);
+    assert_eq!(wait_ms, 1_000 + STOP_GRACE_MS);
+}
+
+#[test]
+fn of_two_instances_that_serve_the_higher_epoch_wins_but_only_after_a_loss() {
+    let world = shop();
+    let stock = slot("default/shop/stock#0");
+    let (epoch, binding) = world.kb.live(&stock).unwrap();
+    let (_, report) = (world.kb.reported(&binding.cluster, binding.session)).unwrap();
+    let mut claim = report.instances.into_iter().find(|it| it.id.epoch == epoch);
+    let higher = world.kb.next_epoch - 1;
+    claim.as_mut().unwrap().id.epoch = higher;
+    let live_after_claim = |leads: &mut Behind<'_>| {
+        let cluster = name("fog");
+        let session = leads.kb.clusters[&cluster].session;
+        let (_, mut report) = leads.kb.reported(&cluster, session).unwrap();
+        report.instances.extend(claim.clone());
+        let report = Box::new(report);
+        let command = Command::Report {
+            cluster,
+            session,
+            report,
+        };
+        leads.one(command).unwrap();
+        leads.kb.live(&stock).unwrap().0
+    };
+    let mut leads = Behind::reverted(world.kb.clone(), &world);
+    leads.hear_all();
+    leads.resume();
+    let resumed = leads.kb.clone();
+    assert!(epoch < higher);
+    assert_eq!(live_after_claim(&mut leads), higher);
+    leads.kb = resumed;
+    leads.after(REST_MS, Command::Tick).unwrap();
+    assert_eq!(live_after_claim(&mut leads), epoch);
+}
+
+#[test]
+fn a_restore_in_place_undoes_updates_and_keeps_what_was_added() {
+    let (backup, mut world) = grown();
+    let extra =
+        "    - { name: extra, command: [extra] }\n  links:\n    - { from: extra, to: stock }";
+    let grown = SHOP.replace("[stock]", "[stock, two]\n      replicas: 2");
+    world = settled(world, &grown.replace("  links:", extra));
+    let before = world.kb.clone();
+    world
+        .one(Command::Restore(Box::new(backup.sketch())))
+        .unwrap();
+    assert_eq!(world.kb.slots, before.slots);
+    world.settle();
+    let stock = world.kb.goal(&service("default/shop/stock")).unwrap();
+    assert_eq!((stock.command.len(), stock.replicas), (1, 2));
+    for (slot, bindings) in &before.slots {
+        let is_same = world.kb.slots[slot].keys().eq(bindings.keys());
+        assert_eq!(is_same, slot.service != service("default/shop/stock"));
+        assert_eq!(world.kb.vips(&slot.service), before.vips(&slot.service));
+    }
+}
