@@ -107,6 +107,12 @@ impl NodeReport {
         self.ready || self.host.is_detached
     }
 
+    /// True if its NetManager has said that it has never had a table.
+    #[must_use]
+    pub fn is_blank(&self) -> bool {
+        self.applied == (0, 0) && !self.public_key.is_empty()
+    }
+
     /// Records that its agent no longer speaks for it.
     pub fn lose(&mut self) {
         (self.ready, self.host.is_detached) = (false, false);

@@ -147,7 +147,10 @@ pub(crate) fn confine(base: &KnowledgeBase, cluster: &Name, report: &mut Report)
             node.host = HostFacts::default();
         }
         (node.addresses).take_if(|it| !base.takes_addresses(cluster, name, it));
-        if base.supports(Feature::LostHistory) && base.is_behind(node) || base.awaits_restore() {
+        let is_earlier = node.applied != (0, 0) && node.applied.0 < base.revision().incarnation;
+        if base.supports(Feature::LostHistory) && base.is_behind(node)
+            || base.awaits_restore() && is_earlier
+        {
             "it has a later one than the leads, which have lost changes: run weft restore with the latest backup, or apply your goal files again"
                 .clone_into(&mut node.host.table_failure);
         }

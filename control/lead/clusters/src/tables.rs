@@ -118,8 +118,11 @@ impl SentState {
 
     /// Starts a round unless one is running. Returns urgent assignments, which do not wait for its end.
     pub(crate) fn begin(&mut self, base: &KnowledgeBase, cluster: &Name) -> Option<ToAgent> {
-        if self.round.is_some() || self.is_held(base, cluster) {
+        if self.round.is_some() {
             return None;
+        }
+        if self.is_held(base, cluster) {
+            return self.first_tables(base, cluster);
         }
         let nodes = self.changed_nodes(base, cluster).into_iter();
         let upto = state(base);
@@ -139,6 +142,14 @@ impl SentState {
     /// True while the cluster may know more than the leads. An agent without state reports only after its first orders.
     fn is_held(&self, base: &KnowledgeBase, cluster: &Name) -> bool {
         base.is_relearning() || base.is_unheard(cluster) && !self.is_blank_agent
+    }
+
+    /// The tables of new nodes, which have nothing to lose. The installation that precedes a restore waits for them.
+    fn first_tables(&mut self, base: &KnowledgeBase, cluster: &Name) -> Option<ToAgent> {
+        let known = base.clusters.get(cluster).filter(|_| base.awaits_restore());
+        let blank = known?.nodes.iter().filter(|it| it.1.report.is_blank());
+        let tables = self.new_tables(base, cluster, blank.map(|it| it.0.clone()));
+        (!tables.is_empty()).then_some(ToAgent::Tables(tables))
     }
 
     /// New orders, if there are any that do not wait for tables.
@@ -415,6 +426,25 @@ spec:
         assert_eq!(tables(&told), ["n1"], "{told:?}");
         assert_eq!(told.len(), 1, "{told:?}");
         assert_eq!(news(&base, &edge(), &mut sent), []);
+    }
+
+    #[test]
+    fn leads_that_await_a_restore_send_only_the_tables_of_new_nodes() {
+        let (mut base, mut sent) = (base(), SentState::default());
+        base.level = control_model::feature::LEVEL;
+        let (cluster, incarnation, steps) = (edge(), 0, 1);
+        let loss = Command::Reincarnate {
+            cluster,
+            incarnation,
+            steps,
+        };
+        apply(&mut base, loss);
+        report(&mut base, &["new", "old"], 100);
+        for (name, node) in &mut base.clusters.get_mut(&edge()).unwrap().nodes {
+            node.report.applied = (0, if &**name == "old" { 900 } else { 0 });
+        }
+        let told = news(&base, &edge(), &mut sent);
+        assert_eq!((tables(&told), told.len()), (vec!["new"], 1));
     }
 
     #[test]

@@ -187,8 +187,7 @@ impl KnowledgeBase {
         let Some(cluster) = self.clusters.get(name) else {
             return;
         };
-        // A free block may be that of a node which has yet to report.
-        let with4 = cluster.without_ipv4.is_none() && !self.is_relearning();
+        let with4 = cluster.without_ipv4.is_none();
         let mut nodes = cluster.nodes.clone();
         for (node, facts) in reports {
             self.report_node(&mut nodes, node, facts);
@@ -200,7 +199,8 @@ impl KnowledgeBase {
                 node.not_ready_since_ms.get_or_insert(self.log_time_ms);
                 node.report.lose();
             }
-            if with4 {
+            // A free block may be that of a node which has yet to report.
+            if with4 && (!self.is_relearning() || self.awaits_restore() && node.report.is_blank()) {
                 self.balance_blocks(node);
             }
         }
