@@ -1,6 +1,6 @@
 //! The `weft lab` subcommands.
 
-use std::{fs, path::PathBuf, time::Duration};
+use std::{env, fs, path::PathBuf, time::Duration};
 
 use clap::{Args, Subcommand};
 use serde_json::json;
@@ -134,7 +134,7 @@ pub enum LabCommand {
     },
     /// Removes a lab completely, and every lab whose owner process has died.
     Down {
-        /// The lab's ID; by default the labs whose owner has exited, or else the only lab.
+        /// The lab's ID; by default that of `WEFT_LAB`, or else the labs whose owner has exited, or else the only lab.
         #[arg(long)]
         lab: Option<String>,
         /// Remove all labs.
@@ -286,9 +286,12 @@ impl LabCommand {
                     status::public_addresses(&new)
                 )
             }),
-            Self::Down { lab: Some(id), .. } => down::down(TeardownScope::One(&id)),
             Self::Down { all: true, .. } => down::down(TeardownScope::All),
-            Self::Down { .. } => down::down(TeardownScope::Only),
+            // As an `env` of clap's, the variable would conflict with `--all`.
+            Self::Down { lab, .. } => down::down(TeardownScope::of(
+                lab.as_deref(),
+                env::var(process::MARK).ok().as_deref(),
+            )),
             Self::Hello { port } => hello::serve(port),
             Self::Mock(mock) => mock.serve(),
             Self::Gateway { lab } => gateway::run(&lab.find()?),
@@ -299,7 +302,7 @@ impl LabCommand {
 
 impl LabSelector {
     fn find(&self) -> Result<Lab, LabError> {
-        Lab::find(self.lab.as_deref().filter(|id| !id.is_empty()))
+        Lab::find(self.lab.as_deref())
     }
 }
 

@@ -40,6 +40,13 @@ pub(crate) enum TeardownScope<'a> {
     All,
 }
 
+impl<'a> TeardownScope<'a> {
+    /// An empty ID, which a script has after a failed `up`, names no lab and so removes none.
+    pub(crate) fn of(option: Option<&'a str>, variable: Option<&'a str>) -> Self {
+        option.or(variable).map_or(Self::Only, Self::One)
+    }
+}
+
 /// Takes down what was chosen, and every dead lab.
 pub(crate) fn down(chosen: TeardownScope<'_>) -> Result<(), LabError> {
     let (dead, mut live): (Vec<Lab>, Vec<Lab>) = Lab::all()?.into_iter().partition(Lab::is_dead);
@@ -237,5 +244,23 @@ fn gone(result: std::io::Result<()>) -> std::io::Result<()> {
     match result {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
         other => other,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_down_that_names_no_lab_takes_the_only_one() {
+        use TeardownScope::{One, Only};
+        for (option, variable, scope) in [
+            (None, None, Only),
+            (None, Some("b2c3"), One("b2c3")),
+            (None, Some(""), One("")),
+            (Some("a1b2"), Some("b2c3"), One("a1b2")),
+        ] {
+            assert_eq!(TeardownScope::of(option, variable), scope);
+        }
     }
 }

@@ -16,6 +16,7 @@ use std::{
     hash::{BuildHasher, Hasher, RandomState},
     io::ErrorKind,
     path::{Path, PathBuf},
+    time::Duration,
 };
 
 use serde::{Deserialize, Serialize};
@@ -28,6 +29,8 @@ use crate::{
     spec::Spec,
 };
 
+/// The time for which a folder without a manifest may belong to a lab that is starting.
+const MANIFEST_TIMEOUT: Duration = Duration::from_secs(60);
 /// The parent directory of all labs.
 pub(crate) const LABS: &str = "/run/weft-lab";
 /// The same for their data, because `/run` is usually small and `noexec`.
@@ -134,11 +137,15 @@ impl Lab {
         })
     }
 
-    /// Whether its owner is gone, or its manifest was never finished.
+    /// Whether its owner is gone, or it never got a manifest. One that cannot be read may be another version's.
     pub(crate) fn is_dead(&self) -> bool {
         match self.manifest() {
             Ok(manifest) => manifest.owner.is_some_and(|owner| !process::lives(owner)),
-            Err(_) => true,
+            Err(_) if self.path("manifest.json").exists() => false,
+            Err(_) => {
+                let changed = fs::metadata(&self.dir).and_then(|it| it.modified());
+                !changed.is_ok_and(|it| it.elapsed().unwrap_or_default() < MANIFEST_TIMEOUT)
+            }
         }
     }
 
@@ -260,6 +267,24 @@ mod tests {
                 .into_iter()
                 .any(is_id)
         );
+    }
+
+    #[test]
+    fn a_lab_that_is_starting_or_of_another_version_is_not_dead() {
+        let root = tempfile::tempdir().unwrap();
+        let lab = Lab {
+            dir: root.path().join("a1b2"),
+            ..Lab::of("a1b2")
+        };
+        let age = || fs::File::open(&lab.dir)?.set_modified(std::time::UNIX_EPOCH);
+        assert!(lab.is_dead(), "after a reboot");
+        fs::create_dir(&lab.dir).unwrap();
+        assert!(!lab.is_dead());
+        age().unwrap();
+        assert!(lab.is_dead());
+        fs::write(lab.path("manifest.json"), "{}").unwrap();
+        age().unwrap();
+        assert!(!lab.is_dead());
     }
 
     #[test]
