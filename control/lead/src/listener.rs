@@ -13,6 +13,7 @@
 //! Every request is checked against the connection's certificate. A connection closes when that expires or is revoked.
 
 pub(crate) mod joins;
+mod refusals;
 mod renewals;
 pub(crate) mod server_names;
 
@@ -41,7 +42,6 @@ use control_api::{
     preface::PrefaceTimeout,
 };
 use control_raft::Boxed;
-use hyper::body::Incoming;
 use hyper_util::{
     rt::{TokioExecutor, TokioIo, TokioTimer},
     server::conn::auto::Builder,
@@ -59,7 +59,7 @@ use tokio::{
 };
 use tokio_rustls::{LazyConfigAcceptor, server::TlsStream};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
-use tower::{Layer, Service, util::BoxCloneService};
+use tower::{Layer, Service, service_fn, util::BoxCloneService};
 use weft_lead_access::{
     caller::{Caller, Peer},
     limits::Limits,
@@ -341,7 +341,7 @@ impl ListenerState {
 pub(crate) async fn speak<S, R>(stream: S, peer: SocketAddr, routes: R)
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
-    R: Service<hyper::Request<Incoming>, Response = Response, Error = Infallible>,
+    R: Service<Request, Response = Response, Error = Infallible>,
     R: Clone + Send + 'static,
     R::Future: Send,
 {
@@ -356,7 +356,7 @@ async fn speak_until<S, R>(
     drain: impl Future<Output = ()> + Send,
 ) where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
-    R: Service<hyper::Request<Incoming>, Response = Response, Error = Infallible>,
+    R: Service<Request, Response = Response, Error = Infallible>,
     R: Clone + Send + 'static,
     R::Future: Send,
 {
@@ -372,7 +372,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send> Stream for S {}
 async fn serve_http(
     stream: Box<dyn Stream>,
     peer: SocketAddr,
-    routes: BoxCloneService<hyper::Request<Incoming>, Response, Infallible>,
+    routes: BoxCloneService<Request, Response, Infallible>,
     drain: Boxed<'_, ()>,
 ) {
     let mut builder = Builder::new(TokioExecutor::new());
@@ -384,6 +384,7 @@ async fn serve_http(
         .keep_alive_timeout(line::BUSY_PING);
     builder.http1().timer(TokioTimer::new());
     let stream = TokioIo::new(PrefaceTimeout::new(stream));
+    let routes = service_fn(move |request| refusals::respond(routes.clone(), request));
     let mut connection = pin!(builder.serve_connection(stream, TowerToHyperService::new(routes)));
     let served = tokio::select! {
         // A random order would disturb the seeded simulation.
