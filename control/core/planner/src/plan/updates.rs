@@ -2,6 +2,7 @@
 
 use control_model::{
     feature::Feature,
+    host::NodeNeeds,
     name::{Name, ServiceName, Slot},
     placement::{Load, Reservation, Verdict},
     report::Phase,
@@ -38,6 +39,10 @@ pub enum Delay {
     Downgrade(ServiceName),
     #[error("it needs the room of an instance of {0} that is stopping")]
     Stopping(Slot),
+    #[error(
+        "only {0} has room for a second copy, and it is drained or away: bring it back, or set maxUnavailable: 1 to stop this instance first"
+    )]
+    RoomAway(String),
 }
 
 /// The reason why an outdated slot cannot be updated at `now_ms`, if there is one.
@@ -124,10 +129,45 @@ pub(super) fn target(
         let reasons = reasons.iter().map(ToString::to_string);
         return Err(Delay::Unfit(reasons.collect()));
     }
+    let way = pace.without_room(slot)?;
+    if is_last_serving(kb, slot, binding)
+        && let Some(node) = absent_room(view, kb, slot, |it| it == here || may_leave)
+    {
+        return Err(Delay::RoomAway(node));
+    }
     Ok(Target {
         is_last_resort: true,
-        ..to(here, pace.without_room(slot)?)
+        ..to(here, way)
     })
+}
+
+fn is_last_serving(kb: &KnowledgeBase, slot: &Slot, binding: &Binding) -> bool {
+    let others = kb
+        .slots
+        .range(slot.service.slots())
+        .filter(|it| it.0 != slot);
+    let mut live = others.filter_map(|(other, _)| kb.live(other));
+    kb.is_ready(binding) && !live.any(|(_, it)| kb.is_ready(it))
+}
+
+/// A node that could take the slot's new version if it were not drained, or had not just gone away.
+fn absent_room(
+    view: &View<'_>,
+    kb: &KnowledgeBase,
+    slot: &Slot,
+    is_usable: impl Fn(&Name) -> bool,
+) -> Option<String> {
+    let (goal, needs) = (kb.goal(&slot.service)?, view.node_needs(&slot.service)?);
+    let mut absent = view.is.nodes.absent.iter();
+    let found = absent.find(|(node, capacity, host)| {
+        let mut reasons = Vec::new();
+        view.constraints(&slot.service, goal, &node.cluster, &mut reasons);
+        reasons.is_empty()
+            && is_usable(&node.cluster)
+            && needs.admits(host)
+            && capacity.covers(Load::of(&goal.requests))
+    });
+    found.map(|it| it.0.to_string())
 }
 
 /// A slot whose superseded or removed instance is about to free room in a usable cluster. Migrations are waited for anyway.
@@ -154,7 +194,7 @@ fn stopping<'a>(
     found.map(|(slot, _)| slot)
 }
 
-/// Whether the slot's new version has room once its instance has stopped.
+/// Whether the slot's new version has room on its instance's node once that has stopped.
 fn fits_in_its_place(view: &View<'_>, kb: &KnowledgeBase, slot: &Slot, binding: &Binding) -> bool {
     let Some(goal) = kb
         .goal(&slot.service)
@@ -166,19 +206,28 @@ fn fits_in_its_place(view: &View<'_>, kb: &KnowledgeBase, slot: &Slot, binding: 
         Load::of(&binding.template.requests),
         Load::of(&goal.requests),
     );
+    if !kb.is_ready(binding) && has.covers(needs) {
+        return true;
+    }
+    let cluster = &binding.cluster;
+    // Bookings exceed the capacity while a node is away, and the instance's room then goes to them.
+    let fits = |capacity: Load, booked: Load| capacity.plus(has).minus(booked).covers(needs);
     let node = kb
         .clusters
-        .get(&binding.cluster)
+        .get(cluster)
         .and_then(|it| it.nodes.get(&binding.node));
-    let is_large_enough = node.is_some_and(|node| {
-        let report = &node.report;
-        report.cpu_milli >= needs.cpu_milli
-            && report.memory_bytes >= needs.memory
-            && u64::from(report.gpus) >= needs.gpus
+    let booked = view
+        .is
+        .nodes
+        .booked
+        .get(&(cluster.clone(), binding.node.clone()));
+    let fits_node = node.is_some_and(|it| {
+        let admits = |needs: NodeNeeds<'_>| needs.admits(&it.report.host);
+        view.node_needs(&slot.service).is_none_or(admits)
+            && fits(it.report.capacity(), booked.copied().unwrap_or_default())
     });
-    let site = view.grounds().clusters.get(&binding.cluster);
-    let has_spare = site.is_some_and(|it| it.capacity.minus(it.booked).plus(has).covers(needs));
-    has.covers(needs) || is_large_enough && has_spare
+    let site = view.grounds().clusters.get(cluster);
+    fits_node && site.is_some_and(|it| fits(it.capacity, it.booked))
 }
 
 /// The event for a migration whose source has drained. The source stands by until the target is available.

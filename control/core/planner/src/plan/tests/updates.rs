@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use control_model::table::BindingState;
+use control_model::{host::NodePath, table::BindingState};
 use control_state::{
     command::NodeData,
     update::{self, HISTORY},
@@ -293,6 +293,86 @@ fn an_update_from_a_drained_node_is_not_stuck_while_room_is_being_freed() {
         update_delay(&world.kb, &view, &first, world.now_ms),
         Some(Delay::Stopping(slot("default/app/a#1")))
     );
+}
+
+#[test]
+fn the_last_instance_serves_on_while_the_room_for_its_successor_is_drained() {
+    let fits_twice = "requests: { cpu: 3 }, constraints: { tier: [edge] }";
+    for is_allowed_to_stop in [false, true] {
+        let mut world = on_workers();
+        deploy(
+            &mut world,
+            &format!("command: [old], replicas: 2, {fits_twice}"),
+        );
+        let node: NodePath = world.places(A)[1].parse().unwrap();
+        world.agent("edge").lingers.insert(A.to_owned());
+        let one = format!("command: [new], {fits_twice}");
+        world.apply(&single(&one)).unwrap();
+        world.run(3);
+        let (drained, data) = (node.clone(), NodeData::Keep);
+        world
+            .one(Command::DrainNode {
+                node: drained,
+                data,
+            })
+            .unwrap();
+        assert_eq!(watch(&mut world, 10).least_ready, 1);
+        world.agent("edge").lingers.clear();
+        assert!(watch(&mut world, 10).touched.is_empty());
+        let view = View::new(&world.kb, world.now_ms);
+        let delay = update_delay(&world.kb, &view, &slot("default/app/a#0"), world.now_ms);
+        assert_eq!(delay, Some(Delay::RoomAway(node.to_string())));
+        if is_allowed_to_stop {
+            world
+                .apply(&single(&format!("{one}, maxUnavailable: 1")))
+                .unwrap();
+        } else {
+            world.one(Command::UndrainNode { node }).unwrap();
+        }
+        let least_ready = watch(&mut world, 40).least_ready;
+        assert_eq!(least_ready, usize::from(!is_allowed_to_stop));
+        assert_eq!(programs(&world), ["new"]);
+    }
+}
+
+#[test]
+fn nothing_stops_for_a_version_that_will_not_fit_on_its_node() {
+    let goal = |fields: &str| {
+        let others = "{ name: b, command: [old], replicas: 2, spread: node, requests: { cpu: 1500m }, constraints: { tier: [edge] } }";
+        single(&format!("{fields}, constraints: {{ tier: [edge] }}"))
+            .replace("services: [", &format!("services: [{others}, "))
+    };
+    // Each of the two nodes has 2.5 CPUs for it, and only the other one has the label.
+    for change in [
+        "requests: { cpu: 3 }",
+        "requests: { cpu: 3 }, writers: one",
+        "requests: { cpu: 2 }, nodeSelector: { disk: fast }",
+    ] {
+        let mut world = on_workers();
+        world
+            .apply(&goal("command: [old], requests: { cpu: 2 }"))
+            .unwrap();
+        world.settle();
+        if change.contains("nodeSelector") {
+            let own = world.places(A).remove(0);
+            let other = world
+                .places("default/app/b")
+                .into_iter()
+                .find(|it| *it != own)
+                .unwrap();
+            world
+                .host(&other)
+                .labels
+                .insert("disk".to_owned(), "fast".to_owned());
+            world.machine(&other).report.cpu_milli = 3_000;
+            world.run(2);
+        }
+        world
+            .apply(&goal(&format!("command: [new], {change}")))
+            .unwrap();
+        let seen = watch(&mut world, 20);
+        assert_eq!((seen.least_ready, seen.touched.len()), (1, 0), "{change}");
+    }
 }
 
 #[test]

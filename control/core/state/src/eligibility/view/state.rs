@@ -7,8 +7,9 @@ use std::{
 
 use control_model::{
     feature::Feature,
-    name::{AppName, Name, ServiceName, Slot},
-    placement::{AppMeasurements, Grounds, Measurements, SMALL_MESH},
+    host::{HostFacts, NodePath},
+    name::{AppName, Atom, Name, ServiceName, Slot},
+    placement::{AppMeasurements, Grounds, Load, Measurements, SMALL_MESH},
 };
 
 use crate::{
@@ -20,6 +21,9 @@ use crate::{
     index::RoundTrips,
 };
 
+/// The time for which a node that is not ready is expected back: enough for a reboot.
+const RETURN_MS: u64 = 120_000;
+
 /// The actual locations of slots and the state of the clusters.
 #[derive(Clone, Debug, Default)]
 pub struct PlacementState {
@@ -28,6 +32,44 @@ pub struct PlacementState {
     pub round_trips: Option<RoundTrips>,
     pub(super) placed: BTreeMap<ServiceName, BTreeMap<u32, Name>>,
     pub(super) calls: Calls,
+    pub nodes: Arc<NodeRooms>,
+}
+
+/// The facts of single nodes on which an update decides to stop an instance for room. An excerpt lacks them.
+#[derive(Debug, Default)]
+pub struct NodeRooms {
+    pub booked: BTreeMap<(Name, Atom), Load>,
+    /// The nodes that are drained or have just gone away, in clusters that are not lost. Each has its capacity.
+    pub absent: Vec<(NodePath, Load, HostFacts)>,
+}
+
+impl NodeRooms {
+    fn of(kb: &KnowledgeBase, now_ms: u64) -> Self {
+        let (index, mut rooms) = (kb.index(), Self::default());
+        for (name, cluster) in kb.clusters.iter().filter(|it| !kb.is_lost(it.0)) {
+            let booked = index
+                .promised(name)
+                .map(|(node, load)| ((name.clone(), node.into()), load));
+            rooms.booked.extend(booked);
+            for (node, it) in &cluster.nodes {
+                let is_drained =
+                    cluster.drained_since_ms.is_some() || cluster.drained_nodes.contains_key(node);
+                if it
+                    .not_ready_since_ms
+                    .map_or(is_drained, |since_ms| now_ms < since_ms + RETURN_MS)
+                {
+                    let path = NodePath {
+                        cluster: name.clone(),
+                        node: node.clone(),
+                    };
+                    rooms
+                        .absent
+                        .push((path, it.report.capacity(), it.report.host.clone()));
+                }
+            }
+        }
+        rooms
+    }
 }
 
 /// The slot's cluster, or its target if it is moving.
@@ -72,6 +114,7 @@ impl PlacementState {
         Self {
             grounds: Arc::new(grounds),
             round_trips: is_large.then(|| kb.index().round_trips().clone()),
+            nodes: Arc::new(NodeRooms::of(kb, now_ms)),
             ..Self::default()
         }
     }
