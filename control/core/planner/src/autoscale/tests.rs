@@ -72,6 +72,19 @@ fn status(decisions: &Decisions) -> Status {
 }
 
 #[test]
+fn the_uncounted_calls_of_a_lost_cluster_remove_no_replica_until_it_is_drained() {
+    let mut bench = Bench::new(plain_shop());
+    bench.run(14, |_| Reports::calling(360));
+    bench.world.lose("edge");
+    let held = status(&bench.run(80, |_| Reports::idle()));
+    assert_eq!((bench.replicas(), held.reason), (4, Reason::MissingData));
+    let cluster = "edge".parse().unwrap();
+    bench.world.one(Command::DrainCluster { cluster }).unwrap();
+    bench.run(80, |_| Reports::idle());
+    assert_eq!(bench.replicas(), 1);
+}
+
+#[test]
 fn four_times_the_calls_add_a_replica_at_once_and_five_quiet_minutes_remove_it() {
     let mut bench = Bench::new(plain_shop());
     assert_eq!(

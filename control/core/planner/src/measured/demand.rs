@@ -154,8 +154,7 @@ impl Demands {
     /// The demands after one more interval.
     #[must_use]
     pub fn next(&self, inventory: &Inventory, readings: &Readings) -> Self {
-        // A lost cluster may stay away for good, so its silence must not block scaling for ever.
-        let is_silent = |it: &Name| inventory.reachable.contains(it) && !readings.counts(it);
+        let is_silent = |it: &Name| inventory.calling.contains(it) && !readings.counts(it);
         let mut demands = BTreeMap::new();
         for (service, _) in inventory.services() {
             let calls = readings.calls.services.get(&service);

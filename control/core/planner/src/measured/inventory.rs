@@ -31,6 +31,8 @@ pub struct Inventory {
     pub(crate) prices: BTreeMap<Name, Prices>,
     /// The clusters that are not lost.
     pub(super) reachable: BTreeSet<Name>,
+    /// Those too that are lost and not drained. Their nodes may still forward calls.
+    pub(super) calling: BTreeSet<Name>,
     instances: BTreeMap<ServiceName, Vec<Instance>>,
     pub(super) moves: BTreeMap<AppName, Vec<RecentMove>>,
     /// The clusters in which a namespace has instances or attached pods.
@@ -119,6 +121,9 @@ impl Inventory {
             inventory.prices.insert(name.clone(), prices);
             if !kb.is_lost(name) {
                 inventory.reachable.insert(name.clone());
+            }
+            if !kb.is_lost(name) || cluster.drained_since_ms.is_none() {
+                inventory.calling.insert(name.clone());
             }
         }
         for (namespace, clusters) in &kb.declared.clients {
