@@ -2,7 +2,7 @@
 //!
 //! A cluster that is cut off serves itself, while failover replaces its instances for everybody else. Stopping them on its
 //! return would leave its callers with nothing in the next outage. So each becomes the target of a migration from its
-//! replacement, under its old epoch. An instance whose copies must not overlap never does.
+//! replacement, under its old epoch. So does one whose replacement is not ready. One whose copies must not overlap never does.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -10,6 +10,7 @@ use control_model::{
     feature::Feature,
     goal::Grantee,
     name::{Name, ServiceName, Slot},
+    report::Phase,
     table::BindingState,
 };
 use serde::{Deserialize, Serialize};
@@ -144,10 +145,15 @@ impl KnowledgeBase {
             .iter()
             .filter(|it| self.has_callers_in((it, cluster), callers, is_local));
         let used: BTreeSet<&ServiceName> = used.collect();
-        for instance in replaced
-            .into_iter()
-            .filter(|it| used.contains(&it.slot.service))
-        {
+        let is_irreplaceable = |it: &ReplacedInstance| {
+            self.supports(Feature::UnreadyReplacements)
+                && it.binding.phase == Phase::Ready
+                && self
+                    .live(&it.slot)
+                    .is_some_and(|(_, it)| !self.is_ready(it))
+        };
+        replaced.retain(|it| used.contains(&it.slot.service) || is_irreplaceable(it));
+        for instance in replaced {
             self.move_back(instance);
         }
     }

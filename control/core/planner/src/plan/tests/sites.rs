@@ -42,6 +42,21 @@ fn cut(world: &mut World) {
 }
 
 #[test]
+fn an_instance_is_not_stopped_for_a_replacement_that_does_not_serve() {
+    let mut world = at_the_edge(&web("replicas: 1"));
+    let first = instances(&mut world);
+    for cluster in ["cloud", "fog"] {
+        world.agent(cluster).loads.insert(A.to_owned());
+    }
+    cut(&mut world);
+    world.register("edge");
+    world.run(20);
+    assert_eq!(instances(&mut world), first);
+    assert_eq!(world.backends(A).len(), 1);
+    assert_eq!(world.running("cloud") + world.running("fog"), 0);
+}
+
+#[test]
 fn the_instances_of_a_sites_own_callers_run_through_every_outage() {
     let following = web("pinned: true").replace("port: 80", "port: 80, publish: 8080");
     let granted = web("replicas: 1") + "  grants: [{ toHostsOf: edge }]\n";
