@@ -129,6 +129,24 @@ pub struct ApplyQuery {
     pub dry_run: bool,
 }
 
+/// The source of a goal file that was converted.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, IntoParams)]
+#[serde(default)]
+#[into_params(parameter_in = Query)]
+pub struct FolderQuery {
+    /// The folder of the files on the caller's machine, by which `weft apply` tells projects of one name apart.
+    pub folder: Option<String>,
+}
+
+/// Options for setting a secret.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, IntoParams)]
+#[serde(default)]
+#[into_params(parameter_in = Query)]
+pub struct SecretQuery {
+    /// An application of the namespace that gets the value only with its next goal. Its earlier versions keep theirs.
+    pub application: Option<String>,
+}
+
 /// Options for forgetting a cluster.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, IntoParams)]
 #[serde(default)]
@@ -231,6 +249,9 @@ pub struct Application {
     /// The Compose project that it stands for.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub project: Option<String>,
+    /// The folder from which it was last imported.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub folder: Option<String>,
     /// Raised by every change.
     pub generation: u64,
     /// Its services.

@@ -13,6 +13,9 @@ pub struct Volume {
     /// The Compose project whose data it is.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub project: Option<String>,
+    /// The folder from which its application was last imported.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub folder: Option<String>,
     /// The `claimName` whose directory it is.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub claim: Option<String>,

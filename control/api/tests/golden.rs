@@ -366,6 +366,7 @@ fn what_a_watch_tells_has_a_golden_file() {
     let key = "shop/bookinfo".to_owned();
     let item = Application {
         project: None,
+        folder: None,
         completed: 0,
         name: key.clone(),
         generation: 2,

@@ -16,7 +16,7 @@ use std::{
 };
 
 use control_model::{
-    goal::{Service, Tier},
+    goal::{Application, Service, Tier},
     name::{AppName, Name},
 };
 
@@ -231,6 +231,27 @@ pub fn names(
         report.finish(options)?;
     }
     Ok(applications.into_iter().map(|it| it.goal.name).collect())
+}
+
+/// The application whose name neither the files nor the options state, so that other files may come by it too.
+pub fn unnamed(
+    format: Format,
+    inputs: &[Input],
+    options: &Options,
+    host: &dyn Host,
+) -> Option<Application> {
+    let goals = |options| {
+        read(format, inputs, options, host, &Report::new(true))
+            .into_iter()
+            .map(|it| it.goal)
+    };
+    // A name that is stated does not follow the path.
+    let elsewhere = Options {
+        path: Some("/another-path".into()),
+        ..options.clone()
+    };
+    let stated = Vec::from_iter(goals(&elsewhere).map(|it| it.name));
+    goals(options).find(|it| !stated.contains(&it.name))
 }
 
 fn read(

@@ -276,6 +276,7 @@ impl<'a> ServiceDraft<'a> {
                     env: Some(key),
                     path: None,
                     mode: None,
+                    revision: None,
                 }),
             }
         }
@@ -291,6 +292,7 @@ impl<'a> ServiceDraft<'a> {
                     env: None,
                     mode: self.secret_modes.get(&path).copied(),
                     path: Some(path),
+                    revision: None,
                 }),
             }
         }

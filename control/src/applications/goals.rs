@@ -73,7 +73,7 @@ impl Apply {
                     .send(&self.common.leads)
                     .context("nothing was applied")?;
             }
-            // Before the goals, so that no new instance starts with an old value.
+            // Before the goals, which take them over.
             for secret in secrets {
                 secret.run(&self.common.leads)?;
             }
@@ -121,7 +121,11 @@ impl Apply {
     }
 
     fn apply(&self, file: &File, dry_run: bool) -> anyhow::Result<ApplyResponse> {
-        let path = format!("/v1/applications?dry_run={dry_run}");
+        let mut path = format!("/v1/applications?dry_run={dry_run}");
+        if let Some(folder) = &file.source {
+            path += "&folder=";
+            path.extend(form_urlencoded::byte_serialize(folder.as_bytes()));
+        }
         let ask = ApiRequest {
             method: Method::POST,
             content_type: "application/yaml",
@@ -163,6 +167,8 @@ pub(crate) struct File {
     pub(crate) name: String,
     pub(crate) text: String,
     pub(crate) is_converted: bool,
+    /// The folder of the files that it was converted from.
+    pub(crate) source: Option<String>,
     /// The values that a converted file brings along.
     pub(crate) secrets: Vec<weft_import::Secret>,
     pub(crate) builds: Vec<weft_import::Build>,
@@ -176,6 +182,7 @@ impl File {
             name,
             text,
             is_converted: false,
+            source: None,
             secrets: Vec::new(),
             builds: Vec::new(),
             folder: PathBuf::new(),

@@ -12,6 +12,7 @@ use anyhow::{Context, anyhow, bail, ensure};
 use clap::Args;
 use control_api::http::Application;
 use control_model::{
+    feature::Feature,
     goal::{self, Tier},
     name::{AppName, Name},
 };
@@ -133,6 +134,9 @@ pub(crate) struct ImportArgs {
     /// Build also the images of a Compose file that a registry may have.
     #[arg(long, requires = "files")]
     build: bool,
+    /// The files are those of the application that has their name, although that came from another folder.
+    #[arg(long, requires = "files")]
+    moved: bool,
 }
 
 fn tier(text: &str) -> anyhow::Result<(Tier, PathBuf)> {
@@ -167,6 +171,20 @@ impl Group {
         is_compose.then(|| weft_import::identify(&self.inputs, &self.options, &LocalHost))?
     }
 
+    /// `None` for manifests on standard input.
+    fn folder(&self) -> Option<String> {
+        let first = self.inputs.first().filter(|_| self.options.path.is_some());
+        first.map(|it| it.folder.display().to_string())
+    }
+
+    /// Refuses files that have another project's name by chance.
+    fn check_name(&self, leads: &Leads) -> anyhow::Result<()> {
+        let goal = weft_import::unnamed(self.format, &self.inputs, &self.options, &LocalHost);
+        goal.map_or(Ok(()), |it| {
+            deployed::check_folder(leads, &it, self.folder())
+        })
+    }
+
     /// Settles the name of a Compose project.
     fn find(&mut self, leads: &Leads) -> anyhow::Result<Option<AppName>> {
         let identity = self.identity();
@@ -178,7 +196,7 @@ impl Group {
     /// Gives the options the facts of the mesh.
     fn fit(&mut self, leads: &Leads) -> anyhow::Result<()> {
         self.options.uploads = Uploads::Always;
-        self.options.deployed.is_old = deployed::is_old(leads)?;
+        self.options.deployed.is_old = deployed::lacks(leads, Feature::Projects)?;
         if let Some(name) = self.find(leads)? {
             deployed::describe(leads, &name, &mut self.options)?;
         } else if self.format == Format::Kubernetes {
@@ -243,6 +261,10 @@ impl ImportArgs {
             }
             // The faults of the files come first, also without a lead.
             let fitted = leads.map_or(Ok(()), |it| group.fit(it));
+            if let Some(leads) = leads.filter(|_| fitted.is_ok() && !self.moved) {
+                group.check_name(leads)?;
+            }
+            let source = group.folder();
             let Group {
                 name,
                 format,
@@ -258,6 +280,7 @@ impl ImportArgs {
             }
             files.push(File {
                 is_converted: true,
+                source,
                 secrets: conversion.secrets,
                 builds: conversion.builds,
                 ..File::goal(name, conversion.goal)
@@ -276,6 +299,9 @@ impl ImportArgs {
         }
         for mut group in groups {
             group.find(leads)?;
+            if !self.moved {
+                group.check_name(leads)?;
+            }
             names.extend(weft_import::names(
                 group.format,
                 &group.inputs,

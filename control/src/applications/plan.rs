@@ -190,6 +190,7 @@ mod tests {
     #[test]
     fn joined_files_keep_their_applications_however_they_begin_and_end() {
         let file = |begin: &str, name: &str, end: &str| File {
+            source: None,
             builds: Vec::new(),
             folder: PathBuf::new(),
             name: name.to_owned(),

@@ -118,7 +118,7 @@ impl Set {
     }
 }
 
-/// `name` is namespace/name.
+/// `name` is namespace/name, and may have a query.
 pub(crate) fn set(leads: &Leads, name: &str, value: Vec<u8>) -> anyhow::Result<Changed> {
     let path = format!("/v1/secrets/{name}");
     leads.ask(&ApiRequest {

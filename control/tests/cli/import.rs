@@ -168,3 +168,63 @@ fn an_empty_dir_becomes_a_volume_only_with_a_word_for_its_data() {
     leads.answer(&[&apply[..], &["--abandon-data"]].concat());
     leads.answer(&apply);
 }
+
+#[test]
+fn a_new_value_of_a_projects_secret_is_a_new_version() {
+    let leads = Leads::started();
+    write_project(leads.dir.path());
+    let apply = || leads.answer(&["apply", "-f", "blog"])["applications"][0]["result"].clone();
+    assert_eq!([apply(), apply()], ["created", "unchanged"]);
+    fs::write(leads.dir.path().join("blog/password.txt"), "another").unwrap();
+    assert_eq!([apply(), apply()], ["configured", "unchanged"]);
+    let preview = leads.answer(&["apply", "-f", "blog", "--dry-run"]);
+    assert_eq!(preview["applications"][0]["result"], "unchanged");
+}
+
+#[test]
+fn files_that_have_another_projects_name_by_chance_are_refused() {
+    let leads = Leads::started();
+    let pod = "{ apiVersion: v1, kind: Pod, metadata: { name: web }, spec: { containers: [{ name: a, image: a }] } }";
+    let write = |path: &str, text: &str| {
+        let path = leads.dir.path().join(path);
+        fs::create_dir_all(path.parent().unwrap()).unwrap();
+        fs::write(path, text).unwrap();
+    };
+    for owner in ["shop", "bl&g"] {
+        write(
+            &format!("{owner}/app/compose.yaml"),
+            "services: { web: { image: a } }",
+        );
+        write(
+            &format!("{owner}/named/compose.yaml"),
+            "{ name: own, services: { web: { image: a } } }",
+        );
+        write(&format!("{owner}/site/k8s/pod.yaml"), pod);
+    }
+    write("goal.yaml", &GOAL.replace("NAME", "hub"));
+    write("hub/compose.yaml", "services: { unrelated: { image: a } }");
+    for (line, refusal) in [
+        ("apply -f shop/app", None),
+        ("apply -f shop/app/compose.yaml", None),
+        ("apply -f bl&g/app", Some("shop/app, and")),
+        ("plan -f bl&g/app", Some("--moved")),
+        ("delete -f bl&g/app", Some("--name")),
+        ("apply -f bl&g/app --name blog", None),
+        ("apply -f bl&g/app --moved", None),
+        ("apply -f bl&g/app", None),
+        ("apply -f shop/app", Some("bl&g/app, and")),
+        ("delete -f bl&g/app", None),
+        ("apply -f shop/app", None),
+        ("apply -f shop/named", None),
+        ("apply -f bl&g/named", None),
+        ("apply -f shop/site/k8s", None),
+        ("apply -f bl&g/site/k8s", Some("shop/site/k8s, and")),
+        ("apply -f goal.yaml", None),
+        ("apply -f hub -n shop", Some("has none of the services")),
+    ] {
+        let output = leads.ask(&Vec::from_iter(line.split(' ')));
+        let said = text(&output.stderr);
+        assert_eq!(output.status.success(), refusal.is_none(), "{line}: {said}");
+        assert!(said.contains(refusal.unwrap_or_default()), "{line}: {said}");
+    }
+}

@@ -199,7 +199,11 @@ impl Manifest {
                     used.name
                 ));
             };
-            let key = secret.value(used.name.as_str(), value.reveal());
+            // The pods of all versions read one Secret.
+            let revision = used
+                .revision
+                .map_or_else(String::new, |it| format!(".{it}"));
+            let key = secret.value(&format!("{}{revision}", used.name), value.reveal());
             if let Some(variable) = &used.env {
                 env.push(json!({
                     "name": variable, "valueFrom": { "secretKeyRef": { "name": name, "key": key } }

@@ -100,7 +100,7 @@ fn run(kb: &KnowledgeBase, slot: &Slot, epoch: u64, binding: &Binding) -> Run {
         requests: template.requests,
         ports: template.ports.clone(),
         writers: template.writers,
-        secrets: kb.secrets.of(&slot.service, &template.runtime),
+        secrets: kb.secrets.of(&slot.service, template),
         runtime: template.runtime.clone(),
         has_completed: binding.phase == Phase::Completed,
         existing_volumes: kb.existing_volumes(slot, binding),

@@ -58,7 +58,7 @@ use crate::{
     migration::Migration,
     publish::Publishers,
     quota::Quota,
-    secret::Secrets,
+    secret::{History, Secrets},
     security::Security,
     table::Revision,
     transfer::Transfer,
@@ -192,6 +192,9 @@ pub struct KnowledgeBase {
     /// The Compose project of each application that has one, also of a deleted one that has left volumes.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub projects: BTreeMap<AppName, Project>,
+    /// The user's folder from which each application was last imported, for as long as it or its volumes exist.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub folders: BTreeMap<AppName, String>,
     /// The images of `weft image push`, by namespace and short name.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub pushed: BTreeMap<Name, BTreeMap<String, PushedImage>>,
@@ -634,7 +637,17 @@ impl KnowledgeBase {
                 namespace,
                 name,
                 value,
-            } => self.set_secret(namespace, name, value),
+            } => self.set_secret(namespace, name, value, None),
+            Command::StageSecret {
+                namespace,
+                name,
+                value,
+                history,
+            } => self.stage_secret(namespace, name, value, History::clone(history)),
+            Command::NoteFolder {
+                application,
+                folder,
+            } => self.note_folder(application, folder),
             Command::DeleteSecret { namespace, name } => self.delete_secret(namespace, name),
         }
     }

@@ -281,6 +281,19 @@ pub enum Command {
         name: Name,
         value: Value,
     },
+    /// Sets a secret for an application's next goal. Its versions keep the values that they have.
+    StageSecret {
+        namespace: Name,
+        name: Name,
+        value: Value,
+        /// Only a restore brings earlier values.
+        history: Box<crate::secret::History>,
+    },
+    /// Records the user's folder from which an application was imported.
+    NoteFolder {
+        application: AppName,
+        folder: String,
+    },
     DeleteSecret {
         namespace: Name,
         name: Name,
@@ -418,6 +431,7 @@ impl Command {
             | Self::DenyPrivileges { .. }
             | Self::Restrict { .. }
             | Self::Unrestrict { .. }
+            | Self::NoteFolder { .. }
             | Self::Restart { .. }
             | Self::Scale { .. } => false,
             Self::InitMesh(_)
@@ -440,6 +454,7 @@ impl Command {
             | Self::Unbind { .. }
             // Services wait for the secrets that they name.
             | Self::SetSecret { .. }
+            | Self::StageSecret { .. }
             | Self::DeleteSecret { .. }
             | Self::Reincarnate { .. }
             | Self::Restore(_)

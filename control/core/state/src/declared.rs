@@ -310,9 +310,11 @@ impl KnowledgeBase {
         }
         self.check_unowned(name)?;
         match self.applications.get(name) {
-            Some(known) if known.requested() != spec => Err(conflict(format!(
-                "{name} is in the mesh with another spec: write the same one to take it over, or choose another name"
-            ))),
+            Some(known) if *known.requested() != *self.with_secret_revisions(spec) => {
+                Err(conflict(format!(
+                    "{name} is in the mesh with another spec: write the same one to take it over, or choose another name"
+                )))
+            }
             _ => Ok(()),
         }
     }

@@ -362,6 +362,7 @@ fn secret(
         env,
         path,
         mode,
+        revision: _,
     }: &SecretUse,
 ) -> Yaml {
     map([

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use anyhow::{Context, ensure};
+use anyhow::{Context, bail, ensure};
 use control_api::{
     http::{Application, Binding, List, Node, Status, StoredGoal},
     volume::Volume,
@@ -41,15 +41,16 @@ pub(crate) fn stored_goal(
     Ok(stored.and_then(|it| goal::parse(&it.text).ok()?.pop()))
 }
 
-pub(super) fn is_old(leads: &Leads) -> anyhow::Result<bool> {
+pub(super) fn lacks(leads: &Leads, feature: Feature) -> anyhow::Result<bool> {
     let status: Status = leads.ask(&ApiRequest::get("/v1/status"))?;
     // A new mesh is at level 0 only for a moment.
-    Ok((1..Feature::Projects.level()).contains(&status.level))
+    Ok((1..feature.level()).contains(&status.level))
 }
 
 /// An application, or the volumes that a deleted one has left.
 struct Holder {
     project: Option<String>,
+    folder: Option<String>,
     /// `namespace/application/service`.
     services: BTreeSet<String>,
 }
@@ -60,6 +61,19 @@ struct Holders {
 }
 
 impl Holders {
+    fn ask(leads: &Leads) -> anyhow::Result<Self> {
+        // A refusal here must not pass for an absence, or the project would start anew without its data.
+        let applications: List<Application> = leads.ask(&ApiRequest::get("/v1/applications"))?;
+        Ok(Self {
+            applications: applications.items,
+            volumes: volumes(leads)?,
+        })
+    }
+
+    fn exists(&self, name: &AppName) -> bool {
+        (self.applications.iter()).any(|it| it.name == name.to_string())
+    }
+
     fn of(&self, name: &AppName) -> Option<Holder> {
         if let Some(it) = self
             .applications
@@ -68,6 +82,7 @@ impl Holders {
         {
             return Some(Holder {
                 project: it.project.clone(),
+                folder: it.folder.clone(),
                 services: it.services.iter().cloned().collect(),
             });
         }
@@ -78,6 +93,7 @@ impl Holders {
             .filter(|it| it.slot.starts_with(&prefix));
         Some(Holder {
             project: volumes.clone().next()?.project.clone(),
+            folder: volumes.clone().next()?.folder.clone(),
             services: volumes
                 .filter_map(|it| Some(it.slot.split_once('#')?.0.to_owned()))
                 .collect(),
@@ -91,12 +107,7 @@ pub(super) fn find(
     identity: &Identity,
     options: &mut Options,
 ) -> anyhow::Result<AppName> {
-    // A refusal here must not pass for an absence, or the project would start anew without its data.
-    let applications: List<Application> = leads.ask(&ApiRequest::get("/v1/applications"))?;
-    let holders = Holders {
-        applications: applications.items,
-        volumes: volumes(leads)?,
-    };
+    let holders = Holders::ask(leads)?;
     let name = choose(identity, &holders)?;
     options.deployed.has_former_name = *name != identity.application;
     let holder = holders.of(name);
@@ -133,13 +144,39 @@ pub(super) fn find(
         .clone()
         .filter_map(|it| it.claim.as_ref()?.parse().ok());
     options.deployed.claims = claims.collect();
-    let exists = (holders.applications.iter()).any(|it| it.name == name.to_string());
+    let exists = holders.exists(name);
     options.deployed.is_deleted = !exists && volumes.clone().next().is_some();
     let hosts = volumes
         .filter(|it| it.state == "in_use" || !exists && it.state == "unused")
         .map(|it| (&it.cluster, &it.node));
     options.deployed.is_spread = BTreeSet::from_iter(hosts).len() > 1;
     Ok(name.clone())
+}
+
+/// Refuses a goal from `folder` if the holder of its name came from another. Where either folder is unknown, a service in common
+/// must show that they are the same.
+pub(super) fn check_folder(
+    leads: &Leads,
+    goal: &goal::Application,
+    folder: Option<String>,
+) -> anyhow::Result<()> {
+    let (name, holders) = (&goal.name, Holders::ask(leads)?);
+    let Some(holder) = holders.of(name) else {
+        return Ok(());
+    };
+    let is_shared = |it| holder.services.contains(&name.service(it).to_string());
+    let difference = match holder.folder.zip(folder) {
+        Some((known, own)) if known != own => {
+            format!("came from {known}, and these files are in {own}")
+        }
+        None if holders.exists(name) && !goal.services.keys().any(is_shared) => {
+            "has none of the services of these files".to_owned()
+        }
+        _ => return Ok(()),
+    };
+    bail!(
+        "{name} {difference}: pass --name with another name, or --moved if they are the same project"
+    )
 }
 
 fn choose<'a>(identity: &'a Identity, holders: &Holders) -> anyhow::Result<&'a AppName> {

@@ -2,6 +2,7 @@
 
 use anyhow::{Context, ensure};
 use control_api::http::{self, Changed, List};
+use control_model::feature::Feature;
 use weft_import::Secret;
 
 use crate::{
@@ -54,13 +55,15 @@ pub(crate) fn plan<'a>(leads: &Leads, files: &'a [File]) -> anyhow::Result<Vec<S
 impl SecretWrite<'_> {
     pub(crate) fn run(&self, leads: &Leads) -> anyhow::Result<()> {
         let name = full_name(self.secret);
-        let answer = secret::set(leads, &name, self.secret.value.reveal().to_vec());
+        let target = format!("{name}?application={}", self.secret.application.name);
+        let answer = secret::set(leads, &target, self.secret.value.reveal().to_vec());
         let Changed { changed, .. } = answer
             .with_context(|| format!("failed to set the secret {name}, so no goal was applied"))?;
         match (changed, self.exists) {
-            (true, true) => eprintln!(
+            (true, true) if super::deployed::lacks(leads, Feature::SecretRevisions)? => eprintln!(
                 "secret {name} has a new value; running instances get it after weft restart"
             ),
+            (true, true) => eprintln!("secret {name} has a new value, which this update brings"),
             (true, false) => eprintln!("secret {name} is set"),
             (false, _) => {}
         }

@@ -15,10 +15,9 @@ const MKNOD: u64 = 1 << 27;
 type Rule = fn(&Probe<'_>, &str) -> Option<String>;
 
 /// Each with the first cell of its row.
-const RULES: [(&str, Rule); 16] = [
+const RULES: [(&str, Rule); 15] = [
     ("The container's own files", own_files),
     ("An edit of a mounted file", edited_file),
-    ("An edit of a mounted file", edited_secret),
     ("A volume that gets further users", further_users),
     ("A server with `restart: \"no\"`", job_or_server),
     ("Writes to the project's folder", written_file),
@@ -109,19 +108,6 @@ fn own_files(probe: &Probe<'_>, answer: &str) -> Option<String> {
 fn edited_file(probe: &Probe<'_>, answer: &str) -> Option<String> {
     let replaced = probe.last_step(|_, action| matches!(action, Action::Up(Some(Edit::File(file))) if probe.service.shows(file)))?;
     probe.replaced_at(replaced, answer)
-}
-
-fn edited_secret(probe: &Probe<'_>, answer: &str) -> Option<String> {
-    let Storage::Secret(Some(file)) = probe.storage()? else {
-        return None;
-    };
-    let edit = Action::Up(Some(Edit::File(file.clone())));
-    let edited = probe.last_step(|_, action| *action == edit)?;
-    let renewed = probe.last_step(|_, action| match action {
-        Action::Restart(service) => probe.is_of(service),
-        action => *action == Action::Down,
-    });
-    (renewed < Some(edited)).then(|| only(answer, |word| !word.starts_with("edit")))
 }
 
 fn further_users(probe: &Probe<'_>, answer: &str) -> Option<String> {

@@ -52,6 +52,7 @@ mod tests {
     fn run(env: Option<&str>, path: Option<&str>, value: Option<&[u8]>) -> Run {
         let name = || "password".parse().unwrap();
         let used = SecretUse {
+            revision: None,
             name: name(),
             env: env.map(str::to_owned),
             path: path.map(str::to_owned),

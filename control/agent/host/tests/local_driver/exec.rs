@@ -27,6 +27,7 @@ fn a_command_runs_as_the_instances_user_whose_secrets_are_files_in_memory_and_va
         run.writers = writers;
         run.runtime.user = Some("nobody".to_owned());
         run.runtime.secrets = vec![SecretUse {
+            revision: None,
             mode: None,
             name: name.clone(),
             env: Some("PASSWORD".to_owned()),

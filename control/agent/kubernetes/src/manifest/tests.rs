@@ -102,6 +102,7 @@ fn files_and_secrets_are_in_a_secret_and_nowhere_else() {
         mode: 0o644,
     }];
     run.runtime.secrets = vec![control_model::goal::runtime::SecretUse {
+        revision: None,
         mode: None,
         name: "key".parse().unwrap(),
         env: Some("KEY".to_owned()),
@@ -121,6 +122,16 @@ fn files_and_secrets_are_in_a_secret_and_nowhere_else() {
         BASE64_STANDARD.encode("quiet")
     );
     assert_eq!(secret["data"]["secret-key"], BASE64_STANDARD.encode("hush"));
+    let mut revised = run.clone();
+    revised.runtime.secrets[0].revision = Some(1);
+    let value = control_model::secret::Value::new(b"next");
+    revised.secrets.insert("key".parse().unwrap(), value);
+    let both = of(&revised)
+        .unwrap()
+        .beside(std::slice::from_ref(&manifest), [].into());
+    let both = both.unwrap().secret(&service(), "uid").unwrap();
+    assert_eq!(both["data"]["secret-key"], BASE64_STANDARD.encode("hush"));
+    assert_eq!(both["data"]["secret-key.1"], BASE64_STANDARD.encode("next"));
     // A new secret value must not change the template: its hash would let anyone confirm a guess.
     let other = control_model::secret::Value::new(b"other");
     run.secrets.insert("key".parse().unwrap(), other);
@@ -151,6 +162,7 @@ fn a_user_other_than_root_reads_its_secrets_and_runs_its_files() {
         mode: 0o700,
     }];
     run.runtime.secrets = vec![control_model::goal::runtime::SecretUse {
+        revision: None,
         mode: None,
         name: "key".parse().unwrap(),
         env: None,

@@ -38,7 +38,7 @@ export async function review(
   const writable = await writableSecrets(converted);
   const secrets = converted.secrets.map((it) =>
     writable.includes(it)
-      ? `the secret ${it.namespace}/${it.name} will be set; running instances get a new value when they restart`
+      ? `the secret ${it.namespace}/${it.name} will be set; a new value updates the services that use it`
       : `the secret ${it.namespace}/${it.name} keeps its value, because another application uses it too`,
   );
   return { converted, plan: { ...plan, warnings: [...(plan.warnings ?? []), ...secrets] } };
@@ -69,7 +69,9 @@ export async function apply(converted: Api["Converted"]): Promise<void> {
     await post("/v1/applications?dry_run=true", "application/yaml", converted.goal ?? "");
   for (const secret of await writableSecrets(converted)) {
     const value = Uint8Array.from(atob(secret.value_base64), (it) => it.charCodeAt(0));
-    await post(`/v1/secrets/${secret.namespace}/${secret.name}`, "application/octet-stream", value);
+    // Compose projects and manifests are one application. Any further one gets its values at once.
+    const query = `application=${converted.applications[0]?.split("/")[1]}`;
+    await post(`/v1/secrets/${secret.namespace}/${secret.name}?${query}`, "application/octet-stream", value);
   }
   await post("/v1/applications", "application/yaml", converted.goal ?? "");
 }

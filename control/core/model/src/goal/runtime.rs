@@ -466,6 +466,9 @@ pub struct SecretUse {
     /// The permissions of its file.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mode: Option<u32>,
+    /// Tells apart the values that imports have given the secret. The leads set it, and no goal file has it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub revision: Option<u32>,
 }
 
 /// Ceilings of one instance; 0 means that none is given.

@@ -438,6 +438,7 @@ fn runtime_fields(mut fields: Fields<'_>, runtime: &Runtime) {
         env,
         path,
         mode,
+        revision: _,
     } in secrets
     {
         let mut secret = fields.below(format_args!("secrets.{name}"));

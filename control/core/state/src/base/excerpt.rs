@@ -42,6 +42,7 @@ impl KnowledgeBase {
             transfers: self.public_transfers(),
             claims: self.claims.clone(),
             projects: self.projects.clone(),
+            folders: self.folders.clone(),
             pushed: self.pushed.clone(),
             updates: self.updates.clone(),
             paths: self.paths.clone(),

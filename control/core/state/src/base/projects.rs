@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use super::KnowledgeBase;
 use crate::{
-    command::Refusal,
+    command::{Applied, Outcome, Refusal},
     index::{ObjectKey, Touch},
 };
 
@@ -61,7 +61,17 @@ impl KnowledgeBase {
     pub(super) fn prune_project(&mut self, app: &AppName) {
         if !self.applications.contains_key(app) && self.volumes_of_app(app).next().is_none() {
             self.projects.remove(app);
+            self.folders.remove(app);
         }
+    }
+
+    pub(super) fn note_folder(&mut self, app: &AppName, folder: &str) -> Outcome {
+        if !self.applications.contains_key(app) {
+            return Err(Refusal::UnknownApplication(app.clone()));
+        }
+        self.folders.insert(app.clone(), folder.to_owned());
+        self.mark(ObjectKey::Application(app.clone()));
+        Ok(Applied::Changed)
     }
 
     /// The services that have exited, and that applying `spec` starts again, as `docker compose up` does. A cluster that

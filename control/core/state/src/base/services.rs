@@ -81,7 +81,9 @@ impl KnowledgeBase {
     }
 
     pub(crate) fn apply_application(&mut self, spec: &Application) -> Outcome {
-        let applied = self.change_application(spec, ScaleCause::Goal)?;
+        let applied =
+            self.change_application(&self.with_secret_revisions(spec), ScaleCause::Goal)?;
+        self.prune_secrets(&spec.name);
         for name in self.exited_services(spec) {
             self.start_exited(&name);
         }
@@ -165,6 +167,7 @@ impl KnowledgeBase {
         for service in services_of(&state) {
             self.end_service(&service);
         }
+        self.prune_secrets(name);
         self.touch_application(name);
         self.mark(ObjectKey::Application(name.clone()));
         Ok(Applied::Changed)

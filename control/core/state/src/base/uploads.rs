@@ -28,7 +28,7 @@ pub struct PushedImage {
 }
 
 impl Service {
-    fn templates(&self) -> impl Iterator<Item = &Template> {
+    pub(crate) fn templates(&self) -> impl Iterator<Item = &Template> {
         let earlier = self.versions.earlier.iter().map(|it| &*it.template);
         earlier.chain([&*self.template])
     }

@@ -101,7 +101,11 @@ impl Command {
             Self::Scale { service, replicas } => format!("scale {service} to {replicas}"),
             Self::SetSecret {
                 namespace, name, ..
+            }
+            | Self::StageSecret {
+                namespace, name, ..
             } => format!("set secret {namespace}/{name}"),
+            Self::NoteFolder { application, .. } => format!("note the folder of {application}"),
             Self::DeleteSecret { namespace, name } => format!("delete secret {namespace}/{name}"),
             Self::AbandonVolumes { cluster } => {
                 format!("drain cluster {cluster}, abandoning its data")

@@ -8,7 +8,8 @@ use control_state::{
     assignment, backup,
     command::{Applied, Command, Refusal},
     fixture::{name, service, slot},
-    secret::TOGETHER,
+    secret::{History, TOGETHER},
+    update::HISTORY,
 };
 
 const GOAL: &str = r#"
@@ -142,4 +143,94 @@ fn values_are_bounded_one_by_one_and_together() {
     }
     let refused = too_much(b"x", 9_999).unwrap_err().to_string();
     assert!(refused.contains("weft secret delete"), "{refused}");
+}
+
+/// Stages a value and applies the goal with a program, as an import does.
+fn import(world: &mut World, program: &str, value: &[u8]) -> Applied {
+    let history = Box::new(History {
+        application: name("shop"),
+        earlier: [].into(),
+        is_staged: false,
+    });
+    let before = given(world);
+    let stage = Command::StageSecret {
+        namespace: name("default"),
+        name: name("password"),
+        value: Value::new(value),
+        history,
+    };
+    world.one(stage).unwrap();
+    assert_eq!(given(world), before);
+    world
+        .apply(&GOAL.replace("[db]", &format!("[{program}]")))
+        .unwrap()
+}
+
+/// Runs the goal with a value that was set as by 0.4.0.
+fn imported() -> World {
+    let (mut world, level) = (World::new(), control_model::feature::LEVEL);
+    world.one(Command::RaiseLevel { level }).unwrap();
+    world.one(set("default", SWORDFISH)).unwrap();
+    world.apply(GOAL).unwrap();
+    world.settle();
+    world
+}
+
+fn runs_with(world: &mut World, value: &[u8]) -> bool {
+    world.run(40);
+    given(world) == [Some(Value::new(value))]
+}
+
+#[test]
+fn a_version_keeps_the_value_that_it_was_imported_with() {
+    let mut world = imported();
+    assert_eq!(import(&mut world, "db", SWORDFISH), Applied::Unchanged);
+    import(&mut world, "crash", b"second");
+    world.run(2);
+    let both = given(&world);
+    assert!(
+        [SWORDFISH, b"second"]
+            .iter()
+            .all(|it| both.contains(&Some(Value::new(it))))
+    );
+    world.run(40);
+    assert!(
+        runs_with(&mut world, SWORDFISH),
+        "after the update is undone"
+    );
+    // The goal in force, as `weft get application -o goal` prints it.
+    assert_eq!(world.apply(GOAL), Ok(Applied::Unchanged));
+    assert_eq!(import(&mut world, "db", SWORDFISH), Applied::Unchanged);
+
+    import(&mut world, "db", b"third");
+    assert!(runs_with(&mut world, b"third"));
+    assert_eq!(import(&mut world, "db", b"third"), Applied::Unchanged);
+    let backup = serde_json::to_string(&world.kb.sketch()).unwrap();
+    assert!(!backup.contains(&String::from(Value::new(SWORDFISH))));
+    let (service, version) = (service(DB), None);
+    world.one(Command::RollBack { service, version }).unwrap();
+    assert!(runs_with(&mut world, SWORDFISH));
+    world.one(set("default", b"by hand")).unwrap();
+    assert!(runs_with(&mut world, b"by hand"));
+}
+
+#[test]
+fn an_earlier_value_goes_with_its_last_version() {
+    let kept = |world: &World| {
+        let secret = world.kb.secrets.get(&name("default"), &name("password"));
+        secret
+            .unwrap()
+            .history
+            .as_ref()
+            .map_or(0, |it| it.earlier.len())
+    };
+    let mut world = imported();
+    for number in 0..HISTORY as u8 + 3 {
+        import(&mut world, "db", &[number]);
+        assert!(runs_with(&mut world, &[number]));
+    }
+    assert_eq!(kept(&world), HISTORY);
+    let application = service(DB).app();
+    world.one(Command::Delete { application }).unwrap();
+    assert_eq!(kept(&world), 0);
 }

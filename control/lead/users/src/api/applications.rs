@@ -11,8 +11,8 @@ use axum::{
     },
 };
 use control_api::http::{
-    AppliedApplication, ApplyQuery, ApplyResponse, ApplyResult, Changed, PlacedSlot, Problem,
-    ReadQuery, StoredGoal,
+    AppliedApplication, ApplyQuery, ApplyResponse, ApplyResult, Changed, FolderQuery, PlacedSlot,
+    Problem, ReadQuery, StoredGoal,
 };
 use control_model::{
     feature::Feature,
@@ -48,11 +48,13 @@ const GOALS: usize = goal::size::MAX_FILE_BYTES;
 const PREVIEW_TIME: Duration = Duration::from_secs(3);
 /// The wait for a placement that was not ready with the commit, which has waited 1 s for it.
 const PLAN_TIMEOUT: Duration = Duration::from_secs(2);
+/// Linux's `PATH_MAX`.
+const MAX_FOLDER_BYTES: usize = 4_096;
 
 type Goals = Arc<[Arc<Goal>]>;
 
 /// Applies a goal file (YAML): all of its applications, or none.
-#[utoipa::path(post, path = "/v1/applications", params(ApplyQuery),
+#[utoipa::path(post, path = "/v1/applications", params(ApplyQuery, FolderQuery),
     request_body(content = String, content_type = "application/yaml"),
     responses((status = 200, body = ApplyResponse),
         (status = 409, body = Problem)))]
@@ -60,10 +62,24 @@ pub(super) async fn apply(
     State(users): State<Users>,
     asking: Authorisation,
     key: Key,
-    query: Result<Query<ApplyQuery>, QueryRejection>,
+    (query, source): (
+        Result<Query<ApplyQuery>, QueryRejection>,
+        Result<Query<FolderQuery>, QueryRejection>,
+    ),
     body: Result<Bytes, BytesRejection>,
 ) -> Answer<ApplyResponse> {
     let Query(query) = query.map_err(|error| bad_query(&error))?;
+    let Query(FolderQuery { folder }) = source.map_err(|error| bad_query(&error))?;
+    if folder
+        .as_ref()
+        .is_some_and(|it| it.len() > MAX_FOLDER_BYTES)
+    {
+        return Err(Refusal::field(
+            "folder",
+            "",
+            "it is longer than 4 KiB: leave it out",
+        ));
+    }
     let hint = "apply its applications as several files, or as a folder of them";
     let body = body.map_err(|error| Refusal::bytes(&error, GOALS, hint))?;
     let mut deadline = Instant::now() + PREVIEW_TIME;
@@ -111,10 +127,33 @@ pub(super) async fn apply(
         return users.previews.run(preview).await.map(with_effects);
     }
     let results = commit(&users.lead, &request, &goals, recalled).await?;
+    if let Some(folder) = folder {
+        note_folder(&users.lead, &goals, &folder).await?;
+    }
     let lead = users.lead.clone();
     let size = lead.replica.read(|base| response_size(base, &goals));
     let show = move |cancellation| committed(&lead, &goals, &results, Budget::new(cancellation));
     users.jobs.run_sized(size, show).await.map(with_effects)
+}
+
+async fn note_folder(lead: &Lead, goals: &[Arc<Goal>], folder: &str) -> Result<(), Refusal> {
+    for goal in goals {
+        let is_new = |base: &KnowledgeBase| {
+            base.supports(Feature::Folders)
+                && base.folders.get(&goal.name).is_none_or(|it| it != folder)
+        };
+        if lead.replica.read(is_new) {
+            let (application, folder) = (goal.name.clone(), folder.to_owned());
+            let done = lead
+                .propose(vec![Command::NoteFolder {
+                    application,
+                    folder,
+                }])
+                .await?;
+            lead.replica.reach(done.index, FOLLOW).await;
+        }
+    }
+    Ok(())
 }
 
 /// Names the services that a goal removes or starts again, and a host that would ignore some of its fields.
@@ -311,7 +350,9 @@ fn try_out(tried: &mut KnowledgeBase, commands: Vec<Command>, now: u64) -> Vec<O
 fn result(before: &KnowledgeBase, goal: &Goal) -> ApplyResult {
     match before.applications.get(&goal.name) {
         None => ApplyResult::Created,
-        Some(known) if known.written() == goal => ApplyResult::Unchanged,
+        Some(known) if *known.written() == *before.with_secret_revisions(goal) => {
+            ApplyResult::Unchanged
+        }
         Some(_) => ApplyResult::Configured,
     }
 }

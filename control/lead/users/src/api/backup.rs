@@ -67,10 +67,13 @@ pub(super) async fn restore(
     let missing = secrets
         .iter()
         .filter(|(namespace, name, _)| is_missing(*namespace, *name));
-    let commands = missing.map(|(namespace, name, it)| Command::SetSecret {
-        namespace: namespace.clone(),
-        name: name.clone(),
-        value: it.value.clone(),
+    let commands = missing.map(|(namespace, name, it)| {
+        super::secrets::command(
+            namespace.clone(),
+            name.clone(),
+            it.value.clone(),
+            it.history.clone(),
+        )
     });
     for commands in pieces(commands.collect()) {
         lead.propose(commands).await?;

@@ -1,15 +1,19 @@
 //! Routes for secrets. None of them returns a value.
 
+use std::collections::BTreeMap;
+
 use axum::{
     body::Bytes,
-    extract::{Path, State},
+    extract::{Path, Query, State, rejection::QueryRejection},
 };
-use control_api::http::{Changed, List, ReadQuery, Secret};
+use control_api::http::{Changed, List, ReadQuery, Secret, SecretQuery};
 use control_model::{feature::Feature, name::Name, secret::Value};
-use control_state::{base::KnowledgeBase, command::Command};
+use control_state::{base::KnowledgeBase, command::Command, secret::History};
 use weft_lead_access::problem::Refusal;
 
-use super::{Answer, Read, Shared, change, check_level, list, scope::Scope};
+use super::{
+    Answer, Read, Shared, bad_query, change, check_level, list, page::optional_name, scope::Scope,
+};
 use crate::idempotency::Key;
 
 const WHAT: &str = "secrets";
@@ -51,7 +55,7 @@ pub(super) async fn list_all(
 }
 
 /// Sets a secret to the request body. Instances that start afterwards get the new value.
-#[utoipa::path(post, path = "/v1/secrets/{namespace}/{name}", params(("namespace" = String, Path), ("name" = String, Path)),
+#[utoipa::path(post, path = "/v1/secrets/{namespace}/{name}", params(("namespace" = String, Path), ("name" = String, Path), SecretQuery),
     request_body(content = Vec<u8>, content_type = "application/octet-stream"),
     operation_id = "set_secret",
     responses((status = 200, body = Changed)))]
@@ -59,8 +63,11 @@ pub(super) async fn set(
     State(lead): Shared,
     key: Key,
     Path(path): Path<(String, String)>,
+    query: Result<Query<SecretQuery>, QueryRejection>,
     value: Bytes,
 ) -> Answer<Changed> {
+    let Query(query) = query.map_err(|error| bad_query(&error))?;
+    let application = optional_name("application", query.application.as_deref())?;
     check_level(&lead, WHAT, Feature::Secrets.level())?;
     let (namespace, name) = names(&path)?;
     if value.is_empty() {
@@ -68,12 +75,36 @@ pub(super) async fn set(
     }
     let request = key.request(&value);
     let value = Value::new(&value);
-    let command = Command::SetSecret {
-        namespace,
-        name,
-        value,
-    };
-    change(&lead, &request, command).await
+    let can_stage = (lead.replica).read(|base| base.supports(Feature::SecretRevisions));
+    let history = application
+        .filter(|_| can_stage)
+        .map(|application| History {
+            application,
+            earlier: BTreeMap::new(),
+            is_staged: false,
+        });
+    change(&lead, &request, command(namespace, name, value, history)).await
+}
+
+pub(super) fn command(
+    namespace: Name,
+    name: Name,
+    value: Value,
+    history: Option<History>,
+) -> Command {
+    match history.map(Box::new) {
+        Some(history) => Command::StageSecret {
+            namespace,
+            name,
+            value,
+            history,
+        },
+        None => Command::SetSecret {
+            namespace,
+            name,
+            value,
+        },
+    }
 }
 
 /// Deletes a secret. Running instances keep its value, and new instances that reference it cannot start.

@@ -130,6 +130,7 @@ pub(super) fn application(base: &KnowledgeBase, name: &AppName, app: &AppState) 
     Application {
         name: name.to_string(),
         project: app.spec.project.clone(),
+        folder: base.folders.get(name).cloned(),
         generation: app.generation,
         wanted: counts.wanted,
         ready: counts.ready,

@@ -82,6 +82,7 @@ fn volume(base: &KnowledgeBase, slot: &Slot, record: &VolumeRecord) -> Volume {
     Volume {
         slot: slot.to_string(),
         name: record.listed_name().to_string(),
+        folder: base.folders.get(&slot.service.app()).cloned(),
         project: base
             .projects
             .get(&slot.service.app())

@@ -254,6 +254,7 @@ impl Check {
                     mode: mode
                         .as_ref()
                         .and_then(|it| self.mode(&format!("{path}.mode"), it, 0o777)),
+                    revision: None,
                 });
             }
         }

@@ -130,7 +130,7 @@ fn apply(round: &mut Round<'_>, spec: &Application) -> Result<Option<(GoalPhase,
         && base
             .applications
             .get(name)
-            .is_some_and(|it| it.requested() == spec)
+            .is_some_and(|it| *it.requested() == *base.with_secret_revisions(spec))
     {
         return Ok(None);
     }
