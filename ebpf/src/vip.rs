@@ -4,9 +4,9 @@ use ebpf_common::{
     addr::{NODE_ENDPOINT, Policy},
     layout::{
         ACCOUNT_DATAGRAM, ACCOUNT_TCP, Addr, BACKEND_EJECTED, BACKEND_LIVE, BACKEND_TARGETS,
-        Backend, CallerKey, Config, Endpoint, FLOW_ESTABLISHED, FLOW_FORWARD, FLOW_HAIRPIN,
-        FLOW_LAST_ACK, FLOW_QUEUED, FLOW_REVERSE, FLOW_SYN, Flow, FlowKey, MAX_SPARES,
-        PROTO_BACKEND, PROTO_ICMP, PROTO_ICMP6, TargetKey, VIP_CALLERS, VIP_FOLLOW,
+        BACKEND_UNREADY, Backend, CallerKey, Config, Endpoint, FLOW_ESTABLISHED, FLOW_FORWARD,
+        FLOW_HAIRPIN, FLOW_LAST_ACK, FLOW_QUEUED, FLOW_REVERSE, FLOW_SYN, Flow, FlowKey,
+        MAX_SPARES, PROTO_BACKEND, PROTO_ICMP, PROTO_ICMP6, TargetKey, VIP_CALLERS, VIP_FOLLOW,
         VIP_ITSELF_PORT, VIP_NO_HOSTS, Vip, VipKey,
     },
     pick,
@@ -141,10 +141,10 @@ fn datagram(
     packet.belongs_to(flow);
     traffic::note_datagram(packet, entry);
     let backend = flow::live_backend(flow);
-    if backend
-        .is_none_or(|backend| backend.flags & (BACKEND_LIVE | BACKEND_EJECTED) != BACKEND_LIVE)
-    {
-        if follows(packet) {
+    let flags = backend.map_or(0, |backend| backend.flags);
+    let leaves = flags & BACKEND_UNREADY != 0 && policy != Policy::Instance;
+    if leaves || flags & (BACKEND_LIVE | BACKEND_EJECTED) != BACKEND_LIVE {
+        if leaves || follows(packet) {
             match open_datagrams(config, packet, policy) {
                 // A draining backend keeps serving if there is no other.
                 Err(Reason::NoBackend | Reason::BackendStarting) if backend.is_some() => {}

@@ -4,22 +4,23 @@
 //!  kernel --Sample per backend, each second--> Feedback --Verdict--> slots (policy), limits (kernel)
 //! ```
 //!
-//! [`outliers`] ejects backends that fail where the others do not, and [`frozen`] finds those whose kept connections hang.
+//! [`outliers`] ejects backends that fail where the others do not, and `silence` tells a hang from callers' habits.
 //! [`queues`] limits the calls that may wait at a backend that is slower than another would be. [`headroom`] bounds what
-//! they divert to the others. Each node decides alone, so all work without the leads. Pure: a step takes `now`.
+//! they divert to the others. They steer only new flows. Each node decides alone, so all work without the leads.
+//! Pure: a step takes `now`.
 
 use std::{collections::BTreeMap, time::Duration};
 
-use ebpf_common::call::{Call, LIMIT_UNIT, Queue};
+use ebpf_common::call::{LIMIT_UNIT, Queue};
 use netmanager_api::table::Ejection;
 
 pub use self::sample::Sample;
 
-pub mod frozen;
 pub mod headroom;
 pub mod outliers;
 pub mod queues;
 mod sample;
+mod silence;
 
 /// A backend that is ready and reachable.
 #[derive(Clone, Debug, Default)]
@@ -47,7 +48,6 @@ pub struct Verdict {
     pub slowness: u8,
     /// It may be quick and idle because it fails, and so gets no more than its policy's plain share.
     pub is_capped: bool,
-    pub resets: Option<Resets>,
 }
 
 impl Verdict {
@@ -67,25 +67,6 @@ impl Verdict {
     }
 }
 
-/// The kept connections to a backend that are to end, so that their callers connect anew.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Resets {
-    /// It has stopped answering.
-    Stuck,
-    /// It responds with nothing but errors. A server may close an idle HTTP/1 connection at any time (RFC 9112, section 9.5).
-    IdleHttp,
-}
-
-impl Resets {
-    #[must_use]
-    pub fn includes(self, call: &Call) -> bool {
-        match self {
-            Self::Stuck => call.is_stuck(call.state) || call.is_late(call.state),
-            Self::IdleHttp => call.has_failed(),
-        }
-    }
-}
-
 /// A service's `outlierDetection`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Ejects {
@@ -97,7 +78,7 @@ pub enum Ejects {
 #[derive(Debug, Default)]
 pub struct Feedback {
     outliers: outliers::Outliers,
-    silences: frozen::Silences,
+    silences: silence::Silences,
     queues: queues::Queues,
     headrooms: headroom::Headrooms,
 }
@@ -116,7 +97,7 @@ impl Feedback {
         }
         let findings = outliers::Findings {
             headrooms: &headrooms,
-            silences: &self.silences.step(backends, now),
+            silences: &self.silences.step(backends),
             timeout: self.timeout(),
             ejects,
             rate: self.queues.rate,
@@ -135,10 +116,10 @@ impl Feedback {
         verdicts
     }
 
-    /// The silence after which stuck connections may end.
+    /// True if the calls that callers gave up at a backend are its failures.
     #[must_use]
-    pub fn silence_limit(&self) -> Duration {
-        self.silences.limit()
+    pub fn hangs(&self, identity: u128) -> bool {
+        self.silences.hangs(identity)
     }
 
     /// The wait after which a call is overdue.

@@ -10,7 +10,6 @@ use std::{
     time::Duration,
 };
 
-use ebpf_common::call::Call;
 use ebpf_common::layout::{
     ACCOUNT_DATAGRAM, ACCOUNT_INBOUND, ACCOUNT_TCP, Backend, CallerKey, FLOW_ESTABLISHED,
     FLOW_FIN_BACKEND, FLOW_FIN_CLIENT, FLOW_FORWARD, FLOW_HAIRPIN, FLOW_INBOUND, FLOW_RST, Flow,
@@ -22,7 +21,7 @@ use crate::datapath::DatapathError;
 /// Idle timeouts of flows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
-    /// Established TCP.
+    /// Datagram flows, and TCP that is half closed or whose endpoint is near its quota. Other connections never expire.
     pub tcp_idle: Duration,
     /// TCP that was closed or reset, or never became established.
     pub tcp_closed: Duration,
@@ -95,40 +94,6 @@ pub trait Permits: fmt::Debug {
     fn may_call(&self, caller: CallerKey, backend: u32, proto: u8, port_be: u16) -> bool;
 }
 
-/// Names a connection in the flow table and among the calls alike.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct KeptConnection {
-    endpoint: u32,
-    port_be: u16,
-    counter: u32,
-    backend: u32,
-}
-
-impl KeptConnection {
-    pub(crate) const fn of_call(call: &Call) -> Self {
-        Self {
-            endpoint: call.endpoint,
-            port_be: call.port_be,
-            counter: call.counter,
-            backend: call.state.backend(),
-        }
-    }
-
-    /// By either of its entries.
-    pub(crate) fn of_flow(key: &FlowKey, flow: &Flow) -> Option<Self> {
-        (key.proto == PROTO_TCP).then_some(Self {
-            endpoint: key.endpoint,
-            port_be: if key.direction == FLOW_FORWARD {
-                key.sport_be
-            } else {
-                flow.client_port_be
-            },
-            counter: flow.counter,
-            backend: flow.backend,
-        })
-    }
-}
-
 /// The inputs that decide whether a flow is kept.
 #[derive(Clone, Copy, Debug)]
 pub struct Facts<'a> {
@@ -136,8 +101,8 @@ pub struct Facts<'a> {
     pub backends: &'a BTreeMap<u32, Backend>,
     /// The links and grants.
     pub permits: &'a dyn Permits,
-    /// Connections that [feedback](crate::feedback::Resets) ends.
-    pub resets: &'a BTreeSet<KeptConnection>,
+    /// The numbers of the node's endpoints.
+    pub endpoints: &'a BTreeSet<u32>,
     /// Endpoints that are near their quota, by number.
     pub pressed: &'a BTreeSet<u32>,
     /// Whether connections of dead backends are being reset. Their entries must stay until that is done.
@@ -280,12 +245,10 @@ fn is_denied(key: &FlowKey, flow: &Flow, facts: Facts<'_>) -> bool {
         FLOW_FORWARD => key.dport_be,
         _ => flow.port_be,
     };
-    let is_reset = KeptConnection::of_flow(key, flow).is_some_and(|it| facts.resets.contains(&it));
     has_client
-        && (is_reset
-            || !facts
-                .permits
-                .may_call(caller, flow.backend, key.proto, port_be))
+        && !facts
+            .permits
+            .may_call(caller, flow.backend, key.proto, port_be)
 }
 
 fn is_garbage(key: &FlowKey, flow: &Flow, limits: &Limits, facts: Facts<'_>) -> bool {
@@ -307,12 +270,14 @@ fn is_garbage(key: &FlowKey, flow: &Flow, limits: &Limits, facts: Facts<'_>) -> 
     if key.proto != PROTO_TCP {
         return idle >= datagram;
     }
-    let is_settled = flow.flags & FLOW_ESTABLISHED != 0 && !is_over(flow);
-    idle >= if is_settled {
-        limits.tcp_idle
-    } else {
-        limits.tcp_closed
+    if flow.flags & FLOW_ESTABLISHED == 0 || is_over(flow) {
+        return idle >= limits.tcp_closed;
     }
+    // TCP sends nothing while it is idle, so age alone is no sign of an end.
+    let may_be_stale = flow.flags & (FLOW_FIN_CLIENT | FLOW_FIN_BACKEND) != 0
+        || facts.pressed.contains(&key.endpoint)
+        || !facts.endpoints.contains(&key.endpoint);
+    may_be_stale && idle >= limits.tcp_idle
 }
 
 /// The account that a flow is counted in, by this entry of it: the endpoint's number and the kind.
@@ -439,15 +404,15 @@ mod tests {
         let tcp = key(1, PROTO_TCP, FLOW_FORWARD);
         let cases = [
             (
-                "idle for hours",
+                "idle for a day",
                 tcp,
-                flow(limits.tcp_idle - second, FLOW_ESTABLISHED),
+                flow(4 * limits.tcp_idle, FLOW_ESTABLISHED),
                 &live,
                 false,
             ),
             (
-                "idle too long",
-                tcp,
+                "idle, and its endpoint is gone",
+                FlowKey { endpoint: 8, ..tcp },
                 flow(limits.tcp_idle, FLOW_ESTABLISHED),
                 &live,
                 true,
@@ -514,7 +479,7 @@ mod tests {
         for (name, key, flow, backends, want) in cases {
             let facts = Facts {
                 backends,
-                resets: const { &BTreeSet::new() },
+                endpoints: &BTreeSet::from([0]),
                 permits: &Refused(9),
                 pressed: &BTreeSet::new(),
                 is_ending: false,
@@ -548,7 +513,7 @@ mod tests {
             ] {
                 let facts = Facts {
                     backends: &live,
-                    resets: const { &BTreeSet::new() },
+                    endpoints: &BTreeSet::from([0]),
                     permits: &Refused(9),
                     pressed: &pressed,
                     is_ending: false,
@@ -580,7 +545,7 @@ mod tests {
             ),
             (
                 key(6, PROTO_TCP, FLOW_FORWARD),
-                flow(Duration::from_hours(7), FLOW_ESTABLISHED),
+                flow(Duration::from_hours(7), FLOW_ESTABLISHED | FLOW_FIN_BACKEND),
             ),
         ]);
         let lru = FakeFlows {
@@ -619,7 +584,7 @@ mod tests {
         for _ in 0..10 {
             let facts = Facts {
                 backends: &live,
-                resets: const { &BTreeSet::new() },
+                endpoints: &BTreeSet::from([0]),
                 permits: &Refused(9),
                 pressed: &BTreeSet::new(),
                 is_ending: false,

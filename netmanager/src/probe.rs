@@ -32,14 +32,12 @@ mod loss;
 pub mod mtu;
 pub mod reach;
 pub mod rtt;
-mod silence;
 
 use coordinate::Vivaldi;
 pub use echo::ECHO_PORT;
 use echo::{Echo, Kind};
 use reach::{BackendProbes, Outcome};
 use rtt::{Interest, ReplyEffect, Rtts};
-use silence::Silences;
 
 /// The sleep while nothing is due; a message wakes the loop.
 const FAR: Duration = Duration::from_secs(1 << 32);
@@ -59,8 +57,6 @@ pub struct ProbeResults {
     pub rtt_us: BTreeMap<u32, u32>,
     /// The peers whose last probes failed.
     pub unreachable: BTreeSet<u32>,
-    /// Those among them that are in use and do not answer pings either.
-    pub lost: BTreeSet<u32>,
     /// The percentage of lost round trips to each lossy peer.
     pub loss: BTreeMap<u32, u8>,
     /// The probing backends that were reached.
@@ -112,8 +108,6 @@ impl Probes {
             place: Vivaldi::new(u64::from(node)),
             reaches: BackendProbes::default(),
             tries: JoinSet::new(),
-            silences: Silences::default(),
-            pings: JoinSet::new(),
         };
         let task = tokio::spawn(prober.run(wanted, found, shutdown));
         Ok(Self {
@@ -162,8 +156,6 @@ struct Prober {
     place: Vivaldi,
     reaches: BackendProbes,
     tries: JoinSet<(InstanceRef, Ipv6Addr, Outcome)>,
-    silences: Silences,
-    pings: JoinSet<(u32, Outcome)>,
 }
 
 impl Prober {
@@ -209,10 +201,6 @@ impl Prober {
                     }
                     Err(error) => tracing::error!(%error, "the task that checks a backend's reachability panicked or was cancelled"),
                 },
-                Some(Ok((node, outcome))) = self.pings.join_next() => {
-                    self.silences.tried(node, outcome, self.now());
-                    self.publish(&observed);
-                }
                 () = sleep_until(wake.into()) => {}
             }
         }
@@ -223,7 +211,6 @@ impl Prober {
             .next()
             .into_iter()
             .chain(self.reaches.next())
-            .chain(self.silences.next())
             .min()
     }
 
@@ -244,11 +231,6 @@ impl Prober {
             if let Err(error) = self.socket.send_to(&question.encode(), to).await {
                 tracing::trace!(%to, %error, "failed to send a probe");
             }
-        }
-        self.silences.set(&self.rtts.missing(), now);
-        for node in self.silences.tick(now) {
-            let ping = reach::attempt(self.from, endpoint(self.mesh, node));
-            self.pings.spawn(async move { (node, ping.await) });
         }
         for (instance, address) in self.reaches.tick(now) {
             let from = self.from;
@@ -292,11 +274,9 @@ impl Prober {
     }
 
     fn publish(&self, observed: &watch::Sender<ProbeResults>) {
-        let unreachable = self.rtts.unreachable();
         let now = ProbeResults {
             rtt_us: self.rtts.rtt_us(),
-            lost: &self.silences.lost() & &unreachable,
-            unreachable,
+            unreachable: self.rtts.unreachable(),
             loss: self.rtts.loss(),
             reached: self.reaches.reached(),
             coordinate: self.place.told(),

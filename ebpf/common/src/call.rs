@@ -42,7 +42,7 @@ pub const COUNT_DROPPED: u32 = 1 << 2;
 pub const COUNT_ABANDONED: u32 = 1 << 3;
 /// A caller repeated its SYN.
 pub const COUNT_RETRIED: u32 = 1 << 4;
-/// A caller keeps sending on a stream that used to get responses.
+/// A caller keeps sending datagrams on a flow that used to get responses.
 pub const COUNT_REPEATED: u32 = 1 << 5;
 /// A response had an HTTP status of 5xx.
 pub const COUNT_ERROR: u32 = 1 << 6;
@@ -87,7 +87,8 @@ pub struct Call {
     overlaps: u8,
     /// On a stream: the times that the caller has spoken since the backend did. Before: 1 if the first request began anew.
     repeats: u8,
-    pad: u16,
+    /// The bytes of the request that waits, or [`u16::MAX`] if its caller may owe more of it.
+    request_len: u16,
 }
 
 impl Call {
@@ -113,12 +114,14 @@ impl Call {
     const HTTP2: u16 = 1 << 11;
     /// The backend's first reply had the size of HTTP/2's acknowledgement, so the request may still come.
     const ACKNOWLEDGED: u16 = 1 << 12;
-    /// The last response was a 5xx.
-    const FAILED: u16 = 1 << 13;
 
     /// The streak from which a flow is taken to expect responses, and one that a login does not reach.
     const CALL_STREAK: u8 = 2;
     const LONG_STREAK: u8 = 8;
+    /// A request of this size is an upload, whose end packets do not show. Headers alone are mostly shorter.
+    const UPLOAD_LEN: u16 = 2_048;
+    /// The frames that open an HTTP/2 connection under TLS, in up to three records, are shorter.
+    const HTTP2_OPENING_LEN: u16 = 140;
     /// A connection whose call is overdue keeps its cell for this long.
     const HOLD_US: u32 = 120_000_000;
 
@@ -131,17 +134,6 @@ impl Call {
     #[inline(always)]
     pub const fn is_open(&self) -> bool {
         self.is(Self::OPEN)
-    }
-
-    #[must_use]
-    const fn is_connection(&self) -> bool {
-        self.is_open() && !self.is(Self::DATAGRAMS)
-    }
-
-    /// True for an HTTP/1 connection that is idle after a server error.
-    #[must_use]
-    pub fn has_failed(&self) -> bool {
-        self.is(Self::FAILED) && self.is_connection() && self.state.phase() == Phase::IDLE
     }
 
     /// True if further data of the backend changes nothing.
@@ -169,6 +161,10 @@ impl Call {
         match phase {
             _ if self.is(Self::HALF_CLOSED) => false,
             Phase::HANDSHAKE => true,
+            _ if self.request_len >= Self::UPLOAD_LEN => false,
+            Phase::FIRST if self.is(Self::HTTP2) && self.is(Self::TLS) => {
+                self.request_len >= Self::HTTP2_OPENING_LEN
+            }
             Phase::FIRST => self.overlaps == 0 || self.is(Self::DATAGRAMS),
             Phase::LATER => {
                 self.is(Self::HTTP) || self.overlaps == 0 && self.streak >= Self::CALL_STREAK
@@ -177,18 +173,15 @@ impl Call {
         }
     }
 
-    /// True for a connection that used to get timely responses, and now waits in vain.
+    /// True if silence in this phase may mean a hang. A kept connection of a protocol that Weft cannot read may as well
+    /// carry a long query, a blocking command or a message without a response.
     #[must_use]
-    pub const fn is_stuck(&self, state: CallState) -> bool {
-        match state.phase() {
-            _ if !self.is_connection() || self.streak < Self::LONG_STREAK => false,
-            Phase::LATER => self.is_late(state),
-            Phase::STREAM => self.repeats == step::MAX_REPEATS && self.is(Self::HTTP2),
-            _ => false,
-        }
+    pub const fn owes(&self, phase: Phase) -> bool {
+        self.expects(phase)
+            && (self.is(Self::HTTP | Self::DATAGRAMS) || !matches!(phase, Phase::LATER))
     }
 
-    /// True for a connection's overdue call. An idle HTTP/2 connection looks the same, and is left out.
+    /// True for a connection's overdue call, unless its calls overlap.
     #[must_use]
     pub const fn is_late(&self, state: CallState) -> bool {
         state.is_overdue()
@@ -210,7 +203,9 @@ pub struct Hint {
     /// The sizes of the records of session tickets, newest first.
     tickets: [u16; 2],
     /// 1 if the backends speak first.
-    greets: u32,
+    greets: u16,
+    /// 1 if a backend has responded.
+    responds: u16,
 }
 
 /// [`Queue::limit`] counts in these parts of a call.

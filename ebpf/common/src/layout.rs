@@ -341,8 +341,10 @@ pub const BACKEND_LIVE: u32 = 1;
 pub const BACKEND_DRAINING: u32 = 2;
 /// It listens on other ports than its service's VIPs say: those that differ are in `TARGETS`.
 pub const BACKEND_TARGETS: u32 = 4;
-/// It is ejected, so the flows of a port with [`VIP_FOLLOW`] leave it.
+/// It is ejected or unreachable, so the flows of a port with [`VIP_FOLLOW`] leave it.
 pub const BACKEND_EJECTED: u32 = 8;
+/// It is not ready, so UDP flows leave it, except those of an `instance` VIP.
+pub const BACKEND_UNREADY: u32 = 16;
 
 /// A declared port of a service as one backend serves it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]

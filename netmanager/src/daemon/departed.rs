@@ -1,9 +1,8 @@
-//! Takes released endpoints and lost peers out of the node's table, without waiting for the agent.
+//! Takes released endpoints out of the node's table, without waiting for the agent.
 
 use std::{collections::BTreeSet, net::Ipv6Addr, sync::Arc};
 
-use ebpf_common::addr::Policy;
-use netmanager_api::table::{Backend, BackendState, Service, Table};
+use netmanager_api::table::{Backend, Table};
 
 use crate::attachments::Attachments;
 
@@ -16,35 +15,8 @@ pub(super) fn without_departed(table: &Arc<Table>, attachments: &Attachments) ->
             && attachments.has_given(backend.addr6.to_bits() as u32)
             && !attached.contains(&backend.addr6)
     };
-    without(table, has_left)
-}
-
-/// The table without the backends on `lost` nodes whose service has a ready one on a reachable node. Their flows end, so
-/// that clients connect again. Without another backend, a flow may as well wait for the path to return.
-pub(super) fn without_lost(
-    table: Arc<Table>,
-    lost: &BTreeSet<u32>,
-    unreachable: &BTreeSet<u32>,
-) -> Arc<Table> {
-    if lost.is_empty() {
-        return table;
-    }
-    let is_live = |it: &Backend| it.state == BackendState::Ready && !unreachable.contains(&it.node);
-    // No other backend can take the flows of an `instance` VIP.
-    let is_numbered = |it: &Service| {
-        !it.vips.is_empty() && it.vips.iter().all(|vip| vip.policy.0 == Policy::Instance)
-    };
-    let served = table.services.iter().filter(|it| !is_numbered(it));
-    let served = served.filter(|it| it.backends.iter().any(is_live));
-    let gone = served.flat_map(|it| &it.backends);
-    let gone = gone.filter(|it| lost.contains(&it.node));
-    let gone: BTreeSet<Ipv6Addr> = gone.map(|it| it.addr6).collect();
-    without(&table, |backend| gone.contains(&backend.addr6))
-}
-
-fn without(table: &Arc<Table>, has_left: impl Fn(&Backend) -> bool) -> Arc<Table> {
     let mut backends = table.services.iter().flat_map(|it| &it.backends);
-    if !backends.any(&has_left) {
+    if !backends.any(has_left) {
         return table.clone();
     }
     let mut kept = Table::clone(table);
@@ -58,7 +30,7 @@ fn without(table: &Arc<Table>, has_left: impl Fn(&Backend) -> bool) -> Arc<Table
 mod tests {
     use netmanager_api::{
         cni::{AttachmentKey, PodRef, Reserve},
-        table::{BackendState, Mesh, Node, PolicyName, Revision, Vip},
+        table::{BackendState, Mesh, Node, Revision, Service},
     };
 
     use super::*;
@@ -105,27 +77,6 @@ mod tests {
                 callers: None,
             }],
         })
-    }
-
-    #[test]
-    fn a_lost_peer_leaves_the_table_only_beside_a_live_backend() {
-        let all = table(vec![backend(2, 2), backend(3, 2)]);
-        let left = |unreachable: &[u32]| {
-            let unreachable = unreachable.iter().copied().collect();
-            without_lost(all.clone(), &[2].into(), &unreachable)
-        };
-        assert_eq!(left(&[2]), table(vec![backend(3, 2)]));
-        assert_eq!(left(&[2, 3]), all);
-
-        let mut numbered = all.clone();
-        Arc::make_mut(&mut numbered).services[0].vips.push(Vip {
-            policy: PolicyName(Policy::Instance),
-            instance: Some(2),
-            addr6: Ipv6Addr::UNSPECIFIED,
-            addr4: None,
-        });
-        let lost = [2].into();
-        assert_eq!(without_lost(numbered.clone(), &lost, &lost), numbered);
     }
 
     #[test]

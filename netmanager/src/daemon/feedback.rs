@@ -7,7 +7,7 @@ use std::{
 
 use ebpf_common::{
     addr::Policy,
-    call::{CallState, OutcomeKey, Phase, Queue},
+    call::{OutcomeKey, Phase, Queue},
     layout::{Addr, Vip},
 };
 use netmanager_api::{
@@ -20,13 +20,11 @@ use super::{monotonic, node::Node};
 use crate::{
     datapath::{Calls, DatapathError},
     feedback::{Ejects, Feedback, Observed, Sample, Verdict},
-    janitor::KeptConnection,
     policy::Advice,
     traffic::{ResponseMeter, Samples},
 };
 
 mod report;
-mod resets;
 
 pub(super) struct Balancer {
     calls: Calls,
@@ -43,9 +41,6 @@ pub(super) struct Balancer {
     window: (Samples, Duration),
     /// The overdue calls that still wait, by backend index.
     late: BTreeMap<u32, u32>,
-    silent: resets::Silent,
-    /// The connections that the janitor is to end.
-    pub(super) resets: BTreeSet<KeptConnection>,
     pub(super) callers: Vec<CallerResponses>,
     pub(super) backends: Vec<BackendResponses>,
 }
@@ -66,8 +61,6 @@ impl Balancer {
             answered: BTreeSet::new(),
             window: (Samples::new(), Duration::from_secs(1)),
             late: BTreeMap::new(),
-            silent: BTreeMap::new(),
-            resets: BTreeSet::new(),
             callers: Vec::new(),
             backends: Vec::new(),
         }
@@ -76,17 +69,6 @@ impl Balancer {
     /// True while calls wait although nothing is sent.
     pub(super) fn has_late_calls(&self) -> bool {
         !self.late.is_empty()
-    }
-
-    /// Frees the cells of connections that the janitor has ended, whose resets do not pass the call logic.
-    pub(super) fn forget(&self, ended: &BTreeSet<KeptConnection>) {
-        if !ended.is_empty() {
-            self.calls.scan(|call| {
-                ended
-                    .contains(&KeptConnection::of_call(call))
-                    .then_some((CallState::default(), ()))
-            });
-        }
     }
 
     /// Calls for which `is_live` fails have lost their caller or backend, and are forgotten.
@@ -140,7 +122,7 @@ impl Node {
         let (now, vips) = (monotonic(), self.planner.have().vips.values());
         let vips: Vips = vips.map(|it| (it.counter, *it)).collect();
         let have = self.planner.have();
-        let endpoints: BTreeSet<u32> = have.endpoints.values().map(|it| it.number).collect();
+        let endpoints = self.endpoint_numbers();
         let is_live = |key: OutcomeKey| {
             endpoints.contains(&key.endpoint)
                 && have
@@ -157,10 +139,8 @@ impl Node {
                 Samples::new()
             });
         let (samples, suspects) = (by_service(samples, &vips), self.suspects());
-        self.follow_unready(&table, &samples, now);
         self.judge(&table, samples, now);
         self.write_limits(now);
-        self.choose_resets(&vips, now);
         if let Some(window) = self.balancer.meter.take_window(now) {
             self.balancer.window = window;
             self.report_responses(&table, &vips);
@@ -273,8 +253,7 @@ fn by_service(samples: Samples, vips: &Vips) -> ServiceSamples {
             .contains(&vip.policy)
         {
             sample.overdue.clear();
-            sample.stuck = 0;
-            (sample.repeated, sample.dropped, sample.errors) = (0, 0, 0);
+            (sample.owed, sample.repeated, sample.dropped, sample.errors) = (0, 0, 0, 0);
         }
         let backends = sums.entry(vip.service).or_default();
         *backends.entry(key.backend).or_default() += &sample;

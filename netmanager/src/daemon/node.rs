@@ -19,17 +19,9 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    DaemonError, Settings,
-    activity::Activity,
-    conditions::ConditionsCache,
-    departed::{without_departed, without_lost},
-    feedback::Balancer,
-    monotonic,
-    path_mtu::Paths,
-    prefixes::without_ipv4,
-    traversal::Traversal,
-    tunnels::TunnelHandle,
-    wall_ms,
+    DaemonError, Settings, activity::Activity, conditions::ConditionsCache,
+    departed::without_departed, feedback::Balancer, monotonic, path_mtu::Paths,
+    prefixes::without_ipv4, traversal::Traversal, tunnels::TunnelHandle, wall_ms,
 };
 use crate::{
     attachments::{AttachError, Attachments},
@@ -110,8 +102,6 @@ pub(super) struct Node {
     guarded: Vec<IpNet>,
     pub(super) sight: NetworkView,
     pub(super) reached: BTreeSet<InstanceRef>,
-    /// The peers that have been silent for so long that their backends' flows end.
-    lost: BTreeSet<u32>,
     /// This node's network coordinate.
     pub(super) coordinate: Option<Coordinate>,
     /// Loads and coordinates from the agent.
@@ -209,7 +199,6 @@ impl Node {
             guarded: guard::kept(&parts.store)?,
             sight: parts.store.load_cached(SIGHT_FILE).unwrap_or_default(),
             reached: BTreeSet::new(),
-            lost: BTreeSet::new(),
             coordinate: None,
             told: ConditionsCache::default(),
             probes: None,
@@ -389,12 +378,6 @@ impl Node {
             let answers = !observed.unreachable.contains(node);
             tracing::info!(node, answers, "a peer node's reachability changed");
         }
-        for node in observed.lost.difference(&self.lost) {
-            tracing::warn!(
-                node,
-                "a peer node is lost: ending its flows where another backend is live"
-            );
-        }
         for (node, percent) in &observed.loss {
             if !self.sight.loss.contains_key(node) {
                 tracing::warn!(node, percent, "the path to a peer node loses packets");
@@ -402,7 +385,6 @@ impl Node {
         }
         self.activity
             .compare(&self.sight.rtt_us, &observed.rtt_us, monotonic());
-        self.lost = observed.lost;
         self.sight.loss = observed.loss;
         self.sight.rtt_us = observed.rtt_us;
         self.sight.unreachable = observed.unreachable;
@@ -446,11 +428,6 @@ impl Node {
         } else {
             self.configure_paths();
             self.publish();
-        }
-        // Last, so that a caller whose connection is reset meets the new slots.
-        if !self.balancer.resets.is_empty() {
-            self.sweep();
-            self.balancer.resets.clear();
         }
     }
 
@@ -499,9 +476,8 @@ impl Node {
         self.parts.tunnel.carry(&table).await;
         self.configure_paths();
         self.attach_programs(&endpoint)?;
-        let present = without_departed(&table, &self.attachments);
         let inputs = Inputs {
-            table: &without_lost(present, &self.lost, &self.sight.unreachable),
+            table: &without_departed(&table, &self.attachments),
             node: &endpoint,
             pods: &self.attachments.pods(),
             sight: &self.sight,

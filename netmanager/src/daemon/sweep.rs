@@ -11,7 +11,7 @@ use netmanager_api::causes::chain;
 use super::{monotonic, node::Node};
 use crate::{
     datapath::DatapathError,
-    janitor::{Census, Facts, KeptConnection},
+    janitor::{Census, Facts},
     tickle::{self, DeadBackends},
 };
 
@@ -34,9 +34,7 @@ impl Node {
     }
 
     fn try_sweep(&mut self) -> Result<(), DatapathError> {
-        let is_awaited = !self.pressed.is_empty()
-            || !self.balancer.resets.is_empty()
-            || self.draining().next().is_some();
+        let is_awaited = !self.pressed.is_empty() || self.draining().next().is_some();
         if !is_awaited && !self.ticks.is_multiple_of(SWEEP_TICKS) {
             return Ok(());
         }
@@ -45,6 +43,7 @@ impl Node {
         } else {
             PAGES
         };
+        let present = self.endpoint_numbers();
         for _ in 0..pages {
             if self.janitor.is_at_start() {
                 self.books.begin(self.accounts.counted()?);
@@ -52,22 +51,13 @@ impl Node {
             let step = self.janitor.step(Facts {
                 backends: &self.planner.have().backends,
                 permits: &self.planner,
-                resets: &self.balancer.resets,
+                endpoints: &present,
                 pressed: &self.pressed,
                 is_ending: self.deaths.borrow().count > *self.ended.borrow(),
                 now: monotonic(),
             });
             let endpoints = self.planner.have().endpoints.values();
             let denied = self.janitor.take_denied();
-            let ended = denied
-                .iter()
-                .filter_map(|(key, flow)| KeptConnection::of_flow(key, flow))
-                .collect();
-            self.balancer.forget(&ended);
-            let connections = ended.intersection(&self.balancer.resets).count();
-            if connections > 0 {
-                tracing::warn!(connections, "reset kept connections to a failing backend");
-            }
             if let Err(error) = tickle::reset(&denied, endpoints) {
                 tracing::warn!(error = chain(&error), "failed to reset denied connections");
             }
@@ -84,9 +74,7 @@ impl Node {
         let counted = self.accounts.counted()?;
         let vanished = self.books.end(&counted, &census.found);
         self.settle(vanished)?;
-        let endpoints = self.planner.have().endpoints.values();
-        let present: BTreeSet<u32> = endpoints.map(|endpoint| endpoint.number).collect();
-        for number in self.books.close(&counted, &present) {
+        for number in self.books.close(&counted, &self.endpoint_numbers()) {
             self.accounts.close(number)?;
         }
         self.pressed = self.books.pressed(&counted, self.parts.settings.quota);
@@ -96,6 +84,11 @@ impl Node {
         });
         self.census = Some(census);
         Ok(())
+    }
+
+    pub(super) fn endpoint_numbers(&self) -> BTreeSet<u32> {
+        let endpoints = self.planner.have().endpoints.values();
+        endpoints.map(|endpoint| endpoint.number).collect()
     }
 
     /// Starts ending the flows of backends that died since the last call.

@@ -173,13 +173,6 @@ impl Simulation<'_> {
             Event::Tick(node) => {
                 let caller = &mut self.callers[node];
                 caller.tick(world, Duration::from_micros(now_us));
-                let is_kept = |flow: &usize| {
-                    let resets = caller.verdicts[self.flows[*flow].server].resets;
-                    !resets
-                        .zip(caller.meter.cells.get(flow))
-                        .is_some_and(|(it, call)| it.includes(call))
-                };
-                caller.pool.retain(is_kept);
                 let verdicts = caller.verdicts.iter().enumerate();
                 let ejected =
                     verdicts.filter_map(|(server, it)| Some((second, node, server, it.ejection?)));

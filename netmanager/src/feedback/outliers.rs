@@ -9,7 +9,7 @@
 //! its peers fail here" and "it is like its peers". Beside healthy peers, four refusals in a row eject a backend. If all
 //! fail alike, a failure weighs nothing.
 //!
-//! A late or abandoned call counts half, and only while the backend answers nothing at all. Long polls, one-way flows and a
+//! A late or abandoned call counts half, and only while the backend's silence is unusual. Long polls, one-way flows and a
 //! service that is slow everywhere are thus no outliers. Peers that fail themselves are no standard while another does not.
 //!
 //! An ejection diverts all of a backend's flows, so it lasts only while a peer has [headroom](super::headroom). On trial, a
@@ -20,7 +20,7 @@ use std::{collections::BTreeMap, time::Duration};
 use ebpf_common::call::LIMIT_UNIT;
 use netmanager_api::table::Ejection;
 
-use super::{Ejects, Observed, Resets, Sample, Verdict, frozen::Silence, track};
+use super::{Ejects, Observed, Sample, Verdict, track};
 
 /// A backend that is like its peers reaches this score about once in e^12, or 160,000, failures.
 const EJECT: f64 = 12.0;
@@ -77,7 +77,7 @@ struct Record {
 /// The other inputs of a step. The slices are in the order of its backends.
 pub(super) struct Findings<'a> {
     pub(super) headrooms: &'a [f64],
-    pub(super) silences: &'a [Silence],
+    pub(super) silences: &'a [bool],
     pub(super) timeout: Duration,
     pub(super) ejects: Ejects,
     /// The service's new flows per step.
@@ -159,11 +159,9 @@ impl Outliers {
             .fold(Peers::default(), |sum, it| sum.plus(*it, 1.0));
         let mut ejected = self.0.values().filter(|it| it.is_ejected()).count();
         let mut verdicts = Vec::new();
-        for ((backend, own), silence) in backends.iter().zip(each).zip(findings.silences) {
+        for ((backend, own), is_unusual) in backends.iter().zip(each).zip(findings.silences) {
             let (record, sample, peers) =
                 (self.record(backend), &backend.sample, all.plus(own, -1.0));
-            let is_frozen =
-                *silence == Silence::Frozen || *silence == Silence::Long && record.is_ejected();
             if findings.ejects == Ejects::Nothing {
                 (record.ejected_until, record.score) = (None, 0.0);
             } else if let Some(until) = record.ejected_until {
@@ -179,16 +177,13 @@ impl Outliers {
                     ejected -= 1;
                 }
             } else {
-                record.weigh(sample, peers.rate());
-                if is_frozen {
-                    (record.score, record.cause) = (EJECT, Some(Ejection::Silent));
-                }
+                record.weigh(sample, peers.rate(), *is_unusual);
                 let is_safe = match peers.rate() {
                     Some(usual) => {
                         usual <= MIN_FAILURE_RATE || record.peer_rate(now) >= Some(ALL_FAIL_RATE)
                     }
                     // A trial shows first whether untried peers do better, unless its callers would not heed one.
-                    None => is_frozen || sample.repeated + sample.refused + sample.retried > 0,
+                    None => sample.repeated + sample.refused + sample.retried > 0,
                 };
                 if record.score >= EJECT
                     && is_safe
@@ -201,11 +196,7 @@ impl Outliers {
                     ejected += 1;
                 }
             }
-            let mut verdict = record.verdict(peers, findings.rate / backends.len() as f64, now);
-            if is_frozen && record.score > TRIAL {
-                verdict.resets = Some(Resets::Stuck);
-            }
-            verdicts.push(verdict);
+            verdicts.push(record.verdict(peers, findings.rate / backends.len() as f64, now));
         }
         verdicts
     }
@@ -213,11 +204,6 @@ impl Outliers {
     fn record(&mut self, backend: &Observed) -> &mut Record {
         self.0.entry(backend.identity).or_default()
     }
-}
-
-/// Half a failure for each call that became overdue, for each that was abandoned, and for each repeat on a stream.
-fn late(sample: &Sample) -> f64 {
-    (sample.overdue.len() as u64 + sample.abandoned + sample.repeated) as f64 / 2.0
 }
 
 /// The new flows that got a response, or the responses with a good status if those are more.
@@ -238,7 +224,7 @@ impl Record {
 
     fn observe(&mut self, sample: &Sample, timeout: Duration, now: Duration) {
         let bad = (sample.refused + sample.dropped + sample.errors + sample.retried) as f64
-            + 2.0 * late(sample);
+            + 2.0 * sample.in_vain();
         let flows = bad + successes(sample).saturating_sub(sample.slower_than(timeout)) as f64;
         if flows > 0.0 {
             let (rate, before) = (bad / flows, self.rate.map(|it| it.0));
@@ -253,10 +239,9 @@ impl Record {
     }
 
     /// Adds a sample to the score.
-    fn weigh(&mut self, sample: &Sample, peers: Option<f64>) {
+    fn weigh(&mut self, sample: &Sample, peers: Option<f64>, is_unusual: bool) {
         // Callers that repeat or give up need no comparison, and may never try a peer.
-        let is_silent =
-            !sample.has_response() && (peers.is_some() || sample.repeated + sample.abandoned > 0);
+        let is_silent = is_unusual && (peers.is_some() || sample.repeated + sample.abandoned > 0);
         // A server may drop or fail some requests by design, as nginx does with 444. Only its peers can tell, unless it fails all.
         let is_telling = peers.is_some() || self.rate.is_some_and(|it| it.0 >= ALL_FAIL_RATE);
         let [dropped, errors] =
@@ -273,7 +258,7 @@ impl Record {
         let causes = [
             (
                 if is_silent {
-                    late(sample).min(MAX_SILENCE)
+                    sample.in_vain().min(MAX_SILENCE)
                 } else {
                     0.0
                 },
@@ -314,10 +299,6 @@ impl Record {
                 _ => ((f64::from(LIMIT_UNIT) / flows) as u32).clamp(1, LIMIT_UNIT / 4),
             },
             is_capped: peers.rate().is_some_and(|usual| rate > usual + CAP_RATE),
-            resets: (self.cause == Some(Ejection::Erroring)
-                && self.score > TRIAL
-                && rate >= ALL_FAIL_RATE)
-                .then_some(Resets::IdleHttp),
             ..Verdict::default()
         }
     }

@@ -31,11 +31,10 @@ pub struct Sample {
     pub unanswered: u64,
     /// The ages of the calls that became overdue.
     pub overdue: Vec<Duration>,
-    /// The overdue calls that still wait, and the age of the oldest.
+    /// Those among them whose response is [owed](Call::owes).
+    pub owed: u64,
+    /// The overdue calls that still wait.
     pub late: u32,
-    pub oldest: Duration,
-    /// The calls that are [stuck](Call::is_stuck).
-    pub stuck: u32,
 }
 
 impl Sample {
@@ -86,14 +85,14 @@ impl Sample {
                     sample.served = 1;
                     sample.times.insert(bucket(call.tentative_us()) as u8, 1);
                 }
-                _ if call.expects(phase) => sample.overdue.push(age),
+                _ if call.expects(phase) => {
+                    sample.overdue.push(age);
+                    sample.owed = call.owes(phase).into();
+                }
                 _ => {}
             }
         }
-        if call.is_late(state) {
-            (sample.late, sample.oldest) = (1, age);
-        }
-        sample.stuck = call.is_stuck(state).into();
+        sample.late = call.is_late(state).into();
         (state, sample)
     }
 
@@ -114,6 +113,11 @@ impl Sample {
 
     pub(crate) const fn failures(&self) -> u64 {
         self.refused + self.dropped + self.unanswered + self.errors + self.abandoned
+    }
+
+    /// Half a call for each that became overdue, for each that was abandoned, and for each repeated datagram.
+    pub(super) fn in_vain(&self) -> f64 {
+        (self.owed + self.abandoned + self.repeated) as f64 / 2.0
     }
 
     /// The timed calls in the buckets above that of `time`.
@@ -148,8 +152,7 @@ impl AddAssign<&Self> for Sample {
         self.untimed += other.untimed;
         self.unanswered += other.unanswered;
         self.late += other.late;
-        self.oldest = self.oldest.max(other.oldest);
-        self.stuck += other.stuck;
+        self.owed += other.owed;
         self.overdue.extend(&other.overdue);
         for (bucket, count) in &other.times {
             *self.times.entry(*bucket).or_default() += count;

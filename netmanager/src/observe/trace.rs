@@ -8,10 +8,10 @@ use std::{collections::BTreeMap, net::SocketAddr};
 use ebpf_common::{
     addr::{Mesh4, Mesh6, NODE_ENDPOINT, Name4, Name6, Policy},
     layout::{
-        self, Addr, BACKEND_LIVE, BACKEND_TARGETS, CallerKey, Config, Endpoint, FLOW_FIN_BACKEND,
-        FLOW_FIN_CLIENT, FLOW_FORWARD, FLOW_RST, Flow, FlowKey, PATH_FLOOR, PROTO_BACKEND,
-        PROTO_ICMP, PROTO_ICMP6, PROTO_TCP, PROTO_UDP, TargetKey, VIP_CALLERS, VIP_FOLLOW,
-        VIP_ITSELF_PORT, Vip, VipKey,
+        self, Addr, BACKEND_LIVE, BACKEND_TARGETS, BACKEND_UNREADY, CallerKey, Config, Endpoint,
+        FLOW_FIN_BACKEND, FLOW_FIN_CLIENT, FLOW_FORWARD, FLOW_RST, Flow, FlowKey, PATH_FLOOR,
+        PROTO_BACKEND, PROTO_ICMP, PROTO_ICMP6, PROTO_TCP, PROTO_UDP, TargetKey, VIP_CALLERS,
+        VIP_FOLLOW, VIP_ITSELF_PORT, Vip, VipKey,
     },
     pick,
     reason::Reason,
@@ -186,12 +186,14 @@ impl<M: Maps> Tracer<'_, M> {
             };
         };
         let place = self.backend_of(&flow);
+        let leaves =
+            policy != Policy::Instance && place.is_some_and(|it| it.flags & BACKEND_UNREADY != 0);
         if key.proto == PROTO_TCP {
             if place.is_none() {
                 return self.anew(key, policy);
             }
-        } else if place.is_none_or(|backend| backend.flags & BACKEND_LIVE == 0) {
-            match self.follows(key).then(|| self.anew(key, policy)) {
+        } else if leaves || place.is_none_or(|backend| backend.flags & BACKEND_LIVE == 0) {
+            match (leaves || self.follows(key)).then(|| self.anew(key, policy)) {
                 // Without an alternative, a draining backend keeps the flow.
                 Some(Err(Reason::NoBackend)) if place.is_some() => {}
                 Some(moved) => return moved,

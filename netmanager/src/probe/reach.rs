@@ -24,7 +24,7 @@ use nix::sys::{
 /// Pause between attempts; it delays a migration.
 const REST: Duration = Duration::from_millis(200);
 /// Tries at once; the others wait.
-pub(super) const AT_ONCE: usize = 32;
+const AT_ONCE: usize = 32;
 /// A try that has no answer by then failed.
 const PATIENCE: Duration = Duration::from_secs(1);
 

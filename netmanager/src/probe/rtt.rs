@@ -451,14 +451,6 @@ impl Rtts {
         lossy.collect()
     }
 
-    /// The unreachable peers that are in use.
-    #[must_use]
-    pub fn missing(&self) -> BTreeSet<u32> {
-        let mut nodes = self.unreachable();
-        nodes.retain(|node| self.peers[node].interest == Interest::InUse);
-        nodes
-    }
-
     /// The peers that missed the last [`MISSES`] probes.
     #[must_use]
     pub fn unreachable(&self) -> BTreeSet<u32> {

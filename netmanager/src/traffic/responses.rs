@@ -103,6 +103,7 @@ pub(crate) fn responses(sample: &Sample, window: Duration) -> Responses {
         milli_calls_s: rate(answered + sample.failures()),
         milli_failures_s: rate(sample.failures()),
         milli_errors_s: rate(sample.errors),
+        milli_abandoned_s: rate(sample.abandoned),
         milli_untimed_s: rate(sample.untimed),
         milli_opaque_s: rate(answered.saturating_sub(sample.with_status)),
         times: times.map(|(at, count)| (*at, rate(*count))).collect(),

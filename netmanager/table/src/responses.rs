@@ -21,6 +21,9 @@ pub struct Responses {
     /// The failures that are 5xx responses in plain HTTP/1. They have no time.
     #[serde(skip_serializing_if = "is_zero")]
     pub milli_errors_s: u64,
+    /// The failures that are calls whose callers gave up while their node got no response at all.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub milli_abandoned_s: u64,
     /// The calls that are only round trips, on flows whose requests cannot be told apart: HTTP/2, gRPC and streams.
     /// They have no time, and their count is not that of the requests.
     #[serde(skip_serializing_if = "is_zero")]
@@ -82,6 +85,14 @@ impl ResponseSummary {
 }
 
 impl Responses {
+    /// Counts so many of the abandoned calls as of unknown outcome, instead of as failures.
+    pub fn excuse(&mut self, milli_calls_s: u64) {
+        let excused = milli_calls_s.min(self.milli_abandoned_s);
+        self.milli_abandoned_s -= excused;
+        self.milli_failures_s = self.milli_failures_s.saturating_sub(excused);
+        self.milli_opaque_s = self.milli_opaque_s.saturating_add(excused);
+    }
+
     /// `None` without calls.
     #[must_use]
     pub fn summary(&self) -> Option<ResponseSummary> {
@@ -120,6 +131,9 @@ impl AddAssign<&Self> for Responses {
         self.milli_calls_s = self.milli_calls_s.saturating_add(other.milli_calls_s);
         self.milli_failures_s = self.milli_failures_s.saturating_add(other.milli_failures_s);
         self.milli_errors_s = self.milli_errors_s.saturating_add(other.milli_errors_s);
+        self.milli_abandoned_s = self
+            .milli_abandoned_s
+            .saturating_add(other.milli_abandoned_s);
         self.milli_untimed_s = self.milli_untimed_s.saturating_add(other.milli_untimed_s);
         self.milli_opaque_s = self.milli_opaque_s.saturating_add(other.milli_opaque_s);
         for &(bucket, rate) in other.times.iter().filter(|it| usize::from(it.0) < BUCKETS) {

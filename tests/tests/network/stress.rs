@@ -13,7 +13,10 @@ use std::{
 };
 
 use ebpf_common::addr::Policy;
-use netmanager_api::table::{BackendState::Ready, Service};
+use netmanager_api::table::{
+    BackendState::{Draining, Ready},
+    Service,
+};
 use weft_tests::{
     mesh::{Mesh, Pod, SOON, service},
     queueing::{self, QueueServer},
@@ -24,6 +27,8 @@ use weft_tests::{
 const SECOND: Duration = Duration::from_secs(1);
 /// Deadline for a verdict that takes some ten steps of a second.
 const VERDICT: Duration = Duration::from_secs(60);
+/// Well beyond the 4 s after which a peer is unreachable.
+const CUT: Duration = Duration::from_secs(14);
 
 fn service_of(pods: &[Pod]) -> Service {
     let backends = (0..)
@@ -115,38 +120,55 @@ fn kept_udp_flows_eject_a_silent_backend_and_follow_to_another() {
 
 #[test]
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
-fn stuck_connections_are_reset_and_their_successors_go_elsewhere() {
-    let mut mesh = Mesh::start("stuck", 1);
+fn an_ejected_backend_keeps_its_waiting_and_idle_connections() {
+    let mut mesh = Mesh::start("kept", 1);
     let client = mesh.pod(1, "client");
-    let pods = [mesh.pod(1, "frozen"), mesh.server(1, "other")];
+    let pods = [mesh.pod(1, "failing"), mesh.server(1, "other")];
     let listener = listen_v4(&pods[0]);
     mesh.follow(&[service_of(&pods[..1])]);
     let to = vip(Policy::Balanced);
-    let pool = [(); 2].map(|()| {
-        let mut near = client.netns.run(|| TcpStream::connect(to)).unwrap();
-        let (mut far, _) = listener.accept().unwrap();
-        for _ in 0..10 {
-            near.write_all(b"GET / HTTP/1").unwrap();
-            far.read_exact(&mut [0; 12]).unwrap();
-            far.write_all(b"HTTP/1.1 200").unwrap();
-            near.read_exact(&mut [0; 12]).unwrap();
-        }
-        near.write_all(b"GET / HTTP/1").unwrap();
-        near.set_read_timeout(Some(VERDICT)).unwrap();
-        (near, far)
+    let [mut waiting, mut idle, mut busy] = [(); 3].map(|()| {
+        let near = client.netns.run(|| TcpStream::connect(to)).unwrap();
+        [near, listener.accept().unwrap().0]
     });
+    let pass = |ends: &mut [TcpStream; 2], from: usize, text: &[u8; 12]| {
+        ends[from].write_all(text).unwrap();
+        ends[1 - from].read_exact(&mut [0; 12]).unwrap();
+    };
+    let fail = |ends: &mut [TcpStream; 2]| {
+        pass(ends, 0, b"GET / HTTP/1");
+        pass(ends, 1, b"HTTP/1.1 503");
+    };
+    pass(&mut waiting, 0, b"GET / HTTP/1");
+    fail(&mut idle);
     mesh.follow(&[service_of(&pods)]);
-    for (mut near, _far) in pool {
-        assert_eq!(
-            near.read(&mut [0]).unwrap_err().kind(),
-            ErrorKind::ConnectionReset
-        );
-    }
-    listener.set_nonblocking(true).unwrap();
-    for _ in 0..20 {
-        client.netns.run(|| TcpStream::connect(to)).unwrap();
-    }
-    assert_eq!(listener.accept().unwrap_err().kind(), ErrorKind::WouldBlock);
+    wait_for("it is ejected", VERDICT, || {
+        fail(&mut busy);
+        let mut new = client.netns.run(|| TcpStream::connect(to)).unwrap();
+        new.set_read_timeout(Some(SECOND / 10)).unwrap();
+        let _ = new.read(&mut [0]);
+        mesh.node(1).log().contains("server errors").then_some(())
+    });
+    pass(&mut waiting, 1, b"HTTP/1.1 200");
+    fail(&mut idle);
+}
+
+#[test]
+#[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
+fn an_unready_backend_loses_its_udp_flows_and_keeps_its_connections() {
+    let mut mesh = Mesh::start("unready", 1);
+    let client = mesh.pod(1, "client");
+    let pods = ["busy", "other"].map(|name| mesh.server(1, name));
+    mesh.follow(&[service_of(&pods[..1])]);
+    let to = SocketAddr::new(vip(Policy::Balanced).ip(), DNS);
+    let socket = datagram_socket(&client.netns, any_of(&to)).unwrap();
+    assert_eq!(datagram_over(&socket, to).unwrap(), "busy");
+    let (mut stream, _) = call(&client.netns, to.ip()).unwrap();
+    let mut service = service_of(&pods);
+    (service.backends[0].state, service.backends[0].unready) = (Draining, true);
+    mesh.follow(&[service]);
+    assert_eq!(datagram_over(&socket, to).unwrap(), "other");
+    echo(&mut stream, b"still there").unwrap();
 }
 
 #[test]
@@ -207,34 +229,30 @@ fn closest_spills_what_the_nearest_cannot_do_and_takes_it_back() {
 
 #[test]
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
-fn flows_to_a_lost_node_end_but_not_those_to_one_whose_daemon_is_down() {
-    let mut mesh = Mesh::start("lost", 3);
+fn connections_outlast_a_cut_while_udp_flows_that_follow_move() {
+    let mut mesh = Mesh::start("cut", 2);
     let client = mesh.pod(1, "client");
-    let pods =
-        [(1, "here"), (2, "lost"), (3, "daemonless")].map(|(node, name)| mesh.server(node, name));
-    // Service 2 has no other backend.
-    let alone = mesh.server(2, "alone");
-    mesh.follow(&[service_of(&pods), alone.service(2)]);
+    let pods = [(2, "far"), (1, "here")].map(|(node, name)| mesh.server(node, name));
+    let mut service = service_of(&pods);
+    service.ports.iter_mut().for_each(|it| it.follow = true);
+    mesh.follow(&[service]);
     mesh.wait_connected();
-    let [mut lost, mut daemonless] = ["lost", "daemonless"].map(|name| {
-        wait_for(name, SOON, || {
-            let (stream, who) = call(&client.netns, vip(Policy::Balanced).ip()).ok()?;
-            (who == name).then_some(stream)
-        })
+    let to = SocketAddr::new(vip(Policy::Balanced).ip(), DNS);
+    let (mut stream, socket) = wait_for("flows to the far one", SOON, || {
+        let (stream, who) = call(&client.netns, to.ip()).ok()?;
+        let socket = datagram_socket(&client.netns, any_of(&to)).unwrap();
+        (who == "far" && datagram_over(&socket, to).ok()? == who).then_some((stream, socket))
     });
-    let (mut only, _) = call(&client.netns, service::balanced(2)[0]).unwrap();
-    mesh.node_mut(3).kill();
-    wait_logged(&mesh, "node=3 answers=false", || ());
     mesh.underlay.cut(2);
-    lost.set_read_timeout(Some(VERDICT)).unwrap();
+    stream.set_read_timeout(Some(CUT)).unwrap();
     assert_eq!(
-        lost.read(&mut [0]).unwrap_err().kind(),
-        ErrorKind::ConnectionReset
+        stream.read(&mut [0]).unwrap_err().kind(),
+        ErrorKind::WouldBlock
     );
-    echo(&mut daemonless, b"still there").unwrap();
+    assert_eq!(datagram_over(&socket, to).unwrap(), "here");
     mesh.underlay.mend(2);
     wait_logged(&mesh, "node=2 answers=true", || ());
-    echo(&mut only, b"still there").unwrap();
+    echo(&mut stream, b"still there").unwrap();
 }
 
 #[test]

@@ -71,7 +71,7 @@ impl Health {
 
 /// An unready instance may only be busy, and a stopping one needs its connections to finish its work. Once the process
 /// has died, its kernel closes them. A UDP flow has no such end, so unless it follows, it would stay with a dead process.
+/// Beside a TCP port, the nodes move the UDP flows of an unready instance.
 pub fn keeps_connections(ports: &[Port]) -> bool {
-    let mut ports = ports.iter();
-    ports.all(|port| port.protocol == Protocol::Tcp || port.follow)
+    ports.iter().any(|port| port.protocol == Protocol::Tcp) || ports.iter().all(|port| port.follow)
 }

@@ -84,10 +84,13 @@ impl Segment {
         self.word(0) & 0xe0_e0e0 == 0x40_4040
     }
 
-    /// True for the methods that have a body, whose pauses would look like further requests.
+    /// True for `GET`, and for the methods that have a body, whose pauses would look like further requests.
     #[inline(always)]
-    pub(super) const fn is_http_upload(&self) -> bool {
-        self.has(0, *b"POST") || self.has(0, *b"PUT ") || self.has(0, *b"PATC")
+    pub(super) const fn is_http_request(&self) -> bool {
+        self.has(1, *b"ET /")
+            || self.has(0, *b"POST")
+            || self.has(0, *b"PUT ")
+            || self.has(0, *b"PATC")
     }
 
     #[inline(always)]

@@ -11,17 +11,19 @@ use super::{
 /// A caller that closes sooner after its request has only ended its direction, or said goodbye.
 pub(super) const HALF_CLOSE_US: u32 = 50_000;
 /// Data after a pause of this length is another message, unless it follows a full segment.
-const MESSAGE_PAUSE_US: u32 = 5_000;
+pub(super) const MESSAGE_PAUSE_US: u32 = 5_000;
 const FULL_SEGMENT: u32 = 1_000;
 /// A message without a response adds this to [`Call::overlaps`], and a response takes one off.
 const OVERLAP: u8 = 4;
 const STREAM_OVERLAPS: u8 = 2 * OVERLAP + 1;
-/// Unanswered data on a stream counts again after a pause between these. Keep-alives are slower.
+/// An unanswered datagram counts again after a pause between these. Keep-alives are slower.
 const REPEAT_US: (u32, u32) = (200_000, 6_000_000);
-pub(super) const MAX_REPEATS: u8 = 3;
+const MAX_REPEATS: u8 = 3;
 /// The sizes of HTTP/2 frames that get no response. `RST_STREAM` has the first.
 const WINDOW_UPDATE: u32 = 13;
 const PING: u32 = 17;
+/// The size of MariaDB's `COM_STMT_CLOSE`, which gets no response.
+const STATEMENT_CLOSE: u32 = 9;
 /// After so many responses in a row, datagrams are timed again.
 const MAX_STREAK: u8 = 16;
 /// A handshake or greeting that takes this much longer than a round trip has waited in the backend's accept queue.
@@ -68,6 +70,7 @@ impl Call {
             self.overhead = super::tls::OVERHEAD;
         }
         (self.streak, self.overlaps, self.repeats, self.queued_us) = (1, 0, 0, 0);
+        self.request_len = 0;
         step.state = CallState::new(Phase::IDLE, backend, segment.now_us);
     }
 
@@ -97,7 +100,7 @@ impl Call {
             self.caller_data(step, hint);
         }
         if step.segment.is(Segment::CLOSES) {
-            self.close(step);
+            self.close(step, hint);
         }
     }
 
@@ -129,6 +132,12 @@ impl Call {
         if step.state.phase() == Phase::HANDSHAKE && !self.is(Self::TLS) {
             hint.greets = 0;
         }
+        if step.segment.len == STATEMENT_CLOSE + self.overhead as u32
+            && step.state.phase() == Phase::IDLE
+            && hint.greets != 0
+        {
+            return;
+        }
         if self.tls_caller(step) {
             self.request(step);
         }
@@ -148,15 +157,24 @@ impl Call {
             // The rest of a body whose response came early.
             Phase::IDLE if self.is(Self::HTTP) && !step.segment.has_method() => {}
             Phase::IDLE => {
-                self.backend_seq = step.segment.ack;
+                (self.backend_seq, self.request_len) = (step.segment.ack, 0);
                 step.counts |= COUNT_CALL;
                 step.enter(Phase::LATER);
             }
             Phase::FIRST | Phase::LATER => self.go_on(step),
             _ => self.first_request(step),
         }
+        self.add_to_request(&step.segment);
+    }
+
+    #[inline(never)]
+    fn add_to_request(&mut self, segment: &Segment) {
+        if !self.is(Self::DATAGRAMS) {
+            let len = segment.len.wrapping_add(self.request_len as u32);
+            self.request_len = len.min(u16::MAX as u32) as u16;
+        }
         self.flags &= !Self::UNFINISHED;
-        if step.segment.len >= FULL_SEGMENT {
+        if segment.len >= FULL_SEGMENT {
             self.flags |= Self::UNFINISHED;
         }
     }
@@ -167,7 +185,7 @@ impl Call {
         step.enter(Phase::FIRST);
         if step.segment.opens_stream() {
             self.flags |= Self::MULTIPLEXED;
-        } else if step.segment.is_http_upload() {
+        } else if step.segment.is_http_request() {
             self.flags |= Self::HTTP;
         }
     }
@@ -179,8 +197,11 @@ impl Call {
             return;
         }
         let is_rest = self.is(Self::HTTP | Self::UNFINISHED) && !self.is(Self::DATAGRAMS);
-        if !is_rest && step.age_us() >= MESSAGE_PAUSE_US {
-            self.overlaps = self.overlaps.wrapping_add(OVERLAP);
+        if step.age_us() >= MESSAGE_PAUSE_US {
+            match is_rest {
+                true => self.request_len = u16::MAX,
+                false => self.overlaps = self.overlaps.wrapping_add(OVERLAP),
+            }
         } else if self.is(Self::DATAGRAMS) {
             return;
         }
@@ -205,11 +226,11 @@ impl Call {
         }
         if self.repeats < MAX_REPEATS {
             self.repeats += 1;
-        } else if self.is(Self::HTTP2 | Self::DATAGRAMS)
+        } else if self.is(Self::DATAGRAMS)
             && self.streak >= Self::LONG_STREAK
             && step.age_us() < REPEAT_US.1
         {
-            // Other streams, such as those of message brokers, turn one-way by design.
+            // Connections turn one-way by design, as a client stream of gRPC or a publisher does.
             step.counts |= COUNT_REPEATED;
         }
         step.enter(Phase::STREAM);
@@ -233,7 +254,10 @@ impl Call {
             return;
         }
         match step.state.phase() {
-            Phase::FIRST | Phase::LATER => self.response(step),
+            Phase::FIRST | Phase::LATER => {
+                hint.responds = 1;
+                self.response(step);
+            }
             Phase::CONNECTED | Phase::HANDSHAKE => {
                 if step.age_us() < GREETING_US {
                     hint.greets = 1;
@@ -250,14 +274,14 @@ impl Call {
     fn response(&mut self, step: &mut Step) {
         let mut counts = COUNT_TIME | COUNT_SERVED;
         if step.segment.is_http_response() {
-            self.flags = self.flags & !Self::FAILED | Self::HTTP;
+            self.flags |= Self::HTTP;
             counts |= COUNT_STATUS;
             if step.segment.switches_protocols() {
                 self.flags |= Self::MULTIPLEXED;
             } else if step.segment.is_interim() {
+                self.request_len = u16::MAX;
                 return;
             } else if step.segment.is_server_error() {
-                self.flags |= Self::FAILED;
                 counts = COUNT_ERROR;
             }
         } else if self.is(Self::MULTIPLEXED) {
@@ -303,13 +327,16 @@ impl Call {
     }
 
     #[inline(never)]
-    fn close(&mut self, step: &mut Step) {
+    fn close(&mut self, step: &mut Step, hint: &Hint) {
         let phase = step.state.phase();
         if phase == Phase::TENTATIVE || phase == Phase::FIRST && self.has_just_heard(step) {
             self.confirm(step);
         } else if step.segment.is(Segment::FROM_BACKEND) {
             step.counts |= match phase {
                 Phase::CONNECTING => COUNT_REFUSED,
+                // A server ends a connection that has been quiet for long, or after the message of a one-way protocol.
+                _ if step.state.is_overdue() => 0,
+                Phase::FIRST if !self.is(Self::HTTP | Self::TLS) && hint.responds == 0 => 0,
                 Phase::HANDSHAKE | Phase::FIRST if self.expects(phase) => COUNT_DROPPED,
                 _ => 0,
             };

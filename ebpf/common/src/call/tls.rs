@@ -10,7 +10,7 @@ use super::{
     COUNT_SERVED, COUNT_TIME, Call, Hint, Phase, Segment, Step,
     segment::{TLS_ALERT, TLS_CHANGE_CIPHER, TLS_DATA, TLS_HANDSHAKE},
     state::elapsed_us,
-    step::HALF_CLOSE_US,
+    step::{HALF_CLOSE_US, MESSAGE_PAUSE_US},
 };
 
 /// The bytes that a record adds to its content: TLS 1.3, the same with Java's padding, and TLS 1.2 with AES-GCM.
@@ -35,7 +35,7 @@ impl Call {
                 return true;
             }
             self.flags = Self::OPEN | Self::TLS | Self::FRESH;
-            (self.first_record, self.overhead) = (0, OVERHEAD);
+            (self.first_record, self.request_len, self.overhead) = (0, 0, OVERHEAD);
             step.enter(Phase::HANDSHAKE);
             return false;
         }
@@ -61,7 +61,10 @@ impl Call {
         match step.state.phase() {
             Phase::CONNECTED => return step.segment.is_record(TLS_DATA),
             Phase::FIRST if self.is(Self::MULTIPLEXED) => {
-                // The connection may have been idle since its preface.
+                // This may be a client stream, or the connection may have been idle since its preface.
+                if step.age_us() >= MESSAGE_PAUSE_US {
+                    self.request_len = u16::MAX;
+                }
                 if step.segment.len > MAX_CONTROL_RECORD {
                     step.enter(Phase::FIRST);
                 }

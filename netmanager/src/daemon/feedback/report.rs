@@ -34,8 +34,7 @@ impl Node {
             .collect();
         let (mut callers, mut backends) =
             (BTreeMap::<_, Sample>::new(), BTreeMap::<_, Sample>::new());
-        let endpoints = self.planner.have().endpoints.values();
-        let endpoints: BTreeSet<u32> = endpoints.map(|it| it.number).collect();
+        let (endpoints, addresses) = (self.endpoint_numbers(), &self.planner.have().backends);
         let Balancer {
             answered, services, ..
         } = &mut self.balancer;
@@ -49,6 +48,11 @@ impl Node {
             };
             if !answered.contains(&link) && sample.abandoned > 0 {
                 (sample.abandoned, sample.times) = (0, BTreeMap::new());
+            }
+            let known = services.get(&link.1).zip(addresses.get(&key.backend));
+            if !known.is_some_and(|(it, backend)| it.hangs(backend.addr6.to_bits())) {
+                // They count with their wait, as calls whose outcome is not known.
+                sample.abandoned = 0;
             }
             *callers.entry(link).or_default() += &sample;
             *backends.entry(key.backend).or_default() += &sample;

@@ -13,7 +13,7 @@ use crate::feedback::Sample;
 #[derive(Default)]
 pub(in crate::feedback) struct Meter {
     /// By flow number.
-    pub(in crate::feedback) cells: BTreeMap<usize, Call>,
+    cells: BTreeMap<usize, Call>,
     pub(in crate::feedback) hint: Hint,
     /// By backend.
     pub(in crate::feedback) loads: Vec<u32>,

@@ -81,7 +81,9 @@ impl Protocol {
             Self::Tls13 => [&hello[..], &tls13].concat(),
             Self::Http2 => [
                 &hello[..],
-                &tls13,
+                &tls13[..1],
+                &[(1, record(OUT, 23, 86, 0))],
+                &tls13[1..],
                 &[(2, record(IN, 23, 71, 0)), (2, record(OUT, 23, 31, 0))],
             ]
             .concat(),

@@ -6,6 +6,7 @@ use super::*;
 use crate::feedback::model::Meter;
 
 /// Plays one flow across a wrap of the clock. A word is milliseconds to wait, or `>` or `<` with data, `SYN` or `FIN`.
+/// Data has 40 bytes, or as many as follow a `*`; `~` begins a TLS record.
 fn play(kind: u32, script: &str) -> Sample {
     let (mut meter, mut sent, mut now) = (
         Meter::new(1),
@@ -15,7 +16,6 @@ fn play(kind: u32, script: &str) -> Sample {
     for (number, word) in script.split_whitespace().enumerate() {
         if let Ok(ms) = word.parse() {
             now += Duration::from_millis(ms);
-            meter.samples[0].stuck = 0;
             meter.scan(now, Duration::from_secs(1));
             continue;
         }
@@ -23,14 +23,27 @@ fn play(kind: u32, script: &str) -> Sample {
             usize::from(word.starts_with('<')),
             word[1..].replace('_', " "),
         );
-        let (flags, len) = match &*text {
+        let (text, len) = text.split_once('*').unwrap_or((&text, "40"));
+        let (flags, len) = match text {
             "SYN" => (Segment::SYN, 0),
             "FIN" => (Segment::CLOSES, 0),
-            _ => (0, 40),
+            _ => (0, len.parse::<u32>().unwrap()),
         };
         sent[side] += len;
+        let mut head: [u8; HEAD_LEN] = format!("{text:HEAD_LEN$}").as_bytes().try_into().unwrap();
+        if text.starts_with('~') {
+            let [.., high, low] = (len - 5).to_be_bytes();
+            head[..6].copy_from_slice(&[
+                if text == "~hello" { 22 } else { 23 },
+                3,
+                3,
+                high,
+                low,
+                1,
+            ]);
+        }
         let segment = Segment {
-            head: format!("{text:HEAD_LEN$}").as_bytes().try_into().unwrap(),
+            head,
             len,
             next_seq: sent[side],
             ack: sent[1 - side],
@@ -52,7 +65,9 @@ fn a_call_fails_only_where_its_caller_expects_a_response() {
         ("1000 >SYN 2000", 0, 1),
         ("<SYN >a 100 <b >FIN", 1, 0),
         ("<SYN >a 5000 <b", 1, 0),
-        ("<SYN >a <FIN", 0, 1),
+        ("<SYN >GET_/ <FIN", 0, 1),
+        ("<SYN >log <FIN", 0, 0),
+        ("<SYN >GET_/ 60000 <FIN", 0, 0),
         ("<SYN >a >a 100 >FIN", 0, 1),
         ("<SYN 5000 >FIN", 0, 0),
         ("<SYN <SYN 100 <FIN", 0, 0),
@@ -77,16 +92,60 @@ fn a_call_fails_only_where_its_caller_expects_a_response() {
 }
 
 #[test]
-fn a_stream_that_falls_silent_counts_only_if_it_carries_requests() {
-    for (kind, opening, answers, pause_ms, want) in [
-        (Segment::DATAGRAM, "", 10, 500, (true, 0)),
-        (Segment::DATAGRAM, "", 10, 20, (true, 0)),
-        (Segment::DATAGRAM, "", 10, 25_000, (false, 0)),
-        (Segment::DATAGRAM, "", 3, 500, (false, 0)),
-        (0, ">SYN <SYN >PRI_", 10, 500, (true, 1)),
-        (0, ">SYN <SYN <settings >PRI_", 10, 500, (true, 1)),
-        (0, ">SYN <SYN >AMQP", 20, 500, (false, 0)),
-        (0, ">SYN <SYN", 20, 500, (false, 0)),
+fn a_backend_that_owes_nothing_is_not_waited_for() {
+    const TLS: &str = ">~hello*517 <~hello*1400 >~*74";
+    for (opening, script, owed) in [
+        ("", ">POST*300", 1),
+        ("", ">POST*3000", 0),
+        ("", ">POST*1400 >a*1400 >a*200", 0),
+        ("", ">POST*100 20 >chunk", 0),
+        ("", ">POST*100 <HTTP/1.1_100*25", 0),
+        ("", ">POST*3000 <HTTP/1.1_200 >GET", 1),
+        (TLS, ">~*300", 1),
+        (TLS, ">~*200 >~*3000", 0),
+        (TLS, "", 0),
+        // HTTP/2: an idle connection, a request and a client stream.
+        (TLS, ">~*86 <~*71 >~*31", 0),
+        (TLS, ">~*86 >~*120 <~*71 >~*31", 1),
+        (TLS, ">~*86 >~*120 <~*71 >~*31 500 >~*90", 0),
+        // MariaDB's `COM_STMT_CLOSE`.
+        ("<hello", ">a <b >a <b >close*9", 0),
+    ] {
+        let sample = play(0, &format!(">SYN <SYN {opening} {script} 3000 >FIN"));
+        assert_eq!(
+            (sample.owed, sample.failures()),
+            (owed, owed),
+            "{opening} {script}"
+        );
+    }
+}
+
+#[test]
+fn a_long_query_on_a_kept_connection_waits_but_is_no_sign_of_a_hang() {
+    let sample = play(0, ">SYN <SYN >a <b >a <b >a 3000");
+    assert_eq!((sample.late, sample.owed), (1, 0));
+}
+
+#[test]
+fn closed_statements_leave_the_queries_timed() {
+    let sample = play(
+        0,
+        &format!(">SYN <SYN <hello {}", ">a <b >close*9 1000 ".repeat(20)),
+    );
+    assert_eq!((sample.answered(), sample.untimed), (20, 0));
+}
+
+#[test]
+fn only_datagrams_count_when_a_stream_turns_one_way() {
+    for (kind, opening, answers, pause_ms, counts) in [
+        (Segment::DATAGRAM, "", 10, 500, true),
+        (Segment::DATAGRAM, "", 10, 20, true),
+        (Segment::DATAGRAM, "", 10, 25_000, false),
+        (Segment::DATAGRAM, "", 3, 500, false),
+        (0, ">SYN <SYN >PRI_", 10, 500, false),
+        (0, ">SYN <SYN <settings >PRI_", 10, 500, false),
+        (0, ">SYN <SYN >AMQP", 20, 500, false),
+        (0, ">SYN <SYN", 20, 500, false),
     ] {
         let script = [
             opening.to_owned(),
@@ -95,8 +154,8 @@ fn a_stream_that_falls_silent_counts_only_if_it_carries_requests() {
         ];
         let sample = play(kind, &script.concat());
         assert_eq!(
-            (sample.repeated > 0, sample.stuck),
-            want,
+            sample.repeated > 0,
+            counts,
             "{opening} {answers} {pause_ms}"
         );
     }

@@ -124,73 +124,51 @@ fn full_backends_are_not_ejected_after_the_pause_of_one() {
 }
 
 #[test]
-fn stuck_connections_end_only_where_a_long_call_cannot_explain_them() {
-    let stuck = |calls| Sample {
-        stuck: calls,
-        late: calls,
-        ..Sample::default()
-    };
-    let answering = Sample {
-        times: [(30, 5)].into(),
-        ..Sample::default()
-    };
-    let busy = Sample {
-        stuck: 3,
-        ..answering.clone()
-    };
-    let patient = Sample {
-        times: [(80, 1)].into(),
-        ..Sample::default()
-    };
-    for (case, samples, ejects, want) in [
-        (
-            "frozen",
-            vec![stuck(3), answering.clone()],
-            Ejects::Outliers,
-            Some(10),
-        ),
-        (
-            "opted out",
-            vec![stuck(3), answering.clone()],
-            Ejects::Nothing,
-            None,
-        ),
-        (
-            "one long call",
-            vec![stuck(1), answering.clone()],
-            Ejects::Outliers,
-            None,
-        ),
-        (
-            "it answers others",
-            vec![busy, answering],
-            Ejects::Outliers,
-            None,
-        ),
-        ("all wait", vec![stuck(3), stuck(1)], Ejects::Outliers, None),
-        (
-            "long calls are usual",
-            vec![stuck(3), patient],
-            Ejects::Outliers,
-            None,
-        ),
-        (
-            "a topic falls quiet",
-            vec![stuck(3), stuck(0)],
-            Ejects::Outliers,
-            None,
-        ),
-        ("the only one", vec![stuck(3)], Ejects::Outliers, None),
+fn abandoned_calls_are_failures_only_in_an_unusual_silence() {
+    // A step with ten responses, with an abandoned call, or with both.
+    for (case, steps, hangs) in [
+        ("a hang", "rr---", true),
+        ("a long hang after rare timeouts", "r-r-----", true),
+        ("long polls beside other calls", "rrbbbbbbbb", false),
+        ("long polls with events", "r----r--------", false),
+        ("only long polls", "----------", false),
+        ("polls that end together", "rr--", false),
+        ("a recovery", "rr-----r", false),
     ] {
-        let backends = (0..).zip(samples).map(|(identity, sample)| Observed {
-            identity,
-            sample,
-            ..Observed::default()
-        });
-        let (backends, mut feedback) = (Vec::from_iter(backends), Feedback::default());
-        let mut resets =
-            |second| feedback.step(&backends, ejects, Duration::from_secs(second))[0].resets;
-        assert_eq!((0..60).find(|it| resets(*it).is_some()), want, "{case}");
+        let mut feedback = Feedback::default();
+        for (second, step) in (0..).zip(steps.chars()) {
+            let abandoned = u64::from("-b".contains(step));
+            let calls = abandoned + 10 * u64::from("rb".contains(step));
+            let sample = Sample {
+                abandoned,
+                times: [(30, calls)].into_iter().filter(|it| it.1 > 0).collect(),
+                ..Sample::default()
+            };
+            let backend = Observed {
+                sample,
+                ..Observed::default()
+            };
+            feedback.step(&[backend], Ejects::Outliers, Duration::from_secs(second));
+        }
+        assert_eq!(feedback.hangs(0), hangs, "{case}");
+    }
+}
+
+#[test]
+fn long_polls_that_are_given_up_beside_other_calls_eject_nothing() {
+    for (world, case) in worlds(Policy::Closest).chain(worlds(Policy::Balanced)) {
+        for rate in [2.0, 5.0, 20.0] {
+            let run = World {
+                rate: &|_| rate,
+                work: &|second, _, random| match second > 10 && random < 0.5 {
+                    true => Work::Hang,
+                    false => Work::Parallel(10_000),
+                },
+                ..world
+            }
+            .run();
+            assert!(run.ejections.is_empty(), "{case}, {rate}/s");
+        }
     }
 }
 

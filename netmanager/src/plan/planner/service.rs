@@ -40,12 +40,6 @@ impl Entries {
     }
 }
 
-/// Whether a service has UDP flows that another instance could take.
-fn balances_datagrams(service: &Service) -> bool {
-    (service.any_port || service.ports.iter().any(|it| it.protocol == Protocol::Udp))
-        && service.vips.iter().any(|it| it.instance.is_none())
-}
-
 /// True for an entry of a published service that is not a published port.
 fn is_barred_to_hosts(service: &Service, vip: &table::Vip, key: &VipKey) -> bool {
     let published = service
@@ -75,10 +69,12 @@ impl Planner {
     ) -> Option<Shortage> {
         let (mut candidates, mut shortage) = self.hold_backends(service, planned, now);
         let advice = inputs.sight.advice.get(&service.number);
+        let is_cut = |it: &Candidate| inputs.sight.unreachable.contains(&it.node);
+        let has_reachable = candidates.iter().any(|(it, _)| !is_cut(it));
         for (candidate, _) in &mut candidates {
             let advice = advice.and_then(|it| it.get(&candidate.identity));
             candidate.advice = advice.copied().unwrap_or_default();
-            if candidate.advice.is_ejected
+            if (candidate.advice.is_ejected || has_reachable && is_cut(candidate))
                 && let Some(mut backend) = self.want.backends.get(&candidate.index).copied()
             {
                 backend.flags |= layout::BACKEND_EJECTED;
@@ -249,7 +245,7 @@ impl Planner {
         let mut held: BTreeMap<u32, layout::Backend> = BTreeMap::new();
         let mut candidates = BTreeMap::new();
         let mut shortage = None;
-        let was_unready = std::mem::take(&mut planned.unready);
+        planned.unready.clear();
         let takes_unready = service.is_called_by_replicas();
         for backend in &service.backends {
             let Some(mut entry) = desired::backend(backend) else {
@@ -278,12 +274,9 @@ impl Planner {
                 // The kernel opens flows only to live backends.
                 entry.flags = layout::BACKEND_LIVE;
                 planned.unready.insert(index);
-                let was_ready =
-                    planned.backends.get(&index) == Some(&true) && !was_unready.contains(&index);
-                if was_ready && balances_datagrams(service) {
-                    // A UDP flow never leaves a live backend. A new generation ends its flows.
-                    entry.generation = entry.generation.wrapping_add(1).max(1);
-                }
+            }
+            if backend.unready {
+                entry.flags |= layout::BACKEND_UNREADY;
             }
             let is_ready = entry.flags & layout::BACKEND_LIVE != 0;
             if is_ready || !held.contains_key(&index) {
@@ -307,7 +300,9 @@ impl Planner {
             let was_ready = before.get(&index).is_some_and(|ready| *ready);
             self.indexes.say(index, was_ready, is_ready);
             planned.backends.insert(index, is_ready);
-            self.put_backend(index, self.stated(index, *entry));
+            let mut stated = self.stated(index, *entry);
+            stated.flags |= entry.flags & layout::BACKEND_UNREADY;
+            self.put_backend(index, stated);
         }
         for (&index, &was_ready) in before.iter().filter(|(index, _)| !held.contains_key(index)) {
             self.release_backend(index, was_ready, now);

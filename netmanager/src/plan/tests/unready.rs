@@ -61,8 +61,8 @@ fn only_its_instance_vip_leads_to_an_unready_replica_and_only_on_a_replicas_node
 }
 
 #[test]
-fn a_replica_that_turns_unready_keeps_its_connections_and_loses_balanced_udp_flows_once() {
-    for (protocol, generations) in [(Protocol::Tcp, [1; 4]), (Protocol::Udp, [1, 2, 2, 2])] {
+fn a_replica_that_turns_unready_keeps_its_connections_and_is_marked_for_udp_flows() {
+    for caller in ["web", "client"] {
         let mut planner = planner(CAPACITY);
         let ready = |instance| backend(instance, BackendState::Ready);
         let steps = [
@@ -72,12 +72,12 @@ fn a_replica_that_turns_unready_keeps_its_connections_and_loses_balanced_udp_flo
             vec![ready(0)],
         ];
         let seen = steps.map(|backends| {
-            let mut table = called_by("web", backends);
-            table.services[0].ports[0].protocol = protocol;
-            let state = plan(&table, &mut planner, NOW).unwrap();
-            assert_eq!(reached(&state, INSTANCE_VIP), [1]);
-            state.backends[&1].generation
+            let mut table = called_by(caller, backends);
+            table.services[0].ports[0].protocol = Protocol::Udp;
+            let backend = plan(&table, &mut planner, NOW).unwrap().backends[&1];
+            assert_eq!(backend.generation, 1, "{caller}");
+            backend.flags & layout::BACKEND_UNREADY != 0
         });
-        assert_eq!(seen, generations, "{protocol:?}");
+        assert_eq!(seen, [false, true, true, false], "{caller}");
     }
 }

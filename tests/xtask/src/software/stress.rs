@@ -1,6 +1,6 @@
 //! Real gRPC, MQTT and PostgreSQL clients cause no ejection while all is well, and recover from a lost cluster.
 //!
-//! Each service has a replica in every cluster and no room for another. The replicas do not know each other.
+//! Each service has a replica in every cluster. Failover ends the connections to the lost one. The replicas do not know each other.
 
 use std::{
     fs, thread,
@@ -17,15 +17,15 @@ use super::{
     users,
 };
 use crate::demo::{
-    mesh::{text, vip},
+    mesh::{Mesh, text, vip},
     report::seconds,
 };
 
 const HEALTHY: Duration = Duration::from_mins(10);
 /// The nodes report every five seconds.
 const REPORT_INTERVAL: Duration = Duration::from_secs(5);
-/// Connections end within 15 s, and a client may pause before its next.
-const RECOVERY: Duration = Duration::from_secs(20);
+/// Failover follows the lease of 10 s, and a client may pause before its next connection.
+const RECOVERY: Duration = Duration::from_secs(30);
 /// Subscribers per protocol. All but one run in 40 has one in the lost cluster.
 const KEPT: usize = 9;
 
@@ -47,7 +47,7 @@ const SERVERS: &str = r#"
       PLACE
 "#;
 const PLACE: &str =
-    "replicas: 3\n      spread: cluster\n      requests: { cpu: 100m, memory: 256Mi }";
+    "spread: cluster\n      replicas: 3\n      requests: { cpu: 100m, memory: 256Mi }";
 
 struct Protocol {
     service: &'static str,
@@ -92,7 +92,7 @@ const PROTOCOLS: [Protocol; 3] = [
 pub(super) fn show(stage: Stage<'_>) -> Result<()> {
     let mesh = stage.mesh;
     mesh.round_trips_measured(START)?;
-    let app = App::new(mesh, "stress", &SERVERS.replace("PLACE", PLACE));
+    let mut app = App::new(mesh, "stress", &SERVERS.replace("PLACE", PLACE));
     app.apply()?;
     users::admit(mesh, &PROTOCOLS.map(|it| it.service))?;
     mesh.settled(START)?;
@@ -143,6 +143,12 @@ pub(super) fn show(stage: Stage<'_>) -> Result<()> {
     stage.report.step("the fog is cut off");
     mesh.lab("cut", &["fog"])?;
     let cut = Instant::now();
+    // Failover needs room for a second replica in another cluster.
+    for port in [2379, 1883, 5432] {
+        let ports = format!("{port} }}]");
+        app.change(&format!("{ports}\n      spread: cluster"), &ports)?;
+    }
+    app.submit()?;
     stage.report.check("all three protocols recover", || {
         // A hanging client must not pass by what was under way.
         thread::sleep(Duration::from_secs(2));
@@ -167,7 +173,11 @@ fn healthy(Stage { mesh, .. }: Stage<'_>) -> Result<()> {
         load["responses"]["median_us"].is_u64() || load["responses"]["is_untimed"] == true
     };
     ensure!(loads.iter().all(is_measured), "{loads:?}");
-    // An ejection may be shorter than a report's interval.
+    never_ejected(mesh)
+}
+
+/// Reads the nodes' logs, because an ejection may be shorter than a report's interval.
+pub(super) fn never_ejected(mesh: &Mesh) -> Result<()> {
     for log in fs::read_dir(mesh.dir().join("log"))? {
         let said = fs::read_to_string(log?.path())?;
         let ejection = said.lines().find(|it| it.contains("ejected a backend"));

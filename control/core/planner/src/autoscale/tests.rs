@@ -371,6 +371,7 @@ fn missing_times_and_quick_errors_count_neither_as_load_nor_as_idleness() {
             milli_calls_s: calls * 1_000,
             milli_failures_s: errors * 1_000,
             milli_errors_s: errors * 1_000,
+            milli_abandoned_s: 0,
             milli_untimed_s: untimed * 1_000,
             milli_opaque_s: untimed * 1_000,
             times: vec![(20, timed * 1_000)],

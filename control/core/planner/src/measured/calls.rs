@@ -176,6 +176,7 @@ impl Calls {
                 };
             }
         }
+        services.values_mut().for_each(Sums::excuse_abandoned);
         for (group, _) in inventory.services().filter(|it| !it.1.backends.is_empty()) {
             for member in inventory.members(&group) {
                 if let Some(total) = services.get(&member).map(|it| it.total.clone()) {
@@ -184,7 +185,13 @@ impl Calls {
             }
         }
         let mut calls = Self::default();
-        for ((from, to), sum) in links {
+        for ((from, to), mut sum) in links {
+            if services
+                .get(to)
+                .is_some_and(|it| it.total.milli_abandoned_s == 0)
+            {
+                sum.excuse(u64::MAX);
+            }
             let summary = sum.summary().map(|it| (to.clone(), it));
             calls.links.entry(from.clone()).or_default().extend(summary);
         }
@@ -197,6 +204,15 @@ impl Calls {
 }
 
 impl Sums {
+    /// An instance that answers other callers does not hang, so the calls that were given up there may be long polls.
+    fn excuse_abandoned(&mut self) {
+        let all = self.instances.values_mut().map(|it| &mut it.responses);
+        for responses in all.filter(|it| it.milli_calls_s > it.milli_failures_s) {
+            self.total.excuse(responses.milli_abandoned_s);
+            responses.excuse(u64::MAX);
+        }
+    }
+
     fn summary(&self, inventory: &Inventory, service: &ServiceName) -> ServiceCalls {
         let called = self.instances.iter().map(|(key, sum)| {
             let calls = InstanceCalls {
@@ -358,6 +374,23 @@ mod tests {
             degraded(0, Some(silent), 0),
             Some(Degradation::Ejected(0, silent))
         );
+    }
+
+    #[test]
+    fn abandoned_calls_are_no_failures_of_an_instance_that_answers_another_node() {
+        let inventory = inventory(&plain_shop());
+        for (answered_s, degraded) in [(0, Some(Degradation::FailingCalls(100))), (4, None)] {
+            let abandoned = Responses {
+                milli_abandoned_s: 2_000,
+                ..responses(2, 2, 60)
+            };
+            let mut reports = Reports::idle();
+            let rows = [abandoned, responses(answered_s, 0, 20)].map(|it| row(&inventory, it));
+            reports.of("edge").backends.extend(rows);
+            let calls = front(&inventory, &reports);
+            assert_eq!(calls.responses.unwrap().is_opaque(), degraded.is_none());
+            assert_eq!(calls.degraded, degraded);
+        }
     }
 
     #[test]

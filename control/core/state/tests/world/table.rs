@@ -307,11 +307,20 @@ fn an_unready_instance_loses_its_connections_with_its_node_or_cluster() {
 }
 
 #[test]
-fn udp_flows_do_not_stay_with_an_unready_instance() {
-    for (follow, states) in [(false, &[][..]), (true, &[BackendState::Draining])] {
-        let ports = format!("8080 }}, {{ name: dns, port: 53, protocol: UDP, follow: {follow} }}");
-        let (world, _) = with_unready_front(&SHOP.replace("8080 }", &ports));
-        assert_eq!(front_states(&world), states, "follow: {follow}");
+fn an_unready_instance_leaves_the_table_if_it_has_only_udp_flows_that_do_not_follow() {
+    for (ports, states) in [
+        ("8080, protocol: UDP }", &[][..]),
+        (
+            "8080, protocol: UDP, follow: true }",
+            &[BackendState::Draining],
+        ),
+        (
+            "8080 }, { name: dns, port: 53, protocol: UDP }",
+            &[BackendState::Draining],
+        ),
+    ] {
+        let (world, _) = with_unready_front(&SHOP.replace("8080 }", ports));
+        assert_eq!(front_states(&world), states, "{ports}");
     }
 }
 
