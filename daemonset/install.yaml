@@ -244,6 +244,9 @@ spec:
                       - repository
                       - secret
                       type: object
+                    closeConnectionsOnUnready:
+                      description: Resets the connections of an instance that fails its readiness probe.
+                      type: boolean
                     command:
                       description: Program and arguments.
                       items:

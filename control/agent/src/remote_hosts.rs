@@ -42,6 +42,9 @@ mod session;
 #[cfg(test)]
 mod tests;
 
+/// The start of the reason of an instance whose host is silent.
+pub(crate) const HOST_AWAITED: &str = "it waits for node";
+
 #[derive(Debug)]
 pub struct Workers {
     roster: Roster,
@@ -190,7 +193,7 @@ impl Workers {
             };
             if placement.status.state != State::Stopping {
                 if node.is_host_silent(now) {
-                    let reason = format!("it waits for node {name}, which does not answer");
+                    let reason = format!("{HOST_AWAITED} {name}, which does not answer");
                     placement.set(State::Silent, &reason);
                 }
                 continue;

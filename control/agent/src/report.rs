@@ -12,12 +12,13 @@ use control_model::{
     name::InstanceId,
     report::{EndpointFact, InstanceReport, NodeReport, Phase, Report},
 };
-use weft_agent_driver::{Families, State, Status};
+use weft_agent_driver::{Families, POD_UNREADY, State, Status};
 
 use crate::{
     node_allocator::NodeStrategy,
     nodes::{Node, NodeAvailability, instance_id, smooth::flows},
     reconcile::{Verdict, View},
+    remote_hosts::HOST_AWAITED,
 };
 
 pub(crate) mod jitter;
@@ -39,6 +40,8 @@ pub fn report(view: &View<'_>) -> Report {
             }
             Want::Run(run) => {
                 let mut report = running(view, id, status);
+                report.closes_connections =
+                    run.closes_connections && status.is_some_and(fails_probe);
                 let waits = status.is_none_or(|status| status.state == State::Gone);
                 report.has_other_template = !waits && view.ledger.has_other_template(order);
                 if waits
@@ -76,6 +79,13 @@ pub fn report(view: &View<'_>) -> Report {
             .collect(),
         instances,
     }
+}
+
+/// A driver also calls an instance silent while its host or its kubelet is, which says nothing of its probe.
+fn fails_probe(status: &Status) -> bool {
+    status.state == State::Silent
+        && status.reason != POD_UNREADY
+        && !status.reason.starts_with(HOST_AWAITED)
 }
 
 fn is_asked(view: &View<'_>, id: &InstanceId) -> bool {
@@ -239,6 +249,7 @@ fn told(id: &InstanceId, node: String, phase: Phase, reason: &str) -> InstanceRe
         terminating: Vec::new(),
         is_listening: false,
         has_other_template: false,
+        closes_connections: false,
     }
 }
 

@@ -161,6 +161,7 @@ fn a_report_has_a_golden_file() {
         terminating: Vec::new(),
         is_listening: false,
         has_other_template: false,
+        closes_connections: false,
     };
     let refused = InstanceReport {
         id: id(5),
@@ -173,6 +174,7 @@ fn a_report_has_a_golden_file() {
         terminating: Vec::new(),
         is_listening: false,
         has_other_template: false,
+        closes_connections: false,
     };
     let changes = Changes {
         nodes: BTreeMap::new(),
@@ -248,6 +250,7 @@ fn what_a_lead_says_has_a_golden_file() {
         instance_hosts: Default::default(),
         any_port: false,
         publishes_unready: false,
+        closes_connections: false,
         borrowed: Default::default(),
         group: None,
         new_folders: Vec::new(),

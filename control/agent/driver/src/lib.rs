@@ -46,6 +46,9 @@ use tokio::sync::{mpsc, watch};
 
 use crate::declared::Declarations;
 
+/// The reason of a pod that is unready although its probes pass, as when its kubelet is silent.
+pub const POD_UNREADY: &str = "its containers are ready, but its pod is not";
+
 /// Every instance that the driver knows, until it is told to forget it.
 pub type Statuses = BTreeMap<InstanceId, Status>;
 

@@ -92,6 +92,7 @@ mod tests {
             terminating: Vec::new(),
             is_listening: false,
             has_other_template: false,
+            closes_connections: false,
         };
         Arc::new(Report {
             instances: (0..).zip(phases).map(instance).collect(),

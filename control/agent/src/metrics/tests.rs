@@ -19,6 +19,7 @@ fn instance(phase: Phase) -> InstanceReport {
         terminating: Vec::new(),
         is_listening: false,
         has_other_template: false,
+        closes_connections: false,
     }
 }
 

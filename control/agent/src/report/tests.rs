@@ -59,6 +59,35 @@ fn an_instance_is_ready_once_it_serves_and_its_node_names_its_endpoint() {
 }
 
 #[test]
+fn connections_are_closed_only_on_request_and_for_the_instances_own_probe() {
+    let silent_host = format!("{HOST_AWAITED} n1");
+    for (is_asked, state, reason, closes) in [
+        (true, State::Silent, "status 500", true),
+        (false, State::Silent, "status 500", false),
+        (true, State::Silent, &silent_host, false),
+        (true, State::Silent, POD_UNREADY, false),
+        (true, State::Restarting, "", false),
+        (true, State::Stopping, "", false),
+        (true, State::Serving, "", false),
+    ] {
+        let (mut scene, id) = (attached(with(state)), id("s", 1));
+        let mut want = run(1, Writers::Many);
+        if let Want::Run(run) = &mut want {
+            run.closes_connections = is_asked;
+        }
+        scene.order(&id, want);
+        scene.statuses.get_mut(&id).unwrap().reason = reason.to_owned();
+        assert_eq!(
+            told_of(&scene).closes_connections,
+            closes,
+            "{state:?} {reason}"
+        );
+        scene.order(&id, Want::Stop);
+        assert!(!told_of(&scene).closes_connections, "it terminates");
+    }
+}
+
+#[test]
 fn an_order_to_stop_is_answered_with_stopped_only_when_nothing_is_left() {
     for (state, phase) in [
         (State::Serving, Phase::NotReady),

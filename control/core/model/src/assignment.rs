@@ -100,6 +100,9 @@ pub struct Run {
     pub any_port: bool,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub publishes_unready: bool,
+    /// `closeConnectionsOnUnready`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub closes_connections: bool,
     /// The directories of the volumes that are not the slot's own, by the names in `runtime`.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub borrowed: BTreeMap<Name, VolumeId>,

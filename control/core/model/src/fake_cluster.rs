@@ -201,6 +201,7 @@ impl Cluster {
             terminating: Vec::new(),
             is_listening: false,
             has_other_template: false,
+            closes_connections: false,
         };
         let running = self.running.iter().map(|(id, (name, _))| {
             let node = &self.nodes[name];

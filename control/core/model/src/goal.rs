@@ -269,6 +269,9 @@ pub struct Service {
     /// True with `outlierDetection: false`: nodes eject none of its instances.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub keeps_outliers: bool,
+    /// True if an instance that fails its readiness probe loses its connections.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub closes_connections: bool,
     /// True if an instance gets calls as soon as it runs, ready or not.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub publishes_unready: bool,
@@ -355,6 +358,7 @@ impl Service {
             (self.moves_data, Feature::Transfers),
             (self.backup.is_some(), Feature::VolumeBackups),
             (self.keeps_outliers, Feature::OutlierDetection),
+            (self.closes_connections, Feature::ClosedConnections),
             (
                 !self.aliases.is_empty() || !self.backends.is_empty(),
                 Feature::Aliases,

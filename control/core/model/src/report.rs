@@ -136,6 +136,9 @@ pub struct InstanceReport {
     /// True if it was started from another template than its order names, as after the leads have gone back.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_other_template: bool,
+    /// True if it fails its own readiness probe, and its order has `closeConnectionsOnUnready`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub closes_connections: bool,
 }
 
 /// A pod that Kubernetes deletes while its instance goes on in another. It keeps its flows and gets no new ones.

@@ -115,6 +115,7 @@ fn run(kb: &KnowledgeBase, slot: &Slot, epoch: u64, binding: &Binding) -> Run {
         instance_hosts,
         any_port: goal.is_some_and(|it| it.any_port),
         publishes_unready: kb.publishes_unready(&slot.service),
+        closes_connections: goal.is_some_and(|it| it.closes_connections),
         borrowed: template.borrowed.clone(),
         group: kb.group(slot, binding).map(Box::new),
         new_folders: kb.new_folders(slot, binding),

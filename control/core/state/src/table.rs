@@ -234,6 +234,7 @@ fn backends(kb: &KnowledgeBase, name: &ServiceName, access: &Access<'_>) -> Vec<
                 phase: binding.phase,
                 node_forwards: node.report.forwards(),
                 keeps_connections: kb.supports(Feature::KeptConnections)
+                    && !binding.closes_connections
                     && keeps_connections(&unnamed_ports(ports)),
                 is_called_by_replicas,
                 publishes_unready,

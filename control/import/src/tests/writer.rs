@@ -30,6 +30,7 @@ spec:
         - { name: a, port: 80, protocol: UDP, follow: true, publish: true }
       anyPort: true
       outlierDetection: false
+      closeConnectionsOnUnready: true
       policies: [balanced, least_loaded, instance]
       vips: [{ policy: balanced, address: 10.24.0.9 }, { policy: balanced, address: "fd00::" }]
       splice: true

@@ -43,6 +43,7 @@ pub(super) fn write(name: &Name, service: &Service) -> Yaml {
         autoscale,
         any_port,
         keeps_outliers,
+        closes_connections,
         aliases,
         backends,
         depends_on,
@@ -170,6 +171,10 @@ pub(super) fn write(name: &Name, service: &Service) -> Yaml {
         ("ingress", list(ingress, self::ingress)),
         ("readiness", maybe(readiness.as_ref(), probe)),
         ("failOpen", unless(*fails_open, false)),
+        (
+            "closeConnectionsOnUnready",
+            unless(*closes_connections, false),
+        ),
         ("liveness", maybe(liveness.as_ref(), probe)),
         ("startupSeconds", maybe(*startup_s, bare)),
         ("stopSignal", maybe(*stop_signal, |it| bare(it.name()))),

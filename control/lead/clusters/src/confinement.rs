@@ -246,6 +246,7 @@ mod tests {
             terminating: Vec::new(),
             is_listening: false,
             has_other_template: false,
+            closes_connections: false,
         }
     }
 

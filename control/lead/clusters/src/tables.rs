@@ -380,6 +380,7 @@ spec:
                 terminating: Vec::new(),
                 is_listening: false,
                 has_other_template: false,
+                closes_connections: false,
             }
         };
         let report = Report {
@@ -609,6 +610,7 @@ spec:
             terminating: Vec::new(),
             is_listening: false,
             has_other_template: false,
+            closes_connections: false,
         };
         let command = Command::Report {
             cluster: edge(),

@@ -99,6 +99,7 @@ pub(crate) fn running(id: &InstanceId) -> InstanceReport {
         terminating: Vec::new(),
         is_listening: false,
         has_other_template: false,
+        closes_connections: false,
     }
 }
 

@@ -67,6 +67,7 @@ async fn a_cluster_refuses_another_is_chosen_and_every_lead_says_why_and_by_what
             terminating: Vec::new(),
             is_listening: false,
             has_other_template: false,
+            closes_connections: false,
         };
         edge.say(say("edge", vec![refused])).await?;
         fog.hear("a run", |it| it.to_run().len() == 1).await?;

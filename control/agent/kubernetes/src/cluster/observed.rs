@@ -24,7 +24,7 @@ use kube::{
     },
 };
 use serde::de::DeserializeOwned;
-use weft_agent_driver::{Capacity, ExternalIps, State};
+use weft_agent_driver::{Capacity, ExternalIps, POD_UNREADY, State};
 
 use super::{attach::PodFacts, containers, external_ips::PublicAddresses, hosts::Machine};
 use crate::{
@@ -395,6 +395,7 @@ fn standing(pod: &Pod) -> (State, String) {
     }
     match ended(&state) {
         Some(why) => (State::Restarting, why),
+        None if container.ready => (State::Starting, POD_UNREADY.to_owned()),
         None => (State::Starting, "it is not ready yet".to_owned()),
     }
 }

@@ -283,6 +283,7 @@ impl Check {
             autoscale,
             any_port: document.any_port,
             keeps_outliers: document.outlier_detection == Some(false),
+            closes_connections: document.close_connections_on_unready,
             publishes_unready: document.publish_not_ready_addresses,
             keeps_image_volumes: document.keep_image_volumes,
             keeps_layer: document.keep_writable_layer,

@@ -246,6 +246,9 @@ pub(super) struct ServiceDoc {
     /// `false`: an instance whose calls fail or hang keeps its share of new connections; `true` when it is left out.
     #[serde(default)]
     pub(super) outlier_detection: Option<bool>,
+    /// Resets the connections of an instance that fails its readiness probe.
+    #[serde(default)]
+    pub(super) close_connections_on_unready: bool,
     /// An instance gets calls as soon as it runs, as the members of a quorum must to get ready.
     #[serde(default)]
     pub(super) publish_not_ready_addresses: bool,

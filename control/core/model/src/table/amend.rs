@@ -506,7 +506,8 @@ impl<'a> LocalCluster<'a> {
             state,
             phase: instance.phase,
             node_forwards: self.state.nodes.get(&instance.node)?.forwards,
-            keeps_connections: keeps_connections(ports.as_ref().unwrap_or(&service.ports)),
+            keeps_connections: !instance.closes_connections
+                && keeps_connections(ports.as_ref().unwrap_or(&service.ports)),
             is_called_by_replicas: service.is_called_by_replicas(),
             publishes_unready: assignment
                 .is_some_and(|it| matches!(&it.want, Want::Run(run) if run.publishes_unready)),

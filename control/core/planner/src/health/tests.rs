@@ -107,6 +107,7 @@ impl Mesh {
                 terminating: Vec::new(),
                 is_listening: false,
                 has_other_template: false,
+                closes_connections: false,
             }
         });
         let nodes = kb.clusters[&cluster].nodes.iter();

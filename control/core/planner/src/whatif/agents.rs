@@ -198,6 +198,7 @@ fn reports(kb: &KnowledgeBase, cluster: &Name, bindings: &[(Slot, u64)]) -> Vec<
         terminating: Vec::new(),
         is_listening: false,
         has_other_template: false,
+        closes_connections: false,
     };
     let owed = kb.owed_stops.get(cluster).into_iter().flatten().cloned();
     let mut reports: Vec<_> = owed.map(|id| report(id, Phase::Stopped, "", "")).collect();

@@ -244,6 +244,7 @@ fn service(mut fields: Fields<'_>, goal: &Service) {
         autoscale,
         any_port,
         keeps_outliers,
+        closes_connections,
         publishes_unready,
         keeps_image_volumes,
         aliases,
@@ -304,6 +305,7 @@ fn service(mut fields: Fields<'_>, goal: &Service) {
         );
     }
     fields.option("outlierDetection", keeps_outliers.then_some(false));
+    fields.unless_default("closeConnectionsOnUnready", closes_connections);
     fields.flow("aliases", aliases);
     fields.flow("backends", backends);
     for (name, condition) in depends_on {

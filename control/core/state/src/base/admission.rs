@@ -138,6 +138,7 @@ impl KnowledgeBase {
         let to = self.clusters.get(&admission.cluster)?;
         let wait = self.dependency_wait(name).filter(|_| stand_in.is_none());
         Some(Binding {
+            closes_connections: false,
             is_withheld: wait.is_some(),
             checks: None,
             failures: None,

@@ -42,6 +42,9 @@ pub struct Binding {
     /// As last reported.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub terminating: Vec<TerminatingPod>,
+    /// As last reported.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub closes_connections: bool,
     /// True if it is kept from its agent until its service's `dependsOn` is met.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_withheld: bool,

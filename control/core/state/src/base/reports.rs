@@ -73,6 +73,7 @@ impl KnowledgeBase {
                 terminating: binding.terminating.clone(),
                 is_listening: false,
                 has_other_template: false,
+                closes_connections: binding.closes_connections,
             })
         };
         let report = Report {
@@ -467,6 +468,7 @@ impl KnowledgeBase {
             false => &[],
         };
         let keeps_jobs = self.supports(Feature::TakeOver);
+        let closes = report.closes_connections && self.supports(Feature::ClosedConnections);
         let binding = self
             .slots
             .get_mut(&slot)
@@ -492,7 +494,8 @@ impl KnowledgeBase {
         };
         let changed = (binding.phase, &binding.node, &binding.endpoint)
             != (report.phase, &node, &report.endpoint)
-            || binding.terminating != terminating;
+            || binding.terminating != terminating
+            || binding.closes_connections != closes;
         let is_refused = report.phase == Phase::Refused;
         let is_news = binding.phase != report.phase;
         let is_shown = changed || *binding.reason != *report.reason;
@@ -510,6 +513,7 @@ impl KnowledgeBase {
             binding.node = node;
             binding.endpoint.clone_from(&report.endpoint);
             binding.terminating = terminating.to_vec();
+            binding.closes_connections = closes;
             binding.reason = (&*report.reason).into();
         }
         self.report_image(&slot, report);

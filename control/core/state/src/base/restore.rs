@@ -342,6 +342,7 @@ impl KnowledgeBase {
             self.stop_binding(slot, epoch);
         }
         let binding = Binding {
+            closes_connections: false,
             is_withheld: false,
             checks: None,
             failures: None,

@@ -1,7 +1,7 @@
 use std::sync::Arc;
 
 use control_model::{
-    assignment::Assignment,
+    assignment::{Assignment, Want},
     declared::{Export, ExportedPod},
     goal::PolicyName,
     report::{EndpointFact, InstanceReport, Phase, Report, TerminatingPod},
@@ -217,6 +217,40 @@ fn draining_pods_stay_listed_on_a_detached_node_and_not_on_a_lost_one() {
         let mut services = tables.values().flat_map(|it| &it.services);
         let web = services.find(|it| it.name == WEB).unwrap();
         assert_eq!(web.backends.len(), listed);
+    }
+}
+
+#[test]
+fn a_failed_probe_closes_connections_on_request_with_or_without_the_leads() {
+    let mut world = running(GOAL);
+    world.one(Command::RaiseLevel { level: 15 }).unwrap();
+    let asks = |world: &World| {
+        let mut orders = Edge::of(world).assignments.into_iter();
+        orders.any(|it| matches!(it.want, Want::Run(run) if run.closes_connections))
+    };
+    assert!(!asks(&world));
+    let field = "command: [web]\n      closeConnectionsOnUnready: true";
+    world.apply(&GOAL.replace("command: [web]", field)).unwrap();
+    assert!(asks(&world));
+    let mut report = world.agent("edge").cluster.report();
+    for (closes, listed) in [(false, 1), (true, 0), (false, 1)] {
+        let mut cut_off = Edge::of(&world);
+        for instance in report
+            .instances
+            .iter_mut()
+            .filter(|it| it.id.service == WEB)
+        {
+            (instance.phase, instance.closes_connections) = (Phase::NotReady, closes);
+        }
+        cut_off.state = LocalState::of(&report);
+        assert_eq!(cut_off.backends(WEB).len(), listed);
+        log(&mut world, &report);
+        let tables = Edge::of(&world).tables;
+        let mut services = tables.values().flat_map(|it| &it.services);
+        assert_eq!(
+            services.find(|it| it.name == WEB).unwrap().backends.len(),
+            listed
+        );
     }
 }
 

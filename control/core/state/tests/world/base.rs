@@ -558,6 +558,7 @@ fn a_copy_that_was_ended_while_nobody_looked_is_stopped() {
         terminating: Vec::new(),
         is_listening: false,
         has_other_template: false,
+        closes_connections: false,
     };
     let report = Report {
         nodes: BTreeMap::new(),

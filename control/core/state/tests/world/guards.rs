@@ -220,6 +220,7 @@ fn a_restore_keeps_statements_and_adopts_no_instance_against_them() {
         terminating: Vec::new(),
         is_listening: false,
         has_other_template: false,
+        closes_connections: false,
     });
     let report = Box::new(report);
     world

@@ -126,6 +126,7 @@ fn with_refusals(mut report: Arc<Report>, refusals: &Refusals) -> Arc<Report> {
         terminating: Vec::new(),
         is_listening: false,
         has_other_template: false,
+        closes_connections: false,
     }));
     instances.sort_by(|a, b| a.id.cmp(&b.id));
     report

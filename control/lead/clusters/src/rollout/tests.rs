@@ -115,6 +115,7 @@ impl Mesh {
                     terminating: Vec::new(),
                     is_listening: false,
                     has_other_template: false,
+                    closes_connections: false,
                 })
             };
             let report = Box::new(Report {

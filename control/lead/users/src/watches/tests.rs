@@ -219,6 +219,7 @@ fn report(base: &KnowledgeBase, at: usize, ready: u8) -> Command {
             terminating: Vec::new(),
             is_listening: false,
             has_other_template: false,
+            closes_connections: false,
         }
     };
     let here = bindings.filter(|(_, _, binding)| binding.cluster == name);

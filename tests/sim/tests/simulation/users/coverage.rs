@@ -11,7 +11,7 @@ const SCHEMA: &str = include_str!("../../../../../docs/goal-file.schema.json");
 /// The fields that are not drawn, with all below them.
 #[rustfmt::skip]
 const EXCUSED_FIELDS: &[(&[&str], &str)] = &[
-    (&["autoscale.cpu", "autoscale.responseTime", "ports.follow"], "no node measures load or carries packets here"),
+    (&["autoscale.cpu", "autoscale.responseTime", "ports.follow", "closeConnectionsOnUnready"], "no node measures load or carries packets here"),
     (&["ports.publish.hostIP", "ports.publish.local", "ports.publish.sourceRanges"], "they only change a node's firewall rules"),
     (&["constraints.gpu", "constraints.location", "requests.gpu", "devices"], "no host has devices or coordinates"),
     (&["env.name", "env.value", "imagePullSecrets.name"], "they are other spellings of drawn fields"),

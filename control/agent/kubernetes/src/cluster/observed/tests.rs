@@ -46,6 +46,11 @@ fn a_pod_stands_as_its_container_does() {
             "",
         ),
         (unscheduled, State::Starting, "no room"),
+        (
+            json!({ "containerStatuses": [{ "name": "front", "image": "i", "imageID": "", "ready": true, "restartCount": 0 }]}),
+            State::Starting,
+            POD_UNREADY,
+        ),
         (waiting("ContainerCreating"), State::Starting, "m"),
         (
             waiting("ImagePullBackOff"),

@@ -78,3 +78,9 @@ fn the_fields_of_level_13_need_leads_that_know_them() {
         assert_eq!(parse(&file(fields)).unwrap()[0].level(), 13, "{fields}");
     }
 }
+
+#[test]
+fn closing_connections_needs_leads_of_level_15() {
+    let goals = parse(&file("closeConnectionsOnUnready: true")).unwrap();
+    assert_eq!(goals[0].level(), 15);
+}

@@ -52,6 +52,7 @@ fn command() -> impl Strategy<Value = Command> {
             terminating: Vec::new(),
             is_listening: false,
             has_other_template: false,
+            closes_connections: false,
         };
         list.into_iter().map(one).collect::<Vec<_>>()
     });

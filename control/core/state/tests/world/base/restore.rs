@@ -132,6 +132,7 @@ impl RestoredMesh {
             terminating: Vec::new(),
             is_listening: false,
             has_other_template: false,
+            closes_connections: false,
         };
         Self {
             to: to.clone(),
