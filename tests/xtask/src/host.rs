@@ -63,6 +63,9 @@ impl Needs {
             ("/usr/bin/python3", "python3"),
         ],
     };
+    pub(crate) const SCRIPTS: Self = Self {
+        programs: &[("/usr/bin/python3", "python3"), ("openssl", "openssl")],
+    };
     pub(crate) const MQTT: Self = Self {
         programs: &[
             ("mosquitto", "mosquitto"),
