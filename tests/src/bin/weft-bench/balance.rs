@@ -9,6 +9,7 @@
 use std::{
     collections::BTreeMap,
     path::{Path, PathBuf},
+    sync::Mutex,
     thread,
     time::Instant,
 };
@@ -126,7 +127,7 @@ fn run_batch(targets: &[Target<'_>], round: usize, figures: &mut Figures) -> Res
 
 /// One node whose table puts the servers of [`Fault::Overloaded`] at a distance.
 struct Vips {
-    machine: Machine,
+    machine: Mutex<Machine>,
     client: Netns,
     servers: Vec<(Netns, Addresses)>,
 }
@@ -139,7 +140,7 @@ impl Vips {
         let machine = Machine::start_far_from(node, binaries, (2, DISTANCE))?;
         machine.attach(&client, &mesh::caller())?;
         Ok(Self {
-            machine,
+            machine: Mutex::new(machine),
             client,
             servers: Vec::new(),
         })
@@ -147,9 +148,10 @@ impl Vips {
 
     /// Declares new services over the same pods.
     fn targets(&mut self, scenarios: &[Scenario], round: usize) -> Result<Vec<Target<'_>>> {
+        let machine = self.machine.get_mut().expect("no run has panicked");
         while self.servers.len() < 3 * scenarios.len() {
             let pod = case::pod("balance")?;
-            let addresses = self.machine.attach(&pod, "")?;
+            let addresses = machine.attach(&pod, "")?;
             self.servers.push((pod, addresses));
         }
         let (mut services, mut targets) = (Vec::new(), Vec::new());
@@ -177,9 +179,13 @@ impl Vips {
                 servers: servers.each_ref().map(|it| (&it.0, scenario.port())),
                 client: &self.client,
                 address: (address, scenario.port()).into(),
+                table: Some((&self.machine, number)),
             });
         }
-        self.machine.declare(services, &[])?;
+        self.machine
+            .lock()
+            .expect("no run has panicked")
+            .declare(services, &[])?;
         Ok(targets)
     }
 }
@@ -192,6 +198,7 @@ fn target<'a>(balancer: &'static str, case: &'a Case, scenario: Scenario) -> Tar
         servers: [0, 1, 2].map(|it| (&case.server, scenario.port() + it)),
         client: &case.client,
         address: (haproxy::NODE, scenario.port()).into(),
+        table: None,
     }
 }
 

@@ -148,6 +148,15 @@ impl Machine {
         table::write(&self.dir, &table)
     }
 
+    /// Takes the first backend of a service out of the table.
+    pub(crate) fn withdraw_first(&mut self, number: u32) -> Result<()> {
+        let mut table = table::read(&self.dir)?;
+        for service in table.services.iter_mut().filter(|it| it.number == number) {
+            service.backends.remove(0);
+        }
+        self.declare(table.services, &table.peers)
+    }
+
     /// This node as a peer of others.
     pub(crate) fn peer(&self) -> Result<Peer> {
         let key = PrivateKey::load_or_create(&key_path(&self.dir.join("state")))

@@ -42,7 +42,12 @@ impl Haproxy {
                 Protocol::Tls => TCP_MODE,
             };
             let port = scenario.port();
-            let servers = [0, 1, 2].map(|it| format!(" server s{it} {SERVER}:{}\n", port + it));
+            let down = match scenario.closes_connections() {
+                true => " on-marked-down shutdown-sessions",
+                false => "",
+            };
+            let servers =
+                [0, 1, 2].map(|it| format!(" server s{it} {SERVER}:{}{down}\n", port + it));
             (port, mode.to_owned() + &servers.concat())
         });
         Self::start(program, node, head, &Vec::from_iter(listeners))

@@ -1,6 +1,12 @@
 //! The faults and kinds of traffic that are compared, and one round of each.
 
-use std::{io, net::SocketAddr, thread, time::Duration};
+use std::{
+    io,
+    net::{Ipv6Addr, SocketAddr},
+    sync::Mutex,
+    thread,
+    time::{Duration, Instant},
+};
 
 use anyhow::Result;
 use ebpf_common::addr::Policy;
@@ -8,6 +14,8 @@ use weft_tests::{
     Netns,
     queueing::{self, Caller, Calls, Protocol, QueueServer},
 };
+
+use crate::mesh::Machine;
 
 /// The rate of all calling nodes together.
 const CALLS_PER_SECOND: f64 = 100.0;
@@ -21,6 +29,9 @@ const SERVICE_TIME: Duration = Duration::from_millis(5);
 const TLS_SCALE: u32 = 4;
 /// The round trip to the second and third server of [`Fault::Overloaded`]. They add it to each response.
 pub(super) const DISTANCE: Duration = Duration::from_millis(20);
+/// The defaults of HAProxy's checks: `inter` and `fall`.
+const PROBE_PERIOD: Duration = Duration::from_secs(2);
+const PROBE_FAILURES: u32 = 3;
 /// The port of the first server of the first scenario; each scenario has ten.
 const PORT: u16 = 6_000;
 
@@ -87,6 +98,11 @@ impl Scenario {
         self.protocol == Protocol::Plain && self.nodes == 1
     }
 
+    /// True if both balancers are asked to end the connections of a server that fails its probe.
+    pub(super) fn closes_connections(self) -> bool {
+        self.protocol == Protocol::Kept && self.fault != Fault::Slow
+    }
+
     /// A number that differs for each scenario and round, from 0.
     pub(super) fn serial(self, round: usize) -> usize {
         round * Self::ALL.len() + Self::ALL.iter().take_while(|it| **it != self).count()
@@ -136,7 +152,13 @@ impl Scenario {
             Fault::Lossy => queueing::lose(netns, port, 30)?,
             Fault::Errors => servers[0].fail(),
         }
-        let calls = call(&callers, rate, SETTLING + COUNTED, seed);
+        let calls = thread::scope(|scope| {
+            let calls = scope.spawn(|| call(&callers, rate, SETTLING + COUNTED, seed));
+            if self.closes_connections() {
+                targets[0].probe()?;
+            }
+            anyhow::Ok(calls.join().expect("a caller counts its errors"))
+        })?;
         if self.fault == Fault::Lossy {
             queueing::lose(netns, port, 0)?;
         }
@@ -151,6 +173,29 @@ pub(super) struct Target<'a> {
     pub(super) servers: [(&'a Netns, u16); 3],
     pub(super) client: &'a Netns,
     pub(super) address: SocketAddr,
+    /// Weft's node, and the service's number in its table.
+    pub(super) table: Option<(&'a Mutex<Machine>, u32)>,
+}
+
+impl Target<'_> {
+    /// Stands in for the agent of a service with `closeConnectionsOnUnready`: withdraws the first server if it fails its probes.
+    fn probe(&self) -> Result<()> {
+        let (Some((machine, service)), (netns, port)) = (self.table, self.servers[0]) else {
+            return Ok(());
+        };
+        let (start, to) = (Instant::now(), (Ipv6Addr::LOCALHOST, port).into());
+        for number in 1..=PROBE_FAILURES {
+            thread::sleep((number * PROBE_PERIOD).saturating_sub(start.elapsed()));
+            // The first call is due at once.
+            if queueing::call(netns, to, 1.0, Duration::from_nanos(1), 0)?.failed_share() < 1.0 {
+                return Ok(());
+            }
+        }
+        machine
+            .lock()
+            .expect("no run has panicked")
+            .withdraw_first(service)
+    }
 }
 
 /// The callers share the rate, with independent arrivals.

@@ -140,3 +140,8 @@ pub(super) fn write(dir: &Path, table: &Table) -> Result<()> {
         .write(&serde_json::to_vec(table)?)
         .context("failed to write the table")
 }
+
+pub(super) fn read(dir: &Path) -> Result<Table> {
+    let text = std::fs::read(dir.join("table.json")).context("failed to read the table")?;
+    Ok(serde_json::from_slice(&text)?)
+}
