@@ -127,6 +127,7 @@ features! {
     15 SecretRevisions "the secrets that an import brings along belong to its version",
     15 Folders "the leads know the folder from which an application was imported",
     15 UnreadyReplacements "a cluster that was lost keeps the instances whose replacements are not ready",
+    15 ClosedConnections "`closeConnectionsOnUnready`",
 }
 
 #[cfg(test)]

@@ -396,6 +396,7 @@ spec:
                 terminating: Vec::new(),
                 is_listening: false,
                 has_other_template: false,
+                closes_connections: false,
             }
         };
         let report = Report {
@@ -644,6 +645,7 @@ spec:
             terminating: Vec::new(),
             is_listening: false,
             has_other_template: false,
+            closes_connections: false,
         };
         let command = Command::Report {
             cluster: edge(),

@@ -372,6 +372,7 @@ impl KnowledgeBase {
         report: &InstanceReport,
     ) -> Option<Binding> {
         Some(Binding {
+            closes_connections: false,
             is_withheld: false,
             checks: None,
             failures: None,
