@@ -264,6 +264,9 @@ impl KnowledgeBase {
                     (own.versions, own.scalings) = (then.versions.clone(), then.scalings.clone());
                 }
             }
+            if let Some(folder) = backup.folders.get(app) {
+                self.folders.entry(app.clone()).or_insert(folder.clone());
+            }
             if let Some(moves) = backup.history.get(app) {
                 self.history.entry(app.clone()).or_insert(moves.clone());
             }
