@@ -58,6 +58,11 @@ impl Policy {
         if self.host_programs == Some(false) && run.program_source() == ProgramSource::HostOrImage {
             run.to_mut().runtime.in_image = true;
         }
+        if let Some(Cow::Owned(successor)) = run.successor().map(|it| self.adapt(it))
+            && let Some(check) = &mut run.to_mut().mover
+        {
+            check.successor = Some(Box::new(successor));
+        }
         // A running instance gets a new `backup` without being admitted again.
         if self.host_paths == Some(false) && backup_folder(&run).is_some() {
             run.to_mut().backup = None;
@@ -68,6 +73,7 @@ impl Policy {
     /// The reason for refusing an instance's use of its host; `None` if it is allowed.
     #[must_use]
     pub fn host_refusal(&self, run: &Run) -> Option<String> {
+        let run = run.successor().unwrap_or(run);
         if self.host_programs == Some(false)
             && run.program_source() == ProgramSource::Host
             && run.own_mover().is_none()

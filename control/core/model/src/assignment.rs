@@ -180,6 +180,12 @@ impl Run {
         self.mover.as_ref().is_some_and(|it| it.role == Role::Check)
     }
 
+    /// The order of the instance that this check precedes.
+    #[must_use]
+    pub fn successor(&self) -> Option<&Self> {
+        self.mover.as_ref()?.successor.as_deref()
+    }
+
     /// Its order, if it runs Weft's own program.
     #[must_use]
     pub fn own_mover(&self) -> Option<&Mover> {

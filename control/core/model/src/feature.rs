@@ -123,6 +123,7 @@ features! {
     14 StolenHosts "revoking a host revokes all that it obtained; a superseded certificate does not renew",
     14 Projects "`project`, `networks`, `failOpen`, `keepWritableLayer`, `maxRestarts`, `tty`, `stdin`, `init`, `postStart`, `preStop`, `unsetEnv`, `readOnlyFiles`, a secret's `mode` and an `emptyDir` in memory; `started` waits until an instance without probes takes calls",
     15 Relearning "after a restore, the leads keep the instances, node numbers and addresses that the clusters report, and the higher epoch wins",
+    15 DataChecks "a check sees the volumes of its successor, and precedes the stop of an unready instance too; what may be the last copy keeps its node and cluster; `weft volume use` of the copy in use changes nothing",
 }
 
 #[cfg(test)]

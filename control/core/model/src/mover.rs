@@ -5,6 +5,7 @@ use std::{collections::BTreeMap, path::PathBuf};
 use serde::{Deserialize, Serialize};
 
 use crate::{
+    assignment::Run,
     goal::{Bytes, runtime::ConfigFile},
     name::{Name, ServiceName},
     secret::Value,
@@ -39,6 +40,10 @@ pub struct Mover {
     pub is_pod: bool,
     /// The `fsGroup` of the service's pods.
     pub group: Option<u32>,
+    /// The order of the instance that a check precedes, without secrets. Agents of 0.4.0 drop it, and check only the outer
+    /// order, which has no persistent volumes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub successor: Option<Box<Run>>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]

@@ -17,7 +17,7 @@ use control_model::{
     facts::ClusterFacts,
     fake_cluster::{Cluster, Node, Schedule},
     goal::{self, Tier},
-    name::{Atom, InstanceId, Name, ServiceName},
+    name::{Atom, InstanceId, Name, ServiceName, Slot},
     placement::{Load, Measurements, Reservation},
     report::{Phase, Report},
     table::BindingState,
@@ -544,7 +544,11 @@ impl World {
         let mut report = agent.cluster.report();
         for it in &mut report.instances {
             let service = &it.id.service;
-            let is_loaded = agent.loaded.contains(&(service.clone(), it.id.epoch));
+            let bindings = Slot::of(&it.id).ok().and_then(|it| self.kb.slots.get(&it));
+            let binding = bindings.and_then(|all| all.get(&it.id.epoch));
+            // A check runs no program that could take long.
+            let is_loaded = agent.loaded.contains(&(service.clone(), it.id.epoch))
+                || binding.is_some_and(|it| it.checks.is_some());
             match it.phase {
                 Phase::Refused => it.reason = "no such program".to_owned(),
                 Phase::Ready if agent.exits.contains(&it.id.epoch) => {

@@ -74,7 +74,7 @@ pub fn project(kb: &KnowledgeBase, cluster: &Name) -> Vec<Assignment> {
     stops
 }
 
-fn run(kb: &KnowledgeBase, slot: &Slot, epoch: u64, binding: &Binding) -> Run {
+pub(crate) fn run(kb: &KnowledgeBase, slot: &Slot, epoch: u64, binding: &Binding) -> Run {
     let template = &binding.template;
     let mut calls = Cow::Borrowed(&template.calls);
     if template.calls_all {

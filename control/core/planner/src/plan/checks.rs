@@ -25,7 +25,7 @@ pub(super) fn may_stop(kb: &KnowledgeBase, slot: &Slot, now_ms: u64) -> bool {
 }
 
 /// The event of a check whose source is not ready. That may pass, and the check may yet fail, so the source is given up only
-/// if the slot can start elsewhere, or its node or cluster stays away.
+/// if it has ended, or is out of reach and the slot can start elsewhere.
 pub(super) fn of_unready_source(
     kb: &KnowledgeBase,
     slot: &Slot,
@@ -38,9 +38,8 @@ pub(super) fn of_unready_source(
     let Some((_, source)) = source else {
         return Some(Event::SourceLost);
     };
-    if kb.is_in_touch(source) {
-        return is_late.then_some(Event::TargetFailed);
+    match kb.is_in_touch(source) || kb.is_tied(slot, &source.cluster) {
+        true => is_late.then_some(Event::TargetFailed),
+        false => Some(Event::SourceLost),
     }
-    let has_volumes = source.template.runtime.local_volumes().next().is_some();
-    (is_late || !has_volumes).then_some(Event::SourceLost)
 }

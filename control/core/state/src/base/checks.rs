@@ -2,14 +2,14 @@
 //! whether it can start.
 //!
 //! A check is a job that its driver completes without running it. Its template has no ports, links or persistent volumes, so
-//! nothing takes it for an instance of the service.
+//! nothing takes it for an instance of the service. Its order carries the successor's own, which the driver prepares.
 
 use std::sync::Arc;
 
 use control_model::{
     assignment::Run,
     feature::Feature,
-    goal::{Requests, Restart, Runtime},
+    goal::{Requests, Restart, Runtime, runtime::Volume},
     mover::{MovedVolume, Mover, Role, TransferLimits},
     name::{Name, ServiceName, Slot},
     placement::Reservation,
@@ -21,6 +21,7 @@ use control_model::{
 
 use super::{Binding, KnowledgeBase, Template, admission::Admission};
 use crate::{
+    assignment,
     command::Reason,
     migration::{FailureCode, Migration, State},
     update::{Verdict, Version},
@@ -58,6 +59,21 @@ impl Template {
             restarts: self.restarts,
         }
     }
+
+    /// The order of this version behind the `check` of a transfer. Empty directories stand for the volumes that have yet to arrive.
+    pub(super) fn arrival_order(&self, check: &Run) -> Run {
+        let mut run = check.clone();
+        let empty = self.runtime.local_volumes().map(|it| Volume {
+            empty_dir: true,
+            host_path: None,
+            upload: None,
+            sub_path: None,
+            ..it.clone()
+        });
+        run.runtime.volumes.extend(empty);
+        run.secrets.clear();
+        run
+    }
 }
 
 impl Binding {
@@ -69,7 +85,7 @@ impl Binding {
 }
 
 impl KnowledgeBase {
-    /// True if the slot serves or connections wait for it, and every driver in `to` would take a check for one.
+    /// True if the slot's instance may serve or hold its data, or connections wait for it, and every driver in `to` would take a check for one.
     pub(super) fn may_check(&self, slot: &Slot, to: &Name) -> bool {
         let nodes = self
             .clusters
@@ -77,8 +93,13 @@ impl KnowledgeBase {
             .into_iter()
             .flat_map(|it| it.nodes.values());
         let mut ready = nodes.filter(|it| it.report.ready).peekable();
+        let may_run = |it: &Binding| match self.is_in_touch(it) {
+            true => it.phase == Phase::NotReady || it.endpoint.is_some(),
+            false => self.is_tied(slot, &it.cluster),
+        };
         let is_needed = |it: &Binding| {
             self.is_ready(it)
+                || self.supports(Feature::DataChecks) && !it.has_ended() && may_run(it)
                 || it.phase == Phase::Starting && self.is_in_touch(it) && self.is_in_gap(slot)
         };
         self.supports(Feature::Checks)
@@ -118,13 +139,20 @@ impl KnowledgeBase {
         service.is_some_and(|it| it.gap_clusters.contains_key(&slot.instance))
     }
 
-    /// The reason why a passed check must not stop its source: the goal or the cluster has changed since it began.
+    /// The reason why a passed check must not stop its source: the goal, the cluster or the data has changed since it began.
     pub(super) fn objection_to_stop(
         &self,
         slot: &Slot,
         migration: &Migration,
     ) -> Option<(FailureCode, String)> {
         let to = &migration.to;
+        if self.supports(Feature::DataChecks)
+            && self.is_tied(slot, to)
+            && let Some(problem) =
+                (self.wanted_volumes(slot).iter()).find_map(|it| self.home_problem(slot, it))
+        {
+            return Some((FailureCode::Other, problem));
+        }
         let reason = self
             .unfit(slot, to, Reservation::Already)
             .into_iter()
@@ -238,6 +266,24 @@ impl KnowledgeBase {
         (!node.is_empty()).then(|| node.to_string())
     }
 
+    /// The order that the version of a check would get in its place.
+    fn successor_order(&self, slot: &Slot, epoch: u64, check: &Binding) -> Run {
+        let binding = Binding {
+            template: check.version().clone(),
+            checks: None,
+            ..check.clone()
+        };
+        let mut run = assignment::run(self, slot, epoch, &binding);
+        (run.secrets, run.backup) = ([].into(), None);
+        if !self.is_tied(slot, &check.cluster) {
+            // It begins with new volumes, also where a user has given up the present ones.
+            (run.volume_node, run.copies, run.existing_volumes) = (None, Vec::new(), Vec::new());
+            let folders = run.runtime.local_volumes().filter(|it| it.create);
+            run.new_folders.extend(folders.map(|it| it.name.clone()));
+        }
+        run
+    }
+
     /// Turns the order of a binding into that of a check, if it is one.
     pub(crate) fn order_check(&self, slot: &Slot, epoch: u64, binding: &Binding, run: &mut Run) {
         let Some(version) = &binding.checks else {
@@ -253,11 +299,9 @@ impl KnowledgeBase {
                 size: it.size,
                 storage_class: it.storage_class.clone(),
             });
-        let source = self
-            .live(slot)
-            .filter(|(_, it)| it.cluster == binding.cluster);
+        let successor = self.successor_order(slot, epoch, binding);
         *run = Run {
-            volume_node: source.and_then(|(_, it)| self.volume_node(slot, it)),
+            volume_node: successor.volume_node.clone(),
             mover: Some(Box::new(Mover {
                 transfer: epoch,
                 role: Role::Check,
@@ -268,6 +312,7 @@ impl KnowledgeBase {
                 user: None,
                 is_pod: false,
                 group: None,
+                successor: Some(Box::new(successor)),
             })),
             existing_volumes: Vec::new(),
             group: None,

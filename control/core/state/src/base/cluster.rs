@@ -345,6 +345,12 @@ impl KnowledgeBase {
 
     /// A cluster is to leave the mesh: it is drained, if it is not already.
     pub(super) fn leave_cluster(&mut self, name: &Name) -> Outcome {
+        // A slot whose data is there holds the cluster up by itself.
+        let copies = (self.volumes_in(name)).filter(|(slot, _)| !self.is_tied(slot, name));
+        if let Some(problem) = self.last_copy_among(copies) {
+            let cluster = name.clone();
+            return Err(Refusal::ClusterInUse { cluster, problem });
+        }
         let now = self.log_time_ms;
         let cluster = self
             .clusters
@@ -403,6 +409,9 @@ impl KnowledgeBase {
                 owed.len(),
                 first.unwrap_or_default()
             ));
+        }
+        if let Some(doubt) = self.last_copy_among(self.volumes_in(name).filter(|_| !abandon)) {
+            return in_use(format!("{doubt}; --abandon gives it up"));
         }
         // The cluster's record is the only source for how long its instances may still write.
         let fenced_ms = since_ms + self.fence_margin_ms(self.longest_fence_ms(name));

@@ -244,6 +244,9 @@ impl KnowledgeBase {
             );
             return Err(in_use(path, problem));
         }
+        if let Some(doubt) = self.last_copy_among(self.volumes_on(path)) {
+            return Err(in_use(path, format!("{doubt}; --abandon-data gives it up")));
+        }
         let runs = self.keys_on(path, |_, it| {
             it.state != BindingState::Stopping
                 && !it.has_ended()

@@ -66,7 +66,7 @@ fn waiting(base: &KnowledgeBase, stored: &BTreeSet<Key>, namespace: &Name) -> Ve
                 .ordered_image(&slot.service, binding.version())
                 .filter(|it| it.is_pushed);
             let digests = binding
-                .template
+                .version()
                 .runtime
                 .uploads()
                 .cloned()

@@ -2,7 +2,11 @@
 
 mod disks;
 
-use control_model::{copy::CopyName, secret::Value};
+use control_model::{
+    assignment::{Run, Want},
+    copy::CopyName,
+    secret::Value,
+};
 use control_state::{
     base::KnowledgeBase,
     command::NodeData,
@@ -151,6 +155,23 @@ impl Mesh {
         old.map(|it| kb.copy_name(it).to_string()).collect()
     }
 
+    fn epoch(&self) -> Option<u64> {
+        self.world.kb.live(&slot(SLOT)).map(|it| it.0)
+    }
+
+    /// Restarts the slot up to its check, and returns the order of that.
+    fn begin_check(&mut self) -> Run {
+        self.world.one(restart()).unwrap();
+        let commands = plan(&self.world.kb, &Inputs::default(), self.world.now_ms);
+        self.world.entry(commands);
+        let orders = control_state::assignment::project(&self.world.kb, &name("cloud"));
+        let check = orders.into_iter().find_map(|it| match it.want {
+            Want::Run(run) if run.is_check() => Some(*run),
+            _ => None,
+        });
+        check.unwrap()
+    }
+
     fn problem(&self) -> String {
         self.world.kb.data_problem(&slot(SLOT)).unwrap_or_default()
     }
@@ -209,7 +230,7 @@ fn the_volume_of_a_sharer_that_does_not_run_is_put_in_place_by_another() {
     mesh.apply(&shared(Some(1)));
     let (_, binding) = mesh.world.kb.live(&slot(SLOT)).unwrap();
     let orders = control_state::assignment::project(&mesh.world.kb, &binding.cluster);
-    let control_model::assignment::Want::Run(run) = &orders[0].want else {
+    let Want::Run(run) = &orders[0].want else {
         panic!("{orders:?}");
     };
     assert_eq!(orders[0].id.service, A);
@@ -444,9 +465,11 @@ fn a_disk_that_went_back_starts_only_on_the_users_word() {
     let snapshot = mesh.disks.of.clone();
     mesh.run(restart());
     mesh.write("data", 100);
+    let instance = mesh.epoch();
     mesh.disks.of = snapshot;
+    mesh.disks.step(&mut mesh.world);
     mesh.run(restart());
-    assert_eq!(mesh.read("data"), None);
+    assert_eq!(mesh.epoch(), instance);
     assert!(mesh.problem().contains("is older"), "{}", mesh.problem());
     mesh.run(choose("cloud/n1"));
     assert_eq!(mesh.read("data"), Some(10));
@@ -648,11 +671,97 @@ fn the_receiver_is_scheduled_as_its_service_is() {
         .iter()
         .find(|it| it.id.service.ends_with("/receive"))
         .unwrap();
-    let control_model::assignment::Want::Run(run) = &receiver.want else {
+    let Want::Run(run) = &receiver.want else {
         panic!("{receiver:?}");
     };
     assert_eq!(
         run.runtime.pod_template.as_ref().unwrap().0,
         r#"{"spec":{"tolerations":[{"key":"pool"}]}}"#
     );
+}
+
+#[test]
+fn a_check_carries_the_volumes_only_where_older_agents_do_not_look() {
+    let check = Mesh::new().begin_check();
+    assert!(check.runtime.volumes.is_empty() && check.copies.is_empty());
+    let successor = check.successor().unwrap();
+    assert_eq!(successor.existing_volumes, [name("data")]);
+    assert_eq!((successor.copies.len(), &successor.backup), (1, &None));
+    assert_eq!(check.volume_node.as_deref(), Some("n1"));
+}
+
+#[test]
+fn an_unready_instance_is_checked_for_too() {
+    let mut mesh = Mesh::new();
+    let epoch = mesh.epoch().unwrap();
+    for kb in [&mut mesh.world.kb, &mut mesh.world.replica] {
+        let bindings = kb.slots.get_mut(&slot(SLOT)).unwrap();
+        let mut unready = (**bindings.get(&epoch).unwrap()).clone();
+        unready.phase = Phase::NotReady;
+        bindings.insert(epoch, unready.into());
+    }
+    mesh.begin_check();
+    assert_eq!(mesh.epoch(), Some(epoch));
+}
+
+#[test]
+fn an_update_leaves_the_instance_of_a_missing_volume_running() {
+    let mut mesh = Mesh::new();
+    let instance = mesh.epoch();
+    mesh.disks.of.clear();
+    mesh.settle();
+    mesh.apply(&single(&fields(&[DATA]).replace("[db]", "[newer]")));
+    assert_eq!(mesh.epoch(), instance);
+    let failure = &mesh.world.kb.migrations[&slot(SLOT)].failure;
+    assert!(failure.contains("is missing"), "{failure}");
+}
+
+#[test]
+fn a_check_that_gets_no_answer_stops_nothing() {
+    let mut mesh = Mesh::new();
+    let instance = mesh.epoch();
+    mesh.begin_check();
+    mesh.world.lose("cloud");
+    mesh.world.now_ms += 3_600_000;
+    mesh.settle();
+    mesh.world.register("cloud");
+    assert_eq!(mesh.epoch(), instance);
+}
+
+#[test]
+fn what_may_be_the_last_copy_keeps_its_node_and_its_cluster() {
+    let mut mesh = Mesh::new();
+    mesh.run(transfer("fog/n1", None));
+    mesh.world.lose("fog");
+    let remove = |data| Command::RemoveNode {
+        node: "cloud/n1".parse().unwrap(),
+        data,
+    };
+    let (cluster, abandon) = (name("cloud"), false);
+    let mut refusals = Vec::from(
+        [
+            remove(NodeData::Keep),
+            Command::LeaveCluster {
+                cluster: cluster.clone(),
+            },
+        ]
+        .map(|it| mesh.refusal(it)),
+    );
+    mesh.world.lose("cloud");
+    refusals.push(mesh.refusal(Command::ForgetCluster { cluster, abandon }));
+    for refusal in refusals {
+        assert!(
+            refusal.contains("cloud/n1 may be the last copy"),
+            "{refusal}"
+        );
+    }
+    mesh.world.one(remove(NodeData::Abandon)).unwrap();
+}
+
+#[test]
+fn choosing_the_copy_in_use_restarts_nothing() {
+    let mut mesh = Mesh::new();
+    let instance = mesh.epoch();
+    mesh.run(choose("cloud/n1"));
+    assert_eq!(mesh.epoch(), instance);
 }

@@ -177,10 +177,12 @@ impl KnowledgeBase {
         };
         let request = &transfer.request;
         let check = transfer.checks().find(|it| it.0 == slot.service.service);
+        let mut successor = None;
         let (role, secret) = match (check, &request.snapshot, self.backup_order(&request.slot)) {
             (Some((_, service, template)), ..) => {
                 run.pinned_image = self.ordered_image(service, template);
                 run.command = template.check().command;
+                successor = Some(Box::new(template.arrival_order(run)));
                 (Role::Check, None)
             }
             (_, Some(snapshot), backup) => self.restore_role(backup, snapshot),
@@ -220,6 +222,7 @@ impl KnowledgeBase {
                 .and_then(|it| it.runtime.user.clone()),
             is_pod: false,
             group: None,
+            successor,
         }));
     }
 

@@ -82,6 +82,18 @@ impl KnowledgeBase {
         let place = self.resolve_place(slot, &volumes, place)?;
         let chosen = Vec::from_iter(volumes.iter().map(|it| self.copy_at(it, &place)));
         self.check_choice(slot, &place, volumes.iter().zip(&chosen), if_missing)?;
+        let is_in_use = |(volume, at): (&Mounted, &Option<usize>)| {
+            let copy = at.map(|at| &self.volumes_of(&volume.holder)[at]);
+            volume.host_path.is_some() || copy.is_some_and(|it| it.state == VolumeState::Current)
+        };
+        if self.supports(Feature::DataChecks)
+            && if_missing == IfMissing::Refuse
+            && volumes.iter().zip(&chosen).all(is_in_use)
+            && self.data_problem(slot).is_none()
+            && self.live(slot).is_some_and(|(_, it)| !it.has_ended())
+        {
+            return Ok(Applied::Unchanged);
+        }
         let slots = [self.partners(slot), vec![slot.clone()]].concat();
         let unmounted = self.unmounted_volumes(slot).into_iter();
         volumes.extend(unmounted.filter(|it| self.copy_at(it, &place).is_some()));

@@ -161,19 +161,14 @@ impl KnowledgeBase {
             let Some(home) = homes.find(|it| it.name == *name && !meant.contains(it)) else {
                 continue;
             };
-            let (path, current) = (slot.path(), self.copy_name(home));
+            let current = self.copy_name(home);
             if self.is_diverged(slot, old) && !is_by_copy {
                 return Err(format!(
                     "has a copy of volume {name} on {place} that may have writes which {current} lacks: to delete it all the same, name it with --copy"
                 ));
             }
-            if old.may_hold_data() && home.is_used && !self.is_confirmed(slot, home) {
-                let state = self
-                    .copy_problem(slot, home)
-                    .unwrap_or("is not confirmed to be there");
-                return Err(format!(
-                    "its volume {name} on {current} {state}, so {place} may be the last copy: wait until the slot runs, or go back to that copy with weft volume use {path} --copy {place}"
-                ));
+            if let Some(doubt) = self.last_copy_doubt(slot, old, home) {
+                return Err(doubt);
             }
             // The host deletes by name, and is about to put the slot's data there.
             if !old.is_aside() && self.is_on(old, &home.host()) && !home.node.is_empty() {
@@ -183,5 +178,43 @@ impl KnowledgeBase {
             }
         }
         Ok(())
+    }
+
+    /// The reason why `old` may be all that is left of the data in `home`, with the way out.
+    fn last_copy_doubt(
+        &self,
+        slot: &Slot,
+        old: &VolumeRecord,
+        home: &VolumeRecord,
+    ) -> Option<String> {
+        let (name, path) = (&old.name, slot.path());
+        let (place, current) = (self.copy_name(old), self.copy_name(home));
+        let state = self
+            .copy_problem(slot, home)
+            .unwrap_or("is not confirmed to be there");
+        (old.may_hold_data() && home.is_used && !self.is_confirmed(slot, home)).then(|| format!(
+            "its volume {name} on {current} {state}, so {place} may be the last copy: wait until the slot runs, or go back to that copy with weft volume use {path} --copy {place}"
+        ))
+    }
+
+    /// The same for the first such copy among `copies`, which are about to leave the mesh.
+    pub(in crate::base) fn last_copy_among<'a>(
+        &self,
+        copies: impl Iterator<Item = (&'a Slot, &'a VolumeRecord)>,
+    ) -> Option<String> {
+        let mut old = copies.filter(|(_, it)| {
+            self.supports(Feature::DataChecks)
+                && matches!(it.state, VolumeState::Abandoned | VolumeState::Found)
+                && it.host_path.is_none()
+        });
+        old.find_map(|(slot, old)| {
+            let home = self.volumes_of(slot).iter().find(|it| {
+                it.state == VolumeState::Current && it.name == old.name && it.host_path.is_none()
+            })?;
+            Some(format!(
+                "{slot}: {}",
+                self.last_copy_doubt(slot, old, home)?
+            ))
+        })
     }
 }
