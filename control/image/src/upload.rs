@@ -50,6 +50,12 @@ impl Store {
         self.acquire_digest(holder, &reference, &digest, &[])
     }
 
+    /// Collects unused images, and refuses an upload of this size unless it then leaves the reserve free.
+    pub fn make_room(&self, bytes: u64, settings: &Settings) -> Result<(), Error> {
+        self.collect(settings)?;
+        self.disk(settings).require(bytes)
+    }
+
     /// Stores an upload, or else nothing of it.
     pub fn receive(
         &self,
@@ -59,7 +65,6 @@ impl Store {
         settings: &Settings,
     ) -> Result<(), Error> {
         let (reference, digest) = upload.reference()?;
-        self.collect(settings)?;
         let (work, disk) = (self.work_dir()?, self.disk(settings));
         let mut archive = DigestReader::new(archive);
         let verify = |archive: DigestReader<_>| match archive.finish(MAX_TRAILER_BYTES) {

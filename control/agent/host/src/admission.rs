@@ -8,8 +8,24 @@ use super::shared::Shared;
 use crate::{
     container::{check_capabilities, devices},
     instance::{pod::ContainerRecord, program},
-    storage::mounts::host_path_objection,
+    storage::mounts::host_path,
 };
+
+/// The order that the driver carries out. A check is prepared as its successor would be, but without the GPUs and ports that the
+/// running instance still has.
+pub(crate) fn effective_order(run: &Run) -> Run {
+    let mut order = run.successor().unwrap_or(run).clone();
+    if run.is_check() {
+        (order.secrets, order.mover) = (run.secrets.clone(), run.mover.clone());
+        (order.requests.gpus, order.ports) = (run.requests.gpus, Vec::new());
+        // An order of 0.4.0 lacks the volumes in which it may lie.
+        order
+            .runtime
+            .working_dir
+            .take_if(|_| run.successor().is_none());
+    }
+    order
+}
 
 /// Checks that an instance can run here at all. Returns a record if it runs as a container.
 pub(crate) fn admit(
@@ -31,13 +47,9 @@ pub(crate) fn admit(
                 .to_owned(),
         );
     }
-    if let Some(reason) = run
-        .runtime
-        .volumes
-        .iter()
-        .find_map(|it| host_path_objection(it, run))
-    {
-        return Err(reason);
+    let writable = &shared.volumes.writable;
+    for volume in &run.runtime.volumes {
+        host_path(writable, volume, run)?;
     }
     let mut paths = run.group.iter().flat_map(|it| &it.host_paths);
     if let Some(path) = paths.find(|it| !Path::new(it).exists()) {
@@ -48,15 +60,12 @@ pub(crate) fn admit(
     let placed = shared.volumes.place_copies(id, run);
     placed.map_err(|error| format!("volumes: {error}"))?;
     if !program::is_container(&shared.volumes, id, run) {
-        if run.is_check() {
-            program::check(&shared.volumes, id, run)?;
-        }
         return match run.command.is_empty() {
             true => Err("it has no command".to_owned()),
             false => Ok(None),
         };
     }
-    devices::binds(run.runtime.options())?;
+    devices::binds(run.runtime.options(), writable)?;
     check_capabilities(run.runtime.options())?;
     let runtime = shared.containers.runtime().map_err(|reason| {
         let image = run.image.as_deref().unwrap_or_default();

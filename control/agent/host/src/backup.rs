@@ -41,7 +41,7 @@ use self::{restic::Restic, writer::Writer};
 use crate::{
     instance::pod::{Pod, PodRecord},
     shared::Shared,
-    storage::volumes::{BackupRecord, check_mounted, make_roots, roots},
+    storage::volumes::{BackupRecord, admit_files, check_mounted, make_roots, roots},
 };
 
 const MAX_FREEZE: Duration = Duration::from_secs(30);
@@ -207,7 +207,11 @@ impl<'a> Backup<'a> {
         records: &[(VolumeId, BackupRecord)],
         stage: impl FnOnce() -> Result<u64, CopyError>,
     ) -> io::Result<()> {
-        let writer = Writer::open(restic, self.order, records)?;
+        // The request stays open, and the outcome replaces this.
+        let report = |wait: &str| _ = self.edit_statuses(|it| it.failure = Some(wait.to_owned()));
+        let mut restic = restic.clone();
+        restic.report_wait = Some(&report);
+        let writer = Writer::open(&restic, self.order, records)?;
         restic.check_cancelled()?;
         for (volume, before) in records {
             let mut record = writer.record.clone();
@@ -315,6 +319,10 @@ impl Attempt {
         let (policy, root) = (&order.policy, shared.volumes.root());
         let secret = self.backup().secret()?;
         host_network::check_egress(shared.egress, &policy.repository)?;
+        shared
+            .volumes
+            .writable
+            .check(Path::new(&policy.repository))?;
         host_network::enter()?;
         order
             .volumes
@@ -325,12 +333,16 @@ impl Attempt {
             .private(&shared.data)?;
         let staging = private.join("backup");
         fs::create_dir_all(&staging)?;
-        let restic = Restic::new(
+        let folder = Some(Path::new(&policy.repository)).filter(|it| it.is_absolute());
+        // A repository may share its disk with services, so it must have room beside the reserve.
+        let space = folder.map(|it| admit_files(it, &[1 << 20])).transpose()?;
+        let mut restic = Restic::new(
             &policy.repository,
             secret,
             (&staging, &private.join("restic")),
             &self.is_cancelled,
         )?;
+        restic.space = space.as_ref();
         self.backup()
             .write(&restic, records, || self.stage(&restic))
     }

@@ -48,7 +48,7 @@ use crate::{
     linux::{capabilities::bounding_set, read_only::protect_tree, removal::remove_all},
     storage::{
         mounts::{self, Bind, MountedFile},
-        private_dirs::{MountSource, tmpfs, tmpfs_with},
+        private_dirs::{tmpfs, tmpfs_with},
     },
 };
 
@@ -83,12 +83,17 @@ pub(crate) struct Program<'a> {
     pub(crate) command: &'a [String],
     pub(crate) env: &'a BTreeMap<String, String>,
     pub(crate) working_dir: Option<&'a str>,
+    /// True if the runtime only prepares it.
+    pub(crate) is_check: bool,
 }
 
 impl Container {
     /// Executes the runtime; returns only on failure.
     pub(crate) fn start(&self, program: &Program<'_>, sandbox: &Sandbox) -> SpawnError {
-        let mut runtime = self.bundle.run(self.options.tty.then_some(CONSOLE));
+        let mut runtime = match (self.options.tty.then_some(CONSOLE), program.is_check) {
+            (console, true) => self.bundle.create(console),
+            (console, false) => self.bundle.run(console),
+        };
         let prepared = self.prepare(program, sandbox).and_then(|()| {
             if self.options.stdin {
                 runtime.stdin(endless_input()?);
@@ -142,8 +147,8 @@ impl Container {
         protect_cgroups()
     }
 
-    /// Mounts here first, under the name `kind`, what the runtime would get wrong: the parts of volumes, whose users could
-    /// redirect a path; read-only volumes, whose inner mounts would stay writable; a tmpfs, whose mode runc 1.1.5 overwrites.
+    /// Mounts here first, under the name `kind`, what the runtime would get wrong: host paths and parts of volumes, which
+    /// an instance could redirect; read-only volumes, whose inner mounts would stay writable; a tmpfs, whose mode runc 1.1.5 overwrites.
     fn with_parts(&self, kind: &str, binds: &[Bind]) -> io::Result<Vec<Bind>> {
         let mut binds = binds.to_vec();
         for (number, bind) in binds.iter_mut().enumerate() {
@@ -154,13 +159,12 @@ impl Container {
                 bind.from = staged;
                 continue;
             }
-            let source = match &bind.sub_path {
-                Some(part) => MountSource::beneath(&bind.from, part)?,
-                None if bind.read_only && bind.from.is_dir() => MountSource::new(&bind.from)?,
-                None => continue,
-            };
+            let is_plain = !bind.is_resolved && bind.scratch.is_none() && bind.sub_path.is_none();
+            if is_plain && !(bind.read_only && bind.from.is_dir()) {
+                continue;
+            }
+            bind.open()?.create_and_bind(&staged)?;
             bind.from = staged;
-            source.create_and_bind(&bind.from)?;
             if bind.read_only {
                 protect_tree(&bind.from)?;
             }

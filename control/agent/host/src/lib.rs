@@ -66,7 +66,7 @@ use weft_agent_driver::{
 
 use self::{
     access::LocalAccess,
-    admission::admit,
+    admission::{admit, effective_order},
     instance::pod::{Pod, PodRecord},
     linux::orphans::SignalledSet,
     network::Network,
@@ -218,6 +218,7 @@ impl LocalDriver {
 
 impl Driver for LocalDriver {
     fn run(&self, id: &InstanceId, node: &str, run: &Run) {
+        let run = &effective_order(run);
         let is_live = |status: Status| !matches!(status.state, State::Gone | State::Refused);
         if self.shared.status(id).is_some_and(is_live) {
             if let Some(handle) = self.supervisors().get(id) {

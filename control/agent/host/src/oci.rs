@@ -161,7 +161,19 @@ impl Bundle {
 
     /// The command that starts the container. [`started`] reads its outcome from the bundle's directory.
     pub(crate) fn run(&self, console: Option<&str>) -> Command {
-        let mut command = self.detached("run", &self.dir);
+        self.with_bundle(self.detached("run", &self.dir), console)
+    }
+
+    /// The same, but its first process waits instead of executing the program.
+    pub(crate) fn create(&self, console: Option<&str>) -> Command {
+        let mut command = self.command(&self.dir);
+        command
+            .args(["create", "--pid-file"])
+            .arg(self.dir.join("pid"));
+        self.with_bundle(command, console)
+    }
+
+    fn with_bundle(&self, mut command: Command, console: Option<&str>) -> Command {
         if let Some(socket) = console {
             command.args(["--console-socket", socket]);
         }

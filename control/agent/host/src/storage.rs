@@ -5,3 +5,4 @@ pub(crate) mod mounts;
 pub(crate) mod private_dirs;
 pub(crate) mod secrets;
 pub(crate) mod volumes;
+pub(crate) mod writable;

@@ -395,10 +395,9 @@ impl Supervisor {
             return event;
         }
         if self.record.run.is_check() {
-            return Event::Completed {
-                code: 0,
-                reason: "it can run here".to_owned(),
-            };
+            let checked = spawn::check(&self.shared, &self.pod, &self.record, &self.folders);
+            let reason = "it can run here".to_owned();
+            return checked.map_or_else(Event::from, |()| Event::Completed { code: 0, reason });
         }
         self.take_image_healthcheck();
         // Leftovers of an earlier process would hold its ports.

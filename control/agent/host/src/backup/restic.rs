@@ -104,6 +104,8 @@ pub(crate) struct Restic<'a> {
     is_cancelled: &'a AtomicBool,
     /// It is stopped before it fills this.
     pub(super) space: Option<&'a Space>,
+    /// Gets the reason of a lasting wait for a lock.
+    pub(super) report_wait: Option<&'a (dyn Fn(&str) + Sync)>,
     /// The directory that a restore fills. It changes nothing else in `dir`.
     pub(super) target: Option<&'a Path>,
     /// For tests that run without root.
@@ -160,6 +162,7 @@ impl<'a> Restic<'a> {
             scratch: scratch.to_owned(),
             is_cancelled,
             space: None,
+            report_wait: None,
             target: None,
             #[cfg(test)]
             is_unconfined: false,
@@ -198,8 +201,14 @@ impl<'a> Restic<'a> {
                     if error.kind() == io::ErrorKind::WouldBlock
                         && (delay.is_zero() || start.elapsed() < patience) =>
                 {
-                    if delay.is_zero() {
+                    // The first retry has outlasted the removal of stale locks.
+                    if delay == POLL_INTERVAL {
                         tracing::info!(repository = self.repository, %error, "waiting for a repository's lock");
+                        if let Some(report) = self.report_wait {
+                            report(&format!(
+                                "it waits for a lock on the repository: if its holder is dead, run restic unlock --remove-all: {error}"
+                            ));
+                        }
                     }
                     let until = Instant::now() + delay;
                     while Instant::now() < until {

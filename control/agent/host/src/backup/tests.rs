@@ -192,6 +192,29 @@ fn a_backup_waits_for_a_readers_lock() {
 }
 
 #[test]
+fn a_backup_that_waits_for_a_lock_says_so_and_leaves_its_request_open() {
+    let mut host = Host::new();
+    host.order.request += 1;
+    let locked = r#"[ "$(grep -c ^check "$(dirname "$0")/calls")" -gt 2 ] || { echo repository is already locked by PID 1 >&2; exit 1; }"#;
+    host.script("check", locked);
+    let backup = super::Backup {
+        root: host.dir.path(),
+        order: &host.order,
+        is_cancelled: &NEVER,
+    };
+    let stage = || {
+        host.answer("snapshots", &format!("[{NEW}]"));
+        Ok(1)
+    };
+    backup
+        .write(&host.restic(), &host.records(), stage)
+        .unwrap();
+    let status = host.records().remove(0).1.status;
+    assert!(status.failure.unwrap().contains("locked by PID 1"));
+    assert_eq!(status.request, 4);
+}
+
+#[test]
 fn a_restore_that_does_not_fit_writes_nothing() {
     let host = Host::new();
     host.answer("stats", &format!(r#"{{"total_size":{}}}"#, u64::MAX));

@@ -7,7 +7,10 @@ use std::{
 
 use control_model::goal::options::ContainerOptions;
 
-use crate::storage::mounts::{Bind, is_device};
+use crate::storage::{
+    mounts::{Bind, is_device},
+    writable::WritableDirs,
+};
 
 /// The entries of `/dev` of which each container has its own.
 const OWN: &str =
@@ -17,7 +20,10 @@ const OWN: &str =
 ///
 /// # Errors
 /// If this host lacks one.
-pub(crate) fn binds(options: &ContainerOptions) -> Result<Vec<Bind>, String> {
+pub(crate) fn binds(
+    options: &ContainerOptions,
+    writable: &WritableDirs,
+) -> Result<Vec<Bind>, String> {
     let bind = |from, to| Bind {
         from,
         to,
@@ -37,7 +43,7 @@ pub(crate) fn binds(options: &ContainerOptions) -> Result<Vec<Bind>, String> {
         }
     }
     for (path, host_path) in &options.devices {
-        let from = fs::canonicalize(host_path).ok().filter(|from| {
+        let from = writable.resolve(Path::new(host_path)).ok().filter(|from| {
             fs::metadata(from).is_ok_and(|it| {
                 is_device(it.file_type()) || it.is_dir() && from.starts_with("/dev")
             })

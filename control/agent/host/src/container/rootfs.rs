@@ -102,7 +102,7 @@ pub(crate) fn mount_writable(image: &Image, layer: &Path, target: &Path) -> io::
     mount_layer(&image.lowerdir(), layer, target)
 }
 
-fn mount_layer(lower: &str, layer: &Path, target: &Path) -> io::Result<()> {
+pub(crate) fn mount_layer(lower: &str, layer: &Path, target: &Path) -> io::Result<()> {
     let layer = File::open(layer)?;
     let layer = fd_path(&layer);
     // `volatile` skips all syncs, which a layer that no reboot keeps does not need. The unmount would sync the disk.
@@ -112,7 +112,7 @@ fn mount_layer(lower: &str, layer: &Path, target: &Path) -> io::Result<()> {
 }
 
 /// A short path without commas or colons, because all options of a mount share one page.
-fn fd_path(dir: &File) -> String {
+pub(crate) fn fd_path(dir: &File) -> String {
     format!("/proc/self/fd/{}", dir.as_raw_fd())
 }
 

@@ -214,6 +214,7 @@ mod tests {
             command: &[],
             env: &BTreeMap::new(),
             working_dir: None,
+            is_check: false,
         };
         let config = json!({"process": process(&container, &program, None, &[])});
         assert_eq!(config["process"]["apparmorProfile"], "weft-default");

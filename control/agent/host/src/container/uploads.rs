@@ -151,7 +151,8 @@ impl ContainerHost {
                 rest: Bytes::new(),
             };
             let input = Counted(input, arrived);
-            let stored = self.store.receive(&upload, kind, input, &self.settings);
+            let stored = (self.store.make_room(offer.bytes, &self.settings))
+                .and_then(|()| self.store.receive(&upload, kind, input, &self.settings));
             let mut wishes = self.wishes.lock();
             match (&stored, wishes.get_mut(&upload)) {
                 (Err(error), Some(wish)) => {

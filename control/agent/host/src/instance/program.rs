@@ -11,7 +11,7 @@ use weft_image::Config;
 
 use crate::{
     oci::is_executable,
-    storage::{account::Account, private_dirs::WORKING_DIR, volumes::VolumeStore},
+    storage::{private_dirs::WORKING_DIR, volumes::VolumeStore},
 };
 
 /// The real-time signals, as glibc numbers them.
@@ -29,33 +29,19 @@ pub(crate) fn is_container(volumes: &VolumeStore, id: &InstanceId, run: &Run) ->
     }
 }
 
-/// Checks that the host has the program and the user, which otherwise only a start shows.
-pub(crate) fn check(volumes: &VolumeStore, id: &InstanceId, run: &Run) -> Result<(), String> {
-    run.runtime.user.as_deref().map(Account::find).transpose()?;
-    match host_paths(run)
-        .iter()
-        .any(|path| is_provided(volumes, id, run, path))
-    {
-        true => Ok(()),
-        false => Err(format!(
-            "this node has no program {:?}: install it",
-            run.command.first().map_or("", String::as_str)
-        )),
-    }
-}
-
 /// The paths at which a process would look for the command's program.
 fn host_paths(run: &Run) -> Vec<PathBuf> {
     let program = run.command.first().map_or("", String::as_str);
     let dir = Path::new(run.runtime.working_dir.as_deref().unwrap_or(WORKING_DIR));
+    let path = run.env.get("PATH").cloned();
+    search_paths(program, dir, path.or_else(|| env::var("PATH").ok()))
+}
+
+/// The same for a process in `dir` with this `PATH`.
+pub(crate) fn search_paths(program: &str, dir: &Path, path: Option<String>) -> Vec<PathBuf> {
     if program.contains('/') {
         return vec![dir.join(program)];
     }
-    let path = run
-        .env
-        .get("PATH")
-        .cloned()
-        .or_else(|| env::var("PATH").ok());
     // execvp(3) has this default.
     let path = path.unwrap_or_else(|| "/bin:/usr/bin".to_owned());
     env::split_paths(&path)

@@ -53,6 +53,8 @@ use crate::{
 
 /// Room for standard input and one file per cgroup hierarchy, of which v1 has four.
 const DESCRIPTORS: usize = cmsg_space!(ScmRights(5));
+/// The start of an error that is the agent's and not the command's.
+pub(crate) const NOT_ENTERED: &str = "failed to enter the instance";
 
 /// The order for `weft enter`.
 #[derive(Debug, Serialize, Deserialize)]
@@ -185,7 +187,7 @@ pub(crate) fn abort(helper: &mut Child, reason: String) -> String {
 }
 
 fn not_entered(error: impl Display) -> String {
-    format!("failed to enter the instance: {error}")
+    format!("{NOT_ENTERED}: {error}")
 }
 
 /// Runs `weft enter`: reads the order from standard input and executes the command. For a container it waits for the

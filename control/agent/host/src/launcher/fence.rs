@@ -149,6 +149,8 @@ async fn supervise(order: &FenceOrder, mut socket: UnixStream) -> io::Result<u8>
     let read_lease = || (lease_deadline(order, &boot), since_boot());
     let started = start(order, &boot, read_lease());
     let (mut instance, mut deadline) = match started {
+        // Its container ends with the fence.
+        Ok(_) if order.launch.is_check => return Ok(0),
         Ok(started) => started,
         Err(reason) => {
             // An agent that has gone meanwhile needs no answer.

@@ -9,26 +9,27 @@
 
 use std::{
     collections::BTreeMap,
-    env,
+    env, fs,
     io::{self, Read, Write},
     net::Shutdown,
     os::{
         fd::{AsFd, OwnedFd},
         unix::{net::UnixStream, process::CommandExt},
     },
-    path::Path,
+    path::{Path, PathBuf},
     process::{Command, Stdio},
     time::Duration,
 };
 
+use rustix::fs::{Access, access};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use super::environment::IDENTITY_FILE;
 use crate::{
     container::{Container, Program},
     error::{SpawnError, exec_error},
-    instance::sandbox::Sandbox,
-    oci,
+    instance::{program::search_paths, sandbox::Sandbox},
+    oci::{self, is_executable},
     storage::{account::Account, private_dirs::WORKING_DIR},
 };
 
@@ -48,6 +49,9 @@ pub(crate) struct Launch {
     /// `None` for a program of the host.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) container: Option<Container>,
+    /// True if everything is done but executing the program.
+    #[serde(default)]
+    pub(crate) is_check: bool,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -60,40 +64,49 @@ pub struct LaunchError(#[source] pub(crate) io::Error);
 /// If no agent started it. All other errors go to the order's sender.
 pub fn launch() -> Result<(), LaunchError> {
     let (mut socket, order) = read_order::<Launch>().map_err(LaunchError)?;
-    let reason = order.start();
-    // The sender may be gone.
-    let _ = serde_json::to_writer(&mut socket, &reason);
+    if let Err(reason) = order.start() {
+        // The sender may be gone.
+        let _ = serde_json::to_writer(&mut socket, &reason);
+    }
     Ok(())
 }
 
 impl Launch {
-    /// Executes the program; returns only on failure.
-    fn start(&self) -> SpawnError {
+    /// Executes the program; returns only on failure, or after a check.
+    fn start(&self) -> Result<(), SpawnError> {
         let Some((program, arguments)) = self.command.split_first() else {
-            return SpawnError::Permanent("it has no command".to_owned());
+            return Err(SpawnError::Permanent("it has no command".to_owned()));
         };
         if let Some(container) = &self.container {
             let program = Program {
                 command: &self.command,
                 env: &self.env,
                 working_dir: self.working_dir.as_deref(),
+                is_check: self.is_check,
             };
-            return container.start(&program, &self.sandbox);
+            return Err(container.start(&program, &self.sandbox));
         }
         let env = self.env.iter().filter(|(name, _)| *name != IDENTITY_FILE);
         let words = self.command.iter().chain(env.map(|(_, value)| value));
         if let Err(error) = self.sandbox.enter(words.map(String::as_str)) {
-            return SpawnError::Transient(format!("failed to prepare its sandbox: {error}"));
+            return Err(SpawnError::Transient(format!(
+                "failed to prepare its sandbox: {error}"
+            )));
         }
         let dir = self.working_dir.as_deref().unwrap_or(WORKING_DIR);
         if let Err(error) = env::set_current_dir(dir) {
-            return SpawnError::Permanent(format!(
+            return Err(SpawnError::Permanent(format!(
                 "workingDir: {dir:?} cannot be used: {error}: make it on this machine, or mount a volume there"
-            ));
+            )));
         }
         let account = self.sandbox.account.as_ref();
         if let Some(Err(error)) = account.map(Account::switch_to) {
-            return SpawnError::Transient(format!("user: failed to switch to the user: {error}"));
+            return Err(SpawnError::Transient(format!(
+                "user: failed to switch to the user: {error}"
+            )));
+        }
+        if self.is_check {
+            return self.find_program(program, Path::new(dir));
         }
         let error = Command::new(program)
             .args(arguments)
@@ -101,7 +114,29 @@ impl Launch {
             .envs(&self.env)
             .stdin(Stdio::null())
             .exec();
-        exec_error(program, &error)
+        Err(exec_error(program, &error))
+    }
+
+    /// Looks for a host program as `execvp` would. The files of a volume may have another owner by the start.
+    fn find_program(&self, program: &str, dir: &Path) -> Result<(), SpawnError> {
+        let may_run = |path: &PathBuf| match fs::metadata(path) {
+            _ if self
+                .sandbox
+                .volumes
+                .iter()
+                .all(|it| it.is_resolved || !path.starts_with(&it.to)) =>
+            {
+                is_executable(path) && access(path, Access::EXEC_OK).is_ok()
+            }
+            Err(error) => error.kind() == io::ErrorKind::PermissionDenied,
+            Ok(_) => is_executable(path),
+        };
+        let paths = search_paths(program, dir, self.env.get("PATH").cloned());
+        paths.iter().any(may_run).then_some(()).ok_or_else(|| {
+            SpawnError::Permanent(format!(
+                "this node has no program {program:?} that its user may run: install it"
+            ))
+        })
     }
 }
 

@@ -2,6 +2,7 @@
 //! the rest of the driver treats as the instance's process.
 
 use std::{
+    fs::File,
     os::unix::process::CommandExt,
     path::{Path, PathBuf},
     process::Child,
@@ -32,8 +33,9 @@ use crate::{
     linux::{
         cgroup::Group,
         netns::on_thread,
-        process::{Process, stat},
+        process::{Process, describe_status, stat},
     },
+    oci,
     shared::Shared,
     storage::{
         account::Account,
@@ -42,6 +44,20 @@ use crate::{
         volumes::{Covered, Seed},
     },
 };
+
+/// Takes a check through all steps of [`start`] up to its program. Only its process's own success lets it pass.
+pub(crate) fn check(
+    shared: &Shared,
+    pod: &Pod,
+    record: &PodRecord,
+    folders: &Folders,
+) -> Result<(), SpawnError> {
+    let (mut child, _) = start(shared, pod, record, folders)?;
+    let status = oci::wait(&mut child, oci::TIMEOUT, || true).map_err(failed_to("check it"))?;
+    status.success().then_some(()).ok_or_else(|| {
+        SpawnError::Transient(shared.describe_exit(pod, &record.run, describe_status(status)))
+    })
+}
 
 /// Starts the instance's command in its network namespace and its sandbox.
 pub(crate) fn start(
@@ -52,7 +68,12 @@ pub(crate) fn start(
 ) -> Result<(Child, Process), SpawnError> {
     // It waits until its secrets are set.
     secret_variables(record).map_err(SpawnError::Transient)?;
-    let output = shared.recorder.pipe(pod);
+    let is_check = record.run.is_check();
+    let output = match is_check {
+        // A log would take the place of that of the slot's previous instance.
+        true => File::create("/dev/null"),
+        false => shared.recorder.pipe(pod),
+    };
     let output = output.map_err(failed_to("open the pipe to its log"))?;
     let errors = output.try_clone();
     let errors = errors.map_err(failed_to("open the pipe to its log"))?;
@@ -72,8 +93,8 @@ pub(crate) fn start(
         let reason = "its namespace limits its processes, and its cgroup cannot be set up: check its requests and limits";
         return Err(SpawnError::Permanent(reason.to_owned()));
     }
-    let lease = (record.run.writers == Writers::One).then(|| shared.lease.clone());
-    let job = (!runtime.restart_policy().is_always()).then(|| shared.job(pod));
+    let lease = (record.run.writers == Writers::One && !is_check).then(|| shared.lease.clone());
+    let job = (!runtime.restart_policy().is_always() && !is_check).then(|| shared.job(pod));
     let is_fenced = lease.is_some()
         || job.is_some()
         || record.container.is_some()
@@ -114,7 +135,7 @@ pub(crate) fn start(
             process: Some(process),
             ..record.clone()
         };
-        pod.save_record(&started)
+        pod.save_record(if is_check { record } else { &started })
             .map_err(failed_to("save its record"))?;
         if let Some(job) = &job {
             job.begin(record).map_err(failed_to("record its start"))?;
@@ -162,6 +183,16 @@ fn host_launch(
     let account = run.runtime.user.as_deref().map(Account::find).transpose();
     let account = account.map_err(SpawnError::Permanent)?;
     let user = account.as_ref().map(Account::owner);
+    // Its mount points are made on the host.
+    let points = run.runtime.volumes.iter().map(|it| &it.mount_path);
+    let secrets = run.runtime.secrets.iter().flat_map(|it| &it.path);
+    let points = points
+        .chain(run.runtime.files.iter().map(|it| &it.path))
+        .chain(secrets);
+    for path in points.chain(restored_from(record)) {
+        let checked = shared.volumes.writable.check(Path::new(path));
+        checked.map_err(|error| SpawnError::Permanent(format!("{path}: {error}")))?;
+    }
     let covered = |path: &Path| Ok(Covered::Host(path.to_owned()));
     let volumes = volumes(
         &shared.volumes,
@@ -180,6 +211,7 @@ fn host_launch(
             ..sandbox(shared, pod, record, private)
         },
         container: None,
+        is_check: run.is_check(),
     };
     if let Some(mover) = run.own_mover() {
         let ConfigFile {
@@ -229,6 +261,11 @@ fn container_launch(
         let reason = "init: it is built only for amd64 and arm64: leave it out, and make tini the entrypoint";
         return Err(SpawnError::Permanent(reason.to_owned()));
     }
+    let mut options = runtime.options().clone();
+    if run.is_check() {
+        // The runtime looks only for the first program, so init stands in for one that may be in volumes which are not here.
+        options.init = !sees_volumes(record);
+    }
     if let Some(plugin) = shared
         .plugin(&record.node)
         .filter(|_| runtime.options().host_network)
@@ -246,7 +283,8 @@ fn container_launch(
     let view = view.map_err(failed_to("mount its image"))?;
     let account = image_account(&view, runtime, &image.config.user)?;
     // Admission has seen them, so one that is missing was unplugged and may return.
-    let host_devices = devices::binds(runtime.options()).map_err(SpawnError::Transient)?;
+    let host_devices = devices::binds(&options, &shared.volumes.writable);
+    let host_devices = host_devices.map_err(SpawnError::Transient)?;
     let seed = |path: &Path| {
         let (dir, user) = (view.dir(path)?, account.owner());
         Ok(Seed::new(dir, user))
@@ -284,10 +322,17 @@ fn container_launch(
             image_volumes,
             is_read_only: runtime.read_only_root,
             devices,
-            options: runtime.options().clone(),
+            options,
             apparmor_profile: shared.containers.apparmor.profile_for(runtime.options()),
         }),
+        is_check: run.is_check(),
     })
+}
+
+/// False for the check of a transfer, whose data has yet to arrive, and for an order of 0.4.0.
+fn sees_volumes(record: &PodRecord) -> bool {
+    let mut moved = record.run.mover.iter().flat_map(|it| &it.volumes);
+    record.run.successor().is_some() && moved.all(|it| it.id.service == record.id.service)
 }
 
 /// True if the container's next start gets the files of its last.
@@ -320,6 +365,9 @@ fn image_volumes_of(
     private: &Path,
 ) -> Result<Vec<Bind>, SpawnError> {
     let run = &record.run;
+    if run.is_check() && run.keeps_image_volumes {
+        return Ok(Vec::new());
+    }
     let user = image_account(view, &run.runtime, &image.config.user)?.owner();
     let lasting = || shared.volumes.prepare_for_image(&record.id, run);
     let binds = image_volumes::prepare((image, view), run, user, (private, lasting));

@@ -77,10 +77,20 @@ pub(crate) fn adopt(shared: &Shared, pod: &Pod) -> Option<(PodRecord, Lifecycle)
     Some((record, lifecycle))
 }
 
-/// Restores the assignment of GPUs before any supervisor makes one, and frees the images of pods that are gone.
+/// Restores the assignment of GPUs and notes the writable volumes before any supervisor starts an instance, and frees
+/// the images of pods that are gone.
 pub(crate) fn adopt_containers(shared: &Shared, pods: &[Pod]) {
     for pod in pods {
-        if let Some(container) = pod.load_record().and_then(|record| record.container) {
+        let Some(PodRecord {
+            id, run, container, ..
+        }) = pod.load_record()
+        else {
+            continue;
+        };
+        for volume in run.runtime.volumes.iter().filter(|_| !run.is_check()) {
+            shared.volumes.note_writable((&id, &run), volume);
+        }
+        if let Some(container) = container {
             shared.containers.adopt_gpus(pod.name(), &container.gpus);
         }
     }

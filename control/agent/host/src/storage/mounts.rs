@@ -12,10 +12,8 @@
 
 use std::{
     collections::BTreeMap,
-    fmt,
-    fs::{self, DirBuilder},
-    io,
-    os::unix::fs::{DirBuilderExt, FileTypeExt, PermissionsExt, chown},
+    fmt, fs, io,
+    os::unix::fs::{FileTypeExt, PermissionsExt},
     path::{Path, PathBuf},
 };
 
@@ -25,12 +23,17 @@ use control_model::{
     name::InstanceId,
 };
 use nix::mount::{MsFlags, mount};
+use rustix::{
+    fs::{Access, AtFlags, Gid, Mode, Uid, access, chownat, mkdirat},
+    io::Errno,
+};
 use serde::{Deserialize, Serialize};
 
 use super::{
     account::Account,
-    private_dirs::MountSource,
-    volumes::{Covered, Owner, VolumeStore},
+    private_dirs::{MountSource, open_exact},
+    volumes::{Covered, NO_ROOM, Owner, VolumeStore},
+    writable::WritableDirs,
 };
 use crate::{
     error::{SpawnError, with_path},
@@ -56,6 +59,29 @@ pub(crate) struct Bind {
     pub(crate) hides_devices: bool,
     /// The mount options of a tmpfs that a container gets in place of `from`.
     pub(crate) tmpfs: Option<String>,
+    /// True if `from` has been resolved, so that a symbolic link in it is an instance's work.
+    pub(crate) is_resolved: bool,
+    /// For a check: the directory for an overlay that keeps its changes from `from`.
+    pub(crate) scratch: Option<PathBuf>,
+    /// For a check: the folder whose files a start would bring into `from`.
+    pub(crate) upload: Option<PathBuf>,
+}
+
+impl Bind {
+    /// Opens the source, in the caller's private mount namespace.
+    pub(crate) fn open(&self) -> io::Result<MountSource> {
+        let mut source = match self.is_resolved {
+            true => MountSource::exact(&self.from)?,
+            false => MountSource::new(&self.from)?,
+        };
+        if let Some(scratch) = &self.scratch {
+            source = source.overlay(self.upload.as_deref(), scratch)?;
+        }
+        match &self.sub_path {
+            Some(part) => source.beneath(part),
+            None => Ok(source),
+        }
+    }
 }
 
 /// A file to mount into an instance.
@@ -85,7 +111,7 @@ impl fmt::Debug for MountedFile {
 }
 
 /// Finds the volumes of an instance, and makes those that are its slot's. `user` is the goal file's, and `covered`
-/// finds the directory at a mount path. `folders` has the uploads that have arrived, by digest.
+/// finds the directory at a mount path. `folders` has the uploads that have arrived, by digest. A check changes none.
 pub(crate) fn volumes(
     store: &VolumeStore,
     (id, run): (&InstanceId, &Run),
@@ -98,15 +124,22 @@ pub(crate) fn volumes(
     let mut binds = Vec::new();
     for volume in &run.runtime.volumes {
         let to = PathBuf::from(&volume.mount_path);
-        if let Some(reason) = host_path_objection(volume, run) {
-            return Err(SpawnError::Permanent(reason));
-        }
+        let failed = |error: io::Error| {
+            let reason = format!("volumes[{}]: {error}", volume.name);
+            match error.kind() {
+                NO_ROOM => SpawnError::Permanent(reason),
+                _ => SpawnError::Transient(reason),
+            }
+        };
+        let host_path = host_path(&store.writable, volume, run).map_err(SpawnError::Permanent)?;
         let upload = volume
             .upload
             .as_ref()
             .and_then(|it| folders.get_key_value(it));
-        let from = match (&volume.host_path, upload) {
-            (Some(path), _) => create_host_path(Path::new(path), user),
+        let mut is_copy_of_image = false;
+        let from = match (host_path, upload) {
+            (Some(path), _) if run.is_check() => Ok(path),
+            (Some(path), _) => create_host_path(&path, user).map(|()| path),
             (None, Some((_, folder))) if volume.empty_dir => Ok(folder.clone()),
             (None, None) if volume.empty_dir => empty_dir(private, volume),
             (None, _) => covered(&to).and_then(|mut covered| {
@@ -122,15 +155,14 @@ pub(crate) fn volumes(
                             .map(|(_, folder)| fs::File::open(folder))
                             .transpose()?;
                     }
+                    is_copy_of_image = seed.dir.is_some() && upload.is_none() && !seed.is_hidden;
                 }
                 store.prepare((id, run, &volume.name), &covered, user, upload)
             }),
         };
-        let from = from
-            .map_err(|error| SpawnError::Transient(format!("volumes[{}]: {error}", volume.name)))?;
-        binds.push(Bind {
+        let mut bind = Bind {
             tmpfs: volume.memory.map(|it| tmpfs_options(it, covered(&to).ok())),
-            from,
+            from: from.map_err(failed)?,
             to,
             read_only: volume.read_only,
             sub_path: volume.sub_path.as_ref().map(PathBuf::from),
@@ -138,7 +170,25 @@ pub(crate) fn volumes(
                 .host_path
                 .as_deref()
                 .is_some_and(|it| !holds_devices(it)),
-        });
+            is_resolved: volume.host_path.is_some(),
+            ..Bind::default()
+        };
+        if !run.is_check() {
+            store.note_writable((id, run), volume);
+        } else if !volume.empty_dir {
+            if !bind.from.exists() {
+                // The check sees the image's own directory, or else an empty one.
+                if is_copy_of_image {
+                    continue;
+                }
+                (bind.from, bind.is_resolved) =
+                    (empty_dir(private, volume).map_err(failed)?, false);
+            }
+            bind.upload = upload.map(|it| it.1.clone());
+            let may_change = !volume.read_only || upload.is_some() || volume.sub_path.is_some();
+            bind.scratch = may_change.then(|| private.join(format!("check.{}", volume.name)));
+        }
+        binds.push(bind);
     }
     // Mount parents before their children.
     binds.sort_by(|a, b| a.to.cmp(&b.to));
@@ -169,38 +219,55 @@ fn tmpfs_options(tmpfs: Tmpfs, covered: Option<Covered>) -> String {
     )
 }
 
-/// The reason why this machine cannot give an instance a `hostPath`.
-pub(crate) fn host_path_objection(volume: &Volume, run: &Run) -> Option<String> {
-    let path = volume.host_path.as_ref()?;
-    let problem = match fs::canonicalize(path).and_then(|it| Ok((fs::metadata(&it)?, it))) {
-        Ok((it, _)) if is_device(it.file_type()) => "is a device: name it under devices",
-        Ok((it, real))
-            if it.is_dir() && holds_devices(&real.to_string_lossy()) && !holds_devices(path) =>
-        {
+/// A volume's `hostPath` without symbolic links, or the reason why this machine cannot give it to an instance.
+pub(crate) fn host_path(
+    writable: &WritableDirs,
+    volume: &Volume,
+    run: &Run,
+) -> Result<Option<PathBuf>, String> {
+    let Some(path) = &volume.host_path else {
+        return Ok(None);
+    };
+    let refusal = |problem: &str| format!("volumes[{}].hostPath: {path:?} {problem}", volume.name);
+    let real = writable.resolve(Path::new(path));
+    let real = real.map_err(|error| refusal(&format!("cannot be used: {error}")))?;
+    Err(refusal(match fs::metadata(&real) {
+        Ok(it) if is_device(it.file_type()) => "is a device: name it under devices",
+        Ok(it) if it.is_dir() && holds_devices(&real.to_string_lossy()) && !holds_devices(path) => {
             "leads into /dev: name it under devices"
         }
-        Ok(_) => return None,
-        Err(_) if run.new_folders.contains(&volume.name) => return None,
-        Err(_) => "does not exist on this machine: make it there, or leave hostPath out",
-    };
-    Some(format!(
-        "volumes[{}].hostPath: {path:?} {problem}",
-        volume.name
-    ))
+        Err(_) if !run.new_folders.contains(&volume.name) => {
+            "does not exist on this machine: make it there, or leave hostPath out"
+        }
+        Err(_) if access(existing_part(&real), Access::WRITE_OK).is_err() => {
+            "does not exist, and the directory above it is read-only: make it there"
+        }
+        _ => return Ok(Some(real)),
+    }))
 }
 
-/// Creates a missing `hostPath` as Docker does, but for the service's user.
-fn create_host_path(path: &Path, user: Option<Owner>) -> io::Result<PathBuf> {
-    if !path.exists() {
-        DirBuilder::new()
-            .recursive(true)
-            .mode(0o755)
-            .create(path)
-            .map_err(with_path("make", path))?;
-        chown(path, user.map(|it| it.uid), user.map(|it| it.gid))?;
-        tracing::info!(path = %path.display(), "created a missing hostPath");
+/// The longest beginning of `path` that exists.
+pub(super) fn existing_part(path: &Path) -> &Path {
+    path.ancestors().find(|it| it.exists()).unwrap_or(path)
+}
+
+/// Creates a missing `hostPath` as Docker does, but for the service's user. It follows no link.
+fn create_host_path(path: &Path, user: Option<Owner>) -> io::Result<()> {
+    let (Some(parent), Some(name), false) = (path.parent(), path.file_name(), path.exists()) else {
+        return Ok(());
+    };
+    create_host_path(parent, None)?;
+    let parent = open_exact(parent)?;
+    match mkdirat(&parent, name, Mode::from_raw_mode(0o755)) {
+        // Another instance has been faster.
+        Ok(()) | Err(Errno::EXIST) => {}
+        Err(error) => return Err(with_path("make", path)(error.into())),
     }
-    Ok(path.to_owned())
+    let (uid, gid) = user
+        .map(|it| (Uid::from_raw(it.uid), Gid::from_raw(it.gid)))
+        .unzip();
+    tracing::info!(path = %path.display(), "created a missing hostPath");
+    Ok(chownat(&parent, name, uid, gid, AtFlags::SYMLINK_NOFOLLOW)?)
 }
 
 pub(crate) fn is_device(kind: fs::FileType) -> bool {
@@ -224,9 +291,7 @@ pub(crate) struct Volumes<'a>(Vec<(MountSource, &'a Bind)>);
 
 impl<'a> Volumes<'a> {
     pub(crate) fn open(binds: &'a [Bind]) -> io::Result<Self> {
-        let sources = binds
-            .iter()
-            .map(|bind| Ok((MountSource::new(&bind.from)?, bind)));
+        let sources = binds.iter().map(|bind| Ok((bind.open()?, bind)));
         sources.collect::<io::Result<_>>().map(Self)
     }
 

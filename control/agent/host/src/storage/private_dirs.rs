@@ -15,10 +15,7 @@ use std::{
     collections::BTreeMap,
     fs::{self, File, Metadata},
     io,
-    os::{
-        fd::AsRawFd,
-        unix::fs::{FileTypeExt, MetadataExt, OpenOptionsExt, PermissionsExt, chown, symlink},
-    },
+    os::unix::fs::{FileTypeExt, MetadataExt, OpenOptionsExt, PermissionsExt, chown, symlink},
     path::{Path, PathBuf},
 };
 
@@ -29,12 +26,16 @@ use nix::{
 };
 use rustix::{
     fs::{
-        AtFlags, FileType, Gid, Mode, OFlags, ResolveFlags, Uid, chownat, mkdirat, mknodat, openat2,
+        AtFlags, CWD, FileType, Gid, Mode, OFlags, ResolveFlags, Uid, chownat, mkdirat, mknodat,
+        openat2,
     },
     io::Errno,
 };
 
-use crate::error::with_path;
+use crate::{
+    container::rootfs::{fd_path, mount_layer},
+    error::with_path,
+};
 
 /// The directories on disk: where the instance sees each, and its name below the instance's private directory.
 const ON_DISK: [(&str, &str); 2] = [("/tmp", "tmp"), ("/var/tmp", "var-tmp")];
@@ -148,10 +149,32 @@ impl MountSource {
         file.map(Self).map_err(with_path("find", path))
     }
 
-    /// Opens a part of a volume, to which no symbolic link may lead out of it. Missing directories are created.
-    pub(crate) fn beneath(volume: &Path, part: &Path) -> io::Result<Self> {
-        let root = File::open(volume).map_err(with_path("find", volume))?;
-        let open = |path: &Path| open_beneath(&root, path);
+    /// Opens a path that had no symbolic link when it was resolved, and fails if it has one now.
+    pub(crate) fn exact(path: &Path) -> io::Result<Self> {
+        let file = open_exact(path).map_err(with_path("find", path));
+        file.map(Self)
+    }
+
+    /// A view of this directory below `upload`, whose changes go to memory at `scratch`. A file is its own view, and so is a
+    /// directory that overlayfs refuses, such as one on FAT.
+    pub(crate) fn overlay(self, upload: Option<&Path>, scratch: &Path) -> io::Result<Self> {
+        fs::create_dir_all(scratch)?;
+        tmpfs(scratch, 0o700)?;
+        let upper = scratch.join("upper");
+        fs::create_dir(&upper)?;
+        fs::set_permissions(&upper, fs::Permissions::from_mode(0o777))?;
+        fs::create_dir(scratch.join("work"))?;
+        let upload = upload.map(File::open).transpose()?;
+        let lower = Vec::from_iter(upload.iter().chain([&self.0]).map(fd_path));
+        match mount_layer(&lower.join(":"), scratch, &upper) {
+            Ok(()) => Self::new(&upper),
+            Err(_) => Ok(self),
+        }
+    }
+
+    /// Opens a part of this volume, to which no symbolic link may lead out of it. Missing directories are created.
+    pub(crate) fn beneath(&self, part: &Path) -> io::Result<Self> {
+        let open = |path: &Path| open_beneath(&self.0, path);
         let walk = || {
             let (mut walked, mut entry) = (PathBuf::new(), open(Path::new(""))?);
             for name in part {
@@ -183,7 +206,7 @@ impl MountSource {
 
     /// Bind-mounts it recursively at `path`.
     pub(crate) fn bind(&self, path: &Path) -> io::Result<()> {
-        let own = format!("/proc/self/fd/{}", self.0.as_raw_fd());
+        let own = fd_path(&self.0);
         let flags = MsFlags::MS_BIND | MsFlags::MS_REC;
         let bound = mount(Some(&*own), path, None::<&str>, flags, None::<&str>);
         bound.map_err(|error| with_path("mount", path)(error.into()))
@@ -203,7 +226,7 @@ impl MountSource {
         let point = self
             .mount_point(tree, part)
             .map_err(with_path("make", path))?;
-        self.bind(Path::new(&format!("/proc/self/fd/{}", point.as_raw_fd())))
+        self.bind(Path::new(&fd_path(&point)))
     }
 
     /// Opens or creates `part` beneath `tree`, as a directory if this is one.
@@ -252,6 +275,12 @@ impl MountSource {
         }
         self.bind(path)
     }
+}
+
+/// An `O_PATH` handle of a path without symbolic links.
+pub(super) fn open_exact(path: &Path) -> io::Result<File> {
+    let (flags, resolve) = (OFlags::PATH | OFlags::CLOEXEC, ResolveFlags::NO_SYMLINKS);
+    Ok(openat2(CWD, path, flags, Mode::empty(), resolve)?.into())
 }
 
 fn open_beneath(root: &File, path: &Path) -> Result<File, Errno> {
@@ -480,8 +509,12 @@ mod tests {
                 .unwrap_err();
             assert!(error.to_string().contains("symbolic link"), "{error}");
             source.mount_point(&volume, Path::new(part)).unwrap_err();
-            MountSource::beneath(&volume, Path::new(part)).unwrap_err();
+            MountSource::new(&volume)
+                .unwrap()
+                .beneath(Path::new(part))
+                .unwrap_err();
         }
+        MountSource::exact(&volume.join("dir")).unwrap_err();
         assert_eq!(fs::read_dir(&outside).unwrap().count(), 0);
         source
             .mount_point(&volume, Path::new("current/new/conf"))

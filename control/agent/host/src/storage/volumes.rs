@@ -59,9 +59,10 @@ pub(crate) use self::{
     facts::read_mark,
     owner::{Covered, Owner},
     records::{BackupRecord, check_mounted, make_roots, roots, volume_at},
-    seed::Seed,
+    seed::{NO_ROOM, Seed, admit_files},
     transfer::{RESTORED, complete_staging},
 };
+use super::writable::WritableDirs;
 use crate::error::{SpawnError, failed_to, with_path};
 
 /// Interval for listing the volumes, which reads one entry of each.
@@ -74,6 +75,7 @@ const SETUP_TIME: Duration = Duration::from_secs(5);
 #[derive(Debug)]
 pub(crate) struct VolumeStore {
     root: PathBuf,
+    pub(crate) writable: WritableDirs,
     usage: Mutex<Usage>,
     /// The last measured sizes. Held while listing, so that an older list never replaces a newer one.
     sizes: Mutex<BTreeMap<Copy, Measured>>,
@@ -112,6 +114,7 @@ impl VolumeStore {
         let (wake, woken) = sync_channel(1);
         let store = Self {
             root: data.join("volumes"),
+            writable: WritableDirs::open(data),
             usage: Mutex::default(),
             sizes: Mutex::default(),
             list: watch::Sender::new(None),
@@ -140,7 +143,7 @@ impl VolumeStore {
         }
     }
 
-    /// Claims the directories of an instance that is about to start.
+    /// Claims the directories of an instance that is about to start. A check only examines them.
     ///
     /// # Errors
     /// If one of them is to be deleted, is not the ordered copy, or has held data and is missing.
@@ -168,12 +171,15 @@ impl VolumeStore {
             self.open_copy(&usage, &volume, (id, run))?;
             // The leads expect it from now on, even if the image declares no volume.
             if name.as_str() == IMAGE_VOLUMES
+                && !run.is_check()
                 && run.runtime.volumes.iter().all(|it| it.name != *name)
             {
                 fs::create_dir_all(self.dir(&volume)).map_err(failed_to("make its volume"))?;
             }
         }
-        usage.claims.insert(id.clone(), self.mounted(id, run));
+        if !run.is_check() {
+            usage.claims.insert(id.clone(), self.mounted(id, run));
+        }
         drop(usage);
         self.restamp(id, run);
         Ok(())
@@ -186,6 +192,15 @@ impl VolumeStore {
         }
         let mounted = self.mounted(id, run);
         lock(&self.usage).claims.insert(id.clone(), mounted);
+    }
+
+    /// Notes that an instance can put links into a volume.
+    pub(crate) fn note_writable(&self, instance: (&InstanceId, &Run), volume: &Volume) {
+        if !volume.read_only && !volume.empty_dir {
+            let part = volume.sub_path.as_deref().unwrap_or_default();
+            self.writable
+                .insert(&self.source(instance, volume).join(part));
+        }
     }
 
     /// Ends an instance's claim, and lists what it has left.
@@ -203,7 +218,12 @@ impl VolumeStore {
         run.runtime.local_volumes().try_for_each(|volume| {
             let own = self.dir(&run.volume_id(id, &volume.name));
             let dir = volume.host_path.as_ref().map_or(own.as_path(), Path::new);
-            disk::check(dir, &own).map_err(|error| {
+            let check = if run.is_check() {
+                disk::examine
+            } else {
+                disk::check
+            };
+            check(dir, &own).map_err(|error| {
                 let reason = format!("volumes[{}]: {error}", volume.name);
                 match error {
                     disk::DiskError::NotMounted { .. } => SpawnError::Permanent(reason),
@@ -213,7 +233,8 @@ impl VolumeStore {
         })
     }
 
-    /// Creates a claimed volume unless it exists, brings it the changes of a new upload, and gives it to `user`.
+    /// Creates a claimed volume unless it exists, brings it the changes of a new upload, and gives it to `user`. For a
+    /// check it only finds out whether the disk has room for that.
     pub(crate) fn prepare(
         &self,
         (id, run, name): (&InstanceId, &Run, &Name),
@@ -222,6 +243,16 @@ impl VolumeStore {
         upload: Option<(&String, &PathBuf)>,
     ) -> io::Result<PathBuf> {
         let dir = self.dir(&run.volume_id(id, name));
+        if run.is_check() {
+            let mut volumes = run.runtime.volumes.iter();
+            let is_due = volumes.any(|it| it.name == *name && sync::is_due(&dir, run, it));
+            match (covered, upload) {
+                (Covered::Image(seed), _) if !dir.is_dir() => _ = seed.admit(&dir)?,
+                (_, Some((_, folder))) if is_due => sync::admit(&dir, folder)?,
+                _ => {}
+            }
+            return Ok(dir);
+        }
         let slot = dir.with_file_name("");
         fs::create_dir_all(&slot).map_err(with_path("make", &slot))?;
         // The instances that share a claim start side by side.

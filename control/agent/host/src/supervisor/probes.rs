@@ -12,13 +12,30 @@ use weft_agent_driver::{
 use super::Supervisor;
 use crate::{
     instance::output,
-    launcher::enter,
+    launcher::enter::{self, NOT_ENTERED},
     linux::listening::{self, PortCheckError},
     supervisor::probe::{self, CommandStarter, RunningProbe},
 };
 
 /// Connect timeout; the connection never leaves the machine.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(250);
+const NOT_STARTED: &str = "failed to start its probe";
+
+/// The event of a probe's result. A liveness probe that the agent could not run says nothing about the instance.
+fn outcome(check: Check, result: Result<(), String>) -> Event {
+    let result = result.or_else(|reason| match check {
+        Check::Readiness => Err(format!("its readiness probe fails: {reason}")),
+        Check::Liveness
+            if [NOT_STARTED, NOT_ENTERED]
+                .iter()
+                .any(|it| reason.starts_with(it)) =>
+        {
+            Ok(())
+        }
+        Check::Liveness => Err(format!("its liveness probe fails: {reason}")),
+    });
+    Event::Probed(check, result)
+}
 
 impl Supervisor {
     /// Makes the image's `HEALTHCHECK` the readiness probe, if the goal file asks for that. The record keeps it for the next agent.
@@ -42,10 +59,6 @@ impl Supervisor {
         let is_excused = self.has_frozen_probes;
         self.has_frozen_probes &= !self.probes.is_empty();
         for (check, probe) in finished {
-            let name = match check {
-                Check::Readiness => "readiness",
-                Check::Liveness => "liveness",
-            };
             let result = if is_excused { Ok(()) } else { probe.result() };
             // After the probe, not before it: the server may have opened its sockets while the probe ran.
             if check == Check::Readiness
@@ -54,9 +67,7 @@ impl Supervisor {
             {
                 self.record.families = families;
             }
-            let result = result.map_err(|reason| format!("its {name} probe fails: {reason}"));
-            self.lifecycle
-                .on(Event::Probed(check, result), Instant::now());
+            self.lifecycle.on(outcome(check, result), Instant::now());
         }
     }
 
@@ -69,8 +80,8 @@ impl Supervisor {
         // Outside the pod's namespace, its addresses are unreachable or belong to someone else.
         if !self.is_in_netns {
             if let Err(error) = self.pod.enter() {
-                let reason = format!("its network namespace is out of reach: {error}");
-                return Some(Event::Probed(check, Err(reason)));
+                let reason = format!("{NOT_ENTERED}: {error}");
+                return Some(outcome(check, Err(reason)));
             }
             self.is_in_netns = true;
         }
@@ -99,8 +110,8 @@ impl Supervisor {
                 None
             }
             Err(error) => {
-                let reason = format!("failed to start its probe: {error}");
-                Some(Event::Probed(check, Err(reason)))
+                let reason = format!("{NOT_STARTED}: {error}");
+                Some(outcome(check, Err(reason)))
             }
         }
     }
@@ -147,5 +158,23 @@ impl Supervisor {
     fn command_starter(&self) -> CommandStarter {
         let (shared, record) = (self.shared.clone(), self.record.clone());
         Box::new(move |command, streams| enter::spawn(&shared, &record, command, streams))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_probe_that_could_not_run_restarts_nothing() {
+        for (check, reason, fails) in [
+            (Check::Liveness, NOT_ENTERED, false),
+            (Check::Liveness, NOT_STARTED, false),
+            (Check::Liveness, "connection refused", true),
+            (Check::Readiness, NOT_ENTERED, true),
+        ] {
+            let event = outcome(check, Err(format!("{reason}: too many open files")));
+            assert_eq!(matches!(event, Event::Probed(_, Err(_))), fails, "{reason}");
+        }
     }
 }

@@ -30,6 +30,7 @@ use weft_testkit::wait::{ensure, retry};
 
 use weft_testkit::cgroups;
 
+mod checks;
 mod containers;
 mod egress;
 mod exec;

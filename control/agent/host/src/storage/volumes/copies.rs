@@ -12,7 +12,7 @@ use std::{
 use control_model::{
     assignment::Run,
     copy::{Aside, Mark, Stamp},
-    copy_order::{CopyOrder, Mismatch, Verdict},
+    copy_order::{CopyOrder, Expected, Mismatch, Verdict},
     mover::{RECORDS, Role},
     name::InstanceId,
     volume::VolumeId,
@@ -77,6 +77,9 @@ fn slot_path(volume: &VolumeId) -> String {
 impl VolumeStore {
     /// Puts the copies of an order in their places, as far as no instance has those.
     pub(crate) fn place_copies(&self, id: &InstanceId, run: &Run) -> io::Result<()> {
+        if run.is_check() {
+            return Ok(());
+        }
         let usage = lock(&self.usage);
         if let Some(number) = run.transfer.filter(|_| run.copies.is_empty()) {
             let sent = run.own_mover().and_then(|it| it.volumes.first());
@@ -128,6 +131,7 @@ impl VolumeStore {
                 (None, _) if existing.any(|it| run.volume_id(id, it) == *volume) => {
                     Err(refuse(Mismatch::Missing))
                 }
+                _ if run.is_check() => Ok(()),
                 (Some(_), Some(mark)) if mark.bars(run.transfer) => {
                     Err(SpawnError::Permanent(format!(
                         "volumes[{name}]: it has moved away, and this copy may be old: see weft get volumes, or remove {} to use it anyway",
@@ -140,6 +144,14 @@ impl VolumeStore {
                 _ => Ok(()),
             };
         };
+        if run.is_check() {
+            // A start would first put such a copy in place.
+            let is_waiting = order.expected == Expected::Staged || self.find_aside(order).is_some();
+            return match order.judge(found().as_ref()) {
+                Err(why) if !is_waiting => Err(refuse(why)),
+                _ => Ok(()),
+            };
+        }
         self.place(usage, order).map_err(failed)?;
         let verdict = order.judge(found().as_ref()).map_err(refuse)?;
         if verdict == Verdict::Replace {

@@ -24,27 +24,36 @@ fn record_path(own: &Path) -> PathBuf {
     own.with_file_name(format!(".{name}.disk"))
 }
 
-/// Checks `dir` against its record, and updates that. `own` is the volume's path in the data directory, which differs
-/// from `dir` for a `hostPath`.
-pub(super) fn check(dir: &Path, own: &Path) -> Result<(), DiskError> {
+/// Whether `dir` is a mount point, if its record says otherwise.
+fn change(dir: &Path, own: &Path) -> Result<Option<bool>, DiskError> {
     if !dir.is_dir() {
-        return Ok(());
+        return Ok(None);
     }
     let record = record_path(own);
     let was_mounted = durable::read::<PathBuf>(&record)?.is_some_and(|it| it == dir);
     let is_mounted = fs::metadata(dir)?.dev() != fs::metadata(dir.join(".."))?.dev();
-    match (was_mounted, is_mounted) {
-        (false, true) => {
+    if was_mounted && !is_mounted && fs::read_dir(dir)?.next().is_none() {
+        let dir = dir.to_owned();
+        return Err(DiskError::NotMounted { dir, record });
+    }
+    Ok((was_mounted != is_mounted).then_some(is_mounted))
+}
+
+/// Checks `dir` against its record. `own` is the volume's path in the data directory, which differs from `dir` for a `hostPath`.
+pub(super) fn examine(dir: &Path, own: &Path) -> Result<(), DiskError> {
+    change(dir, own).map(drop)
+}
+
+/// The same, and updates the record.
+pub(super) fn check(dir: &Path, own: &Path) -> Result<(), DiskError> {
+    match change(dir, own)? {
+        Some(true) => {
             fs::create_dir_all(own.with_file_name(""))?;
-            durable::write(&record, &dir)?;
-        }
-        (true, false) if fs::read_dir(dir)?.next().is_none() => {
-            let dir = dir.to_owned();
-            return Err(DiskError::NotMounted { dir, record });
+            durable::write(&record_path(own), &dir)?;
         }
         // The data was copied off the disk.
-        (true, false) => forget(own),
-        _ => {}
+        Some(false) => forget(own),
+        None => {}
     }
     Ok(())
 }

@@ -5,7 +5,7 @@
 use std::{
     ffi::CStr,
     fs::{self, File, FileTimes, Metadata},
-    io,
+    io::{self, Read},
     os::unix::fs::{MetadataExt, PermissionsExt, fchown},
     path::Path,
 };
@@ -14,9 +14,15 @@ use rustix::fs::{
     AtFlags, CWD, Dir, FileType, Gid, Mode, OFlags, RenameFlags, Uid, chownat, mkdirat, openat,
     readlinkat, renameat_with, statat, symlinkat, syncfs,
 };
+use weft_volume::{Root, Size, Space};
 
-use super::Owner;
-use crate::{error::with_path, linux::removal::remove_all};
+use super::{Owner, tree};
+use crate::{error::with_path, linux::removal::remove_all, storage::mounts::existing_part};
+
+/// The kind of error of a copy that would take its disk's reserve.
+pub(crate) const NO_ROOM: io::ErrorKind = io::ErrorKind::FileTooLarge;
+/// The bytes between two looks at the free space, which others take too.
+const CHUNK_BYTES: u64 = 1 << 20;
 
 /// The image's part in a volume.
 #[derive(Debug)]
@@ -100,8 +106,21 @@ impl Seed {
         }
     }
 
+    /// Refuses a copy at `path` that does not fit.
+    pub(super) fn admit(&self, path: &Path) -> io::Result<Space> {
+        let mut lengths = Vec::new();
+        if let Some(dir) = self.dir.as_ref().filter(|_| !self.is_hidden) {
+            tree::walk(dir, |_, entry| {
+                lengths.push(entry.metadata.len());
+                Ok(())
+            })?;
+        }
+        admit_files(path, &lengths)
+    }
+
     /// Creates the directory `path` with the image's content.
     pub(crate) fn copy_to(&self, path: &Path) -> io::Result<()> {
+        let space = self.admit(path)?;
         let copy = || {
             fs::create_dir_all(path)?;
             let target = open_dir(path)?;
@@ -109,12 +128,24 @@ impl Seed {
                 target.set_permissions(fs::Permissions::from_mode(0o777))?;
             }
             match self.dir.as_ref().filter(|_| !self.is_hidden) {
-                Some(source) => copy_tree(source.try_clone()?, target),
+                Some(source) => copy_tree(source.try_clone()?, target, &space),
                 None => fchown(target, Some(self.user.uid), Some(self.user.gid)),
             }
         };
         copy().map_err(with_path("copy the image's files to", path))
     }
+}
+
+/// Refuses files of these lengths if they would take the reserve of the disk of `path`, as a move does.
+pub(crate) fn admit_files(path: &Path, lengths: &[u64]) -> io::Result<Space> {
+    let space = Space::of(&[Root::Volume(existing_part(path).to_owned())])?;
+    let needed = Size {
+        bytes: lengths.iter().map(|it| it.next_multiple_of(4096)).sum(),
+        files: lengths.len() as u64,
+    };
+    let admitted = space.admit(needed, Size::default());
+    admitted.map_err(|error| io::Error::new(NO_ROOM, error))?;
+    Ok(space)
 }
 
 /// Opens a directory whose parent an instance may have mounted.
@@ -123,7 +154,7 @@ fn open_dir(path: &Path) -> io::Result<File> {
     Ok(openat(CWD, path, flags, Mode::empty())?.into())
 }
 
-fn copy_tree(source: File, target: File) -> io::Result<()> {
+fn copy_tree(source: File, target: File, space: &Space) -> io::Result<()> {
     let mut stack = vec![(Dir::read_from(&source)?, source, target)];
     while let Some((entries, source, target)) = stack.last_mut() {
         let Some(entry) = entries.read().transpose()? else {
@@ -133,7 +164,7 @@ fn copy_tree(source: File, target: File) -> io::Result<()> {
         };
         let name = entry.file_name();
         if ![c".", c".."].contains(&name)
-            && let Some((source, target)) = copy_entry((source, name), (target, name))?
+            && let Some((source, target)) = copy_entry((source, name), (target, name), space)?
         {
             stack.push((Dir::read_from(&source)?, source, target));
         }
@@ -145,6 +176,7 @@ fn copy_tree(source: File, target: File) -> io::Result<()> {
 pub(super) fn copy_entry(
     (source, name): (&File, &CStr),
     (target, new): (&File, &CStr),
+    space: &Space,
 ) -> io::Result<Option<(File, File)>> {
     let open = |dir: &File, name, flags: OFlags| {
         let flags = flags | OFlags::NOFOLLOW | OFlags::CLOEXEC;
@@ -164,9 +196,11 @@ pub(super) fn copy_entry(
             )));
         }
         FileType::RegularFile => {
-            let mut from = open(source, name, OFlags::RDONLY)?;
+            let from = open(source, name, OFlags::RDONLY)?;
             let mut to = open(target, new, OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL)?;
-            io::copy(&mut from, &mut to)?;
+            while io::copy(&mut (&from).take(CHUNK_BYTES), &mut to)? > 0 {
+                (space.check_reserve()).map_err(|error| io::Error::new(NO_ROOM, error))?;
+            }
             copy_metadata(&from.metadata()?, &to)?;
         }
         FileType::Symlink => {

@@ -38,6 +38,7 @@ use rustix::fs::{
     readlinkat, renameat, syncfs, unlinkat,
 };
 use serde::{Deserialize, Serialize};
+use weft_volume::Space;
 
 use super::{Owner, seed, tree};
 use crate::{error::with_path, linux::durable};
@@ -165,6 +166,34 @@ struct Plan<'a> {
     puts: BTreeMap<&'a Path, Option<Owner>>,
     removals: Vec<&'a Path>,
     left_out: Vec<&'a Path>,
+}
+
+impl Plan<'_> {
+    /// Refuses it unless its files fit beside those that they replace.
+    fn admit(&self, dir: &Path, folder: &Path) -> io::Result<Space> {
+        let lengths = (self.puts.keys()).map(|it| Ok(folder.join(it).symlink_metadata()?.len()));
+        seed::admit_files(dir, &lengths.collect::<io::Result<Vec<_>>>()?)
+    }
+}
+
+fn last_upload(dir: &Path) -> io::Result<Listing> {
+    let entries: Vec<(OsString, _)> =
+        durable::read(&record_path(dir, "upload"))?.unwrap_or_default();
+    Ok(entries
+        .into_iter()
+        .map(|(path, entry)| (path.into(), entry))
+        .collect())
+}
+
+fn created(dir: &Path) -> i64 {
+    fs::metadata(super::owner::image_marker(dir)).map_or(i64::MIN, |it| it.mtime())
+}
+
+/// Refuses an upload whose changes do not fit, and leaves the volume as it is.
+pub(super) fn admit(dir: &Path, folder: &Path) -> io::Result<()> {
+    let (before, new) = (last_upload(dir)?, list(folder)?);
+    let plan = plan((&File::open(dir)?, created(dir)), &before, &new)?;
+    plan.admit(dir, folder).map(drop)
 }
 
 /// `created` is the time at which the volume was made, in seconds since 1970.
@@ -347,22 +376,21 @@ fn update(
     if self::digest(dir).as_ref() == Some(digest) {
         return Ok(None);
     }
-    let before: Vec<(OsString, _)> =
-        durable::read(&record_path(dir, "upload"))?.unwrap_or_default();
-    let before = before
-        .into_iter()
-        .map(|(path, entry)| (path.into(), entry))
-        .collect();
-    let (volume, new) = (File::open(dir)?, list(folder)?);
+    let (volume, before, new) = (File::open(dir)?, last_upload(dir)?, list(folder)?);
     let clear = || match tree::remove(dir, ".", STAGING) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         removed => removed,
     };
     clear()?;
-    let created = fs::metadata(super::owner::image_marker(dir)).map_or(i64::MIN, |it| it.mtime());
-    let planned = || plan((&volume, created), &before, &new);
+    let planned = || plan((&volume, created(dir)), &before, &new);
     let plan = planned()?;
-    let applied = apply((&plan, planned), (&volume, &File::open(folder)?), user);
+    let space = plan.admit(dir, folder)?;
+    let applied = apply(
+        (&plan, planned),
+        (&volume, &File::open(folder)?),
+        user,
+        &space,
+    );
     applied
         .and(clear())
         .map_err(with_path("bring the folder's changes to", dir))?;
@@ -387,6 +415,7 @@ fn apply<'a>(
     (plan, planned): (&Plan<'_>, impl Fn() -> io::Result<Plan<'a>>),
     (volume, folder): (&File, &File),
     user: Option<Owner>,
+    space: &Space,
 ) -> io::Result<()> {
     let place = |root: &File, path: &Path| {
         let name = CString::new(path.file_name().unwrap_or_default().as_bytes())?;
@@ -399,7 +428,7 @@ fn apply<'a>(
     let staging = open(volume, Path::new(STAGING), OFlags::DIRECTORY)?;
     for (number, (path, owner)) in plan.puts.iter().enumerate() {
         let ((source, name), staged) = (place(folder, path)?, CString::new(number.to_string())?);
-        if let Some((from, to)) = seed::copy_entry((&source, &name), (&staging, &staged))? {
+        if let Some((from, to)) = seed::copy_entry((&source, &name), (&staging, &staged), space)? {
             seed::copy_metadata(&from.metadata()?, &to)?;
         }
         if let Some(Owner { uid, gid }) = owner.or(user) {
@@ -469,6 +498,26 @@ mod tests {
         update(&volume, (&"1".to_owned(), &folder), None).unwrap();
         let read = |name| fs::read_to_string(volume.join(name)).unwrap();
         assert_eq!(["index", "own"].map(read), ["user", "service"]);
+    }
+
+    #[test]
+    fn files_that_do_not_fit_are_refused_before_any_is_written() {
+        let root = TempDir::new().unwrap();
+        let [folder, new] = ["folder", "new"].map(|it| root.path().join(it));
+        fill(&folder, "film=");
+        let disk = rustix::fs::statvfs(root.path()).unwrap();
+        let film = File::create(folder.join("film")).unwrap();
+        film.set_len(disk.f_blocks * disk.f_frsize).unwrap();
+        let owner = Owner::of(&film.metadata().unwrap());
+        let seed = seed::Seed::new(File::open(&folder).ok(), owner);
+        let plan = Plan {
+            puts: [(Path::new("film"), None)].into(),
+            ..Plan::default()
+        };
+        for refused in [seed.admit(&new), plan.admit(root.path(), &folder)] {
+            let error = refused.unwrap_err();
+            assert!(error.to_string().contains("has room for"), "{error}");
+        }
     }
 
     #[test]
