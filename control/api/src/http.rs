@@ -350,6 +350,9 @@ pub struct Binding {
     /// True while the pull of its image advances; `reason` has the progress.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_pulling: bool,
+    /// True if it runs without being ready, and `failOpen` leaves it so.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub runs_unready: bool,
 }
 
 /// One cluster.

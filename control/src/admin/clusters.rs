@@ -546,6 +546,7 @@ mod tests {
             image: None,
             digest: None,
             is_pulling: false,
+            runs_unready: false,
         };
         let bindings: Vec<_> = (0..9).map(binding).collect();
         let edge = "edge".parse().unwrap();

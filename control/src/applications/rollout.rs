@@ -486,6 +486,12 @@ impl Listener<Binding> for Move<'_> {
                 self.line.report(&format!("replica {slot} runs in {to}"));
                 return Ok(WatchControl::Enough);
             }
+            _ if binding.runs_unready => {
+                self.line.report(&format!(
+                    "replica {slot} runs in {to}, and is not ready: see weft get bindings"
+                ));
+                return Ok(WatchControl::Enough);
+            }
             _ => {
                 self.state =
                     format!("waiting for its instance ({phase}: {reason})").replace(": )", ")");
@@ -583,6 +589,42 @@ mod tests {
         let other = [("shop/busy".to_owned(), None)];
         assert!(!wait.is_due(&other, wait.polled));
         assert!(wait.is_due(&other, wait.polled + POLL_INTERVAL));
+    }
+
+    #[tokio::test]
+    async fn a_move_does_not_wait_for_a_probe_that_fails_open() {
+        #[derive(clap::Parser)]
+        struct Line {
+            #[command(flatten)]
+            leads: Leads,
+        }
+        let mut arrival = Move {
+            leads: &<Line as clap::Parser>::parse_from([
+                "weft",
+                "--lead",
+                "127.0.0.1:1",
+                "--credentials",
+                "unused",
+            ])
+            .leads,
+            slot: &"a/b/c#0".parse().unwrap(),
+            to: &"fog".parse().unwrap(),
+            state: String::new(),
+            line: Progress::new(),
+            target: 2,
+            has_trial: false,
+        };
+        for runs_unready in [false, true] {
+            let binding = serde_json::json!({
+                "slot": "a/b/c#0", "epoch": 2, "cluster": "fog", "node": "n1", "state": "active", "phase": "starting",
+                "reason": "", "generation": 1, "since_ms": 1, "runs_unready": runs_unready,
+            });
+            let binding: Binding = serde_json::from_value(binding).unwrap();
+            let next = arrival
+                .step(vec![(String::new(), Some(binding))], true)
+                .await;
+            assert_eq!(matches!(next, Ok(WatchControl::Enough)), runs_unready);
+        }
     }
 
     #[test]

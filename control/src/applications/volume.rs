@@ -162,7 +162,10 @@ impl Use {
         };
         let changed = start(leads, &request, self.once.key())?;
         self.wait.wait = true;
-        self.wait.for_move(leads, slot, &copy.cluster)?;
+        match changed.changed {
+            true => self.wait.for_move(leads, slot, &copy.cluster)?,
+            false => self.wait.for_arrival(leads, slot, &copy.cluster)?,
+        }
         self.common.write(&changed, |_| {
             format!("{slot} runs on the copy that was {copy}")
         })
@@ -192,9 +195,13 @@ impl Backup {
             })
             .map_err(lacking("backups of volumes"))?;
         let _progress = Progress::timed(format!("backing up {slot}"));
-        let is_over = |all: &Vec<Volume>| !all.iter().any(|it| it.awaits_backup);
-        let volumes = poll(leads, &path, Some(self.timeout), |all| {
-            Some(all).filter(is_over)
+        let mut last = String::new();
+        let volumes = poll(leads, &path, Some(self.timeout), |all: Vec<Volume>| {
+            let note = all.iter().find_map(|it| it.backup_failure.as_ref());
+            last = note
+                .map(|it| format!("; its host last said: {it}"))
+                .unwrap_or_default();
+            Some(all).filter(|all| !all.iter().any(|it| it.awaits_backup))
         })?
         .unwrap_or_default();
         match (
@@ -208,7 +215,7 @@ impl Backup {
                 Err(WaitFailed(format!("the backup of {slot} failed: {failure}")).into())
             }
             (None, None) => Err(WaitFailed(format!(
-                "the backup of {slot} has not finished: weft get volumes shows the last one"
+                "the backup of {slot} has not finished: weft get volumes shows the last one{last}"
             ))
             .into()),
         }

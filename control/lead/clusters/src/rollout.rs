@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use control_api::rollout::{
     BlockedLink, CompletedSlot, NAMED, Rollout, SlotState, TrialSlot, WaitingSlot,
 };
-use control_model::name::{AppName, Name, Slot};
+use control_model::name::{AppName, Name, ServiceName, Slot};
 use control_planner::health::{Code, Judge, Trial, Wait};
 use control_state::base::KnowledgeBase;
 
@@ -39,12 +39,21 @@ pub fn rollout(base: &KnowledgeBase, judge: &Judge<'_>, name: &AppName) -> Optio
         .iter()
         .filter(|it| it.condition.code == Code::Volume);
     let warnings = lacking.map(|it| format!("{}: {}", it.name.service, it.condition.cause));
+    let leaving = health
+        .services
+        .iter()
+        .flat_map(|it| leaving_slots(base, &it.name));
     Some(Rollout {
         name: name.to_string(),
         generation: app.generation,
         wanted,
         updated,
-        waiting: waiting.into_iter().take(NAMED).map(waiting_slot).collect(),
+        waiting: waiting
+            .into_iter()
+            .map(waiting_slot)
+            .chain(leaving)
+            .take(NAMED)
+            .collect(),
         completed,
         on_trial: trials.into_iter().take(NAMED).map(trial_slot).collect(),
         blocked_links: blocked.collect(),
@@ -52,6 +61,27 @@ pub fn rollout(base: &KnowledgeBase, judge: &Judge<'_>, name: &AppName) -> Optio
         notes: health.relayed,
         warnings: warnings.take(NAMED).collect(),
         index: base.index,
+    })
+}
+
+/// The slots beyond a service's replicas whose instances still have their volumes.
+fn leaving_slots<'a>(
+    base: &'a KnowledgeBase,
+    name: &ServiceName,
+) -> impl Iterator<Item = WaitingSlot> + use<'a> {
+    let replicas = base.goal(name).map_or(0, |it| it.replicas);
+    let slots = base.slots.range(name.slots());
+    slots.filter_map(move |(slot, bindings)| {
+        let mut bindings = bindings.values().filter(|_| slot.instance >= replicas);
+        let holder =
+            bindings.find(|it| base.is_in_touch(it) && !base.volumes_of(slot).is_empty())?;
+        Some(WaitingSlot {
+            slot: slot.to_string(),
+            state: SlotState::NotReady,
+            cluster: Some(holder.cluster.to_string()),
+            reason: "it is being stopped, and has its volumes until then".to_owned(),
+            is_stuck: false,
+        })
     })
 }
 

@@ -276,3 +276,16 @@ fn only_a_server_without_a_probe_is_on_trial_and_only_until_it_has_lasted() {
         assert_eq!(mesh.rollout().on_trial.len(), count, "{fields}");
     }
 }
+
+#[test]
+fn scaling_down_waits_only_for_an_instance_that_has_volumes() {
+    for (fields, waiting) in [("volumes: [{ name: data, mountPath: /data }]", 1), ("", 0)] {
+        let mut mesh = Mesh::serving(&[application("app", &web(fields), "")]);
+        let service = "default/app/web".parse().unwrap();
+        mesh.apply(vec![Command::Scale {
+            service,
+            replicas: 0,
+        }]);
+        assert_eq!(mesh.rollout().waiting.len(), waiting);
+    }
+}

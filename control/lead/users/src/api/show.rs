@@ -356,6 +356,8 @@ pub(super) fn binding(
         image: life.template.image.clone(),
         digest: known(&life.digest),
         is_pulling: life.is_pulling() && !is_unknown,
+        runs_unready: matches!(life.phase, Phase::Starting | Phase::NotReady)
+            && base.runs_unready(&slot.service, life),
     }
 }
 
