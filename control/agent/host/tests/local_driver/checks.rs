@@ -69,7 +69,7 @@ fn a_check_fails_where_a_start_would_and_leaves_the_data_alone() {
         );
         assert_has(
             &failure(&|it| it.runtime.files = file("/mnt/dir")),
-            &["/mnt/dir"],
+            &["mount"],
         );
         assert_has(
             &failure(&|it| it.runtime.working_dir = Some("/mnt/run".to_owned())),
