@@ -128,6 +128,7 @@ features! {
     15 Folders "the leads know the folder from which an application was imported",
     15 UnreadyReplacements "a cluster that was lost keeps the instances whose replacements are not ready",
     15 ClosedConnections "`closeConnectionsOnUnready`",
+    15 DataChecks "a check sees the volumes of its successor, and precedes the stop of an unready instance too; what may be the last copy keeps its node and cluster; `weft volume use` of the copy in use changes nothing",
 }
 
 #[cfg(test)]
