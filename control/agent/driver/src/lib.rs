@@ -157,9 +157,9 @@ pub trait Driver: Send + Sync + 'static {
     /// Opens these ports on every node and closes all others. The outcome appears in [`Driver::hosts`].
     fn publish(&self, _ports: &[Publication]) {}
 
-    /// The UIDs of the instances' pods that are being deleted; never older than [`Driver::statuses`].
-    fn terminating_pods(&self) -> BTreeSet<String> {
-        BTreeSet::new()
+    /// The UIDs of the instances' pods that are being deleted, each as true if it is still ready; never older than [`Driver::statuses`].
+    fn terminating_pods(&self) -> BTreeMap<String, bool> {
+        BTreeMap::new()
     }
 
     /// The external scheduler. With `None`, the agent chooses among its configured nodes.
@@ -226,7 +226,7 @@ impl<D: Driver> Driver for Arc<D> {
         (**self).publish(ports);
     }
 
-    fn terminating_pods(&self) -> BTreeSet<String> {
+    fn terminating_pods(&self) -> BTreeMap<String, bool> {
         (**self).terminating_pods()
     }
 

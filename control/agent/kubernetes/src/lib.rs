@@ -16,13 +16,7 @@
 //! the leads, and writes their answers back.
 #![forbid(unsafe_code)]
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    fs, io,
-    path::PathBuf,
-    sync::Arc,
-    time::Duration,
-};
+use std::{collections::BTreeMap, fs, io, path::PathBuf, sync::Arc, time::Duration};
 
 use control_model::{
     assignment::Run,
@@ -111,7 +105,7 @@ pub struct KubernetesDriver {
     published: watch::Sender<Option<Vec<Publication>>>,
     metrics: watch::Receiver<PodMetrics>,
     pods: watch::Receiver<InstancePods>,
-    terminating: watch::Receiver<BTreeSet<String>>,
+    terminating: watch::Receiver<BTreeMap<String, bool>>,
     tasks: [AbortHandle; 6],
 }
 
@@ -328,7 +322,7 @@ impl Driver for KubernetesDriver {
         weft_agent_driver::update(&self.published, Some(open.cloned().collect()));
     }
 
-    fn terminating_pods(&self) -> BTreeSet<String> {
+    fn terminating_pods(&self) -> BTreeMap<String, bool> {
         self.terminating.borrow().clone()
     }
 

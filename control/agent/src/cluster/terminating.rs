@@ -1,7 +1,7 @@
 //! Adds to a report the pods that Kubernetes deletes, so that they finish their requests.
 //!
 //! An instance moves on to its next pod at once, under the same epoch. Until its end, the earlier pod stays in the tables
-//! as a draining backend, and its node keeps the service's links.
+//! as a draining backend or as the last resort, and its node keeps the service's links.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -24,11 +24,11 @@ pub(crate) struct Terminations {
 }
 
 impl Terminations {
-    /// `pods` holds the UIDs of the pods that are being deleted.
+    /// `pods` holds the UIDs of the pods that are being deleted, each as true if it is still ready.
     pub(crate) fn add_to(
         &mut self,
         report: &mut Report,
-        pods: &BTreeSet<String>,
+        pods: &BTreeMap<String, bool>,
         (statuses, nodes): (&Statuses, &Nodes),
         now: Instant,
     ) {
@@ -79,7 +79,7 @@ impl Terminations {
 
 /// The endpoints of `pods`, but for those on a lost node, which closes no connections.
 fn by_instance(
-    pods: &BTreeSet<String>,
+    pods: &BTreeMap<String, bool>,
     nodes: &Nodes,
     now: Instant,
 ) -> BTreeMap<InstanceId, Vec<TerminatingPod>> {
@@ -90,7 +90,7 @@ fn by_instance(
         }
         for endpoint in &node.known.endpoints {
             if let Some(instance) = &endpoint.instance
-                && pods.contains(&endpoint.pod)
+                && let Some(&is_serving) = pods.get(&endpoint.pod)
             {
                 let pod = TerminatingPod {
                     node: name.clone(),
@@ -98,6 +98,7 @@ fn by_instance(
                         addr6: endpoint.addr6,
                         addr4: endpoint.addr4,
                     },
+                    is_serving,
                 };
                 found.entry(instance_id(instance)).or_default().push(pod);
             }
@@ -122,7 +123,7 @@ mod tests {
     struct Replacement {
         scene: Scene,
         terminations: Terminations,
-        deleted: BTreeSet<String>,
+        deleted: BTreeMap<String, bool>,
     }
 
     impl Replacement {
@@ -131,13 +132,13 @@ mod tests {
             let mut it = Self {
                 scene: Scene::new(),
                 terminations: Terminations::default(),
-                deleted: BTreeSet::new(),
+                deleted: BTreeMap::new(),
             };
             it.scene.order(&id("s", 1), run(100, Writers::Many));
             it.list("n1", &[2]);
             it.list("n2", &[]);
             assert_eq!(it.at("n1", State::Serving), (Phase::Ready, Some(2), vec![]));
-            it.deleted.insert("2".to_owned());
+            it.deleted.insert("2".to_owned(), true);
             it
         }
 
@@ -169,6 +170,7 @@ mod tests {
             let mut known = known_state(&report, &scene.statuses, &scene.nodes);
             let instance = known.instances.remove(0);
             let terminating = instance.terminating.iter();
+            assert!(terminating.clone().all(|it| it.is_serving));
             (
                 instance.phase,
                 instance.endpoint.as_ref().map(|it| it.addr6.to_bits()),

@@ -118,20 +118,17 @@ impl ExportedPod {
     }
 }
 
-/// Makes the backends of terminating pods ready if no other is, on a node that the caller's reaches.
-pub fn last_resort<'a>(
+/// Makes the backends of terminating pods that are still `serving` ready if no other is, on a node that the caller's reaches.
+pub fn last_resort(
     backends: &mut [Backend],
-    pods: impl Iterator<Item = &'a ExportedPod>,
+    serving: impl Iterator<Item = Ipv6Addr>,
     unreachable: &[u32],
 ) {
     if backends
         .iter()
         .all(|it| it.state != BackendState::Ready || unreachable.contains(&it.node))
     {
-        let serving: BTreeSet<_> = pods
-            .filter(|it| it.is_terminating)
-            .map(|it| it.endpoint.addr6)
-            .collect();
+        let serving = BTreeSet::from_iter(serving);
         for backend in backends.iter_mut().filter(|it| serving.contains(&it.addr6)) {
             backend.state = BackendState::Ready;
         }

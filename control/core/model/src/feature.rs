@@ -123,6 +123,7 @@ features! {
     14 StolenHosts "revoking a host revokes all that it obtained; a superseded certificate does not renew",
     14 Projects "`project`, `networks`, `failOpen`, `keepWritableLayer`, `maxRestarts`, `tty`, `stdin`, `init`, `postStart`, `preStop`, `unsetEnv`, `readOnlyFiles`, a secret's `mode` and an `emptyDir` in memory; `started` waits until an instance without probes takes calls",
     15 Relearning "after a restore, the leads keep the instances, node numbers and addresses that the clusters report, and the higher epoch wins",
+    15 LastResort "a goal's terminating pod takes new connections while no other instance is ready",
 }
 
 #[cfg(test)]

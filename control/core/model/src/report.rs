@@ -138,11 +138,17 @@ pub struct InstanceReport {
     pub has_other_template: bool,
 }
 
-/// A pod that Kubernetes deletes while its instance goes on in another. It keeps its flows and gets no new ones.
+/// Begins the reason of a ready instance whose objects the API server does not let its agent write.
+pub const WRITE_DENIED: &str = "Kubernetes denies a write to its objects";
+
+/// A pod that Kubernetes deletes while its instance goes on in another. It keeps its flows.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TerminatingPod {
     pub node: String,
     pub endpoint: EndpointFact,
+    /// True while it passes its readiness probe. It then gets new flows as a [last resort](crate::declared::last_resort).
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_serving: bool,
 }
 
 impl TerminatingPod {

@@ -530,11 +530,9 @@ impl KnowledgeBase {
             Some(backend)
         };
         let mut backends: Vec<_> = self.declared.pods(service).filter_map(backend).collect();
-        last_resort(
-            &mut backends,
-            self.declared.pods(service).map(|(_, pod)| pod),
-            &[],
-        );
+        let pods = self.declared.pods(service).map(|(_, pod)| pod);
+        let serving = pods.filter(|it| it.is_terminating);
+        last_resort(&mut backends, serving.map(|it| it.endpoint.addr6), &[]);
         backends
     }
 }

@@ -2,7 +2,8 @@
 //!
 //! The types are those of `netmanager_table`. A backend is in a table only while it may get packets: ready, draining or
 //! probing. An unready or stopping one counts as draining, and so does a starting one on the nodes of the replicas that
-//! call it. The terminating pods of an instance are draining backends of epoch 0. A node's table holds the services that its instances link to, that are granted to it or
+//! call it. The terminating pods of an instance are backends of epoch 0, which drain while another is ready.
+//! A node's table holds the services that its instances link to, that are granted to it or
 //! published in its cluster, and no other; and for each of them its callers, because a link, a grant and a namespace hold for one endpoint of a node and not for its
 //! neighbour.
 
@@ -12,11 +13,12 @@ use std::{
 };
 
 use control_model::{
+    declared::last_resort,
     feature::Feature,
     goal::Grantee,
     name::{Atom, Name, ServiceName},
     table::{
-        Health, groups, keeps_connections,
+        BindingState, Health, groups, keeps_connections,
         ports::{self, unnamed_ports},
     },
 };
@@ -219,7 +221,8 @@ fn backends(kb: &KnowledgeBase, name: &ServiceName, access: &Access<'_>) -> Vec<
     let is_called_by_replicas = kb.supports(Feature::PeerAddresses)
         && access.services.contains(name)
         && kb.vips(name).iter().any(|vip| vip.instance.is_some());
-    kb.slots
+    let mut backends: Vec<_> = kb
+        .slots
         .range(name.slots())
         .flat_map(|(slot, bindings)| bindings.iter().map(move |(epoch, b)| (slot, *epoch, b)))
         .filter_map(|(slot, epoch, binding)| {
@@ -252,24 +255,29 @@ fn backends(kb: &KnowledgeBase, name: &ServiceName, access: &Access<'_>) -> Vec<
             })
         })
         .chain(kb.exported_backends(name))
-        .chain(terminating(kb, name))
-        .collect()
+        .collect();
+    add_terminating(kb, name, &mut backends);
+    backends
 }
 
-/// The terminating pods of a service's instances, unless their nodes are lost.
-fn terminating(kb: &KnowledgeBase, name: &ServiceName) -> Vec<Backend> {
-    let mut backends = Vec::new();
+/// Adds the terminating pods of a service's instances, unless their nodes are lost.
+fn add_terminating(kb: &KnowledgeBase, name: &ServiceName, backends: &mut Vec<Backend>) {
+    let (goal, mut serving) = (kb.goal(name).map(|goal| &goal.ports), Vec::new());
     for (slot, bindings) in kb.slots.range(name.slots()) {
         for binding in bindings.values() {
+            let ports = &binding.template.ports;
             backends.extend(binding.terminating.iter().filter_map(|pod| {
                 let node = kb.clusters.get(&binding.cluster)?.nodes.get(&*pod.node)?;
-                node.report
-                    .forwards()
-                    .then(|| pod.backend(slot.instance, node.number))
+                let is_live = pod.is_serving && binding.state == BindingState::Active;
+                serving.extend(is_live.then_some(pod.endpoint.addr6));
+                node.report.forwards().then(|| Backend {
+                    ports: (is_live && Some(ports) != goal).then(|| unnamed_ports(ports)),
+                    ..pod.backend(slot.instance, node.number)
+                })
             }));
         }
     }
-    backends
+    last_resort(backends, serving.into_iter(), &[]);
 }
 
 fn blocks4(kb: &KnowledgeBase, node: &Node) -> Vec<Ipv4Net> {

@@ -180,7 +180,8 @@ pub(crate) fn confine(base: &KnowledgeBase, cluster: &Name, report: &mut Report)
         };
         instance.terminating.truncate(most);
         let service = &instance.id.service;
-        instance.terminating.retain(|pod| {
+        instance.terminating.retain_mut(|pod| {
+            pod.is_serving &= base.supports(Feature::LastResort);
             let addr4 = pod.endpoint.addr4;
             let claim = claims.addr6(&pod.node, pod.endpoint.addr6).err();
             let claim = claim.or_else(|| claims.addr4(&pod.node, addr4?).err());
@@ -298,6 +299,7 @@ mod tests {
         let number = base.clusters[&edge()].nodes["n1"].number;
         let on = |node: &str| TerminatingPod {
             node: node.to_owned(),
+            is_serving: true,
             endpoint: EndpointFact {
                 addr6: format!("fd00:1:2:0:0:{number:x}:0:2").parse().unwrap(),
                 addr4: None,
@@ -307,13 +309,18 @@ mod tests {
             (12, vec![on("n1"), on("n2")], 1),
             (12, vec![on("n1"); 100], TerminatingPod::MAX_PER_INSTANCE),
             (11, vec![on("n1")], 0),
+            (15, vec![on("n1")], 1),
         ] {
             base.level = level;
             let mut said = Report::default();
             said.instances.push(instance("fd00:1:2:0:0:77:0:2", 5));
             said.instances[0].terminating = pods;
             confine(&base, &edge(), &mut said);
-            assert_eq!(said.instances[0].terminating, vec![on("n1"); kept]);
+            let logged = TerminatingPod {
+                is_serving: level >= 15,
+                ..on("n1")
+            };
+            assert_eq!(said.instances[0].terminating, vec![logged; kept]);
         }
     }
 

@@ -130,8 +130,8 @@ pub(crate) struct Worker {
     pub(crate) labels: watch::Sender<PodLabels>,
     pub(crate) machines: watch::Sender<Machines>,
     pub(crate) instance_pods: watch::Sender<InstancePods>,
-    /// The UIDs of Weft's pods that are being deleted.
-    pub(crate) terminating: watch::Sender<BTreeSet<String>>,
+    /// The UIDs of Weft's pods that are being deleted, each as true if it is still ready.
+    pub(crate) terminating: watch::Sender<BTreeMap<String, bool>>,
     pub(crate) seen: ObjectCache,
     /// Pods that were ready once, by UID.
     served: BTreeSet<String>,
@@ -478,7 +478,7 @@ impl Worker {
         update(&self.pods, instances);
         let own = self.seen.pods.known.values().flat_map(|it| &it.own);
         let leaving = own.filter(|(_, pod)| pod.leaves);
-        let leaving = leaving.map(|(_, pod)| pod.uid.clone());
+        let leaving = leaving.map(|(_, pod)| (pod.uid.clone(), pod.state == State::Serving));
         update(&self.terminating, leaving.collect());
         let restricted = self.seen.restricted.known.iter().filter(|(_, it)| **it);
         let restricted = restricted.map(|(name, _)| name.clone());

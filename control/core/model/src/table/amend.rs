@@ -15,7 +15,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    net::SocketAddr,
+    net::{Ipv6Addr, SocketAddr},
     sync::Arc,
 };
 
@@ -89,7 +89,7 @@ pub struct LocalPods {
     /// The nodes whose pods are not known.
     pub unlisted: BTreeSet<Atom>,
     /// The addresses of all of them.
-    pub running: BTreeSet<std::net::Ipv6Addr>,
+    pub running: BTreeSet<Ipv6Addr>,
     pub labels: PodLabels,
 }
 
@@ -419,33 +419,44 @@ impl<'a> LocalCluster<'a> {
         let others = listed.iter().filter(|(key, _)| !replaced.contains(*key));
         let mut backends: Vec<_> = others.map(|(_, it)| (*it).clone()).chain(own).collect();
         backends.sort_by_key(key);
-        let unreachable = self.unreachable.get(&table.node.number).copied();
-        last_resort(
-            &mut backends,
-            export.iter().flat_map(|it| &it.pods),
-            unreachable.unwrap_or_default(),
-        );
-        let terminating = self.terminating(table, service, &was_terminating);
-        let is_same =
-            listed.into_values().eq(&backends) && was_terminating.into_iter().eq(&terminating);
+        let (terminating, serving) = self.terminating(table, service, &was_terminating);
         backends.extend(terminating);
+        let exported = export.iter().flat_map(|it| &it.pods);
+        let exported = exported.filter(|it| it.is_terminating);
+        let serving = exported.map(|it| it.endpoint.addr6).chain(serving);
+        let unreachable = self.unreachable.get(&table.node.number).copied();
+        last_resort(&mut backends, serving, unreachable.unwrap_or_default());
+        let is_same = listed.into_values().chain(was_terminating).eq(&backends);
         (!is_same).then_some(backends)
     }
 
-    /// The terminating pods of a service: of `listed` those that are not known to be gone, then the cluster's others.
-    fn terminating(&self, table: &Table, service: &Service, listed: &[&Backend]) -> Vec<Backend> {
+    /// The terminating pods of a service, all draining: of `listed` those that are not known to be gone, then the cluster's
+    /// others. The addresses are of those that still serve.
+    fn terminating(
+        &self,
+        table: &Table,
+        service: &Service,
+        listed: &[&Backend],
+    ) -> (Vec<Backend>, Vec<Ipv6Addr>) {
         let instances = self.instances.get(&*service.name);
-        let mut slots = BTreeSet::new();
-        let mut own = BTreeMap::new();
+        let (mut slots, mut own, mut serving) = (BTreeSet::new(), BTreeMap::new(), Vec::new());
         for instance in instances.into_iter().flatten() {
             slots.insert(instance.id.instance);
             if !self.is_assigned(instance) {
                 continue;
             }
+            let order = self.assignments.get(&instance.id);
             for pod in &instance.terminating {
                 if let Some(node) = self.numbers.get(&*pod.node) {
                     let mut backend = pod.backend(instance.id.instance, *node);
                     backend.addr4 = table.mesh.prefix4.and(backend.addr4);
+                    if pod.is_serving && order.is_none_or(|it| it.is_live) {
+                        serving.push(backend.addr6);
+                        if let Some(Want::Run(run)) = order.map(|it| &it.want) {
+                            backend.ports =
+                                ports::if_other(unnamed_ports(&run.ports), &service.ports);
+                        }
+                    }
                     own.insert(backend.addr6, backend);
                 }
             }
@@ -454,12 +465,18 @@ impl<'a> LocalCluster<'a> {
         for &backend in listed {
             let is_known = slots.contains(&backend.instance)
                 && self.numbers.values().any(|node| *node == backend.node);
+            if !is_known && backend.state == BackendState::Ready {
+                serving.push(backend.addr6);
+            }
             if own.remove(&backend.addr6).is_some() || !is_known {
-                backends.push(backend.clone());
+                backends.push(Backend {
+                    state: BackendState::Draining,
+                    ..backend.clone()
+                });
             }
         }
         backends.extend(own.into_values());
-        backends
+        (backends, serving)
     }
 
     /// An instance as a backend. `listed` holds the leads' backends by slot and epoch.

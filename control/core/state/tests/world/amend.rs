@@ -150,6 +150,7 @@ fn evict(world: &mut World) -> (Report, TerminatingPod) {
     let pod = TerminatingPod {
         node: before.node,
         endpoint: before.endpoint.unwrap(),
+        is_serving: true,
     };
     let mut report = world.agent("edge").cluster.report();
     let mut instances = report.instances.iter_mut();
@@ -198,6 +199,43 @@ fn a_terminating_pod_drains_until_it_is_gone_with_or_without_the_leads() {
     let tables = Edge::of(&world).tables;
     let services = tables.values().flat_map(|it| &it.services);
     assert!(services.flat_map(|it| &it.backends).eq(&backends[..1]));
+}
+
+#[test]
+fn a_terminating_pod_takes_new_flows_while_it_serves_and_no_other_does() {
+    for (is_serving, state) in [(true, BackendState::Ready), (false, BackendState::Draining)] {
+        let mut world = running(GOAL);
+        let stale = Edge::of(&world).tables;
+        let (mut report, pod) = evict(&mut world);
+        let mut instances = report.instances.iter_mut();
+        let web = instances.find(|it| it.id.service == WEB).unwrap();
+        (web.phase, web.endpoint) = (Phase::Starting, None);
+        web.terminating[0].is_serving = is_serving;
+        log(&mut world, &report);
+        let mut heard = Edge {
+            state: LocalState::of(&report),
+            ..Edge::of(&world)
+        };
+        // Other clusters get the leads' tables as they are.
+        for (node, table) in heard.amended() {
+            assert!(Arc::ptr_eq(&table, &heard.tables[&node]), "{table:?}");
+        }
+        let backends = heard.backends(WEB);
+        let listed = Vec::from_iter(backends.iter().map(|it| (it.addr6, it.state)));
+        assert_eq!(listed, [(pod.endpoint.addr6, state)]);
+        let mut cut_off = Edge {
+            tables: stale,
+            ..heard.clone()
+        };
+        assert_eq!(cut_off.backends(WEB), backends);
+
+        // The agent sees the successor ready before the leads do.
+        let terminating = heard.instance(WEB).terminating.clone();
+        heard.state = Edge::of(&world).state;
+        heard.instance(WEB).terminating = terminating;
+        let states = Vec::from_iter(heard.backends(WEB).iter().map(|it| it.state));
+        assert_eq!(states, [BackendState::Ready, BackendState::Draining]);
+    }
 }
 
 #[test]
