@@ -79,7 +79,8 @@ rules:
   - { apiGroups: [""], resources: [pods/eviction], verbs: [create] }
   # Older versions during an update.
   - { apiGroups: [apps], resources: [replicasets], verbs: [create, patch, delete] }
-  - { apiGroups: [""], resources: [pods], verbs: [get, patch, delete] }
+  # Pods are created only as dry runs, before one is ended for its successor.
+  - { apiGroups: [""], resources: [pods], verbs: [get, create, patch, delete] }
   - { apiGroups: [""], resources: [secrets], verbs: [create, patch] }
   - { apiGroups: [""], resources: [services], verbs: [create, patch, delete] }
   - { apiGroups: [discovery.k8s.io], resources: [endpointslices], verbs: [create, patch, delete] }

@@ -2,6 +2,7 @@
 
 pub(crate) mod backoff;
 pub(crate) mod denials;
+pub(crate) mod dry_run;
 #[cfg(test)]
 pub(crate) mod fake_api;
 pub(crate) mod ownership;

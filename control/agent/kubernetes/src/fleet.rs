@@ -9,7 +9,7 @@
 //! and each older one has a ReplicaSet of its own until the leads stop it. A rollout would stop it too early. Pods pass
 //! from one ReplicaSet to the next as orphans, for a moment.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use control_model::name::{InstanceId, ServiceName};
 use weft_agent_driver::State;
@@ -104,8 +104,10 @@ pub(crate) enum Step {
     Mark { pod: String },
     /// Pauses the Deployment, unless it has version `next` by now. A paused one makes no ReplicaSet.
     Pause { next: String },
-    /// Writes the Secrets of a later `Apply`, and fails if the API server would refuse that.
+    /// Writes the Secrets of a later `Apply`.
     Prepare(Box<Rollout>),
+    /// The same, and fails if the API server would refuse that `Apply` or its ReplicaSet.
+    Rehearse(Box<Rollout>),
     /// Puts the Deployment into this state, and resumes it.
     Apply(Box<Rollout>),
     /// Creates the ReplicaSet of an older version, which adopts the orphans with this hash.
@@ -141,6 +143,8 @@ pub(crate) struct PodInstanceStatus {
 pub(crate) struct Plan {
     pub(crate) steps: Vec<Step>,
     pub(crate) standings: BTreeMap<InstanceKey, PodInstanceStatus>,
+    /// The instances that no denied write refuses: their workload makes pods without it, and might not be made again.
+    pub(crate) spared: BTreeSet<InstanceKey>,
 }
 
 /// Decides for one service.
@@ -215,11 +219,11 @@ fn foreign(service: &ServiceName, orders: &BTreeMap<InstanceKey, Order>) -> Plan
         pod: None,
     };
     Plan {
-        steps: Vec::new(),
         standings: orders
             .iter()
             .map(|(life, order)| (*life, standing(order)))
             .collect(),
+        ..Plan::default()
     }
 }
 

@@ -19,11 +19,7 @@
 use std::{collections::BTreeMap, fs, io, path::PathBuf, sync::Arc, time::Duration};
 
 use control_model::{
-    assignment::Run,
-    copy_order::Retirement,
-    name::{InstanceId, ServiceName},
-    publish::Publication,
-    usage::Stats,
+    assignment::Run, copy_order::Retirement, name::InstanceId, publish::Publication, usage::Stats,
     volume::VolumeId,
 };
 pub use controller::withdraw;
@@ -49,7 +45,6 @@ use self::{
     workloads::{
         autoscalers,
         shared::{Shared, is_over, status},
-        variants::Variants,
     },
 };
 pub use self::{credentials::keep_credentials, ports::forwarded_ports};
@@ -206,31 +201,7 @@ impl Driver for KubernetesDriver {
         let running = state.filter(|it| !is_over(*it));
         let kept = running.map(|_| manifest::host_aliases::without_refused(run));
         let run = kept.as_ref().unwrap_or(run);
-        let service = id.service.parse::<ServiceName>();
-        let manifest = service
-            .map_err(|error| error.to_string())
-            .and_then(|service| {
-                self.shared.admit(id, service.namespace.as_str())?;
-                if run.runtime.pod_template.is_some() {
-                    let namespace = service.namespace.as_str();
-                    self.shared.admit_pod_template(id, namespace)?;
-                }
-                let wanted = self.shared.profile(service.namespace.as_str());
-                let mover = run
-                    .mover
-                    .as_ref()
-                    .map(|it| manifest::mover::adapt(run, it, wanted))
-                    .transpose()?;
-                let variants =
-                    Variants::of(&service, mover.as_ref().unwrap_or(run), &self.shared.attach)?;
-                let manifest = variants.choose(&self.shared.orders(), id, wanted);
-                let node = run.volume_node.as_ref().or(run.preferred_node.as_ref());
-                Ok(match run.is_check() {
-                    true => manifest.into_check(&service, id, node),
-                    false => manifest,
-                })
-            });
-        match manifest {
+        match self.shared.manifest(id, run) {
             Ok(manifest) => {
                 self.shared
                     .orders()
@@ -238,10 +209,14 @@ impl Driver for KubernetesDriver {
                 self.shared.publish_if(id, State::Starting, is_over);
                 self.shared.ordered.notify_one();
             }
-            Err(reason) => {
-                let refused = status(State::Refused, reason);
-                self.shared.publish(id, refused);
+            Err(reason) if running.is_some() => {
+                tracing::warn!(
+                    service = id.service,
+                    reason,
+                    "failed to reconcile a service's Kubernetes objects"
+                );
             }
+            Err(reason) => self.shared.publish(id, status(State::Refused, reason)),
         }
     }
 

@@ -95,6 +95,8 @@ pub(crate) struct Manifest {
     pub(crate) is_restricted: bool,
     /// The manifest for the other level of Pod Security.
     pub(crate) counterpart: Option<Arc<Manifest>>,
+    /// For a check: the manifest of the instance that follows it. Leads of 0.4.0 do not send its order.
+    pub(crate) successor: Option<Arc<Manifest>>,
 }
 
 impl fmt::Debug for Manifest {
@@ -327,6 +329,7 @@ impl Manifest {
             alternatives,
             is_restricted: profile == Profile::Restricted,
             counterpart: None,
+            successor: None,
         })
     }
 

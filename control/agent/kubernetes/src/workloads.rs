@@ -6,6 +6,7 @@ pub(crate) mod egress;
 mod image_user;
 mod jobs;
 pub(crate) mod reconciler;
+mod rehearsal;
 mod secrets;
 pub(crate) mod shared;
 mod slot_actions;

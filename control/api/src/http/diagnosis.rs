@@ -59,7 +59,7 @@ pub struct Condition {
     /// `namespace/application/service`, and `#instance` for a slot.
     pub name: String,
     /// `healthy`, `completed`, `pending`, `starting`, `on_trial`, `outdated`, `moving`, `not_ready`, `crash_loop`, `restarts`,
-    /// `failed_job`, `rolled_back`, `misplaced`, `unreachable`, `port_closed`, `volume`, `degraded` or `not_measured`. Later versions may add codes.
+    /// `failed_job`, `rolled_back`, `misplaced`, `unreachable`, `port_closed`, `volume`, `write_denied`, `degraded` or `not_measured`. Later versions may add codes.
     pub code: String,
     /// How much it matters.
     pub severity: Severity,

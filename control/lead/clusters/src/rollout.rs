@@ -37,7 +37,7 @@ pub fn rollout(base: &KnowledgeBase, judge: &Judge<'_>, name: &AppName) -> Optio
     let lacking = health
         .services
         .iter()
-        .filter(|it| it.condition.code == Code::Volume);
+        .filter(|it| matches!(it.condition.code, Code::Volume | Code::WriteDenied));
     let warnings = lacking.map(|it| format!("{}: {}", it.name.service, it.condition.cause));
     Some(Rollout {
         name: name.to_string(),

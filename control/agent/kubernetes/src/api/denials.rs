@@ -1,4 +1,4 @@
-//! Turns writes that RBAC denies, or that meet a user's object, into events.
+//! Turns writes that the API server denies, or that meet a user's object, into events.
 //!
 //! A listed namespace that is deleted and made again lacks the agent's RoleBinding.
 
@@ -31,6 +31,13 @@ impl Denials {
                     .insert(object.clone(), Op::Warn(FOREIGN_NAME, error.clone()));
             } else if takes_event && is_rbac_denial(error) {
                 let note = format!("Weft may not write it: {}", rbac_remedy(&object.namespace));
+                self.0.insert(object.clone(), Op::Warn("Forbidden", note));
+            } else if takes_event
+                && ["denied", "forbidden", "webhook"]
+                    .iter()
+                    .any(|it| error.contains(it))
+            {
+                let note = format!("Weft may not write it: {error}");
                 self.0.insert(object.clone(), Op::Warn("Forbidden", note));
             }
         }
@@ -77,8 +84,12 @@ mod tests {
             uid: "1".to_owned(),
         };
         let (wanted, mut denials) = (vec![service.write(Op::Delete)], Denials::default());
-        denials.note(&[(service.clone(), Err("exceeded quota".to_owned()))]);
+        denials.note(&[(service.clone(), Err("connection reset".to_owned()))]);
         assert_eq!(denials.with_warnings(wanted.clone()), wanted);
+
+        denials.note(&[(service.clone(), Err("denied request: no label".to_owned()))]);
+        let writes = denials.with_warnings(wanted.clone());
+        assert!(matches!(&writes[1].op, Op::Warn(_, note) if note.ends_with("no label")));
 
         let denied = r#"User "a" cannot delete resource "services" in API group """#;
         denials.note(&[(service, Err(denied.to_owned()))]);

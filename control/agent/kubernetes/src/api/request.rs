@@ -2,12 +2,13 @@
 
 use std::{fmt, time::Duration};
 
+use control_model::goal::Bytes;
 use kube::{
     Api, Error,
     api::{Patch, PatchParams},
 };
-use serde::de::DeserializeOwned;
-use serde_json::Value;
+use serde::{Serialize, de::DeserializeOwned};
+use serde_json::{Value, json};
 
 use crate::manifest::MANAGER;
 
@@ -23,6 +24,48 @@ where
 {
     let params = PatchParams::apply(MANAGER).force();
     api.patch(name, &params, &Patch::Apply(wanted)).await
+}
+
+/// As [`put`], unless the object has these fields already: admission judges even a write that changes nothing. A field that
+/// `wanted` has lost must show in another, as in a version.
+pub(crate) async fn put_changed<K>(api: &Api<K>, name: &str, wanted: &Value) -> Result<K, Error>
+where
+    K: Clone + DeserializeOwned + Serialize + fmt::Debug,
+{
+    match api.get_opt(name).await? {
+        Some(found) if has_fields(&json!(found), wanted) => Ok(found),
+        _ => put(api, name, wanted).await,
+    }
+}
+
+/// True if `found` has all fields of `wanted`. The API server adds defaults, drops empty values and rewrites quantities.
+pub(crate) fn has_fields(found: &Value, wanted: &Value) -> bool {
+    match wanted {
+        Value::Object(fields) => fields.iter().all(|(key, wanted)| {
+            let amounts = [&found[key], wanted].map(|it| it.as_str().and_then(milli));
+            matches!(key.as_str(), "cpu" | "memory")
+                && amounts[0].is_some()
+                && amounts[0] == amounts[1]
+                || has_fields(&found[key], wanted)
+        }),
+        Value::Array(items) => {
+            let found = found.as_array().map_or(&[][..], Vec::as_slice);
+            found.len() == items.len() && found.iter().zip(items).all(|(a, b)| has_fields(a, b))
+        }
+        _ => {
+            found == wanted
+                || found.is_null() && [json!(false), json!(0), json!("")].contains(wanted)
+        }
+    }
+}
+
+/// A quantity in thousandths.
+pub(crate) fn milli(text: &str) -> Option<u128> {
+    if let Some(milli) = text.strip_suffix('m') {
+        return milli.parse().ok();
+    }
+    let whole = text.parse().or_else(|_| text.parse().map(Bytes::get));
+    whole.ok().map(|it: u64| u128::from(it) * 1_000)
 }
 
 /// Recognises the authorizer's wording. Quotas and webhooks answer with 403 too, and the chart cannot mend those.

@@ -26,6 +26,7 @@ use tokio::time::{Instant, timeout};
 
 use super::{
     backoff::Backoff,
+    dry_run,
     ownership::{check, put_own},
     request::{ANSWER, AT_ONCE, gone_is_done, put},
 };
@@ -166,6 +167,9 @@ impl Writer {
             field_manager: Some(MANAGER.to_owned()),
             ..PatchParams::default()
         };
+        if object.kind == Kind::Pod && matches!(op, Op::Delete | Op::Evict) {
+            gone_is_done(self.check_successor(&api, object).await)?;
+        }
         gone_is_done(match op {
             Op::Apply(wanted) => {
                 // Kubernetes deletes the Endpoints of a Service's name with it.
@@ -217,6 +221,19 @@ impl Writer {
             Op::Warn(reason, note) => self.warn(object, reason, note).await,
             Op::Inform(reason, note) => self.record(object, EventType::Normal, reason, note).await,
         })
+    }
+
+    /// Fails if the pod's controller could not make another: a pod without `net1` still serves its ClusterIP.
+    async fn check_successor(&self, api: &Api<DynamicObject>, pod: &Object) -> Result<(), Error> {
+        let mut old = json!(api.get(&pod.name).await?);
+        (old["spec"]["nodeName"], old["spec"]["ephemeralContainers"]) = (Value::Null, Value::Null);
+        let owner = &old["metadata"]["ownerReferences"][0];
+        let Some(name) = owner["name"].as_str() else {
+            return Ok(());
+        };
+        let next = dry_run::pod(&old, dry_run::kind_of(owner), name);
+        let created = dry_run::create(&self.client, &pod.namespace, &next).await;
+        dry_run::after(Some(&old), created)
     }
 
     /// An eviction that times out stays wanted, and is tried again after its back-off.
@@ -353,6 +370,28 @@ async fn attempt(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn a_pod_stays_while_its_successor_would_be_denied() {
+        let owner =
+            json!({ "apiVersion": "apps/v1", "kind": "ReplicaSet", "name": "web", "uid": "u" });
+        let pod = json!({ "metadata": { "name": "web-1", "namespace": "shop", "ownerReferences": [owner] } });
+        let object = Object::of(
+            Kind::Pod,
+            &serde_json::from_value(pod["metadata"].clone()).unwrap(),
+        );
+        let writer = Writer::new(crate::api::fake_api::by_request(
+            move |request| match request.uri().to_string() {
+                uri if uri.contains("dryRun") => (403, "no label".to_owned()),
+                _ if request.method() == "GET" => (200, pod.to_string()),
+                uri => panic!("{uri}"),
+            },
+        ));
+        for op in [Op::Delete, Op::Evict] {
+            let written = writer.write(&object.write(op)).await;
+            assert!(matches!(written, Err(Error::Api(it)) if it.message == "no label"));
+        }
+    }
 
     #[test]
     fn a_write_waits_only_while_it_stays_wanted() {

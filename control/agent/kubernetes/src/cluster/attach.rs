@@ -303,7 +303,9 @@ impl PodInventory {
                 None if netmanager == Some(None) => not_attached(
                     "the weft-netmanager pod of its node is not ready, and that pod's events say why",
                 ),
-                None if pod.service.is_some() => Op::Delete,
+                // A job that has not failed may not need the mesh, and would lose its work.
+                None if pod.service.is_some()
+                    && (pod.lifecycle.controller.is_some() || pod.lifecycle.has_restarted) => Op::Delete,
                 None if is_evictable() => {
                     due.insert(pod.object.uid.as_str(), &**pod);
                     not_attached(

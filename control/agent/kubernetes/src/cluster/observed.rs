@@ -39,7 +39,7 @@ pub(crate) const DELETION_COST: &str = "controller.kubernetes.io/pod-deletion-co
 pub(crate) const KILLED: i32 = 137;
 const GPU: &str = "nvidia.com/gpu";
 /// A webhook's message has no limit of its own, and each waiting instance reports it.
-const MAX_REFUSAL_BYTES: usize = 1_024;
+pub(crate) const MAX_REFUSAL_BYTES: usize = 1_024;
 /// Taints for which admission plugins give pods a toleration: those with a GPU, and those with any request.
 const TOLERATED: [&str; 2] = [GPU, "node.kubernetes.io/memory-pressure"];
 

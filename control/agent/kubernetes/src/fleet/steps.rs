@@ -131,11 +131,9 @@ impl<'a> Fleet<'a> {
         match self.newest.filter(|it| !self.awaits_orders(it, deployment)) {
             Some(newest) => {
                 changes.extend(self.roll_out(newest, deployment));
-                // A deleted pod's successor reads the Secret at once, and released pods need the apply to succeed.
+                // A deleted pod's successor reads the Secret at once.
                 if let Some(Step::Apply(rollout)) = changes.last().filter(|_| deployment.is_some())
-                    && changes
-                        .iter()
-                        .any(|it| matches!(it, Step::End { .. } | Step::Pause { .. }))
+                    && changes.iter().any(|it| matches!(it, Step::End { .. }))
                 {
                     steps.push(Step::Prepare(rollout.clone()));
                 }
@@ -197,7 +195,9 @@ impl<'a> Fleet<'a> {
 
     /// Gives the Deployment the newest version, and takes the older ones from it.
     fn roll_out(&self, newest: &Manifest, deployment: Option<&Deployment>) -> Vec<Step> {
-        let version = &newest.version;
+        let (version, rollout) = (&newest.version, self.rollout(newest));
+        // Released pods have no controller until the apply has succeeded.
+        let rehearse = || Step::Rehearse(Box::new(rollout.clone()));
         // After a rollback, the Deployment can adopt this version's pods only once they are orphans.
         if deployment
             .and_then(|it| it.older.as_ref()?.get(version))
@@ -206,9 +206,8 @@ impl<'a> Fleet<'a> {
                 .staying()
                 .any(|it| it.version == *version && self.is_retained(it))
         {
-            return vec![Step::Release {
-                replica_set: older_name(self.service, version),
-            }];
+            let replica_set = older_name(self.service, version);
+            return vec![rehearse(), Step::Release { replica_set }];
         }
         let older = self.assigned.iter().filter(|(key, pod)| {
             pod.version != *version
@@ -240,16 +239,11 @@ impl<'a> Fleet<'a> {
             sets.into_iter()
                 .map(|replica_set| Step::Release { replica_set }),
         );
-        let rollout = self.rollout(newest);
         // The Deployment controller gives a new count to the only active ReplicaSet, even to an old one, and ignores
         // `maxUnavailable` for that. So the old one is released first, and the pause keeps it from being made again.
         if !steps.is_empty() && deployment.is_some_and(|it| it.version != *version) {
-            steps.insert(
-                0,
-                Step::Pause {
-                    next: version.clone(),
-                },
-            );
+            let next = version.clone();
+            steps.splice(..0, [rehearse(), Step::Pause { next }]);
         }
         if deployment.and_then(|it| it.applied.as_ref()) != Some(&rollout) {
             steps.push(Step::Apply(Box::new(rollout)));

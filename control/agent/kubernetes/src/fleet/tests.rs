@@ -190,6 +190,20 @@ fn a_restart_writes_the_secret_and_then_replaces_the_pod() {
     );
 }
 
+#[test]
+fn neither_an_update_nor_its_rollback_releases_pods_before_a_dry_run() {
+    let mut cluster = Cluster::default();
+    let mut orders = BTreeMap::from([((0, 1), Order::Run(manifest(1)))]);
+    cluster.settle(&orders);
+    cluster.serve();
+    for order in [Order::Run(manifest(2)), Order::Stop] {
+        orders.insert((0, 2), order);
+        let steps = cluster.plan(&orders).steps;
+        assert!(matches!(steps[0], Step::Rehearse(_)), "{steps:?}");
+        cluster.settle(&orders);
+    }
+}
+
 #[derive(Clone, Copy, Debug)]
 enum Change {
     Bind {

@@ -72,6 +72,16 @@ impl Manifest {
             ..self
         }
     }
+
+    /// A check whose containers get the defaults of the namespace's LimitRange.
+    pub(crate) fn without_resources(&self) -> Self {
+        let mut check = self.clone();
+        let containers = check.template["spec"]["containers"].as_array_mut();
+        for container in containers.into_iter().flatten() {
+            container["resources"] = json!({});
+        }
+        check
+    }
 }
 
 fn puller(container: &Value) -> Value {

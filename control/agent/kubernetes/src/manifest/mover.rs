@@ -17,7 +17,7 @@ use super::{Profile, security::Security};
 /// The chart gives the agent its own image in this variable.
 const IMAGE_VARIABLE: &str = "WEFT_IMAGE";
 
-/// The order for a mover's pod. That of a check is the service's own, with its claims.
+/// The order for a mover's pod. That of a check without a successor's is the service's own, with its claims.
 pub(crate) fn adapt(run: &Run, mover: &Mover, profile: Profile) -> Result<Run, String> {
     let (mut run, is_sender) = (run.clone(), matches!(mover.role, Role::Send { .. }));
     run.runtime.volumes.extend(mover.volumes.iter().map(|it| {

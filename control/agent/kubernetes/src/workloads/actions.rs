@@ -14,7 +14,7 @@ use k8s_openapi::api::{
 };
 use kube::{
     Api, Client, Error, Resource,
-    api::{ApiResource, DeleteParams, DynamicObject, ObjectMeta, Patch, PatchParams, PostParams},
+    api::{DeleteParams, ObjectMeta, Patch, PatchParams, PostParams},
 };
 use netmanager_api::causes::chain;
 use serde::de::DeserializeOwned;
@@ -30,8 +30,9 @@ use super::{
 };
 use crate::{
     api::{
+        dry_run,
         ownership::{conflict, delete_own},
-        request::{ANSWER, gone_is_done, is_rbac_denial, put, rbac_remedy},
+        request::{ANSWER, gone_is_done, is_rbac_denial, put, put_changed, rbac_remedy},
         writes::{Kind, Object, Writer},
     },
     cluster::{namespaces::OpenNamespaces, observed::DELETION_COST},
@@ -49,6 +50,12 @@ pub(crate) enum Failure {
     /// The API server refuses: another cluster may take the service.
     #[error("{0}")]
     Denied(String),
+    /// A webhook is down, or the API server refuses a write that no new instance needs.
+    #[error("{0}")]
+    Blocked(String),
+    /// A claim is not the copy that the order names, so no pod may start on it.
+    #[error("{0}")]
+    WrongCopy(String),
     /// It may succeed later.
     #[error("the API server request failed: {0}")]
     Passes(String),
@@ -118,21 +125,28 @@ impl Actions {
         (service, plan, failure)
     }
 
-    /// Carries out steps in their order; the first that fails ends it.
+    /// Carries out steps in their order, up to the first failure that later ones cannot do without.
     async fn carry_out(&self, service: &ServiceName, steps: &[Step]) -> Result<(), Failure> {
+        let mut result = Ok(());
         for step in steps {
             tracing::debug!(%service, ?step, "applying a change to Kubernetes");
-            match timeout(ANSWER, self.act(service, step)).await {
-                Ok(Ok(())) => {}
+            let failure = match timeout(ANSWER, self.act(service, step)).await {
+                Ok(Ok(())) => continue,
+                Ok(Err(error)) => judge(service, &error),
+                Err(_) => Failure::Passes(format!("no answer within {ANSWER:?}")),
+            };
+            match (step, failure) {
+                // The worker remembers the pod's instance, and a stopped instance's pod must make way in any case.
+                (Step::Assign { .. }, Failure::Denied(why) | Failure::Blocked(why))
+                | (Step::Prepare(_), Failure::Denied(why)) => result = Err(Failure::Blocked(why)),
                 // An older version's trouble is no reason to refuse the newest.
-                Ok(Err(error)) if matches!(step, Step::Retain { .. } | Step::Scale { .. }) => {
-                    return Err(Failure::Passes(chain(&error)));
+                (Step::Retain { .. } | Step::Scale { .. }, Failure::Denied(why)) => {
+                    return Err(Failure::Blocked(why));
                 }
-                Ok(Err(error)) => return Err(judge(service, &error)),
-                Err(_) => return Err(Failure::Passes(format!("no answer within {ANSWER:?}"))),
+                (_, failure) => return Err(failure),
             }
         }
-        Ok(())
+        result
     }
 
     async fn act(&self, service: &ServiceName, step: &Step) -> Result<(), Error> {
@@ -146,16 +160,8 @@ impl Actions {
             } => annotate(&pods(), pod, INSTANCE, &format!("{number}@{epoch}")).await,
             Step::Mark { pod } => annotate(&pods(), pod, DELETION_COST, "-1").await,
             Step::Pause { next } => self.pause(service, next).await,
-            Step::Prepare(rollout) => {
-                self.write_secrets(service, rollout).await?;
-                let deployments = Api::<Deployment>::namespaced(self.client.clone(), namespace);
-                let wanted = Patch::Apply(rollout.manifest.deployment(service, rollout.replicas));
-                let params = PatchParams::apply(MANAGER).force().dry_run();
-                deployments
-                    .patch(&object_name(service), &params, &wanted)
-                    .await
-                    .map(drop)
-            }
+            Step::Prepare(rollout) => self.write_secrets(service, rollout).await.map(drop),
+            Step::Rehearse(rollout) => self.rehearse(service, rollout).await,
             Step::Apply(rollout) => self.apply(service, rollout).await,
             Step::Retain {
                 manifest,
@@ -198,6 +204,26 @@ impl Actions {
         }
     }
 
+    async fn rehearse(&self, service: &ServiceName, rollout: &Rollout) -> Result<(), Error> {
+        self.write_secrets(service, rollout).await?;
+        let (namespace, manifest) = (service.namespace.as_str(), &rollout.manifest);
+        let deployments = Api::<Deployment>::namespaced(self.client.clone(), namespace);
+        let wanted = Patch::Apply(manifest.deployment(service, rollout.replicas));
+        let params = PatchParams::apply(MANAGER).force().dry_run();
+        deployments
+            .patch(&object_name(service), &params, &wanted)
+            .await?;
+        // As the Deployment's controller would make it.
+        let mut set = manifest.replica_set(
+            service,
+            &manifest.version,
+            rollout.replicas,
+            dry_run::NO_UID,
+        );
+        set["metadata"]["labels"] = set["spec"]["template"]["metadata"]["labels"].clone();
+        dry_run::create(&self.client, namespace, &set).await
+    }
+
     async fn pause(&self, service: &ServiceName, next: &str) -> Result<(), Error> {
         let (namespace, name) = (service.namespace.as_str(), object_name(service));
         let deployments = Api::<Deployment>::namespaced(self.client.clone(), namespace);
@@ -230,7 +256,6 @@ impl Actions {
         let Some(owner) = found.map(|it| Object::of(Kind::Deployment, &it.metadata)) else {
             return Ok(());
         };
-        // Untyped, since a `podTemplate` may have fields of a newer Kubernetes.
         let set = serde_json::from_value(manifest.replica_set(
             service,
             template_hash,
@@ -238,11 +263,7 @@ impl Actions {
             &owner.uid,
         ))
         .map_err(Error::SerdeError)?;
-        let sets = Api::<DynamicObject>::namespaced_with(
-            self.client.clone(),
-            namespace,
-            &ApiResource::erase::<ReplicaSet>(&()),
-        );
+        let sets = dry_run::api(&self.client, namespace, ("apps/v1", "ReplicaSet"));
         match sets.create(&PostParams::default(), &set).await {
             // The cache lags.
             Err(Error::Api(status)) if status.reason == "AlreadyExists" => Ok(()),
@@ -334,7 +355,7 @@ impl Actions {
             .iter()
             .map(|((number, epoch), version)| format!("{number}@{epoch}={version}"));
         wanted["metadata"]["annotations"][INSTANCES] = json!(Vec::from_iter(instances).join(","));
-        let metadata = put(&deployments, &name, &wanted).await?.metadata;
+        let metadata = put_changed(&deployments, &name, &wanted).await?.metadata;
         let object = Object::of(Kind::Deployment, &metadata);
         if !secrets.has_all_versions {
             let note = "the files and secrets of its old and new version exceed a Secret's 1 MiB together, so no old pod can start again during this update: move large files into the image";
@@ -399,6 +420,9 @@ pub(crate) fn judge(service: &ServiceName, error: &Error) -> Failure {
             let detail = detail.map_or(status.message.as_str(), |(_, detail)| detail);
             let detail = detail.replace(".spec.template.", "podTemplate.");
             Failure::Denied(format!("{detail}: correct it in the goal file"))
+        }
+        Error::Api(status) if status.message.contains("failed calling webhook") => {
+            Failure::Blocked(status.message.clone())
         }
         // Somebody else was faster, or the API server is busy.
         Error::Api(status) if matches!(status.code, 408 | 409 | 429) => {

@@ -5,7 +5,10 @@ use kube::{Api, Client, Error};
 use serde_json::json;
 
 use crate::{
-    api::ownership::{delete_own, is_ours, put_own},
+    api::{
+        ownership::{delete_own, find, is_ours, put_own},
+        request::has_fields,
+    },
     manifest::{EGRESS, MANAGED_BY, MANAGER},
 };
 
@@ -20,7 +23,10 @@ pub(crate) async fn apply_policy(client: &Client, namespace: &str) -> Result<(),
         "spec": { "podSelector": { "matchLabels": { EGRESS: "none" } }, "policyTypes": ["Egress"] },
     });
     let policies = Api::<NetworkPolicy>::namespaced(client.clone(), namespace);
-    put_own(&policies, POLICY, &policy).await
+    match has_fields(&json!(find(&policies, POLICY).await?), &policy) {
+        true => Ok(()),
+        false => put_own(&policies, POLICY, &policy).await,
+    }
 }
 
 pub(crate) async fn remove_policy(client: &Client, namespace: &str) -> Result<(), Error> {

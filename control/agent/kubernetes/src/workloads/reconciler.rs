@@ -8,6 +8,7 @@ use std::{
 use control_model::{
     image::ImageStatus,
     name::{InstanceId, ServiceName},
+    report::WRITE_DENIED,
     table::amend::PodLabels,
 };
 use futures::{Stream, StreamExt, stream};
@@ -52,6 +53,8 @@ use crate::{
 };
 
 mod claimed;
+#[cfg(test)]
+mod tests;
 
 /// A watch event for one object.
 pub(crate) enum Change {
@@ -135,6 +138,8 @@ pub(crate) struct Worker {
     pub(crate) seen: ObjectCache,
     /// Pods that were ready once, by UID.
     served: BTreeSet<String>,
+    /// Instances that have served, or that an earlier agent started. A failed pull says nothing of their image.
+    established: BTreeSet<InstanceId>,
     /// Per instance: its last pod and restart count, and the number of such pairs seen so far.
     lives: BTreeMap<InstanceId, ((String, u64), u64)>,
     /// The steps that failed last. The same ones wait for their back-off, whatever else changes.
@@ -165,6 +170,7 @@ impl Worker {
             terminating: watch::Sender::default(),
             seen: ObjectCache::default(),
             served: BTreeSet::new(),
+            established: BTreeSet::new(),
             lives: BTreeMap::new(),
             failed: BTreeMap::new(),
         }
@@ -298,6 +304,9 @@ impl Worker {
                 .entry(id)
                 .or_insert_with(|| Order::Keep(own.version.clone()));
         }
+        self.established.retain(|id| orders.contains_key(id));
+        let kept = orders.iter().filter(|it| matches!(it.1, Order::Keep(_)));
+        self.established.extend(kept.map(|it| it.0.clone()));
         drop(orders);
         let known = &self.seen.pods.known;
         self.served.retain(|uid| known.contains_key(uid));
@@ -314,6 +323,11 @@ impl Worker {
         {
             if pod.state == State::Starting && self.served.contains(&pod.uid) {
                 pod.state = State::Silent;
+            }
+            let is_established =
+                |it: InstanceKey| self.established.contains(&service.slot(it.0).at(it.1));
+            if pod.state == State::Refused && pod.instance.is_some_and(is_established) {
+                pod.state = State::Starting;
             }
             own.entry(service).or_default().push(pod);
         }
@@ -347,13 +361,21 @@ impl Worker {
             .then(fleet::Deployment::default);
         let mut plan = plan(service, orders, own, deployment.or(foreign).as_ref());
         plan.steps.extend(image_user::removals(orders, own));
-        // The next agent would revive an instance that the Deployment still lists.
         let listing = self
             .seen
             .deployments
             .known
             .get(&key)
             .filter(|_| !plan.steps.is_empty());
+        if let Some(listing) = listing.filter(|it| it.replicas > 0) {
+            let is_held = |it: &PodInstanceStatus| it.pod.is_some() && it.state != State::Stopping;
+            // The Deployment would go with its last instance.
+            plan.spared = match plan.standings.values().any(is_held) {
+                true => listing.instances.iter().map(|it| it.0).collect(),
+                false => orders.keys().copied().collect(),
+            };
+        }
+        // The next agent would revive an instance that the Deployment still lists.
         for (instance, _) in listing.iter().flat_map(|it| &it.instances) {
             if let Some(standing) = plan
                 .standings
@@ -374,24 +396,28 @@ impl Worker {
         plan: Plan,
         failure: Option<&Failure>,
     ) {
-        for ((instance, epoch), standing) in plan.standings {
-            let id = service.slot(instance).at(epoch);
-            let standing = match failure {
-                Some(Failure::Denied(reason))
-                    if standing.pod.is_none() && standing.state == State::Starting =>
-                {
-                    PodInstanceStatus {
-                        state: State::Refused,
-                        reason: reason.clone(),
-                        ..standing
+        for (key, mut standing) in plan.standings {
+            let id = service.slot(key.0).at(key.1);
+            match failure {
+                Some(failure) if standing.pod.is_none() => {
+                    let is_final = matches!(failure, Failure::WrongCopy(_))
+                        || matches!(failure, Failure::Denied(_)) && !plan.spared.contains(&key);
+                    if is_final && standing.state == State::Starting {
+                        standing.state = State::Refused;
                     }
+                    standing.reason = failure.to_string();
                 }
-                Some(failure) if standing.pod.is_none() => PodInstanceStatus {
-                    reason: failure.to_string(),
-                    ..standing
-                },
-                _ => standing,
-            };
+                Some(Failure::Denied(why) | Failure::Blocked(why))
+                    if standing.state == State::Serving =>
+                {
+                    let why = &why[..why.floor_char_boundary(observed::MAX_REFUSAL_BYTES)];
+                    standing.reason = format!("{WRITE_DENIED}: {why}");
+                }
+                _ => {}
+            }
+            if standing.state == State::Serving {
+                self.established.insert(id.clone());
+            }
             let mut orders = self.shared.orders();
             if orders.get(&id) != planned.get(&id) {
                 continue;
@@ -447,6 +473,14 @@ impl Worker {
         }
     }
 
+    /// The instance of a pod whose annotation could not be written. Its node must know it all the same.
+    fn unwritten(&self, service: &ServiceName, own: &fleet::Pod) -> Option<InstanceKey> {
+        self.failed.get(service)?.0.iter().find_map(|it| match it {
+            Step::Assign { pod, instance } if *pod == own.name => Some(*instance),
+            _ => None,
+        })
+    }
+
     /// Publishes the nodes and the pod-to-instance mapping.
     fn tell(&mut self) {
         let capacity = observed::capacity(&self.seen.nodes, &self.seen.pods);
@@ -464,7 +498,7 @@ impl Worker {
         for (uid, pod) in &self.seen.pods.known {
             let own = pod.own.as_ref().filter(|_| !pod.node.is_empty());
             if let Some((service, own)) = own
-                && let Some((instance, epoch)) = own.instance
+                && let Some((instance, epoch)) = self.unwritten(service, own).or(own.instance)
             {
                 let instance = InstanceRef {
                     service: service.to_string(),

@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 use crate::{
     api::{
         ownership::{FOREIGN_NAME, conflict, find, is_ours},
-        request::put,
+        request::{has_fields, put},
         writes::{Kind, Object, Writer},
     },
     manifest::{MANAGED_BY, MANAGER, login_name},
@@ -38,6 +38,17 @@ impl Ownership {
             Self::Shared
         } else {
             Self::Foreign
+        }
+    }
+
+    fn admit(found: Option<&Secret>, wanted: &Value) -> Result<Self, Error> {
+        let Some(found) = found else {
+            return Ok(Self::Own);
+        };
+        match Self::of(found) {
+            Self::Own => Ok(Self::Own),
+            Self::Shared if has_fields(&json!(found.data), &wanted["data"]) => Ok(Self::Shared),
+            _ => Err(conflict("Secret", &found.metadata)),
         }
     }
 }
@@ -101,18 +112,7 @@ impl Secrets {
 
     /// Fails if a user's Secret has the name of `wanted`, unless it is shared and has all its data already.
     pub(crate) async fn check(&self, wanted: &Value) -> Result<Ownership, Error> {
-        let Some(found) = find(&self.api, name(wanted)).await? else {
-            return Ok(Ownership::Own);
-        };
-        let data = json!(found.data);
-        let mut needed = wanted["data"].as_object().into_iter().flatten();
-        match Ownership::of(&found) {
-            Ownership::Own => Ok(Ownership::Own),
-            Ownership::Shared if needed.all(|(key, value)| data[key] == *value) => {
-                Ok(Ownership::Shared)
-            }
-            _ => Err(conflict("Secret", &found.metadata)),
-        }
+        Ownership::admit(find(&self.api, name(wanted)).await?.as_ref(), wanted)
     }
 
     /// The values of a Secret that is Weft's own, base64.
@@ -121,9 +121,12 @@ impl Secrets {
         Ok(serde_json::from_value(json!(own.and_then(|it| it.data))).unwrap_or_default())
     }
 
-    /// Applies `wanted` if the Secret is Weft's own.
+    /// Applies `wanted` if the Secret is Weft's own, and differs.
     pub(crate) async fn put(&self, wanted: &Value) -> Result<(), Error> {
-        if self.check(wanted).await? == Ownership::Own {
+        let found = find(&self.api, name(wanted)).await?;
+        let have = json!(found);
+        let is_same = have["data"] == wanted["data"] && has_fields(&have, wanted);
+        if Ownership::admit(found.as_ref(), wanted)? == Ownership::Own && !is_same {
             put(&self.api, name(wanted), wanted).await?;
         }
         Ok(())

@@ -2,17 +2,24 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
-use control_model::{copy_order::Retirement, name::InstanceId, volume::VolumeId};
+use control_model::{
+    assignment::Run,
+    copy_order::Retirement,
+    mover::is_reserved,
+    name::{InstanceId, ServiceName},
+    volume::VolumeId,
+};
 use tokio::sync::{Notify, watch};
 use weft_agent_driver::{Families, State, Status, Statuses, VolumeList};
 
+use super::variants::Variants;
 use crate::{
     cluster::namespaces::OpenNamespaces,
     fleet::Order,
-    manifest::{Attach, Profile},
+    manifest::{Attach, Manifest, Profile, mover},
 };
 
 #[derive(Debug)]
@@ -50,8 +57,44 @@ pub(crate) fn status(state: State, reason: String) -> Status {
 }
 
 impl Shared {
+    /// The objects for an order, or the reason why it cannot run here. A check is made of those of its successor.
+    pub(crate) fn manifest(&self, id: &InstanceId, run: &Run) -> Result<Manifest, String> {
+        let service = id
+            .service
+            .parse::<ServiceName>()
+            .map_err(|it| it.to_string())?;
+        let namespace = service.namespace.as_str();
+        self.admit(id, namespace)?;
+        if run.runtime.pod_template.is_some() {
+            self.admit_pod_template(id, namespace)?;
+        }
+        let wanted = self.profile(namespace);
+        let adapted = match (run.successor(), &run.mover) {
+            (Some(successor), _) => {
+                let mut successor = successor.clone();
+                successor.secrets.clone_from(&run.secrets);
+                // The order behind the check of a move is that of a job.
+                if is_reserved(&service) {
+                    successor.runtime.restart = Default::default();
+                }
+                Some(successor)
+            }
+            (None, Some(it)) => Some(mover::adapt(run, it, wanted)?),
+            (None, None) => None,
+        };
+        let variants = Variants::of(&service, adapted.as_ref().unwrap_or(run), &self.attach)?;
+        let manifest = variants.choose(&self.orders(), id, wanted);
+        if !run.is_check() {
+            return Ok(manifest);
+        }
+        let node = run.volume_node.as_ref().or(run.preferred_node.as_ref());
+        let mut check = manifest.clone().into_check(&service, id, node);
+        check.successor = run.successor().map(|_| Arc::new(manifest));
+        Ok(check)
+    }
+
     /// Refuses a new instance in a closed namespace, where RBAC does not. Those that run there go on.
-    pub(crate) fn admit(&self, id: &InstanceId, namespace: &str) -> Result<(), String> {
+    fn admit(&self, id: &InstanceId, namespace: &str) -> Result<(), String> {
         let is_running = self.orders().get(id).is_some_and(|it| *it != Order::Stop);
         let open = self.open.borrow();
         if is_running || !open.is_cluster_wide() {
@@ -61,11 +104,7 @@ impl Shared {
     }
 
     /// Refuses a new instance with a `podTemplate` where no admin has allowed it. Those that run go on.
-    pub(crate) fn admit_pod_template(
-        &self,
-        id: &InstanceId,
-        namespace: &str,
-    ) -> Result<(), String> {
+    fn admit_pod_template(&self, id: &InstanceId, namespace: &str) -> Result<(), String> {
         let is_running = self.orders().get(id).is_some_and(|it| *it != Order::Stop);
         if is_running || self.pod_template_namespaces.contains(namespace) {
             return Ok(());
@@ -76,7 +115,7 @@ impl Shared {
     }
 
     /// The profile of new pods in a namespace.
-    pub(crate) fn profile(&self, namespace: &str) -> Profile {
+    fn profile(&self, namespace: &str) -> Profile {
         match self.restricted.borrow().contains(namespace) {
             true => Profile::Restricted,
             false => Profile::Standard,

@@ -6,21 +6,23 @@ use control_model::{copy::CopyFacts, name::ServiceName};
 use k8s_openapi::{api::core::v1::Pod, apimachinery::pkg::apis::meta::v1::ObjectMeta};
 use kube::{
     Api, Client, Error,
-    api::{ApiResource, DynamicObject, GroupVersionKind, ListParams},
+    api::{DynamicObject, ListParams, PatchParams},
 };
 use tokio::{sync::watch, time::timeout};
 
 use super::{
     actions::{Failure, judge},
     egress,
+    rehearsal::Rehearsal,
     secrets::Secrets,
     slots::{SetState, SlotStep, Written},
     volume_claims::{self, CachedClaim},
 };
 use crate::{
     api::{
+        dry_run,
         ownership::delete_own,
-        request::{ANSWER, put},
+        request::{ANSWER, put, put_changed},
     },
     cluster::{namespaces::OpenNamespaces, observed::life},
     fleet::InstanceKey,
@@ -49,6 +51,9 @@ impl SlotActions {
     ) -> Result<Written, Failure> {
         let acted = async {
             match step {
+                SlotStep::Apply(manifest) if manifest.slot().is_some_and(|it| it.is_check) => {
+                    self.check(service, key, manifest).await
+                }
                 SlotStep::Apply(manifest) => self.apply(service, key, manifest).await,
                 SlotStep::Delete => match self.delete(service, key).await {
                     Ok(()) => Ok(Written::Nothing),
@@ -74,6 +79,34 @@ impl SlotActions {
         patched
             .map_err(|_| no_answer())?
             .map_err(|error| judge(&claim.service, &error))
+    }
+
+    /// Rehearses the successor's start, and then starts the Job that pulls its images.
+    async fn check(
+        &self,
+        service: &ServiceName,
+        key: InstanceKey,
+        check: &Manifest,
+    ) -> Result<Written, Failure> {
+        let failed = |error: Error| judge(service, &error);
+        // The plan may stem from a cache that lags, and the Job's pod would count against a quota.
+        let jobs = self.workloads(service.namespace.as_str(), ("batch/v1", "Job"));
+        let job = jobs.get_opt(&check_name(key.1)).await.map_err(failed)?;
+        if job.is_some_and(|it| {
+            it.data["spec"]["suspend"] == false && instance(service, &it.metadata) == Some(key)
+        }) {
+            return Ok(Written::Unknown);
+        }
+        let rehearsal = Rehearsal::new(&self.client, service, key.0)
+            .await
+            .map_err(failed)?;
+        if let Some(successor) = &check.successor {
+            rehearsal.start(successor).await?;
+        }
+        match rehearsal.puller(check).await.map_err(failed)? {
+            Some(puller) => self.apply(service, key, &puller).await,
+            None => Ok(Written::Checked),
+        }
     }
 
     async fn apply(
@@ -126,14 +159,18 @@ impl SlotActions {
         };
         let owner = owner.unwrap_or_default();
         for claim in &slot.claims {
-            volume_claims::provide(self.client.clone(), (&slot.holder.0, slot.holder.1), claim)
+            let holder = (&slot.holder.0, slot.holder.1);
+            volume_claims::provide(self.client.clone(), holder, claim, &PatchParams::default())
                 .await?;
         }
         for secret in manifest.secrets(service, &owner) {
             secrets.put(&secret).await.map_err(failed)?;
         }
         let wanted = manifest.slot_workload(service, slot, 1);
-        let applied = put(&sets, &name, &wanted).await.map_err(failed)?.metadata;
+        let applied = put_changed(&sets, &name, &wanted)
+            .await
+            .map_err(failed)?
+            .metadata;
         Ok(Written::Applied(SetState {
             // If the set was deleted meanwhile, this differs from the new one's, and the Secrets are applied again.
             uid: owner,
@@ -166,10 +203,8 @@ impl SlotActions {
         Ok(())
     }
 
-    fn workloads(&self, namespace: &str, (version, kind): (&str, &str)) -> Api<DynamicObject> {
-        let (group, version) = version.split_once('/').unwrap_or_default();
-        let resource = ApiResource::from_gvk(&GroupVersionKind::gvk(group, version, kind));
-        Api::namespaced_with(self.client.clone(), namespace, &resource)
+    fn workloads(&self, namespace: &str, kind: (&str, &str)) -> Api<DynamicObject> {
+        dry_run::api(&self.client, namespace, kind)
     }
 }
 

@@ -22,6 +22,8 @@ pub(crate) struct CachedSet {
     pub(crate) instance: InstanceKey,
     pub(crate) state: SetState,
     pub(crate) job: Option<StartedJob>,
+    /// True if it makes a pod. It is created without one.
+    pub(crate) is_started: bool,
 }
 
 /// Identifies the contents of a StatefulSet.
@@ -56,11 +58,15 @@ pub(crate) enum Written {
     /// A step failed, perhaps halfway.
     Unknown,
     Applied(SetState),
+    /// A check has passed without a pod.
+    Checked,
 }
 
 /// A StatefulSet by `NAMESPACE/NAME`; `None` if it is not Weft's.
 pub(crate) fn cached(set: &StatefulSet) -> (String, Option<CachedSet>) {
-    of_workload(&set.metadata, None)
+    let is_started = set.spec.as_ref().is_some_and(|it| it.replicas != Some(0));
+    let (key, cached) = of_workload(&set.metadata, None);
+    (key, cached.map(|it| CachedSet { is_started, ..it }))
 }
 
 pub(super) fn of_workload(
@@ -71,6 +77,7 @@ pub(super) fn of_workload(
     let read = || {
         Some(CachedSet {
             job,
+            is_started: job.is_some(),
             service: metadata::service(metadata)?,
             instance: life(annotation(metadata, INSTANCE)?)?,
             state: SetState {

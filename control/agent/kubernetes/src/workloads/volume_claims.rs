@@ -24,7 +24,7 @@ use serde_json::json;
 
 use super::actions::{Failure, judge};
 use crate::{
-    api::request::gone_is_done,
+    api::request::{gone_is_done, has_fields},
     cluster::observed::{Mirror, bytes},
     manifest::{Claim, MANAGED_BY, NAME, PART_OF, REQUEST, SLOT, VOLUME, claim_name},
     metadata,
@@ -211,11 +211,12 @@ async fn delete(
     gone_is_done(claims.delete(name, &params).await.map(drop))
 }
 
-/// Makes a slot's claim exist as `wanted`.
+/// Makes a slot's claim exist as `wanted`, unless `params` ask for a dry run.
 pub(crate) async fn provide(
     client: Client,
     (service, instance): (&ServiceName, u32),
     wanted: &Claim,
+    params: &PatchParams,
 ) -> Result<(), Failure> {
     let claims = Api::<PersistentVolumeClaim>::namespaced(client, service.namespace.as_str());
     let (name, volume) = (&wanted.name, &wanted.volume);
@@ -225,19 +226,23 @@ pub(crate) async fn provide(
         let accepted = wanted.copy.as_ref().map(|it| stamps::accept(it, found));
         accepted.unwrap_or(Ok(None)).map_err(|why| {
             let advice = why.advice(&format!("{service}/{instance}"));
-            Failure::Denied(format!("volumes.{volume}: claim {name} {advice}"))
+            Failure::WrongCopy(format!("volumes.{volume}: claim {name} {advice}"))
         })
     };
     let Some(found) = claims.get_opt(name).await.map_err(failed)? else {
         if wanted.has_data {
             let advice = Mismatch::Missing.advice(&format!("{service}/{instance}"));
-            return Err(Failure::Denied(format!(
+            return Err(Failure::WrongCopy(format!(
                 "volumes.{volume}: claim {name} {advice}"
             )));
         }
         accept(None)?.inspect(|it| stamps::write(&mut object, it));
         let claim = serde_json::from_value(object).expect("the manifest is a claim");
-        let created = claims.create(&PostParams::default(), &claim).await;
+        let params = PostParams {
+            dry_run: params.dry_run,
+            field_manager: None,
+        };
+        let created = claims.create(&params, &claim).await;
         return created.map(drop).map_err(failed);
     };
     let mut patch = json!({ "metadata": { "labels": object["metadata"]["labels"] } });
@@ -258,7 +263,9 @@ pub(crate) async fn provide(
         patch["metadata"]["uid"] = json!(found.metadata.uid);
     }
     match change {
+        Change::Label if has_fields(&json!(found), &patch) => return Ok(()),
         Change::Label => {}
+        Change::Replace if params.dry_run => return Ok(()),
         Change::Grow => patch["spec"] = json!({ "resources": object["spec"]["resources"] }),
         Change::Replace => {
             // It may have been bound meanwhile.
@@ -270,8 +277,7 @@ pub(crate) async fn provide(
             return Err(Failure::Passes(format!("claim {name} is being replaced")));
         }
     }
-    let (params, patch) = (PatchParams::default(), Patch::Merge(patch));
-    let patched = claims.patch(name, &params, &patch).await;
+    let patched = claims.patch(name, params, &Patch::Merge(patch)).await;
     patched.map(drop).map_err(failed)
 }
 

@@ -47,6 +47,7 @@ pub enum Code {
     Unreachable,
     PortClosed,
     Volume,
+    WriteDenied,
     Degraded,
     NotMeasured,
 }
@@ -72,6 +73,7 @@ impl Code {
             Self::Unreachable => "unreachable",
             Self::PortClosed => "port_closed",
             Self::Volume => "volume",
+            Self::WriteDenied => "write_denied",
             Self::Degraded => "degraded",
             Self::NotMeasured => "not_measured",
         }

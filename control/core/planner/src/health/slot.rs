@@ -1,6 +1,9 @@
 //! The condition of one slot.
 
-use control_model::{name::Slot, report::Phase};
+use control_model::{
+    name::Slot,
+    report::{Phase, WRITE_DENIED},
+};
 use control_state::{
     base::{AppState, Binding},
     update::CANARY_MS,
@@ -75,6 +78,9 @@ impl Judge<'_> {
             data.map(|it| Condition::new(Code::Volume, Severity::Fault, None, &it)),
             crashes,
             absence,
+            running
+                .filter(|it| it.reason.starts_with(WRITE_DENIED))
+                .map(|it| Condition::new(Code::WriteDenied, Severity::Warning, None, &it.reason)),
             wait.as_ref().map(|it| self.of_wait(&slot, it, context.app)),
             trial.as_ref().map(|it| {
                 let severity = match it.has_failed {

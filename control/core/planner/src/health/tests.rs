@@ -302,6 +302,16 @@ fn failed_calls_are_folded_under_the_instance_that_is_missing() {
 }
 
 #[test]
+fn a_denied_write_is_a_warning_that_holds_up_no_rollout() {
+    let mut mesh = Mesh::of(PROBE);
+    let bindings = mesh.world.kb.slots.get_mut(&slot(SLOT)).unwrap();
+    let reason = format!("{}: no label", control_model::report::WRITE_DENIED);
+    std::sync::Arc::make_mut(bindings.values_mut().next().unwrap()).reason = (&*reason).into();
+    assert_eq!(mesh.verdict(), (Code::WriteDenied, Severity::Warning));
+    assert!(mesh.health().slots[0].wait.is_none());
+}
+
+#[test]
 fn a_target_that_is_not_measured_is_a_warning() {
     let warned = (Code::NotMeasured, Severity::Warning);
     for (target, milli_untimed_s, want) in [

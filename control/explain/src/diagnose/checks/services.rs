@@ -28,6 +28,7 @@ pub(super) fn check(mesh: &Inventory<'_>, found: &mut Findings) {
             remedy: match it.code.as_str() {
                 "rolled_back" => "correct the goal file and apply it again".to_owned(),
                 "volume" => "weft get volumes shows each copy with its last use".to_owned(),
+                "write_denied" => "lift the policy or limit that it names, or meet it".to_owned(),
                 "not_measured" => "scale by autoscale.cpu instead".to_owned(),
                 "misplaced" | "outdated" => {
                     format!("weft explain {service} shows where it can run")

@@ -193,6 +193,7 @@ fn predicate(service: &ServiceHealth, condition: &Condition, now_ms: u64) -> Str
         Code::Unreachable => "is cut off",
         Code::PortClosed => "has a closed port",
         Code::Volume => "may lack data that it has had",
+        Code::WriteDenied => "cannot be changed",
         Code::Degraded => "is degraded",
         Code::NotMeasured => "cannot autoscale as its goal says",
     }

@@ -18,6 +18,7 @@ pub(super) struct Lifecycle {
     /// `None` while it is unready or terminating.
     pub(super) ready_since: Option<i64>,
     pub(super) is_finished: bool,
+    pub(super) has_restarted: bool,
 }
 
 impl Lifecycle {
@@ -40,6 +41,10 @@ impl Lifecycle {
                 .map(|it| it.uid.clone()),
             admitted_at: status.and_then(|it| it.start_time.as_ref()).map(seconds),
             started_at,
+            has_restarted: containers
+                .into_iter()
+                .flatten()
+                .any(|it| it.restart_count > 0),
             // The condition can outlast a quick reboot.
             ready_since: ready
                 .filter(|_| pod.metadata.deletion_timestamp.is_none())

@@ -145,6 +145,9 @@ fn nothing_is_replaced_where_the_successor_would_fare_no_better() {
     let pods = [rebooted("a"), own.clone(), unready(netmanager())];
     assert!(get(&Op::Evict, &pods, &["shop"]).is_empty());
     assert!(get(&Op::Delete, &pods, &["shop"]).is_empty());
+    let mut job = own.clone();
+    job["spec"]["restartPolicy"] = json!("Never");
+    assert!(get(&Op::Delete, &[job, netmanager()], &[]).is_empty());
     assert_eq!(get(&Op::Delete, &[own, netmanager()], &[]), ["own"]);
     assert!(get(&Op::Evict, &[rebooted("a"), netmanager()], &[]).is_empty());
     let namesake = with(netmanager(), "/metadata/namespace", json!("default"));

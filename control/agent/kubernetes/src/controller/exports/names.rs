@@ -6,7 +6,7 @@ use std::{
     net::IpAddr,
 };
 
-use control_api::declared::Addresses;
+use control_api::declared::{Addresses, GoalPhase};
 use control_model::{
     declared::{Export, Vip},
     name::{Name, ServiceName},
@@ -57,6 +57,11 @@ impl OtherNames {
                 .parse()
                 .ok()
                 .and_then(|it| answers.goals.get(&it));
+            // Leads that have not taken the application know nothing of its names, and its instances may still run.
+            let state = state.filter(|it| {
+                let is_open = matches!(it.phase, GoalPhase::Progressing | GoalPhase::Refused);
+                !is_open || it.wanted > 0 || !it.granted.is_empty()
+            });
             names
                 .unanswered
                 .extend(state.is_none().then(|| owner.clone()));
@@ -247,4 +252,33 @@ pub(super) fn manifest(object: &Object, owner: &Object) -> Value {
         "labels": { MANAGED_BY: MANAGER, NAME_OF: name_of(owner) },
         "ownerReferences": Vec::from_iter((!owner.uid.is_empty()).then_some(reference)),
     }})
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_application_keeps_its_names_while_the_leads_have_not_taken_it() {
+        let application = Object {
+            kind: Kind::MeshApplication,
+            namespace: "shop".to_owned(),
+            name: "web".to_owned(),
+            uid: "1".to_owned(),
+        };
+        for (phase, wanted, is_kept) in [
+            ("refused", 0, true),
+            ("progressing", 0, true),
+            ("progressing", 1, false),
+        ] {
+            let state = json!({ "version": "", "phase": phase, "message": "", "ready": 0, "wanted": wanted, "clusters": [] });
+            let answers = Answers {
+                goals: serde_json::from_value(json!({ "shop/web": state })).unwrap(),
+                ..Answers::default()
+            };
+            let open = ["shop".to_owned()].into();
+            let names = OtherNames::of([&application].into_iter(), &answers, &open);
+            assert_eq!(names.unanswered.len(), usize::from(is_kept), "{phase}");
+        }
+    }
 }

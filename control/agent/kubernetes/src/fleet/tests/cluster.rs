@@ -38,7 +38,7 @@ impl Cluster {
             Step::Mark { pod } => self.pod(pod).goes_first = true,
             Step::End { pod } => self.pod(pod).leaves = true,
             Step::Pause { .. } => self.is_paused = true,
-            Step::Prepare(_) => {}
+            Step::Prepare(_) | Step::Rehearse(_) => {}
             Step::Apply(rollout) => self.apply(rollout),
             Step::Retain {
                 manifest,

@@ -25,6 +25,7 @@ use weft_agent_driver::{State, update};
 use super::{
     super::{
         actions::Failure,
+        image_user::refused_user,
         jobs::{self, JobRecord},
         slot_actions::SlotActions,
         slots::{self, CachedSet, SlotObjects, SlotStep, Written},
@@ -33,13 +34,13 @@ use super::{
 };
 use crate::{
     api::{backoff::Backoff, request::AT_ONCE},
-    cluster::observed::{Mirror, follow, follow_by},
+    cluster::observed::{KILLED, Mirror, follow, follow_by},
     fleet::{Order, Plan, Pod, PodInstanceStatus},
     manifest::{MANAGED_BY, MANAGER, Slot, check_name, set_name},
     workloads::volume_claims::{self, CachedClaim, ClaimEvent},
 };
 
-/// The time for which a check waits for a pod that gets no further, such as one that a quota refuses.
+/// The time after which a check that gets no further fails, such as one whose pod is not scheduled.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(40);
 
 /// A watch event for one object.
@@ -182,7 +183,7 @@ struct Record {
     written: Written,
     job: JobRecord,
     is_check: bool,
-    /// True for a check that has pulled its image, or is given up.
+    /// True for a check that has pulled its images, or needs not.
     has_passed: bool,
     /// The start and the end of the wait for its claims.
     pending: Option<(Instant, Instant)>,
@@ -196,6 +197,8 @@ struct Task {
     id: InstanceId,
     step: Option<SlotStep>,
     standing: PodInstanceStatus,
+    /// True if its StatefulSet or Job makes pods already.
+    is_started: bool,
 }
 
 impl Claimed {
@@ -310,10 +313,8 @@ impl Worker {
         record.job.has_begun_once |= slot.is_some_and(|it| it.has_begun);
         let (mut step, mut standing) = slots::plan((key, order), objects, &record.written);
         seen.explain(&service, order, &mut standing);
-        let job = objects
-            .set
-            .filter(|it| it.instance == key)
-            .and_then(|it| it.job);
+        let set = objects.set.filter(|it| it.instance == key);
+        let job = set.and_then(|it| it.job);
         if *order == Order::Stop {
             record.job = JobRecord::default();
         } else if let Some(result) = record.job.observe(job, &standing) {
@@ -334,10 +335,24 @@ impl Worker {
             .map(|it| (since, since + it));
         if record.pending.take_if(|it| it.1 <= now).is_some() {
             (step, standing.state) = (None, State::Refused);
-            record.has_passed = record.is_check;
+            if let Some((_, failure, _)) = &record.failed {
+                standing.reason = failure.to_string();
+            }
         }
-        // Only a failed pull fails a check. The instance's own pod may well pass a quota or a policy that this one does not.
-        record.has_passed |= record.is_check && matches!(standing.state, State::Completed(_));
+        if record.is_check {
+            // The kubelet knows an image's user only after the pull, and the successor gets the template for that user.
+            let has_other_user = objects.pod.and_then(refused_user).is_some()
+                && matches!(order, Order::Run(it) if !it.is_restricted);
+            let has_pulled = matches!(standing.state, State::Completed(code) if code != KILLED)
+                && standing.pod.is_some();
+            record.has_passed |= has_pulled || has_other_user || record.written == Written::Checked;
+            if matches!(standing.state, State::Completed(_)) {
+                standing.state = State::Refused;
+            }
+            if standing.state == State::Refused && standing.pod.is_none() {
+                standing.reason = format!("its check could not run: {}", standing.reason);
+            }
+        }
         if record.has_passed && *order != Order::Stop {
             (step, standing.state, record.pending) = (None, State::Completed(0), None);
             standing.reason.clear();
@@ -347,6 +362,7 @@ impl Worker {
             id: id.clone(),
             step,
             standing,
+            is_started: set.is_some_and(|it| it.is_started),
         })
     }
 
@@ -362,7 +378,13 @@ impl Worker {
         match (task.step, outcome) {
             (None, _) => record.failed = None,
             (Some(_), None) => {}
-            (Some(_), Some(Ok(written))) => (record.written, record.failed) = (written, None),
+            (Some(_), Some(Ok(written))) => {
+                // No watch shows it.
+                if written == Written::Checked {
+                    self.shared.ordered.notify_one();
+                }
+                (record.written, record.failed) = (written, None);
+            }
             (Some(step), Some(Err(failure))) => {
                 tracing::warn!(%service, instance = key.0, %failure, "failed to reconcile the Kubernetes objects of a replica with volumes");
                 let now = Instant::now();
@@ -373,11 +395,14 @@ impl Worker {
         }
         let failure = record.failed.as_ref().map(|it| it.1.clone());
         // A refusal to delete objects that no watch shows leaves nothing to wait for.
-        if task.standing.state == State::Gone && matches!(failure, Some(Failure::Passes(_))) {
+        if task.standing.state == State::Gone
+            && matches!(failure, Some(Failure::Passes(_) | Failure::Blocked(_)))
+        {
             task.standing.state = State::Stopping;
         }
         let plan = Plan {
             standings: [(key, task.standing)].into(),
+            spared: task.is_started.then_some(key).into_iter().collect(),
             ..Plan::default()
         };
         self.publish(&service, orders, plan, failure.as_ref());

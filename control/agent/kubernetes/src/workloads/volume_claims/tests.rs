@@ -61,7 +61,9 @@ async fn a_used_claim_that_is_missing_is_not_made_anew() {
         has_data: true,
         ..wanted(2, "fast")
     };
-    let failure = provide(client, (&service(), 2), &used).await.unwrap_err();
+    let failure = provide(client, (&service(), 2), &used, &PatchParams::default())
+        .await
+        .unwrap_err();
     assert!(failure.to_string().contains("--abandon-data"), "{failure}");
 }
 
@@ -152,7 +154,7 @@ async fn a_pod_starts_on_no_other_claim_than_the_ordered_one() {
             has_data: true,
             ..wanted(2, "fast")
         };
-        let failure = provide(client, (&service(), 2), &wanted)
+        let failure = provide(client, (&service(), 2), &wanted, &PatchParams::default())
             .await
             .err()
             .map(|it| it.to_string());
@@ -166,7 +168,9 @@ async fn a_pod_starts_on_no_other_claim_than_the_ordered_one() {
         copy: Some(order),
         ..wanted(2, "fast")
     };
-    provide(client, (&service(), 2), &wanted).await.unwrap();
+    provide(client, (&service(), 2), &wanted, &PatchParams::default())
+        .await
+        .unwrap();
 }
 
 #[test]
