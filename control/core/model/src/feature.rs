@@ -123,7 +123,6 @@ features! {
     14 StolenHosts "revoking a host revokes all that it obtained; a superseded certificate does not renew",
     14 Projects "`project`, `networks`, `failOpen`, `keepWritableLayer`, `maxRestarts`, `tty`, `stdin`, `init`, `postStart`, `preStop`, `unsetEnv`, `readOnlyFiles`, a secret's `mode` and an `emptyDir` in memory; `started` waits until an instance without probes takes calls",
     15 Relearning "after a loss, the leads learn goals, addresses and instances from the clusters; a restore keeps what was added since",
-    15 Relearning "after a restore, the leads keep the instances, node numbers and addresses that the clusters report, and the higher epoch wins",
     15 SecretRevisions "the secrets that an import brings along belong to its version",
     15 Folders "the leads know the folder from which an application was imported",
     15 UnreadyReplacements "a cluster that was lost keeps the instances whose replacements are not ready",
