@@ -12,6 +12,7 @@
 mod actions;
 mod callers;
 mod generator;
+mod limits;
 mod manifests;
 mod model;
 mod oracle;
@@ -108,7 +109,10 @@ impl Run<'_> {
             snapshot = self.round(&generator.pair(&self.model), &snapshot)?;
         }
         if self.model.is_cut {
-            self.round(&[Step::Heal], &snapshot)?;
+            snapshot = self.round(&[Step::Heal], &snapshot)?;
+        }
+        if self.model.limit.is_some() {
+            self.round(&[Step::Lift], &snapshot)?;
         }
         Ok(())
     }
@@ -127,7 +131,10 @@ impl Run<'_> {
         let snapshot = self.settle(GRACE)?;
         callers::stop_loads(self.bed)?;
         let working = oracle::working_routes(&self.model, &snapshot);
-        let first = callers::first_calls(self.bed, &working)?;
+        let first = match self.model.denies_pods() {
+            true => callers::Calls::default(),
+            false => callers::first_calls(self.bed, &working)?,
+        };
         let loads = callers::load_sums(self.bed)?;
         self.report(&oracle::first_calls(&self.model, &working, &first));
         self.report(&oracle::loads(&self.model, &loaded, &loads));

@@ -1,5 +1,7 @@
 //! Takes the steps on the clusters, on both twins alike.
 
+use std::{thread, time::Duration};
+
 use anyhow::{Result, ensure};
 use serde_json::json;
 
@@ -17,6 +19,9 @@ use crate::kubernetes::{
     testbed::{PATIENCE, Testbed},
 };
 
+/// The time for which a limit keeps the twins from replacing their pods.
+const SHORTAGE: Duration = Duration::from_secs(10);
+
 pub(super) fn create(bed: &Testbed, model: &Model) -> Result<()> {
     set_secret(bed, model)?;
     for site in Site::ALL {
@@ -29,6 +34,18 @@ pub(super) fn create(bed: &Testbed, model: &Model) -> Result<()> {
 
 /// Returns without waiting for the step's effect, so that the next one overlaps with it.
 pub(super) fn take(bed: &Testbed, step: &Step, before: &Model, after: &Model) -> Result<()> {
+    begin(bed, step, before, after)?;
+    let Some(limit) = before.limit.filter(|_| after.limit.is_none()) else {
+        return Ok(());
+    };
+    if *step != Step::Lift {
+        thread::sleep(SHORTAGE);
+    }
+    apply_changes(bed, before, after)?;
+    limit.lift(after.goal_site.cluster(bed))
+}
+
+fn begin(bed: &Testbed, step: &Step, before: &Model, after: &Model) -> Result<()> {
     let delete_part = |site: Site, pods: &str| {
         let line = format!("-n weft-system delete pod --wait=false {pods}");
         site.cluster(bed).kubectl(&line).map(drop)
@@ -38,6 +55,7 @@ pub(super) fn take(bed: &Testbed, step: &Step, before: &Model, after: &Model) ->
         | Step::Update(_)
         | Step::StuckUpdate(_)
         | Step::Revert(_)
+        | Step::DeniedUpdate
         | Step::Scale(..) => apply_changes(bed, before, after),
         Step::RotateSecret => {
             set_secret(bed, after)?;
@@ -72,6 +90,8 @@ pub(super) fn take(bed: &Testbed, step: &Step, before: &Model, after: &Model) ->
         Step::RestartLead(number) => delete_part(Site::Berlin, &format!("weft-lead-{number}")),
         Step::Cut => bed.paris.set_uplink("down"),
         Step::Heal => bed.paris.set_uplink("up"),
+        Step::Impose(limit) => limit.impose(after.goal_site.cluster(bed)),
+        Step::Lift => Ok(()),
     }
 }
 
@@ -92,7 +112,8 @@ pub(super) fn parts_are_ready(bed: &Testbed, model: &Model) -> Result<()> {
 }
 
 pub(super) fn clear(bed: &Testbed, model: &Model) -> Result<()> {
-    let healed = bed.paris.set_uplink("up");
+    let lifted = model.limit.map(|it| it.lift(model.goal_site.cluster(bed)));
+    let healed = bed.paris.set_uplink("up").and(lifted.unwrap_or(Ok(())));
     let deleted = Site::ALL.map(|site| {
         let objects = pods::list(&manifests::objects(model, site));
         site.cluster(bed)

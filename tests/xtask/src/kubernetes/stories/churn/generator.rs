@@ -1,9 +1,12 @@
 //! Draws steps from a seed. A run has time for some thirty, so the weights favour the steps that it has not taken
-//! yet, and those that meet a state which will not last: a cut, a stuck update, no replicas.
+//! yet, and those that meet a state which will not last: a cut, a limit, a stuck update, no replicas.
 
 use std::{collections::BTreeMap, mem::discriminant};
 
-use super::model::{FIELDS, Field, Model, Rollout, Site, Step, Workload};
+use super::{
+    limits::Limit,
+    model::{FIELDS, Field, Model, Rollout, Site, Step, Workload},
+};
 
 /// Multiplies the weight of a kind of step that was not drawn yet.
 const NOVELTY: usize = 3;
@@ -39,6 +42,8 @@ impl Generator {
             secret: 0,
             is_cut: false,
             has_pending_edit: false,
+            limit: None,
+            has_denied_update: false,
         }
     }
 
@@ -84,7 +89,11 @@ impl Generator {
             choices.push((3 * focus(site), Step::RestartAgent(site)));
             choices.push((3 * focus(site), Step::RestartNetManagers(site)));
         }
+        choices.extend(self.limit_choices(model));
         for &workload in model.rollouts.keys() {
+            if model.limit.is_some() && model.site(workload) == model.goal_site {
+                continue;
+            }
             let factor = match workload {
                 Workload::Web(site) => focus(site),
                 Workload::Goal => 2,
@@ -93,6 +102,35 @@ impl Generator {
             choices.extend(steps.map(|(weight, step)| (weight * factor, step)));
         }
         choices
+    }
+
+    /// A limit meets no edit in its cluster but the denied update: how far a Deployment got would depend on timing.
+    fn limit_choices(&mut self, model: &Model) -> Vec<(usize, Step)> {
+        let Some(limit) = model.limit else {
+            let mut own = model
+                .rollouts
+                .iter()
+                .filter(|it| model.site(*it.0) == model.goal_site);
+            let is_calm = own.all(|(_, it)| !it.is_pending && !it.is_stuck);
+            let weight = 30 * usize::from(is_calm && model.rollouts[&Workload::Goal].replicas > 0);
+            return vec![(
+                weight,
+                Step::Impose(Limit::ALL[self.below(Limit::ALL.len())]),
+            )];
+        };
+        let age = self
+            .drawn
+            .iter()
+            .rev()
+            .position(|it| matches!(it, Step::Impose(_)));
+        let is_denied = limit != Limit::SecretPolicy && !model.has_denied_update;
+        vec![
+            (6 * age.unwrap_or(0).pow(2), Step::Lift),
+            (40 * usize::from(is_denied), Step::DeniedUpdate),
+            (30, Step::RestartAgent(model.goal_site)),
+            (20, Step::DeletePods(Workload::Goal)),
+            (10, Step::EvictPod(Workload::Goal)),
+        ]
     }
 
     /// A stuck update meets no other edit of its workload: a Deployment's mix of versions would depend on timing.
@@ -203,8 +241,8 @@ mod tests {
     }
 
     #[test]
-    fn ten_seeds_draw_every_kind_of_step_and_every_field() {
-        let steps: Vec<_> = (1..=10).flat_map(steps).collect();
+    fn fifteen_seeds_draw_every_kind_of_step_and_every_field() {
+        let steps: Vec<_> = (1..=15).flat_map(steps).collect();
         let kinds: HashSet<_> = steps.iter().map(discriminant).collect();
         let mut fields: BTreeSet<Field> = BTreeSet::new();
         for step in &steps {
@@ -212,6 +250,6 @@ mod tests {
                 fields.extend(edit.keys());
             }
         }
-        assert_eq!((kinds.len(), fields.len()), (13, FIELDS.len()));
+        assert_eq!((kinds.len(), fields.len()), (16, FIELDS.len()));
     }
 }

@@ -136,7 +136,10 @@ fn service(model: &Model, kind: Kind) -> Value {
 
 fn goal(model: &Model) -> Value {
     let rollout = &model.rollouts[&Workload::Goal];
-    let twin = &server(PLAIN, rollout)["spec"]["containers"][0];
+    let mut twin = server(PLAIN, rollout)["spec"]["containers"][0].take();
+    if model.has_denied_update {
+        twin["env"][0]["value"] = json!("denied");
+    }
     // Like a Deployment, it has no trial and never undoes an update.
     let service = json!({ "name": "web", "image": twin["image"], "entrypoint": twin["command"], "env": twin["env"],
         "readinessProbe": twin["readinessProbe"], "requests": twin["resources"]["requests"],

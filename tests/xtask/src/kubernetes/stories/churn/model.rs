@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeMap, fmt};
 
+use super::limits::Limit;
 use crate::kubernetes::{cluster::Cluster, testbed::Testbed};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -112,6 +113,12 @@ pub(super) enum Step {
     /// Cuts paris off from berlin, which has the leads.
     Cut,
     Heal,
+    /// Limits the namespace in the goal's cluster. One that denies pods also ends shortly after a loss of the goal's.
+    Impose(Limit),
+    /// An update of the goal that the limit denies. The twin keeps its version, as after a denied `kubectl apply`.
+    DeniedUpdate,
+    /// Takes the limit and the denied update back.
+    Lift,
 }
 
 impl Step {
@@ -123,7 +130,7 @@ impl Step {
             | Self::Scale(it, _)
             | Self::DeletePods(it)
             | Self::EvictPod(it) => Some(it),
-            Self::RotateSecret => Some(Workload::Goal),
+            Self::RotateSecret | Self::DeniedUpdate => Some(Workload::Goal),
             _ => None,
         }
     }
@@ -148,6 +155,8 @@ pub(super) struct Model {
     pub(super) is_cut: bool,
     /// The Services have an edit that the leads may not have seen.
     pub(super) has_pending_edit: bool,
+    pub(super) limit: Option<Limit>,
+    pub(super) has_denied_update: bool,
 }
 
 impl Model {
@@ -171,8 +180,27 @@ impl Model {
             }
             Step::Cut => self.is_cut = true,
             Step::Heal => self.is_cut = false,
+            Step::Impose(limit) => self.limit = Some(limit),
+            Step::DeniedUpdate => self.has_denied_update = true,
+            Step::Lift => self.lift(),
+            Step::DeletePods(Workload::Goal) | Step::EvictPod(Workload::Goal)
+                if self.denies_pods() =>
+            {
+                self.lift();
+            }
             _ => {}
         }
+    }
+
+    fn lift(&mut self) {
+        self.limit = None;
+        if std::mem::take(&mut self.has_denied_update) {
+            self.edit(Workload::Goal);
+        }
+    }
+
+    pub(super) fn denies_pods(&self) -> bool {
+        self.limit.is_some_and(Limit::denies_pods)
     }
 
     fn edit(&mut self, workload: Workload) -> &mut Rollout {
