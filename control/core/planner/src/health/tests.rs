@@ -304,9 +304,12 @@ fn failed_calls_are_folded_under_the_instance_that_is_missing() {
 #[test]
 fn a_denied_write_is_a_warning_that_holds_up_no_rollout() {
     let mut mesh = Mesh::of(PROBE);
-    let bindings = mesh.world.kb.slots.get_mut(&slot(SLOT)).unwrap();
+    let (epoch, live) = mesh.world.kb.live(&slot(SLOT)).unwrap();
+    let mut denied = live.clone();
     let reason = format!("{}: no label", control_model::report::WRITE_DENIED);
-    std::sync::Arc::make_mut(bindings.values_mut().next().unwrap()).reason = (&*reason).into();
+    denied.reason = (&*reason).into();
+    let bindings = mesh.world.kb.slots.get_mut(&slot(SLOT)).unwrap();
+    bindings.insert(epoch, denied.into());
     assert_eq!(mesh.verdict(), (Code::WriteDenied, Severity::Warning));
     assert!(mesh.health().slots[0].wait.is_none());
 }
