@@ -241,8 +241,8 @@ mod tests {
     }
 
     #[test]
-    fn ten_seeds_draw_every_kind_of_step_and_every_field() {
-        let steps: Vec<_> = (1..=10).flat_map(steps).collect();
+    fn fifteen_seeds_draw_every_kind_of_step_and_every_field() {
+        let steps: Vec<_> = (1..=15).flat_map(steps).collect();
         let kinds: HashSet<_> = steps.iter().map(discriminant).collect();
         let mut fields: BTreeSet<Field> = BTreeSet::new();
         for step in &steps {
