@@ -332,6 +332,7 @@ fn orphan(base: &KnowledgeBase, slot: &Slot, orphan: &base::Orphan) -> Binding {
         image: None,
         digest: None,
         is_pulling: false,
+        runs_unready: false,
     }
 }
 
