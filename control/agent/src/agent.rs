@@ -146,7 +146,13 @@ impl<D: Driver> Agent<D> {
         };
         let capacity = nodes.borrow().clone();
         let (event, events) = mpsc::channel(EVENTS);
-        let (outbox, outgoing) = watch::channel(Outbox::default());
+        let (outbox, outgoing) = watch::channel(Outbox {
+            // The first hello may precede the engine's first turn.
+            revision: kept.charge.orders.as_ref().map(|it| it.revision),
+            session: kept.charge.session,
+            records: kept.charge.records.clone(),
+            ..Outbox::default()
+        });
         let (conditions, telling) = watch::channel(Conditions::default());
         let revoked = self.credentials.revoked();
         if let Some(orders) = &kept.charge.orders {

@@ -257,7 +257,7 @@ pub struct Welcome {
     /// True if neither side repeats reports, conditions or usage: they hold for as long as the lease does.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_quiet: bool,
-    /// True if the agent has a record that is newer than the leads'.
+    /// True if the agent may have a record that the leads have lost.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub wants_records: bool,
 }

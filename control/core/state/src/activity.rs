@@ -47,7 +47,7 @@ impl KnowledgeBase {
                 problem: match self.awaits_restore() {
                     true => "waits for the leads, which have started empty: run weft restore first",
                     false => {
-                        "waits until the clusters have told the leads what they run: try again"
+                        "waits until the clusters have told the leads what they run: try again, or drain a cluster that is gone for good"
                     }
                 }
                 .to_owned(),

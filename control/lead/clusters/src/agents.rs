@@ -350,9 +350,11 @@ async fn register(
     });
     let mut stamps = hello.records.iter().flatten();
     let (wants_records, awaits_restore) = lead.replica.read(|base| {
-        let is_newer = |(app, stamp): (_, &u64)| *stamp > base.stamp(app);
+        let may_teach = |(app, stamp): (_, &u64)| {
+            *stamp > base.stamp(app) || base.is_relearning() && *stamp < base.stamp(app)
+        };
         let takes = base.supports(Feature::Relearning);
-        (takes && stamps.any(is_newer), base.awaits_restore())
+        (takes && stamps.any(may_teach), base.awaits_restore())
     });
     let welcome = Welcome {
         session,

@@ -134,6 +134,15 @@ fn named_paths(text: &str) -> Vec<PathBuf> {
     found
 }
 
+/// True if `mountinfo` (proc(5)) lists a mount point below `dir`.
+fn has_inner_mounts(mountinfo: &[u8], dir: &Path) -> bool {
+    let dir = dir.to_string_lossy().replace('\\', "\\134");
+    let dir = PathBuf::from(dir.replace(' ', "\\040").replace('\t', "\\011"));
+    let mountinfo = String::from_utf8_lossy(mountinfo);
+    let mut points = mountinfo.lines().filter_map(|it| it.split(' ').nth(4));
+    points.any(|it| Path::new(it) != dir && Path::new(it).starts_with(&dir))
+}
+
 /// An `O_PATH` handle that can be bind-mounted even after another mount hides its path.
 #[derive(Debug)]
 pub(crate) struct MountSource(File);
@@ -156,8 +165,12 @@ impl MountSource {
     }
 
     /// A view of this directory below `upload`, whose changes go to memory at `scratch`. A file is its own view, and so is a
-    /// directory that overlayfs refuses, such as one on FAT.
+    /// directory that overlayfs refuses, such as one on FAT, or one with mounts inside, which it would hide.
     pub(crate) fn overlay(self, upload: Option<&Path>, scratch: &Path) -> io::Result<Self> {
+        let mounts = fs::read("/proc/thread-self/mountinfo")?;
+        if has_inner_mounts(&mounts, &fs::read_link(fd_path(&self.0))?) {
+            return Ok(self);
+        }
         fs::create_dir_all(scratch)?;
         tmpfs(scratch, 0o700)?;
         let upper = scratch.join("upper");
@@ -436,6 +449,19 @@ impl TmpfilesDir {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_mount_below_a_directory_is_an_inner_one() {
+        let mounts =
+            b"30 1 8:1 / /srv rw - ext4 a rw\n31 30 8:2 / /srv/my\\040data/disk rw - ext4 b rw\n";
+        for (dir, want) in [
+            ("/srv/my data", true),
+            ("/srv/my data/disk", false),
+            ("/srv/my", false),
+        ] {
+            assert_eq!(has_inner_mounts(mounts, Path::new(dir)), want, "{dir}");
+        }
+    }
 
     #[test]
     fn a_directory_that_is_named_anywhere_is_found_and_a_longer_name_is_another() {

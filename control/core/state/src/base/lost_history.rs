@@ -64,7 +64,11 @@ impl KnowledgeBase {
         incarnation: u64,
         stamps: &BTreeMap<AppName, u64>,
     ) -> Option<Evidence> {
-        let (app, _) = stamps.iter().find(|it| *it.1 > self.stamp(it.0))?;
+        // The record of another may be one that these leads cannot open.
+        let mut known = stamps
+            .iter()
+            .filter(|it| self.applications.contains_key(it.0));
+        let (app, _) = known.find(|it| *it.1 > self.stamp(it.0))?;
         (incarnation == self.revision().incarnation)
             .then(|| self.evidence(1, format!("its agent has a later goal of {app}")))
     }

@@ -171,6 +171,14 @@ impl Pool {
         }
     }
 
+    /// Swaps an allocated number for the next free one below `size`, if there is any.
+    pub(super) fn renew(&mut self, own: &mut u32, size: u32, until_ms: u64) {
+        if let Ok(next) = self.take(size, "numbers") {
+            self.used.remove_mut(own);
+            self.disturb(std::mem::replace(own, next), until_ms);
+        }
+    }
+
     /// Lets an unallocated number rest for `owner` to [take back](Pool::take_back).
     pub(super) fn reserve(&mut self, number: u32, (service, slot): Owner, until_ms: u64) {
         if !self.used.contains(&number) {

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!  restore on new leads, recovery, lost log entries
-//!     '--> relearning: no orders, tables or placement --(every cluster has reported or is lost)--> Resume
+//!     '--> relearning: no orders, tables or placement --(every cluster has reported, or stays away)--> Resume
 //!             ^ goals (records), node numbers and blocks (addresses), running instances (orphans)
 //! ```
 //!
@@ -19,7 +19,7 @@ use control_model::{
 use serde::{Deserialize, Serialize};
 
 pub use self::{orphans::Orphan, records::AppRecord};
-use super::{Binding, ClusterState, KnowledgeBase, LAST, REST_MS, is_zero};
+use super::{Binding, Cluster, ClusterState, KnowledgeBase, LAST, REST_MS, is_zero};
 use crate::command::{Applied, Outcome};
 
 mod addresses;
@@ -28,8 +28,9 @@ mod records;
 
 /// The longest pause of an agent between two attempts to connect. The leads may not know of its cluster.
 const RECONNECT_MS: u64 = 5_000;
-/// The wait for the report of a cluster that renews its lease. An agent without state first waits 25 s for its nodes.
-const REPORT_MS: u64 = 30_000;
+/// The wait for a cluster beyond its lease. Only its agent may be away, while its instances serve the other clusters by tables that the
+/// leads cannot reproduce.
+const REPORT_MS: u64 = 120_000;
 
 /// The state that lets leads make up for a loss of their own.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -127,13 +128,20 @@ impl KnowledgeBase {
     #[must_use]
     pub fn relearning_ends_ms(&self) -> Option<u64> {
         let relearning = self.recovery.relearning?;
-        let is_due = |it: &Name| self.is_unheard(it) && !self.is_lost(it);
+        let is_due = |it: &Cluster| match it.state {
+            _ if it.first_epoch > 0 => false,
+            ClusterState::Ready => true,
+            // A drain says that it is gone.
+            ClusterState::Lost { since_ms } => {
+                since_ms >= relearning.since_ms && it.drained_since_ms.is_none()
+            }
+        };
         let is_declared = !self.declared.owners.is_empty() || !self.declared.exports.is_empty();
         let wait_ms = match relearning.awaits_restore {
             // No user need ever apply a goal file to such a mesh.
             true if is_declared => REST_MS,
             true => LAST,
-            false if self.clusters.keys().any(is_due) => self.lease_ms() + REPORT_MS,
+            false if self.clusters.values().any(is_due) => self.lease_ms() + REPORT_MS,
             false => RECONNECT_MS,
         };
         Some(match relearning.since_ms {

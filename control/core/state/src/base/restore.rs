@@ -116,6 +116,10 @@ impl KnowledgeBase {
         }
         if relearns || !knows_clusters {
             new.believe();
+            // The relearning waits for none that was lost before.
+            for (own, then) in new.clusters.values_mut().zip(backup.clusters.values()) {
+                own.state = if relearns { then.state } else { own.state };
+            }
         } else {
             new.face(self);
             new.restore_declared(&self.declared);
@@ -144,6 +148,10 @@ impl KnowledgeBase {
         new.restore_goals(backup)?;
         new.quotas.clone_from(&backup.quotas);
         new.publishers.clone_from(&backup.publishers);
+        // Its ports would close.
+        for app in self.applications.keys().filter(|it| self.publishes(it)) {
+            let _ = new.allow_publishing(&app.namespace);
+        }
         new.privileged.clone_from(&backup.privileged);
         new.restricted.clone_from(&backup.restricted);
         new.stated.clone_from(&backup.stated);

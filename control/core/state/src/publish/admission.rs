@@ -182,6 +182,7 @@ impl KnowledgeBase {
 
     fn touch_publishing_services(&mut self, namespace: &Name) {
         for service in self.publishing_services(namespace) {
+            self.revise(&service.app());
             self.touch_service(&service, Touch::Bindings);
             self.mark(ObjectKey::Service(service));
         }

@@ -28,7 +28,7 @@ fn keys(lead: &Lead) -> Vec<String> {
     keys.iter().map(|it| format!("record {it}")).collect()
 }
 
-/// Commits a record that is newer than the leads' own.
+/// Commits a record from which the leads have something to learn.
 pub(super) async fn learn(lead: &Lead, cluster: &Name, sealed: &str) -> Result<(), Status> {
     let open = |key: &String| AppRecord::unpack(&seal::open(key, sealed)?);
     let Some(record) = keys(lead).iter().find_map(open) else {
@@ -36,7 +36,7 @@ pub(super) async fn learn(lead: &Lead, cluster: &Name, sealed: &str) -> Result<(
         return Ok(());
     };
     let application = record.name.clone();
-    if record.stamp <= lead.replica.read(|base| base.stamp(&application)) {
+    if !lead.replica.read(|base| base.would_learn(&record)) {
         return Ok(());
     }
     let command = Command::Learn(Box::new(record));
@@ -58,7 +58,9 @@ fn due(base: &KnowledgeBase, cluster: &Name, held: &Stamps) -> Vec<(AppName, Opt
     wanted.extend(former.into_iter().cloned());
     wanted.retain(|it| held.get(it) != Some(&base.stamp(it)));
     let records = wanted.into_iter().map(|it| (base.record(&it), it));
-    let records = records.filter(|(record, it)| record.is_some() || held.contains_key(it));
+    // One that the leads have refused or could not open may be the only copy.
+    let is_obsolete = |it: &AppName| held.get(it).is_some_and(|own| *own < base.stamp(it));
+    let records = records.filter(|(record, it)| record.is_some() || is_obsolete(it));
     let dropped = dropped.into_iter().map(|it| (it.clone(), None));
     (records.map(|(record, it)| (it, record)).chain(dropped)).collect()
 }

@@ -18,7 +18,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     base::{
-        AppState, Completion, KnowledgeBase, REST_MS, ScaleCause, claims::Claims, numbers::Pool,
+        AppState, Completion, KnowledgeBase, Mesh, REST_MS, ScaleCause, claims::Claims,
+        numbers::Pool,
     },
     command::{Applied, Outcome, Refusal},
     index::ObjectKey,
@@ -41,6 +42,8 @@ pub struct AppRecord {
     /// True if it is made of exported Services, which their clusters declare again.
     is_generated: bool,
     owner: Option<Name>,
+    /// True if it has published ports, and its namespace may publish.
+    publishes: bool,
     services: BTreeMap<Name, ServiceRecord>,
     claims: Claims,
     volumes: BTreeMap<Slot, Vec<VolumeRecord>>,
@@ -87,7 +90,7 @@ impl KnowledgeBase {
     }
 
     /// Notes a change of an application that no user has made. During a relearning, a cluster may still have the next stamp.
-    pub(in crate::base) fn revise(&mut self, app: &AppName) {
+    pub(crate) fn revise(&mut self, app: &AppName) {
         if !self.is_relearning() && self.applications.contains_key(app) {
             self.set_stamp(app, self.stamp(app) + 1);
         }
@@ -188,19 +191,45 @@ impl KnowledgeBase {
             state: state.cloned(),
             is_generated: self.declared.is_generated(app),
             owner: self.declared.owners.get(app).cloned(),
+            publishes: self.publishes(app),
             services: services.collect(),
             claims: self.claims.get(app).cloned().unwrap_or_default(),
             volumes,
         }
     }
 
-    /// Takes a record that a cluster has handed back, if it is newer than the leads' own.
+    pub(in crate::base) fn publishes(&self, app: &AppName) -> bool {
+        let mut services =
+            (self.applications.get(app).into_iter()).flat_map(|it| it.spec.services.values());
+        services.any(|it| !it.published.is_empty()) && self.may_publish(&app.namespace)
+    }
+
+    /// True for a service that has no instance on a node. It may have been applied before its record has come back.
+    fn is_unplaced(&self, name: &ServiceName) -> bool {
+        let mut bindings = self.slots.range(name.slots()).flat_map(|it| it.1.values());
+        self.services.contains_key(name) && bindings.all(|it| it.node.is_empty())
+    }
+
+    /// True if a record is newer than the leads' own, or has the addresses and volumes of a goal that a user has applied again.
+    #[must_use]
+    pub fn would_learn(&self, record: &AppRecord) -> bool {
+        let is_blind = |name: &Name| self.is_unplaced(&record.name.service(name));
+        self.supports(Feature::Relearning)
+            && (record.stamp > self.stamp(&record.name)
+                || self.is_relearning()
+                    && record.stamp < self.stamp(&record.name)
+                    && record.services.keys().any(is_blind))
+    }
+
+    /// Takes a record that a cluster has handed back.
     pub(in crate::base) fn learn(&mut self, record: &AppRecord) -> Outcome {
         let app = &record.name;
-        if !self.supports(Feature::Relearning) || record.stamp <= self.stamp(app) {
+        if !self.would_learn(record) {
             return Ok(Applied::Unchanged);
         }
+        let is_newer = record.stamp > self.stamp(app);
         match &record.state {
+            _ if !is_newer => self.take_numbers(record),
             Some(_) if record.is_generated => self.take_numbers(record),
             Some(state) => {
                 self.check_restrictions(&state.spec)?;
@@ -211,6 +240,9 @@ impl KnowledgeBase {
                         let _ = self.scale(&app.service(name), goal.replicas);
                     }
                 }
+                if record.publishes {
+                    let _ = self.allow_publishing(&app.namespace);
+                }
                 self.declared.owners.remove(app);
                 (self.declared.owners).extend(record.owner.clone().map(|it| (app.clone(), it)));
             }
@@ -220,10 +252,13 @@ impl KnowledgeBase {
         }
         // Later, the leads may have started a slot on another copy, and the copies' own stamps decide.
         for (slot, records) in &record.volumes {
-            if self.is_relearning() && homes(records) != homes(self.volumes_of(slot)) {
+            let own = self.volumes_of(slot);
+            let has_data = own.iter().any(|it| it.is_home() && it.is_used);
+            if self.is_relearning() && homes(records) != homes(own) && (is_newer || !has_data) {
                 self.doubt_records(slot, records.clone());
             }
         }
+        self.touch_application(app);
         self.set_stamp(app, record.stamp.max(self.stamp(app)));
         self.revise(app);
         Ok(Applied::Changed)
@@ -313,15 +348,52 @@ impl KnowledgeBase {
         Ok(())
     }
 
+    /// Renumbers the unplaced services that have got the numbers of `owner`. Its callers would reach those.
+    fn free_numbers(&mut self, owner: &ServiceName, theirs: &ServiceRecord, until_ms: u64) {
+        let own = self.services.get(owner).map(|it| (it.number6, it.number4));
+        let is_taken = self.numbers.services6.holds(theirs.number6)
+            || (theirs.number4).is_some_and(|it| self.numbers.services4.holds(it));
+        if !is_taken || own == Some((theirs.number6, theirs.number4)) {
+            return;
+        }
+        let holders = self.services.iter().filter(|(name, it)| {
+            let has_number4 = it.number4.is_some() && it.number4 == theirs.number4;
+            (it.number6 == theirs.number6 || has_number4)
+                && *name != owner
+                && self.is_unplaced(name)
+        });
+        let space4 = self.mesh.as_ref().and_then(Mesh::space4);
+        let size4 = space4.map_or(0, |it| 1 << it.number_bits());
+        for name in Vec::from_iter(holders.map(|it| it.0.clone())) {
+            if let Some(holder) = self.services.get_mut(&name).map(Arc::make_mut) {
+                let pools = &mut self.numbers;
+                pools
+                    .services6
+                    .renew(&mut holder.number6, u32::MAX, until_ms);
+                if let Some(number) = &mut holder.number4 {
+                    pools.services4.renew(number, size4, until_ms);
+                }
+                for number in holder.instance4.values_mut() {
+                    pools.instances4.renew(number, size4, until_ms);
+                }
+            }
+        }
+    }
+
     /// Reserves a record's numbers for its services. During a relearning they replace those that no node has seen.
     fn take_numbers(&mut self, record: &AppRecord) {
-        let (until_ms, is_relearning) = (self.log_time_ms + REST_MS, self.is_relearning());
+        let until_ms = self.log_time_ms + REST_MS;
+        let is_newer = record.stamp > self.stamp(&record.name);
         for (name, theirs) in &record.services {
             let name = record.name.service(name);
+            let replaces = self.is_relearning() && (is_newer || self.is_unplaced(&name));
+            if replaces {
+                self.free_numbers(&name, theirs, until_ms);
+            }
             let mut own = self.services.get_mut(&name).map(Arc::make_mut);
             let take = |pool: &mut Pool, slot, own: Option<&mut u32>, number| match own {
                 None => pool.reserve(number, (name.clone(), slot), until_ms),
-                Some(own) if is_relearning => pool.exchange(own, number, until_ms),
+                Some(own) if replaces => pool.exchange(own, number, until_ms),
                 Some(_) => {}
             };
             let pools = &mut self.numbers;

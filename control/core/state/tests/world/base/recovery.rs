@@ -192,6 +192,40 @@ fn a_user_who_applies_a_goal_to_empty_leads_ends_their_wait_and_restarts_nothing
 }
 
 #[test]
+fn goals_that_reach_empty_leads_before_the_clusters_keep_their_addresses() {
+    let world = settled(shop(), &later());
+    let mut kb = KnowledgeBase::default();
+    let mut start = vec![
+        Command::InitMesh(mesh()),
+        Command::RaiseLevel { level: LEVEL },
+    ];
+    // In another order, so that each gets the numbers of the other.
+    for goal in [&later(), SHOP] {
+        start.push(Command::Apply(goal::parse(goal).unwrap().remove(0).into()));
+    }
+    kb.apply(1, &batch(world.now_ms, start));
+    let mut leads = Behind::reverted(kb, &world);
+    leads.hear_all();
+    leads.resume();
+    leads.change_nothing();
+}
+
+#[test]
+fn a_published_port_stays_open_although_its_permission_came_after_the_backup() {
+    let mut world = shop();
+    let backup = world.kb.clone();
+    let namespace = name("team");
+    world.one(Command::AllowPublishing { namespace }).unwrap();
+    let goal = SHOP.replace("name: shop }", "name: shop, namespace: team }");
+    world = settled(world, &goal.replace("8080 }", "8080, publish: 8081 }"));
+    let mut leads = Behind::reverted(backup.clone(), &world);
+    leads.hear_all();
+    assert!(leads.kb.may_publish(&name("team")));
+    world.one(Command::Restore(Box::new(backup))).unwrap();
+    assert!(world.kb.may_publish(&name("team")));
+}
+
+#[test]
 fn an_earlier_record_undoes_no_deletion() {
     let mut world = shop();
     let application = app("default/shop");
@@ -255,13 +289,16 @@ fn a_single_writer_whose_cluster_stays_away_waits_for_its_fence_and_gets_a_new_e
     let session = leads.kb.clusters[&cluster].session;
     let lost = Command::Lost { cluster, session };
     leads.after(10_000, lost).unwrap();
+    assert_eq!(leads.after(60_000, Command::Resume), Ok(Applied::Unchanged));
+    let cluster = name("fog");
+    leads.one(Command::DrainCluster { cluster }).unwrap();
     leads.resume();
     assert_eq!(leads.kb.live(&slot(STORE)), None);
     // As if its old cluster had confirmed the stop.
     leads.kb.slots.remove(&slot(STORE));
     let wait_ms = leads
         .kb
-        .fence_wait(&slot(STORE), leads.kb.log_time_ms - 5_000);
+        .fence_wait(&slot(STORE), leads.kb.log_time_ms - 65_000);
     assert_eq!(wait_ms, 1_000 + STOP_GRACE_MS);
 }
 
