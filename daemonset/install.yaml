@@ -1754,7 +1754,7 @@ spec:
   template:
     metadata:
       labels: { app.kubernetes.io/name: weft-agent }
-      annotations: { checksum/configuration: "06d17450d8" }
+      annotations: { checksum/configuration: "5c6ff17d56" }
     spec:
       serviceAccountName: weft-agent
       nodeSelector: {"kubernetes.io/os":"linux"}
@@ -1916,7 +1916,7 @@ spec:
 apiVersion: batch/v1
 kind: Job
 metadata:
-  name: weft-init-1-2b648f32c5
+  name: weft-init-1-71b75d916a
   namespace: weft-system
   labels: { app.kubernetes.io/name: weft-init }
 spec:

@@ -210,6 +210,22 @@ impl KnowledgeBase {
         self.services.contains_key(name) && bindings.all(|it| it.node.is_empty())
     }
 
+    /// A slot's volumes with the later starts on them that `theirs` have seen, if any. Those show a disk that has gone back too.
+    fn with_later_starts(&self, slot: &Slot, theirs: &[VolumeRecord]) -> Option<Vec<VolumeRecord>> {
+        let id = |it: &VolumeRecord| it.stamp.as_ref().map(|it| it.id);
+        let mut records = self.volumes_of(slot).to_vec();
+        for own in records.iter_mut().filter(|it| it.is_home()) {
+            let same = theirs
+                .iter()
+                .find(|it| it.is_home() && it.name == own.name && id(it) == id(own));
+            if let Some((same, stamp)) = same.zip(own.stamp.as_mut()) {
+                own.confirmed = own.confirmed.max(same.confirmed);
+                stamp.generation = stamp.generation.max(own.confirmed);
+            }
+        }
+        (records != self.volumes_of(slot)).then_some(records)
+    }
+
     /// True if a record is newer than the leads' own, or has the addresses and volumes of a goal that a user has applied again.
     #[must_use]
     pub fn would_learn(&self, record: &AppRecord) -> bool {
@@ -218,7 +234,9 @@ impl KnowledgeBase {
             && (record.stamp > self.stamp(&record.name)
                 || self.is_relearning()
                     && record.stamp < self.stamp(&record.name)
-                    && record.services.keys().any(is_blind))
+                    && (record.services.keys().any(is_blind)
+                        || (record.volumes.iter())
+                            .any(|it| self.with_later_starts(it.0, it.1).is_some())))
     }
 
     /// Takes a record that a cluster has handed back.
@@ -256,6 +274,10 @@ impl KnowledgeBase {
             let has_data = own.iter().any(|it| it.is_home() && it.is_used);
             if self.is_relearning() && homes(records) != homes(own) && (is_newer || !has_data) {
                 self.doubt_records(slot, records.clone());
+            } else if self.is_relearning()
+                && let Some(records) = self.with_later_starts(slot, records)
+            {
+                self.doubt_records(slot, records);
             }
         }
         self.touch_application(app);

@@ -292,7 +292,11 @@ impl KnowledgeBase {
             return Err(Refusal::Ineligible {
                 slot: slot.clone(),
                 cluster: to.clone(),
-                reasons: [Unfit::Drained.to_string()].into(),
+                reasons: [format!(
+                    "{}; run weft cluster undrain {to} first",
+                    Unfit::Drained
+                )]
+                .into(),
             });
         }
         self.check_incomplete(slot)?;
