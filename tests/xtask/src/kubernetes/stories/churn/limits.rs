@@ -24,8 +24,8 @@ pub(super) enum Limit {
     /// No more Deployments, ReplicaSets or Secrets.
     ObjectQuota,
     PodQuota,
-    /// Its least request is above that of the twins' pods.
-    LimitRange,
+    /// A LimitRange whose least request is above that of the twins' pods.
+    LeastRequest,
 }
 
 impl Limit {
@@ -36,11 +36,11 @@ impl Limit {
         Self::DeadWebhook,
         Self::ObjectQuota,
         Self::PodQuota,
-        Self::LimitRange,
+        Self::LeastRequest,
     ];
 
     pub(super) fn denies_pods(self) -> bool {
-        matches!(self, Self::PodPolicy | Self::PodQuota | Self::LimitRange)
+        matches!(self, Self::PodPolicy | Self::PodQuota | Self::LeastRequest)
     }
 
     /// Returns once the API server enforces it.
@@ -111,7 +111,7 @@ impl Limit {
                 json!({ "hard": { "count/deployments.apps": 0, "count/replicasets.apps": 0, "count/secrets": 0 } }),
             ),
             Self::PodQuota => own("ResourceQuota", json!({ "hard": { "pods": 0 } })),
-            Self::LimitRange => own(
+            Self::LeastRequest => own(
                 "LimitRange",
                 json!({ "limits": [{ "type": "Pod", "min": { "cpu": 4 } }] }),
             ),
