@@ -7,6 +7,7 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
+use self::mover::{Mover, Role};
 use crate::{
     copy_order::CopyOrder,
     goal::{
@@ -14,11 +15,12 @@ use crate::{
         runtime::{IMAGE_VOLUMES, ProgramSource},
     },
     image::ResolvedImage,
-    mover::{Mover, Role},
     name::{InstanceId, Name},
     secret::Value,
     volume::{BackupOrder, VolumeId},
 };
+
+pub mod mover;
 
 pub const SHARED_CLAIM: &str = "a claim that is shared or has changed hands";
 pub const PUSHED_IMAGE: &str = "a pushed image";

@@ -4,6 +4,8 @@
 //! [`feature::Feature`].
 #![forbid(unsafe_code)]
 
+pub use self::assignment::mover;
+
 pub mod assignment;
 pub mod copy;
 pub mod copy_order;
@@ -15,7 +17,6 @@ pub mod goal;
 pub mod host;
 pub mod image;
 pub mod line;
-pub mod mover;
 pub mod name;
 pub mod paths;
 pub mod placement;

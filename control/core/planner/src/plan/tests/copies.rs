@@ -191,6 +191,9 @@ impl Mesh {
                 self.world.lose(cluster);
             }
         }
+        // They report late and keep no records, so only the copies' stamps tell where the data is.
+        self.world.now_ms = self.world.kb.relearning_ends_ms().unwrap();
+        self.world.one(Command::Resume).unwrap();
         self.settle();
     }
 }

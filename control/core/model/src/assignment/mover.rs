@@ -4,8 +4,8 @@ use std::{collections::BTreeMap, path::PathBuf};
 
 use serde::{Deserialize, Serialize};
 
+use super::Run;
 use crate::{
-    assignment::Run,
     goal::{Bytes, runtime::ConfigFile},
     name::{Name, ServiceName},
     secret::Value,
