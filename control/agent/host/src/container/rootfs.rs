@@ -11,14 +11,10 @@ use std::{
     ffi::OsStr,
     fs::{self, File},
     io::{self, Read},
-    os::{
-        fd::AsRawFd,
-        unix::{ffi::OsStrExt, fs::PermissionsExt},
-    },
+    os::unix::{ffi::OsStrExt, fs::PermissionsExt},
     path::{Path, PathBuf},
 };
 
-use nix::mount::{MsFlags, mount};
 use rustix::{
     fs::{Mode, OFlags, ResolveFlags, openat2, readlinkat},
     io::Errno,
@@ -28,7 +24,11 @@ use weft_image::Image;
 use crate::{
     error::with_path,
     instance::sandbox::unshare_privately,
-    linux::{netns::on_thread, removal::remove_all},
+    linux::{
+        netns::on_thread,
+        overlay::{fd_path, mount_layer, mount_overlay},
+        removal::remove_all,
+    },
 };
 
 /// The size limit of a file that is read from an image, such as `/etc/passwd`.
@@ -100,27 +100,6 @@ fn restore_dirs(image: &Image, view: &ImageView, layer: &Path) -> io::Result<()>
 pub(crate) fn mount_writable(image: &Image, layer: &Path, target: &Path) -> io::Result<()> {
     env::set_current_dir(&image.layer_dir).map_err(with_path("enter", &image.layer_dir))?;
     mount_layer(&image.lowerdir(), layer, target)
-}
-
-pub(crate) fn mount_layer(lower: &str, layer: &Path, target: &Path) -> io::Result<()> {
-    let layer = File::open(layer)?;
-    let layer = fd_path(&layer);
-    // `volatile` skips all syncs, which a layer that no reboot keeps does not need. The unmount would sync the disk.
-    let options =
-        format!("lowerdir={lower},upperdir={layer}/upper,workdir={layer}/work,index=off,volatile");
-    mount_overlay(&options, target)
-}
-
-/// A short path without commas or colons, because all options of a mount share one page.
-pub(crate) fn fd_path(dir: &File) -> String {
-    format!("/proc/self/fd/{}", dir.as_raw_fd())
-}
-
-fn mount_overlay(options: &str, target: &Path) -> io::Result<()> {
-    let overlay = Some("overlay");
-    // An image may hold device nodes of the host's disks.
-    let mounted = mount(overlay, target, overlay, MsFlags::MS_NODEV, Some(options));
-    mounted.map_err(|error| with_path("mount an overlay at", target)(error.into()))
 }
 
 /// Checks that `dir`'s file system can hold a writable layer. Creates and removes `dir`.

@@ -33,8 +33,8 @@ use rustix::{
 };
 
 use crate::{
-    container::rootfs::{fd_path, mount_layer},
     error::with_path,
+    linux::overlay::{fd_path, mount_layer},
 };
 
 /// The directories on disk: where the instance sees each, and its name below the instance's private directory.
