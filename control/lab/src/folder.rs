@@ -137,7 +137,7 @@ impl Lab {
         })
     }
 
-    /// Whether its owner is gone, or it never got a manifest. One that cannot be read may be another version's.
+    /// A lab is dead if its owner is gone, or it never got a manifest. An unreadable one may be another version's.
     pub(crate) fn is_dead(&self) -> bool {
         match self.manifest() {
             Ok(manifest) => manifest.owner.is_some_and(|owner| !process::lives(owner)),

@@ -194,7 +194,7 @@ fn stopping<'a>(
     found.map(|(slot, _)| slot)
 }
 
-/// Whether the slot's new version has room on its instance's node once that has stopped.
+/// Returns whether the slot's new version has room on its instance's node once that has stopped.
 fn fits_in_its_place(view: &View<'_>, kb: &KnowledgeBase, slot: &Slot, binding: &Binding) -> bool {
     let Some(goal) = kb
         .goal(&slot.service)

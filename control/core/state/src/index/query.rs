@@ -226,7 +226,7 @@ impl Index {
 }
 
 impl KnowledgeBase {
-    /// Whether the records that `cluster` keeps may have changed after entry `seen`.
+    /// Returns whether the records that `cluster` keeps may have changed after entry `seen`.
     #[must_use]
     pub fn records_changed(&self, cluster: &Name, seen: u64) -> bool {
         self.lookup.records > seen || self.orders_changed(cluster, seen)

@@ -24,7 +24,7 @@ fn record_path(own: &Path) -> PathBuf {
     own.with_file_name(format!(".{name}.disk"))
 }
 
-/// Whether `dir` is a mount point, if its record says otherwise.
+/// Returns whether `dir` is a mount point, if its record says otherwise.
 fn change(dir: &Path, own: &Path) -> Result<Option<bool>, DiskError> {
     if !dir.is_dir() {
         return Ok(None);
