@@ -6,7 +6,8 @@
 //!
 //! A value is stored in three places: the leads' log and state, the assignments of the instances that use it, and their
 //! agents' state. Copies of the Knowledge Base have names without values; a backup has the values beside its copy,
-//! encrypted. A restore keeps the present values, and adds the missing ones.
+//! encrypted. A restore keeps the present values, and adds the missing ones. An application's sealed record has the secrets whose
+//! revisions its goal names, since no older value fits that goal.
 //!
 //! An import *stages* its secrets before it applies its goal. The application's versions keep the values that they had, by the
 //! revision in their templates, and the goal gets a new revision. A value that is set by hand holds for all versions.
@@ -279,6 +280,32 @@ impl KnowledgeBase {
         secrets.insert(name.clone(), secret);
         self.touch_users(namespace, name);
         Ok(Applied::Changed)
+    }
+
+    /// The secrets of which an application's goal names a revision.
+    pub(crate) fn revised_secrets(&self, app: &AppName) -> BTreeMap<Name, Secret> {
+        let state = self.applications.get(app).into_iter();
+        let goals = state.flat_map(|it| it.spec.services.values());
+        let used = goals.flat_map(|it| &it.runtime.secrets);
+        let names = used.filter(|it| it.revision.is_some()).map(|it| &it.name);
+        let secret = |name| self.secrets.get(&app.namespace, name).cloned();
+        (names.filter_map(|it| Some((it.clone(), secret(it)?)))).collect()
+    }
+
+    /// Takes a record's secret, unless a user has set a later one. A restore dates the backup's values up to `restored_ms`.
+    pub(crate) fn learn_secret(
+        &mut self,
+        namespace: &Name,
+        name: &Name,
+        secret: &Secret,
+        restored_ms: u64,
+    ) {
+        let secrets = self.secrets.0.entry(namespace.clone()).or_default();
+        let is_older = |it: &Secret| it.changed_ms <= secret.changed_ms.max(restored_ms);
+        if secrets.get(name).is_none_or(is_older) {
+            secrets.insert(name.clone(), secret.clone());
+            self.touch_users(namespace, name);
+        }
     }
 
     pub(crate) fn delete_secret(&mut self, namespace: &Name, name: &Name) -> Outcome {

@@ -23,6 +23,7 @@ use crate::{
     },
     command::{Applied, Outcome, Refusal},
     index::ObjectKey,
+    secret::Secret,
     volume::VolumeRecord,
 };
 
@@ -47,6 +48,8 @@ pub struct AppRecord {
     services: BTreeMap<Name, ServiceRecord>,
     claims: Claims,
     volumes: BTreeMap<Slot, Vec<VolumeRecord>>,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    secrets: BTreeMap<Name, Secret>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -195,6 +198,7 @@ impl KnowledgeBase {
             services: services.collect(),
             claims: self.claims.get(app).cloned().unwrap_or_default(),
             volumes,
+            secrets: self.revised_secrets(app),
         }
     }
 
@@ -252,6 +256,9 @@ impl KnowledgeBase {
             Some(state) => {
                 self.check_restrictions(&state.spec)?;
                 self.take_record(record, state.written())?;
+                for (name, secret) in &record.secrets {
+                    self.learn_secret(&app.namespace, name, secret, self.recovery.restored_stamp);
+                }
                 for (name, goal) in &state.spec.services {
                     // The autoscaler's number is no part of the goal.
                     if goal.autoscale.is_some() {

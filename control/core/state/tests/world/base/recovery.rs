@@ -5,9 +5,10 @@ use control_model::{
     feature::LEVEL,
     name::{AppName, Name},
     report::NodeAddresses,
+    secret::Value,
 };
 use control_planner::plan::{Inputs, plan, request_move};
-use control_state::{assignment, base::AppRecord, command::Outcome, table};
+use control_state::{assignment, base::AppRecord, command::Outcome, secret::History, table};
 
 use super::*;
 
@@ -223,6 +224,52 @@ fn a_published_port_stays_open_although_its_permission_came_after_the_backup() {
     assert!(leads.kb.may_publish(&name("team")));
     world.one(Command::Restore(Box::new(backup))).unwrap();
     assert!(world.kb.may_publish(&name("team")));
+}
+
+#[test]
+fn a_secret_that_an_import_has_changed_comes_back_with_its_goal() {
+    let stage = |value: &[u8]| Command::StageSecret {
+        namespace: name("default"),
+        name: name("key"),
+        value: Value::new(value),
+        history: Box::new(History {
+            application: name("shop"),
+            earlier: [].into(),
+            is_staged: false,
+        }),
+    };
+    let file = SHOP.replace("[stock]", "[stock]\n      secrets: [{ name: key, env: K }]");
+    let import = |mut world: World, value| {
+        world.one(stage(value)).unwrap();
+        world = settled(world, &file);
+        world.run(15);
+        world
+    };
+    let world = import(shop(), b"old");
+    let backup = world.kb.clone();
+    let world = import(world, b"new");
+
+    let mut restored = Behind::empty(&world);
+    restored.after(1_000, stage(b"old")).unwrap();
+    let restore = Command::Restore(Box::new(backup.sketch()));
+    restored.one(restore).unwrap();
+    let mut changed = Behind {
+        kb: restored.kb.clone(),
+        ..restored
+    };
+    for mut leads in [restored, Behind::reverted(backup, &world)] {
+        leads.hear_all();
+        leads.resume();
+        leads.change_nothing();
+        assert_eq!(leads.one(stage(b"new")), Ok(Applied::Unchanged));
+        let apply = Command::Apply(goal::parse(&file).unwrap().remove(0).into());
+        assert_eq!(leads.one(apply), Ok(Applied::Unchanged));
+    }
+
+    changed.after(1_000, stage(b"latest")).unwrap();
+    changed.hear_all();
+    let secret = changed.kb.secrets.get(&name("default"), &name("key"));
+    assert_eq!(secret.unwrap().value, Value::new(b"latest"));
 }
 
 #[test]
