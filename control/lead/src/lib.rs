@@ -33,7 +33,7 @@ pub use control_raft::{
     Boxed, Clock, Compaction, Damaged, DiskError, Flaw, Full, RecoverError, Recovery, Space,
     StartError, Storage, Survivor, Timers, Wire, Work, WorkerPool, World, examine,
 };
-use control_state::base::Mesh;
+use control_state::meta::Mesh;
 use netmanager_api::identity::{Credentials, IdentityError, Role};
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;

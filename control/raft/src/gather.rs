@@ -108,7 +108,7 @@ pub fn share<T, E: Clone>(
 
 #[cfg(test)]
 mod tests {
-    use control_state::command::{Applied, Refusal};
+    use control_state::outcome::{Applied, Refusal};
 
     use super::*;
     use crate::propose::ProposeError;

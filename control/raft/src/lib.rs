@@ -36,7 +36,7 @@ mod world;
 
 use std::io::Cursor;
 
-use control_state::command::Outcome;
+use control_state::outcome::Outcome;
 
 use crate::{batch::SharedBatch, machine::Machine};
 pub use crate::{

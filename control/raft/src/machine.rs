@@ -6,7 +6,7 @@
 
 use std::{io::Cursor, sync::Arc};
 
-use control_state::{base::KnowledgeBase, command::Outcome};
+use control_state::{base::KnowledgeBase, outcome::Outcome};
 use openraft::{
     EntryPayload, OptionalSend, RaftSnapshotBuilder, Snapshot, StorageError, StorageIOError,
     storage::RaftStateMachine,

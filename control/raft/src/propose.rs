@@ -7,7 +7,10 @@
 
 use std::{mem, sync::Arc, time::Duration};
 
-use control_state::command::{Batch, Command, Outcome};
+use control_state::{
+    command::{Batch, Command},
+    outcome::Outcome,
+};
 use futures::{StreamExt, stream::FuturesUnordered};
 use openraft::error::{ClientWriteError, RaftError};
 use serde::{Deserialize, Serialize};
@@ -209,7 +212,7 @@ mod tests {
         atomic::{AtomicU64, Ordering},
     };
 
-    use control_state::command::{Applied, Refusal};
+    use control_state::outcome::{Applied, Refusal};
     use tokio::sync::Semaphore;
 
     use super::*;

@@ -100,7 +100,7 @@ impl Recovery {
         let last = machine.applied().ok_or_else(nothing)?;
         let membership = machine.membership().membership().clone();
         let own = membership.get_node(&id).cloned().ok_or_else(nothing)?;
-        let incarnation = replica.read(|base| base.mesh.as_ref().map_or(0, |it| it.incarnation));
+        let incarnation = replica.read(|base| base.meta().incarnation());
         let members = membership.nodes().map(|(_, member)| member.name.clone());
         let survivor = Survivor {
             name,

@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use control_state::base::KnowledgeBase;
+use control_state::{base::KnowledgeBase, query::fencing};
 use tokio::sync::watch;
 
 use crate::log_time::LogTime;
@@ -59,7 +59,7 @@ impl Replica {
         let mut base = self.base.write().unwrap_or_else(PoisonError::into_inner);
         let written = write(&mut base);
         base.settle();
-        self.time.see(base.log_time_ms);
+        self.time.see(base.meta().log_time_ms());
         (self.observer)(&base);
         written
     }
@@ -70,7 +70,7 @@ impl Replica {
         let now_ms = self.time.now_ms(wall_ms);
         let follows = knows_all
             && wall_ms > now_ms.saturating_add(APART_MS)
-            && self.read(|base| base.fenced_ms() <= now_ms);
+            && self.read(|base| fencing::fenced_ms(base) <= now_ms);
         if follows { wall_ms } else { now_ms }
     }
 

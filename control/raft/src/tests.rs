@@ -5,8 +5,8 @@ use std::{collections::BTreeMap, net::SocketAddr, sync::Arc};
 use bytes::Bytes;
 use control_model::goal;
 use control_state::{
-    base::Mesh,
     command::{Batch, Command},
+    meta::Mesh,
 };
 use http::{Request, StatusCode};
 use openraft::{
@@ -169,7 +169,7 @@ async fn every_command_of_every_entry_has_its_effect_and_its_own_outcome() {
         .collect();
     assert_eq!(shape, [vec![true, true], vec![true, false, true]]);
     let names: Vec<String> = replica.read(|base| {
-        let apps = base.applications.keys();
+        let apps = base.applications().keys();
         apps.map(|app| app.name.to_string()).collect()
     });
     assert_eq!(names, ["first", "second", "third"]);
@@ -190,7 +190,7 @@ async fn a_restart_finds_the_knowledge_base_in_the_last_snapshot() {
     let mut restarted = Machine::load(disk, again.clone()).unwrap();
     assert_eq!(again.applied(), 7);
     assert_eq!(again.read(Clone::clone), replica.read(Clone::clone));
-    assert!(again.read(|base| base.mesh.is_some()));
+    assert!(again.read(|base| base.meta().mesh().is_some()));
     assert_eq!(
         restarted.applied_state().await.unwrap(),
         machine.applied_state().await.unwrap()

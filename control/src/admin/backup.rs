@@ -74,7 +74,7 @@ impl Backup {
         let secrets = if is_sealed {
             0
         } else {
-            base.secrets.iter().count()
+            base.access().secrets().iter().count()
         };
         if secrets > 0 {
             summary += &format!(

@@ -292,10 +292,8 @@ impl Setup {
 /// The lines of the old agent's file that a backup holds; `None` if it is too old for that, or lacks the cluster.
 fn agent_settings(backup: &[u8], cluster: &Name) -> Option<String> {
     let (_, base) = control_state::backup::read(str::from_utf8(backup).ok()?).ok()?;
-    let cluster = base
-        .clusters
-        .get(cluster)
-        .filter(|_| base.supports(Feature::HostSettings))?;
+    let cluster = base.clusters().get(cluster);
+    let cluster = cluster.filter(|_| base.meta().supports(Feature::HostSettings))?;
     let mut hosts = cluster.nodes.values().map(|it| &it.report.host);
     let settings = hosts
         .find_map(|it| serde_json::from_str::<serde_json::Value>(&it.agent_settings).ok())

@@ -18,8 +18,9 @@ use control_model::{
 };
 use control_planner::plan::{Inputs, plan};
 use control_state::{
-    base::{KnowledgeBase, Mesh},
+    base::KnowledgeBase,
     command::{Batch, Command},
+    meta::Mesh,
     table::project,
 };
 use netmanager_api::identity::{Access, Identity};
@@ -138,7 +139,7 @@ impl Leads {
                 let command = serde_json::from_slice(part).expect("a command");
                 leads.enter(vec![command]);
             }
-            assert_eq!(leads.one.clusters.len(), 1);
+            assert_eq!(leads.one.clusters().len(), 1);
             leads
         });
         BEGINNING.clone()
@@ -154,7 +155,7 @@ impl Leads {
             }
             self.enter(follows);
         }
-        for (name, cluster) in &self.one.clusters {
+        for (name, cluster) in self.one.clusters().iter() {
             for node in cluster.nodes.keys() {
                 let _ = project(&self.one, name, node);
             }
@@ -163,7 +164,7 @@ impl Leads {
 
     fn enter(&mut self, commands: Vec<Command>) {
         self.now_ms += STEP_MS;
-        let index = self.one.index + 1;
+        let index = self.one.meta().index() + 1;
         let entry = Batch {
             log_time_ms: self.now_ms,
             commands,

@@ -54,7 +54,7 @@ fn is_read(text: &str) -> bool {
     match read.or_else(|error| serde_json::from_str(text).map_err(|_| error)) {
         Ok(base) => {
             // No lead writes a backup of an unknown feature level.
-            if let Some(text) = backup::write(&base).filter(|_| base.level <= LEVEL) {
+            if let Some(text) = backup::write(&base).filter(|_| base.meta().level() <= LEVEL) {
                 let (_, again) = backup::read(&text).expect("what we wrote we can read");
                 assert_eq!(again, base.sketch());
             }

@@ -18,9 +18,9 @@ use control_model::{
 use control_planner::plan::{Inputs, Planner};
 use control_state::{
     assignment,
-    base::{self, KnowledgeBase},
+    base::KnowledgeBase,
     command::{Batch, Command},
-    table,
+    meta, table,
 };
 
 use crate::workload::Site;
@@ -55,7 +55,7 @@ impl Mesh {
             planner: Planner::default(),
             measurements: Measurements::default(),
         };
-        mesh.commit(Command::InitMesh(base::Mesh {
+        mesh.commit(Command::InitMesh(meta::Mesh {
             name: "bench".to_owned(),
             prefix6: "fd12:3456:789a::/48".parse()?,
             prefix4: None,
@@ -76,7 +76,7 @@ impl Mesh {
             mesh.report(&site.name)?;
         }
         let number = |site: &Site| {
-            let node = mesh.kb.clusters[&site.name].nodes.values().next();
+            let node = mesh.kb.clusters()[&site.name].nodes.values().next();
             node.map(|it| it.number).context("a cluster has no node")
         };
         let numbers = sites.iter().map(number).collect::<Result<Vec<_>>>()?;
@@ -118,7 +118,10 @@ impl Mesh {
 
     /// The cluster of a slot's live instance.
     pub(crate) fn place_of(&self, slot: &Slot) -> Option<&Name> {
-        self.kb.live(slot).map(|(_, binding)| &binding.cluster)
+        self.kb
+            .bindings()
+            .live(slot)
+            .map(|(_, binding)| &binding.cluster)
     }
 
     /// Every agent carries out its assignments at once, and reports.
@@ -146,7 +149,7 @@ impl Mesh {
         let mut accepted = 0;
         for commands in part.commands.chunks(COMMANDS_PER_ENTRY) {
             let (batch, start) = (self.batch(commands.to_vec()), Instant::now());
-            let outcomes = self.kb.apply(self.kb.index + 1, &batch);
+            let outcomes = self.kb.apply(self.kb.meta().index() + 1, &batch);
             self.longest_lock = self.longest_lock.max(start.elapsed());
             accepted += outcomes.iter().filter(|it| it.is_ok()).count();
         }
@@ -183,7 +186,7 @@ impl Mesh {
 
     fn commit(&mut self, command: Command) -> Result<()> {
         let batch = self.batch(vec![command]);
-        let outcome = self.kb.apply(self.kb.index + 1, &batch).remove(0);
+        let outcome = self.kb.apply(self.kb.meta().index() + 1, &batch).remove(0);
         outcome.map(drop).map_err(|refusal| anyhow!("{refusal}"))
     }
 }

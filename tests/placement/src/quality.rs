@@ -142,7 +142,7 @@ fn placed(workload: &Workload, partitions: Partitions) -> Result<Mesh> {
 }
 
 fn places_in(mesh: &Mesh, workload: &Workload) -> Result<Places> {
-    let slots = mesh.kb.slots.keys();
+    let slots = mesh.kb.bindings().keys();
     let bound = slots.filter_map(|slot| Some((slot, mesh.place_of(slot)?)));
     bound
         .map(|(slot, cluster)| {

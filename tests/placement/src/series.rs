@@ -82,7 +82,7 @@ fn carbon(hours: &[Vec<u64>], figures: &mut Figures) -> Result<()> {
         let end_ms = mesh.now_ms + HOUR_MS;
         while mesh.now_ms < end_ms {
             mesh.run_agents()?;
-            let is_busy = mesh.pass() > 0 || mesh.kb.migrating(&slot).is_some();
+            let is_busy = mesh.pass() > 0 || mesh.kb.bindings().migrating(&slot).is_some();
             let step_ms = if is_busy { BUSY_STEP_MS } else { IDLE_STEP_MS };
             let step_ms = step_ms.min(end_ms - mesh.now_ms);
             let at = sites

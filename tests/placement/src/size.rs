@@ -26,7 +26,7 @@ pub(crate) fn measure(figures: &mut Figures) -> Result<()> {
         .sum();
     figures.gated(
         "services left pending",
-        (services - mesh.kb.slots.len()) as f64,
+        (services - mesh.kb.bindings().len()) as f64,
         0.0,
     );
 
@@ -41,7 +41,7 @@ pub(crate) fn measure(figures: &mut Figures) -> Result<()> {
         .max_by_key(|it| mesh.kb.bound_to(&it.name));
     let lost = &fullest.context("there is no cluster")?.name;
     let is_stranded = |mesh: &Mesh, slot: &Slot| mesh.place_of(slot).is_none_or(|it| it == lost);
-    let mut stranded: Vec<Slot> = mesh.kb.slots.keys().cloned().collect();
+    let mut stranded: Vec<Slot> = mesh.kb.bindings().keys().cloned().collect();
     stranded.retain(|slot| is_stranded(&mesh, slot));
     figures.add("instances of the lost cluster", stranded.len() as f64);
     mesh.lose(lost)?;

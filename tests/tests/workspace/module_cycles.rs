@@ -1,4 +1,4 @@
-//! The top-level modules of the model, the planner and the agent's crates import each other in no cycle.
+//! The top-level modules of the model, the state, the planner and the agent's crates import each other in no cycle.
 //!
 //! A module counts together with its submodules, and the crate's root counts as the module `lib`.
 
@@ -114,6 +114,7 @@ fn krate(folder: &str) -> BTreeMap<Vec<String>, String> {
 fn top_level_modules_import_each_other_in_no_cycle() {
     for folder in [
         "core/model",
+        "core/state",
         "core/planner",
         "agent",
         "agent/driver",

@@ -7,7 +7,7 @@ use std::{collections::BTreeMap, fmt, mem, sync::Arc};
 
 use control_model::{name::ServiceName, usage::INTERVAL};
 use control_state::{
-    base::{ScaleCause, ScaleReason},
+    applications::{ScaleCause, ScaleReason},
     command::Command,
 };
 use schemars::JsonSchema;

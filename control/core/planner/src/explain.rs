@@ -7,9 +7,13 @@ use control_model::{
     placement::{Explanation, Reservation, Verdict},
 };
 use control_state::{
-    activity::Activity,
-    base::{KnowledgeBase, Service},
+    applications::Service,
+    base::KnowledgeBase,
     eligibility::{PlacementState, Unfit, View, place_of, stay},
+    query::{
+        data,
+        slots::{self, Activity},
+    },
 };
 
 pub use self::outlook::{Outlook, Verdicts};
@@ -35,7 +39,7 @@ pub fn breaches(kb: &KnowledgeBase, app: &AppName, now_ms: u64) -> Vec<String> {
 }
 
 fn breaches_in(view: &View<'_>, app: &AppName) -> Vec<String> {
-    let Some(state) = view.kb.applications.get(app) else {
+    let Some(state) = view.kb.applications().get(app) else {
         return Vec::new();
     };
     let breach = |service: ServiceName| {
@@ -61,28 +65,28 @@ fn breaches_in(view: &View<'_>, app: &AppName) -> Vec<String> {
     let services = state.spec.services.keys().map(|name| app.service(name));
     services
         .take_while(|_| !view.is_interrupted())
-        .flat_map(|name| [view.kb.storage_change(&name), breach(name)])
+        .flat_map(|name| [data::storage_change(view.kb, &name), breach(name)])
         .flatten()
         .collect()
 }
 
 /// A slot's completion, its wait for its data or for room, or its preemption.
 fn status(kb: &KnowledgeBase, slot: &Slot) -> Option<String> {
-    match kb.completion(slot) {
+    match kb.applications().completion(slot) {
         Some(it) => Some(format!("it has completed in {}: it {it}", it.cluster)),
         None => {
             let claim = crate::plan::claim(kb, slot);
             let claim = claim
                 .map(|it| format!("it starts in {it} once other instances have freed capacity"));
-            let preemption = || kb.preemption(slot).map(ToString::to_string);
-            let copy = match kb.activity(slot) {
+            let preemption = || kb.applications().preemption(slot).map(ToString::to_string);
+            let copy = match slots::activity(kb, slot) {
                 Activity::Transferring(it) => Some(format!(
                     "it moves from {} with its data: {}",
                     it.from, it.progress
                 )),
                 Activity::Idle | Activity::Migrating(_) | Activity::Mover(_) => None,
             };
-            copy.or_else(|| kb.data_wait(slot))
+            copy.or_else(|| data::data_wait(kb, slot))
                 .or(claim)
                 .or_else(preemption)
         }
@@ -101,7 +105,10 @@ fn explained(
     let layout = LazyCell::new(|| problem.layout());
     let mut all = Vec::new();
     for service in services {
-        let (Some(goal), Some(state)) = (kb.goal(&service), kb.services.get(&service)) else {
+        let (Some(goal), Some(state)) = (
+            kb.applications().goal(&service),
+            kb.applications().service(&service),
+        ) else {
             continue;
         };
         all.extend((0..goal.replicas).map(|instance| {
@@ -119,6 +126,7 @@ fn explained(
                 slot,
             };
             let is_outdated = kb
+                .bindings()
                 .live(&it.slot)
                 .is_some_and(|(_, live)| live.template != state.template);
             let now = verdicts(&it, &|| {
@@ -128,7 +136,7 @@ fn explained(
             if is_outdated
                 && !it.is_skipped
                 && it.status.is_none()
-                && kb.migrating(&it.slot).is_none()
+                && kb.bindings().migrating(&it.slot).is_none()
             {
                 let delay = crate::plan::update_delay(kb, view, &it.slot, now_ms);
                 it.status = delay.map(|delay| format!("its update waits: {delay}"));
@@ -137,7 +145,7 @@ fn explained(
                 let obstacle = crate::plan::drain_obstacle(kb, view, &it.slot);
                 it.status = obstacle.map(|why| format!("its node is drained, and {why}"));
             }
-            if !it.is_skipped && it.status.is_none() && kb.moves_data(&it.slot) {
+            if !it.is_skipped && it.status.is_none() && kb.applications().moves_data(&it.slot) {
                 it.status =
                     crate::placement::DataMove::best(view, &it.slot).map(|it| it.to_string());
             }
@@ -145,7 +153,7 @@ fn explained(
             it
         }));
     }
-    if !kb.clusters.is_empty() {
+    if !kb.clusters().is_empty() {
         footprint::fill(&layout, &mut all);
         let waits = LazyCell::new(|| crate::plan::Waits::of(kb, app, now_ms));
         rationale::fill(&layout, app, &mut all, |slot, prospect| {
@@ -153,7 +161,7 @@ fn explained(
         });
     }
     for it in &mut all {
-        if let Some(completion) = kb.completion(&it.slot) {
+        if let Some(completion) = kb.applications().completion(&it.slot) {
             (it.bound, it.stay, it.rationale) = (Some(completion.cluster.clone()), None, None);
         }
     }

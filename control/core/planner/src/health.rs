@@ -32,7 +32,8 @@ use control_model::{
     placement::Measurements,
 };
 use control_state::{
-    base::{AppState, KnowledgeBase},
+    applications::AppState,
+    base::KnowledgeBase,
     eligibility::{PlacementState, View},
 };
 
@@ -126,7 +127,7 @@ impl<'a> Judge<'a> {
     pub fn services(&self) -> Vec<ServiceHealth> {
         let names = match &self.scope {
             Some(names) => Vec::from_iter(names),
-            None => Vec::from_iter(self.kb.applications.keys()),
+            None => Vec::from_iter(self.kb.applications().keys()),
         };
         let all = names.into_iter().filter_map(|it| self.application(it));
         all.flat_map(|it| it.services).collect()
@@ -134,7 +135,7 @@ impl<'a> Judge<'a> {
 
     /// `None` if there is no such application.
     pub fn application(&self, name: &AppName) -> Option<AppHealth> {
-        let app = self.kb.applications.get(name)?;
+        let app = self.kb.applications().get(name)?;
         let mut waits = waits::of_application(self.kb, app, self.now_ms);
         let mut links = LinkReport::of(self.kb, app, &waits);
         // This reads every pair of hosts.
@@ -184,8 +185,9 @@ fn wanted_slots(app: &AppState) -> impl Iterator<Item = Slot> {
 
 /// True if a slot of the application migrates.
 fn is_moving(kb: &KnowledgeBase, name: &AppName) -> bool {
-    let services = kb.applications.get(name).into_iter();
+    let services = kb.applications().get(name).into_iter();
     let services = services.flat_map(|it| it.spec.services.keys());
-    let mut migrations = services.flat_map(|it| kb.migrations.range(name.service(it).slots()));
+    let mut migrations =
+        services.flat_map(|it| kb.bindings().migrations().range(name.service(it).slots()));
     migrations.any(|(_, it)| it.state.is_running())
 }

@@ -61,7 +61,7 @@ impl Survey {
         applications: impl Iterator<Item = &'a AppName> + Clone,
         measurements: &Measurements,
     ) -> Self {
-        let now_ms = now_ms.max(kb.log_time_ms);
+        let now_ms = now_ms.max(kb.meta().log_time_ms());
         Self {
             applications: applications.clone().cloned().collect(),
             excerpt: kb.excerpt(applications.clone()),
@@ -80,19 +80,22 @@ impl Survey {
 
     fn partition(&self, view: &View<'_>, app: &AppName) -> Option<Partition> {
         let kb = &self.excerpt;
-        let spec = &kb.applications.get(app)?.spec;
+        let spec = &kb.applications().get(app)?.spec;
         let source = match spec.partition {
             Some(_) => Source::Named,
-            None if view.is_large() && kb.supports(Feature::Partitions) => Source::Derived,
+            None if view.is_large() && kb.meta().supports(Feature::Partitions) => Source::Derived,
             None => Source::Mesh,
         };
         let (clusters, outside) = if source == Source::Mesh {
-            (kb.clusters.keys().cloned().collect(), BTreeSet::new())
+            (kb.clusters().keys().cloned().collect(), BTreeSet::new())
         } else {
             let services = spec.services.keys().map(|name| app.service(name)).collect();
             let shortlist = Shortlist::of(view, app, spec.partition.as_ref(), &services);
             let scope = shortlist.scopes().next()?;
-            let outside = kb.clusters_of(app).filter(|it| scope.outside.contains(*it));
+            let outside = kb
+                .bindings()
+                .clusters_of(app)
+                .filter(|it| scope.outside.contains(*it));
             (&scope.clusters - &scope.outside, outside.cloned().collect())
         };
         Some(Partition {

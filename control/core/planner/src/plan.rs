@@ -11,11 +11,19 @@ use control_model::{
     placement::{Measurements, Reservation},
 };
 use control_state::{
-    base::{Binding, ClusterState, KnowledgeBase, LAST},
-    command::{Command, Reason, Refusal, StartMigration},
+    base::KnowledgeBase,
+    bindings::{
+        Binding,
+        migration::{Event, Migration, Reason, State},
+    },
+    clusters::ClusterState,
+    command::{Command, StartMigration},
     eligibility::View,
-    migration::{self, Event, Migration, State},
-    update::{Hold, Pace, Way},
+    meta::LAST,
+    observation,
+    outcome::Refusal,
+    pace::{Hold, Pace, Way},
+    query::{slots, versions},
 };
 
 pub(crate) use self::wants::Waits;
@@ -123,7 +131,7 @@ pub const STARTING_MS: u64 = 600_000;
 /// The commands to propose at `now_ms` (the proposer's time, as in [`control_state::command::Batch`]).
 #[must_use]
 pub fn plan(kb: &KnowledgeBase, inputs: &Inputs, now_ms: u64) -> Vec<Command> {
-    let now_ms = now_ms.max(kb.log_time_ms).min(LAST);
+    let now_ms = now_ms.max(kb.meta().log_time_ms()).min(LAST);
     let mut commands = follow_up(kb, inputs, now_ms);
     let all = PlanBacklog::scan(
         (kb, inputs, now_ms),
@@ -144,7 +152,7 @@ pub fn plan(kb: &KnowledgeBase, inputs: &Inputs, now_ms: u64) -> Vec<Command> {
 /// Advances migrations and claims, and ends drains and updates, in time proportional to their number.
 #[must_use]
 pub fn follow_up(kb: &KnowledgeBase, inputs: &Inputs, now_ms: u64) -> Vec<Command> {
-    let now_ms = now_ms.max(kb.log_time_ms).min(LAST);
+    let now_ms = now_ms.max(kb.meta().log_time_ms()).min(LAST);
     let mut commands = advance(kb, inputs, now_ms);
     commands.extend(updates::verdicts(kb, inputs, now_ms));
     commands.extend(end_drains(kb, now_ms));
@@ -154,10 +162,14 @@ pub fn follow_up(kb: &KnowledgeBase, inputs: &Inputs, now_ms: u64) -> Vec<Comman
 
 /// The next events of the running migrations.
 fn advance(kb: &KnowledgeBase, inputs: &Inputs, now_ms: u64) -> Vec<Command> {
-    let running = kb.migrations.iter().filter(|(_, m)| m.state.is_running());
+    let running = kb
+        .bindings()
+        .migrations()
+        .iter()
+        .filter(|(_, m)| m.state.is_running());
     running
         .filter_map(|(slot, migration)| {
-            let event = match migration::observe(kb, slot, migration, now_ms) {
+            let event = match observation::observe(kb, slot, migration, now_ms) {
                 Some(Event::TargetReady)
                     if migration.state == State::Checking && migration.reason == Reason::Update =>
                 {
@@ -174,8 +186,8 @@ fn advance(kb: &KnowledgeBase, inputs: &Inputs, now_ms: u64) -> Vec<Command> {
                 // The source serves on in a cluster that is cut off, and the target has yet to prove itself.
                 Some(Event::SourceLost)
                     if migration.state == State::Starting
-                        && kb.is_lost(&migration.from)
-                        && kb.is_lost(&migration.to) =>
+                        && kb.clusters().is_lost(&migration.from)
+                        && kb.clusters().is_lost(&migration.to) =>
                 {
                     Some(Event::TargetFailed)
                 }
@@ -201,10 +213,10 @@ fn is_late(
     migration: &Migration,
     now_ms: u64,
 ) -> bool {
-    let bindings = kb.slots.get(slot);
+    let bindings = kb.bindings().get(slot);
     let target = bindings.and_then(|bindings| bindings.get(&migration.target));
     let limit_ms = target.map_or(inputs.start_ms, |target| start_limit_ms(inputs, target));
-    let pulled_ms = target.map_or(0, |target| kb.pulled_ms(target, now_ms));
+    let pulled_ms = target.map_or(0, |target| kb.clusters().pulled_ms(target, now_ms));
     matches!(migration.state, State::Starting | State::Checking)
         && now_ms.saturating_sub(migration.state_since_ms) >= limit_ms.saturating_add(pulled_ms)
 }
@@ -212,7 +224,7 @@ fn is_late(
 /// True if a starting instance has used up the time that it has by default.
 #[must_use]
 pub fn is_start_overdue(kb: &KnowledgeBase, binding: &Binding, now_ms: u64) -> bool {
-    let age_ms = now_ms.saturating_sub(kb.phase_clock_ms(binding, now_ms));
+    let age_ms = now_ms.saturating_sub(kb.clusters().phase_clock_ms(binding, now_ms));
     age_ms >= start_limit_ms(&Inputs::default(), binding)
 }
 
@@ -222,13 +234,13 @@ fn end_drains(kb: &KnowledgeBase, now_ms: u64) -> Vec<Command> {
     let index = kb.index();
     let slots = index
         .draining()
-        .flat_map(|service| kb.slots.range(service.slots()));
+        .flat_map(|service| kb.bindings().range(service.slots()));
     for (slot, bindings) in slots {
-        if kb.migrating(slot).is_some() {
+        if kb.bindings().migrating(slot).is_some() {
             continue;
         }
         for (epoch, binding) in bindings {
-            if migration::may_stop(kb, (slot, *epoch), binding, now_ms) {
+            if observation::may_stop(kb, (slot, *epoch), binding, now_ms) {
                 commands.push(Command::Unbind {
                     slot: slot.clone(),
                     epoch: *epoch,
@@ -242,7 +254,7 @@ fn end_drains(kb: &KnowledgeBase, now_ms: u64) -> Vec<Command> {
 /// Whether a lost cluster's instances are bound elsewhere. Draining it after the loss confirms that it is really gone.
 #[must_use]
 pub fn is_given_up(kb: &KnowledgeBase, failover: Failover, cluster: &Name) -> bool {
-    let lost_ms = kb.clusters.get(cluster).map(|it| match it.state {
+    let lost_ms = kb.clusters().get(cluster).map(|it| match it.state {
         ClusterState::Lost { since_ms } => since_ms,
         ClusterState::Ready => LAST,
     });
@@ -258,13 +270,13 @@ pub fn tolerated_until_ms(
     now_ms: u64,
 ) -> Option<u64> {
     let cluster = kb
-        .clusters
+        .clusters()
         .get(cluster)
         .filter(|it| it.drained_since_ms.is_none())?;
     let ClusterState::Lost { since_ms } = cluster.state else {
         return None;
     };
-    let toleration_ms = u64::from(kb.goal(service)?.toleration_s?) * 1_000;
+    let toleration_ms = u64::from(kb.applications().goal(service)?.toleration_s?) * 1_000;
     Some(since_ms.saturating_add(toleration_ms)).filter(|until_ms| *until_ms > now_ms)
 }
 
@@ -282,13 +294,14 @@ fn fails_over(
 /// would have to stop first.
 #[must_use]
 pub fn has_arrived(kb: &KnowledgeBase, slot: &Slot, to: &Name, now_ms: u64) -> bool {
-    let service = kb.services.get(&slot.service);
-    kb.live(slot)
+    let service = kb.applications().service(&slot.service);
+    kb.bindings()
+        .live(slot)
         .is_some_and(|(_, it)| it.cluster == *to && !it.has_ended())
-        && !kb.is_lost(to)
-        && kb.check_idle(slot).is_ok()
+        && !kb.clusters().is_lost(to)
+        && slots::check_idle(kb, slot).is_ok()
         && (service.is_some_and(|it| it.by_hand.contains(&slot.instance))
-            || kb.must_stop_first(slot)
+            || slots::must_stop_first(kb, slot)
             || Pace::of(kb, &slot.service, now_ms).way(slot) == Ok(Way::StopFirst))
 }
 
@@ -301,12 +314,12 @@ pub fn request_move(
 ) -> Result<Command, Refusal> {
     let unknown = || Refusal::UnknownService(slot.service.clone());
     let app = kb
-        .applications
+        .applications()
         .get(&slot.service.app())
         .ok_or_else(unknown)?;
-    let goal = kb.goal(&slot.service).ok_or_else(unknown)?;
+    let goal = kb.applications().goal(&slot.service).ok_or_else(unknown)?;
     let cluster = kb
-        .clusters
+        .clusters()
         .get(to)
         .ok_or_else(|| Refusal::UnknownCluster(to.clone()))?;
     if slot.instance >= goal.replicas {
@@ -315,8 +328,8 @@ pub fn request_move(
             replicas: goal.replicas,
         });
     }
-    kb.check_idle(slot)?;
-    let Some((source, binding)) = kb.live(slot) else {
+    slots::check_idle(kb, slot)?;
+    let Some((source, binding)) = kb.bindings().live(slot) else {
         return Err(Refusal::WrongEvent {
             slot: slot.clone(),
             problem: "is not bound yet: see weft explain".to_owned(),
@@ -344,9 +357,10 @@ pub fn request_move(
         });
     }
     // Its successor may never get ready either.
-    let is_unready = !kb.is_ready(binding) && kb.runs_unready(&slot.service, binding);
+    let is_unready =
+        !kb.clusters().is_ready(binding) && versions::runs_unready(kb, &slot.service, binding);
     Ok(Command::StartMigration(Box::new(StartMigration {
-        stops_first: (way == Ok(Way::StopFirst) || is_unready) && !kb.must_stop_first(slot),
+        stops_first: (way == Ok(Way::StopFirst) || is_unready) && !slots::must_stop_first(kb, slot),
         slot: slot.clone(),
         source,
         to: to.clone(),

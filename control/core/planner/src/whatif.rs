@@ -12,9 +12,8 @@ use std::collections::BTreeSet;
 
 use control_model::{name::AppName, placement::Measurements};
 use control_state::{
-    base::{KnowledgeBase, LAST},
-    command::Refusal,
-    eligibility::Interrupt,
+    apply::declarations::declare, base::KnowledgeBase, declared::Declaration,
+    eligibility::Interrupt, meta::LAST, outcome::Refusal,
 };
 
 pub use self::{
@@ -57,12 +56,15 @@ pub fn run(
     scenario: &Scenario,
     context: &Context<'_>,
 ) -> Result<Outcome, Vec<Refusal>> {
-    let now_ms = context.now_ms.max(kb.log_time_ms).min(LAST);
+    let now_ms = context.now_ms.max(kb.meta().log_time_ms()).min(LAST);
     kb.settle();
     // The weights of a MeshApplication are assumed to change in its cluster.
     for app in &scenario.weighted {
-        if scenario.goals.iter().all(|goal| goal.name != *app) {
-            kb.declared.owners.remove(app);
+        if scenario.goals.iter().all(|goal| goal.name != *app)
+            && let Some(owner) = kb.declared().owners.get(app).cloned()
+        {
+            let release = Declaration::Release(app.clone());
+            declare(&mut kb, &owner, &release).map_err(|refusal| vec![refusal])?;
         }
     }
     let mut simulation = Simulation::new(kb.clone(), now_ms, context);
@@ -74,7 +76,7 @@ pub fn run(
     }
     let mut concerned: BTreeSet<AppName> = goals.keys().cloned().collect();
     concerned.extend(scenario.residents(&kb));
-    let mut planner = match kb.applications.len() <= FEW || scenario.attracts(&kb) {
+    let mut planner = match kb.applications().len() <= FEW || scenario.attracts(&kb) {
         true => Planner::default(),
         false => Planner::optimising_only(concerned.clone()),
     };

@@ -24,11 +24,14 @@ use control_model::{
 };
 use control_state::{
     assignment,
-    base::{Binding, KnowledgeBase, SlotBindings},
-    command::{Applied, Batch, Command, Outcome, Refusal},
+    base::{DirtyTables, KnowledgeBase},
+    bindings::{Binding, SlotBindings},
+    command::{Batch, Command},
     eligibility::{Unfit, View},
     fixture::{apply, facts, mesh, name, service},
-    index::{DirtyTables, ObjectKey},
+    marks::ObjectKey,
+    outcome::{Applied, Outcome, Refusal},
+    query::reports,
     table::{self, RemoteRefs, Revision, Table},
 };
 
@@ -95,9 +98,9 @@ struct Streams {
 impl Streams {
     /// Updates the dirty projections and asserts that they equal a full recomputation.
     fn check(&mut self, kb: &KnowledgeBase) {
-        kb.lookup.check(kb);
-        for (name, cluster) in &kb.clusters {
-            let seen = self.seen.insert(name.clone(), kb.index);
+        kb.check_index();
+        for (name, cluster) in kb.clusters().iter() {
+            let seen = self.seen.insert(name.clone(), kb.meta().index());
             let published = control_state::publish::project(kb, name);
             let orders = (assignment::project(kb, name), published);
             if seen.is_none_or(|seen| kb.orders_changed(name, seen)) {
@@ -131,7 +134,7 @@ impl Streams {
                 }
             }
             // An instance without a node is in no table.
-            let mut lives = kb.slots.values().flat_map(SlotBindings::values);
+            let mut lives = kb.bindings().values().flat_map(SlotBindings::values);
             let is_on_a_node =
                 |it: &Arc<Binding>| it.cluster != *name || cluster.nodes.contains_key(&it.node);
             if lives.all(is_on_a_node) {
@@ -156,46 +159,56 @@ fn differing<'a, K: Ord, V: PartialEq>(
 
 /// Asserts that [`KnowledgeBase::changed_since`] names what users are shown otherwise than before.
 pub fn check_trail(before: &KnowledgeBase, now: &KnowledgeBase) {
-    let Some(named) = now.changed_since(before.index) else {
+    let Some(named) = now.changed_since(before.meta().index()) else {
         return;
     };
     let named: BTreeSet<&ObjectKey> = named.collect();
     let check = |thing: ObjectKey| assert!(named.contains(&thing), "{thing:?} is not in {named:?}");
-    for name in differing(&before.applications, &now.applications) {
+    for name in differing(
+        before.applications().applications(),
+        now.applications().applications(),
+    ) {
         check(ObjectKey::Application(name.clone()));
     }
-    for name in before.services.keys().chain(now.services.keys()) {
-        if !now.services.contains_key(name) {
+    for name in before
+        .applications()
+        .services()
+        .keys()
+        .chain(now.applications().services().keys())
+    {
+        if !now.applications().services().contains_key(name) {
             check(ObjectKey::Service(name.clone()));
-        } else if before.vips(name) != now.vips(name) {
+        } else if before.applications().vips(before.meta(), name)
+            != now.applications().vips(now.meta(), name)
+        {
             check(ObjectKey::Application(name.app()));
         }
     }
-    for slot in differing(&before.slots, &now.slots) {
+    for slot in differing(before.bindings().slots(), now.bindings().slots()) {
         let of = |kb: &KnowledgeBase| -> BTreeMap<_, _> {
-            let lives = kb.slots.get(slot).into_iter().flatten();
+            let lives = kb.bindings().get(slot).into_iter().flatten();
             lives.map(|(epoch, it)| (*epoch, it.clone())).collect()
         };
         for epoch in differing(&of(before), &of(now)) {
             check(ObjectKey::Binding(slot.clone(), *epoch));
         }
     }
-    for slot in differing(&before.migrations, &now.migrations) {
+    for slot in differing(before.bindings().migrations(), now.bindings().migrations()) {
         check(ObjectKey::Migration(slot.clone()));
     }
-    for name in differing(&before.clusters, &now.clusters) {
+    for name in differing(before.clusters().clusters(), now.clusters().clusters()) {
         check(ObjectKey::Cluster(name.clone()));
     }
-    for (name, cluster) in &before.clusters {
+    for (name, cluster) in before.clusters().iter() {
         let bound = |kb: &KnowledgeBase| {
-            let bindings = kb.slots.values().flat_map(SlotBindings::values);
+            let bindings = kb.bindings().values().flat_map(SlotBindings::values);
             bindings.filter(|it| it.cluster == *name).count()
         };
         assert_eq!(now.bound_to(name) as usize, bound(now));
         if bound(before) != bound(now) {
             check(ObjectKey::Cluster(name.clone()));
         }
-        let nodes = now.clusters.get(name).map(|now| &now.nodes);
+        let nodes = now.clusters().get(name).map(|now| &now.nodes);
         for node in cluster.nodes.keys() {
             if !nodes.is_some_and(|nodes| nodes.contains_key(node)) {
                 check(ObjectKey::Node(name.clone(), node.clone()));
@@ -348,8 +361,10 @@ impl World {
             _ => return,
         };
         // Only the full view counts the room that a slot has reserved by leaving a drained node.
-        let mut clusters = self.kb.clusters.values();
-        if self.kb.migrating(slot).is_some() && clusters.any(|it| !it.drained_nodes.is_empty()) {
+        let mut clusters = self.kb.clusters().values();
+        if self.kb.bindings().migrating(slot).is_some()
+            && clusters.any(|it| !it.drained_nodes.is_empty())
+        {
             return;
         }
         let refusals = |view: View<'_>| {
@@ -365,13 +380,13 @@ impl World {
 
     /// An address names another service only after its quarantine.
     fn check_vips(&mut self) {
-        for service in self.kb.services.keys() {
-            for vip in self.kb.vips(service) {
+        for service in self.kb.applications().services().keys() {
+            for vip in self.kb.applications().vips(self.kb.meta(), service) {
                 let addresses = [Some(vip.addr6.into()), vip.addr4.map(Into::into)];
                 for address in addresses.into_iter().flatten() {
-                    let now = self.kb.log_time_ms;
+                    let now = self.kb.meta().log_time_ms();
                     if let Some((owner, seen_ms)) = self.vips.get(&address) {
-                        let rested = now - seen_ms >= control_state::base::REST_MS;
+                        let rested = now - seen_ms >= control_state::meta::REST_MS;
                         assert!(
                             owner == service || rested,
                             "reused too soon: {address} of {owner}"
@@ -394,7 +409,10 @@ impl World {
                 let command = self.say(cluster, &report);
                 self.one(command).unwrap();
                 let session = self.agents[cluster].session;
-                let unsettled = self.kb.unsettled(cluster, &report.instances);
+                let unsettled =
+                    self.kb
+                        .bindings()
+                        .unsettled(self.kb.meta(), cluster, &report.instances);
                 self.said
                     .insert(cluster.clone(), (session, report, unsettled));
             }
@@ -434,9 +452,9 @@ impl World {
             changes: Box::new(report.since(last, again)),
         };
         // Imitates a lead that missed the last report.
-        let anew = self.kb.reported(cluster, session);
+        let anew = reports::reported(&self.kb, cluster, session);
         let anew = anew.map(|(after, last)| changes(after, &last, &BTreeSet::new()));
-        let after = self.kb.clusters[cluster].reported_index;
+        let after = self.kb.clusters()[cluster].reported_index;
         let known = self.said.get(cluster);
         let known = known.filter(|(then, ..)| *then == session && !self.index.is_multiple_of(8));
         let known = known.map(|(_, last, unsettled)| changes(after, last, unsettled));
@@ -506,7 +524,7 @@ impl World {
         let runs = assignments.iter().map(|it| it.want != Want::Stop);
         assert!(runs.is_sorted(), "stops come first");
         assignments.retain(|it| it.want != Want::Stop || !agent.lingers.contains(&it.id.service));
-        let (kb, orders) = (&self.kb, self.kb.node_orders(cluster));
+        let (kb, orders) = (&self.kb, self.kb.clusters().node_orders(cluster));
         agent.cluster.obey(&orders);
         agent.cluster.follow(&assignments, |cluster, id, _| {
             if agent.refuses.contains(&id.service) || programs::is_missing(kb, id) {
@@ -544,7 +562,9 @@ impl World {
         let mut report = agent.cluster.report();
         for it in &mut report.instances {
             let service = &it.id.service;
-            let bindings = Slot::of(&it.id).ok().and_then(|it| self.kb.slots.get(&it));
+            let bindings = Slot::of(&it.id)
+                .ok()
+                .and_then(|it| self.kb.bindings().get(&it));
             let binding = bindings.and_then(|all| all.get(&it.id.epoch));
             // A check runs no program that could take long.
             let is_loaded = agent.loaded.contains(&(service.clone(), it.id.epoch))
@@ -573,8 +593,8 @@ impl World {
     /// its node has fenced it: a lost cluster's copies are dead after lease, a tenth and the grace.
     fn check_writers(&mut self) {
         for agent in self.agents.values_mut().filter(|agent| !agent.connected) {
-            let lost_ms = self.kb.clusters.values().filter_map(|c| match c.state {
-                control_state::base::ClusterState::Lost { since_ms }
+            let lost_ms = self.kb.clusters().values().filter_map(|c| match c.state {
+                control_state::clusters::ClusterState::Lost { since_ms }
                     if c.session == agent.session =>
                 {
                     Some(since_ms)
@@ -608,7 +628,7 @@ impl World {
     /// The ready backends of a service as the client's node sees them: cluster by cluster.
     pub fn backends(&self, name: &str) -> Vec<String> {
         self.kb
-            .slots
+            .bindings()
             .iter()
             .filter(|(slot, _)| slot.service == service(name))
             .flat_map(|(_, bindings)| bindings.values())
@@ -629,14 +649,19 @@ impl World {
     }
 
     pub fn quiet_migrations(&self) -> bool {
-        self.kb.migrations.values().all(|m| !m.state.is_running())
+        self.kb
+            .bindings()
+            .migrations()
+            .values()
+            .all(|m| !m.state.is_running())
     }
 
     pub fn refusal(&mut self, command: Command) -> Refusal {
         let before = self.kb.clone();
         let refusal = self.one(command).unwrap_err();
         let mut after = self.kb.clone();
-        (after.index, after.log_time_ms) = (before.index, before.log_time_ms);
+        let raw = after.raw();
+        (*raw.index, *raw.log_time_ms) = (before.meta().index(), before.meta().log_time_ms());
         assert_eq!(after, before, "a refusal changes nothing");
         refusal
     }
@@ -644,7 +669,7 @@ impl World {
 
 /// A slot has one live binding, and a probing one only while it migrates.
 pub fn check_one_live_binding(kb: &KnowledgeBase) {
-    for (slot, bindings) in &kb.slots {
+    for (slot, bindings) in kb.bindings().iter() {
         let count = |state: BindingState| bindings.values().filter(|b| b.state == state).count();
         assert!(!bindings.is_empty(), "{slot} is empty");
         assert!(
@@ -653,7 +678,7 @@ pub fn check_one_live_binding(kb: &KnowledgeBase) {
         );
         let probing = count(BindingState::Probing);
         assert!(
-            probing <= usize::from(kb.migrating(slot).is_some()),
+            probing <= usize::from(kb.bindings().migrating(slot).is_some()),
             "too many bindings: {slot}"
         );
     }

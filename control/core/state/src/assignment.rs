@@ -17,9 +17,17 @@ use control_model::{
 };
 
 use self::callees::Callees;
-use crate::base::{Binding, KnowledgeBase, Template};
+use crate::{
+    base::KnowledgeBase,
+    bindings::Binding,
+    query::{backups, copies, data, exposure, versions},
+    template::Template,
+};
 
 pub mod callees;
+mod checks;
+mod folders;
+mod movers;
 
 /// The assignments of `cluster`, stops first.
 #[must_use]
@@ -31,11 +39,17 @@ pub fn project(kb: &KnowledgeBase, cluster: &Name) -> Vec<Assignment> {
         is_live: false,
         template_hash: None,
     };
-    let owed = kb.owed_stops.get(cluster).into_iter().flatten().cloned();
+    let owed = kb
+        .bindings
+        .owed_stops()
+        .get(cluster)
+        .into_iter()
+        .flatten()
+        .cloned();
     let owed = owed.map(|id| {
         // The instance's own template is gone; only the service's current one is known.
         let slot = Slot::of(&id).ok();
-        let service = slot.and_then(|slot| kb.services.get(&slot.service));
+        let service = slot.and_then(|slot| kb.applications.service(&slot.service));
         match service {
             Some(service) => stop(id, &service.template.runtime),
             None => stop(id, &Runtime::default()),
@@ -51,7 +65,7 @@ pub fn project(kb: &KnowledgeBase, cluster: &Name) -> Vec<Assignment> {
     let slots = index
         .within(cluster)
         .into_iter()
-        .flat_map(|service| kb.slots.range(service.slots()));
+        .flat_map(|service| kb.bindings.range(service.slots()));
     for (slot, bindings) in slots {
         for (epoch, binding) in bindings.iter().filter(|(_, b)| b.cluster == *cluster) {
             let id = slot.at(*epoch);
@@ -64,6 +78,7 @@ pub fn project(kb: &KnowledgeBase, cluster: &Name) -> Vec<Assignment> {
                     grace_ms: binding.template.runtime.stop_grace_ms(),
                     is_live: binding.state == BindingState::Active,
                     template_hash: kb
+                        .meta
                         .supports(Feature::TemplateHashes)
                         .then(|| hash_of(&binding.template)),
                 });
@@ -74,13 +89,15 @@ pub fn project(kb: &KnowledgeBase, cluster: &Name) -> Vec<Assignment> {
     stops
 }
 
-pub(crate) fn run(kb: &KnowledgeBase, slot: &Slot, epoch: u64, binding: &Binding) -> Run {
+fn run(kb: &KnowledgeBase, slot: &Slot, epoch: u64, binding: &Binding) -> Run {
     let template = &binding.template;
     let mut calls = Cow::Borrowed(&template.calls);
     if template.calls_all {
-        calls.to_mut().extend(kb.called_siblings(&slot.service));
+        calls
+            .to_mut()
+            .extend(kb.applications.called_siblings(&slot.service));
     }
-    let goal = kb.goal(&slot.service);
+    let goal = kb.applications.goal(&slot.service);
     let Callees {
         mut env,
         hosts,
@@ -100,42 +117,45 @@ pub(crate) fn run(kb: &KnowledgeBase, slot: &Slot, epoch: u64, binding: &Binding
         requests: template.requests,
         ports: template.ports.clone(),
         writers: template.writers,
-        secrets: kb.secrets.of(&slot.service, template),
+        secrets: kb.access.secrets().of(&slot.service, template),
         runtime: template.runtime.clone(),
         has_completed: binding.phase == Phase::Completed,
-        existing_volumes: kb.existing_volumes(slot, binding),
+        existing_volumes: data::existing_volumes(kb, slot, binding),
         spread: template.one_per_node.then_some(NodeSpread {
             restarts: template.restarts,
         }),
-        pinned_image: kb.ordered_image(&slot.service, binding.version()),
-        volume_node: kb.volume_node(slot, binding),
-        preferred_node: kb.preferred_node(slot, epoch, binding),
+        pinned_image: kb
+            .applications
+            .ordered_image(&slot.service, binding.version()),
+        volume_node: data::volume_node(kb, slot, binding),
+        preferred_node: checks::preferred_node(kb, slot, epoch, binding),
         has_begun: binding.runs_once() && !binding.node.is_empty(),
-        must_listen: kb.must_listen(slot, binding),
+        must_listen: kb.applications.must_listen(slot, binding),
         instance_hosts,
         any_port: goal.is_some_and(|it| it.any_port),
-        publishes_unready: kb.publishes_unready(&slot.service),
+        publishes_unready: versions::publishes_unready(kb, &slot.service),
         closes_connections: goal.is_some_and(|it| it.closes_connections),
         borrowed: template.borrowed.clone(),
-        group: kb.group(slot, binding).map(Box::new),
-        new_folders: kb.new_folders(slot, binding),
+        group: folders::group(kb, slot, binding).map(Box::new),
+        new_folders: folders::new_folders(kb, slot, binding),
         keeps_image_volumes: goal.is_some_and(|it| it.keeps_image_volumes),
         keeps_layer: goal.is_some_and(|it| it.keeps_layer),
-        old_uploads: kb.old_uploads(&slot.service, template),
+        old_uploads: kb.applications.old_uploads(&slot.service, template),
         own_names: callees::own_names(kb, slot),
-        transfer: kb.last_transfer(slot),
-        copies: kb.copy_orders(slot, binding),
+        transfer: data::last_transfer(kb, slot),
+        copies: copies::copy_orders(kb, slot, binding),
         mover: None,
-        max_processes: kb.max_processes(&slot.service.namespace),
+        max_processes: kb.access.max_processes(&slot.service.namespace),
         backup: kb
+            .applications
             .makes_backups(slot)
-            .then(|| kb.backup_order(slot))
+            .then(|| backups::backup_order(kb, slot))
             .flatten()
             .map(Box::new),
     };
-    kb.order_mover(slot, &mut run);
-    kb.order_check(slot, epoch, binding, &mut run);
-    if !kb.may_deliver(&slot.service, binding) {
+    movers::order_mover(kb, slot, &mut run);
+    checks::order_check(kb, slot, epoch, binding, &mut run);
+    if !exposure::may_deliver(kb, &slot.service, binding) {
         run.withhold_secrets();
     }
     run

@@ -68,7 +68,7 @@ fn checksum(body: &[u8]) -> String {
 /// The backup of `base`; `None` where there is no mesh to back up.
 #[must_use]
 pub fn write(base: &KnowledgeBase) -> Option<String> {
-    let mesh = base.mesh.as_ref()?;
+    let mesh = base.meta.mesh()?;
     let mut frame = FrameEncoder::new(Vec::new());
     serde_json::to_writer(&mut frame, &base.sketch()).expect("the Knowledge Base is plain data");
     let frame = frame.finish().expect("memory takes what is written");
@@ -78,9 +78,9 @@ pub fn write(base: &KnowledgeBase) -> Option<String> {
         version: VERSION,
         mesh: mesh.name.clone(),
         incarnation: mesh.incarnation,
-        index: base.index,
-        level: base.level,
-        taken_ms: base.log_time_ms,
+        index: base.meta.index(),
+        level: base.meta.level(),
+        taken_ms: base.meta.log_time_ms(),
         checksum: checksum(body.as_bytes()),
     };
     let header = serde_json::to_string(&header).expect("a header is plain data");

@@ -16,26 +16,34 @@ use std::{
 };
 
 use control_model::{
-    declared::{Export, ExportedPod, MAX_PORTS, Notice, clients_of, exports_of, last_resort},
+    declared::{Export, ExportedPod, Notice, clients_of},
     feature::Feature,
     goal::{Application, Grant, Grantee, PolicyName, Port, Service, Weights},
     name::{AppName, Atom, Name, ServiceName},
-    table::ports::unnamed_ports,
 };
-use ebpf_common::addr::Policy;
 use netmanager_table::ingress::Ingress;
 use serde::{Deserialize, Serialize};
 
-pub use self::multicluster::PodNumbers;
+use self::multicluster::PodNumbers;
 use crate::{
-    base::KnowledgeBase,
-    command::{Applied, Outcome, Refusal},
-    index::{NodeKey, ObjectKey, Touch},
-    table::{Backend, BackendState},
+    applications::Applications,
+    clusters::Clusters,
+    marks::{NodeKey, ObjectKey, Touch},
+    meta::Meta,
+    numbers::{self, Numbers},
+    part::part,
 };
 
 pub mod multicluster;
-mod policies;
+
+part! {
+    /// The objects that clusters declare.
+    pub struct Declarations {
+        /// Exported Services, attached pods, and the clusters that keep goals.
+        declared: Declared,
+    }
+    deref declared: Declared;
+}
 
 /// The declarations of all clusters.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -106,13 +114,6 @@ impl Declaration {
             Self::Notices(_) => "report findings".to_owned(),
             Self::Elected(_) => "elect an agent".to_owned(),
         }
-    }
-}
-
-fn conflict(problem: String) -> Refusal {
-    Refusal::Invalid {
-        path: "metadata.name".to_owned(),
-        problem,
     }
 }
 
@@ -204,7 +205,7 @@ impl Declared {
     }
 
     /// The application that the exports of a namespace add up to.
-    fn generate(&self, app: &AppName) -> Application {
+    pub(crate) fn generate(&self, app: &AppName) -> Application {
         let mut services: BTreeMap<Name, Service> = BTreeMap::new();
         let mut grants: BTreeMap<Grantee, BTreeSet<Name>> = BTreeMap::new();
         for (name, cluster, export) in self.parts(app) {
@@ -243,226 +244,67 @@ impl Declared {
     }
 }
 
-impl KnowledgeBase {
-    pub fn declare(&mut self, cluster: &Name, declaration: &Declaration) -> Outcome {
-        match declaration {
-            Declaration::Export(service, export) => self.export(cluster, service, export.clone()),
-            Declaration::Clients(namespace, nodes) => {
-                let nodes = Some(nodes.clone()).filter(|it| !it.is_empty());
-                put(&mut self.declared.clients, (namespace, cluster), nodes);
-                self.touch_service(&clients_of(namespace), Touch::Backends);
-                Ok(Applied::Changed)
-            }
-            Declaration::Ingress(service, ingress) => {
-                put(
-                    &mut self.declared.ingress,
-                    (service, cluster),
-                    ingress.clone().map(Arc::new),
-                );
-                self.touch_service(service, Touch::Backends);
-                Ok(Applied::Changed)
-            }
-            Declaration::Notices(notices) => {
-                self.declared
-                    .notices
-                    .insert(cluster.clone(), notices.clone());
-                self.mark(ObjectKey::Cluster(cluster.clone()));
-                Ok(Applied::Changed)
-            }
-            Declaration::Elected(at_ms) => {
-                let latest = self
-                    .declared
-                    .elected_ms
-                    .entry(cluster.clone())
-                    .or_insert(*at_ms);
-                *latest = (*latest).max(*at_ms);
-                Ok(Applied::Changed)
-            }
-            Declaration::Apply(spec) => {
-                self.may_keep(cluster, spec)?;
-                let hide = |it| crate::publish::without_foreign_holder(it, &spec.name.namespace);
-                let applied = self.apply_application(spec).map_err(hide)?;
-                self.note_declaration(&spec.name, &applied);
-                let owners = &mut self.declared.owners;
-                Ok(match owners.insert(spec.name.clone(), cluster.clone()) {
-                    None if applied == Applied::Unchanged => Applied::Changed,
-                    _ => applied,
-                })
-            }
-            Declaration::Delete(app) | Declaration::Release(app)
-                if self.declared.owners.get(app) != Some(cluster) =>
-            {
-                Ok(Applied::Unchanged)
-            }
-            Declaration::Delete(app) => {
-                self.declared.owners.remove(app);
-                let applied = self.delete_application(app)?;
-                self.note_declaration(app, &applied);
-                Ok(applied)
-            }
-            Declaration::Release(app) => {
-                self.declared.owners.remove(app);
-                Ok(Applied::Changed)
-            }
-        }
+/// A cluster's export and the import's earlier policies, from before a change.
+type ReplacedExport = (Option<Arc<Export>>, Option<BTreeSet<PolicyName>>);
+
+impl Declarations {
+    pub(crate) fn note_election(&mut self, cluster: &Name, at_ms: i64) {
+        let latest = self
+            .declared
+            .elected_ms
+            .entry(cluster.clone())
+            .or_insert(at_ms);
+        *latest = (*latest).max(at_ms);
     }
 
-    /// Checks that a cluster may keep a goal: a new one, its own, or one that it takes over unchanged.
-    ///
-    /// # Errors
-    /// With the application's present source.
-    pub fn may_keep(&self, cluster: &Name, spec: &Application) -> Result<(), Refusal> {
-        let name = &spec.name;
-        if self.declared.owners.get(name) == Some(cluster) {
-            return Ok(());
-        }
-        self.check_unowned(name)?;
-        match self.applications.get(name) {
-            Some(known) if *known.requested() != *self.with_secret_revisions(spec) => {
-                Err(conflict(format!(
-                    "{name} is in the mesh with another spec: write the same one to take it over, or choose another name"
-                )))
-            }
-            _ => Ok(()),
-        }
+    pub(crate) fn put_notices(&mut self, cluster: &Name, notices: Vec<Notice>) {
+        self.declared.notices.insert(cluster.clone(), notices);
+        self.marks.mark(ObjectKey::Cluster(cluster.clone()));
     }
 
-    /// A lost cluster keeps nothing from others: its applications must stay operable.
-    fn check_unowned(&self, app: &AppName) -> Result<(), Refusal> {
-        if let Some((_, transfer)) = self.transfer_by(app) {
-            return Err(conflict(format!(
-                "{app} holds the movers of {}: weft migrate --cancel ends them",
-                transfer.request.slot
-            )));
-        }
-        if self.declared.is_generated(app) {
-            return Err(conflict(format!(
-                "{app} holds the exported Services of its namespace: change those, or choose another name"
-            )));
-        }
-        match self.declared.owners.get(app) {
-            Some(owner) if !self.is_lost(owner) => Err(conflict(format!(
-                "{app} is a MeshApplication in cluster {owner}: change or delete it there with kubectl"
-            ))),
-            _ => Ok(()),
-        }
-    }
-
-    /// Carries out a user's change of an application, unless a cluster would undo it.
-    pub(crate) fn edit(
-        &mut self,
-        app: &AppName,
-        change: impl FnOnce(&mut Self) -> Outcome,
-    ) -> Outcome {
-        self.check_unowned(app)?;
-        let mut applied = change(self)?;
-        if applied != Applied::Unchanged {
-            self.declared.owners.remove(app);
-        } else if self.is_relearning() {
-            // A cluster may have yet to hand back another goal.
-            applied = Applied::Changed;
-        } else {
-            return Ok(applied);
-        }
-        self.note_edit(app);
-        Ok(applied)
-    }
-
-    fn export(
+    pub(crate) fn put_ingress(
         &mut self,
         cluster: &Name,
         service: &ServiceName,
-        mut export: Option<Export>,
-    ) -> Outcome {
-        if let Some(export) = &mut export
-            && !self.supports(Feature::Multicluster)
-        {
-            export.clear_multicluster();
-        }
-        let known = self.declared.export(service, cluster);
-        if known == export.as_ref() {
-            return Ok(Applied::Unchanged);
-        }
-        let has_same_spec = known
-            .zip(export.as_ref())
-            .is_some_and(|(a, b)| a.has_spec_of(b));
-        if let Some(export) = &export {
-            self.check_export(service, export)?;
-        }
-        let key = (service, cluster);
+        ingress: Option<Ingress>,
+    ) {
+        put(
+            &mut self.declared.ingress,
+            (service, cluster),
+            ingress.map(Arc::new),
+        );
+        self.marks.touch_service(service, Touch::Backends);
+    }
+
+    pub(crate) fn put_clients(&mut self, cluster: &Name, namespace: &Name, nodes: &BTreeSet<Atom>) {
+        let nodes = Some(nodes.clone()).filter(|it| !it.is_empty());
+        put(&mut self.declared.clients, (namespace, cluster), nodes);
+        self.marks
+            .touch_service(&clients_of(namespace), Touch::Backends);
+    }
+
+    /// Replaces or removes a cluster's export.
+    pub(crate) fn put_export(
+        &mut self,
+        meta: &Meta,
+        key: (&ServiceName, &Name),
+        export: Option<Export>,
+    ) -> ReplacedExport {
+        let service = key.0;
         let earlier = self.declared.earlier_policies.remove(service);
         let imported = self.declared.import_policy(service);
         let before = put(&mut self.declared.exports, key, export.map(Arc::new));
-        if self.supports(Feature::ImportAddresses) {
+        if meta.supports(Feature::ImportAddresses) {
             self.declared
                 .keep_addresses(service, earlier.iter().flatten().copied().chain(imported));
         }
-        if !has_same_spec && let Err(refusal) = self.regenerate(&service.app()) {
-            put(&mut self.declared.exports, key, before);
-            self.declared
-                .keep_addresses(service, earlier.into_iter().flatten());
-            return Err(refusal);
-        }
-        self.number_pods(service);
-        self.touch_export(service);
-        Ok(Applied::Changed)
+        self.marks.reindex_service(service, Touch::Backends);
+        (before, earlier)
     }
 
-    fn check_export(&self, service: &ServiceName, export: &Export) -> Result<(), Refusal> {
-        let app = service.app();
-        if app != exports_of(&service.namespace) {
-            return Err(conflict(format!("{service} is no exported Service's name")));
-        }
-        if self.applications.contains_key(&app) && !self.declared.is_generated(&app) {
-            return Err(conflict(format!(
-                "exported Services need the name of application {app}: give that application another"
-            )));
-        }
-        let own = export.pods.iter().filter_map(|pod| pod.ports.as_ref());
-        if own.chain([&export.ports]).any(|it| it.len() > MAX_PORTS)
-            || export.policies.contains(&PolicyName(Policy::Instance))
-        {
-            return Err(Refusal::Invalid {
-                path: "spec".to_owned(),
-                problem: format!(
-                    "an exported Service has at most {MAX_PORTS} ports, and no policy instance"
-                ),
-            });
-        }
-        export
-            .multicluster
-            .as_ref()
-            .map_or(Ok(()), |it| Ok(it.check()?))
-    }
-
-    fn regenerate(&mut self, app: &AppName) -> Outcome {
-        let spec = self.declared.generate(app);
-        let applied = match spec.services.is_empty() {
-            true => self.delete_application(app)?,
-            false => self.apply_application(&spec)?,
-        };
-        self.note_declaration(app, &applied);
-        Ok(applied)
-    }
-
-    fn touch_export(&mut self, service: &ServiceName) {
-        self.touch_service(service, Touch::Backends);
-        self.mark(ObjectKey::Service(service.clone()));
-    }
-
-    /// Marks the services that a cluster exports, once it is lost or back.
-    pub(crate) fn touch_exports(&mut self, cluster: &Name) {
-        let services: Vec<_> = self.declared.exported_by(cluster).cloned().collect();
-        for service in &services {
-            self.touch_export(service);
-        }
-    }
-
-    /// Drops the declarations of clusters that are not in the mesh. Their applications go on.
-    pub(crate) fn prune_declared(&mut self) {
-        let Self {
-            declared, clusters, ..
-        } = self;
+    /// Forgets all that clusters have declared which have left the mesh, except their exports.
+    pub(crate) fn forget_gone_clusters(&mut self, clusters: &Clusters) {
+        let declared = &mut self.declared;
         declared
             .owners
             .retain(|_, owner| clusters.contains_key(owner));
@@ -478,24 +320,23 @@ impl KnowledgeBase {
             parts.retain(|cluster, _| clusters.contains_key(cluster));
             !parts.is_empty()
         });
-        for (service, parts) in self.declared.exports.clone() {
-            for cluster in parts.keys() {
-                if !self.clusters.contains_key(cluster) {
-                    // A withdrawal takes no number and no quota, so nothing refuses it.
-                    let _ = self.export(cluster, &service, None);
-                }
-            }
-        }
+        self.marks.reindex();
     }
 
-    /// Takes the pods and owners of the present into a restored state: those of a backup are long gone.
-    pub(crate) fn restore_declared(&mut self, present: &Declared) {
+    /// Gives a backup's exports the `present` pods, and takes all else that clusters declare from the present.
+    pub(crate) fn face_declarations(
+        &mut self,
+        meta: &Meta,
+        numbers: &mut Numbers,
+        applications: &Applications,
+        present: &Declared,
+    ) {
         self.declared.clients.clone_from(&present.clients);
         self.declared.ingress.clone_from(&present.ingress);
         self.declared.owners.clone_from(&present.owners);
         self.declared
             .owners
-            .retain(|app, _| self.applications.contains_key(app));
+            .retain(|app, _| applications.contains_key(app));
         for (service, parts) in &mut self.declared.exports {
             for (cluster, export) in parts {
                 let present = present
@@ -510,47 +351,54 @@ impl KnowledgeBase {
         self.declared.named_pods = self.declared.named_pods.max(present.named_pods);
         let services: Vec<_> = self.declared.exports.keys().cloned().collect();
         for service in &services {
-            self.number_pods(service);
+            self.number_pods(meta, numbers, service);
         }
-        self.prune_declared();
+        self.marks.reindex();
     }
 
-    /// True if an exported service has a ready pod in a cluster that is not lost.
-    fn is_served(&self, service: &ServiceName) -> bool {
-        let mut pods = self.declared.pods(service);
-        pods.any(|(cluster, pod)| pod.is_ready && !self.is_lost(cluster))
+    /// Removes what a backup has declared beyond the present feature level, which a lead of an older version cannot read.
+    pub(crate) fn drop_unsupported_declarations(&mut self, meta: &Meta) {
+        if !meta.supports(Feature::Declarations) {
+            self.declared = Declared::default();
+        }
+        if !meta.supports(Feature::Multicluster) {
+            self.declared.clear_multicluster();
+        }
+        if !meta.supports(Feature::ImportAddresses) {
+            self.declared.earlier_policies.clear();
+        }
+        self.marks.reindex();
     }
 
-    /// The pods of an exported service as backends.
-    ///
-    /// Those of a lost cluster keep their flows, because only its agent may be away, and get new ones as a last resort.
-    pub fn exported_backends(&self, service: &ServiceName) -> Vec<Backend> {
-        let Some(parts) = self.declared.exports.get(service) else {
-            return Vec::new();
-        };
-        let goal = self.goal(service).map(|goal| &goal.ports);
-        let is_served = self.is_served(service);
-        let mut taken = BTreeSet::new();
-        let backend = |(cluster, pod): (&Name, &ExportedPod)| {
-            let node = self.clusters.get(cluster)?.nodes.get(&pod.node)?.number;
-            let ports = pod.ports.as_ref().unwrap_or(&parts[cluster].ports);
-            let mut backend = pod.backend(node);
-            if let Some(hostname) = &pod.hostname
-                && let Some(numbers) = self.declared.numbers_of(service, cluster, hostname)
-                && taken.insert(numbers.instance)
-            {
-                backend.instance = numbers.instance;
-            }
-            if is_served && self.is_lost(cluster) {
-                backend.state = BackendState::Draining;
-            }
-            backend.ports = (Some(ports) != goal).then(|| unnamed_ports(ports));
-            Some(backend)
-        };
-        let mut backends: Vec<_> = self.declared.pods(service).filter_map(backend).collect();
-        let pods = self.declared.pods(service).map(|(_, pod)| pod);
-        let serving = pods.filter(|it| it.is_terminating);
-        last_resort(&mut backends, serving.map(|it| it.endpoint.addr6), &[]);
-        backends
+    /// Sets the cluster that keeps the application's goal, and returns the one before.
+    pub(crate) fn set_owner(&mut self, app: &AppName, owner: Option<&Name>) -> Option<Name> {
+        match owner {
+            Some(cluster) => self.declared.owners.insert(app.clone(), cluster.clone()),
+            None => self.declared.owners.remove(app),
+        }
     }
+
+    /// Undoes [`Self::put_export`].
+    pub(crate) fn put_back_export(
+        &mut self,
+        key: (&ServiceName, &Name),
+        (before, earlier): ReplacedExport,
+    ) {
+        put(&mut self.declared.exports, key, before);
+        self.declared
+            .keep_addresses(key.0, earlier.into_iter().flatten());
+        self.marks.reindex_service(key.0, Touch::Backends);
+    }
+}
+
+/// An IPv4 instance number for a pod; `None` if the mesh has none left.
+fn take_instance4(meta: &Meta, numbers: &mut Numbers) -> Option<u32> {
+    let size = 1 << meta.mesh()?.space4()?.number_bits();
+    let pool = &mut numbers.instances4;
+    pool.take(size, "IPv4 instance numbers").ok()
+}
+
+fn release_instance4(meta: &Meta, numbers: &mut Numbers, service: &ServiceName, number: u32) {
+    let rest = numbers::rest_of(meta, service);
+    numbers.instances4.release(number, rest);
 }

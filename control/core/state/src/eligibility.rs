@@ -11,9 +11,9 @@ pub use self::{
     inputs::capture,
     reach::{Reach, plain_policy},
     uplinks::{Bookings, book, has_uplinks, pair_bps},
-    view::{Interrupt, PlacementState, View, place_of},
+    view::{Interrupt, NodeRooms, PlacementState, View, place_of},
 };
-use crate::base::KnowledgeBase;
+use crate::{base::KnowledgeBase, query::data};
 
 mod breaks;
 pub mod budget;
@@ -26,9 +26,9 @@ mod view;
 
 /// The reason why a slot stays even if another cluster would serve its goals better.
 pub fn stay(kb: &KnowledgeBase, slot: &Slot) -> Option<Stay> {
-    let goal = kb.goal(&slot.service)?;
-    let service = kb.services.get(&slot.service)?;
-    if goal.runtime.local_volumes().next().is_some() || kb.has_image_volumes(slot) {
+    let goal = kb.applications.goal(&slot.service)?;
+    let service = kb.applications.service(&slot.service)?;
+    if goal.runtime.local_volumes().next().is_some() || data::has_image_volumes(kb, slot) {
         Some(Stay::Volume)
     } else if goal.pinned || goal.runtime.options().are_exclusive() {
         Some(Stay::Pinned)

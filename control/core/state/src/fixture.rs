@@ -8,8 +8,10 @@ use control_model::{
 };
 
 use crate::{
-    base::{KnowledgeBase, Mesh},
-    command::{Batch, Command, Outcome},
+    base::KnowledgeBase,
+    command::{Batch, Command},
+    meta::Mesh,
+    outcome::Outcome,
 };
 
 /// One application with three services in a row; `CLIENT` pins its caller to the edge.
@@ -79,7 +81,7 @@ pub fn apply(kb: &mut KnowledgeBase, log_time_ms: u64, command: Command) -> Outc
         log_time_ms,
         commands: vec![command],
     };
-    kb.apply(kb.index + 1, &batch).remove(0)
+    kb.apply(kb.meta.index() + 1, &batch).remove(0)
 }
 
 pub fn facts(tier: Tier, cpu_price_ueur_h: u64) -> ClusterFacts {

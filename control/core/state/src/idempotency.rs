@@ -6,7 +6,6 @@
 //! ```
 //!
 //! The outcomes are replicated, so a retry may go to any lead. Beyond [`KEPT`] keys the oldest is evicted.
-
 #![expect(
     clippy::disallowed_types,
     reason = "a key is looked up for each change; they are written in order, and nothing else goes through them"
@@ -19,7 +18,7 @@ use std::{
 
 use serde::{Deserialize, Serialize, Serializer};
 
-use crate::command::{Command, Outcome, Refusal};
+use crate::outcome::{Outcome, Refusal};
 
 pub const KEPT: usize = 100_000;
 /// The longest key in bytes, including the caller's name.
@@ -44,18 +43,6 @@ pub fn digest(parts: &[&[u8]]) -> Digest {
         (hash ^ u128::from(byte)).wrapping_mul(PRIME)
     });
     [(hash >> 64) as u64, hash as u64]
-}
-
-/// A command that is carried out once.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Once {
-    /// The caller and the key that it chose.
-    pub key: String,
-    /// The digest of the whole request.
-    pub body: Digest,
-    /// The command's position in its request, from 0. Part 0 is applied first.
-    pub part: u32,
-    pub command: Command,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -107,7 +94,7 @@ impl Memory {
     }
 
     /// Stores an outcome, evicting the oldest if full.
-    pub(crate) fn keep(&mut self, once: &Once, outcome: &Outcome) {
+    pub(crate) fn keep(&mut self, key: &str, part: u32, body: Digest, outcome: &Outcome) {
         let says = |refusal: &Refusal| refusal.to_string().len() > LONGEST;
         if outcome.as_ref().is_err_and(says) {
             return;
@@ -117,9 +104,9 @@ impl Memory {
                 self.by_key.remove(&oldest);
             }
         }
-        let key: Arc<str> = whole(&once.key, once.part).into();
+        let key: Arc<str> = whole(key, part).into();
         let remembered = Arc::new(StoredOutcome {
-            body: once.body,
+            body,
             outcome: outcome.clone(),
         });
         if self.by_key.insert(key.clone(), remembered).is_none() {
@@ -141,23 +128,14 @@ impl Memory {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::command::Applied;
-
-    fn once(key: &str, body: &[u8]) -> Once {
-        Once {
-            key: key.to_owned(),
-            body: digest(&[body]),
-            part: 0,
-            command: Command::Tick,
-        }
-    }
+    use crate::outcome::Applied;
 
     #[test]
     fn only_the_last_keys_are_remembered() {
         let mut memory = Memory::default();
         let done = Ok(Applied::Changed);
         for number in 0..=KEPT {
-            memory.keep(&once(&number.to_string(), b"x"), &done);
+            memory.keep(&number.to_string(), 0, digest(&[b"x"]), &done);
         }
         assert_eq!((memory.len(), memory.by_key.len()), (KEPT, KEPT));
         let recall = |key: &str| memory.recall(key, 0, digest(&[b"x"])).unwrap().cloned();
@@ -169,7 +147,7 @@ mod tests {
     #[test]
     fn another_body_or_one_part_more_is_another_request() {
         let mut memory = Memory::default();
-        memory.keep(&once("k", b"x"), &Ok(Applied::Changed));
+        memory.keep("k", 0, digest(&[b"x"]), &Ok(Applied::Changed));
         let (same, other) = (digest(&[b"x"]), digest(&[b"y"]));
         assert_eq!(memory.recall("k", 0, same), Ok(Some(&Ok(Applied::Changed))));
         assert_eq!(memory.recall("k", 1, same), Ok(None));
@@ -187,7 +165,7 @@ mod tests {
     fn a_refusal_with_many_words_is_not_remembered() {
         let mut memory = Memory::default();
         let refusal = Err(Refusal::OtherMesh("m".repeat(LONGEST)));
-        memory.keep(&once("k", b"x"), &refusal);
+        memory.keep("k", 0, digest(&[b"x"]), &refusal);
         assert!(memory.is_empty());
     }
 

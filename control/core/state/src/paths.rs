@@ -9,12 +9,9 @@
 //! dead node nor a lying one moves an instance.
 
 pub use self::{
+    census::{PairCounts, PathCensus},
     links::{LinkPath, link_paths, unknown_links},
-    nodes::{NodePair, NodeRef, PairCounts, PathCensus},
 };
 
+mod census;
 mod links;
-mod nodes;
-
-/// The age from which a fault may move instances: well beyond a fallback to the relay, a restart and a lease.
-pub const LASTING_MS: u64 = 30_000;

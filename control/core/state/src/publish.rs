@@ -23,18 +23,11 @@ use control_model::{
     table::BindingState,
 };
 
-pub use self::{
-    admission::Publishers,
-    status::{PortState, port_states},
-};
-pub(crate) use self::{
-    admission::{published_at, without_foreign_holder},
-    status::{Obstacle, obstacle},
-};
-use crate::{base::KnowledgeBase, index::Index};
+pub(crate) use self::status::{Obstacle, state};
+pub use self::status::{PortState, port_states};
+use crate::base::{Index, KnowledgeBase};
 
-pub mod admission;
-pub mod status;
+mod status;
 
 /// The ports to open on every node of a cluster, by protocol and port.
 #[must_use]
@@ -42,9 +35,10 @@ pub fn project(kb: &KnowledgeBase, cluster: &Name) -> Vec<Publication> {
     let with4 = (kb.clusters.get(cluster)).is_some_and(|it| it.without_ipv4.is_none());
     let index = kb.index();
     let publication = |(service, published): (&ServiceName, &PublishedPort)| {
-        let policy = policy(&kb.goal(service)?.policies)?;
+        let policy = policy(&kb.applications.goal(service)?.policies)?;
         let vip = kb
-            .vips(service)
+            .applications
+            .vips(&kb.meta, service)
             .into_iter()
             .find(|it| it.policy == policy)?;
         let is_served4 = with4 && !index.is_reached_by_ipv6_alone(service);
@@ -70,11 +64,7 @@ pub fn project(kb: &KnowledgeBase, cluster: &Name) -> Vec<Publication> {
     };
     let holders = holders(kb, &index, cluster).into_values();
     // Earlier agents of Kubernetes would open it for all, with the VIP of the service's other ports.
-    let mut nodes = kb
-        .clusters
-        .get(cluster)
-        .into_iter()
-        .flat_map(|it| it.nodes.values());
+    let mut nodes = kb.clusters.nodes_in(cluster);
     let can_restrict = nodes.any(|it| it.report.host.is_current_host());
     let open = holders.filter(|it| can_restrict || it.1.reach.restriction().is_none());
     open.filter_map(publication).collect()
@@ -86,7 +76,11 @@ pub(crate) fn host_ports(
     index: &Index,
     (service, cluster): (&ServiceName, &Name),
 ) -> Vec<netmanager_table::HostPort> {
-    let Some(policy) = kb.goal(service).and_then(|goal| policy(&goal.policies)) else {
+    let Some(policy) = kb
+        .applications
+        .goal(service)
+        .and_then(|goal| policy(&goal.policies))
+    else {
         return Vec::new();
     };
     let mut ports = BTreeSet::new();
@@ -109,12 +103,15 @@ fn served_ports(
     service: &ServiceName,
     published: &PublishedPort,
 ) -> BTreeSet<u16> {
-    let mut declared = kb.goal(service).into_iter().flat_map(|goal| &goal.ports);
+    let mut declared = kb
+        .applications
+        .goal(service)
+        .into_iter()
+        .flat_map(|goal| &goal.ports);
     let Some(declared) = declared.find(|it| published.leads_to(it)) else {
         return BTreeSet::new();
     };
-    let bindings = kb.slots.range(service.slots());
-    let bindings = bindings.flat_map(|(_, bindings)| bindings.values());
+    let bindings = kb.bindings.of_service(service);
     let ready = bindings.filter(|it| it.state == BindingState::Active && it.phase == Phase::Ready);
     let ports = ready.flat_map(|it| &it.template.ports);
     let same = ports.filter(|it| (&it.name, it.protocol) == (&declared.name, declared.protocol));
@@ -127,7 +124,11 @@ fn ports_in<'a>(
     index: &Index,
     (service, cluster): (&ServiceName, &Name),
 ) -> Vec<&'a PublishedPort> {
-    let ports = kb.goal(service).into_iter().flat_map(|it| &it.published);
+    let ports = kb
+        .applications
+        .goal(service)
+        .into_iter()
+        .flat_map(|it| &it.published);
     let is_here = |port: &&PublishedPort| match port.clusters.is_empty() {
         true => index.is_present_in(kb, service, cluster),
         false => port.clusters.contains(cluster),
@@ -147,7 +148,7 @@ fn holders<'a>(
     let mut holders = BTreeMap::new();
     for service in index.published_in(cluster) {
         for port in ports_in(kb, index, (service, cluster)) {
-            let scope = kb.goal(service).map(|goal| port.scope(goal));
+            let scope = kb.applications.goal(service).map(|goal| port.scope(goal));
             let belongs = scope.is_some_and(|it| it.is_empty() || it.contains(cluster));
             if belongs || !holders.contains_key(&port.key()) {
                 holders.insert(port.key(), (service, port));

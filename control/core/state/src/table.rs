@@ -27,9 +27,11 @@ pub use netmanager_table::{Backend, BackendState, Revision, Table};
 use netmanager_table::{Callers, HostPort, Mesh, Peer, Service, Vip};
 
 use crate::{
-    base::{Cluster, KnowledgeBase, Node},
-    index::{Index, NodeKey},
-    peers, publish,
+    base::{Index, KnowledgeBase, peers},
+    clusters::{Cluster, Node},
+    marks::NodeKey,
+    publish,
+    query::{exports, versions},
 };
 
 /// The links and grants that let a node's endpoints call one service.
@@ -45,7 +47,7 @@ struct Access<'a> {
 /// The table of one node; `None` while it has no number.
 #[must_use]
 pub fn project(kb: &KnowledgeBase, cluster: &Name, node: &str) -> Option<Table> {
-    let mesh = kb.mesh.as_ref()?;
+    let mesh = kb.meta.mesh()?;
     let here = kb.clusters.get(cluster)?;
     let this = here.nodes.get(node)?;
     let with4 = here.without_ipv4.is_none();
@@ -61,10 +63,10 @@ pub fn project(kb: &KnowledgeBase, cluster: &Name, node: &str) -> Option<Table> 
             services[at].backends =
                 groups::merge(&services[at], members.map(|it| it.backends.clone()));
         }
-        kb.isolate(&mut services[at]);
+        exports::isolate(kb, &mut services[at]);
     }
     Some(Table {
-        revision: kb.revision(),
+        revision: kb.meta.revision(),
         mesh: Mesh {
             prefix6: mesh.prefix6,
             prefix4: mesh.prefix4.filter(|_| with4),
@@ -102,7 +104,7 @@ impl RemoteRefs {
         let callers = index.within(cluster).into_iter();
         let services = callable(kb, &index, cluster, callers).into_iter();
         // A link's target may not exist.
-        let services = services.filter(|(name, _)| kb.goal(name).is_some());
+        let services = services.filter(|(name, _)| kb.applications.goal(name).is_some());
         let backends = services.flat_map(|(name, access)| backends(kb, &name, &access));
         let own = kb.clusters.get(cluster).into_iter();
         let own = own.flat_map(|it| it.nodes.values().map(|node| node.number));
@@ -137,6 +139,7 @@ fn callable<'a>(
     for caller in callers {
         // Its calls come from the node's own endpoint.
         let is_host = kb
+            .applications
             .goal(caller)
             .is_some_and(|it| it.runtime.options().host_network);
         for service in index.linked_from(kb, caller) {
@@ -175,15 +178,19 @@ fn service(
     access: &Access<'_>,
     with4: bool,
 ) -> Option<Service> {
-    let goal = kb.goal(name)?;
-    let number = kb.services.get(name)?.number6;
+    let goal = kb.applications.goal(name)?;
+    let number = kb.applications.service(name)?.number6;
     let vip = |vip: control_model::declared::Vip| Vip {
         policy: vip.policy,
         instance: vip.instance,
         addr6: vip.addr6,
         addr4: vip.addr4.filter(|_| with4),
     };
-    let vips = kb.vips(name).into_iter().chain(kb.pod_vips(name));
+    let vips = kb
+        .applications
+        .vips(&kb.meta, name)
+        .into_iter()
+        .chain(exports::pod_vips(kb, name));
     let mut backends = backends(kb, name, access);
     if !with4 {
         backends.iter_mut().for_each(|b| b.addr4 = None);
@@ -195,9 +202,17 @@ fn service(
         vips: vips.map(vip).collect(),
         backends,
         any_port: goal.any_port || kb.declared.has_any_port(name),
-        holds: kb.has_gap(name) || kb.members(name).any(|it| kb.has_gap(&it)),
+        holds: kb.applications.has_gap(name)
+            || kb
+                .applications
+                .members(name)
+                .any(|it| kb.applications.has_gap(&it)),
         keeps_outliers: goal.keeps_outliers
-            || (kb.members(name)).any(|it| kb.goal(&it).is_some_and(|it| it.keeps_outliers)),
+            || (kb.applications.members(name)).any(|it| {
+                kb.applications
+                    .goal(&it)
+                    .is_some_and(|it| it.keeps_outliers)
+            }),
         is_exported_here: kb.declared.export(name, cluster).is_some(),
         members: goal
             .backends
@@ -216,13 +231,17 @@ fn service(
 
 /// The backends of a service, with the ports of those whose template has others than the goal.
 fn backends(kb: &KnowledgeBase, name: &ServiceName, access: &Access<'_>) -> Vec<Backend> {
-    let goal = kb.goal(name).map(|goal| &goal.ports);
-    let publishes_unready = kb.publishes_unready(name);
-    let is_called_by_replicas = kb.supports(Feature::PeerAddresses)
+    let goal = kb.applications.goal(name).map(|goal| &goal.ports);
+    let publishes_unready = versions::publishes_unready(kb, name);
+    let is_called_by_replicas = kb.meta.supports(Feature::PeerAddresses)
         && access.services.contains(name)
-        && kb.vips(name).iter().any(|vip| vip.instance.is_some());
+        && kb
+            .applications
+            .vips(&kb.meta, name)
+            .iter()
+            .any(|vip| vip.instance.is_some());
     let mut backends: Vec<_> = kb
-        .slots
+        .bindings
         .range(name.slots())
         .flat_map(|(slot, bindings)| bindings.iter().map(move |(epoch, b)| (slot, *epoch, b)))
         .filter_map(|(slot, epoch, binding)| {
@@ -236,7 +255,7 @@ fn backends(kb: &KnowledgeBase, name: &ServiceName, access: &Access<'_>) -> Vec<
                 state: binding.state,
                 phase: binding.phase,
                 node_forwards: node.report.forwards(),
-                keeps_connections: kb.supports(Feature::KeptConnections)
+                keeps_connections: kb.meta.supports(Feature::KeptConnections)
                     && !binding.closes_connections
                     && keeps_connections(&unnamed_ports(ports)),
                 is_called_by_replicas,
@@ -255,7 +274,7 @@ fn backends(kb: &KnowledgeBase, name: &ServiceName, access: &Access<'_>) -> Vec<
                 ports: (Some(ports) != goal).then(|| unnamed_ports(ports)),
             })
         })
-        .chain(kb.exported_backends(name))
+        .chain(exports::exported_backends(kb, name))
         .collect();
     add_terminating(kb, name, &mut backends);
     backends
@@ -263,8 +282,11 @@ fn backends(kb: &KnowledgeBase, name: &ServiceName, access: &Access<'_>) -> Vec<
 
 /// Adds the terminating pods of a service's instances, unless their nodes are lost.
 fn add_terminating(kb: &KnowledgeBase, name: &ServiceName, backends: &mut Vec<Backend>) {
-    let (goal, mut serving) = (kb.goal(name).map(|goal| &goal.ports), Vec::new());
-    for (slot, bindings) in kb.slots.range(name.slots()) {
+    let (goal, mut serving) = (
+        kb.applications.goal(name).map(|goal| &goal.ports),
+        Vec::new(),
+    );
+    for (slot, bindings) in kb.bindings.range(name.slots()) {
         for binding in bindings.values() {
             let ports = &binding.template.ports;
             backends.extend(binding.terminating.iter().filter_map(|pod| {
@@ -282,7 +304,7 @@ fn add_terminating(kb: &KnowledgeBase, name: &ServiceName, backends: &mut Vec<Ba
 }
 
 fn blocks4(kb: &KnowledgeBase, node: &Node) -> Vec<Ipv4Net> {
-    let mesh = kb.mesh.as_ref();
+    let mesh = kb.meta.mesh();
     node.blocks4
         .keys()
         .filter_map(|block| mesh?.block4(*block))

@@ -43,7 +43,7 @@ impl Caller {
         };
         let mut names = namespaces.iter().filter_map(|it| it.parse::<Name>().ok());
         lead.replica
-            .read(|base| names.any(|it| base.restricted.contains(&it)))
+            .read(|base| names.any(|it| base.access().restricted().contains(&it)))
     }
 }
 

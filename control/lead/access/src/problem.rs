@@ -17,7 +17,7 @@ use control_model::{
     name::NameError,
 };
 use control_raft::{MemberError, ProposeError};
-use control_state::command;
+use control_state::outcome;
 use netmanager_api::identity::Identity;
 use weft_lead_leader::ask::AskError;
 
@@ -350,9 +350,9 @@ impl From<MemberError> for Refusal {
     }
 }
 
-impl From<command::Refusal> for Refusal {
-    fn from(refusal: command::Refusal) -> Self {
-        use command::Refusal as Why;
+impl From<outcome::Refusal> for Refusal {
+    fn from(refusal: outcome::Refusal) -> Self {
+        use outcome::Refusal as Why;
         let status = match &refusal {
             Why::UnknownCluster(_)
             | Why::UnknownNode(_)
@@ -426,9 +426,9 @@ mod tests {
                 message: "the file is empty".to_owned(),
             },
         ]);
-        let no_application = || command::Refusal::UnknownApplication("a/b".parse().unwrap());
+        let no_application = || outcome::Refusal::UnknownApplication("a/b".parse().unwrap());
         let bad_name = "A".parse::<control_model::name::Name>().unwrap_err();
-        let vip = command::Refusal::Vip {
+        let vip = outcome::Refusal::Vip {
             path: "spec.services[0].vips.balanced".to_owned(),
             address: "10.24.0.7".to_owned(),
             problem: "belongs to a/b/c".to_owned(),
@@ -437,8 +437,8 @@ mod tests {
             Refusal::from(goals),
             Refusal::from(no_application()),
             Refusal::from(vip),
-            Refusal::from(command::Refusal::NoMesh),
-            Refusal::from(command::Refusal::ClusterLost("edge".parse().unwrap())),
+            Refusal::from(outcome::Refusal::NoMesh),
+            Refusal::from(outcome::Refusal::ClusterLost("edge".parse().unwrap())),
             Refusal::from(AskError::NoLeader("a at 192.0.2.1:7000".to_owned())),
             Refusal::from(AskError::Propose(ProposeError::Unknown)),
             Refusal::from(AskError::Propose(ProposeError::NoRoom(

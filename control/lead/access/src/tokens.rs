@@ -26,7 +26,7 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use control_model::name::Name;
-use control_state::security;
+use control_state::access;
 use netmanager_api::identity::fingerprint;
 use weft_console::{Assets, Site};
 use weft_lead_leader::{Lead, metrics::Area};
@@ -255,11 +255,11 @@ impl TokenError {
 /// One message for all invalid tokens, so that names cannot be probed.
 const UNKNOWN: &str = "the token is unknown, expired or revoked";
 
-fn token(lead: &Lead, name: &Name) -> Option<security::Token> {
+fn token(lead: &Lead, name: &Name) -> Option<access::Token> {
     let now = lead.clock.now_ms();
     lead.replica.read(|base| {
-        let now_ms = now.max(base.log_time_ms);
-        base.security.token(name, now_ms).cloned()
+        let now_ms = now.max(base.meta().log_time_ms());
+        base.access().security().token(name, now_ms).cloned()
     })
 }
 

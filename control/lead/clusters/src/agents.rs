@@ -38,8 +38,11 @@ use control_model::{
 };
 use control_raft::ProposeError;
 use control_state::{
-    base::{ClusterState, KnowledgeBase},
-    command::{Command, Outcome, Refusal},
+    base::KnowledgeBase,
+    clusters::ClusterState,
+    command::Command,
+    outcome::{Outcome, Refusal},
+    query::{fencing, relearning},
 };
 use netmanager_api::{
     conditions::{Conditions, REPEAT},
@@ -188,8 +191,9 @@ async fn session(
     let mut witness = Witness::default();
     let stamps = hello.records.clone();
     let in_hello = |base: &KnowledgeBase| {
-        let in_stamps = || base.evidence_in_stamps(hello.revision?.0, stamps.as_ref()?);
-        (base.evidence_in_revision(hello.revision?)).or_else(in_stamps)
+        let in_stamps =
+            || relearning::evidence_in_stamps(base, hello.revision?.0, stamps.as_ref()?);
+        (relearning::evidence_in_revision(base.meta(), hello.revision?)).or_else(in_stamps)
     };
     witness.examine(lead, cluster, in_hello).await?;
     hello
@@ -272,7 +276,7 @@ async fn register(
     lead.catch_up().await.map_err(unavailable)?;
     let term = hello.term.unwrap_or(0);
     let successor = |base: &KnowledgeBase| {
-        base.clusters
+        base.clusters()
             .get(cluster)
             .filter(|it| it.term() != term)
             .map(|it| it.successor.clone())
@@ -288,14 +292,14 @@ async fn register(
     if term != 0
         && !lead
             .replica
-            .read(|base| base.clusters.contains_key(cluster))
+            .read(|base| base.clusters().contains_key(cluster))
     {
         return Err(Status::aborted(format!(
             "cluster {cluster} is unknown here, and this agent has only taken over from another: restore a backup, or run weft join on the first host"
         )));
     }
     let now_ms = lead.log_now_ms();
-    let admits = |base: &KnowledgeBase| base.admits(cluster, hello.session, now_ms);
+    let admits = |base: &KnowledgeBase| fencing::admits(base, cluster, hello.session, now_ms);
     if !lead.replica.read(admits) {
         return Err(Status::already_exists(format!(
             "cluster {cluster} already has another agent: if that one is gone, wait until its lease expires; an agent restarted with the same --state reconnects at once"
@@ -304,7 +308,7 @@ async fn register(
     let whole = hello.facts.clone();
     let withheld_facts = facts::withhold(lead, &mut hello.facts).then_some(whole);
     let (continued, says_the_same) = lead.replica.read(|base| {
-        let known = base.clusters.get(cluster);
+        let known = base.clusters().get(cluster);
         let last = known.filter(|known| known.state == ClusterState::Ready);
         let session = last.map(|known| known.session);
         let says_the_same = known.is_some_and(|known| known.facts == hello.facts);
@@ -314,12 +318,14 @@ async fn register(
         Some(session) if says_the_same => session,
         _ => {
             // In another session the agent would take its cluster for lost.
-            let is_trusted = lead.replica.read(|base| base.trusts_session(cluster));
+            let is_trusted = lead
+                .replica
+                .read(|base| relearning::trusts_session(base, cluster));
             let forgotten = hello.session.filter(|_| is_trusted);
             let session = continued.or(forgotten).unwrap_or_else(new_session);
             let is_known = lead
                 .replica
-                .read(|base| base.clusters.contains_key(cluster));
+                .read(|base| base.clusters().contains_key(cluster));
             let command = Command::RegisterCluster {
                 cluster: cluster.clone(),
                 session,
@@ -344,17 +350,21 @@ async fn register(
     lead.ask(ask).await.map_err(unavailable)?;
     let reached = hello.reached.filter(|_| continued.is_some());
     let (lease_ms, clusters, sent) = lead.replica.read(|base| {
-        let lease_ms = base.mesh.as_ref().map_or(0, |mesh| mesh.lease_ms);
+        let lease_ms = base.meta().lease_ms();
         let sent = SentState::up_to(base, cluster, reached);
-        (lease_ms, base.clusters.len(), sent)
+        (lease_ms, base.clusters().len(), sent)
     });
     let mut stamps = hello.records.iter().flatten();
     let (wants_records, awaits_restore) = lead.replica.read(|base| {
         let may_teach = |(app, stamp): (_, &u64)| {
-            *stamp > base.stamp(app) || base.is_relearning() && *stamp < base.stamp(app)
+            *stamp > base.recovery().stamp(app)
+                || base.recovery().is_relearning() && *stamp < base.recovery().stamp(app)
         };
-        let takes = base.supports(Feature::Relearning);
-        (takes && stamps.any(may_teach), base.awaits_restore())
+        let takes = base.meta().supports(Feature::Relearning);
+        (
+            takes && stamps.any(may_teach),
+            base.recovery().awaits_restore(),
+        )
     });
     let welcome = Welcome {
         session,
@@ -386,13 +396,16 @@ fn spread_ms(clusters: usize, lease_ms: u64) -> u64 {
 async fn note_certificate(lead: &Lead, cluster: &Name, ends_ms: u64) {
     // A new mesh is at level 0 until all its leads have answered.
     let mut applied = lead.replica.watch();
-    while !lead.replica.read(|base| base.supports(Feature::Base)) {
+    while !lead
+        .replica
+        .read(|base| base.meta().supports(Feature::Base))
+    {
         if applied.changed().await.is_err() {
             return;
         }
     }
     let is_new = lead.replica.read(|base| {
-        let known = base.clusters.get(cluster);
+        let known = base.clusters().get(cluster);
         known.is_some_and(|known| known.certificate_ends_ms != Some(ends_ms))
     });
     if !is_new {
@@ -427,7 +440,8 @@ async fn commit(lead: &Lead, command: Command) -> Result<u64, Status> {
 async fn orders_change(lead: &Lead, cluster: &Name, (level, index): (u32, u64)) {
     let mut applied = lead.replica.watch();
     let differs = |base: &KnowledgeBase| {
-        base.level != level || base.index != index && base.orders_changed(cluster, index)
+        base.meta().level() != level
+            || base.meta().index() != index && base.orders_changed(cluster, index)
     };
     while !lead.replica.read(differs) {
         if applied.changed().await.is_err() {
@@ -626,12 +640,12 @@ async fn push(
     let checked = |message: ToAgent| {
         let is_order = matches!(message, ToAgent::Assignments(_));
         let may_keep = |base: &KnowledgeBase| {
-            let known = base.clusters.get(cluster);
-            base.is_lost(cluster) && known.is_some_and(|it| !it.replaced.is_empty())
+            let known = base.clusters().get(cluster);
+            base.clusters().is_lost(cluster) && known.is_some_and(|it| !it.replaced.is_empty())
         };
         // An agent that has been replaced must not carry out its successor's orders.
         let current = |base: &KnowledgeBase| {
-            base.clusters
+            base.clusters()
                 .get(cluster)
                 .filter(|it| it.successor.is_some())
                 .map(|it| it.session)

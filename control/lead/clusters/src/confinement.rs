@@ -18,7 +18,7 @@ use control_model::{
     name::Name,
     report::{Phase, Report, TerminatingPod},
 };
-use control_state::base::{KnowledgeBase, Mesh};
+use control_state::{base::KnowledgeBase, meta::Mesh, query::relearning};
 
 mod host;
 mod paths;
@@ -44,7 +44,7 @@ struct Owners<'a> {
 impl<'a> Owners<'a> {
     fn by(base: &'a KnowledgeBase, is_meant: impl Fn(&Name) -> bool) -> Self {
         let mut held = Self::default();
-        for (cluster, known) in base.clusters.iter().filter(|(name, _)| is_meant(name)) {
+        for (cluster, known) in base.clusters().iter().filter(|(name, _)| is_meant(name)) {
             for (name, node) in &known.nodes {
                 let whose = (cluster, name.as_str());
                 if !node.report.public_key.is_empty() {
@@ -110,10 +110,10 @@ fn foreign(address: IpAddr) -> String {
 /// True for a pod whose addresses are of its own node in `cluster`.
 pub(crate) fn is_own(base: &KnowledgeBase, cluster: &Name, pod: &ExportedPod) -> bool {
     let node = base
-        .clusters
+        .clusters()
         .get(cluster)
         .and_then(|it| it.nodes.get(&pod.node));
-    base.mesh.as_ref().zip(node).is_some_and(|(mesh, node)| {
+    base.meta().mesh().zip(node).is_some_and(|(mesh, node)| {
         let has = |addr4| {
             mesh.block_of(addr4)
                 .is_some_and(|it| node.blocks4.contains_key(&it))
@@ -125,7 +125,7 @@ pub(crate) fn is_own(base: &KnowledgeBase, cluster: &Name, pod: &ExportedPod) ->
 /// Removes illegitimate claims from `report` and returns their descriptions.
 pub(crate) fn confine(base: &KnowledgeBase, cluster: &Name, report: &mut Report) -> Vec<String> {
     let claims = Claims {
-        mesh: base.mesh.as_ref(),
+        mesh: base.meta().mesh(),
         cluster,
         own: Owners::by(base, |name| name == cluster),
         others: LazyCell::new(|| Owners::by(base, |name| name != cluster)),
@@ -140,16 +140,20 @@ pub(crate) fn confine(base: &KnowledgeBase, cluster: &Name, report: &mut Report)
             node.lose();
         }
         // Dropped before the delta is taken, they are logged as soon as the level allows.
-        if !base.supports(Feature::Paths) {
+        if !base.meta().supports(Feature::Paths) {
             node.clear_paths();
         }
-        if !base.supports(Feature::Hosts) {
+        if !base.meta().supports(Feature::Hosts) {
             node.host = HostFacts::default();
         }
-        (node.addresses).take_if(|it| !base.takes_addresses(cluster, name, it));
-        let is_earlier = node.applied != (0, 0) && node.applied.0 < base.revision().incarnation;
-        if base.supports(Feature::LostHistory) && base.is_behind(node)
-            || base.awaits_restore() && is_earlier
+        (node.addresses).take_if(|it| {
+            !base
+                .clusters()
+                .takes_addresses(base.meta(), cluster, name, it)
+        });
+        let is_earlier = node.applied != (0, 0) && node.applied.0 < base.meta().incarnation();
+        if base.meta().supports(Feature::LostHistory) && relearning::is_behind(base.meta(), node)
+            || base.recovery().awaits_restore() && is_earlier
         {
             "it has a later one than the leads, which have lost changes: run weft restore with the latest backup, or apply your goal files again"
                 .clone_into(&mut node.host.table_failure);
@@ -167,25 +171,27 @@ pub(crate) fn confine(base: &KnowledgeBase, cluster: &Name, report: &mut Report)
     for instance in &mut report.instances {
         // The node itself stays ready in the log. Its agent would not fence the single writers that a failover replaces.
         let node = report.nodes.get(&instance.node);
-        if instance.phase == Phase::Ready && node.is_some_and(|it| base.is_behind(it)) {
+        if instance.phase == Phase::Ready
+            && node.is_some_and(|it| relearning::is_behind(base.meta(), it))
+        {
             instance.phase = Phase::NotReady;
             "its node has a later table than the leads, and does not apply theirs"
                 .clone_into(&mut instance.reason);
         }
-        if !base.supports(Feature::Containers) {
+        if !base.meta().supports(Feature::Containers) {
             instance.image = ImageStatus::default();
         }
         if host::confine_image(&mut instance.image) {
             left_out.push(format!("{} has a malformed digest", instance.id.service));
         }
-        let most = match base.supports(Feature::TerminatingPods) {
+        let most = match base.meta().supports(Feature::TerminatingPods) {
             true => TerminatingPod::MAX_PER_INSTANCE,
             false => 0,
         };
         instance.terminating.truncate(most);
         let service = &instance.id.service;
         instance.terminating.retain_mut(|pod| {
-            pod.is_serving &= base.supports(Feature::LastResort);
+            pod.is_serving &= base.meta().supports(Feature::LastResort);
             let addr4 = pod.endpoint.addr4;
             let claim = claims.addr6(&pod.node, pod.endpoint.addr6).err();
             let claim = claim.or_else(|| claims.addr4(&pod.node, addr4?).err());
@@ -208,7 +214,7 @@ pub(crate) fn confine(base: &KnowledgeBase, cluster: &Name, report: &mut Report)
             instance.endpoint = None;
         }
     }
-    let last = base.next_epoch.saturating_add(EPOCHS);
+    let last = base.meta().next_epoch().saturating_add(EPOCHS);
     report.instances.retain(|instance| {
         let id = &instance.id;
         if id.epoch > last {
@@ -259,7 +265,7 @@ mod tests {
     fn a_cluster_claims_no_key_address_or_epoch_of_others() {
         let mut base = base();
         report(&mut base, &["n1"], 100);
-        let theirs = base.clusters[&edge()].nodes["n1"].clone();
+        let theirs = base.clusters()[&edge()].nodes["n1"].clone();
         let fog: Name = "fog".parse().unwrap();
         let of_edge = format!("fd00:1:2:0:0:{:x}:0:2", theirs.number);
         let honest = Report {
@@ -301,7 +307,7 @@ mod tests {
     fn terminating_pods_are_few_at_their_own_nodes_and_not_logged_before_their_level() {
         let mut base = base();
         report(&mut base, &["n1", "n2"], 100);
-        let number = base.clusters[&edge()].nodes["n1"].number;
+        let number = base.clusters()[&edge()].nodes["n1"].number;
         let on = |node: &str| TerminatingPod {
             node: node.to_owned(),
             is_serving: true,
@@ -316,7 +322,7 @@ mod tests {
             (11, vec![on("n1")], 0),
             (15, vec![on("n1")], 1),
         ] {
-            base.level = level;
+            *base.raw().level = level;
             let mut said = Report::default();
             said.instances.push(instance("fd00:1:2:0:0:77:0:2", 5));
             said.instances[0].terminating = pods;
@@ -333,12 +339,12 @@ mod tests {
     fn paths_and_hosts_are_not_logged_before_their_level() {
         let mut base = base();
         report(&mut base, &["n1"], 100);
-        let plain = base.clusters[&edge()].nodes["n1"].report.clone();
+        let plain = base.clusters()[&edge()].nodes["n1"].report.clone();
         let mut node = plain.clone();
         (node.tunnel_mtu, node.version) = (1_420, "0.2.0".to_owned());
         node.host.arch = "arm64".to_owned();
         for (level, want) in [(11, &plain), (12, &node)] {
-            base.level = level;
+            *base.raw().level = level;
             let mut said = Report::default();
             said.nodes.insert("n1".to_owned(), node.clone());
             assert_eq!(confine(&base, &edge(), &mut said), [""; 0]);
@@ -350,7 +356,7 @@ mod tests {
     fn a_node_claims_no_key_and_no_address_of_its_neighbours() {
         let mut base = base();
         report(&mut base, &["n1", "n2"], 100);
-        let known = &base.clusters[&edge()].nodes;
+        let known = &base.clusters()[&edge()].nodes;
         let nodes = known
             .iter()
             .map(|(name, node)| (name.to_string(), node.report.clone()));
@@ -393,8 +399,8 @@ mod tests {
     fn nobody_claims_an_address_that_is_no_endpoint_s_of_the_mesh() {
         let mut base = base();
         report(&mut base, &["n1"], 100);
-        base.mesh.as_mut().unwrap().prefix4 = Some("10.16.0.0/12".parse().unwrap());
-        let number = base.clusters[&edge()].nodes["n1"].number;
+        base.raw().mesh.as_mut().unwrap().prefix4 = Some("10.16.0.0/12".parse().unwrap());
+        let number = base.clusters()[&edge()].nodes["n1"].number;
         let own = format!("fd00:1:2:0:0:{number:x}:0:2");
         for outside in [
             "::1",
@@ -425,7 +431,7 @@ mod tests {
             let mut with = instance(&own, 5);
             with.node = "n1".to_owned();
             with.endpoint.as_mut().unwrap().addr4 = Some(addr4);
-            let mut node = base.clusters[&edge()].nodes["n1"].report.clone();
+            let mut node = base.clusters()[&edge()].nodes["n1"].report.clone();
             node.used4 = vec![addr4];
             let mut said = Report {
                 nodes: BTreeMap::from([("n1".to_owned(), node)]),
@@ -443,10 +449,10 @@ mod tests {
     fn a_cluster_claims_no_ipv4_address_of_another() {
         let mut base = base();
         report(&mut base, &["n1"], 100);
-        base.mesh.as_mut().unwrap().prefix4 = Some("10.16.0.0/12".parse().unwrap());
+        base.raw().mesh.as_mut().unwrap().prefix4 = Some("10.16.0.0/12".parse().unwrap());
         let addr4: Ipv4Addr = "10.16.2.1".parse().unwrap();
-        let block = base.mesh.as_ref().unwrap().block_of(addr4).unwrap();
-        let nodes = &mut base.clusters.get_mut(&edge()).unwrap().nodes;
+        let block = base.meta().mesh().unwrap().block_of(addr4).unwrap();
+        let nodes = &mut base.raw().clusters.get_mut(&edge()).unwrap().nodes;
         nodes.get_mut("n1").unwrap().blocks4.insert(block, None);
         let mut said = Report::default();
         said.instances.push(instance("fd00:1:2:0:0:77:0:2", 5));

@@ -23,9 +23,10 @@ use control_model::{
     name::{Name, NameError},
 };
 use control_state::{
+    access::{Join, NodeRenewal, NodeSigning, Renewal},
     base::KnowledgeBase,
-    command::{Applied, Command, Outcome, Refusal},
-    invitation::{Join, NodeRenewal, NodeSigning, Renewal},
+    command::Command,
+    outcome::{Applied, Outcome, Refusal},
 };
 use netmanager_api::identity::{CertificateInfo, Identity, Role, fingerprint, is_node_name};
 use tokio::time::Instant;
@@ -74,9 +75,13 @@ impl JoinDoor for JoinService {
                 "the join string has expired, or has made a lead already; an admin makes a new one with weft node join-string --as-lead",
             )
         };
-        let invitation = lead
-            .replica
-            .read(|base| base.security.node_invitations.get(&hash).cloned());
+        let invitation = lead.replica.read(|base| {
+            base.access()
+                .security()
+                .node_invitations
+                .get(&hash)
+                .cloned()
+        });
         let (cluster, sealed) = invitation
             .and_then(|it| Some((it.cluster, it.sealed?)))
             .ok_or_else(gone)?;
@@ -132,8 +137,22 @@ async fn join(lead: &Lead, said: &JoinRequest, node: Option<&Name>) -> Result<Jo
         let now_ms = lead.clock.now_ms();
         lead.replica.read(|base: &KnowledgeBase| {
             let used = match node {
-                Some(node) => base.may_join_node((&cluster, node), &hash, &request, now_ms)?,
-                None => base.may_join(&cluster, &hash, &request, now_ms)?,
+                Some(node) => base.access().may_join_node(
+                    base.meta(),
+                    base.clusters(),
+                    (&cluster, node),
+                    &hash,
+                    &request,
+                    now_ms,
+                )?,
+                None => base.access().may_join(
+                    base.meta(),
+                    base.clusters(),
+                    &cluster,
+                    &hash,
+                    &request,
+                    now_ms,
+                )?,
             };
             Ok::<_, Refusal>(used.map(|used| used.chain.clone()))
         })
@@ -264,7 +283,12 @@ async fn sign_node(
         true => Renewable::Yes,
         false => Renewable::No,
     };
-    if !said.is_renewable && !lead.replica.read(|base| base.records_all_nodes(cluster)) {
+    if !said.is_renewable
+        && !lead.replica.read(|base| {
+            base.access()
+                .records_all_nodes(base.meta(), base.clusters(), cluster)
+        })
+    {
         return issue(lead, role, &said.request, renewable);
     }
     let request = NodeRenewal {
@@ -310,7 +334,7 @@ fn shown_ends_ms(shown: &CertificateInfo, issued: &IssuedCertificate) -> u64 {
 }
 
 fn check_level(lead: &Lead, feature: Feature) -> Result<(), Status> {
-    let level = lead.replica.read(|base| base.level);
+    let level = lead.replica.read(|base| base.meta().level());
     if level >= feature.level() {
         return Ok(());
     }
@@ -373,16 +397,16 @@ fn issue_dated(
     let now_ms = lead.time_of_day.now_ms().min(lead.clock.now_ms());
     let mesh = lead
         .replica
-        .read(|base| base.mesh.as_ref().map(|mesh| mesh.name.clone()));
+        .read(|base| base.meta().mesh().map(|mesh| mesh.name.clone()));
     let identity = Identity {
         mesh: mesh.ok_or_else(|| Status::unavailable("the mesh is not initialised yet"))?,
         role,
     };
     let issued_ms = lead.replica.read(|base| {
-        let revoked_until_ms = base.revoked_until(&identity.holder());
+        let revoked_until_ms = base.access().revoked_until(&identity.holder());
         issued_at(
             now_ms.min(at_most_ms.unwrap_or(now_ms)),
-            base.log_time_ms,
+            base.meta().log_time_ms(),
             revoked_until_ms,
         )
     });

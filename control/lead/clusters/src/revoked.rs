@@ -24,8 +24,8 @@ struct Revocations {
 impl Revocations {
     fn of(base: &KnowledgeBase) -> Self {
         Self {
-            holders: base.security.holders.clone(),
-            certificates: base.security.certificates.clone(),
+            holders: base.access().security().holders.clone(),
+            certificates: base.access().security().certificates.clone(),
         }
     }
 
@@ -77,7 +77,7 @@ impl RevocationFilter {
     pub(crate) fn look(&mut self, base: &KnowledgeBase, cluster: &Name) -> &ClusterRevocations {
         let known = Revocations::of(base);
         if self.looked_at.as_ref().is_none_or(|last| !last.is(&known)) {
-            let mesh = base.mesh.as_ref().map_or("", |mesh| &mesh.name);
+            let mesh = base.meta().mesh().map_or("", |mesh| &mesh.name);
             let leads = format!("weft://{mesh}/lead/");
             let relays = format!("weft://{mesh}/relay/");
             let nodes = format!("weft://{mesh}/node/{cluster}/");
@@ -161,10 +161,10 @@ mod tests {
             certificate: None,
         };
         let batch = Batch {
-            log_time_ms: base.log_time_ms + 1,
+            log_time_ms: base.meta().log_time_ms() + 1,
             commands: vec![command],
         };
-        assert!(base.apply(base.index + 1, &batch)[0].is_ok());
+        assert!(base.apply(base.meta().index() + 1, &batch)[0].is_ok());
     }
 
     #[test]

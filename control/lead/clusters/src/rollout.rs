@@ -14,7 +14,7 @@ pub(crate) mod tests;
 
 /// The progress, without the warnings about callers from outside.
 pub fn rollout(base: &KnowledgeBase, judge: &Judge<'_>, name: &AppName) -> Option<Rollout> {
-    let (app, health) = (base.applications.get(name)?, judge.application(name)?);
+    let (app, health) = (base.applications().get(name)?, judge.application(name)?);
     let slots = || health.services.iter().flat_map(|it| &it.slots);
     let mut waiting = Vec::from_iter(slots().filter_map(|it| Some((&it.slot, it.wait.as_ref()?))));
     let wanted = count(slots().count());
@@ -24,7 +24,7 @@ pub fn rollout(base: &KnowledgeBase, judge: &Judge<'_>, name: &AppName) -> Optio
     trials.sort_by_key(|(_, it)| (!it.has_failed, it.failure.is_none()));
     let mut completed = Vec::from_iter(slots().filter_map(|it| {
         Some(CompletedSlot {
-            exit_code: base.completion(&it.slot)?.exit_code,
+            exit_code: base.applications().completion(&it.slot)?.exit_code,
             slot: it.slot.to_string(),
         })
     }));
@@ -60,7 +60,7 @@ pub fn rollout(base: &KnowledgeBase, judge: &Judge<'_>, name: &AppName) -> Optio
         is_pulling: health.is_pulling,
         notes: health.relayed,
         warnings: warnings.take(NAMED).collect(),
-        index: base.index,
+        index: base.meta().index(),
     })
 }
 
@@ -69,12 +69,13 @@ fn leaving_slots<'a>(
     base: &'a KnowledgeBase,
     name: &ServiceName,
 ) -> impl Iterator<Item = WaitingSlot> + use<'a> {
-    let replicas = base.goal(name).map_or(0, |it| it.replicas);
-    let slots = base.slots.range(name.slots());
+    let replicas = base.applications().goal(name).map_or(0, |it| it.replicas);
+    let slots = base.bindings().range(name.slots());
     slots.filter_map(move |(slot, bindings)| {
         let mut bindings = bindings.values().filter(|_| slot.instance >= replicas);
-        let holder =
-            bindings.find(|it| base.is_in_touch(it) && !base.volumes_of(slot).is_empty())?;
+        let holder = bindings.find(|it| {
+            base.clusters().is_in_touch(it) && !base.volumes().volumes_of(slot).is_empty()
+        })?;
         Some(WaitingSlot {
             slot: slot.to_string(),
             state: SlotState::NotReady,

@@ -18,9 +18,9 @@ use control_model::{
 };
 use control_state::{
     assignment,
-    base::KnowledgeBase,
-    index::DirtyTables,
-    migration,
+    base::{DirtyTables, KnowledgeBase},
+    bindings::migration,
+    query::{copies, data},
     table::{self, Revision, Table},
 };
 
@@ -141,12 +141,16 @@ impl SentState {
 
     /// True while the cluster may know more than the leads. An agent without state reports only after its first orders.
     fn is_held(&self, base: &KnowledgeBase, cluster: &Name) -> bool {
-        base.is_relearning() || base.is_unheard(cluster) && !self.is_blank_agent
+        base.recovery().is_relearning()
+            || base.clusters().is_unheard(base.meta(), cluster) && !self.is_blank_agent
     }
 
     /// The tables of new nodes, which have nothing to lose. The installation that precedes a restore waits for them.
     fn first_tables(&mut self, base: &KnowledgeBase, cluster: &Name) -> Option<ToAgent> {
-        let known = base.clusters.get(cluster).filter(|_| base.awaits_restore());
+        let known = base
+            .clusters()
+            .get(cluster)
+            .filter(|_| base.recovery().awaits_restore());
         let blank = known?.nodes.iter().filter(|it| it.1.report.is_blank());
         let tables = self.new_tables(base, cluster, blank.map(|it| it.0.clone()));
         (!tables.is_empty()).then_some(ToAgent::Tables(tables))
@@ -166,7 +170,8 @@ impl SentState {
     /// Whether the agent is owed stops or an urgent revocation.
     fn has_stops(&mut self, base: &KnowledgeBase, cluster: &Name) -> bool {
         let revoked = self.revoked.look(base, cluster);
-        base.owed_stops.contains_key(cluster) || revoked.is_urgent && self.told != revoked.print
+        base.bindings().owed_stops().contains_key(cluster)
+            || revoked.is_urgent && self.told != revoked.print
     }
 
     /// Whether a round is under way.
@@ -207,10 +212,10 @@ impl SentState {
         }
         let mut list = assignment::project(base, cluster);
         list.retain(|order| !self.is_old_agent || withheld::reason(base, order).is_none());
-        let delete_volumes = base.volumes_to_delete(cluster);
-        let delete_copies = base.copies_to_delete(cluster);
-        let retirements = base.retirements(cluster);
-        let nodes = base.node_orders(cluster);
+        let delete_volumes = base.volumes().volumes_to_delete(cluster);
+        let delete_copies = data::copies_to_delete(base, cluster);
+        let retirements = copies::retirements(base, cluster);
+        let nodes = base.clusters().node_orders(cluster);
         let published = control_state::publish::project(base, cluster);
         let hash = Some(self.keys.hash_one((
             &published,
@@ -224,12 +229,12 @@ impl SentState {
             && knows
             && last.hash == hash
         {
-            last.index = base.index;
+            last.index = base.meta().index();
             return None;
         }
         self.told.clone_from(&revoked.print);
         self.orders = Some(SentAssignments {
-            index: base.index,
+            index: base.meta().index(),
             hash,
         });
         Some(Assignments {
@@ -251,7 +256,7 @@ impl SentState {
         });
         match changed {
             DirtyTables::All => {
-                let nodes = base.clusters.get(cluster).map(|it| &it.nodes);
+                let nodes = base.clusters().get(cluster).map(|it| &it.nodes);
                 let is_there = |node: &Atom| nodes.is_some_and(|nodes| nodes.contains_key(node));
                 self.tables.retain(|node, _| is_there(node));
                 nodes
@@ -303,18 +308,19 @@ impl SentState {
 }
 
 fn has_workers(base: &KnowledgeBase, cluster: &Name) -> bool {
-    let clusters = base.clusters.get(cluster).into_iter();
+    let clusters = base.clusters().get(cluster).into_iter();
     let mut nodes = clusters.flat_map(|it| it.nodes.values());
     nodes.any(|it| it.report.host.managed_by == Some(ManagedBy::Worker))
 }
 
 fn state(base: &KnowledgeBase) -> State {
-    (base.revision().incarnation, base.index)
+    (base.meta().incarnation(), base.meta().index())
 }
 
 /// The newest revision that a running migration waits for.
 fn awaited_revision(base: &KnowledgeBase) -> Option<Revision> {
-    base.migrations
+    base.bindings()
+        .migrations()
         .values()
         .filter_map(|migration| match migration.state {
             migration::State::Repointing { revision } => Some(revision),
@@ -330,7 +336,7 @@ mod tests {
         report::{EndpointFact, InstanceReport, Phase, Report},
     };
     use control_planner::plan::Inputs;
-    use control_state::{base::SlotBindings, command::Command};
+    use control_state::{bindings::SlotBindings, command::Command};
 
     use super::*;
     use crate::fixture::{apply, base, edge, report};
@@ -367,7 +373,7 @@ spec:
         for goal in control_model::goal::parse(goal).unwrap() {
             apply(base, Command::Apply(goal.into()));
         }
-        let now_ms = base.log_time_ms;
+        let now_ms = base.meta().log_time_ms();
         for command in control_planner::plan::plan(base, &Inputs::default(), now_ms) {
             apply(base, command);
         }
@@ -376,10 +382,10 @@ spec:
 
     /// The cluster reports every instance at endpoint `endpoint` of a node of its own.
     fn say(base: &mut KnowledgeBase, nodes: &[&str], endpoint: u16) {
-        let slots: Vec<_> = base.slots.iter().collect();
+        let slots: Vec<_> = base.bindings().iter().collect();
         let instance = |(at, (slot, bindings)): (usize, &(&Slot, &SlotBindings))| {
             let node = nodes[at % nodes.len()];
-            let number = base.clusters[&edge()].nodes[node].number;
+            let number = base.clusters()[&edge()].nodes[node].number;
             InstanceReport {
                 id: slot.at(*bindings.keys().next().unwrap()),
                 node: node.to_owned(),
@@ -400,7 +406,7 @@ spec:
             }
         };
         let report = Report {
-            nodes: base.clusters[&edge()]
+            nodes: base.clusters()[&edge()]
                 .nodes
                 .iter()
                 .map(|(name, node)| (name.to_string(), node.report.clone()))
@@ -432,7 +438,7 @@ spec:
     #[test]
     fn leads_that_await_a_restore_send_only_the_tables_of_new_nodes() {
         let (mut base, mut sent) = (base(), SentState::default());
-        base.level = control_model::feature::LEVEL;
+        *base.raw().level = control_model::feature::LEVEL;
         let (cluster, incarnation, steps) = (edge(), 0, 1);
         let loss = Command::Reincarnate {
             cluster,
@@ -441,7 +447,7 @@ spec:
         };
         apply(&mut base, loss);
         report(&mut base, &["new", "old"], 100);
-        for (name, node) in &mut base.clusters.get_mut(&edge()).unwrap().nodes {
+        for (name, node) in &mut base.raw().clusters.get_mut(&edge()).unwrap().nodes {
             node.report.applied = (0, if &**name == "old" { 900 } else { 0 });
         }
         let told = news(&base, &edge(), &mut sent);
@@ -451,7 +457,7 @@ spec:
     #[test]
     fn a_published_port_grants_nothing_to_the_hosts_of_an_old_agent() {
         let mut base = base();
-        base.level = control_model::feature::LEVEL;
+        *base.raw().level = control_model::feature::LEVEL;
         report(&mut base, &["n1"], 100);
         let goal = "\
 apiVersion: weft.dev/v1alpha1
@@ -505,7 +511,7 @@ spec:
         assert_eq!(sent.reached(), None);
         assert!(tables(&news(&base, &edge(), &mut sent)).len() >= nodes.len() - AT_ONCE);
         let reached = sent.reached();
-        assert_eq!(reached.as_ref().unwrap().state, (0, base.index));
+        assert_eq!(reached.as_ref().unwrap().state, (0, base.meta().index()));
 
         let mut there = SentState::up_to(&base, &edge(), reached.clone());
         assert!(there.orders_stand());
@@ -523,7 +529,7 @@ spec:
             let revoked = None;
             Some(ResumePoint { state, by, revoked })
         };
-        let index = base.index;
+        let index = base.meta().index();
         for reached in [
             at((1, index), SOURCE_HASH),
             at((0, index + 1), SOURCE_HASH),
@@ -598,8 +604,8 @@ spec:
         let nodes: Vec<String> = (10..30).map(|node| format!("n{node}")).collect();
         let nodes: Vec<&str> = nodes.iter().map(String::as_str).collect();
         report(&mut base, &nodes, 100);
-        base.owed_stops.entry(edge()).or_default();
-        let cluster = base.clusters.get_mut(&edge()).unwrap();
+        base.raw().owed_stops.entry(edge()).or_default();
+        let cluster = base.raw().clusters.get_mut(&edge()).unwrap();
         let worker = cluster.nodes.values_mut().next().unwrap();
         worker.report.host.managed_by = Some(ManagedBy::Worker);
         for is_blank_agent in [false, true] {
@@ -633,7 +639,7 @@ spec:
         // It runs an earlier copy of what was bound since.
         let newest =
             |(slot, lives): (&Slot, &SlotBindings)| (*lives.keys().max().unwrap(), slot.clone());
-        let (epoch, slot) = base.slots.iter().map(newest).max().unwrap();
+        let (epoch, slot) = base.bindings().iter().map(newest).max().unwrap();
         let copy = InstanceReport {
             id: slot.at(epoch - 1),
             node: "n10".to_owned(),

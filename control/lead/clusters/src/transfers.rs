@@ -10,7 +10,7 @@ use control_api::{
     http::Problem,
 };
 use control_model::mover::{CONTROL_PORT, MoverPhase, MoverStatus};
-use control_state::{base::KnowledgeBase, command::Command, transfer::Stage};
+use control_state::{base::KnowledgeBase, command::Command, volumes::Stage};
 use netmanager_api::beat;
 use tokio::{
     task::JoinSet,
@@ -29,9 +29,12 @@ const MAX_ATTEMPTS: u32 = 11;
 
 /// The call to a transfer's mover, once that is ready. `attempt` counts from 0.
 fn opening(base: &KnowledgeBase, number: u64, attempt: u32) -> Option<Opening> {
-    let slot = base.transfers.get(&number)?.reporter();
-    let (epoch, binding) = base.live(&slot).filter(|(_, it)| base.is_ready(it))?;
-    let wish = match base.is_kubernetes(&binding.cluster) {
+    let slot = base.volumes().transfers().get(&number)?.reporter();
+    let (epoch, binding) = base
+        .bindings()
+        .live(&slot)
+        .filter(|(_, it)| base.clusters().is_ready(it))?;
+    let wish = match base.clusters().is_kubernetes(base.meta(), &binding.cluster) {
         // Its agent forwards to a pod's own address, and NetworkPolicies may forbid that.
         true => CallOperation::Exec(ExecQuery {
             command: match attempt % 2 {
@@ -67,8 +70,8 @@ impl Clusters {
                         *attempts.entry(number).or_default() += 1;
                     }
                     let open = this.lead.replica.read(|base| {
-                        attempts.retain(|it, _| base.transfers.contains_key(it));
-                        Vec::from_iter(base.transfers.keys().filter_map(|number| {
+                        attempts.retain(|it, _| base.volumes().transfers().contains_key(it));
+                        Vec::from_iter(base.volumes().transfers().keys().filter_map(|number| {
                             let attempt = attempts.get(number).copied().unwrap_or(0);
                             Some((*number, attempt, opening(base, *number, attempt)?))
                         }))
@@ -96,7 +99,8 @@ impl Clusters {
     /// Fails a transfer whose mover was never heard.
     async fn give_up(&self, transfer: u64, cause: &str) {
         let is_unheard = self.lead.replica.read(|base| {
-            base.transfers
+            base.volumes()
+                .transfers()
                 .get(&transfer)
                 .is_some_and(|it| it.status == MoverStatus::default())
         });
@@ -130,7 +134,7 @@ impl Clusters {
             let stage = self
                 .lead
                 .replica
-                .read(|base| base.transfers.get(&transfer).map(|it| it.stage))
+                .read(|base| base.volumes().transfers().get(&transfer).map(|it| it.stage))
                 .filter(|it| *it < Stage::Committed)?;
             if stage == Stage::Finishing && !std::mem::replace(&mut is_ordered, true) {
                 call.to.send(Frame::Input("\n".into())).await.ok()?;

@@ -13,7 +13,7 @@ use control_model::name::Name;
 use control_raft::{
     BatchSize, CommitNotice, Done, Ended, Member, MemberError, PostError, ProposeError, Seat,
 };
-use control_state::{base::ClusterState, command::Command};
+use control_state::{clusters::ClusterState, command::Command};
 use futures::future::BoxFuture;
 use netmanager_api::conditions::Conditions;
 use serde::{Deserialize, Serialize};
@@ -362,7 +362,7 @@ impl Lead {
 
     fn check_session(&self, cluster: &Name, session: u64) -> Result<(), AskError> {
         let is_current = self.replica.read(|base| {
-            base.clusters
+            base.clusters()
                 .get(cluster)
                 .is_some_and(|it| it.session == session && it.state == ClusterState::Ready)
         });
@@ -470,8 +470,8 @@ fn is_urgent(command: &Command) -> bool {
 #[cfg(test)]
 mod tests {
     use control_state::{
-        idempotency::{Once, digest},
-        security::Signed,
+        command::{Once, Signed},
+        idempotency::digest,
     };
 
     use super::*;

@@ -13,8 +13,8 @@ use std::{
 };
 
 use control_state::{
+    access::Secrets,
     backup::{self, SECRETS_LINE},
-    secret::Secrets,
 };
 use netmanager_api::beat;
 use tokio::time::Instant;
@@ -50,7 +50,7 @@ impl Lead {
     pub async fn backup(&self) -> Option<String> {
         let (base, secrets) = self
             .replica
-            .read(|base| (base.sketch(), base.secrets.clone()));
+            .read(|base| (base.sketch(), base.access().secrets().clone()));
         let key = self
             .backup_keys()
             .into_iter()
@@ -87,8 +87,8 @@ pub async fn keep(lead: Arc<Lead>, folder: PathBuf) {
         beat::sleep(CHECK_INTERVAL).await;
         let (is_empty, change) = lead.replica.read(|base| {
             (
-                base.clusters.is_empty(),
-                base.security.audit.back().map(|it| it.index),
+                base.clusters().is_empty(),
+                base.access().security().audit.back().map(|it| it.index),
             )
         });
         let is_due = last.is_none_or(|(at, saved)| {

@@ -38,7 +38,7 @@ impl MeshConditions {
 
 /// The part of `conditions` that concerns the cluster's own nodes.
 pub(crate) fn own(base: &KnowledgeBase, cluster: &Name, mut conditions: Conditions) -> Conditions {
-    let nodes = base.clusters.get(cluster).map(|it| &it.nodes);
+    let nodes = base.clusters().get(cluster).map(|it| &it.nodes);
     let numbers: BTreeSet<u32> = nodes
         .into_iter()
         .flat_map(BTreeMap::values)
@@ -48,7 +48,7 @@ pub(crate) fn own(base: &KnowledgeBase, cluster: &Name, mut conditions: Conditio
         .nodes
         .retain(|place| numbers.contains(&place.node));
     conditions.loads.retain(|load| {
-        let node = base.mesh.as_ref().and_then(|mesh| mesh.node_of(load.addr6));
+        let node = base.meta().mesh().and_then(|mesh| mesh.node_of(load.addr6));
         node.is_some_and(|node| numbers.contains(&node))
     });
     let mut unnamed = numbers;

@@ -25,11 +25,7 @@ use std::{
 use control_model::{name::Slot, placement::Measurements};
 use control_planner::plan::{self, Failover, Inputs, Optimisation, Part, Planner};
 use control_raft::{Done, Replica, pieces};
-use control_state::{
-    base::{KnowledgeBase, Mesh},
-    command::Command,
-    eligibility::Interrupt,
-};
+use control_state::{command::Command, eligibility::Interrupt, meta::Mesh};
 use netmanager_api::beat;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 
@@ -87,7 +83,10 @@ pub(crate) async fn run(lead: Arc<Lead>, mesh: Option<Mesh>) {
     loop {
         applied.mark_unchanged();
         // The planner's waits began before the log was rewound.
-        if mem::replace(&mut log_time_ms, lead.replica.read(|base| base.log_time_ms)) > log_time_ms
+        if mem::replace(
+            &mut log_time_ms,
+            lead.replica.read(|base| base.meta().log_time_ms()),
+        ) > log_time_ms
         {
             (planner, begun) = (Planner::default(), None);
         }
@@ -149,7 +148,7 @@ pub(crate) async fn run(lead: Arc<Lead>, mesh: Option<Mesh>) {
 fn idle_until(lead: &Lead) -> Option<Instant> {
     let lease_ms = lead
         .replica
-        .read(|base| Some(base.mesh.as_ref()?.lease_ms))?;
+        .read(|base| Some(base.meta().mesh()?.lease_ms))?;
     let (lease, now) = (Duration::from_millis(lease_ms), Instant::now());
     // Agents renew three times in a lease, and a worker may take over after 45 % of it.
     let left = (lease * 9 / 20).saturating_sub(lead.leases().longest_silence(now));
@@ -164,7 +163,7 @@ async fn decide(
     alarm: &mut Failover,
     planner: &mut Planner,
 ) -> Option<Part> {
-    let lease_ms = lead.replica.read(|base| Some(base.mesh.as_ref()?.lease_ms));
+    let lease_ms = lead.replica.read(|base| Some(base.meta().mesh()?.lease_ms));
     let Some(lease_ms) = lease_ms else {
         return Some(Part {
             commands: mesh.cloned().map(Command::InitMesh).into_iter().collect(),
@@ -172,7 +171,10 @@ async fn decide(
         });
     };
     declare_lost(lead, lease_ms).await?;
-    if let Some(ends_ms) = lead.replica.read(KnowledgeBase::relearning_ends_ms) {
+    if let Some(ends_ms) = lead.replica.read(|base| {
+        base.recovery()
+            .relearning_ends_ms(base.meta(), base.clusters(), base.declared())
+    }) {
         *planner = Planner::default();
         return Some(Part {
             commands: Vec::from_iter((ends_ms <= lead.log_now_ms()).then_some(Command::Resume)),

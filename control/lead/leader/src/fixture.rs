@@ -9,8 +9,9 @@ use control_model::{
     report::{NodeReport, Report},
 };
 use control_state::{
-    base::{KnowledgeBase, Mesh},
+    base::KnowledgeBase,
     command::{Batch, Command},
+    meta::Mesh,
 };
 
 pub(crate) fn edge() -> Name {
@@ -22,7 +23,7 @@ pub(crate) fn apply(base: &mut KnowledgeBase, command: Command) {
         log_time_ms: 1_000,
         commands: vec![command],
     };
-    let outcomes = base.apply(base.index + 1, &batch);
+    let outcomes = base.apply(base.meta().index() + 1, &batch);
     assert!(outcomes.iter().all(Result::is_ok), "{outcomes:?}");
 }
 

@@ -10,7 +10,7 @@ use control_raft::{
     CheckpointLog, Clock, Election, Group, Member, Network, Pace, Proposer, Replica, Server,
     WorkerPool,
 };
-use control_state::{command::Command, security::Signed};
+use control_state::command::{Command, Signed};
 use tokio::sync::{mpsc, watch};
 use weft_lead_authority::issuer::Issuer;
 
@@ -126,7 +126,10 @@ impl Lead {
     /// Attributes `command` to `by` in the audit log, if the mesh's feature level allows.
     pub fn sign(&self, by: &str, command: Command) -> Command {
         let what = command.what();
-        if !self.replica.read(|base| base.supports(Feature::Base)) {
+        if !self
+            .replica
+            .read(|base| base.meta().supports(Feature::Base))
+        {
             tracing::info!(by, what, "audit: a user requested a change through the API");
             return command;
         }

@@ -8,7 +8,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use control_model::name::Name;
 use control_planner::plan::Failover;
-use control_state::base::{ClusterState, KnowledgeBase};
+use control_state::{base::KnowledgeBase, clusters::ClusterState};
 use tokio::time::Instant;
 
 /// The deadlines of the clusters.
@@ -66,7 +66,7 @@ impl Leases {
 
 /// The clusters whose agents should be renewing.
 pub(crate) fn ready(base: &KnowledgeBase) -> Vec<(Name, u64)> {
-    base.clusters
+    base.clusters()
         .iter()
         .filter(|(_, cluster)| cluster.state == ClusterState::Ready)
         .map(|(name, cluster)| (name.clone(), cluster.session))
@@ -78,7 +78,7 @@ pub(crate) fn ready(base: &KnowledgeBase) -> Vec<(Name, u64)> {
 /// are cut off than that all of them died.
 pub fn failover(base: &KnowledgeBase, lease_ms: u64) -> Failover {
     let mut lost: Vec<u64> = base
-        .clusters
+        .clusters()
         .values()
         .filter_map(|cluster| match cluster.state {
             ClusterState::Ready => None,
@@ -96,7 +96,7 @@ pub fn failover(base: &KnowledgeBase, lease_ms: u64) -> Failover {
         })
         .max()
         .unwrap_or(0);
-    if together >= 2 && together * 3 > base.clusters.len() {
+    if together >= 2 && together * 3 > base.clusters().len() {
         Failover::Paused
     } else {
         Failover::Run
@@ -110,7 +110,7 @@ pub(crate) mod tests {
         goal::{Tier, runtime::STOP_GRACE_MS},
     };
     use control_raft::Replica;
-    use control_state::base::Cluster;
+    use control_state::clusters::Cluster;
     use tokio::time::advance;
 
     use super::*;
@@ -183,17 +183,16 @@ pub(crate) mod tests {
                 owed_grace_ms: 0,
                 replaced: Vec::new(),
                 successor: None,
-                downtime: control_state::base::Downtime::default(),
+                downtime: control_state::clusters::Downtime::default(),
                 drained_nodes: BTreeMap::new(),
                 nodes: BTreeMap::new(),
                 kind: None,
             };
             (format!("c{number}").parse().unwrap(), cluster)
         };
-        KnowledgeBase {
-            clusters: states.iter().enumerate().map(cluster).collect(),
-            ..KnowledgeBase::default()
-        }
+        let mut base = KnowledgeBase::default();
+        *base.raw().clusters = states.iter().enumerate().map(cluster).collect();
+        base
     }
 
     #[test]
@@ -223,7 +222,7 @@ pub(crate) mod tests {
         let apply = |log_time_ms, state| {
             replica.write(|now| {
                 *now = base(&[state]);
-                now.log_time_ms = log_time_ms;
+                *now.raw().log_time_ms = log_time_ms;
             });
         };
         apply(1_000, ClusterState::Ready);

@@ -10,7 +10,7 @@ use control_raft::{
     Clock, Compaction, FailureSignal, Member, Network, Pace, Proposer, QUEUE, Replica, StartError,
     Started, Timers, World,
 };
-use control_state::base::Mesh;
+use control_state::meta::Mesh;
 use futures::FutureExt;
 use tokio::sync::{mpsc, watch};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};

@@ -70,7 +70,7 @@ impl Lead {
 
     pub(crate) async fn alive(&self, roll: &Roster) -> BTreeSet<u64> {
         let abouts = self.abouts(roll).await.into_iter();
-        let level = self.replica.read(|base| base.level);
+        let level = self.replica.read(|base| base.meta().level());
         // One that does not know the commands in the log is of no use to anybody.
         abouts
             .filter_map(|(id, about)| about.filter(|it| it.level >= level).map(|_| id))
@@ -79,7 +79,7 @@ impl Lead {
 
     /// Candidates for a leadership transfer: the responsive members, preferring those with disk space.
     pub(crate) async fn heirs(&self, roll: &Roster) -> BTreeSet<u64> {
-        let level = self.replica.read(|base| base.level);
+        let level = self.replica.read(|base| base.meta().level());
         let abouts = self.abouts(roll).await.into_iter();
         let abouts = abouts.filter_map(|(_, about)| about.filter(|it| it.level >= level));
         let (short, heirs): (Vec<_>, Vec<_>) = abouts
@@ -293,7 +293,7 @@ pub(crate) async fn upgrade(lead: Arc<Lead>) {
         sleep(lead.pace.lease()).await;
         let level = lead
             .replica
-            .read(|base| base.mesh.as_ref().map(|_| base.level));
+            .read(|base| base.meta().mesh().map(|_| base.meta().level()));
         if level.is_none_or(|level| level >= LEVEL) || !lead.leads() {
             continue;
         }

@@ -22,8 +22,8 @@ use control_model::report::Phase;
 use control_planner::health::Judge;
 use control_raft::{Boxed, DiskError, DiskReserve, GroupStatus, Log, ProposeError, Space, Storage};
 use control_state::{
-    base::{ClusterState, KnowledgeBase, SlotBindings},
-    command::{Batch, Outcome},
+    base::KnowledgeBase, bindings::SlotBindings, clusters::ClusterState, command::Batch,
+    outcome::Outcome,
 };
 use netmanager_api::{
     identity::Credentials,
@@ -271,16 +271,16 @@ impl Census {
             instances: phases.map(|phase| (phase, 0)).into(),
             paths: PathGauges::of(base),
         };
-        for cluster in base.clusters.values() {
+        for cluster in base.clusters().values() {
             let state = match cluster.state {
                 ClusterState::Ready => "ready",
                 ClusterState::Lost { .. } => "lost",
             };
             *census.clusters.entry(state).or_default() += 1;
         }
-        for binding in base.slots.values().flat_map(SlotBindings::values) {
+        for binding in base.bindings().values().flat_map(SlotBindings::values) {
             let phase = match binding.phase {
-                _ if base.is_lost(&binding.cluster) && !binding.has_ended() => "unknown",
+                _ if base.clusters().is_lost(&binding.cluster) && !binding.has_ended() => "unknown",
                 Phase::Starting => "starting",
                 Phase::Ready => "ready",
                 Phase::NotReady => "not_ready",
@@ -290,14 +290,18 @@ impl Census {
             };
             *census.instances.entry(phase).or_default() += 1;
         }
-        let goals = base.applications.values();
+        let goals = base.applications().values();
         let goals = goals.flat_map(|state| state.spec.services.values());
         let wanted: u64 = goals.map(|goal| u64::from(goal.replicas)).sum();
-        let bound = base
-            .slots
-            .keys()
-            .filter(|slot| base.live(slot).is_some() && base.completion(slot).is_none());
-        let completed: usize = base.services.values().map(|it| it.completed.len()).sum();
+        let bound = base.bindings().keys().filter(|slot| {
+            base.bindings().live(slot).is_some() && base.applications().completion(slot).is_none()
+        });
+        let completed: usize = base
+            .applications()
+            .services()
+            .values()
+            .map(|it| it.completed.len())
+            .sum();
         let pending = wanted.saturating_sub((bound.count() + completed) as u64);
         census.instances.insert("pending", pending);
         census

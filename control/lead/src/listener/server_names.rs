@@ -96,7 +96,10 @@ impl ServerNames {
         let mut names = self.configured.clone();
         names.insert(local.to_canonical().to_string());
         self.lead.replica.read(|base| {
-            let clusters = self.clusters.iter().filter_map(|it| base.clusters.get(it));
+            let clusters = self
+                .clusters
+                .iter()
+                .filter_map(|it| base.clusters().get(it));
             let addresses = clusters
                 .flat_map(|it| it.nodes.values())
                 .flat_map(|it| &it.report.underlay);

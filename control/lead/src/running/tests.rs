@@ -14,7 +14,7 @@ use control_raft::{
     APPEND, Boxed, Clock, Compaction, DialError, DiskError, PRE_VOTE, STAND, Storage, Timers, Wire,
     WorkerPool, decode, encode,
 };
-use control_state::base::Mesh;
+use control_state::meta::Mesh;
 use futures::future::join_all;
 use http::{Method, Request, StatusCode};
 use netmanager_api::identity::{Access, Identity, Role};

@@ -354,7 +354,11 @@ async fn a_renewal_records_the_expiry_of_the_certificate_that_was_shown() {
     let (_, base) = control_state::backup::read(&text).unwrap();
     for dir in ["agent-dune", "host"] {
         let shown = CertificateInfo::of_file(&mesh.path().join(dir).join("tls.crt")).unwrap();
-        let recorded = base.security.renewals.get(&shown.identity.holder());
+        let recorded = base
+            .access()
+            .security()
+            .renewals
+            .get(&shown.identity.holder());
         assert_eq!(recorded, Some(&shown.expires_ms), "{dir}");
     }
     mesh.end().await;

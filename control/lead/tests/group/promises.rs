@@ -143,7 +143,7 @@ async fn no_route_returns_a_secret_and_a_viewer_gets_no_variable() {
     let text = mesh.ask_ok("a", "GET", "/v1/backup", "").await;
     let (plain, sealed) = backup::split_secrets(&text);
     let (_, base) = backup::read(plain).unwrap();
-    let values = Vec::from_iter(base.secrets.iter().map(|it| it.2.value.reveal()));
+    let values = Vec::from_iter(base.access().secrets().iter().map(|it| it.2.value.reveal()));
     assert_eq!(values, [b""]);
     let key = seal::backup_keys(&mesh.path().join("lead-a")).remove(0);
     let opened = seal::open(&key, sealed.unwrap()).unwrap();

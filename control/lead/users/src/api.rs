@@ -53,7 +53,8 @@ use axum::{
 use control_api::http::{Changed, List, ReadQuery};
 use control_state::{
     base::KnowledgeBase,
-    command::{Applied, Command, Outcome},
+    command::Command,
+    outcome::{Applied, Outcome},
 };
 use weft_lead_access::{
     caller::confine,
@@ -155,7 +156,7 @@ impl Freshness {
         List {
             items,
             total: None,
-            index: base.index,
+            index: base.meta().index(),
             revision: Some(watches::revision(base)),
             stale: self.stale,
             age_ms: self.age_ms,
@@ -222,7 +223,9 @@ async fn around_handler(
 async fn await_first_level(lead: &Lead) {
     let mut applied = lead.replica.watch();
     let raised = async {
-        while lead.replica.read(|base| base.level) == 0 && applied.changed().await.is_ok() {}
+        while lead.replica.read(|base| base.meta().level()) == 0 && applied.changed().await.is_ok()
+        {
+        }
     };
     // The handler refuses what needs a level.
     let _ = tokio::time::timeout(FOLLOW, raised).await;
@@ -230,7 +233,7 @@ async fn await_first_level(lead: &Lead) {
 
 /// Refuses `what` unless the mesh has reached feature level `wanted`.
 fn check_level(lead: &Lead, what: &str, wanted: u32) -> Result<(), Refusal> {
-    let level = lead.replica.read(|base| base.level);
+    let level = lead.replica.read(|base| base.meta().level());
     if level < wanted {
         return Err(Refusal::level(what, wanted, level));
     }

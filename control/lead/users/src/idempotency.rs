@@ -11,9 +11,9 @@ use axum::{extract::FromRequestParts, http::request::Parts};
 use control_api::http::{KEY, LENIENT};
 use control_model::feature::Feature;
 use control_state::{
-    command::{Command, Outcome},
-    idempotency::{Digest, KEY_LIMIT, Once, digest},
-    security::Signed,
+    command::{Command, Once, Signed},
+    idempotency::{Digest, KEY_LIMIT, digest},
+    outcome::Outcome,
 };
 use netmanager_api::identity::fingerprint;
 use weft_lead_access::{caller::Caller, problem::Refusal};
@@ -34,7 +34,10 @@ pub(crate) async fn note(lead: &Lead, by: &str, what: String) -> Result<(), Refu
         what,
         "audit: a user requested a privileged operation through the API"
     );
-    if !lead.replica.read(|base| base.supports(Feature::Base)) {
+    if !lead
+        .replica
+        .read(|base| base.meta().supports(Feature::Base))
+    {
         return Ok(());
     }
     let signed = Signed {
@@ -159,7 +162,7 @@ impl Request {
         lead.replica.read(|base| {
             let parts = (0..).take(count);
             let outcomes = parts.map(|part| {
-                let known = base.memory.recall(&self.key, part, self.body)?;
+                let known = base.memory().recall(&self.key, part, self.body)?;
                 Ok(known.cloned())
             });
             outcomes.collect()
@@ -172,7 +175,7 @@ impl Request {
         lead: &Lead,
         commands: Vec<Command>,
     ) -> Result<Vec<Command>, Refusal> {
-        let level = lead.replica.read(|base| base.level);
+        let level = lead.replica.read(|base| base.meta().level());
         if level < Feature::Base.level() {
             return if self.must_be_kept {
                 Err(Refusal::level(

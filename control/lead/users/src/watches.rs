@@ -28,8 +28,8 @@ pub(crate) use self::feed::{Line, write};
 /// The revision of a state, as watches count.
 pub(crate) fn revision(base: &KnowledgeBase) -> Revision {
     Revision {
-        incarnation: base.mesh.as_ref().map_or(0, |mesh| mesh.incarnation),
-        index: base.index,
+        incarnation: base.meta().incarnation(),
+        index: base.meta().index(),
     }
 }
 
@@ -107,8 +107,11 @@ impl Watches {
         let feed = &watched.feed;
         let (at, first) = match from {
             Some(from) if feed.reaches_back_to(from) => (from, Vec::new()),
-            Some(from) => (from.max(base.index), feed.changed_since(base, from)),
-            None => (base.index, feed.all()),
+            Some(from) => (
+                from.max(base.meta().index()),
+                feed.changed_since(base, from),
+            ),
+            None => (base.meta().index(), feed.all()),
         };
         let number = self.next.fetch_add(1, Ordering::Relaxed);
         watched.watchers.insert(number, at);

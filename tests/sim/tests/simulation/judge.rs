@@ -12,7 +12,9 @@ use control_model::{
     goal::Writers,
     name::{InstanceId, Name, Slot},
 };
-use control_state::{base::KnowledgeBase, migration::State, table::concerned};
+use control_state::{
+    base::KnowledgeBase, bindings::migration::State, query::slots, table::concerned,
+};
 use netmanager_api::table::{BackendState, Table};
 
 use self::{failover::FailoverChecker, tables::TableChecker};
@@ -96,14 +98,14 @@ impl ClusterChecker {
             self.served.extend(self.serving.iter().cloned());
         }
         if let Some(base) = base {
-            if self.index.replace(base.index) != Some(base.index) {
+            if self.index.replace(base.meta().index()) != Some(base.meta().index()) {
                 let is_lost = |cluster: &usize| !is_ready(base, &cluster_name(*cluster));
                 self.lost = (0..CLUSTERS).filter(is_lost).collect();
                 self.make_before_break(now, agents, base)?;
                 self.tables.note(base);
             }
             self.terms.extend(
-                base.clusters
+                base.clusters()
                     .values()
                     .map(|it| it.term())
                     .filter(|it| *it != 0),
@@ -208,7 +210,7 @@ impl ClusterChecker {
         agents: &[AgentHost],
         base: &KnowledgeBase,
     ) -> Result<(), String> {
-        for (slot, migration) in &base.migrations {
+        for (slot, migration) in base.bindings().migrations() {
             let known = (migration.target, migration.state);
             let before = self.migrations.insert(slot.clone(), known);
             let goes_on = before.is_some_and(|(target, state)| {
@@ -237,7 +239,7 @@ impl ClusterChecker {
                 for (node, table) in agent.machine.plant.tables() {
                     let heard = concerned.iter().any(|(cluster, it)| {
                         let known = base
-                            .clusters
+                            .clusters()
                             .get(cluster)
                             .and_then(|it| it.nodes.get(node.as_str()));
                         (cluster.as_str(), it.as_str()) == (name.as_str(), node.as_str())
@@ -268,13 +270,14 @@ impl ClusterChecker {
         }
         let name = cluster_name(cluster);
         let slots = base.into_iter().flat_map(|base| {
-            let bound = base.slots.keys().filter_map(|slot| {
-                let (epoch, binding) = base.live(slot)?;
-                let here = binding.cluster.as_str() == name && base.migrating(slot).is_none();
+            let bound = base.bindings().keys().filter_map(|slot| {
+                let (epoch, binding) = base.bindings().live(slot)?;
+                let here =
+                    binding.cluster.as_str() == name && base.bindings().migrating(slot).is_none();
                 let one = binding.template.writers == Writers::One;
                 // A slot with a volume waits for its cluster.
-                let may_move =
-                    binding.template.runtime.volumes.is_empty() && !base.activity(slot).is_mover();
+                let may_move = binding.template.runtime.volumes.is_empty()
+                    && !slots::activity(base, slot).is_mover();
                 (here && may_move).then(|| (slot.clone(), (one, epoch)))
             });
             bound.collect::<Vec<_>>()
@@ -307,13 +310,15 @@ impl ClusterChecker {
             let name = cluster_name(*cluster);
             for (slot, (one, epoch)) in &gone.slots {
                 let late = now > gone.since + BOUND[usize::from(*one)];
-                let Some(service) = base.services.get(&slot.service).filter(|_| late) else {
+                let Some(service) = base.applications().service(&slot.service).filter(|_| late)
+                else {
                     continue;
                 };
-                let still = base.live(slot).is_some_and(|(live, _)| live == *epoch);
-                let is_wanted = base
-                    .goal(&slot.service)
-                    .is_some_and(|goal| slot.instance < goal.replicas);
+                let still = base
+                    .bindings()
+                    .live(slot)
+                    .is_some_and(|(live, _)| live == *epoch);
+                let is_wanted = base.applications().is_wanted(&slot);
                 if still && is_wanted && service.refused_by.is_empty() {
                     return Err(format!(
                         "{slot} is still bound to {name}, which is gone since {}",
@@ -328,11 +333,11 @@ impl ClusterChecker {
     /// Describes a difference from the goal files; `None` once converged.
     pub(crate) fn differs(agents: &[AgentHost], base: &KnowledgeBase) -> Option<String> {
         let mut want: BTreeSet<InstanceId> = BTreeSet::new();
-        for (app, state) in &base.applications {
+        for (app, state) in base.applications().iter() {
             for (service, goal) in &state.spec.services {
                 for instance in 0..goal.replicas {
                     let slot = app.service(service).slot(instance);
-                    match base.live(&slot) {
+                    match base.bindings().live(&slot) {
                         Some((epoch, _)) => _ = want.insert(slot.at(epoch)),
                         None if is_barred(base, &slot) => {}
                         None => return Some(format!("{slot} is bound nowhere")),
@@ -340,15 +345,19 @@ impl ClusterChecker {
                 }
             }
         }
-        for name in base.clusters.keys() {
+        for name in base.clusters().keys() {
             if !is_ready(base, name.as_str()) {
                 return Some(format!("{name} is lost"));
             }
         }
-        if let Some((cluster, owed)) = base.owed_stops.first_key_value() {
+        if let Some((cluster, owed)) = base.bindings().owed_stops().first_key_value() {
             return Some(format!("{cluster} owes stops: {owed:?}"));
         }
-        let running = base.migrations.iter().find(|(_, it)| it.state.is_running());
+        let running = base
+            .bindings()
+            .migrations()
+            .iter()
+            .find(|(_, it)| it.state.is_running());
         if let Some((slot, migration)) = running {
             return Some(format!("{slot} is moving: {:?}", migration.state));
         }
@@ -383,11 +392,11 @@ fn is_probed(table: &Table, slot: &Slot, epoch: u64) -> bool {
 
 fn is_ready(base: &KnowledgeBase, cluster: &str) -> bool {
     let name: Result<Name, _> = cluster.parse();
-    name.is_ok_and(|name| !base.is_lost(&name))
+    name.is_ok_and(|name| !base.clusters().is_lost(&name))
 }
 
 /// Whether a slot may stay unbound because some cluster temporarily refuses it.
 fn is_barred(base: &KnowledgeBase, slot: &Slot) -> bool {
-    let service = base.services.get(&slot.service);
+    let service = base.applications().service(&slot.service);
     service.is_some_and(|service| !service.refused_by.is_empty())
 }

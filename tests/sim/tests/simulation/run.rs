@@ -6,7 +6,7 @@ use std::{
     sync::{Arc, Mutex, PoisonError, atomic::Ordering},
 };
 
-use control_state::base::Mesh;
+use control_state::meta::Mesh;
 use weft_history::History;
 use weft_lead::{Compaction, Join, Settings, Timers};
 

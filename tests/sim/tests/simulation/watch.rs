@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, btree_map::Entry};
 
-use control_state::base::{KnowledgeBase, REST_MS};
+use control_state::{base::KnowledgeBase, meta::REST_MS};
 
 use crate::host::LeadHost;
 
@@ -24,17 +24,17 @@ impl Watch {
         let seen = self.seen.get(&host.id).copied();
         let states = &mut self.states;
         let look = |base: &KnowledgeBase| {
-            if Some(base.index) == seen {
+            if Some(base.meta().index()) == seen {
                 return None;
             }
-            let is_known = match states.entry(base.index) {
+            let is_known = match states.entry(base.meta().index()) {
                 Entry::Occupied(known) => known.get() == base,
                 Entry::Vacant(new) => {
                     new.insert(base.clone());
                     true
                 }
             };
-            Some((base.index, is_known))
+            Some((base.meta().index(), is_known))
         };
         let Some(Some((index, is_known))) = host.read(look) else {
             return Ok(());
@@ -57,13 +57,13 @@ impl Watch {
         // Each number's last owner, and the last log time of that ownership.
         let mut named: BTreeMap<(&str, u32), (String, u64)> = BTreeMap::new();
         for (index, state) in &self.states {
-            for (name, service) in &state.services {
+            for (name, service) in state.applications().services() {
                 let numbers4 = service.number4.map(|number| ("IPv4", number));
                 for number in [Some(("IPv6", service.number6)), numbers4]
                     .into_iter()
                     .flatten()
                 {
-                    let (name, now) = (name.to_string(), state.log_time_ms);
+                    let (name, now) = (name.to_string(), state.meta().log_time_ms());
                     match named.insert(number, (name.clone(), now)) {
                         Some((before, at)) if before != name && now < at + REST_MS => {
                             return Err(format!(

@@ -266,11 +266,17 @@ fn each_quoted_message_is_in_the_source() {
 #[test]
 fn each_refusal_and_each_cause_of_a_decision_is_quoted() {
     let lists = [
-        ("control/core/state/src/command.rs", "pub enum Refusal"),
+        ("control/core/state/src/outcome.rs", "pub enum Refusal"),
         ("control/core/state/src/eligibility", "pub enum Unfit"),
         ("control/core/model/src/placement", "pub enum WaitCause"),
-        ("control/core/state/src/base", "Display for MoveCause"),
-        ("control/core/state/src/base", "Display for ScaleCause"),
+        (
+            "control/core/state/src/applications",
+            "Display for MoveCause",
+        ),
+        (
+            "control/core/state/src/applications",
+            "Display for ScaleCause",
+        ),
         ("netmanager/table/src", "Display for Ejection"),
     ];
     // A frame only puts a name before a text from elsewhere.

@@ -48,7 +48,12 @@ impl Bench {
     }
 
     fn replicas(&self) -> u32 {
-        self.world.kb.goal(&of_shop("front")).unwrap().replicas
+        self.world
+            .kb
+            .applications()
+            .goal(&of_shop("front"))
+            .unwrap()
+            .replicas
     }
 }
 
@@ -61,7 +66,7 @@ fn at(ms: u64) -> Now {
 
 fn set_phase(world: &mut World, number: u32, phase: Phase) {
     let slot = of_shop("front").slot(number);
-    for (_, binding) in world.kb.slots.get_mut(&slot).unwrap().iter_mut() {
+    for (_, binding) in world.kb.raw().slots.get_mut(&slot).unwrap().iter_mut() {
         let binding = Arc::make_mut(binding);
         (binding.phase, binding.phase_since_ms) = (phase, world.now_ms);
     }
@@ -93,7 +98,12 @@ fn four_times_the_calls_add_a_replica_at_once_and_five_quiet_minutes_remove_it()
     );
     bench.run(1, |_| Reports::calling(360));
     assert_eq!(bench.replicas(), 3);
-    let scaling = bench.world.kb.scalings_of(&of_shop("front")).last();
+    let scaling = bench
+        .world
+        .kb
+        .applications()
+        .scalings_of(&of_shop("front"))
+        .last();
     let ScaleReason {
         cause,
         load_percent,
@@ -126,7 +136,7 @@ fn peak_with_warm_up(bench: &mut Bench, calls: u64, load_milli: u64) -> u32 {
         let mut reports = Reports::calling(calls);
         let (kb, front) = (&bench.world.kb, of_shop("front"));
         for slot in (0..bench.replicas()).map(|number| front.slot(number)) {
-            let Some((epoch, binding)) = kb.live(&slot) else {
+            let Some((epoch, binding)) = kb.bindings().live(&slot) else {
                 continue;
             };
             let cpu_milli = match bench.world.now_ms - binding.since_ms < 60_000 {
@@ -335,7 +345,7 @@ fn a_response_time_scales_through_the_log_and_the_history_says_when_that_did_not
     assert_eq!(run(10, Some(900_000)).0, 2);
     assert_eq!(run(70, None), (2, None, Reason::MissingData));
     assert_eq!(run(100, Some(900_000)), (1, Some(450), Reason::NoGain));
-    let scalings = bench.world.kb.scalings_of(&of_shop("front"));
+    let scalings = bench.world.kb.applications().scalings_of(&of_shop("front"));
     let (slow, no_gain) = (ScaleCause::ResponseTime, ScaleCause::NoGain);
     assert_eq!(
         Vec::from_iter(scalings.map(|it| (it.to, it.reason.cause))),

@@ -4,11 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use control_model::{name::Slot, report::Phase};
 use control_state::{
-    base::{ClusterState, KnowledgeBase},
-    command::Reason,
-    migration::State,
-    transfer::Stage,
-    update::Verdict,
+    applications::Verdict,
+    base::KnowledgeBase,
+    bindings::migration::{Reason, State},
+    clusters::ClusterState,
+    query::slots,
+    volumes::Stage,
 };
 use serde::{Deserialize, Serialize};
 
@@ -46,7 +47,7 @@ impl Baseline {
         now_ms: u64,
     ) -> (Self, Vec<Event>) {
         let next = Self {
-            log_ms: kb.log_time_ms,
+            log_ms: kb.meta().log_time_ms(),
             ..Self::default()
         };
         let mut observer = Observer {
@@ -130,7 +131,7 @@ impl Observer<'_> {
 
     fn clusters(&mut self) {
         let now_ms = self.now_ms;
-        for (name, cluster) in &self.kb.clusters {
+        for (name, cluster) in self.kb.clusters().iter() {
             let event =
                 |at_ms, reason, message| Event::new(Kind::Cluster, name, at_ms, reason, message);
             match cluster.state {
@@ -190,14 +191,15 @@ impl Observer<'_> {
         // A move has an event of its own.
         let kb = self.kb;
         for (name, service) in kb
-            .services
+            .applications()
+            .services()
             .iter()
-            .filter(|(it, _)| !kb.activity(&it.slot(0)).is_mover())
+            .filter(|(it, _)| !slots::activity(kb, &it.slot(0)).is_mover())
         {
             let event = |at_ms, reason, message: String| {
                 Event::new(Kind::Service, name, at_ms, reason, &message)
             };
-            for it in self.kb.scalings_of(name) {
+            for it in self.kb.applications().scalings_of(name) {
                 if self.is_new(it.at_ms) {
                     let message = format!(
                         "from {} to {} replicas: {}",
@@ -275,7 +277,7 @@ impl Observer<'_> {
     /// Notes the new restores. Returns their slots and times, as each is also recorded as a move.
     fn restores(&mut self) -> BTreeSet<(Slot, u64)> {
         let mut restored = BTreeSet::new();
-        for it in self.kb.transfers.values() {
+        for it in self.kb.volumes().transfers().values() {
             if let Some(snapshot) = &it.request.snapshot
                 && it.stage == Stage::Done
                 && self.is_new(it.stage_since_ms)
@@ -297,7 +299,7 @@ impl Observer<'_> {
         let restored = self.restores();
         let is_move = |slot: &Slot, at_ms| !restored.contains(&(slot.clone(), at_ms));
         // The history has only the moves between clusters.
-        for (slot, it) in &self.kb.migrations {
+        for (slot, it) in self.kb.bindings().migrations() {
             if it.from == it.to
                 && it.reason != Reason::Update
                 && self.is_new(it.state_since_ms)
@@ -312,19 +314,26 @@ impl Observer<'_> {
                         &format!("within {}{rest}", it.to),
                     )
                 };
-                self.events.extend(match (&it.state, self.kb.live(slot)) {
-                    (State::Done, Some((_, live))) if !live.node.is_empty() => {
-                        Some(event("moved", format!(", to node {}", live.node)))
-                    }
-                    (State::Done, _) => Some(event("moved", String::new())),
-                    (State::RolledBack, _) => {
-                        Some(event("move_failed", format!(": {}", it.failure)).warning())
-                    }
-                    _ => None,
-                });
+                self.events
+                    .extend(match (&it.state, self.kb.bindings().live(slot)) {
+                        (State::Done, Some((_, live))) if !live.node.is_empty() => {
+                            Some(event("moved", format!(", to node {}", live.node)))
+                        }
+                        (State::Done, _) => Some(event("moved", String::new())),
+                        (State::RolledBack, _) => {
+                            Some(event("move_failed", format!(": {}", it.failure)).warning())
+                        }
+                        _ => None,
+                    });
             }
         }
-        for it in self.kb.history.values().flat_map(|it| it.iter()) {
+        for it in self
+            .kb
+            .applications()
+            .history()
+            .values()
+            .flat_map(|it| it.iter())
+        {
             let event = |reason, rest: String| {
                 Event::new(
                     Kind::Service,
@@ -350,7 +359,7 @@ impl Observer<'_> {
             .flatten()
             .filter_map(|it| Some((it.epoch, it.stats.as_ref()?)));
         let stats: BTreeMap<_, _> = stats.collect();
-        for (slot, bindings) in &self.kb.slots {
+        for (slot, bindings) in self.kb.bindings().iter() {
             for (epoch, binding) in bindings.iter() {
                 // A count outlasts a missing report.
                 let known = self.last.restarts.get(epoch).copied().unwrap_or(0);
@@ -395,7 +404,7 @@ impl Observer<'_> {
     }
 
     fn backups(&mut self) {
-        for (slot, records) in &self.kb.volumes {
+        for (slot, records) in self.kb.volumes().iter() {
             let statuses = records
                 .iter()
                 .filter(|it| it.is_home())

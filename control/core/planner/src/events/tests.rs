@@ -25,7 +25,12 @@ fn observe(log: &mut EventLog, world: &World, reports: &Reports) -> Vec<String> 
 fn crashed(world: &World, cluster: &str, restarts: u64) -> Reports {
     let mut reports = Reports::idle();
     reports.of(cluster).stats.0.push(InstanceStats {
-        epoch: world.kb.live(&of_shop("front").slot(0)).unwrap().0,
+        epoch: world
+            .kb
+            .bindings()
+            .live(&of_shop("front").slot(0))
+            .unwrap()
+            .0,
         memory_bytes: None,
         restarts,
         last_exit: Some(LastExit {
@@ -55,6 +60,7 @@ fn a_node_that_joins_is_not_lost() {
     observe(&mut log, &world, &Reports::idle());
     for node in world
         .kb
+        .raw()
         .clusters
         .values_mut()
         .flat_map(|it| it.nodes.values_mut())

@@ -28,7 +28,7 @@ pub struct Outlook {
 impl Outlook {
     #[must_use]
     pub fn of(kb: &KnowledgeBase, app: &AppName, now_ms: u64, measured: &Measurements) -> Self {
-        let now_ms = now_ms.max(kb.log_time_ms);
+        let now_ms = now_ms.max(kb.meta().log_time_ms());
         Self {
             app: app.clone(),
             excerpt: kb.excerpt([app].into_iter()),

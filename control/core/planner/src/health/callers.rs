@@ -16,7 +16,8 @@ use control_model::{
 };
 use control_state::{
     base::KnowledgeBase,
-    paths::{NodePair, NodeRef, link_paths},
+    clusters::{NodePair, NodeRef},
+    paths::link_paths,
 };
 
 use super::MAX_NAMED;
@@ -35,7 +36,7 @@ pub(super) fn ingress_faults(kb: &KnowledgeBase, service: &ServiceName) -> Vec<I
     let fault = |from: &Name| {
         let hosts = hosts(kb, slots(kb, service));
         let breaks = hosts.values().map(|host| {
-            let found = kb.paths.unreachable.get(from, host.cluster);
+            let found = kb.clusters().paths().unreachable.get(from, host.cluster);
             found.map(|it| (host.cluster, it))
         });
         let breaks = breaks.collect::<Option<Vec<_>>>()?;
@@ -58,8 +59,8 @@ pub(super) fn ingress_faults(kb: &KnowledgeBase, service: &ServiceName) -> Vec<I
 /// the first 16, with grants last.
 #[must_use]
 pub fn caller_warnings(kb: &KnowledgeBase, name: &AppName) -> Vec<String> {
-    let app = kb.applications.get(name);
-    let Some(app) = app.filter(|_| kb.supports(Feature::Paths)) else {
+    let app = kb.applications().get(name);
+    let Some(app) = app.filter(|_| kb.meta().supports(Feature::Paths)) else {
         return Vec::new();
     };
     let (mut named, mut granted) = (Vec::new(), Vec::new());
@@ -93,9 +94,9 @@ pub fn caller_warnings(kb: &KnowledgeBase, name: &AppName) -> Vec<String> {
 
 /// The first warning that a ready instance of an image reports, such as one of data outside its volumes.
 fn container_warning(kb: &KnowledgeBase, service: &ServiceName) -> Option<String> {
-    kb.goal(service)?.image.as_ref()?;
-    kb.slots.range(service.slots()).find_map(|(slot, _)| {
-        let (_, live) = kb.live(slot)?;
+    kb.applications().goal(service)?.image.as_ref()?;
+    kb.bindings().range(service.slots()).find_map(|(slot, _)| {
+        let (_, live) = kb.bindings().live(slot)?;
         let reason = &*live.reason;
         (live.phase == Phase::Ready && !reason.is_empty())
             .then(|| format!("{}: {reason}", service.service))
@@ -120,7 +121,10 @@ fn grantee<'a>(kb: &'a KnowledgeBase, to: &Grantee) -> (String, Nodes<'a>) {
     match to {
         Grantee::HostsOf(name) => (format!("the hosts of {name}"), ready_nodes(kb, name)),
         Grantee::Namespace(name) => {
-            let slots = kb.slots.keys().filter(|it| it.service.namespace == *name);
+            let slots = kb
+                .bindings()
+                .keys()
+                .filter(|it| it.service.namespace == *name);
             (format!("namespace {name}"), hosts(kb, slots))
         }
     }
@@ -161,9 +165,17 @@ fn unreachable<'a>(reporters: &Nodes<'a>, peers: &Nodes<'a>) -> impl Iterator<It
 
 /// The clusters that users call from: those of `ingress`, and those that a published port names.
 fn ingress<'a>(kb: &'a KnowledgeBase, service: &ServiceName) -> impl Iterator<Item = &'a Name> {
-    let entries = kb.goal(service).into_iter().flat_map(|it| &it.ingress);
+    let entries = kb
+        .applications()
+        .goal(service)
+        .into_iter()
+        .flat_map(|it| &it.ingress);
     let mut clusters: Vec<_> = entries.map(|it| &it.cluster).collect();
-    let ports = kb.goal(service).into_iter().flat_map(|it| &it.published);
+    let ports = kb
+        .applications()
+        .goal(service)
+        .into_iter()
+        .flat_map(|it| &it.published);
     let named: BTreeSet<_> = ports.flat_map(|it| &it.clusters).collect();
     clusters.retain(|it| !named.contains(it));
     clusters.into_iter().chain(named)
@@ -173,23 +185,23 @@ pub(super) fn slots<'a>(
     kb: &'a KnowledgeBase,
     service: &ServiceName,
 ) -> impl Iterator<Item = &'a Slot> {
-    let serving = kb.members(service).chain([service.clone()]);
+    let serving = kb.applications().members(service).chain([service.clone()]);
     serving
-        .flat_map(|it| kb.slots.range(it.slots()))
+        .flat_map(|it| kb.bindings().range(it.slots()))
         .map(|(slot, _)| slot)
 }
 
 /// The ready nodes on which these slots are ready.
 fn hosts<'a>(kb: &'a KnowledgeBase, slots: impl Iterator<Item = &'a Slot>) -> Nodes<'a> {
-    let lives = slots.filter_map(|slot| kb.live(slot));
-    let ready = lives.filter(|(_, it)| kb.is_ready(it));
-    by_number(ready.filter_map(|(_, it)| kb.node(&it.cluster, &it.node)))
+    let lives = slots.filter_map(|slot| kb.bindings().live(slot));
+    let ready = lives.filter(|(_, it)| kb.clusters().is_ready(it));
+    by_number(ready.filter_map(|(_, it)| kb.clusters().node(&it.cluster, &it.node)))
 }
 
 fn ready_nodes<'a>(kb: &'a KnowledgeBase, cluster: &Name) -> Nodes<'a> {
-    let known = kb.clusters.get(cluster).into_iter();
+    let known = kb.clusters().get(cluster).into_iter();
     let names = known.flat_map(|it| it.nodes.keys());
-    by_number(names.filter_map(|name| kb.node(cluster, name)))
+    by_number(names.filter_map(|name| kb.clusters().node(cluster, name)))
 }
 
 fn by_number<'a>(nodes: impl Iterator<Item = NodeRef<'a>>) -> Nodes<'a> {

@@ -5,7 +5,8 @@ use control_model::{
     name::{Name, ServiceName, Slot},
 };
 use control_state::{
-    base::{AppState, KnowledgeBase},
+    applications::AppState,
+    base::KnowledgeBase,
     paths::{LinkPath, link_paths, unknown_links},
     publish::port_states,
 };
@@ -61,9 +62,11 @@ impl LinkReport {
                 to.app(),
                 to.service
             );
-            for slot in
-                slots(kb, &caller).filter(|it| kb.live(it).is_some_and(|(_, it)| kb.is_ready(it)))
-            {
+            for slot in slots(kb, &caller).filter(|it| {
+                kb.bindings()
+                    .live(it)
+                    .is_some_and(|(_, it)| kb.clusters().is_ready(it))
+            }) {
                 report.hold(kb, slot.clone(), (Code::Unreachable, &reason), true);
             }
             report.block([&caller], reason);
@@ -92,7 +95,11 @@ impl LinkReport {
             let is_stuck = fault.is_lasting
                 && !is_moving(kb, &service.app())
                 && waits.range(service.slots()).next().is_none();
-            let is_ready = |slot: &&Slot| kb.live(slot).is_some_and(|(_, it)| kb.is_ready(it));
+            let is_ready = |slot: &&Slot| {
+                kb.bindings()
+                    .live(slot)
+                    .is_some_and(|(_, it)| kb.clusters().is_ready(it))
+            };
             for slot in slots(kb, service).filter(is_ready) {
                 self.hold(
                     kb,
@@ -111,8 +118,8 @@ impl LinkReport {
         if states.is_empty() {
             return;
         }
-        let live = slots(kb, service).filter_map(|slot| Some((slot, kb.live(slot)?.1)));
-        let ready: Vec<_> = live.filter(|(_, it)| kb.is_ready(it)).collect();
+        let live = slots(kb, service).filter_map(|slot| Some((slot, kb.bindings().live(slot)?.1)));
+        let ready: Vec<_> = live.filter(|(_, it)| kb.clusters().is_ready(it)).collect();
         // A port that follows the service does not matter where it only starts or stops.
         states.retain(|state| {
             !state.port.clusters.is_empty()
@@ -145,7 +152,7 @@ impl LinkReport {
         (code, reason): (Code, &str),
         is_stuck: bool,
     ) {
-        let wait = Wait::new(code, kb.live(&slot).map(|(_, it)| it));
+        let wait = Wait::new(code, kb.bindings().live(&slot).map(|(_, it)| it));
         let wait = wait.because(reason.to_owned()).stuck_if(is_stuck);
         self.callers.entry(slot).or_insert(wait);
     }
@@ -154,9 +161,9 @@ impl LinkReport {
 /// True if a service of another namespace exists, and `namespace` may not call it.
 fn lacks_grant(kb: &KnowledgeBase, namespace: &Name, to: &ServiceName) -> bool {
     let owner = kb
-        .applications
+        .applications()
         .get(&to.app())
-        .filter(|_| to.namespace != *namespace && kb.goal(to).is_some());
+        .filter(|_| to.namespace != *namespace && kb.applications().goal(to).is_some());
     owner.is_some_and(|owner| {
         let mut grants = owner
             .spec
@@ -170,7 +177,7 @@ fn lacks_grant(kb: &KnowledgeBase, namespace: &Name, to: &ServiceName) -> bool {
 /// True if a link's break has lasted, and placement moves neither end.
 fn is_final(kb: &KnowledgeBase, app: &AppState, path: &LinkPath<'_>) -> bool {
     let (a, b) = (path.pair.reporter.cluster, path.pair.peer.cluster);
-    kb.paths.has_lasting_break(a, b)
+    kb.clusters().paths().has_lasting_break(a, b)
         && !is_moving(kb, &app.spec.name)
         && !is_moving(kb, &path.link.to.app())
 }

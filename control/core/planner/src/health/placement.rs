@@ -5,7 +5,7 @@ use control_model::{
     placement::{Reservation, Verdict},
     text::grouped_refusals,
 };
-use control_state::{base::AppState, eligibility::Unfit, update::Hold};
+use control_state::{applications::AppState, eligibility::Unfit, pace::Hold, query::nodes};
 
 use super::{
     Code, GRACE_MS, Judge, MAX_EXPLAINED, MAX_NAMED, Severity, Wait, is_moving, slot::START_MS,
@@ -29,8 +29,9 @@ impl Judge<'_> {
             }
             Code::NotReady => self
                 .kb
+                .bindings()
                 .live(slot)
-                .is_some_and(|(_, it)| self.kb.must_leave_node(slot, it)),
+                .is_some_and(|(_, it)| nodes::must_leave_node(self.kb, slot, it)),
             _ => false,
         };
         if self.scope.is_none() && first.iter().any(|(slot, it)| is_costly(slot, it)) {
@@ -47,7 +48,7 @@ impl Judge<'_> {
             {
                 (wait.severity, wait.reason) = (Severity::Warning, reason);
             }
-            if let Some(preemption) = self.kb.preemption(slot) {
+            if let Some(preemption) = self.kb.applications().preemption(slot) {
                 wait.reason = match wait.reason.is_empty() {
                     true => preemption.to_string(),
                     false => format!("{preemption}; {}", wait.reason),
@@ -92,7 +93,7 @@ impl Judge<'_> {
         let is_at_rest = !is_moving(kb, &app.spec.name) && waits.values().all(Wait::is_stuck);
         let has_had_time = self.age_ms(app.changed_ms) >= GRACE_MS;
         for slot in wanted_slots(app) {
-            let live = kb.live(&slot).map(|(_, it)| it);
+            let live = kb.bindings().live(&slot).map(|(_, it)| it);
             let Some(live) = live.filter(|it| !it.has_ended() && !waits.contains_key(&slot)) else {
                 continue;
             };

@@ -17,16 +17,16 @@ impl Readiness {
     #[must_use]
     pub fn of(kb: &KnowledgeBase, name: &ServiceName) -> Self {
         let count = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
-        let replicas = kb.goal(name).map(|it| it.replicas);
-        let lives = (0..replicas.unwrap_or(0)).filter_map(|it| kb.live(&name.slot(it)));
-        let pods = kb.declared.pods(name);
-        let pods = pods.filter(|(cluster, pod)| pod.is_ready && !kb.is_lost(cluster));
-        let ends = kb.services.get(name).into_iter();
+        let replicas = kb.applications().goal(name).map(|it| it.replicas);
+        let lives = (0..replicas.unwrap_or(0)).filter_map(|it| kb.bindings().live(&name.slot(it)));
+        let pods = kb.declared().pods(name);
+        let pods = pods.filter(|(cluster, pod)| pod.is_ready && !kb.clusters().is_lost(cluster));
+        let ends = kb.applications().service(name).into_iter();
         let ends = ends.flat_map(|it| it.completed.values());
         Self {
             services: 1,
-            wanted: replicas.map_or(0, |it| it.max(count(kb.declared.pods(name).count()))),
-            ready: count(lives.filter(|(_, it)| kb.is_ready(it)).count() + pods.count()),
+            wanted: replicas.map_or(0, |it| it.max(count(kb.declared().pods(name).count()))),
+            ready: count(lives.filter(|(_, it)| kb.clusters().is_ready(it)).count() + pods.count()),
             completed: count(ends.filter(|it| it.exit_code == Some(0)).count()),
         }
     }

@@ -1,7 +1,7 @@
 //! The condition of one service: that of its worst slot, with the failed calls that follow from it.
 
 use control_model::{goal::Autoscale, name::ServiceName};
-use control_state::base::AppState;
+use control_state::{applications::AppState, query::slots};
 
 use super::{
     Code, Condition, Judge, Readiness, Severity, SlotHealth, condition::worst, slot::SlotContext,
@@ -37,7 +37,11 @@ impl Judge<'_> {
             counts: Readiness::of(self.kb, &name),
             trial_rules: self.trial_rules(app, &name, pulls),
         };
-        let replicas = self.kb.goal(&name).map_or(0, |it| it.replicas);
+        let replicas = self
+            .kb
+            .applications()
+            .goal(&name)
+            .map_or(0, |it| it.replicas);
         let mut slots = Vec::from_iter((0..replicas).map(|it| {
             let slot = name.slot(it);
             let wait = waits.remove(&slot);
@@ -58,7 +62,11 @@ impl Judge<'_> {
             .as_ref()
             .and_then(|it| it.reasons.get(&name.service))
         {
-            let since_ms = self.kb.services.get(&name).map(|it| it.versions.since_ms);
+            let since_ms = self
+                .kb
+                .applications()
+                .service(&name)
+                .map(|it| it.versions.since_ms);
             own.push(Condition::new(
                 Code::RolledBack,
                 Severity::Warning,
@@ -75,12 +83,13 @@ impl Judge<'_> {
         {
             own.extend(
                 self.kb
+                    .applications()
                     .goal(&name)
                     .and_then(|it| unmeasured_target(it.autoscale?)),
             );
         }
         // A move reports its movers' failures itself.
-        let is_mover = self.kb.activity(&name.slot(0)).is_mover();
+        let is_mover = slots::activity(self.kb, &name.slot(0)).is_mover();
         let conditions = slots.iter_mut().map(|it| &mut it.condition).chain(&mut own);
         for it in conditions.filter(|it| it.needs_attention()) {
             let began_ms = || {

@@ -5,8 +5,9 @@ use control_model::{
     report::{Phase, WRITE_DENIED},
 };
 use control_state::{
-    base::{AppState, Binding},
-    update::CANARY_MS,
+    applications::{AppState, CANARY_MS},
+    bindings::Binding,
+    query::{copies, data, nodes},
 };
 
 use super::{
@@ -55,7 +56,10 @@ impl Judge<'_> {
         context: &SlotContext<'_>,
     ) -> SlotHealth {
         let kb = self.kb;
-        let (live, end) = (kb.live(&slot).map(|(_, it)| it), kb.completion(&slot));
+        let (live, end) = (
+            kb.bindings().live(&slot).map(|(_, it)| it),
+            kb.applications().completion(&slot),
+        );
         let running = live.filter(|_| end.is_none());
         let crashes = running.and_then(|it| self.crashes(&slot, it));
         let has_crashed = crashes
@@ -63,7 +67,7 @@ impl Judge<'_> {
             .is_some_and(|it| it.code == Code::CrashLoop);
         let rules = context.trial_rules.as_ref();
         let trial = rules.and_then(|it| self.trial(&slot, it, has_crashed));
-        let data = kb.data_problem(&slot);
+        let data = copies::data_problem(kb, &slot);
         let absence = match (end, live) {
             (Some(_), _) => None,
             (None, Some(live)) => self.unready(&slot, live, wait.as_ref(), context),
@@ -101,14 +105,18 @@ impl Judge<'_> {
 
     fn of_wait(&self, slot: &Slot, wait: &Wait, app: &AppState) -> Condition {
         let since_ms = match wait.code {
-            Code::FailedJob => self.kb.completion(slot).map(|it| it.at_ms),
-            Code::Moving => self.kb.migrating(slot).map(|it| it.since_ms),
+            Code::FailedJob => self.kb.applications().completion(slot).map(|it| it.at_ms),
+            Code::Moving => self.kb.bindings().migrating(slot).map(|it| it.since_ms),
             Code::Outdated | Code::RolledBack => {
-                let service = self.kb.services.get(&slot.service);
+                let service = self.kb.applications().service(&slot.service);
                 service.map(|it| it.versions.since_ms).filter(|it| *it > 0)
             }
             Code::Pending | Code::Misplaced | Code::Unreachable | Code::PortClosed => None,
-            _ => self.kb.live(slot).map(|(_, it)| it.phase_since_ms),
+            _ => self
+                .kb
+                .bindings()
+                .live(slot)
+                .map(|(_, it)| it.phase_since_ms),
         };
         // Capacity frees up, and slots move together, within seconds.
         let severity = match wait.code {
@@ -119,7 +127,7 @@ impl Judge<'_> {
             }
             _ => wait.severity,
         };
-        let cause = match self.kb.live(slot) {
+        let cause = match self.kb.bindings().live(slot) {
             Some((_, it)) if wait.code == Code::FailedJob && !it.reason.is_empty() => {
                 format!("{} ({})", wait.reason, it.reason)
             }
@@ -131,7 +139,12 @@ impl Judge<'_> {
     fn crashes(&self, slot: &Slot, live: &Binding) -> Option<Condition> {
         let all = self.evidence.history.restarts.get(slot)?.iter();
         // An update or a move ends the matter.
-        let updated_ms = self.kb.services.get(&slot.service)?.versions.since_ms;
+        let updated_ms = self
+            .kb
+            .applications()
+            .service(&slot.service)?
+            .versions
+            .since_ms;
         let from_ms = updated_ms
             .max(live.since_ms)
             .max(self.now_ms.saturating_sub(RECENT_MS));
@@ -142,7 +155,7 @@ impl Judge<'_> {
             .fold(0, u64::saturating_add);
         let (last, reason) = recent
             .next_back()
-            .filter(|_| count >= CRASH_LOOP_RESTARTS && self.kb.is_in_touch(live))?;
+            .filter(|_| count >= CRASH_LOOP_RESTARTS && self.kb.clusters().is_in_touch(live))?;
         let has_lasted =
             live.phase == Phase::Ready && self.age_ms(live.phase_since_ms) >= CANARY_MS;
         let (code, severity, since_ms) = match has_lasted {
@@ -168,8 +181,8 @@ impl Judge<'_> {
         context: &SlotContext<'_>,
     ) -> Option<Condition> {
         let mut severity = context.shortage();
-        if self.kb.is_lost(&live.cluster) {
-            let cause = self.kb.data_wait(slot);
+        if self.kb.clusters().is_lost(&live.cluster) {
+            let cause = data::data_wait(self.kb, slot);
             let cause = cause.unwrap_or_else(|| format!("cluster {} is lost", live.cluster));
             return Some(Condition::new(Code::ClusterLost, severity, None, &cause));
         }
@@ -188,11 +201,13 @@ impl Judge<'_> {
         };
         let since_ms = live.phase_since_ms;
         // The leads know of backups and of other clusters, which its agent does not.
-        let must_leave = self.kb.must_leave_node(slot, live);
+        let must_leave = nodes::must_leave_node(self.kb, slot, live);
         let stuck = wait.filter(|it| (it.code == Code::NotReady || must_leave) && it.is_stuck());
         let cause = match stuck {
             Some(it) => &it.reason,
-            None if must_leave && !self.kb.is_in_touch(live) => "its node is drained and not ready",
+            None if must_leave && !self.kb.clusters().is_in_touch(live) => {
+                "its node is drained and not ready"
+            }
             None => &*live.reason,
         };
         (self.age_ms(since_ms) >= grace_ms)
@@ -206,7 +221,7 @@ impl Judge<'_> {
         wait: Option<&Wait>,
         context: &SlotContext<'_>,
     ) -> Option<Condition> {
-        let migration = self.kb.migrating(slot);
+        let migration = self.kb.bindings().migrating(slot);
         let is_between = migration.is_some_and(|it| self.age_ms(it.state_since_ms) < START_MS);
         let cause = wait.map_or("", |it| &it.reason);
         (!is_between && self.age_ms(context.app.changed_ms) >= GRACE_MS)

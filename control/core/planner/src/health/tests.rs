@@ -3,9 +3,9 @@ use control_model::{
     usage::{InstanceStats, LastExit},
 };
 use control_state::{
+    applications::{CANARY_MS, CRASH_LOOP_MS},
     command::Command,
     fixture::{name, service, slot},
-    update::{CANARY_MS, CRASH_LOOP_MS},
 };
 
 use super::*;
@@ -83,8 +83,11 @@ impl Mesh {
     /// Reports the first slot in this phase, and all others in theirs.
     fn report(&mut self, phase: Phase) {
         let kb = &self.world.kb;
-        let cluster = kb.live(&slot(SLOT)).unwrap().1.cluster.clone();
-        let lives = kb.slots.keys().filter_map(|it| Some((it, kb.live(it)?)));
+        let cluster = kb.bindings().live(&slot(SLOT)).unwrap().1.cluster.clone();
+        let lives = kb
+            .bindings()
+            .keys()
+            .filter_map(|it| Some((it, kb.bindings().live(it)?)));
         let lives = lives.filter(|(_, (_, it))| it.cluster == cluster);
         let instances = lives.map(|(slot, (epoch, live))| {
             let phase = if slot.instance == 0 {
@@ -110,14 +113,14 @@ impl Mesh {
                 closes_connections: false,
             }
         });
-        let nodes = kb.clusters[&cluster].nodes.iter();
+        let nodes = kb.clusters()[&cluster].nodes.iter();
         let report = Box::new(Report {
             nodes: nodes
                 .map(|(name, it)| (name.to_string(), it.report.clone()))
                 .collect(),
             instances: instances.collect(),
         });
-        let session = kb.clusters[&cluster].session;
+        let session = kb.clusters()[&cluster].session;
         let command = Command::Report {
             cluster,
             session,
@@ -139,7 +142,7 @@ impl Mesh {
     /// Returns the reasons of the new events about the service as a whole.
     fn observe(&mut self) -> Vec<String> {
         let (kb, now_ms, mut reports) = (&self.world.kb, self.world.now_ms, Reports::idle());
-        if let Some((epoch, live)) = kb.live(&slot(SLOT)) {
+        if let Some((epoch, live)) = kb.bindings().live(&slot(SLOT)) {
             reports
                 .of(live.cluster.as_str())
                 .stats
@@ -305,11 +308,11 @@ fn failed_calls_are_folded_under_the_instance_that_is_missing() {
 #[test]
 fn a_denied_write_is_a_warning_that_holds_up_no_rollout() {
     let mut mesh = Mesh::of(PROBE);
-    let (epoch, live) = mesh.world.kb.live(&slot(SLOT)).unwrap();
+    let (epoch, live) = mesh.world.kb.bindings().live(&slot(SLOT)).unwrap();
     let mut denied = live.clone();
     let reason = format!("{}: no label", control_model::report::WRITE_DENIED);
     denied.reason = (&*reason).into();
-    let bindings = mesh.world.kb.slots.get_mut(&slot(SLOT)).unwrap();
+    let bindings = mesh.world.kb.raw().slots.get_mut(&slot(SLOT)).unwrap();
     bindings.insert(epoch, denied.into());
     assert_eq!(mesh.verdict(), (Code::WriteDenied, Severity::Warning));
     assert!(mesh.health().slots[0].wait.is_none());
@@ -351,7 +354,7 @@ fn a_repeated_move_and_one_that_would_only_stop_the_slot_have_arrived() {
         let mut world = Mesh::of(fields).world;
         world.run(15);
         let (slot, now_ms) = (slot(SLOT), world.now_ms);
-        let from = world.kb.live(&slot).unwrap().1.cluster.clone();
+        let from = world.kb.bindings().live(&slot).unwrap().1.cluster.clone();
         let to = name(if from.as_str() == "fog" {
             "cloud"
         } else {

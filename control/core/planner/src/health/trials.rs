@@ -7,8 +7,9 @@ use control_model::{
     report::Phase,
 };
 use control_state::{
-    base::{AppState, Binding, KnowledgeBase},
-    update::CRASH_LOOP_MS,
+    applications::{AppState, CRASH_LOOP_MS},
+    base::KnowledgeBase,
+    bindings::Binding,
 };
 
 use super::Judge;
@@ -37,13 +38,17 @@ pub(super) struct Pulls {
 impl Pulls {
     pub(super) fn of(kb: &KnowledgeBase, app: &AppState, now_ms: u64) -> Self {
         let images = app.spec.services.iter().filter(|it| it.1.image.is_some());
-        let slots = images.flat_map(|(it, _)| kb.slots.range(app.spec.name.service(it).slots()));
+        let slots =
+            images.flat_map(|(it, _)| kb.bindings().range(app.spec.name.service(it).slots()));
         let bindings = slots.flat_map(|(_, bindings)| bindings.values());
         bindings
             .filter(|it| it.pull.is_some())
             .fold(Self::default(), |all, it| Self {
-                is_running: all.is_running || it.is_pulling() && kb.is_in_touch(it),
-                ended_ms: (all.ended_ms).max(it.since_ms.saturating_add(kb.pulled_ms(it, now_ms))),
+                is_running: all.is_running || it.is_pulling() && kb.clusters().is_in_touch(it),
+                ended_ms: (all.ended_ms).max(
+                    it.since_ms
+                        .saturating_add(kb.clusters().pulled_ms(it, now_ms)),
+                ),
             })
     }
 }
@@ -66,11 +71,14 @@ impl Judge<'_> {
         name: &ServiceName,
         pulls: Pulls,
     ) -> Option<TrialRules> {
-        let (goal, service) = (self.kb.goal(name)?, self.kb.services.get(name)?);
-        let min_ready_ms = self.kb.trial_ms(name);
+        let (goal, service) = (
+            self.kb.applications().goal(name)?,
+            self.kb.applications().service(name)?,
+        );
+        let min_ready_ms = self.kb.applications().trial_ms(name);
         if !goal.runtime.restart.is_always()
             || min_ready_ms == 0
-            || self.kb.updates.contains_key(name)
+            || self.kb.applications().is_on_trial(name)
         {
             return None;
         }
@@ -96,12 +104,12 @@ impl Judge<'_> {
     ) -> Option<Trial> {
         if !(rules.is_unproven || has_crashed)
             || self.has_lasted(slot, rules.min_ready_ms)
-            || self.kb.completion(slot).is_some()
+            || self.kb.applications().completion(slot).is_some()
         {
             return None;
         }
         let current = self.current(slot);
-        let judged = current.filter(|it| rules.is_unproven && self.kb.is_in_touch(it));
+        let judged = current.filter(|it| rules.is_unproven && self.kb.clusters().is_in_touch(it));
         let failed = judged.and_then(|it| {
             let streak = it.failures.as_ref()?;
             let until_ms = match it.phase {
@@ -133,12 +141,13 @@ impl Judge<'_> {
     }
 
     fn current(&self, slot: &Slot) -> Option<&Binding> {
-        let live = self.kb.live(slot).map(|(_, it)| it);
-        live.filter(|it| self.kb.is_current(&slot.service, it))
+        let live = self.kb.bindings().live(slot).map(|(_, it)| it);
+        live.filter(|it| self.kb.applications().is_current(&slot.service, it))
     }
 
     fn has_lasted(&self, slot: &Slot, min_ready_ms: u64) -> bool {
-        self.current(slot)
-            .is_some_and(|it| self.kb.is_ready(it) && it.phase_age_ms(self.now_ms) >= min_ready_ms)
+        self.current(slot).is_some_and(|it| {
+            self.kb.clusters().is_ready(it) && it.phase_age_ms(self.now_ms) >= min_ready_ms
+        })
     }
 }

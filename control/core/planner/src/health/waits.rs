@@ -7,9 +7,11 @@ use control_model::{
     report::Phase,
 };
 use control_state::{
-    base::{AppState, Binding, KnowledgeBase},
-    migration::State,
-    update::Pace,
+    applications::AppState,
+    base::KnowledgeBase,
+    bindings::{Binding, migration::State},
+    pace::Pace,
+    query::data,
 };
 
 use super::{Code, Severity};
@@ -83,43 +85,43 @@ fn of_slot(
     pace: &Pace<'_>,
     slot: &Slot,
 ) -> Option<Wait> {
-    let service = kb.services.get(&slot.service)?;
-    let live = kb.live(slot).map(|(_, binding)| binding);
+    let service = kb.applications().service(&slot.service)?;
+    let live = kb.bindings().live(slot).map(|(_, binding)| binding);
     let wait = |code| Wait::new(code, live);
     let stuck = |code, reason| wait(code).because(reason).stuck_if(true);
     let failed = app.failed.as_ref();
     if let Some(reason) = failed.and_then(|it| it.reasons.get(&slot.service.service)) {
         return Some(stuck(Code::RolledBack, reason.clone()));
     }
-    if let Some(completion) = kb.completion(slot) {
+    if let Some(completion) = kb.applications().completion(slot) {
         let has_failed = completion.exit_code != Some(0);
         return has_failed.then(|| stuck(Code::FailedJob, completion.to_string()));
     }
-    if let Some(live) = live.filter(|it| kb.is_lost(&it.cluster)) {
+    if let Some(live) = live.filter(|it| kb.clusters().is_lost(&it.cluster)) {
         let until_ms = plan::tolerated_until_ms(kb, &slot.service, &live.cluster, now_ms);
         let toleration = until_ms.map_or("", |_| ", and its tolerationSeconds have not passed");
-        return Some(match kb.data_wait(slot) {
+        return Some(match data::data_wait(kb, slot) {
             Some(reason) => stuck(Code::ClusterLost, reason),
             None => wait(Code::ClusterLost)
                 .because(format!("cluster {} is lost{toleration}", live.cluster))
                 .stuck_if(live.runs_once()),
         });
     }
-    if live.is_some_and(|it| it.phase != Phase::Ready && !kb.is_in_touch(it))
-        && let Some(reason) = kb.node_data_wait(slot)
+    if live.is_some_and(|it| it.phase != Phase::Ready && !kb.clusters().is_in_touch(it))
+        && let Some(reason) = data::node_data_wait(kb, slot)
     {
         return Some(stuck(Code::NotReady, reason));
     }
     // Once every node has repointed, the source only finishes its connections.
-    let moving = kb.migrating(slot).filter(|it| match it.state {
+    let moving = kb.bindings().migrating(slot).filter(|it| match it.state {
         State::Checking | State::Starting | State::Repointing { .. } => true,
         _ => live.is_none(),
     });
     if let Some(migration) = moving {
-        let target = kb.slots.get(slot).and_then(|it| it.get(&migration.target));
+        let target = kb.bindings().binding(slot, migration.target);
         return Some(Wait::new(Code::Moving, target.map(|it| &**it)).towards(&migration.to));
     }
-    if let Some(planned) = kb.moves.get(slot).filter(|_| live.is_some()) {
+    if let Some(planned) = kb.bindings().moves().get(slot).filter(|_| live.is_some()) {
         return Some(Wait::new(Code::Moving, None).towards(&planned.to));
     }
     if let Some(live) = live.filter(|live| live.template == service.template) {
@@ -139,7 +141,7 @@ fn of_slot(
             Phase::Stopped | Phase::Completed => wait(Code::Stopped),
         });
     }
-    Some(match kb.migrations.get(slot) {
+    Some(match kb.bindings().migration(slot) {
         Some(it) if it.holds_back() && it.state_since_ms >= app.changed_ms => {
             let refused = service.refused_by.get(&it.to);
             let reason = refused.map_or(&it.failure, |refused| &refused.reason);

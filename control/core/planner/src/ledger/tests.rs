@@ -1,7 +1,5 @@
 use control_state::{
-    base::KnowledgeBase,
-    command::{Command, Reason},
-    fixture::name,
+    base::KnowledgeBase, bindings::migration::Reason, command::Command, fixture::name,
 };
 use proptest::{collection::vec, prelude::*};
 
@@ -166,7 +164,10 @@ fn only_an_optimising_move_sets_the_two_accounts_apart() {
     let (slot, cluster) = (of_shop("store").slot(0), name("cloud"));
     world.one(Command::DrainCluster { cluster }).unwrap();
     world.run(40);
-    assert_eq!(world.kb.live(&slot).unwrap().1.cluster, name("fog"));
+    assert_eq!(
+        world.kb.bindings().live(&slot).unwrap().1.cluster,
+        name("fog")
+    );
     let mut origins = Origins::default();
     let mut surcharge = |kb: &KnowledgeBase| {
         let account = rates(&Inventory::of(kb, 0), &Loads::default(), &mut origins);
@@ -174,15 +175,21 @@ fn only_an_optimising_move_sets_the_two_accounts_apart() {
     };
     let mut kb = world.kb.clone();
     assert_eq!(surcharge(&kb), 0);
-    kb.migrations.get_mut(&slot).unwrap().reason = Reason::Goal;
+    kb.raw().migrations.get_mut(&slot).unwrap().reason = Reason::Goal;
     // 250m at 0.04 instead of 0.02 EUR/h.
     assert_eq!(surcharge(&kb), 5_000);
     // An update in place replaces the record of the move.
-    kb.migrations.get_mut(&slot).unwrap().reason = Reason::Update;
+    kb.raw().migrations.get_mut(&slot).unwrap().reason = Reason::Update;
     assert_eq!(surcharge(&kb), 5_000);
     // A failover starts anew.
-    let (epoch, _) = kb.live(&slot).unwrap();
-    let binding = kb.slots.get_mut(&slot).unwrap().get_mut(&epoch).unwrap();
+    let (epoch, _) = kb.bindings().live(&slot).unwrap();
+    let binding = kb
+        .raw()
+        .slots
+        .get_mut(&slot)
+        .unwrap()
+        .get_mut(&epoch)
+        .unwrap();
     Arc::make_mut(binding).cluster = name("edge");
     assert_eq!(surcharge(&kb), 0);
 }

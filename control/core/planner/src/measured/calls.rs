@@ -402,7 +402,7 @@ mod tests {
             from: 1,
             replicas: 3,
             reason: Default::default(),
-            generation: world.kb.applications[&of_shop("front").app()].generation,
+            generation: world.kb.applications()[&of_shop("front").app()].generation,
         };
         world.one(scale).unwrap();
         world.run(60);

@@ -14,8 +14,9 @@ use control_model::{
     usage::Rate,
 };
 use control_state::{
-    base::{AppState, Binding, KnowledgeBase},
-    command::Reason,
+    applications::AppState,
+    base::KnowledgeBase,
+    bindings::{Binding, migration::Reason},
 };
 
 use super::regressions::RecentMove;
@@ -90,7 +91,7 @@ impl Health {
     fn of(kb: &KnowledgeBase, binding: &Binding, now_ms: u64) -> Self {
         if binding.state != BindingState::Active {
             Self::Inactive
-        } else if kb.is_lost(&binding.cluster) {
+        } else if kb.clusters().is_lost(&binding.cluster) {
             Self::Unknown
         } else if binding.phase != Phase::Ready {
             Self::Unready
@@ -112,26 +113,26 @@ impl Inventory {
     pub fn of(kb: &KnowledgeBase, now_ms: u64) -> Self {
         let mut inventory = Self {
             now_ms,
-            applications: kb.applications.clone(),
+            applications: kb.applications().applications().clone(),
             moves: RecentMove::all(kb, now_ms),
             ..Self::default()
         };
-        for (name, cluster) in &kb.clusters {
+        for (name, cluster) in kb.clusters().iter() {
             let prices = Prices::of(&cluster.facts);
             inventory.prices.insert(name.clone(), prices);
-            if !kb.is_lost(name) {
+            if !kb.clusters().is_lost(name) {
                 inventory.reachable.insert(name.clone());
             }
-            if !kb.is_lost(name) || cluster.drained_since_ms.is_none() {
+            if !kb.clusters().is_lost(name) || cluster.drained_since_ms.is_none() {
                 inventory.calling.insert(name.clone());
             }
         }
-        for (namespace, clusters) in &kb.declared.clients {
+        for (namespace, clusters) in &kb.declared().clients {
             let clusters = clusters.keys().cloned().collect();
             inventory.namespaces.insert(namespace.clone(), clusters);
         }
-        for (slot, bindings) in &kb.slots {
-            let optimised = kb.migrations.get(slot);
+        for (slot, bindings) in kb.bindings().iter() {
+            let optimised = kb.bindings().migration(slot);
             let optimised = optimised.filter(|it| it.reason == Reason::Goal);
             let instances = inventory.instances.entry(slot.service.clone()).or_default();
             let namespace = slot.service.namespace.clone();

@@ -18,9 +18,13 @@ use control_model::{
     usage::{INTERVAL, ResponseSummary},
 };
 use control_state::{
-    base::{AppState, KnowledgeBase, MoveCause, PlannedMove},
-    command::{Command, PlanMoves, Reason},
-    migration::{Migration, State},
+    applications::{AppState, MoveCause},
+    base::KnowledgeBase,
+    bindings::{
+        PlannedMove,
+        migration::{Migration, Reason, State},
+    },
+    command::{Command, PlanMoves},
 };
 
 use super::{Health, Inventory, Loads};
@@ -59,11 +63,12 @@ impl RecentMove {
     pub(super) fn all(kb: &KnowledgeBase, now_ms: u64) -> BTreeMap<AppName, Vec<Self>> {
         let mut all = BTreeMap::<_, Vec<_>>::new();
         let migrations = kb
-            .migrations
+            .bindings()
+            .migrations()
             .iter()
-            .take_while(|_| kb.supports(Feature::UndoMoves));
+            .take_while(|_| kb.meta().supports(Feature::UndoMoves));
         for (slot, migration) in migrations.filter(|(_, it)| age_ms(it, now_ms) < CHAIN_MS) {
-            let Some(service) = kb.services.get(&slot.service) else {
+            let Some(service) = kb.applications().service(&slot.service) else {
                 continue;
             };
             let decision = service.decisions.get(&slot.instance);

@@ -10,10 +10,11 @@ use control_model::{
     secret::Value,
 };
 use control_state::{
-    base::MoveCause,
+    applications::MoveCause,
     command::Command,
     eligibility::{Unfit, View},
-    transfer::StartTransfer,
+    query::data,
+    volumes::StartTransfer,
 };
 
 use super::{
@@ -48,14 +49,15 @@ impl DataMove {
     /// The move with the largest gain after its price; `None` if no other cluster is better.
     pub(crate) fn best(view: &View<'_>, slot: &Slot) -> Option<Self> {
         let (kb, app) = (view.kb, slot.service.app());
-        let (bytes, problem) = (kb.data_bytes(slot)?, Problem::of(view, &app));
+        let (bytes, problem) = (data::data_bytes(kb, slot)?, Problem::of(view, &app));
         let (from, stay) = (
-            problem.cluster(&kb.data_of(slot)?.cluster)?,
+            problem.cluster(&data::data_of(kb, slot)?.cluster)?,
             problem.layout(),
         );
-        let slots = Vec::from_iter(kb.transfer_members(slot).into_keys());
+        let slots = Vec::from_iter(kb.applications().transfer_members(slot).into_keys());
         let numbers = Vec::from_iter(slots.iter().filter_map(|it| problem.number(it)));
         let moves = kb
+            .applications()
             .moves_of(&app)
             .filter(|it| slots.contains(&it.slot) && it.cause == MoveCause::Goal);
         let free_ms = moves

@@ -189,7 +189,7 @@ impl<'v> Estimate<'v> {
             each.saturating_mul(goal.replicas.into()).min(TOO_FAR)
         };
         let mut own: Vec<u64> = (0..self.sites.len()).map(cost).collect();
-        let refusals = view.kb.services.get(&name).into_iter();
+        let refusals = view.kb.applications().service(&name).into_iter();
         for (cluster, refused) in refusals.flat_map(|it| &it.refused_by) {
             if let Some(cluster) = self.number(cluster).filter(|_| refused.counts(view.now_ms)) {
                 own[cluster] = UNFIT;

@@ -48,7 +48,13 @@ pub(crate) fn fill(layout: &Layout<'_>, slots: &mut [Explanation]) {
             let footprint = *known.entry(key).or_insert_with(|| of(layout, key));
             Some((name.clone(), footprint?))
         };
-        let bindings = problem.view.kb.slots.get(&slot.slot).into_iter().flatten();
+        let bindings = problem
+            .view
+            .kb
+            .bindings()
+            .get(&slot.slot)
+            .into_iter()
+            .flatten();
         slot.footprints = eligible
             .map(|(name, _)| name)
             .chain(&slot.bound)

@@ -14,7 +14,10 @@ use control_model::{
     name::ServiceName,
     placement::{Load, Parts},
 };
-use control_state::{base::KnowledgeBase, command::Reason, migration::State};
+use control_state::{
+    base::KnowledgeBase,
+    bindings::migration::{Reason, State},
+};
 
 use super::{layout::Layout, objective::size_milli, problem::SlotNumber};
 
@@ -33,7 +36,7 @@ const DOUBT_MS: u64 = 24 * 3_600_000;
 
 /// The price of moving an instance, spread over its stay: micro-EUR per hour.
 pub(super) fn move_price(kb: &KnowledgeBase, needs: Load) -> u64 {
-    match kb.supports(Feature::Measurements) {
+    match kb.meta().supports(Feature::Measurements) {
         true => size_milli(needs).saturating_mul(MOVE_UEUR) / 1_000 / STAY_H,
         false => MOVE_UEUR,
     }
@@ -45,8 +48,12 @@ pub(super) fn doubted_until_ms(
     service: &ServiceName,
     now_ms: u64,
 ) -> Option<u64> {
-    let changed_ms = kb.applications.get(&service.app())?.changed_ms;
-    let moves = kb.migrations.range(service.slots()).map(|(_, it)| it);
+    let changed_ms = kb.applications().get(&service.app())?.changed_ms;
+    let moves = kb
+        .bindings()
+        .migrations()
+        .range(service.slots())
+        .map(|(_, it)| it);
     let moves = moves.filter(|it| {
         it.reason == Reason::Goal && it.state != State::RolledBack && it.since_ms >= changed_ms
     });
@@ -121,7 +128,7 @@ impl Payoff {
             price: prices.fold(0, u64::saturating_add),
             doubt,
             doubted_until_ms: until_ms.filter(|_| doubt > 0),
-            has_term_margins: problem.view.kb.supports(Feature::Measurements),
+            has_term_margins: problem.view.kb.meta().supports(Feature::Measurements),
         }
     }
 

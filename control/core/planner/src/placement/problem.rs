@@ -19,8 +19,9 @@ use control_model::{
     name::{AppName, Name, ServiceName, Slot},
     placement::{AppMeasurements, Load, Parts, Reservation, Site, Usable},
 };
-use control_state::eligibility::{
-    Distances, Origin, Reach, Role, Route, Users, View, pair_bps, stay,
+use control_state::{
+    eligibility::{Distances, Origin, Reach, Role, Route, Users, View, pair_bps, stay},
+    query::{data, slots},
 };
 
 use super::{
@@ -144,7 +145,7 @@ impl<'v> Problem<'v> {
             rates: Rates::default(),
             budget: None,
         };
-        let Some(state) = view.kb.applications.get(app) else {
+        let Some(state) = view.kb.applications().get(app) else {
             return problem;
         };
         problem.budget = state.spec.budget;
@@ -158,7 +159,8 @@ impl<'v> Problem<'v> {
             let partners: Vec<_> = sharing
                 .filter_map(|it| problem.own_number(&app.service(it)))
                 .collect();
-            if !partners.is_empty() && view.kb.data_of(&app.service(name).slot(0)).is_none() {
+            if !partners.is_empty() && data::data_of(view.kb, &app.service(name).slot(0)).is_none()
+            {
                 problem.services[at].partners = partners;
             }
         }
@@ -241,7 +243,7 @@ impl<'v> Problem<'v> {
                 .filter(|it| self.services[it.to].name == *callee);
             let callers = links.map(|it| &self.services[it.from].name);
             callers
-                .filter(|it| kb.is_live_in(it, cluster))
+                .filter(|it| kb.bindings().is_live_in(it, cluster))
                 .cloned()
                 .collect()
         };
@@ -250,9 +252,11 @@ impl<'v> Problem<'v> {
                 it.constraints != goal::Constraints::default()
                     || !it.runtime.node_selector.is_empty()
             };
-            kb.goal(caller).is_some_and(is_constrained) || stay(kb, &caller.slot(0)).is_some()
+            kb.applications().goal(caller).is_some_and(is_constrained)
+                || stay(kb, &caller.slot(0)).is_some()
         };
-        kb.is_live_in(name, cluster) && kb.has_callers_in((name, cluster), callers, is_local)
+        kb.bindings().is_live_in(name, cluster)
+            && slots::has_callers_in(kb, (name, cluster), callers, is_local)
     }
 
     /// Numbers the calls of one of the application's services, and the origins of its slots.
@@ -302,7 +306,10 @@ impl<'v> Problem<'v> {
         let view = self.view;
         let demand = Demand::of(goal, &name.service, view.measured(&name.app()));
         let needs = Load::of(&goal.requests);
-        let recorded = kb.volumes.range(name.slots()).map(|(slot, _)| slot.clone());
+        let recorded = kb
+            .volumes()
+            .range(name.slots())
+            .map(|(slot, _)| slot.clone());
         let has_claim = goal
             .runtime
             .volumes
@@ -312,7 +319,7 @@ impl<'v> Problem<'v> {
             .take_while(|_| has_claim)
             .map(|it| name.slot(it));
         let homes = |slot: Slot| {
-            let is_home = |at: &usize| kb.volume_objection(&slot, self.names[*at]).is_none();
+            let is_home = |at: &usize| data::volume_objection(kb, &slot, self.names[*at]).is_none();
             let homes = (0..self.sites.len()).filter(is_home);
             (slot.instance, homes.collect())
         };
@@ -321,7 +328,7 @@ impl<'v> Problem<'v> {
             .sites
             .iter()
             .any(|it| it.nodes.is_some_and(|it| it.drained > 0));
-        let slots = kb.slots.range(name.slots()).take_while(|_| has_drains);
+        let slots = kb.bindings().range(name.slots()).take_while(|_| has_drains);
         let drained = slots.filter_map(|(slot, _)| {
             Some((slot.instance, self.cluster(self.view.drained_place(slot)?)?))
         });
@@ -341,11 +348,11 @@ impl<'v> Problem<'v> {
             added: goal
                 .autoscale
                 .map_or(0, |it| goal.replicas.saturating_sub(it.min)),
-            joining: match kb.supports(Feature::Spread) {
+            joining: match kb.meta().supports(Feature::Spread) {
                 true => joining(needs, &self.rates),
                 false => 0,
             },
-            sharing_node: match kb.supports(Feature::Respread) {
+            sharing_node: match kb.meta().supports(Feature::Respread) {
                 true => sharing_node(needs, &self.rates),
                 false => 0,
             },

@@ -73,6 +73,7 @@ pub(crate) fn fill(
             obstacle(&it.slot, prospect.map(|it| Prospect { is_outside, ..it }))
         });
         let is_fixed = kb
+            .bindings()
             .live(&it.slot)
             .is_some_and(|(_, live)| live.is_job() || live.template.writers == Writers::One);
         if is_fixed || is_outside || stay(kb, &it.slot).is_some() {
@@ -84,9 +85,9 @@ pub(crate) fn fill(
 
 /// The clusters among which the planner optimises an application; `None` for all.
 fn partition(view: &View<'_>, app: &AppName) -> Option<Scope> {
-    let spec = &view.kb.applications.get(app)?.spec;
+    let spec = &view.kb.applications().get(app)?.spec;
     let named = spec.partition.as_ref();
-    if named.is_none() && !(view.is_large() && view.kb.supports(Feature::Partitions)) {
+    if named.is_none() && !(view.is_large() && view.kb.meta().supports(Feature::Partitions)) {
         return None;
     }
     let free = spec.services.keys().map(|it| app.service(it)).collect();

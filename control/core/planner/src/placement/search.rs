@@ -14,7 +14,7 @@ use control_model::{
     placement::{Decision, Gain, Lost, Reservation, Verdict},
 };
 use control_state::{
-    command::Reason,
+    bindings::migration::Reason,
     eligibility::{Origin, View},
 };
 
@@ -173,7 +173,14 @@ impl<'p> TrialLayout<'p> {
     fn rank(&self) -> (usize, usize, u32, u64) {
         let services = self.unplaced.iter().map(|slot| slot.service);
         let absent = services.filter(|service| self.layout.spread(*service).is_empty());
-        let broken = match self.layout.problem.view.kb.supports(Feature::LinkPolicies) {
+        let broken = match self
+            .layout
+            .problem
+            .view
+            .kb
+            .meta()
+            .supports(Feature::LinkPolicies)
+        {
             true => absent.collect::<BTreeSet<_>>().len() + self.misplaced,
             false => 0,
         };
@@ -233,7 +240,7 @@ fn improve<'p>(
     }
     // Marginal moves raise the hurdle of the whole set. They must not hold back one that pays by itself.
     let is_alone = task.pending.is_empty() && stay.price == 0 && go.price > 0;
-    if !is_alone || !start.problem.view.kb.supports(Feature::Measurements) {
+    if !is_alone || !start.problem.view.kb.meta().supports(Feature::Measurements) {
         return None;
     }
     let (mut layout, mut tried) = (stay.layout.clone(), BTreeSet::new());
@@ -470,7 +477,7 @@ fn answer(
         let mut decide = || {
             let mut others = others(&mut scratch, &mut named, number, &slot);
             if let Some(left) = task.avoid.get(&slot) {
-                let is_preempted = now.kb.preemption(&slot).is_some();
+                let is_preempted = now.kb.applications().preemption(&slot).is_some();
                 let why = match task.pending.contains(&slot) {
                     true if is_preempted => "the instance was preempted there by a higher priority",
                     true => "the instance was lost there, or did not become ready",
@@ -509,7 +516,13 @@ fn answer(
 
 /// A moved slot's footprints in both layouts. Older leads would drop them from their state.
 fn gain(before: &Layout<'_>, after: &Layout<'_>, slot: SlotNumber) -> Option<Gain> {
-    if !before.problem.view.kb.supports(Feature::Measurements) {
+    if !before
+        .problem
+        .view
+        .kb
+        .meta()
+        .supports(Feature::Measurements)
+    {
         return None;
     }
     let (view, service) = (
@@ -521,7 +534,7 @@ fn gain(before: &Layout<'_>, after: &Layout<'_>, slot: SlotNumber) -> Option<Gai
     Some(Gain {
         before: footprint::of(before, (slot.service, before.at(slot)?))?,
         after: footprint::of(after, (slot.service, after.at(slot)?))?,
-        assumes_request: !is_measured && view.kb.supports(Feature::Estimates),
+        assumes_request: !is_measured && view.kb.meta().supports(Feature::Estimates),
     })
 }
 

@@ -43,7 +43,7 @@ impl Shortlist {
         labels: Option<&BTreeMap<String, String>>,
         free: &BTreeSet<ServiceName>,
     ) -> Self {
-        let Some(state) = view.kb.applications.get(app) else {
+        let Some(state) = view.kb.applications().get(app) else {
             return Self::default();
         };
         let is_in_pool = |site: &Site| {

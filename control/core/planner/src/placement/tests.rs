@@ -19,7 +19,7 @@ fn a_decision_says_what_every_other_cluster_would_have_cost() {
     let mut world = World::new();
     world.apply(SHOP).unwrap();
     world.settle();
-    let service = &world.kb.services[&service("default/shop/front")];
+    let service = &world.kb.applications().services()[&service("default/shop/front")];
     insta::assert_yaml_snapshot!(service.decisions[&0]);
 }
 
@@ -33,10 +33,10 @@ fn a_region_matches_in_any_case_once_all_leads_agree() {
         .apply(&SHOP.replace("command: [stock]", constrained))
         .unwrap();
     world.settle();
-    assert_eq!(world.kb.clusters[&name("cloud")].facts.region, "de");
+    assert_eq!(world.kb.clusters()[&name("cloud")].facts.region, "de");
     let level = Feature::RegionCase.level();
     for (level, is_refused) in [(level, false), (level - 1, true)] {
-        world.kb.level = level;
+        *world.kb.raw().level = level;
         let view = View::new(&world.kb, world.now_ms);
         let reasons = view.refusals(
             &slot("default/shop/stock#0"),
@@ -119,8 +119,11 @@ fn a_tightened_limit_moves_what_no_longer_meets_it() {
     world.apply(&near).unwrap();
     world.settle();
     assert_eq!(world.backends("default/shop/front"), ["edge"]);
-    let moved = &world.kb.migrations[&slot("default/shop/front#0")];
-    assert_eq!(moved.reason, control_state::command::Reason::Constraint);
+    let moved = &world.kb.bindings().migrations()[&slot("default/shop/front#0")];
+    assert_eq!(
+        moved.reason,
+        control_state::bindings::migration::Reason::Constraint
+    );
 }
 
 #[test]
@@ -203,7 +206,7 @@ fn build(clusters: Vec<(u64, u64)>, text: &str) -> World {
 }
 
 fn slots(world: &World, app: &AppName) -> BTreeSet<Slot> {
-    let services = world.kb.applications[app].spec.services.iter();
+    let services = world.kb.applications()[app].spec.services.iter();
     let slots = services.flat_map(|(name, goal)| {
         let service = app.service(name);
         (0..goal.replicas).map(move |instance| service.slot(instance))
@@ -240,18 +243,18 @@ proptest! {
         prop_assert!(comes_to_rest, "constant input moves nothing: {last:?}");
         prop_assert_eq!(before.len(), answer.binds.len());
         let view = View::new(&world.kb, world.now_ms);
-        for (slot, bindings) in &world.kb.slots {
+        for (slot, bindings) in world.kb.bindings().iter() {
             for binding in bindings.values() {
                 let refusals = view.refusals(slot, &binding.cluster, Reservation::Already);
                 prop_assert_eq!(refusals, Vec::new());
             }
         }
-        for cluster in world.kb.clusters.keys() {
-            let booked: u64 = world.kb.slots.values().flat_map(|b| b.values())
+        for cluster in world.kb.clusters().keys() {
+            let booked: u64 = world.kb.bindings().values().flat_map(|b| b.values())
                 .filter(|b| b.cluster == *cluster)
                 .map(|b| b.template.requests.cpu.as_milli())
                 .sum();
-            let has: u64 = world.kb.clusters[cluster].nodes.values()
+            let has: u64 = world.kb.clusters()[cluster].nodes.values()
                 .map(|n| n.report.cpu_milli)
                 .sum();
             prop_assert!(booked <= has, "{cluster}: {booked} of {has}");
@@ -273,7 +276,7 @@ proptest! {
             // All that is known later of how the clusters were.
             let grounds = Arc::new(serde_json::from_str(&kept).unwrap());
             let mut later = world.kb.clone();
-            later.clusters.clear();
+            later.raw().clusters.clear();
             let again = place(&View::by(grounds, &later, world.now_ms), &app, &task);
             prop_assert_eq!(again, place(&view, &app, &task));
             world.settle();
@@ -284,7 +287,7 @@ proptest! {
 fn placed(world: &World) -> BTreeMap<Slot, Vec<Name>> {
     world
         .kb
-        .slots
+        .bindings()
         .iter()
         .map(|(slot, bindings)| {
             let clusters = bindings.values().map(|b| b.cluster.clone());
@@ -304,7 +307,7 @@ fn of_many_clusters_that_lost_those_are_named_that_came_next() {
         world.run(1);
         world.apply(SHOP).unwrap();
         world.settle();
-        let services = &world.kb.services;
+        let services = world.kb.applications().services();
         services[&service("default/shop/front")].decisions[&0]
             .others
             .clone()

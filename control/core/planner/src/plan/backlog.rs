@@ -11,9 +11,14 @@ use control_model::{
     placement::Measurements,
 };
 use control_state::{
-    activity::Activity,
-    base::{AppState, ClusterState, KnowledgeBase},
+    applications::AppState,
+    base::KnowledgeBase,
+    clusters::ClusterState,
     eligibility::View,
+    query::{
+        data, fencing,
+        slots::{self, Activity},
+    },
 };
 
 use super::{
@@ -61,7 +66,7 @@ pub(super) struct PlanBacklog {
 
 /// The key by which applications are planned: the highest priority first, then by name.
 pub(super) fn rank<'a>(kb: &KnowledgeBase, app: &'a AppName) -> (Reverse<i32>, &'a AppName) {
-    let priority = kb.applications.get(app).map_or(0, |it| it.spec.priority);
+    let priority = kb.applications().get(app).map_or(0, |it| it.spec.priority);
     (Reverse(priority), app)
 }
 
@@ -69,20 +74,22 @@ pub(super) fn rank<'a>(kb: &KnowledgeBase, app: &'a AppName) -> (Reverse<i32>, &
 #[must_use]
 pub fn lost_slots((kb, inputs, now_ms): (&KnowledgeBase, &Inputs, u64)) -> Vec<Slot> {
     let mut slots = Vec::new();
-    for (name, cluster) in &kb.clusters {
+    for (name, cluster) in kb.clusters().iter() {
         if cluster.state == ClusterState::Ready || !is_given_up(kb, inputs.failover, name) {
             continue;
         }
         let index = kb.index();
         let services = index.within(name).into_iter();
         let services = services.filter(|it| tolerated_until_ms(kb, it, name, now_ms).is_none());
-        let all = services.flat_map(|service| kb.slots.range(service.slots()));
+        let all = services.flat_map(|service| kb.bindings().range(service.slots()));
         let lost = all.map(|(slot, _)| slot).filter(|slot| {
-            kb.live(slot).is_some_and(|(_, it)| it.cluster == *name)
-                && matches!(kb.activity(slot), Activity::Idle)
+            kb.bindings()
+                .live(slot)
+                .is_some_and(|(_, it)| it.cluster == *name)
+                && matches!(slots::activity(kb, slot), Activity::Idle)
                 && claim(kb, slot).is_none()
-                && !kb.is_tied(slot, name)
-                && kb.fence_wait(slot, now_ms) == 0
+                && !data::is_tied(kb, slot, name)
+                && fencing::fence_wait(kb, slot, now_ms) == 0
         });
         slots.extend(lost.cloned());
     }
@@ -99,7 +106,7 @@ impl PlanBacklog {
     ) -> Self {
         let kb = state.0;
         let from = from.map(|app| rank(kb, app));
-        let all = kb.applications.iter().map(|(app, it)| (app, &**it));
+        let all = kb.applications().iter().map(|(app, it)| (app, &**it));
         let left = all.filter(|(app, it)| Some((Reverse(it.spec.priority), *app)) >= from);
         Self::collect(state, known, left.collect(), limits)
     }
@@ -113,7 +120,7 @@ impl PlanBacklog {
     ) -> Self {
         let urgent: BTreeSet<AppName> = lost.iter().map(|slot| slot.service.app()).collect();
         let all = urgent.iter();
-        let all = all.filter_map(|app| Some((app, &**state.0.applications.get(app)?)));
+        let all = all.filter_map(|app| Some((app, &**state.0.applications().get(app)?)));
         let backlog = Self::collect(state, known, all.collect(), limits);
         Self { urgent, ..backlog }
     }
@@ -175,7 +182,7 @@ impl PlanBacklog {
         let mut wants = self.wants.into_iter();
         // A shared view prevents reserving the same capacity twice.
         for (app, when, (wanted, until_ms)) in wants.by_ref() {
-            if let Some(state) = kb.applications.get(&app) {
+            if let Some(state) = kb.applications().get(&app) {
                 let mut needs = wanted.clone();
                 let is_urgent = view.is_large() && self.urgent.contains(&app);
                 if is_urgent || inputs.optimisation == Optimisation::Paused {

@@ -7,9 +7,10 @@ use control_model::{
     placement::{Decision, Grounds, Measurements},
 };
 use control_state::{
-    base::{KnowledgeBase, LAST},
+    base::KnowledgeBase,
     command::Command,
     eligibility::{Interrupt, PlacementState, View},
+    meta::LAST,
 };
 
 use super::{
@@ -94,7 +95,7 @@ impl Draft {
         tried: &PlanCache,
         from: Option<&AppName>,
     ) -> Self {
-        let state = (kb, inputs, now_ms.max(kb.log_time_ms).min(LAST));
+        let state = (kb, inputs, now_ms.max(kb.meta().log_time_ms()).min(LAST));
         let backlog = PlanBacklog::scan(state, (tried, measurements), from, Limits::PART);
         Self::for_backlog(state, measurements, backlog)
     }

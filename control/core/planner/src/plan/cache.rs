@@ -9,7 +9,7 @@ use control_model::{
     name::AppName,
     placement::{AppMeasurements, Measurements},
 };
-use control_state::base::{AppState, KnowledgeBase};
+use control_state::{applications::AppState, base::KnowledgeBase};
 
 use super::{Failover, Inputs, Optimisation, wants::PlacementNeeds};
 
@@ -74,7 +74,7 @@ impl InputVersions {
             generation: state.generation,
             touched: kb.touched_index(app),
             facts: kb.facts_index(),
-            among: kb.applications.len(),
+            among: kb.applications().len(),
         }
     }
 }

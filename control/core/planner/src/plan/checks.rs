@@ -3,8 +3,9 @@
 use control_model::name::Slot;
 use control_state::{
     base::KnowledgeBase,
-    migration::{Event, Migration, State},
-    update::Pace,
+    bindings::migration::{Event, Migration, State},
+    pace::Pace,
+    query::data,
 };
 
 /// True if a slot whose update has passed its check may stop now.
@@ -15,12 +16,13 @@ pub(super) fn may_stop(kb: &KnowledgeBase, slot: &Slot, now_ms: u64) -> bool {
         let is_idle =
             |it: &Migration| it.state == State::Checking && other.instance > slot.instance;
         other == *slot
-            || kb.migrating(&other).is_none_or(is_idle)
+            || kb.bindings().migrating(&other).is_none_or(is_idle)
                 && kb
+                    .bindings()
                     .live(&other)
                     .is_some_and(|(_, it)| pace.is_available(name, it, now_ms))
     };
-    let replicas = kb.goal(name).map_or(0, |it| it.replicas);
+    let replicas = kb.applications().goal(name).map_or(0, |it| it.replicas);
     pace.may_stop(slot) || (0..replicas).map(|it| name.slot(it)).all(gives_way)
 }
 
@@ -33,12 +35,13 @@ pub(super) fn of_unready_source(
     is_late: bool,
 ) -> Option<Event> {
     let source = kb
+        .bindings()
         .live(slot)
         .filter(|(epoch, it)| *epoch == migration.source && !it.has_ended());
     let Some((_, source)) = source else {
         return Some(Event::SourceLost);
     };
-    match kb.is_in_touch(source) || kb.is_tied(slot, &source.cluster) {
+    match kb.clusters().is_in_touch(source) || data::is_tied(kb, slot, &source.cluster) {
         true => is_late.then_some(Event::TargetFailed),
         false => Some(Event::SourceLost),
     }

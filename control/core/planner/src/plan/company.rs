@@ -7,9 +7,9 @@ use control_model::{
 };
 use control_state::{
     base::KnowledgeBase,
-    command::Reason,
+    bindings::migration::{Event, Migration, Reason, State},
     eligibility::{View, plain_policy},
-    migration::{self, Event, Migration, State},
+    observation,
 };
 use ebpf_common::addr::Policy;
 
@@ -18,9 +18,12 @@ use super::wants::are_joined;
 /// True if the optional moves of a service's replicas start and switch at once, because `closest` may carry its load.
 pub(super) fn moves_at_once(kb: &KnowledgeBase, service: &ServiceName, reason: Reason) -> bool {
     let closest = PolicyName(Policy::Closest);
-    let state = kb.applications.get(&service.app());
+    let state = kb.applications().get(&service.app());
     let mut links = state.into_iter().flat_map(|it| &it.spec.links);
-    let goal = kb.goal(service).filter(|it| it.policies.contains(&closest));
+    let goal = kb
+        .applications()
+        .goal(service)
+        .filter(|it| it.policies.contains(&closest));
     matches!(reason, Reason::Goal | Reason::Undo)
         && goal.is_some_and(|goal| {
             goal.autoscale.is_some()
@@ -38,9 +41,9 @@ pub(super) fn event(
     now_ms: u64,
 ) -> Option<Event> {
     let is_ready =
-        |other, its| migration::observe(kb, other, its, now_ms) == Some(Event::TargetReady);
+        |other, its| observation::observe(kb, other, its, now_ms) == Some(Event::TargetReady);
     if moves_at_once(kb, &slot.service, migration.reason) {
-        let siblings = kb.migrations.range(slot.service.slots());
+        let siblings = kb.bindings().migrations().range(slot.service.slots());
         let mut siblings = siblings
             .filter(|(_, it)| (it.reason, it.since_ms) == (migration.reason, migration.since_ms));
         if siblings
@@ -54,9 +57,9 @@ pub(super) fn event(
         }
     }
     let app = slot.service.app();
-    let spec = &kb.applications.get(&app)?.spec;
+    let spec = &kb.applications().get(&app)?.spec;
     let first = app.service(&Name::least()).slot(0);
-    let moving = kb.migrations.range(first..);
+    let moving = kb.bindings().migrations().range(first..);
     let moving = moving.take_while(|(other, _)| other.service.is_of(&app));
     let is_company = |other: &Slot, its: &Migration| {
         let goes_along = its.state.is_running()

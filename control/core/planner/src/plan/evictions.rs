@@ -4,7 +4,7 @@ use control_model::{
     name::{Name, Slot},
     placement::{Reservation, Verdict},
 };
-use control_state::{base::KnowledgeBase, eligibility::View};
+use control_state::{base::KnowledgeBase, eligibility::View, query::nodes};
 
 use super::wants::{PlacementNeeds, just_rolled_back};
 
@@ -17,7 +17,7 @@ pub(super) fn split(
 ) -> Vec<(Slot, Name)> {
     let mut staying = Vec::new();
     for slot in std::mem::take(&mut needs.evicted) {
-        let Some(here) = kb.live(&slot).map(|(_, it)| it.cluster.clone()) else {
+        let Some(here) = kb.bindings().live(&slot).map(|(_, it)| it.cluster.clone()) else {
             continue;
         };
         if view.refusals(&slot, &here, Reservation::New).is_empty() {
@@ -34,18 +34,19 @@ pub(super) fn split(
 #[must_use]
 pub fn drain_obstacle(kb: &KnowledgeBase, view: &View<'_>, slot: &Slot) -> Option<String> {
     let (_, binding) = kb
+        .bindings()
         .live(slot)
-        .filter(|(_, it)| kb.must_leave_node(slot, it))?;
-    if kb.migrating(slot).is_some() || kb.moves.contains_key(slot) {
+        .filter(|(_, it)| nodes::must_leave_node(kb, slot, it))?;
+    if kb.bindings().migrating(slot).is_some() || kb.bindings().moves().contains_key(slot) {
         return None;
     }
     if just_rolled_back(
         kb,
         slot,
-        kb.applications.get(&slot.service.app())?,
+        kb.applications().get(&slot.service.app())?,
         view.now_ms(),
     ) {
-        let failure = &kb.migrations.get(slot)?.failure;
+        let failure = &kb.bindings().migration(slot)?.failure;
         return Some(format!(
             "its replacement failed, and is retried within 10 minutes: {failure}"
         ));

@@ -4,7 +4,8 @@ use std::collections::BTreeSet;
 
 use control_model::name::{AppName, Name, ServiceName};
 use control_state::{
-    base::{AppState, KnowledgeBase},
+    applications::AppState,
+    base::KnowledgeBase,
     eligibility::{Call, Reach, place_of},
 };
 
@@ -21,7 +22,7 @@ pub(super) struct Exposure {
 impl Exposure {
     pub(super) fn of(kb: &KnowledgeBase, (app, state): (&AppName, &AppState)) -> Self {
         let mut exposure = Self::default();
-        let (paths, recent) = (&kb.paths, &kb.recent_paths);
+        let (paths, recent) = (kb.clusters().paths(), kb.clusters().recent_paths());
         if paths.unreachable.is_empty() && recent.is_empty() {
             return exposure;
         }
@@ -36,14 +37,15 @@ impl Exposure {
             let mut slots = (0..goal.replicas).map(|instance| service.slot(instance));
             has_pending |= slots.any(|slot| {
                 let place = place_of(kb, &slot);
-                place.is_none_or(|it| kb.is_lost(it)) && kb.completion(&slot).is_none()
+                place.is_none_or(|it| kb.clusters().is_lost(it))
+                    && kb.applications().completion(&slot).is_none()
             });
             own.extend(here);
         }
         for call in Call::of(kb, app) {
             let callers = clusters(kb, &call.from);
             let mut callees = clusters(kb, &call.to);
-            callees.extend(call.pods.iter().filter(|it| !kb.is_lost(it)));
+            callees.extend(call.pods.iter().filter(|it| !kb.clusters().is_lost(it)));
             for from in callers.into_iter().filter(|_| !callees.is_empty()) {
                 let is_cut = |to: &&Name| paths.has_lasting_break(from, to);
                 exposure.is_unsteady |= callees.iter().any(|to| is_recent(from, to));
@@ -65,7 +67,7 @@ impl Exposure {
 
 /// The clusters of a service's slots, except the lost ones.
 fn clusters<'a>(kb: &'a KnowledgeBase, service: &ServiceName) -> BTreeSet<&'a Name> {
-    let slots = kb.slots.range(service.slots());
+    let slots = kb.bindings().range(service.slots());
     let places = slots.filter_map(|(slot, _)| place_of(kb, slot));
-    places.filter(|it| !kb.is_lost(it)).collect()
+    places.filter(|it| !kb.clusters().is_lost(it)).collect()
 }

@@ -7,9 +7,10 @@ use control_model::{
     placement::Measurements,
 };
 use control_state::{
-    base::{KnowledgeBase, LAST},
+    base::KnowledgeBase,
     command::Command,
     eligibility::{PlacementState, View},
+    meta::LAST,
 };
 
 use super::{
@@ -37,8 +38,8 @@ impl Lookahead {
         now_ms: u64,
         measurements: &Measurements,
     ) -> Option<Self> {
-        let now_ms = now_ms.max(kb.log_time_ms).min(LAST);
-        let state = kb.applications.get(app)?;
+        let now_ms = now_ms.max(kb.meta().log_time_ms()).min(LAST);
+        let state = kb.applications().get(app)?;
         Some(Self {
             app: app.clone(),
             excerpt: kb.excerpt([app].into_iter()),
@@ -52,7 +53,7 @@ impl Lookahead {
     #[must_use]
     pub fn moves(self) -> BTreeMap<Slot, Name> {
         let (kb, app) = (&self.excerpt, &self.app);
-        let Some(state) = kb.applications.get(app) else {
+        let Some(state) = kb.applications().get(app) else {
             return BTreeMap::new();
         };
         let placed = place_in_partition(

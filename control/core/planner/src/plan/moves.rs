@@ -8,11 +8,16 @@ use control_model::{
     placement::{Decision, Reservation},
 };
 use control_state::{
-    base::{AppState, KnowledgeBase, PlannedMove},
-    command::{Bind, Command, PlanMoves, Reason, StartMigration},
+    applications::AppState,
+    base::KnowledgeBase,
+    bindings::{
+        PlannedMove,
+        migration::{Reason, State},
+    },
+    command::{Bind, Command, PlanMoves, StartMigration},
     eligibility::View,
-    migration::State,
-    update::{Pace, Way},
+    pace::{Pace, Way},
+    query::{data, fencing, slots},
 };
 
 use super::{
@@ -79,7 +84,7 @@ pub(super) fn place_application(
             way: None,
         })
         .collect();
-    let planned = kb.planned(app);
+    let planned = kb.bindings().planned(app);
     let planned = planned.filter(|(slot, _)| wants.planned.contains(slot));
     moves.extend(planned.map(|(slot, planned)| Move {
         slot: slot.clone(),
@@ -120,16 +125,19 @@ pub(super) fn place_application(
 
 /// The reason to drop the planned moves, if any, with one of their slots.
 fn failed(kb: &KnowledgeBase, app: &AppName, wants: &PlacementNeeds) -> Option<(Slot, String)> {
-    let (slot, first) = kb.planned(app).next()?;
+    let (slot, first) = kb.bindings().planned(app).next()?;
     let since_ms = first.since_ms;
-    let came_back = kb.migrations.range(app.service(&Name::least()).slot(0)..);
+    let came_back = kb
+        .bindings()
+        .migrations()
+        .range(app.service(&Name::least()).slot(0)..);
     let came_back = came_back
         .take_while(|(slot, _)| slot.service.is_of(app))
         .find(|(_, it)| it.state == State::RolledBack && it.state_since_ms >= since_ms);
     if let Some((other, _)) = came_back {
         return Some((slot.clone(), format!("the move of {other} was rolled back")));
     }
-    let mut planned = kb.planned(app).map(|(slot, _)| slot);
+    let mut planned = kb.bindings().planned(app).map(|(slot, _)| slot);
     let gone = planned.find(|slot| !wants.planned.contains(slot))?;
     Some((
         gone.clone(),
@@ -243,9 +251,10 @@ impl<'o> CommandBuilder<'o, '_> {
 
     /// Binds a slot whose data is in a drained cluster or node, which the search never chooses. Returns true for such a slot.
     fn bind_in_drained_home(&mut self, slot: &Slot) -> bool {
-        let home = self.kb.data_of(slot).map(|it| &it.cluster);
+        let home = data::data_of(self.kb, slot).map(|it| &it.cluster);
         let is_drained = |home: &&Name| {
-            drained_since(self.kb, home).is_some() || self.kb.is_tied_to_drained_node(slot, home)
+            drained_since(self.kb, home).is_some()
+                || data::is_tied_to_drained_node(self.kb, slot, home)
         };
         let Some(home) = home.filter(is_drained) else {
             return false;
@@ -273,7 +282,11 @@ impl<'o> CommandBuilder<'o, '_> {
 
     /// Starts to replace a slot within its cluster, if that takes nothing from its service.
     fn spread(&mut self, slot: Slot) {
-        let here = self.kb.live(&slot).map(|(_, it)| it.cluster.clone());
+        let here = self
+            .kb
+            .bindings()
+            .live(&slot)
+            .map(|(_, it)| it.cluster.clone());
         if let Some(to) = here.filter(|_| self.pace(&slot.service).way(&slot) == Ok(Way::Surge)) {
             self.begin(vec![Move::unplanned(slot, Reason::Spread, to)]);
         }
@@ -327,7 +340,7 @@ impl<'o> CommandBuilder<'o, '_> {
 
     fn find(&self, app: &AppName, task: &Task) -> FeasiblePlan {
         let mut answer = placement::place(self.view, app, task);
-        let is_group = self.kb.supports(Feature::JointMoves) && !self.begins_alone(&answer);
+        let is_group = self.kb.meta().supports(Feature::JointMoves) && !self.begins_alone(&answer);
         let count = |answer: &Answer| answer.binds.len() + answer.moves.len();
         let decided = count(&answer);
         if is_group {
@@ -359,7 +372,7 @@ impl<'o> CommandBuilder<'o, '_> {
     fn plan(&mut self, app: &AppName, answer: &Answer) {
         let planned = |slot: &Slot, reason: Reason, decision: &Decision| {
             let planned = PlannedMove {
-                source: self.kb.live(slot).map(|(epoch, _)| epoch),
+                source: self.kb.bindings().live(slot).map(|(epoch, _)| epoch),
                 to: decision.cluster.clone(),
                 reason,
                 decision: decision.clone(),
@@ -405,7 +418,7 @@ impl<'o> CommandBuilder<'o, '_> {
     }
 
     fn session(&self, cluster: &Name) -> u64 {
-        let cluster = self.kb.clusters.get(cluster);
+        let cluster = self.kb.clusters().get(cluster);
         cluster.map_or(0, |cluster| cluster.session)
     }
 
@@ -418,9 +431,9 @@ impl<'o> CommandBuilder<'o, '_> {
         {
             return;
         }
-        let live = self.kb.live(&slot);
+        let live = self.kb.bindings().live(&slot);
         if let Some((source, _)) = live
-            && self.kb.fence_wait(&slot, self.view.now_ms()) > 0
+            && fencing::fence_wait(self.kb, &slot, self.view.now_ms()) > 0
         {
             self.start(
                 (source, slot),
@@ -447,7 +460,7 @@ impl<'o> CommandBuilder<'o, '_> {
         decision: Option<Decision>,
         way: Way,
     ) {
-        let stops_first = way == Way::StopFirst && self.kb.supports(Feature::Rollouts);
+        let stops_first = way == Way::StopFirst && self.kb.meta().supports(Feature::Rollouts);
         self.commands
             .push(Command::StartMigration(Box::new(StartMigration {
                 source,
@@ -471,6 +484,7 @@ impl<'o> CommandBuilder<'o, '_> {
             for it in left {
                 let kb = self.kb;
                 let Some((source, _)) = kb
+                    .bindings()
                     .live(&it.slot)
                     .filter(|_| self.has_turn(&it.slot, it.reason))
                 else {
@@ -488,10 +502,10 @@ impl<'o> CommandBuilder<'o, '_> {
                         continue;
                     }
                 };
-                let is_in_place = way == Way::StopFirst && kb.frees_room(&it.slot, &it.to);
-                let held = match is_in_place && kb.supports(Feature::Rollouts) {
+                let is_in_place = way == Way::StopFirst && slots::frees_room(kb, &it.slot, &it.to);
+                let held = match is_in_place && kb.meta().supports(Feature::Rollouts) {
                     true => Reservation::Already,
-                    false => kb.held_by_move(&it.slot, &it.to),
+                    false => slots::held_by_move(kb, &it.slot, &it.to),
                 };
                 let reason = self.obstacles((&it.slot, &it.to), held, it.is_planned);
                 if !reason.is_empty() {

@@ -11,9 +11,11 @@ use control_model::{
     placement::Load,
 };
 use control_state::{
-    base::{Binding, KnowledgeBase},
-    command::Reason,
-    migration::State,
+    base::KnowledgeBase,
+    bindings::{
+        Binding,
+        migration::{Reason, State},
+    },
 };
 
 use super::Inputs;
@@ -31,18 +33,23 @@ pub(super) fn piled(
     service: &ServiceName,
     task: &Task,
 ) -> Option<Slot> {
-    kb.goal(service)
-        .filter(|it| it.replicas > 1 && kb.supports(Feature::Respread))?;
+    kb.applications()
+        .goal(service)
+        .filter(|it| it.replicas > 1 && kb.meta().supports(Feature::Respread))?;
     // A sibling would fail on the same node.
-    let has_failed = kb.migrations.range(service.slots()).any(|(_, it)| {
-        (it.reason, &it.state) == (Reason::Spread, &State::RolledBack)
-            && now_ms.saturating_sub(it.state_since_ms) < RETRY_MS
-    });
+    let has_failed = kb
+        .bindings()
+        .migrations()
+        .range(service.slots())
+        .any(|(_, it)| {
+            (it.reason, &it.state) == (Reason::Spread, &State::RolledBack)
+                && now_ms.saturating_sub(it.state_since_ms) < RETRY_MS
+        });
     if has_failed {
         return None;
     }
-    let slots = kb.slots.range(service.slots());
-    let live = slots.filter_map(|(slot, _)| Some((slot, kb.live(slot)?)));
+    let slots = kb.bindings().range(service.slots());
+    let live = slots.filter_map(|(slot, _)| Some((slot, kb.bindings().live(slot)?)));
     let mut counts = Counts::new();
     for (_, (_, it)) in live.clone() {
         *counts.entry((&it.cluster, &it.node)).or_default() += 1;
@@ -50,7 +57,7 @@ pub(super) fn piled(
     let count = |it: &Binding| counts[&(&it.cluster, &*it.node)];
     let may_move = |&(slot, (epoch, binding)): &(&Slot, (u64, &Binding))| {
         // An instance that its agent has restarted since, as on another node, is a new case.
-        let was_tried = kb.migrations.get(slot).is_some_and(|it| {
+        let was_tried = kb.bindings().migration(slot).is_some_and(|it| {
             (it.reason, it.target) == (Reason::Spread, epoch)
                 && binding.phase_since_ms <= it.state_since_ms
                 && now_ms.saturating_sub(it.state_since_ms) < RETRY_MS
@@ -79,18 +86,21 @@ fn has_emptier_node(
 ) -> bool {
     let (name, template) = (&binding.cluster, &binding.template);
     let count = |node: &str| counts.get(&(name, node)).copied().unwrap_or(0);
-    let (image, pinned) = (template.image.as_deref(), kb.pinned_image(service, binding));
+    let (image, pinned) = (
+        template.image.as_deref(),
+        kb.applications().pinned_image(service, binding),
+    );
     let needs = NodeNeeds::of(image, &template.command, &template.runtime, pinned);
     let index = kb.index();
     let booked: BTreeMap<&str, Load> = index.promised(name).collect();
-    let mut nodes = kb.clusters.get(name).into_iter().flat_map(|it| &it.nodes);
+    let mut nodes = kb.clusters().get(name).into_iter().flat_map(|it| &it.nodes);
     nodes.any(|(node, known)| {
         let report = &known.report;
         let booked = booked.get(node.as_str()).copied().unwrap_or_default();
         report.ready
             && report.host.spreads
             && count(node) + 1 < count(&binding.node)
-            && kb.node_drain(name, node).is_none()
+            && kb.clusters().node_drain(name, node).is_none()
             && needs.admits(&report.host)
             && report
                 .capacity()

@@ -16,9 +16,10 @@ use control_model::{
     placement::Measurements,
 };
 use control_state::{
-    base::{KnowledgeBase, LAST},
+    base::KnowledgeBase,
     command::{Batch, Command},
     eligibility::Interrupt,
+    meta::LAST,
 };
 
 use super::{
@@ -99,7 +100,7 @@ impl Planner {
         (kb, inputs, now_ms): (&KnowledgeBase, &Inputs, u64),
         measurements: &Measurements,
     ) -> Step {
-        let now_ms = now_ms.max(kb.log_time_ms).min(LAST);
+        let now_ms = now_ms.max(kb.meta().log_time_ms()).min(LAST);
         let state = (kb, inputs, now_ms);
         if self.is_between_passes() {
             self.scan = Scan::At(None);
@@ -232,7 +233,7 @@ fn apply(kb: &mut KnowledgeBase, commands: Vec<Command>, now_ms: u64) -> Vec<Com
         log_time_ms: now_ms,
         commands,
     };
-    let outcomes = kb.apply(kb.index + 1, &batch);
+    let outcomes = kb.apply(kb.meta().index() + 1, &batch);
     let all = batch.commands.into_iter().zip(outcomes);
     let accepted = all.filter(|(_, outcome)| outcome.is_ok());
     accepted.map(|(command, _)| command).collect()

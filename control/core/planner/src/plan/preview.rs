@@ -49,7 +49,7 @@ pub fn preview_measured(
                 log_time_ms: now_ms,
                 commands: commands.to_vec(),
             };
-            kb.apply(kb.index + 1, &batch);
+            kb.apply(kb.meta().index() + 1, &batch);
         }
         let next = part.next.as_ref().map(|next| rank(kb, next));
         applications.retain(|app| next.is_some_and(|next| rank(kb, app) >= next));
@@ -74,10 +74,15 @@ mod tests {
         for name in ["name: one", "name: two"] {
             world.apply(&SHOP.replace("name: shop", name)).unwrap();
         }
-        let names: BTreeSet<_> = world.kb.applications.keys().cloned().collect();
+        let names: BTreeSet<_> = world.kb.applications().keys().cloned().collect();
         let places = |kb: &KnowledgeBase| -> Vec<_> {
-            let place = |slot| Some((Clone::clone(slot), kb.live(slot)?.1.cluster.clone()));
-            kb.slots.keys().filter_map(place).collect()
+            let place = |slot| {
+                Some((
+                    Clone::clone(slot),
+                    kb.bindings().live(slot)?.1.cluster.clone(),
+                ))
+            };
+            kb.bindings().keys().filter_map(place).collect()
         };
         let (before, now_ms) = (world.kb.clone(), world.now_ms);
         world.step();

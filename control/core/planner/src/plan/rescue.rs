@@ -23,6 +23,7 @@ use control_state::{
     base::KnowledgeBase,
     command::{Command, PlanMoves},
     eligibility::{Interrupt, PlacementState, View},
+    query::fencing,
 };
 
 use self::{
@@ -65,22 +66,24 @@ pub(super) fn entitled(
     mut slots: Vec<Slot>,
 ) -> Vec<Slot> {
     let app = slots.first().map(|slot| slot.service.app());
-    let app = app.filter(|it| kb.supports(Feature::Priorities) && kb.planned(it).next().is_none());
-    let Some(own) = app.and_then(|it| kb.applications.get(&it)) else {
+    let app = app.filter(|it| {
+        kb.meta().supports(Feature::Priorities) && kb.bindings().planned(it).next().is_none()
+    });
+    let Some(own) = app.and_then(|it| kb.applications().get(&it)) else {
         return Vec::new();
     };
-    let mut all = kb.applications.values();
+    let mut all = kb.applications().values();
     let outranks = all.any(|other| other.spec.priority < own.spec.priority);
     slots.retain(|slot| {
-        let is_entitled = match kb.live(slot).map(|(_, it)| it) {
+        let is_entitled = match kb.bindings().live(slot).map(|(_, it)| it) {
             None => outranks,
-            Some(it) if kb.is_lost(&it.cluster) => {
+            Some(it) if kb.clusters().is_lost(&it.cluster) => {
                 fails_over((kb, inputs, now_ms), slot, &it.cluster)
             }
-            Some(it) if !kb.is_in_touch(it) => it.phase != Phase::Ready,
+            Some(it) if !kb.clusters().is_in_touch(it) => it.phase != Phase::Ready,
             // An instance that fails by itself would displace others in one cluster after the other.
             Some(it) => {
-                let refusals = kb.services.get(&slot.service).into_iter();
+                let refusals = kb.applications().service(&slot.service).into_iter();
                 let mut refusals = refusals.flat_map(|it| it.refused_by.values());
                 outranks
                     && it.has_ended()
@@ -88,12 +91,10 @@ pub(super) fn entitled(
             }
         };
         is_entitled
-            && kb
-                .goal(&slot.service)
-                .is_some_and(|it| slot.instance < it.replicas)
-            && kb.migrating(slot).is_none()
-            && kb.completion(slot).is_none()
-            && kb.fence_wait(slot, now_ms) == 0
+            && kb.applications().is_wanted(&slot)
+            && kb.bindings().migrating(slot).is_none()
+            && kb.applications().completion(slot).is_none()
+            && fencing::fence_wait(kb, slot, now_ms) == 0
     });
     slots
 }
@@ -147,7 +148,7 @@ impl Rescue {
                 for tenant in tenants {
                     let owner = tenant.slot.service.app();
                     if copied < COPIED && !applications.contains(&owner) {
-                        copied += kb.clusters_of(&owner).count();
+                        copied += kb.bindings().clusters_of(&owner).count();
                         applications.insert(owner);
                     }
                 }
@@ -186,7 +187,7 @@ impl Rescue {
             }
         }
         let Some(state) = kb
-            .applications
+            .applications()
             .get(&self.app)
             .filter(|_| !claims.is_empty())
         else {
@@ -208,9 +209,9 @@ fn crowded_clusters<'a>(
     kb: &'a KnowledgeBase,
     slot: &Slot,
 ) -> impl Iterator<Item = &'a Name> {
-    let state = kb.applications.get(&slot.service.app());
+    let state = kb.applications().get(&slot.service.app());
     let labels = state.and_then(|it| it.spec.partition.as_ref());
-    let mut clusters: Vec<_> = kb.clusters.iter().collect();
+    let mut clusters: Vec<_> = kb.clusters().iter().collect();
     clusters.sort_by_cached_key(|(name, cluster)| {
         let mut labels = labels.into_iter().flatten();
         let is_outside = labels.any(|(key, value)| cluster.facts.labels.get(key) != Some(value));

@@ -11,9 +11,11 @@ use control_model::{
     table::BindingState,
 };
 use control_state::{
-    base::{Binding, KnowledgeBase, PlannedMove},
-    command::{Bind, Command, Reason},
+    base::KnowledgeBase,
+    bindings::{Binding, PlannedMove, migration::Reason},
+    command::{Bind, Command},
     eligibility::{Unfit, View},
+    query::fencing,
 };
 
 use super::STARTING_MS;
@@ -24,16 +26,16 @@ const CLAIM_MS: u64 = STARTING_MS + 300_000;
 /// The cluster in which room is being made for a pending slot.
 #[must_use]
 pub fn claim<'a>(kb: &'a KnowledgeBase, slot: &Slot) -> Option<&'a Name> {
-    let planned = kb.moves.get(slot)?;
+    let planned = kb.bindings().moves().get(slot)?;
     (planned.reason == Reason::MakeRoom).then_some(&planned.to)
 }
 
 /// The cluster that a preempted slot must not enter yet: its agent could choose the very node that was cleared.
 pub(super) fn cleared_cluster<'a>(kb: &'a KnowledgeBase, slot: &Slot) -> Option<&'a Name> {
-    let preemption = kb.preemption(slot)?;
+    let preemption = kb.applications().preemption(slot)?;
     let (by, cluster) = (&preemption.by, &preemption.cluster);
     let lacks_node = |it: &Binding| it.cluster == *cluster && it.node.is_empty() && !it.has_ended();
-    let is_arriving = kb.live(by).is_some_and(|(_, it)| lacks_node(it));
+    let is_arriving = kb.bindings().live(by).is_some_and(|(_, it)| lacks_node(it));
     (is_arriving || claim(kb, by) == Some(cluster)).then_some(cluster)
 }
 
@@ -50,9 +52,10 @@ pub(super) fn occupants<'a>(
     let index = kb.index();
     let mut occupants = Vec::new();
     for service in index.within(cluster) {
-        for (slot, bindings) in kb.slots.range(service.slots()) {
+        for (slot, bindings) in kb.bindings().range(service.slots()) {
             let all = bindings.iter().map(|(epoch, it)| (slot, *epoch, &**it));
-            occupants.extend(all.filter(|(.., it)| it.cluster == *cluster && kb.takes_room(it)));
+            occupants
+                .extend(all.filter(|(.., it)| it.cluster == *cluster && it.takes_room(kb.meta())));
         }
     }
     occupants
@@ -66,14 +69,17 @@ pub(super) fn is_leaving(
     matches!(
         binding.state,
         BindingState::Draining { .. } | BindingState::Stopping
-    ) || kb.migrating(slot).is_some_and(|it| it.source == epoch)
+    ) || kb
+        .bindings()
+        .migrating(slot)
+        .is_some_and(|it| it.source == epoch)
 }
 
 /// Binds the slots whose room is free, and gives up the claims that cannot be met.
 pub(super) fn advance(kb: &KnowledgeBase, now_ms: u64) -> Vec<Command> {
     let mut commands = Vec::new();
     let mut dropped = BTreeSet::new();
-    let claims = kb.moves.iter();
+    let claims = kb.bindings().moves().iter();
     for (slot, planned) in claims.filter(|(_, it)| it.reason == Reason::MakeRoom) {
         let app = slot.service.app();
         if dropped.contains(&app) {
@@ -98,15 +104,15 @@ fn step(
     planned: &PlannedMove,
     now_ms: u64,
 ) -> Result<Option<Command>, String> {
-    let (live, to) = (kb.live(slot), &planned.to);
-    let goal = kb.goal(&slot.service);
+    let (live, to) = (kb.bindings().live(slot), &planned.to);
+    let goal = kb.applications().goal(&slot.service);
     let is_wanted = goal.is_some_and(|it| slot.instance < it.replicas)
-        && kb.completion(slot).is_none()
+        && kb.applications().completion(slot).is_none()
         && live.map(|(epoch, _)| epoch) == planned.source
-        && live.is_none_or(|(_, it)| !kb.is_ready(it))
-        && kb.fence_wait(slot, now_ms) == 0;
-    let state = kb.applications.get(&slot.service.app());
-    let Some((state, cluster)) = state.zip(kb.clusters.get(to)).filter(|_| is_wanted) else {
+        && live.is_none_or(|(_, it)| !kb.clusters().is_ready(it))
+        && fencing::fence_wait(kb, slot, now_ms) == 0;
+    let state = kb.applications().get(&slot.service.app());
+    let Some((state, cluster)) = state.zip(kb.clusters().get(to)).filter(|_| is_wanted) else {
         return Err(format!("the instance no longer needs capacity in {to}"));
     };
     let mut view = View::around(kb, now_ms, slot, to);

@@ -5,10 +5,10 @@ use control_model::{
     report::Phase,
 };
 use control_state::{
-    command::Applied,
     eligibility::capture,
     fixture::{SHOP, facts, name, service, slot},
-    migration::{ACKNOWLEDGE_MS, AWAY_MS},
+    observation::{ACKNOWLEDGE_MS, AWAY_MS},
+    outcome::Applied,
 };
 
 use super::*;
@@ -171,13 +171,13 @@ fn what_is_not_ready_for_too_long_is_replaced_although_its_application_had_its_t
 fn one_writer_on_a_node_that_is_away_is_replaced_once_it_is_fenced() {
     let mut world = shop();
     let store = slot("default/shop/store#0");
-    let (epoch, binding) = world.kb.live(&store).unwrap();
+    let (epoch, binding) = world.kb.bindings().live(&store).unwrap();
     let node = binding.node.to_string();
     let cloud = world.agent("cloud");
     cloud.cluster.node(&node).alive = false;
     let mut steps = 0;
     // No further, because nobody here ends what runs on a node that is away.
-    while world.kb.live(&store).unwrap().0 == epoch {
+    while world.kb.bindings().live(&store).unwrap().0 == epoch {
         world.step();
         steps += 1;
         assert!(steps < 30);
@@ -287,7 +287,7 @@ fn one_writer_that_does_not_answer_is_stopped_and_then_bound_elsewhere() {
     world.run(25);
     assert_eq!(world.backends("default/shop/store"), ["fog"]);
     assert_eq!(world.running("cloud"), 2);
-    let migration = &world.kb.migrations[&slot("default/shop/store#0")];
+    let migration = &world.kb.bindings().migrations()[&slot("default/shop/store#0")];
     assert_eq!(
         (migration.state, migration.reason),
         (State::Done, Reason::NotReady)
@@ -318,15 +318,18 @@ fn scaling_down_drains_and_then_stops() {
     world.apply(SHOP).unwrap();
     world.run(5);
     let draining = slot("default/shop/front#1");
-    assert!(world.kb.slots.contains_key(&draining), "flows are left");
+    assert!(
+        world.kb.bindings().contains_key(&draining),
+        "flows are left"
+    );
     world.flows = 0;
     world.run(3);
-    assert!(!world.kb.slots.contains_key(&draining));
+    assert!(!world.kb.bindings().contains_key(&draining));
 }
 
 #[test]
 fn scaling_down_waits_for_callers_that_have_not_heard_of_it() {
-    use control_state::{base::DRAIN_MS, migration::ACKNOWLEDGE_MS};
+    use control_state::{bindings::migration::DRAIN_MS, observation::ACKNOWLEDGE_MS};
 
     let mut world = World::new();
     let two = SHOP.replacen("command: [front]", "command: [front]\n      replicas: 2", 1);
@@ -356,7 +359,7 @@ fn a_deleted_application_leaves_nothing_behind() {
     let delete = Command::Delete { application };
     assert_eq!(world.one(delete.clone()), Ok(Applied::Changed));
     world.settle();
-    assert!(world.kb.slots.is_empty() && world.kb.services.is_empty());
+    assert!(world.kb.bindings().is_empty() && world.kb.applications().services().is_empty());
     assert_eq!(world.running("cloud") + world.running("edge"), 0);
     assert!(matches!(
         world.one(delete),
@@ -371,7 +374,12 @@ fn a_deleted_application_leaves_nothing_behind() {
 #[test]
 fn a_new_version_takes_over_where_the_old_one_runs() {
     let mut world = shop();
-    let before = world.kb.live(&slot("default/shop/front#0")).unwrap().0;
+    let before = world
+        .kb
+        .bindings()
+        .live(&slot("default/shop/front#0"))
+        .unwrap()
+        .0;
     world
         .apply(&SHOP.replace("[front]", "[front, --new]"))
         .unwrap();
@@ -379,7 +387,11 @@ fn a_new_version_takes_over_where_the_old_one_runs() {
         world.step();
         assert_eq!(world.backends("default/shop/front").len(), 1);
     }
-    let (epoch, binding) = world.kb.live(&slot("default/shop/front#0")).unwrap();
+    let (epoch, binding) = world
+        .kb
+        .bindings()
+        .live(&slot("default/shop/front#0"))
+        .unwrap();
     assert!(epoch > before);
     assert_eq!(binding.cluster, name("cloud"));
     assert_eq!(binding.template.command, ["front", "--new"]);
@@ -388,7 +400,11 @@ fn a_new_version_takes_over_where_the_old_one_runs() {
         .apply(&SHOP.replace("[store]", "[store, --new]"))
         .unwrap();
     world.settle();
-    let (_, binding) = world.kb.live(&slot("default/shop/store#0")).unwrap();
+    let (_, binding) = world
+        .kb
+        .bindings()
+        .live(&slot("default/shop/store#0"))
+        .unwrap();
     assert_eq!(binding.template.command, ["store", "--new"]);
 }
 
@@ -411,7 +427,8 @@ fn a_node_without_its_netmanager_is_waited_for_as_long_as_a_restart_takes() {
         client(&mut world, false);
         world.one(command.unwrap()).unwrap();
         let gone = world.now_ms;
-        let state = |world: &World| world.kb.migrations[&slot("default/shop/front#0")].state;
+        let state =
+            |world: &World| world.kb.bindings().migrations()[&slot("default/shop/front#0")].state;
         while world.now_ms < gone + AWAY_MS - 2 * world.step_ms {
             world.step();
             let state = state(&world);
@@ -436,9 +453,18 @@ fn what_is_ready_nowhere_visits_each_cluster_once_and_not_in_turns() {
         world.agent(cluster).mute.insert(front);
     }
     world.run(60);
-    let epoch = world.kb.live(&slot("default/shop/front#0")).unwrap().0;
+    let epoch = world
+        .kb
+        .bindings()
+        .live(&slot("default/shop/front#0"))
+        .unwrap()
+        .0;
     world.run(200);
-    let (after, binding) = world.kb.live(&slot("default/shop/front#0")).unwrap();
+    let (after, binding) = world
+        .kb
+        .bindings()
+        .live(&slot("default/shop/front#0"))
+        .unwrap();
     assert_eq!(
         after, epoch,
         "it stays, and is restarted, where it was tried last"
@@ -456,7 +482,7 @@ fn decisions_name_their_grounds() {
     assert_eq!(part.grounds.as_deref(), Some(&grounds));
     part.name_grounds("a hash");
     world.entry(part.commands);
-    let services = world.kb.services.values();
+    let services = world.kb.applications().services().values();
     let decisions = services.flat_map(|service| service.decisions.values());
     let named: Vec<_> = decisions.map(|it| it.grounds.clone()).collect();
     assert_eq!(named, vec![Some("a hash".into()); 4]);

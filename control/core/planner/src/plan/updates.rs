@@ -8,11 +8,16 @@ use control_model::{
     report::Phase,
 };
 use control_state::{
-    base::{Binding, KnowledgeBase},
-    command::{Command, Reason},
+    applications::{CRASH_LOOP_MS, Update},
+    base::KnowledgeBase,
+    bindings::{
+        Binding,
+        migration::{Event, Migration, Reason},
+    },
+    command::Command,
     eligibility::{Unfit, View},
-    migration::{Event, Migration},
-    update::{CRASH_LOOP_MS, Hold, Pace, Update, Way},
+    pace::{Hold, Pace, Way},
+    query::{data, relearning, slots, versions},
 };
 
 use super::{
@@ -72,16 +77,20 @@ pub(super) fn target(
     slot: &Slot,
 ) -> Result<Target, Delay> {
     if kb
+        .bindings()
         .live(slot)
-        .is_some_and(|(_, it)| kb.would_downgrade(slot, it))
+        .is_some_and(|(_, it)| relearning::would_downgrade(kb, slot, it))
     {
         return Err(Delay::Downgrade(slot.service.clone()));
     }
     let way = pace.way(slot)?;
-    let (_, binding) = kb.live(slot).ok_or(Delay::Unfit(Vec::new()))?;
+    let (_, binding) = kb.bindings().live(slot).ok_or(Delay::Unfit(Vec::new()))?;
     // The new version mounts a volume that the running one does without.
-    if kb.is_ready(binding) && kb.is_in_touch(binding) && kb.is_data_away(slot) {
-        return Err(Delay::Unfit(Vec::from_iter(kb.node_data_wait(slot))));
+    if kb.clusters().is_ready(binding)
+        && kb.clusters().is_in_touch(binding)
+        && data::is_data_away(kb, slot)
+    {
+        return Err(Delay::Unfit(Vec::from_iter(data::node_data_wait(kb, slot))));
     }
     let here = &binding.cluster;
     let to = |cluster: &Name, way| Target {
@@ -89,10 +98,10 @@ pub(super) fn target(
         way,
         is_last_resort: false,
     };
-    let is_paced = kb.supports(Feature::Rollouts);
+    let is_paced = kb.meta().supports(Feature::Rollouts);
     let held = match is_paced {
         true => Reservation::New,
-        false => kb.held_by_move(slot, here),
+        false => slots::held_by_move(kb, slot, here),
     };
     let reasons = view.refusals(slot, here, held);
     let lacks_room = |it: &Unfit| matches!(it, Unfit::Room { .. } | Unfit::Node { .. });
@@ -105,7 +114,7 @@ pub(super) fn target(
         return Ok(to(here, pace.without_room(slot)?));
     }
     let may_leave = control_state::eligibility::stay(kb, slot).is_none()
-        || kb.volume_objection(slot, here).is_some();
+        || data::volume_objection(kb, slot, here).is_some();
     let verdicts = may_leave
         .then(|| placement::verdicts(view, slot))
         .into_iter()
@@ -121,7 +130,7 @@ pub(super) fn target(
         return Ok(to(&other, way));
     }
     // An instance that serves nobody may as well make room itself.
-    let should_wait = lacks_only_room && (kb.is_ready(binding) || !fits_alone);
+    let should_wait = lacks_only_room && (kb.clusters().is_ready(binding) || !fits_alone);
     if should_wait && let Some(other) = stopping(kb, &slot.service, view.now_ms, is_usable) {
         return Err(Delay::Stopping(other.clone()));
     }
@@ -143,11 +152,11 @@ pub(super) fn target(
 
 fn is_last_serving(kb: &KnowledgeBase, slot: &Slot, binding: &Binding) -> bool {
     let others = kb
-        .slots
+        .bindings()
         .range(slot.service.slots())
         .filter(|it| it.0 != slot);
-    let mut live = others.filter_map(|(other, _)| kb.live(other));
-    kb.is_ready(binding) && !live.any(|(_, it)| kb.is_ready(it))
+    let mut live = others.filter_map(|(other, _)| kb.bindings().live(other));
+    kb.clusters().is_ready(binding) && !live.any(|(_, it)| kb.clusters().is_ready(it))
 }
 
 /// A node that could take the slot's new version if it were not drained, or had not just gone away.
@@ -157,7 +166,10 @@ fn absent_room(
     slot: &Slot,
     is_usable: impl Fn(&Name) -> bool,
 ) -> Option<String> {
-    let (goal, needs) = (kb.goal(&slot.service)?, view.node_needs(&slot.service)?);
+    let (goal, needs) = (
+        kb.applications().goal(&slot.service)?,
+        view.node_needs(&slot.service)?,
+    );
     let mut absent = view.is.nodes.absent.iter();
     let found = absent.find(|(node, capacity, host)| {
         let mut reasons = Vec::new();
@@ -177,16 +189,16 @@ fn stopping<'a>(
     now_ms: u64,
     is_usable: impl Fn(&Name) -> bool,
 ) -> Option<&'a Slot> {
-    let waited_ms = now_ms.saturating_sub(kb.services.get(service)?.versions.since_ms);
+    let waited_ms = now_ms.saturating_sub(kb.applications().service(service)?.versions.since_ms);
     let frees_room = |it: &Binding| {
         waited_ms < it.template.runtime.stop_grace_ms() + STOP_MARGIN_MS
-            && kb.takes_room(it)
-            && kb.is_in_touch(it)
-            && !kb.is_on_drained_node(it)
+            && it.takes_room(kb.meta())
+            && kb.clusters().is_in_touch(it)
+            && !kb.clusters().is_on_drained_node(it)
             && is_usable(&it.cluster)
     };
-    let slots = kb.slots.range(service.slots());
-    let mut idle = slots.filter(|(slot, _)| kb.migrating(slot).is_none());
+    let slots = kb.bindings().range(service.slots());
+    let mut idle = slots.filter(|(slot, _)| kb.bindings().migrating(slot).is_none());
     let found = idle.find(|(slot, bindings)| {
         let mut bindings = bindings.iter();
         bindings.any(|(epoch, it)| is_leaving(kb, (slot, *epoch, it)) && frees_room(it))
@@ -197,8 +209,9 @@ fn stopping<'a>(
 /// Returns whether the slot's new version has room on its instance's node once that has stopped.
 fn fits_in_its_place(view: &View<'_>, kb: &KnowledgeBase, slot: &Slot, binding: &Binding) -> bool {
     let Some(goal) = kb
+        .applications()
         .goal(&slot.service)
-        .filter(|_| !kb.is_on_drained_node(binding))
+        .filter(|_| !kb.clusters().is_on_drained_node(binding))
     else {
         return false;
     };
@@ -206,14 +219,14 @@ fn fits_in_its_place(view: &View<'_>, kb: &KnowledgeBase, slot: &Slot, binding: 
         Load::of(&binding.template.requests),
         Load::of(&goal.requests),
     );
-    if !kb.is_ready(binding) && has.covers(needs) {
+    if !kb.clusters().is_ready(binding) && has.covers(needs) {
         return true;
     }
     let cluster = &binding.cluster;
     // Bookings exceed the capacity while a node is away, and the instance's room then goes to them.
     let fits = |capacity: Load, booked: Load| capacity.plus(has).minus(booked).covers(needs);
     let node = kb
-        .clusters
+        .clusters()
         .get(cluster)
         .and_then(|it| it.nodes.get(&binding.node));
     let booked = view
@@ -237,10 +250,12 @@ pub(super) fn release_source(
     migration: &Migration,
     now_ms: u64,
 ) -> Option<Event> {
-    let soak_ms = kb.soak_ms(&slot.service, now_ms);
-    let target = kb.slots.get(slot)?.get(&migration.target)?;
+    let soak_ms = versions::soak_ms(kb, &slot.service, now_ms);
+    let target = kb.bindings().get(slot)?.get(&migration.target)?;
     match target.phase {
-        _ if soak_ms == 0 || !kb.is_current(&slot.service, target) => Some(Event::Drained),
+        _ if soak_ms == 0 || !kb.applications().is_current(&slot.service, target) => {
+            Some(Event::Drained)
+        }
         Phase::Ready => (target.phase_age_ms(now_ms) >= soak_ms).then_some(Event::Drained),
         _ => Some(Event::TargetFailed),
     }
@@ -249,19 +264,19 @@ pub(super) fn release_source(
 /// Ends the updates that have worked, or have run out of time.
 pub(super) fn verdicts(kb: &KnowledgeBase, inputs: &Inputs, now_ms: u64) -> Vec<Command> {
     let verdict = |(name, update): (&ServiceName, &Update)| {
-        let replicas = kb.goal(name)?.replicas;
+        let replicas = kb.applications().goal(name)?.replicas;
         let pace = Pace::of(kb, name, now_ms);
         let (mut is_done, mut is_proven) = (true, replicas == 0);
         for slot in (0..replicas).map(|instance| name.slot(instance)) {
-            if kb.completion(&slot).is_some() {
+            if kb.applications().completion(&slot).is_some() {
                 is_proven = true;
                 continue;
             }
-            let Some((epoch, binding)) = kb.live(&slot) else {
-                is_done &= kb.migrating(&slot).is_none();
+            let Some((epoch, binding)) = kb.bindings().live(&slot) else {
+                is_done &= kb.bindings().migrating(&slot).is_none();
                 continue;
             };
-            if !kb.is_current(name, binding) {
+            if !kb.applications().is_current(name, binding) {
                 is_done = false;
             } else if binding.is_withheld {
                 if has_lost_all(kb, name, binding) {
@@ -274,10 +289,10 @@ pub(super) fn verdicts(kb: &KnowledgeBase, inputs: &Inputs, now_ms: u64) -> Vec<
                 is_done = false;
             } else if pace.is_available(name, binding, now_ms) {
                 is_proven = true;
-            } else if binding.node.is_empty() && kb.node_data_wait(&slot).is_some() {
+            } else if binding.node.is_empty() && data::node_data_wait(kb, &slot).is_some() {
                 // No version could start there.
                 is_done = false;
-            } else if kb.is_in_touch(binding) && binding.phase != Phase::Refused {
+            } else if kb.clusters().is_in_touch(binding) && binding.phase != Phase::Refused {
                 let was_ready = update.was_ready.contains(&epoch);
                 let waited_ms = if was_ready {
                     overdue_after_ready((kb, inputs, now_ms), binding)
@@ -296,21 +311,25 @@ pub(super) fn verdicts(kb: &KnowledgeBase, inputs: &Inputs, now_ms: u64) -> Vec<
         }
         (is_done && is_proven).then(|| end(kb, name, None))?
     };
-    kb.updates.iter().filter_map(verdict).collect()
+    kb.applications()
+        .updates()
+        .iter()
+        .filter_map(verdict)
+        .collect()
 }
 
 /// True if a withheld binding replaces an instance, and no other serves. One that a change of the goal adds is bound at once.
 fn has_lost_all(kb: &KnowledgeBase, name: &ServiceName, withheld: &Binding) -> bool {
     const AT_ONCE_MS: u64 = 5_000;
     let changed_ms = kb
-        .applications
+        .applications()
         .get(&name.app())
         .map_or(0, |it| it.changed_ms);
     let mut live = kb
-        .slots
+        .bindings()
         .range(name.slots())
-        .filter_map(|(slot, _)| kb.live(slot));
-    withheld.since_ms > changed_ms + AT_ONCE_MS && !live.any(|(_, it)| kb.is_ready(it))
+        .filter_map(|(slot, _)| kb.bindings().live(slot));
+    withheld.since_ms > changed_ms + AT_ONCE_MS && !live.any(|(_, it)| kb.clusters().is_ready(it))
 }
 
 /// The age of an instance that has never been ready, without its pulls, if that is too long.
@@ -319,7 +338,7 @@ fn overdue_at_start(
     binding: &Binding,
 ) -> Option<u64> {
     let age_ms = now_ms.saturating_sub(binding.since_ms);
-    let age_ms = age_ms.saturating_sub(kb.pulled_ms(binding, now_ms));
+    let age_ms = age_ms.saturating_sub(kb.clusters().pulled_ms(binding, now_ms));
     let limit_ms = match (binding.phase, binding.template.runtime.startup_s) {
         (Phase::NotReady, None) => CRASH_LOOP_MS,
         _ => start_limit_ms(inputs, binding),
@@ -337,36 +356,44 @@ fn overdue_after_ready(
         Phase::Starting => start_limit_ms(inputs, binding),
         _ => return None,
     };
-    let age_ms = now_ms.saturating_sub(kb.phase_clock_ms(binding, now_ms));
+    let age_ms = now_ms.saturating_sub(kb.clusters().phase_clock_ms(binding, now_ms));
     (age_ms >= limit_ms).then_some(age_ms)
 }
 
 /// Fails an update whose version leaves `slot` without an instance, where the one before may have a place.
 pub(super) fn give_way(kb: &KnowledgeBase, slot: &Slot, now_ms: u64) -> Option<Command> {
     let name = &slot.service;
-    let (update, service) = (kb.updates.get(name)?, kb.services.get(name)?);
+    let (update, service) = (
+        kb.applications().updates().get(name)?,
+        kb.applications().service(name)?,
+    );
     let (old, new) = (
         &service.versions.get(update.fallback)?.template,
         &service.template,
     );
     let was_updated = kb
-        .migrations
-        .get(slot)
+        .bindings()
+        .migration(slot)
         .is_some_and(|it| it.reason == Reason::Update);
-    let had_instance = was_updated || kb.live(slot).is_some_and(|(_, it)| it.template != *new);
+    let had_instance = was_updated
+        || kb
+            .bindings()
+            .live(slot)
+            .is_some_and(|(_, it)| it.template != *new);
     let mut live = kb
-        .slots
+        .bindings()
         .range(name.slots())
-        .filter_map(|(it, _)| kb.live(it));
-    let blocks_scaling =
-        update.has_added(slot) && !live.any(|(_, it)| kb.is_current(name, it) && kb.is_ready(it));
+        .filter_map(|(it, _)| kb.bindings().live(it));
+    let blocks_scaling = update.has_added(slot)
+        && !live
+            .any(|(_, it)| kb.applications().is_current(name, it) && kb.clusters().is_ready(it));
     let needs_more = !Load::of(&old.requests).covers(Load::of(&new.requests))
         || (&old.runtime.arch, &old.runtime.node_selector)
             != (&new.runtime.arch, &new.runtime.node_selector)
         || new
             .runtime
             .secret_names()
-            .any(|it| kb.secrets.get(&name.namespace, it).is_none());
+            .any(|it| kb.access().secrets().get(&name.namespace, it).is_none());
     let refusal = service.refused_by.values().find(|it| it.counts(now_ms));
     let why = match refusal {
         Some(refusal) if update.was_ready.is_empty() => &refusal.reason,
@@ -381,7 +408,7 @@ pub(super) fn give_way(kb: &KnowledgeBase, slot: &Slot, now_ms: u64) -> Option<C
 fn end(kb: &KnowledgeBase, name: &ServiceName, failure: Option<String>) -> Option<Command> {
     Some(Command::EndUpdate {
         service: name.clone(),
-        version: kb.services.get(name)?.versions.current(),
+        version: kb.applications().service(name)?.versions.current(),
         failure,
     })
 }

@@ -12,11 +12,18 @@ use control_model::{
     report::Phase,
 };
 use control_state::{
-    activity::Activity,
-    base::{AppState, Binding, KnowledgeBase, MoveCause},
-    command::Reason,
-    migration::{FailureCode, Migration, State},
-    update::Pace,
+    applications::{AppState, MoveCause},
+    base::KnowledgeBase,
+    bindings::{
+        Binding,
+        migration::{FailureCode, Migration, Reason, State},
+    },
+    pace::Pace,
+    query::{
+        data, exposure, fencing, nodes,
+        slots::{self, Activity},
+        versions,
+    },
 };
 
 pub(crate) use self::waits::Waits;
@@ -97,7 +104,7 @@ pub(super) fn wants(
     (app, state): (&AppName, &AppState),
 ) -> (PlacementNeeds, u64) {
     let mut wants = PlacementNeeds {
-        is_planned: kb.planned(app).next().is_some(),
+        is_planned: kb.bindings().planned(app).next().is_some(),
         ..PlacementNeeds::default()
     };
     let mut until_ms = match wants.is_planned {
@@ -112,10 +119,10 @@ pub(super) fn wants(
         let service = app.service(name);
         let pace = LazyCell::new(|| Pace::of(kb, &service, now_ms));
         for slot in (0..goal.replicas).map(|instance| service.slot(instance)) {
-            if kb.completion(&slot).is_some() {
+            if kb.applications().completion(&slot).is_some() {
                 continue;
             }
-            match kb.activity(&slot) {
+            match slots::activity(kb, &slot) {
                 Activity::Idle => {}
                 Activity::Migrating(_) => {
                     (wants.ages, until_ms) = (true, now_ms);
@@ -129,8 +136,8 @@ pub(super) fn wants(
                 }
                 Activity::Mover(_) => return (PlacementNeeds::default(), u64::MAX),
             }
-            let fenced = kb.fence_wait(&slot, now_ms) == 0;
-            let live = kb.live(&slot);
+            let fenced = fencing::fence_wait(kb, &slot, now_ms) == 0;
+            let live = kb.bindings().live(&slot);
             until_ms = until_ms.min(calm_until((kb, inputs, now_ms), &slot, live));
             wants.ages |= !fenced || live.is_some();
             let Some((_, binding)) = live else {
@@ -145,7 +152,7 @@ pub(super) fn wants(
             };
             match broken((kb, inputs, now_ms), &slot, binding) {
                 // Its cluster is unreachable, so it cannot migrate.
-                None if kb.is_lost(&binding.cluster) => {}
+                None if kb.clusters().is_lost(&binding.cluster) => {}
                 // Its turn comes with time, or with a change of another slot.
                 None if pace.way(&slot).is_err() => until_ms = now_ms,
                 None => {
@@ -155,7 +162,7 @@ pub(super) fn wants(
                     wants.add_running((kb, inputs, now_ms), goal, (slot, binding), may_gain);
                 }
                 // One writer: stop a reachable copy first, otherwise wait for fencing.
-                Some(_) if !fenced && !kb.is_in_touch(binding) => until_ms = now_ms,
+                Some(_) if !fenced && !kb.clusters().is_in_touch(binding) => until_ms = now_ms,
                 Some(RebindScope::Anywhere) => _ = wants.task.pending.insert(slot),
                 Some(RebindScope::Elsewhere) => {
                     let avoid = binding.cluster.clone();
@@ -171,7 +178,8 @@ pub(super) fn wants(
         wants.task.settled.clear();
     } else if !wants.moving.is_empty() {
         let leaves = |slot: &Slot| {
-            kb.live(slot)
+            kb.bindings()
+                .live(slot)
                 .is_some_and(|(_, it)| is_drained(kb, slot, it))
         };
         wants.task.movable.retain(leaves);
@@ -201,12 +209,12 @@ impl PlacementNeeds {
         (slot, binding): (Slot, &Binding),
         may_gain: bool,
     ) {
-        if kb.moves.contains_key(&slot) {
+        if kb.bindings().moves().contains_key(&slot) {
             self.planned.insert(slot);
             return;
         }
         let just_rolled_back = just_rolled_back(kb, &slot, state, now_ms);
-        let service = kb.services.get(&slot.service);
+        let service = kb.applications().service(&slot.service);
         if service.is_some_and(|it| it.template != binding.template) && !just_rolled_back {
             self.outdated.push(slot.clone());
         }
@@ -215,19 +223,19 @@ impl PlacementNeeds {
         let stays = control_state::eligibility::stay(kb, &slot).is_some();
         let has_one_writer = binding.template.writers == Writers::One;
         // A job runs to its end where it is.
-        if binding.is_job() || kb.is_tied(&slot, &binding.cluster) {
+        if binding.is_job() || data::is_tied(kb, &slot, &binding.cluster) {
             if may_gain
                 && (rested || goal_is_newer)
                 && binding.phase == Phase::Ready
                 && !binding.is_job()
-                && kb.moves_data(&slot)
+                && kb.applications().moves_data(&slot)
             {
                 self.with_data.push(slot);
             }
             return;
         }
         let is_drained = is_drained(kb, &slot, binding);
-        let is_evicted = !is_drained && kb.must_leave_node(&slot, binding);
+        let is_evicted = !is_drained && nodes::must_leave_node(kb, &slot, binding);
         self.must_move |= is_drained || is_evicted;
         if binding.phase != Phase::Ready || just_rolled_back {
             return;
@@ -243,7 +251,7 @@ impl PlacementNeeds {
             self.task.movable.insert(slot);
             return;
         }
-        let may_end_rest = kb.supports(Feature::Measurements)
+        let may_end_rest = kb.meta().supports(Feature::Measurements)
             && now_ms >= binding.since_ms.saturating_add(inputs.rest_ms);
         if may_end_rest && !has_one_writer && !stays && may_gain {
             self.task.resting.insert(slot.clone());
@@ -269,7 +277,7 @@ fn undone<'a>(
     now_ms: u64,
 ) -> BTreeMap<&'a ServiceName, u64> {
     let since_ms = state.changed_ms.max(now_ms.saturating_sub(UNDONE_MS));
-    let moves = kb.moves_of(&state.spec.name);
+    let moves = kb.applications().moves_of(&state.spec.name);
     let undone = moves.filter(|it| it.cause == MoveCause::Undo && it.at_ms > since_ms);
     undone
         .map(|it| (&it.slot.service, it.at_ms + UNDONE_MS))
@@ -299,41 +307,46 @@ fn broken(
     binding: &Binding,
 ) -> Option<RebindScope> {
     // It never started, and a newer version has taken its place or its cluster is to be empty.
-    let must_leave = || is_drained(kb, slot, binding) && !kb.is_tied(slot, &binding.cluster);
+    let must_leave = || is_drained(kb, slot, binding) && !data::is_tied(kb, slot, &binding.cluster);
     if binding.is_withheld
-        && (!kb.is_current(&slot.service, binding)
-            || kb.dependency_wait(&slot.service).is_none()
+        && (!kb.applications().is_current(&slot.service, binding)
+            || kb.applications().dependency_wait(&slot.service).is_none()
             || must_leave()
-            || kb.has_refused_partner(slot, &binding.cluster, now_ms))
+            || data::has_refused_partner(kb, slot, &binding.cluster, now_ms))
     {
         return Some(RebindScope::Anywhere);
     }
-    let is_expelled =
-        || kb.is_expelled(&slot.service, &binding.cluster) && must_leave() && !binding.runs_once();
+    let is_expelled = || {
+        exposure::is_expelled(kb, &slot.service, &binding.cluster)
+            && must_leave()
+            && !binding.runs_once()
+    };
     // It does not serve, so its replacement need not wait for it.
     if matches!(binding.phase, Phase::Starting | Phase::NotReady)
-        && (kb.must_leave_node(slot, binding) || is_expelled())
-        && !kb.is_lost(&binding.cluster)
+        && (nodes::must_leave_node(kb, slot, binding) || is_expelled())
+        && !kb.clusters().is_lost(&binding.cluster)
     {
         return Some(RebindScope::Anywhere);
     }
     // Its data is here, or it must not run a second time: it is waited for.
-    let must_stay = kb.is_tied(slot, &binding.cluster)
-        || binding.runs_once() && !binding.has_ended() && kb.is_current(&slot.service, binding);
-    if must_stay && (kb.is_lost(&binding.cluster) || !binding.has_ended()) {
+    let must_stay = data::is_tied(kb, slot, &binding.cluster)
+        || binding.runs_once()
+            && !binding.has_ended()
+            && kb.applications().is_current(&slot.service, binding);
+    if must_stay && (kb.clusters().is_lost(&binding.cluster) || !binding.has_ended()) {
         return None;
     }
-    if kb.is_lost(&binding.cluster) {
+    if kb.clusters().is_lost(&binding.cluster) {
         return fails_over((kb, inputs, now_ms), slot, &binding.cluster)
             .then_some(RebindScope::Elsewhere);
     }
-    let since_ms = now_ms.saturating_sub(kb.phase_clock_ms(binding, now_ms));
+    let since_ms = now_ms.saturating_sub(kb.clusters().phase_clock_ms(binding, now_ms));
     match binding.phase {
         Phase::Ready => None,
         // A job that completed with an earlier template runs again.
         Phase::Stopped | Phase::Completed => Some(RebindScope::Anywhere),
         Phase::Refused => {
-            let service = kb.services.get(&slot.service);
+            let service = kb.applications().service(&slot.service);
             let refused = service.and_then(|service| service.refused_by.get(&binding.cluster));
             match refused.is_some_and(|refused| refused.counts(now_ms)) {
                 true => Some(RebindScope::Elsewhere),
@@ -343,10 +356,10 @@ fn broken(
         // The verdict on its update decides.
         Phase::NotReady | Phase::Starting if is_on_trial(kb, slot, binding) => None,
         // It may never get ready, and neither may the successor that a migration would wait for.
-        Phase::NotReady | Phase::Starting if kb.runs_unready(&slot.service, binding) => {
-            let is_outdated = !kb.is_current(&slot.service, binding)
-                && !kb.updates.contains_key(&slot.service)
-                && kb.dependency_wait(&slot.service).is_none();
+        Phase::NotReady | Phase::Starting if versions::runs_unready(kb, &slot.service, binding) => {
+            let is_outdated = !kb.applications().is_current(&slot.service, binding)
+                && !kb.applications().is_on_trial(&slot.service)
+                && kb.applications().dependency_wait(&slot.service).is_none();
             (is_outdated || must_leave()).then_some(RebindScope::Anywhere)
         }
         Phase::NotReady => {
@@ -377,7 +390,7 @@ pub(super) fn not_ready_limit_ms(
     binding: &Binding,
 ) -> u64 {
     let runtime = &binding.template.runtime;
-    if runtime.readiness.is_none() || !kb.is_in_touch(binding) {
+    if runtime.readiness.is_none() || !kb.clusters().is_in_touch(binding) {
         return inputs.not_ready_ms;
     }
     runtime
@@ -388,7 +401,9 @@ pub(super) fn not_ready_limit_ms(
 /// Whether the instance runs a version on trial, and its phase is its own doing.
 fn is_on_trial(kb: &KnowledgeBase, slot: &Slot, binding: &Binding) -> bool {
     let name = &slot.service;
-    kb.updates.contains_key(name) && kb.is_current(name, binding) && kb.is_in_touch(binding)
+    kb.applications().is_on_trial(name)
+        && kb.applications().is_current(name, binding)
+        && kb.clusters().is_in_touch(binding)
 }
 
 /// The time (ms) until which a slot's needs hold if nothing changes: the rest time of a healthy instance, or the
@@ -401,12 +416,14 @@ fn calm_until(
     let Some((_, binding)) = live else {
         return now_ms;
     };
-    let is_lost = kb.is_lost(&binding.cluster);
+    let is_lost = kb.clusters().is_lost(&binding.cluster);
     if is_lost && is_given_up(kb, inputs.failover, &binding.cluster) {
         return tolerated_until_ms(kb, &slot.service, &binding.cluster, now_ms).unwrap_or(now_ms);
     }
     let end_ms = match binding.phase {
-        Phase::Ready if binding.template.writers == Writers::One && !kb.moves_data(slot) => {
+        Phase::Ready
+            if binding.template.writers == Writers::One && !kb.applications().moves_data(slot) =>
+        {
             u64::MAX
         }
         Phase::Ready => rests_until_ms((kb, inputs), slot, binding),
@@ -414,15 +431,19 @@ fn calm_until(
         _ if is_lost => u64::MAX,
         Phase::NotReady => {
             let limit_ms = not_ready_limit_ms((kb, inputs), binding);
-            kb.phase_clock_ms(binding, now_ms).saturating_add(limit_ms)
+            kb.clusters()
+                .phase_clock_ms(binding, now_ms)
+                .saturating_add(limit_ms)
         }
         Phase::Starting => {
             let limit_ms = start_limit_ms(inputs, binding);
-            kb.phase_clock_ms(binding, now_ms).saturating_add(limit_ms)
+            kb.clusters()
+                .phase_clock_ms(binding, now_ms)
+                .saturating_add(limit_ms)
         }
         Phase::Stopped | Phase::Refused | Phase::Completed => return now_ms,
     };
-    let migration = kb.migrations.get(slot);
+    let migration = kb.bindings().migration(slot);
     let rolled_back = migration.filter(|it| it.state == State::RolledBack);
     let tried_again_ms = rolled_back.map(|it| it.state_since_ms.saturating_add(COOL_DOWN_MS));
     // From then on a large gain ends its rest.
@@ -440,7 +461,7 @@ fn calm_until(
 
 /// The earliest time for an optimising move without a large gain.
 fn rests_until_ms((kb, inputs): (&KnowledgeBase, &Inputs), slot: &Slot, binding: &Binding) -> u64 {
-    let migration = kb.migrations.get(slot);
+    let migration = kb.bindings().migration(slot);
     let has_moved =
         migration.is_some_and(|it| it.state == State::Done && it.reason == Reason::Goal);
     let rest_ms = match has_moved {
@@ -452,12 +473,13 @@ fn rests_until_ms((kb, inputs): (&KnowledgeBase, &Inputs), slot: &Slot, binding:
 
 /// Log time at which the cluster's drain began.
 pub(super) fn drained_since(kb: &KnowledgeBase, cluster: &Name) -> Option<u64> {
-    kb.clusters.get(cluster)?.drained_since_ms
+    kb.clusters().get(cluster)?.drained_since_ms
 }
 
 /// True if its cluster is drained, for all services or by a statement for this one.
 fn is_drained(kb: &KnowledgeBase, slot: &Slot, binding: &Binding) -> bool {
-    drained_since(kb, &binding.cluster).is_some() || kb.is_expelled(&slot.service, &binding.cluster)
+    drained_since(kb, &binding.cluster).is_some()
+        || exposure::is_expelled(kb, &slot.service, &binding.cluster)
 }
 
 /// Whether the slot's last move was rolled back recently, with no change by its owner or its cluster's operator since.
@@ -468,11 +490,17 @@ pub(super) fn just_rolled_back(
     state: &AppState,
     now_ms: u64,
 ) -> bool {
-    let drained_ms = kb.live(slot).and_then(|(_, it)| {
-        let of_node = kb.node_drain(&it.cluster, &it.node).map(|it| it.since_ms);
+    let drained_ms = kb.bindings().live(slot).and_then(|(_, it)| {
+        let of_node = kb
+            .clusters()
+            .node_drain(&it.cluster, &it.node)
+            .map(|it| it.since_ms);
         drained_since(kb, &it.cluster).max(of_node)
     });
-    let refused_by = kb.services.get(&slot.service).map(|it| &it.refused_by);
+    let refused_by = kb
+        .applications()
+        .service(&slot.service)
+        .map(|it| &it.refused_by);
     // A slot that must leave tries again after a refusal, or after a failure that was only its partner's.
     let goes_on = |migration: &Migration| {
         let refused = refused_by.and_then(|all| all.get(&migration.to));
@@ -481,9 +509,9 @@ pub(super) fn just_rolled_back(
             && (was_refused || migration.failure_code() == FailureCode::PartnerFailed)
     };
     let drained_ms = drained_ms.unwrap_or(0);
-    kb.migrations.get(slot).is_some_and(|migration| {
+    kb.bindings().migration(slot).is_some_and(|migration| {
         migration.holds_back()
-            && !kb.is_lost(&migration.to)
+            && !kb.clusters().is_lost(&migration.to)
             && !goes_on(migration)
             && migration.state_since_ms >= state.changed_ms.max(drained_ms)
             && now_ms.saturating_sub(migration.state_since_ms) < COOL_DOWN_MS

@@ -13,8 +13,10 @@ use control_model::{
     placement::{Reservation, Scope},
 };
 use control_state::{
-    base::{AppState, KnowledgeBase},
-    command::{Command, Reason},
+    applications::AppState,
+    base::KnowledgeBase,
+    bindings::migration::Reason,
+    command::Command,
     eligibility::{Unfit, View},
 };
 
@@ -49,14 +51,16 @@ pub(super) fn place_in_partition(
     // Claims are advanced elsewhere. They stay in the view, but must not be taken for the application's own plan.
     let without_claims;
     let mut kb = kb;
-    if kb.planned(app).any(|(_, it)| it.reason == Reason::MakeRoom) {
+    if kb
+        .bindings()
+        .planned(app)
+        .any(|(_, it)| it.reason == Reason::MakeRoom)
+    {
         needs.task.pending.retain(|slot| claim(kb, slot).is_none());
         if needs.task.pending.is_empty() && needs.outdated.is_empty() && needs.evicted.is_empty() {
             return Placed::default();
         }
-        let mut excerpt = kb.excerpt([app].into_iter());
-        excerpt.moves.clear();
-        without_claims = excerpt;
+        without_claims = kb.excerpt([app].into_iter()).without_moves(app);
         kb = &without_claims;
     }
     let mut unplaced = needs.task.pending.clone();
@@ -80,7 +84,8 @@ pub(super) fn is_partitioned(
     (kb, inputs): (&KnowledgeBase, &Inputs),
     spec: &Application,
 ) -> bool {
-    let derives = inputs.partitions == Partitions::Derived && kb.supports(Feature::Partitions);
+    let derives =
+        inputs.partitions == Partitions::Derived && kb.meta().supports(Feature::Partitions);
     spec.partition.is_some() || derives && view.is_large()
 }
 

@@ -15,20 +15,22 @@ use control_model::{
     table::BindingState,
 };
 use control_state::{
-    base::{Binding, KnowledgeBase},
+    apply,
+    base::KnowledgeBase,
+    bindings::Binding,
     command::{Batch, Command},
+    query::data,
     table,
-    transfer::Stage,
+    volumes::Stage,
 };
 
 /// Makes every ready node acknowledge all tables to come.
 pub(super) fn acknowledge_all_tables(kb: &mut KnowledgeBase) {
-    let nodes = kb
-        .clusters
-        .values_mut()
-        .flat_map(|it| it.nodes.values_mut());
-    for node in nodes.filter(|it| it.report.ready) {
-        node.report.applied = (u64::MAX, u64::MAX);
+    for cluster in Vec::from_iter(kb.clusters().keys().cloned()) {
+        let reports = kb.simulated_clusters().simulated_reports(&cluster);
+        for (_, report) in reports.filter(|it| it.1.ready) {
+            report.applied = (u64::MAX, u64::MAX);
+        }
     }
 }
 
@@ -43,7 +45,7 @@ struct Work {
 
 /// Lets each cluster that is not lost act and report once. Returns true if that changed anything.
 pub(super) fn act(kb: &mut KnowledgeBase, now_ms: u64) -> bool {
-    kb.skip_dependencies();
+    apply::dependencies::skip_dependencies(kb);
     let mut has_changed = copy_volumes(kb, now_ms);
     for (cluster, work) in work(kb) {
         for (node, slot, epoch) in &work.watchers {
@@ -56,7 +58,11 @@ pub(super) fn act(kb: &mut KnowledgeBase, now_ms: u64) -> bool {
             }
         }
         let instances = reports(kb, &cluster, &work.bindings);
-        let Some(known) = kb.clusters.get(&cluster).filter(|_| !instances.is_empty()) else {
+        let Some(known) = kb
+            .clusters()
+            .get(&cluster)
+            .filter(|_| !instances.is_empty())
+        else {
             continue;
         };
         let report = Command::ReportChanges {
@@ -72,15 +78,18 @@ pub(super) fn act(kb: &mut KnowledgeBase, now_ms: u64) -> bool {
             log_time_ms: now_ms,
             commands: vec![report],
         };
-        has_changed |= kb.apply(kb.index + 1, &batch).iter().all(Result::is_ok);
+        has_changed |= kb
+            .apply(kb.meta().index() + 1, &batch)
+            .iter()
+            .all(Result::is_ok);
     }
     has_changed
 }
 
 /// Lets each transfer's copy reach its next phase. Returns true if one did.
 fn copy_volumes(kb: &mut KnowledgeBase, log_time_ms: u64) -> bool {
-    kb.assume_incoming_copies();
-    let commands = Vec::from_iter(kb.transfers.iter().filter_map(|(number, it)| {
+    apply::transfers::copies::assume_incoming_copies(kb);
+    let commands = Vec::from_iter(kb.volumes().transfers().iter().filter_map(|(number, it)| {
         let phase = match it.stage {
             Stage::Copying => MoverPhase::CaughtUp,
             Stage::Finishing => MoverPhase::Finished,
@@ -97,7 +106,7 @@ fn copy_volumes(kb: &mut KnowledgeBase, log_time_ms: u64) -> bool {
     !commands.is_empty()
         && kb
             .apply(
-                kb.index + 1,
+                kb.meta().index() + 1,
                 &Batch {
                     log_time_ms,
                     commands,
@@ -109,7 +118,7 @@ fn copy_volumes(kb: &mut KnowledgeBase, log_time_ms: u64) -> bool {
 
 fn work(kb: &KnowledgeBase) -> BTreeMap<Name, Work> {
     let mut all: BTreeMap<Name, Work> = BTreeMap::new();
-    for (slot, bindings) in &kb.slots {
+    for (slot, bindings) in kb.bindings().iter() {
         for (epoch, binding) in bindings {
             if binding.state == BindingState::Stopping || binding.phase == Phase::Starting {
                 let work = all.entry(binding.cluster.clone()).or_default();
@@ -123,15 +132,15 @@ fn work(kb: &KnowledgeBase) -> BTreeMap<Name, Work> {
             }
         }
     }
-    for cluster in kb.owed_stops.keys() {
+    for cluster in kb.bindings().owed_stops().keys() {
         all.entry(cluster.clone()).or_default();
     }
-    all.retain(|cluster, _| !kb.is_lost(cluster));
+    all.retain(|cluster, _| !kb.clusters().is_lost(cluster));
     all
 }
 
 fn binding<'a>(kb: &'a KnowledgeBase, slot: &Slot, epoch: u64) -> Option<&'a Binding> {
-    kb.slots.get(slot)?.get(&epoch).map(|it| &**it)
+    kb.bindings().get(slot)?.get(&epoch).map(|it| &**it)
 }
 
 /// A node reaches a ready target, or counts no flows to a draining source. Returns true if that is news.
@@ -142,9 +151,8 @@ fn observe(
     epoch: u64,
 ) -> bool {
     let state = binding(kb, slot, epoch).map(|it| (it.state, it.phase));
-    let cluster = kb.clusters.get_mut(cluster);
-    let node = cluster.and_then(|it| it.nodes.get_mut(node));
-    let Some(report) = node.map(|it| &mut it.report).filter(|it| it.ready) else {
+    let mut reports = kb.simulated_clusters().simulated_reports(cluster);
+    let Some((_, report)) = reports.find(|it| it.0 == node && it.1.ready) else {
         return false;
     };
     let id = slot.at(epoch);
@@ -166,10 +174,10 @@ fn add<T: PartialEq>(list: &mut Vec<T>, item: T) -> bool {
 
 /// Opens a service's published ports on the nodes of a cluster. An agent that reports no architecture is too old for it.
 fn open_ports(kb: &mut KnowledgeBase, cluster: &Name, service: &ServiceName) {
-    let published = kb.goal(service).map(|it| it.published.clone());
-    let Some(cluster) = kb.clusters.get_mut(cluster) else {
-        return;
-    };
+    let published = kb
+        .applications()
+        .goal(service)
+        .map(|it| it.published.clone());
     for port in published.into_iter().flatten() {
         let status = PortStatus {
             service: service.to_string(),
@@ -178,7 +186,8 @@ fn open_ports(kb: &mut KnowledgeBase, cluster: &Name, service: &ServiceName) {
             addresses: Vec::new(),
             error: String::new(),
         };
-        let hosts = cluster.nodes.values_mut().map(|it| &mut it.report.host);
+        let reports = kb.simulated_clusters().simulated_reports(cluster);
+        let hosts = reports.map(|it| &mut it.1.host);
         for host in hosts.filter(|it| !it.arch.is_empty()) {
             add(&mut host.ports, status.clone());
         }
@@ -200,7 +209,13 @@ fn reports(kb: &KnowledgeBase, cluster: &Name, bindings: &[(Slot, u64)]) -> Vec<
         has_other_template: false,
         closes_connections: false,
     };
-    let owed = kb.owed_stops.get(cluster).into_iter().flatten().cloned();
+    let owed = kb
+        .bindings()
+        .owed_stops()
+        .get(cluster)
+        .into_iter()
+        .flatten()
+        .cloned();
     let mut reports: Vec<_> = owed.map(|id| report(id, Phase::Stopped, "", "")).collect();
     let mut nodes = None;
     for (slot, epoch) in bindings {
@@ -238,7 +253,7 @@ impl<'a> Nodes<'a> {
         let mut instances: BTreeMap<&str, Vec<_>> = BTreeMap::new();
         let index = kb.index();
         let services = index.within(cluster).into_iter();
-        for (slot, bindings) in services.flat_map(|it| kb.slots.range(it.slots())) {
+        for (slot, bindings) in services.flat_map(|it| kb.bindings().range(it.slots())) {
             for it in bindings.values() {
                 if it.cluster == *cluster && it.state != BindingState::Stopping && !it.has_ended() {
                     let on_node = instances.entry(it.node.as_str()).or_default();
@@ -253,11 +268,11 @@ impl<'a> Nodes<'a> {
     /// the service and the most free CPU.
     fn take(&mut self, slot: &'a Slot, binding: &Binding) -> Option<&'a str> {
         let (kb, template) = (self.kb, &binding.template);
-        let cluster = kb.clusters.get(&binding.cluster)?;
+        let cluster = kb.clusters().get(&binding.cluster)?;
         let (image, load) = (template.image.as_deref(), Load::of(&template.requests));
-        let pinned = kb.pinned_image(&slot.service, binding);
+        let pinned = kb.applications().pinned_image(&slot.service, binding);
         let needs = NodeNeeds::of(image, &template.command, &template.runtime, pinned);
-        let home = kb.volume_node(slot, binding);
+        let home = data::volume_node(kb, slot, binding);
         let ranked = cluster.nodes.iter().filter_map(|(name, node)| {
             let (name, report) = (name.as_str(), &node.report);
             let there = self.instances.get(name).map_or(&[][..], Vec::as_slice);

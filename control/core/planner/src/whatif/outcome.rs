@@ -11,9 +11,11 @@ use control_model::{
     placement::{Footprint, Verdict},
 };
 use control_state::{
-    base::{Binding, KnowledgeBase, MoveCause},
-    command::Reason,
+    applications::MoveCause,
+    base::KnowledgeBase,
+    bindings::{Binding, migration::Reason},
     eligibility::View,
+    query::data,
 };
 
 use super::{Context, FieldChange, diff};
@@ -150,7 +152,7 @@ impl Comparison<'_> {
             is_complete: is_at_rest,
         };
         // The user's own goals come first, in case the time runs out.
-        let others = after.applications.keys();
+        let others = after.applications().keys();
         let others = others.filter(|app| !self.goals.contains_key(app));
         let apps = self.goals.keys().chain(others);
         let mut explained = BTreeSet::new();
@@ -184,7 +186,7 @@ impl Comparison<'_> {
                     it.refusals = refusals(&views[1], &it.slot);
                 }
             }
-            let [old, new] = [self.before.0, after].map(|kb| kb.applications.get(app));
+            let [old, new] = [self.before.0, after].map(|kb| kb.applications().get(app));
             let goal = self.goals.get(app);
             let failed = new.and_then(|it| it.failed.as_ref().filter(|_| goal.is_some()));
             let result = AppOutcome {
@@ -211,9 +213,12 @@ impl Comparison<'_> {
 
     fn preempted_unseen(&self) -> usize {
         let (before, after) = (self.before.0, self.after.0);
-        let apps = after.applications.keys();
+        let apps = after.applications().keys();
         let unseen = apps.filter(|app| !(self.context.is_visible)(app));
-        let is_new = |it: &Slot| after.preemption(it).is_some() && before.preemption(it).is_none();
+        let is_new = |it: &Slot| {
+            after.applications().preemption(it).is_some()
+                && before.applications().preemption(it).is_none()
+        };
         let slots = unseen.flat_map(|app| wanted(after, app));
         slots.filter(is_new).count()
     }
@@ -224,8 +229,12 @@ impl Comparison<'_> {
         let mut stalled = BTreeMap::new();
         for slot in slots {
             let name = &slot.service;
-            let is_wanted = kb.goal(name).is_some_and(|it| slot.instance < it.replicas);
-            let is_outdated = running(kb, slot).is_some_and(|(_, it)| !kb.is_current(name, it));
+            let is_wanted = kb
+                .applications()
+                .goal(name)
+                .is_some_and(|it| slot.instance < it.replicas);
+            let is_outdated =
+                running(kb, slot).is_some_and(|(_, it)| !kb.applications().is_current(name, it));
             if !is_wanted || !is_outdated || stalled.contains_key(&name.service) {
                 continue;
             }
@@ -250,15 +259,13 @@ impl Comparison<'_> {
     fn change(&self, slot: &Slot) -> Option<InstanceChange> {
         let (before, after) = (self.before.0, self.after.0);
         let (old, new) = (placed(before, slot), running(after, slot));
-        let is_wanted = after
-            .goal(&slot.service)
-            .is_some_and(|it| slot.instance < it.replicas);
+        let is_wanted = after.applications().is_wanted(&slot);
         let (action, reason) = match (old, new) {
             _ if !is_wanted => (
                 Action::Stop,
                 "the goal file no longer includes it".to_owned(),
             ),
-            _ if after.completion(slot).is_some() => return None,
+            _ if after.applications().completion(slot).is_some() => return None,
             (_, None) => (Action::Pending, "no cluster is eligible".to_owned()),
             (None, Some(_)) => (Action::Start, "it has no instance".to_owned()),
             (Some((source, _)), Some((target, _))) if source == target => return None,
@@ -285,21 +292,22 @@ impl Comparison<'_> {
     fn cause(&self, slot: &Slot, old: &Binding) -> String {
         let (after, start_ms) = (self.after.0, self.before.1);
         if let Some(rationale) = after
-            .transfers
+            .volumes()
+            .transfers()
             .values()
             .rfind(|it| it.stage_since_ms > start_ms && it.slots.contains_key(slot))
             .and_then(|it| it.request.rationale.clone())
         {
             return rationale;
         }
-        let mut recorded = after.moves_of(&slot.service.app());
+        let mut recorded = after.applications().moves_of(&slot.service.app());
         let recorded = recorded.find(|it| it.slot == *slot && it.at_ms > start_ms);
         // The history lacks replacements within a cluster, and the first of very many moves.
-        let migration = after.migrations.get(slot);
+        let migration = after.bindings().migration(slot);
         let migration = migration.filter(|it| it.state_since_ms > start_ms);
         let cause = match (recorded, migration.map(|it| it.reason)) {
             (Some(record), _) => record.cause,
-            _ if after.is_lost(&old.cluster) => MoveCause::ClusterLost,
+            _ if after.clusters().is_lost(&old.cluster) => MoveCause::ClusterLost,
             (_, Some(Reason::Goal)) => MoveCause::Goal,
             (_, Some(Reason::Update)) => MoveCause::Update,
             (_, Some(Reason::Constraint)) => MoveCause::Constraint,
@@ -316,7 +324,7 @@ impl Comparison<'_> {
 
     /// The reason why a slot is pending, unless that is the clusters' refusals.
     fn wait(&self, slot: &Slot, failover: Failover) -> Option<String> {
-        let (kb, now_ms) = (self.after.0, self.after.0.log_time_ms);
+        let (kb, now_ms) = (self.after.0, self.after.0.meta().log_time_ms());
         let lost = placed(kb, slot).map(|(_, it)| it).and_then(|it| {
             let why = match is_given_up(kb, failover, &it.cluster) {
                 false => "failover is paused",
@@ -328,13 +336,13 @@ impl Comparison<'_> {
             };
             Some(format!("cluster {} is lost, and {why}", it.cluster))
         });
-        let preempted = kb.preemption(slot).map(ToString::to_string);
-        preempted.or(lost).or_else(|| kb.data_wait(slot))
+        let preempted = kb.applications().preemption(slot).map(ToString::to_string);
+        preempted.or(lost).or_else(|| data::data_wait(kb, slot))
     }
 }
 
 fn wanted<'a>(kb: &'a KnowledgeBase, app: &'a AppName) -> impl Iterator<Item = Slot> {
-    let state = kb.applications.get(app);
+    let state = kb.applications().get(app);
     let services = state.into_iter().flat_map(|it| &it.spec.services);
     services.flat_map(move |(name, goal)| {
         let service = app.service(name);
@@ -344,17 +352,17 @@ fn wanted<'a>(kb: &'a KnowledgeBase, app: &'a AppName) -> impl Iterator<Item = S
 
 /// The slot's live instance, unless it has ended.
 fn placed<'a>(kb: &'a KnowledgeBase, slot: &Slot) -> Option<(u64, &'a Binding)> {
-    kb.live(slot).filter(|(_, it)| !it.has_ended())
+    kb.bindings().live(slot).filter(|(_, it)| !it.has_ended())
 }
 
 /// The same, unless its cluster is lost.
 fn running<'a>(kb: &'a KnowledgeBase, slot: &Slot) -> Option<(u64, &'a Binding)> {
-    placed(kb, slot).filter(|(_, it)| !kb.is_lost(&it.cluster))
+    placed(kb, slot).filter(|(_, it)| !kb.clusters().is_lost(&it.cluster))
 }
 
 fn totals(kb: &KnowledgeBase, view: &View<'_>, app: &AppName) -> Totals {
     let mut totals = Totals::default();
-    if kb.applications.contains_key(app) {
+    if kb.applications().contains_key(app) {
         for (slot, footprint) in placement::footprints(view, app) {
             if running(kb, &slot).is_some() {
                 totals += Totals::of(footprint);

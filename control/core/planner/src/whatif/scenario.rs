@@ -7,10 +7,7 @@ use control_model::{
     goal::{Application, Weights},
     name::{AppName, Name},
 };
-use control_state::{
-    base::KnowledgeBase,
-    command::{Command, Refusal},
-};
+use control_state::{base::KnowledgeBase, command::Command, outcome::Refusal};
 
 /// Each figure by its name, with its decimals in the unit that users write, that unit, and a limit in it.
 const FIGURES: [(&str, Figure, u32, &str, u64); 5] = [
@@ -154,7 +151,7 @@ impl Scenario {
         let goals = self.goals.iter().map(|it| (it.name.clone(), it.clone()));
         let mut goals: BTreeMap<_, _> = goals.collect();
         for name in &self.weighted {
-            let stored = || Some(kb.applications.get(name)?.written().clone());
+            let stored = || Some(kb.applications().get(name)?.written().clone());
             let goal = goals.remove(name).or_else(stored);
             let mut goal = goal.ok_or_else(|| Refusal::UnknownApplication(name.clone()))?;
             for weight in &self.weights {
@@ -181,7 +178,7 @@ impl Scenario {
         goals: &BTreeMap<AppName, Application>,
     ) -> Result<Vec<Command>, Vec<Refusal>> {
         let known = |name: &Name| {
-            let cluster = kb.clusters.get(name);
+            let cluster = kb.clusters().get(name);
             cluster.ok_or_else(|| vec![Refusal::UnknownCluster(name.clone())])
         };
         let mut commands = Vec::new();
@@ -189,7 +186,7 @@ impl Scenario {
         for name in changed {
             let cluster = known(name)?;
             // Registering it would bring it back.
-            if kb.is_lost(name) {
+            if kb.clusters().is_lost(name) {
                 return Err(vec![Refusal::ClusterLost(name.clone())]);
             }
             let mut facts = cluster.facts.clone();
@@ -230,7 +227,7 @@ impl Scenario {
     /// True if a cluster gets better, which concerns the applications outside it too.
     pub(super) fn attracts(&self, kb: &KnowledgeBase) -> bool {
         self.settings.iter().any(|it| {
-            let cluster = kb.clusters.get(&it.cluster);
+            let cluster = kb.clusters().get(&it.cluster);
             cluster.is_some_and(|cluster| it.value < cluster.facts.figure(it.figure))
         })
     }

@@ -7,9 +7,15 @@ use control_model::{
     placement::STALE_MS,
 };
 use control_state::{
-    activity::Activity,
     base::KnowledgeBase,
-    command::{Batch, Command, Reason, Refusal},
+    bindings::migration::Reason,
+    command::{Batch, Command},
+    outcome::Refusal,
+    query::{
+        fencing,
+        slots::{self, Activity},
+        versions,
+    },
 };
 
 use super::{Context, agents};
@@ -41,7 +47,7 @@ impl<'a> Simulation<'a> {
             log_time_ms: self.now_ms,
             commands,
         };
-        let outcomes = self.kb.apply(self.kb.index + 1, &batch);
+        let outcomes = self.kb.apply(self.kb.meta().index() + 1, &batch);
         outcomes.into_iter().filter_map(Result::err).collect()
     }
 
@@ -104,39 +110,37 @@ impl<'a> Simulation<'a> {
 
     /// Lets time pass. An agent that reports in time goes on doing so.
     fn advance(&mut self, ms: u64) {
-        let then_ms = self.now_ms;
+        let since_ms = self.now_ms.saturating_sub(STALE_MS);
         self.now_ms += ms;
-        for cluster in self.kb.clusters.values_mut() {
-            let age_ms = then_ms.saturating_sub(cluster.reported_ms);
-            if cluster.reported_ms > 0 && age_ms <= STALE_MS {
-                cluster.reported_ms = self.now_ms;
-            }
-        }
+        let clusters = self.kb.simulated_clusters();
+        clusters.repeat_reports(since_ms, self.now_ms);
     }
 
     /// The time until a wait ends that holds work back; `None` if nothing is under way. Rests do not count.
     fn next_timer_ms(&self) -> Option<u64> {
         let (kb, now_ms) = (&self.kb, self.now_ms);
         let mut waits = Vec::new();
-        for (slot, bindings) in &kb.slots {
-            let soak_ms = kb.soak_ms(&slot.service, now_ms);
-            let is_awaited = kb.updates.contains_key(&slot.service) || kb.migrating(slot).is_some();
+        for (slot, bindings) in kb.bindings().iter() {
+            let soak_ms = versions::soak_ms(kb, &slot.service, now_ms);
+            let is_awaited = kb.applications().is_on_trial(&slot.service)
+                || kb.bindings().migrating(slot).is_some();
             for binding in bindings.values() {
-                if kb.is_lost(&binding.cluster) {
-                    waits.push(kb.fence_wait(slot, now_ms));
-                } else if is_awaited && kb.is_ready(binding) {
+                if kb.clusters().is_lost(&binding.cluster) {
+                    waits.push(fencing::fence_wait(kb, slot, now_ms));
+                } else if is_awaited && kb.clusters().is_ready(binding) {
                     waits.push(soak_ms.saturating_sub(binding.phase_age_ms(now_ms)));
                 }
             }
         }
-        if !kb.owed_stops.is_empty() {
-            waits.push(kb.fenced_ms().saturating_sub(now_ms));
+        if !kb.bindings().owed_stops().is_empty() {
+            waits.push(fencing::fenced_ms(kb).saturating_sub(now_ms));
         }
-        let is_under_way = !kb.moves.is_empty()
+        let is_under_way = !kb.bindings().moves().is_empty()
             || kb
-                .migrations
+                .bindings()
+                .migrations()
                 .keys()
-                .any(|slot| matches!(kb.activity(slot), Activity::Migrating(_)))
+                .any(|slot| matches!(slots::activity(kb, slot), Activity::Migrating(_)))
             || kb.index().draining().next().is_some();
         let timer_ms = waits.into_iter().filter(|ms| *ms > 0).min();
         timer_ms.or(is_under_way.then_some(STEP_MS))

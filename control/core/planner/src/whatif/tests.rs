@@ -120,10 +120,13 @@ fn change<'a>(outcome: &'a Outcome, text: &str) -> &'a InstanceChange {
 /// The epoch and cluster of each instance that serves.
 fn places(kb: &KnowledgeBase) -> BTreeMap<Slot, (u64, String)> {
     let place = |slot: &Slot| {
-        let (epoch, binding) = kb.live(slot).filter(|(_, it)| kb.is_ready(it))?;
+        let (epoch, binding) = kb
+            .bindings()
+            .live(slot)
+            .filter(|(_, it)| kb.clusters().is_ready(it))?;
         Some((slot.clone(), (epoch, binding.cluster.to_string())))
     };
-    kb.slots.keys().filter_map(place).collect()
+    kb.bindings().keys().filter_map(place).collect()
 }
 
 /// Asserts that `outcome` names exactly the differences between `before` and the world, and has its figures.
@@ -132,7 +135,7 @@ fn assert_came_true(outcome: &Outcome, before: &KnowledgeBase, world: &World, ca
     let (old, new) = (places(before), places(&world.kb));
     let mut real = BTreeMap::new();
     for slot in old.keys().chain(new.keys()) {
-        let goal = world.kb.goal(&slot.service);
+        let goal = world.kb.applications().goal(&slot.service);
         let is_wanted = goal.is_some_and(|it| slot.instance < it.replicas);
         let action = match (old.get(slot), new.get(slot)) {
             (old, new) if old == new => continue,

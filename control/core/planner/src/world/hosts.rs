@@ -47,7 +47,7 @@ impl Registry {
     /// Adds its image to an instance's report: the pinned digest, or else that of its tag when it started.
     pub(super) fn pull(&mut self, kb: &KnowledgeBase, report: &mut InstanceReport) {
         let (id, slot) = (&report.id, Slot::of(&report.id).unwrap());
-        let binding = kb.slots.get(&slot).and_then(|it| it.get(&id.epoch));
+        let binding = kb.bindings().binding(&slot, id.epoch);
         let tagged = binding.and_then(|it| self.tags.get(it.template.image.as_ref()?));
         let (Some(binding), Some(tagged), false) = (binding, tagged, report.node.is_empty()) else {
             return;
@@ -66,8 +66,11 @@ impl Registry {
             .resolved
             .entry(id.clone())
             .or_insert_with(|| tagged.clone());
-        let image = kb.pinned_image(&slot.service, binding).unwrap_or(own);
-        let nodes = kb.clusters[&binding.cluster].nodes.values();
+        let image = kb
+            .applications()
+            .pinned_image(&slot.service, binding)
+            .unwrap_or(own);
+        let nodes = kb.clusters()[&binding.cluster].nodes.values();
         let mut archs = nodes.map(|it| &it.report.host.arch);
         if !archs.any(|it| it.is_empty() || image.architectures.contains(it)) {
             (report.phase, report.endpoint) = (Phase::Refused, None);
@@ -133,9 +136,9 @@ impl World {
     pub fn places(&self, service: &str) -> Vec<String> {
         let slots = self
             .kb
-            .slots
+            .bindings()
             .range(control_state::fixture::service(service).slots());
-        let live = slots.filter_map(|(slot, _)| self.kb.live(slot));
+        let live = slots.filter_map(|(slot, _)| self.kb.bindings().live(slot));
         live.map(|(_, it)| format!("{}/{}", it.cluster, it.node))
             .collect()
     }

@@ -28,7 +28,7 @@ impl Faults {
     pub(super) fn measure(&self, kb: &KnowledgeBase, from: (&str, &str), report: &mut NodeReport) {
         report.rtt_us.clear();
         report.paths.clear();
-        for (name, cluster) in &kb.clusters {
+        for (name, cluster) in kb.clusters().iter() {
             for (node, peer) in &cluster.nodes {
                 let cause = self.between(from, (name.as_str(), node));
                 if let Some(cause) = cause {
@@ -41,7 +41,7 @@ impl Faults {
             }
         }
         report.reached.retain(|id| {
-            let lives = Slot::of(id).ok().and_then(|slot| kb.slots.get(&slot));
+            let lives = Slot::of(id).ok().and_then(|slot| kb.bindings().get(&slot));
             let target = lives.and_then(|it| it.get(&id.epoch));
             let cause = target.and_then(|it| self.between(from, (it.cluster.as_str(), &it.node)));
             cause.is_none_or(|it| it.state() == PathState::Relayed)

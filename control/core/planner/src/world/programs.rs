@@ -4,10 +4,10 @@ use control_model::{
     name::{InstanceId, Slot},
     report::{InstanceReport, Phase},
 };
-use control_state::base::{Binding, KnowledgeBase};
+use control_state::{base::KnowledgeBase, bindings::Binding};
 
 fn binding<'a>(kb: &'a KnowledgeBase, id: &InstanceId) -> Option<&'a Binding> {
-    Some(kb.slots.get(&Slot::of(id).ok()?)?.get(&id.epoch)?)
+    Some(kb.bindings().get(&Slot::of(id).ok()?)?.get(&id.epoch)?)
 }
 
 /// `missing` is installed nowhere.

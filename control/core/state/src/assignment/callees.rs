@@ -67,7 +67,7 @@ impl Callees {
         for &callee in &callees {
             let short = short(caller, callee);
             let by4 = has_ipv4 && !kb.index().is_reached_by_ipv6_alone(callee);
-            let (vips, named) = (kb.vips(callee), policies.get(callee));
+            let (vips, named) = (kb.applications.vips(&kb.meta, callee), policies.get(callee));
             let plain = vips.iter().position(|vip| Some(&vip.policy) == named);
             for (i, vip) in vips.iter().enumerate() {
                 let (is_plain, first) = (i == plain.unwrap_or(0), told.hosts.len());
@@ -173,7 +173,12 @@ pub(super) fn own_names(kb: &KnowledgeBase, slot: &Slot) -> Vec<String> {
     );
     let is_direct =
         |goal: &&Service| goal.any_port && goal.ports.iter().all(|it| it.port == it.target_port);
-    let Some((goal, state)) = kb.goal(&slot.service).filter(is_direct).zip(state) else {
+    let Some((goal, state)) = kb
+        .applications
+        .goal(&slot.service)
+        .filter(is_direct)
+        .zip(state)
+    else {
         return Vec::new();
     };
     let (spec, mut names) = (&state.spec, Vec::new());

@@ -1,7 +1,7 @@
 //! Commands in words, for the audit log.
 
 use super::{Command, NodeData};
-use crate::invitation::NodeRenewal;
+use crate::access::NodeRenewal;
 
 impl Command {
     /// A short description for the audit log.

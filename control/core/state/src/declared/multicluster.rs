@@ -15,16 +15,14 @@ use std::{
 };
 
 use control_model::{
-    declared::{
-        Import, ImportEndpoint, ImportSource, MAX_NAMED_PODS, ServiceExport, ServicePort, Vip,
-    },
+    declared::{MAX_NAMED_PODS, ServiceExport, ServicePort},
     goal::PolicyName,
     name::{Name, ServiceName},
 };
 use serde::{Deserialize, Serialize};
 
-use super::Declared;
-use crate::base::KnowledgeBase;
+use super::{Declarations, Declared, release_instance4, take_instance4};
+use crate::{meta::Meta, numbers::Numbers};
 
 /// Marks the instance numbers of named pods. Other pods go by their endpoints' numbers, which count up from the bottom.
 const NAMED: u32 = 0xe000_0000;
@@ -81,7 +79,7 @@ pub fn resolve(exports: &[&ServiceExport]) -> Option<(ServiceExport, Vec<String>
 
 impl Declared {
     /// The ServiceExports of a service with their clusters, oldest first; a tie goes to the smaller name.
-    fn service_exports(&self, service: &ServiceName) -> Vec<(&Name, &ServiceExport)> {
+    pub(crate) fn service_exports(&self, service: &ServiceName) -> Vec<(&Name, &ServiceExport)> {
         let parts = self.exports.get(service).into_iter().flatten();
         let parts = parts.filter_map(|(cluster, it)| Some((cluster, it.multicluster.as_deref()?)));
         let mut parts: Vec<_> = parts.collect();
@@ -95,7 +93,7 @@ impl Declared {
     }
 
     /// Sets the policies that a service's import has had. They end with the import.
-    pub(super) fn keep_addresses(
+    pub(crate) fn keep_addresses(
         &mut self,
         service: &ServiceName,
         policies: impl Iterator<Item = PolicyName>,
@@ -116,7 +114,7 @@ impl Declared {
         parts.is_some_and(|it| it.values().all(|it| it.any_port))
     }
 
-    pub(super) fn numbers_of(
+    pub(crate) fn numbers_of(
         &self,
         service: &ServiceName,
         cluster: &Name,
@@ -135,9 +133,14 @@ impl Declared {
     }
 }
 
-impl KnowledgeBase {
+impl Declarations {
     /// Gives each named pod of a headless service its numbers, and releases those of all others.
-    pub(super) fn number_pods(&mut self, service: &ServiceName) {
+    pub(crate) fn number_pods(
+        &mut self,
+        meta: &Meta,
+        allocator: &mut Numbers,
+        service: &ServiceName,
+    ) {
         let mut before = self
             .declared
             .pod_numbers
@@ -163,80 +166,16 @@ impl KnowledgeBase {
                     number4: None,
                 }
             });
-            numbers.number4 = numbers.number4.or_else(|| self.take_instance4());
+            numbers.number4 = numbers.number4.or_else(|| take_instance4(meta, allocator));
             of_cluster.insert(hostname, numbers);
         }
         let gone = before.values().flat_map(BTreeMap::values);
         for number in gone.filter_map(|it| it.number4) {
-            self.release_instance4(service, number);
+            release_instance4(meta, allocator, service, number);
         }
         if !after.is_empty() {
             self.declared.pod_numbers.insert(service.clone(), after);
         }
-    }
-
-    /// The VIPs of a headless service's pods. They are not among [`Self::vips`], whose changes restart linked callers.
-    pub(crate) fn pod_vips(&self, service: &ServiceName) -> Vec<Vip> {
-        let clusters = self.declared.pod_numbers.get(service).into_iter();
-        let numbers = clusters
-            .flat_map(BTreeMap::values)
-            .flat_map(BTreeMap::values);
-        numbers
-            .filter_map(|it| self.instance_vip(service, it.instance, it.number4))
-            .collect()
-    }
-
-    /// The import of a service in a cluster; `None` unless some cluster has a ServiceExport for it.
-    #[must_use]
-    pub fn import(&self, service: &ServiceName, importer: &Name) -> Option<Import> {
-        let (clusters, exports): (Vec<&Name>, Vec<&ServiceExport>) =
-            self.declared.service_exports(service).into_iter().unzip();
-        let (spec, conflicts) = resolve(&exports)?;
-        let has_ipv4 = self.clusters.get(importer)?.without_ipv4.is_none()
-            && !self.declared.has_ipv6_alone(service);
-        let usable = |vip: Vip| Vip {
-            addr4: vip.addr4.filter(|_| has_ipv4),
-            ..vip
-        };
-        let mut vips = self.vips(service).into_iter();
-        let vip = usable(vips.find(|it| it.policy == spec.policy())?);
-        let is_served = self.is_served(service);
-        let mut sources = BTreeMap::new();
-        for (&cluster, export) in clusters.iter().zip(&exports) {
-            let pods = &self.declared.export(service, cluster)?.pods;
-            let takes_flows = !(is_served && self.is_lost(cluster));
-            let mut endpoints = Vec::new();
-            if spec.is_headless {
-                let mut seen = BTreeSet::new();
-                let named = pods.iter().filter_map(|pod| {
-                    let hostname = pod.hostname.as_ref().filter(|it| seen.insert(*it))?;
-                    let numbers = self.declared.numbers_of(service, cluster, hostname)?;
-                    let mut vip = self.instance_vip(service, numbers.instance, numbers.number4)?;
-                    vip.addr4 = pod.endpoint.addr4.and(vip.addr4);
-                    Some(ImportEndpoint {
-                        hostname: Some(hostname.clone()),
-                        vip: usable(vip),
-                        is_ready: pod.is_ready && takes_flows,
-                    })
-                });
-                endpoints.extend(named.take(MAX_NAMED_PODS));
-            } else {
-                endpoints.push(ImportEndpoint {
-                    hostname: None,
-                    vip: vip.clone(),
-                    is_ready: takes_flows && pods.iter().any(|it| it.is_ready),
-                });
-            }
-            let mut ports = spec.ports.clone();
-            ports.retain(|it| export.ports.iter().any(|own| own.has_number_of(it)));
-            sources.insert(cluster.clone(), ImportSource { ports, endpoints });
-        }
-        Some(Import {
-            oldest: (*clusters.first()?).clone(),
-            spec,
-            conflicts,
-            vip,
-            sources,
-        })
+        self.marks.touch_export(service);
     }
 }

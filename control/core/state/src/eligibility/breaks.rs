@@ -19,7 +19,7 @@ use control_model::{
 };
 
 use super::{filter::Unfit, reach::Reach, stay, view::View};
-use crate::{base::KnowledgeBase, migration::State};
+use crate::{base::KnowledgeBase, bindings::migration::State, query::data};
 
 /// A link with both ends resolved.
 #[derive(Clone, Debug)]
@@ -77,7 +77,7 @@ impl Call {
 }
 
 /// The calls of each service that is to be placed; empty while the mesh has no break.
-pub(crate) type Calls = BTreeMap<ServiceName, Vec<Call>>;
+pub(super) type Calls = BTreeMap<ServiceName, Vec<Call>>;
 
 /// The cluster that a slot comes from, by name or number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -96,22 +96,22 @@ pub enum Origin<C> {
 
 impl<'a> Origin<&'a Name> {
     pub fn of(kb: &'a KnowledgeBase, slot: &Slot) -> Self {
-        let Some((_, live)) = kb.live(slot) else {
+        let Some((_, live)) = kb.bindings.live(slot) else {
             let state = kb.applications.get(&slot.service.app());
             let changed_ms = state.map_or(0, |it| it.changed_ms);
             // It stopped first, in a migration that no change of goals has overtaken.
-            let migration = kb.migrations.get(slot).filter(|it| {
+            let migration = kb.bindings.migration(slot).filter(|it| {
                 it.state == State::Stopping
                     || it.state == State::Done && it.state_since_ms > changed_ms
             });
-            let data = kb.data_of(slot).map(|it| &it.cluster);
+            let data = data::data_of(kb, slot).map(|it| &it.cluster);
             let left = data.or(migration.map(|it| &it.from));
             return left.map_or_else(|| Self::of_new(kb, &slot.service), Self::Left);
         };
         let cluster = kb.clusters.get(&live.cluster);
         let is_due = cluster.is_some_and(|it| it.drained_since_ms.is_some())
-            || !kb.is_current(&slot.service, live);
-        if !kb.is_ready(live) {
+            || !kb.applications.is_current(&slot.service, live);
+        if !kb.clusters.is_ready(live) {
             Self::Left(&live.cluster)
         } else if stay(kb, slot).is_some() || live.is_job() || is_due {
             Self::Stays(&live.cluster)
@@ -121,9 +121,9 @@ impl<'a> Origin<&'a Name> {
     }
 
     fn of_new(kb: &'a KnowledgeBase, service: &ServiceName) -> Self {
-        let slots = kb.slots.range(service.slots());
-        let mut replicas = slots.filter_map(|(slot, _)| kb.live(slot));
-        let serving = replicas.find(|(_, it)| kb.is_ready(it));
+        let slots = kb.bindings.range(service.slots());
+        let mut replicas = slots.filter_map(|(slot, _)| kb.bindings.live(slot));
+        let serving = replicas.find(|(_, it)| kb.clusters.is_ready(it));
         serving.map_or(Self::New, |(_, it)| Self::Joins(&it.cluster))
     }
 }

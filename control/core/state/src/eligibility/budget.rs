@@ -65,7 +65,7 @@ impl View<'_> {
     }
 
     pub fn present_draw(&self, slot: &Slot, cpu_milli: u128) -> Draw {
-        let live = self.kb.live(slot);
+        let live = self.kb.bindings.live(slot);
         draw(cpu_milli, live.and_then(|(_, it)| self.site(&it.cluster)))
     }
 }

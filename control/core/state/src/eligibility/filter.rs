@@ -15,7 +15,11 @@ use control_model::{
 };
 
 use super::view::View;
-use crate::{update::Version, volume::Objection};
+use crate::{
+    applications::Version,
+    query::{data, slots},
+    volumes::Objection,
+};
 
 /// One reason why a slot cannot run in a cluster.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -188,11 +192,11 @@ impl View<'_> {
             reasons.extend(self.missing_policies(slot));
         }
         // A slot that a drain leaves with its data must be able to start again there.
-        reasons.retain(|it| *it != Unfit::Drained || !self.kb.is_tied(slot, name));
-        reasons.extend(self.kb.volume_objection(slot, name).map(Unfit::Volume));
+        reasons.retain(|it| *it != Unfit::Drained || !data::is_tied(self.kb, slot, name));
+        reasons.extend(data::volume_objection(self.kb, slot, name).map(Unfit::Volume));
         self.constraints(&slot.service, goal, name, &mut reasons);
         // The same on a drained node, whose capacity only the agent counts.
-        if self.kb.is_tied_to_drained_node(slot, name) {
+        if data::is_tied_to_drained_node(self.kb, slot, name) {
             reasons.retain(|it| !matches!(it, Unfit::NoNode(_)));
         } else {
             if held == Reservation::New {
@@ -211,9 +215,9 @@ impl View<'_> {
     /// Checks a demanded spread. Each slot counts once, so its own second copy is no obstacle.
     pub fn spread(&self, slot: &Slot, name: &Name, held: Reservation) -> Option<Unfit> {
         let spread = self.goal(slot)?.spread?;
-        let live = self.kb.live(slot);
-        let serves_here =
-            live.is_some_and(|(_, it)| it.phase == Phase::Ready) && self.kb.frees_room(slot, name);
+        let live = self.kb.bindings.live(slot);
+        let serves_here = live.is_some_and(|(_, it)| it.phase == Phase::Ready)
+            && slots::frees_room(self.kb, slot, name);
         let held = if serves_here {
             Reservation::Already
         } else {
@@ -252,7 +256,7 @@ impl View<'_> {
                 ReportAge::Never => reasons.push(Unfit::Unreported),
                 ReportAge::Before(age_s) => reasons.push(Unfit::Stale { age_s }),
             }
-            let service = self.kb.services.get(&slot.service);
+            let service = self.kb.applications.service(&slot.service);
             if let Some(refused) = service.and_then(|service| service.refused_by.get(name))
                 && refused.counts(self.now_ms)
             {
@@ -270,20 +274,26 @@ impl View<'_> {
 
     fn not_accepted(&self, slot: &Slot, name: &Name) -> Option<Unfit> {
         let namespace = &slot.service.namespace;
-        (self.kb.agent_refuses(name, namespace)).then(|| Unfit::NotAccepted(namespace.clone()))
+        (self.kb.clusters.agent_refuses(name, namespace))
+            .then(|| Unfit::NotAccepted(namespace.clone()))
     }
 
     /// Keeps the first of the slots that share volumes out of a cluster to which the others cannot follow.
     fn unfit_partner(&self, slot: &Slot, name: &Name, site: &Site) -> Option<Unfit> {
-        let partners = self.kb.partners(slot);
-        if partners.is_empty() || self.kb.data_of(slot).is_some_and(|it| it.is_used) {
+        let partners = self.kb.applications.partners(slot);
+        if partners.is_empty() || data::data_of(self.kb, slot).is_some_and(|it| it.is_used) {
             return None;
         }
         partners.iter().find_map(|partner| {
             let mut reasons = Vec::new();
             self.constraints(&partner.service, self.goal(partner)?, name, &mut reasons);
             reasons.extend(self.missing_node(&partner.service, site));
-            let refused = self.kb.services.get(&partner.service)?.refused_by.get(name);
+            let refused = self
+                .kb
+                .applications
+                .service(&partner.service)?
+                .refused_by
+                .get(name);
             let refused = refused.filter(|it| it.counts(self.now_ms));
             reasons.extend(refused.map(|it| Unfit::Refused(it.reason.clone())));
             Some(Unfit::Partner {
@@ -298,7 +308,7 @@ impl View<'_> {
         let namespace = &slot.service.namespace;
         let named = self.goal(slot).into_iter();
         let named = named.flat_map(|goal| goal.runtime.secret_names());
-        let missing = named.filter(|it| self.kb.secrets.get(namespace, it).is_none());
+        let missing = named.filter(|it| self.kb.access.secrets().get(namespace, it).is_none());
         missing.map(|it| Unfit::Secret {
             namespace: namespace.clone(),
             name: it.clone(),
@@ -316,7 +326,7 @@ impl View<'_> {
         let Some(site) = self.site(name) else {
             return;
         };
-        if !self.kb.allows_namespace(name, &service.namespace) {
+        if !self.kb.clusters.allows_namespace(name, &service.namespace) {
             reasons.push(Unfit::Namespace);
         }
         reasons.extend(self.far_from_users(goal, name));
@@ -352,7 +362,7 @@ impl View<'_> {
             }
         }
         // Only ASCII is folded: Unicode's tables differ between releases, and replicas must agree.
-        let is_here = |region: &String| match self.kb.supports(Feature::RegionCase) {
+        let is_here = |region: &String| match self.kb.meta.supports(Feature::RegionCase) {
             true => region.eq_ignore_ascii_case(&site.region),
             false => *region == site.region,
         };
@@ -421,9 +431,9 @@ impl<'a> View<'a> {
     pub fn node_needs(&self, name: &ServiceName) -> Option<NodeNeeds<'a>> {
         let service = self
             .kb
-            .services
-            .get(name)
-            .filter(|_| self.kb.supports(Feature::Hosts))?;
+            .applications
+            .service(name)
+            .filter(|_| self.kb.meta.supports(Feature::Hosts))?;
         let (template, pinned) = (&service.template, service.versions.image.as_deref());
         let mut needs = NodeNeeds::of(
             template.image.as_deref(),
@@ -431,29 +441,36 @@ impl<'a> View<'a> {
             &template.runtime,
             pinned,
         );
-        let shares = !template.borrowed.is_empty() || !self.kb.partners(&name.slot(0)).is_empty();
+        let shares = !template.borrowed.is_empty()
+            || !self.kb.applications.partners(&name.slot(0)).is_empty();
         let is_pushed = || {
             self.kb
+                .applications
                 .ordered_image(name, template)
                 .is_some_and(|it| it.is_pushed)
         };
-        let ports = self.kb.goal(name).into_iter().flat_map(|it| &it.published);
+        let ports = self
+            .kb
+            .applications
+            .goal(name)
+            .into_iter()
+            .flat_map(|it| &it.published);
         let mut own_ports =
             ports.filter(|it| it.clusters.is_empty() || it.reach.local == Locality::Only);
         needs.host_field = (needs.host_field)
             .or(shares.then_some(SHARED_CLAIM))
             .or(self
                 .kb
+                .applications
                 .goal(name)
                 .and_then(|it| it.backup.as_ref())
                 .filter(|_| {
-                    !self
-                        .kb
-                        .data_of(&name.slot(0))
-                        .is_some_and(|it| self.kb.is_kubernetes(&it.cluster))
+                    !data::data_of(self.kb, &name.slot(0)).is_some_and(|it| {
+                        self.kb.clusters.is_kubernetes(&self.kb.meta, &it.cluster)
+                    })
                 })
                 .map(|_| "backup"))
-            .or((!self.kb.pushed.is_empty() && is_pushed()).then_some(PUSHED_IMAGE))
+            .or((!self.kb.applications.pushed().is_empty() && is_pushed()).then_some(PUSHED_IMAGE))
             .or_else(|| own_ports.find_map(|it| it.reach.restriction()));
         Some(needs)
     }

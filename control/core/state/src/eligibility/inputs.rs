@@ -10,9 +10,9 @@ use control_model::{
 
 use super::uplinks;
 use crate::{
-    base::{Cluster, ClusterState, KnowledgeBase},
-    command::Reason,
-    migration::State,
+    base::KnowledgeBase,
+    bindings::migration::{Reason, State},
+    clusters::{Cluster, ClusterState},
 };
 
 /// A cluster at `now_ms`, including reservations on its nodes and for planned moves.
@@ -49,7 +49,7 @@ fn site<'a>(
         drained: cluster.drained_nodes.len(),
         ready: usable.len(),
     };
-    let age_ms = now_ms.saturating_sub(kb.heard_ms(cluster, now_ms));
+    let age_ms = now_ms.saturating_sub(cluster.heard_ms(&kb.meta, now_ms));
     Site {
         is_lost: cluster.state != ClusterState::Ready,
         is_drained: cluster.drained_since_ms.is_some(),
@@ -71,19 +71,19 @@ fn site<'a>(
         booked,
         booked_bps: 0,
         uplink_bps: None,
-        downtime_ppm: match kb.supports(Feature::Availability) {
+        downtime_ppm: match kb.meta.supports(Feature::Availability) {
             true => cluster.downtime_ppm(now_ms),
             false => 0,
         },
         freest,
         hosts: control_model::placement::groups(usable.into_iter(), selected),
-        nodes: kb.supports(Feature::Spread).then_some(nodes),
+        nodes: kb.meta.supports(Feature::Spread).then_some(nodes),
     }
 }
 
 /// The resources that a slot's next instance requests.
 fn needs(kb: &KnowledgeBase, slot: &Slot) -> Load {
-    let goal = kb.goal(&slot.service);
+    let goal = kb.applications.goal(&slot.service);
     goal.map(|goal| Load::of(&goal.requests))
         .unwrap_or_default()
 }
@@ -91,7 +91,11 @@ fn needs(kb: &KnowledgeBase, slot: &Slot) -> Load {
 /// The slots that have stopped first to leave a drained node, each with its target. They hold no capacity there yet.
 fn evicted(kb: &KnowledgeBase) -> impl Iterator<Item = (&Slot, &Name)> {
     let has_drains = kb.clusters.values().any(|it| !it.drained_nodes.is_empty());
-    let migrations = kb.migrations.iter().take_while(move |_| has_drains);
+    let migrations = kb
+        .bindings
+        .migrations()
+        .iter()
+        .take_while(move |_| has_drains);
     let stopping = migrations.filter(|(slot, it)| {
         let is_beside_drain = || {
             kb.clusters
@@ -101,7 +105,7 @@ fn evicted(kb: &KnowledgeBase) -> impl Iterator<Item = (&Slot, &Name)> {
         it.state == State::Stopping
             && it.reason == Reason::Constraint
             && is_beside_drain()
-            && kb.live(slot).is_none()
+            && kb.bindings.live(slot).is_none()
     });
     stopping.map(|(slot, it)| (slot, &it.to))
 }
@@ -116,10 +120,10 @@ pub fn capture(kb: &KnowledgeBase, now_ms: u64) -> Grounds {
 }
 
 /// The same in time linear in the nodes.
-pub(crate) fn capture_sites(kb: &KnowledgeBase, now_ms: u64) -> Grounds {
+pub(super) fn capture_sites(kb: &KnowledgeBase, now_ms: u64) -> Grounds {
     let index = kb.index();
     let mut planned: BTreeMap<&Name, Load> = BTreeMap::new();
-    let moves = kb.moves.iter().map(|(slot, it)| (slot, &it.to));
+    let moves = kb.bindings.moves().iter().map(|(slot, it)| (slot, &it.to));
     for (slot, to) in moves.chain(evicted(kb)) {
         let booked = planned.entry(to).or_default();
         *booked = booked.plus(needs(kb, slot));
@@ -135,7 +139,7 @@ pub(crate) fn capture_sites(kb: &KnowledgeBase, now_ms: u64) -> Grounds {
             &selected,
             now_ms,
         );
-        if cluster.facts.uplink_bps.is_some() && kb.supports(Feature::Uplinks) {
+        if cluster.facts.uplink_bps.is_some() && kb.meta.supports(Feature::Uplinks) {
             site.uplink_bps = cluster.facts.uplink_bps;
             site.booked_bps = booked_bps.get(name).copied().unwrap_or(0);
         }
@@ -143,13 +147,13 @@ pub(crate) fn capture_sites(kb: &KnowledgeBase, now_ms: u64) -> Grounds {
     };
     Grounds {
         clusters: kb.clusters.iter().map(site).collect(),
-        paths: kb.paths.clone(),
+        paths: kb.clusters.paths().clone(),
         ..Grounds::default()
     }
 }
 
 /// Captures one cluster for `slot`, and only the round-trip times between `near`. Its uplink is left out.
-pub(crate) fn capture_around(
+pub(super) fn capture_around(
     kb: &KnowledgeBase,
     now_ms: u64,
     slot: &Slot,
@@ -157,11 +161,11 @@ pub(crate) fn capture_around(
 ) -> Grounds {
     let index = kb.index();
     let mut grounds = Grounds {
-        paths: kb.paths.clone(),
+        paths: kb.clusters.paths().clone(),
         ..Grounds::default()
     };
     if let Some(known) = kb.clusters.get(cluster) {
-        let moves = kb.moves.iter().map(|(slot, it)| (slot, &it.to));
+        let moves = kb.bindings.moves().iter().map(|(slot, it)| (slot, &it.to));
         let others = evicted(kb).filter(|(other, _)| *other != slot);
         let planned = moves.chain(others).filter(|(_, to)| *to == cluster);
         let planned = planned.map(|(slot, _)| needs(kb, slot));

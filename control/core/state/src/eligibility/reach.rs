@@ -26,7 +26,7 @@ pub enum Reach {
 impl Reach {
     /// The replicas for which the link's latency limit must hold.
     pub fn of_limit(kb: &KnowledgeBase, link: &Link) -> Self {
-        match kb.supports(Feature::LinkPolicies) && plain_policy(kb, link) != Some(CLOSEST) {
+        match kb.meta.supports(Feature::LinkPolicies) && plain_policy(kb, link) != Some(CLOSEST) {
             true => Self::Every,
             false => Self::Nearest,
         }
@@ -40,7 +40,7 @@ impl Reach {
                 true => Self::Nearest,
                 false => Self::Every,
             }
-        } else if kb.supports(Feature::LinkPolicies) {
+        } else if kb.meta.supports(Feature::LinkPolicies) {
             Self::of_limit(kb, link)
         } else if offers(kb, &link.to, CLOSEST) {
             Self::Nearest
@@ -52,13 +52,14 @@ impl Reach {
 
 /// The policy of the VIP that the callee's plain name leads to: the link's if the callee has it, else its first.
 pub fn plain_policy(kb: &KnowledgeBase, link: &Link) -> Option<PolicyName> {
-    let offered = &kb.goal(&link.to)?.policies;
+    let offered = &kb.applications.goal(&link.to)?.policies;
     let named = link.policy.filter(|policy| offered.contains(policy));
     named.or_else(|| offered.first().copied())
 }
 
 fn offers(kb: &KnowledgeBase, service: &ServiceName, policy: PolicyName) -> bool {
-    kb.goal(service)
+    kb.applications
+        .goal(service)
         .is_some_and(|goal| goal.policies.contains(&policy))
 }
 
@@ -85,7 +86,12 @@ impl View<'_> {
     pub fn missing_policies(&self, slot: &Slot) -> impl Iterator<Item = Unfit> {
         self.links(slot).filter_map(|link| {
             let policy = link.policy.filter(|_| link.from == slot.service.service)?;
-            let is_missing = !self.kb.goal(&link.to)?.policies.contains(&policy);
+            let is_missing = !self
+                .kb
+                .applications
+                .goal(&link.to)?
+                .policies
+                .contains(&policy);
             is_missing.then(|| Unfit::Policy {
                 from: link.from.clone(),
                 to: link.to.clone(),
@@ -134,7 +140,7 @@ impl View<'_> {
 
     /// Whether distances to a cluster count: nothing in a lost one is called, or calls.
     pub fn is_there(&self, cluster: &Name) -> bool {
-        !self.kb.supports(Feature::JointMoves) || !self.kb.is_lost(cluster)
+        !self.kb.meta.supports(Feature::JointMoves) || !self.kb.clusters.is_lost(cluster)
     }
 
     /// The path from each caller concerned to its nearest callee, with the slot in `name`.
@@ -204,7 +210,7 @@ impl View<'_> {
 
     /// The way out for a limit that applies to several replicas.
     fn hint(&self, link: &Link) -> Option<String> {
-        let has_several = self.kb.goal(&link.to)?.replicas > 1;
+        let has_several = self.kb.applications.goal(&link.to)?.replicas > 1;
         if !has_several || Reach::of_limit(self.kb, link) == Reach::Nearest {
             return None;
         }

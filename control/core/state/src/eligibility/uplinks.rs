@@ -25,7 +25,11 @@ pub fn pair_bps(kb: &KnowledgeBase, app: &AppName, link: &Link) -> u64 {
     let Some(bandwidth) = link.bandwidth else {
         return 0;
     };
-    let replicas = |name: &ServiceName| kb.goal(name).map_or(0, |it| u64::from(it.replicas));
+    let replicas = |name: &ServiceName| {
+        kb.applications
+            .goal(name)
+            .map_or(0, |it| u64::from(it.replicas))
+    };
     let pairs = replicas(&app.service(&link.from)) * replicas(&link.to);
     bandwidth.as_bps().checked_div(pairs).unwrap_or(0)
 }
@@ -60,8 +64,13 @@ fn book_links<'n>(
         if bps == 0 {
             continue;
         }
-        let [callers, callees] = [&app.service(&link.from), &link.to]
-            .map(|service| counted(places(service).into_iter().filter(|it| !kb.is_lost(it))));
+        let [callers, callees] = [&app.service(&link.from), &link.to].map(|service| {
+            counted(
+                places(service)
+                    .into_iter()
+                    .filter(|it| !kb.clusters.is_lost(it)),
+            )
+        });
         for (from, calling) in &callers {
             for (to, called) in &callees {
                 book(bookings, [*from, *to], bps.saturating_mul(calling * called));
@@ -73,19 +82,23 @@ fn book_links<'n>(
 /// True if any cluster limits bandwidth.
 pub fn has_uplinks(kb: &KnowledgeBase) -> bool {
     let mut clusters = kb.clusters.values();
-    kb.supports(Feature::Uplinks) && clusters.any(|it| it.facts.uplink_bps.is_some())
+    kb.meta.supports(Feature::Uplinks) && clusters.any(|it| it.facts.uplink_bps.is_some())
 }
 
 /// The bookings of all applications; none in a mesh without uplinks.
-pub(crate) fn booked_bps(kb: &KnowledgeBase) -> Bookings<&Name> {
+pub(super) fn booked_bps(kb: &KnowledgeBase) -> Bookings<&Name> {
     let mut bookings = Bookings::new();
     if !has_uplinks(kb) {
         return bookings;
     }
     for app in kb.applications.keys() {
         book_links(&mut bookings, (kb, app), |service| {
-            let bound = kb.slots.range(service.slots()).map(|(slot, _)| slot);
-            let planned = kb.moves.range(service.slots()).map(|(slot, _)| slot);
+            let bound = kb.bindings.range(service.slots()).map(|(slot, _)| slot);
+            let planned = kb
+                .bindings
+                .moves()
+                .range(service.slots())
+                .map(|(slot, _)| slot);
             let slots: BTreeSet<&Slot> = bound.chain(planned).collect();
             let places = slots.into_iter().filter_map(|slot| place_of(kb, slot));
             places.collect()
@@ -126,12 +139,12 @@ impl View<'_> {
         let (caller, bps) = (app.service(&link.from), pair_bps(self.kb, &app, link));
         let mut bookings = Bookings::new();
         for (own, other) in [(&caller, &link.to), (&link.to, &caller)] {
-            if *own != slot.service || bps == 0 || self.kb.is_lost(cluster) {
+            if *own != slot.service || bps == 0 || self.kb.clusters.is_lost(cluster) {
                 continue;
             }
             for (instance, at) in self.slots_of(other) {
                 let is_itself = *other == slot.service && instance == slot.instance;
-                if !is_itself && !self.kb.is_lost(at) {
+                if !is_itself && !self.kb.clusters.is_lost(at) {
                     book(&mut bookings, [cluster, at], bps);
                 }
             }

@@ -13,9 +13,9 @@ use control_model::{
     placement::{AppMeasurements, Grounds, Load, Measurements, Reservation, Site},
 };
 
-pub use self::state::{PlacementState, place_of};
-use super::{breaks::Call, distances::Distances, filter::Unfit};
-use crate::{base::KnowledgeBase, eligibility::inputs::capture_around};
+pub use self::state::{NodeRooms, PlacementState, place_of};
+use super::{breaks::Call, distances::Distances, filter::Unfit, inputs::capture_around};
+use crate::base::KnowledgeBase;
 
 mod scope;
 mod state;
@@ -123,12 +123,15 @@ impl<'a> View<'a> {
             .collect();
         let mut near = BTreeSet::new();
         // Only latency limits and a demanded spread depend on the other slots' locations.
-        let is_spread = kb.goal(&slot.service).is_some_and(|it| it.spread.is_some());
+        let is_spread = kb
+            .applications
+            .goal(&slot.service)
+            .is_some_and(|it| it.spread.is_some());
         if is_spread || !services.is_empty() {
             services.insert(slot.service.clone());
             // Each bind is checked under the replica's lock, so it must not read the whole application. A migration
             // also tries its partners in other clusters of the application.
-            match kb.migrating(slot) {
+            match kb.bindings.migrating(slot) {
                 None => is.note_services(kb, &services),
                 Some(_) => is.note_around(kb, &app),
             }
@@ -136,6 +139,7 @@ impl<'a> View<'a> {
             near.insert(cluster.clone());
         }
         let ingress = kb
+            .applications
             .goal(&slot.service)
             .into_iter()
             .flat_map(|it| &it.ingress);
@@ -248,7 +252,7 @@ impl<'a> View<'a> {
     }
 
     pub fn goal(&self, slot: &Slot) -> Option<&'a goal::Service> {
-        self.kb.goal(&slot.service)
+        self.kb.applications.goal(&slot.service)
     }
 
     fn load(&self, slot: &Slot) -> Load {
@@ -325,10 +329,11 @@ impl<'a> View<'a> {
     pub fn drained_place(&self, slot: &Slot) -> Option<&Name> {
         let (_, live) = self
             .kb
+            .bindings
             .live(slot)
-            .filter(|(_, it)| self.kb.is_on_drained_node(it))?;
+            .filter(|(_, it)| self.kb.clusters.is_on_drained_node(it))?;
         self.bound(slot)
-            .filter(|it| **it == live.cluster && self.kb.migrating(slot).is_none())
+            .filter(|it| **it == live.cluster && self.kb.bindings.migrating(slot).is_none())
     }
 
     /// A cluster's reserved capacity, including trials.

@@ -8,8 +8,11 @@ use control_model::{
     name::{ServiceName, Slot},
 };
 
-use super::{LASTING_MS, NodePair, NodeRef};
-use crate::{base::KnowledgeBase, eligibility::Reach};
+use crate::{
+    base::KnowledgeBase,
+    clusters::{LASTING_MS, NodePair, NodeRef},
+    eligibility::Reach,
+};
 
 /// A link whose calls do not all go directly. It displays with the reason and the way out.
 #[derive(Clone, Debug)]
@@ -39,13 +42,17 @@ struct Host<'a> {
 
 /// The hosts of a service by node number.
 fn hosts<'a>(kb: &'a KnowledgeBase, service: &ServiceName) -> BTreeMap<u32, Host<'a>> {
-    let slots = kb.slots.range(service.slots()).filter_map(|(slot, _)| {
-        let (_, live) = kb.live(slot).filter(|(_, it)| kb.is_ready(it))?;
-        let node = kb.node(&live.cluster, &live.node)?;
+    let slots = kb.bindings.range(service.slots()).filter_map(|(slot, _)| {
+        let (_, live) = kb
+            .bindings
+            .live(slot)
+            .filter(|(_, it)| kb.clusters.is_ready(it))?;
+        let node = kb.clusters.node(&live.cluster, &live.node)?;
         Some((node, Some(slot), live.phase_since_ms))
     });
     let pods = kb.declared.pods(service).filter(|(_, pod)| pod.is_ready);
-    let pods = pods.filter_map(|(cluster, pod)| Some((kb.node(cluster, &pod.node)?, None, 0)));
+    let pods =
+        pods.filter_map(|(cluster, pod)| Some((kb.clusters.node(cluster, &pod.node)?, None, 0)));
     let mut hosts = BTreeMap::new();
     for (node, slot, ready_ms) in slots.chain(pods).filter(|(node, ..)| node.is_ready()) {
         let host = hosts.entry(node.node.number).or_insert(Host {
@@ -61,7 +68,7 @@ fn hosts<'a>(kb: &'a KnowledgeBase, service: &ServiceName) -> BTreeMap<u32, Host
 
 fn links_from<'a>(kb: &'a KnowledgeBase, caller: &ServiceName) -> Vec<&'a Link> {
     let state = kb.applications.get(&caller.app());
-    let state = state.filter(|_| kb.supports(Feature::Paths));
+    let state = state.filter(|_| kb.meta.supports(Feature::Paths));
     let links = state.into_iter().flat_map(|it| &it.spec.links);
     links
         .filter(|link| link.from == caller.service && link.needs_path())

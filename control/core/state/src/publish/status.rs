@@ -12,9 +12,8 @@ use control_model::{
 
 use super::holders;
 use crate::{
-    base::{KnowledgeBase, Node},
-    index::{Index, ObjectKey},
-    migration::Migration,
+    base::{Index, KnowledgeBase},
+    clusters::Node,
 };
 
 /// One published port in one cluster.
@@ -92,7 +91,12 @@ impl PortState<'_> {
 #[must_use]
 pub fn port_states<'a>(kb: &'a KnowledgeBase, service: &ServiceName) -> Vec<PortState<'a>> {
     let mut states = Vec::new();
-    for port in kb.goal(service).into_iter().flat_map(|it| &it.published) {
+    for port in kb
+        .applications
+        .goal(service)
+        .into_iter()
+        .flat_map(|it| &it.published)
+    {
         let index = kb.index();
         for cluster in index.clusters_of_port(kb, service, port) {
             states.push(state(kb, &index, (service, port), cluster));
@@ -101,7 +105,7 @@ pub fn port_states<'a>(kb: &'a KnowledgeBase, service: &ServiceName) -> Vec<Port
     states
 }
 
-fn state<'a>(
+pub(crate) fn state<'a>(
     kb: &KnowledgeBase,
     index: &Index,
     (service, port): (&ServiceName, &'a PublishedPort),
@@ -118,18 +122,15 @@ fn state<'a>(
     let namespace = &service.namespace;
     let holder = holders(kb, index, cluster).remove(&port.key());
     let error = match (kb.clusters.get(cluster), holder) {
-        _ if !kb.may_publish(namespace) => format!(
+        _ if !kb.access.may_publish(namespace) => format!(
             "namespace {namespace} may not publish ports: an admin allows it with weft publish allow {namespace}"
         ),
         (None, _) => "there is no such cluster: see weft get clusters".to_owned(),
-        _ if kb.is_lost(cluster) => "the cluster is lost".to_owned(),
+        _ if kb.clusters.is_lost(cluster) => "the cluster is lost".to_owned(),
         // This text reaches MeshApplications, so it names nobody.
         (_, Some((holder, _))) if holder != service => "another service has it there".to_owned(),
         (Some(known), _) if known.nodes.values().any(|it| it.report.ready) => {
-            let bindings = kb
-                .slots
-                .range(service.slots())
-                .flat_map(|(_, it)| it.values());
+            let bindings = kb.bindings.of_service(service);
             let has_instance = |node: &Atom| {
                 bindings
                     .clone()
@@ -154,63 +155,4 @@ pub(crate) enum Obstacle {
     Pending(String),
     /// None of the target's nodes can open it.
     Refused(String),
-}
-
-/// The first port that is open at a migration's source and not at its target.
-pub(crate) fn obstacle(
-    kb: &KnowledgeBase,
-    service: &ServiceName,
-    migration: &Migration,
-) -> Option<Obstacle> {
-    let index = kb.index();
-    let mut publishing = [service].into_iter().chain(index.groups_of(service));
-    publishing.find_map(|it| own_obstacle(kb, it, migration))
-}
-
-fn own_obstacle(
-    kb: &KnowledgeBase,
-    service: &ServiceName,
-    migration: &Migration,
-) -> Option<Obstacle> {
-    let ports = &kb.goal(service)?.published;
-    let (from, to) = (&migration.from, &migration.to);
-    let mut following = ports
-        .iter()
-        .filter(|it| it.clusters.is_empty() && from != to);
-    following.find_map(|port| {
-        let index = kb.index();
-        let [source, target] = [from, to].map(|it| state(kb, &index, (service, port), it));
-        if !source.is_open {
-            return None;
-        }
-        if target.is_pending {
-            let text = format!("port {} did not open in {to}", port.label());
-            return Some(Obstacle::Pending(text));
-        }
-        let problem = target.problems().next();
-        problem.filter(|_| !target.is_open).map(Obstacle::Refused)
-    })
-}
-
-impl KnowledgeBase {
-    /// Tells watches about the services that publish in a cluster.
-    pub(crate) fn mark_published(&mut self, cluster: &Name) {
-        let services: Vec<_> = self.lookup.published_in(cluster).cloned().collect();
-        for service in services {
-            self.mark(ObjectKey::Service(service));
-        }
-    }
-
-    /// Does so if a report changed what their states show.
-    pub(crate) fn mark_changed_ports(&mut self, cluster: &Name, before: &BTreeMap<Atom, Node>) {
-        fn shown(node: &Node) -> impl PartialEq {
-            let (report, host) = (&node.report, &node.report.host);
-            (report.ready, &report.underlay, &host.ports, &host.arch)
-        }
-        let now = self.clusters.get(cluster).into_iter();
-        let now = now.flat_map(|it| it.nodes.values());
-        if !now.map(shown).eq(before.values().map(shown)) {
-            self.mark_published(cluster);
-        }
-    }
 }

@@ -162,7 +162,7 @@ fn evict(world: &mut World) -> (Report, TerminatingPod) {
 fn log(world: &mut World, report: &Report) {
     let cluster = name("edge");
     let command = Command::Report {
-        session: world.kb.clusters[&cluster].session,
+        session: world.kb.clusters()[&cluster].session,
         cluster,
         report: Box::new(report.clone()),
     };
@@ -346,7 +346,7 @@ fn only_the_copy_that_the_table_chose_takes_traffic_whichever_assignments_came_l
         world.run(1);
         steps.push((
             Edge::of(&world),
-            world.kb.live(&service(WEB).slot(0)).unwrap().0,
+            world.kb.bindings().live(&service(WEB).slot(0)).unwrap().0,
         ));
     }
     // Both copies run and are ready.
@@ -515,7 +515,7 @@ fn a_terminating_pod_takes_calls_while_the_only_ready_one_is_out_of_reach() {
     }
     let mut edge = Edge::of(&world);
     edge.pods.exports = [(cart.clone(), export(false))].into();
-    let fog = world.kb.clusters[&name("fog")].nodes["n1"].number;
+    let fog = world.kb.clusters()[&name("fog")].nodes["n1"].number;
     for (unreachable, state) in [
         (vec![], BackendState::Draining),
         (vec![fog], BackendState::Ready),

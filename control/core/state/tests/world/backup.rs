@@ -4,9 +4,8 @@ use control_planner::world::World;
 use control_state::{
     backup::{BackupError, FORMAT, read, write},
     base::KnowledgeBase,
-    command::Command,
+    command::{Command, Once},
     fixture::{SHOP, apply},
-    idempotency::Once,
 };
 
 use crate::settled;
@@ -19,7 +18,7 @@ fn what_was_written_is_read() {
     assert_eq!(base, world.kb.sketch());
     assert_eq!(
         (header.mesh.as_str(), header.index),
-        ("test", world.kb.index)
+        ("test", world.kb.meta().index())
     );
     assert_eq!(write(&KnowledgeBase::default()), None);
 }
@@ -43,7 +42,7 @@ fn a_restore_is_the_same_before_and_after_its_backup_is_read() {
         kb
     });
     assert!(restored[0] == restored[1]);
-    assert_eq!(restored[0].revision().incarnation, 1);
+    assert_eq!(restored[0].meta().incarnation(), 1);
 }
 
 #[test]
@@ -53,7 +52,7 @@ fn a_backup_of_a_large_mesh_is_much_smaller_than_what_it_says() {
     let many = many.replace("cpu: 500m", "cpu: 1m").replace("64Mi", "1Mi");
     world.apply(&many).unwrap();
     world.step();
-    assert!(world.kb.slots.len() > 1_000);
+    assert!(world.kb.bindings().len() > 1_000);
     let json = serde_json::to_string(&world.kb.sketch()).unwrap();
     let text = write(&world.kb).unwrap();
     assert!(

@@ -8,9 +8,13 @@ use control_model::{
 };
 use control_planner::world::World;
 use control_state::{
-    base::{ClusterState, KnowledgeBase, Mesh, REST_MS},
-    command::{Applied, Batch, Bind, Command, Refusal},
+    base::KnowledgeBase,
+    clusters::ClusterState,
+    command::{Batch, Bind, Command},
     fixture::{SHOP, facts, mesh, name, service, slot},
+    meta::{Mesh, REST_MS},
+    outcome::{Applied, Refusal},
+    query::fencing,
 };
 use proptest::prelude::*;
 
@@ -118,22 +122,22 @@ fn a_mesh_with_a_wrong_prefix_is_refused_by_its_field() {
 fn a_fence_ends_with_the_lease_of_who_is_cut_off_and_the_time_to_stop() {
     let mut world = settled(World::new(), SHOP);
     let (kb, store, now) = (&mut world.kb, slot("default/shop/store#0"), world.now_ms);
-    assert_eq!(kb.fenced_ms(), 0);
-    let binding = kb.slots[&store].values().next().unwrap().clone();
+    assert_eq!(fencing::fenced_ms(kb), 0);
+    let binding = kb.bindings()[&store].values().next().unwrap().clone();
     let lease_ms = mesh().lease_ms;
     let stops_ms = lease_ms / 10 + STOP_GRACE_MS;
 
-    let cluster = kb.clusters.get_mut(&binding.cluster).unwrap();
+    let cluster = kb.raw().clusters.get_mut(&binding.cluster).unwrap();
     let node = cluster.nodes.get_mut(&binding.node).unwrap();
     node.not_ready_since_ms = Some(now);
-    assert_eq!(kb.fence_wait(&store, now), lease_ms + stops_ms);
-    assert_eq!(kb.fenced_ms(), now + lease_ms + stops_ms);
+    assert_eq!(fencing::fence_wait(kb, &store, now), lease_ms + stops_ms);
+    assert_eq!(fencing::fenced_ms(kb), now + lease_ms + stops_ms);
 
     // All its leases had expired when it was lost.
-    let cluster = kb.clusters.get_mut(&binding.cluster).unwrap();
+    let cluster = kb.raw().clusters.get_mut(&binding.cluster).unwrap();
     cluster.state = ClusterState::Lost { since_ms: now };
-    assert_eq!(kb.fence_wait(&store, now), stops_ms);
-    assert_eq!(kb.fenced_ms(), now + stops_ms);
+    assert_eq!(fencing::fence_wait(kb, &store, now), stops_ms);
+    assert_eq!(fencing::fenced_ms(kb), now + stops_ms);
 }
 
 #[test]
@@ -142,7 +146,7 @@ fn a_time_beyond_all_times_ends_nothing() {
     world.now_ms = u64::MAX;
     world.one(Command::Tick).unwrap();
     let store = slot("default/shop/store#0");
-    assert!(world.kb.fence_wait(&store, u64::MAX) > 0);
+    assert!(fencing::fence_wait(&world.kb, &store, u64::MAX) > 0);
     let planned = control_planner::plan::plan(
         &world.kb,
         &control_planner::plan::Inputs::default(),
@@ -160,7 +164,7 @@ fn log_time_never_goes_back() {
     let mut kb = KnowledgeBase::default();
     kb.apply(1, &batch(50, vec![]));
     kb.apply(2, &batch(40, vec![Command::Tick]));
-    assert_eq!((kb.log_time_ms, kb.index), (50, 2));
+    assert_eq!((kb.meta().log_time_ms(), kb.meta().index()), (50, 2));
 }
 
 #[test]
@@ -213,7 +217,7 @@ fn what_was_seen_in_another_session_generation_or_epoch_is_refused() {
     let again = refusal(&mut world, bind.clone());
     assert!(matches!(again, Refusal::StaleEpoch { .. }), "{again}");
     world.run(2);
-    let (epoch, _) = world.kb.live(&bind.slot).unwrap();
+    let (epoch, _) = world.kb.bindings().live(&bind.slot).unwrap();
     let serving = refusal(
         &mut world,
         Bind {
@@ -264,7 +268,7 @@ fn a_late_lost_of_an_old_session_is_nothing() {
         session: old,
     };
     assert_eq!(world.one(lost), Ok(Applied::Unchanged));
-    assert_eq!(world.kb.clusters[&name("fog")].state, ClusterState::Ready);
+    assert_eq!(world.kb.clusters()[&name("fog")].state, ClusterState::Ready);
 }
 
 #[test]
@@ -284,14 +288,15 @@ fn a_report_of_a_lost_cluster_is_refused_until_it_registers() {
 fn a_second_agent_waits_until_the_first_is_lost_and_fenced() {
     let mut world = World::new();
     let first = Some(world.agent("fog").session);
-    let now = world.kb.log_time_ms;
-    let admits = |world: &World, session, now_ms| world.kb.admits(&name("fog"), session, now_ms);
-    assert!(world.kb.admits(&name("new"), None, now));
+    let now = world.kb.meta().log_time_ms();
+    let admits =
+        |world: &World, session, now_ms| fencing::admits(&world.kb, &name("fog"), session, now_ms);
+    assert!(fencing::admits(&world.kb, &name("new"), None, now));
     assert!(admits(&world, first, now));
     assert!(!admits(&world, None, u64::MAX));
     assert!(!admits(&world, Some(1), u64::MAX));
     world.lose("fog");
-    let ClusterState::Lost { since_ms } = world.kb.clusters[&name("fog")].state else {
+    let ClusterState::Lost { since_ms } = world.kb.clusters()[&name("fog")].state else {
         panic!("it is lost");
     };
     let fenced = since_ms + 10_000 / 10 + STOP_GRACE_MS;
@@ -340,7 +345,7 @@ fn a_cluster_is_forgotten_only_when_lost_and_empty() {
          (default/shop/front/0): if its machines are gone for good, add --abandon"
     );
     assert_eq!(world.one(forget(true)), Ok(Applied::Changed));
-    assert!(world.kb.owed_stops.is_empty());
+    assert!(world.kb.bindings().owed_stops().is_empty());
 }
 
 #[test]
@@ -370,12 +375,12 @@ fn a_drained_cluster_stays_so_when_its_agent_comes_back() {
         cluster: cluster.clone(),
     };
     assert_eq!(world.one(drain.clone()), Ok(Applied::Changed));
-    let since = world.kb.clusters[&cluster].drained_since_ms;
+    let since = world.kb.clusters()[&cluster].drained_since_ms;
     assert!(since.is_some());
     world.lose("fog");
     world.register("fog");
     assert_eq!(world.one(drain), Ok(Applied::Unchanged));
-    assert_eq!(world.kb.clusters[&cluster].drained_since_ms, since);
+    assert_eq!(world.kb.clusters()[&cluster].drained_since_ms, since);
     let undrain = Command::UndrainCluster { cluster };
     assert_eq!(world.one(undrain.clone()), Ok(Applied::Changed));
     assert_eq!(world.one(undrain), Ok(Applied::Unchanged));
@@ -389,7 +394,7 @@ fn a_leaving_cluster_is_drained_until_it_is_gone_or_used_again() {
         cluster: cluster.clone(),
     };
     assert_eq!(world.one(leave.clone()), Ok(Applied::Changed));
-    let fog = |world: &World| world.kb.clusters[&cluster].clone();
+    let fog = |world: &World| world.kb.clusters()[&cluster].clone();
     let since = fog(&world).leaving_since_ms;
     assert!(since.is_some() && fog(&world).drained_since_ms == since);
     world.lose("fog");
@@ -442,7 +447,10 @@ fn a_user_gets_the_address_asked_for_or_is_told_why_not() {
         "spec.services[2].vips: address 10.25.1.2 is no VIP of policy balanced in this mesh (10.16.0.0/12)"
     );
     world.apply(&asking("closest", "10.25.1.2")).unwrap();
-    let vips = world.kb.vips(&service("default/shop/stock"));
+    let vips = world
+        .kb
+        .applications()
+        .vips(world.kb.meta(), &service("default/shop/stock"));
     let addresses: Vec<String> = vips
         .iter()
         .filter_map(|vip| Some(vip.addr4?.to_string()))
@@ -498,7 +506,7 @@ fn a_node_has_its_blocks_and_one_spare_and_gives_empty_ones_back() {
                 report,
             })
             .unwrap();
-        let node = &world.kb.clusters[&name("c")].nodes["n"];
+        let node = &world.kb.clusters()[&name("c")].nodes["n"];
         node.blocks4.keys().copied().collect::<Vec<u32>>()
     };
     let first = report(&mut world, vec![]);
@@ -525,7 +533,7 @@ fn a_node_that_is_gone_for_good_gives_its_blocks_back_and_its_number_never_retur
     let mut world = World::new();
     let gone = world.agent("fog").cluster.nodes.remove("n2").unwrap();
     world.step();
-    let fog = |world: &World| world.kb.clusters[&name("fog")].nodes.clone();
+    let fog = |world: &World| world.kb.clusters()[&name("fog")].nodes.clone();
     let before = fog(&world)["n2"].clone();
     assert!(before.absent_since_ms.is_some() && !before.report.ready);
     world.now_ms += REST_MS;
@@ -543,7 +551,12 @@ fn a_node_that_is_gone_for_good_gives_its_blocks_back_and_its_number_never_retur
 #[test]
 fn a_copy_that_was_ended_while_nobody_looked_is_stopped() {
     let mut world = settled(World::new(), SHOP);
-    let old = world.kb.live(&slot("default/shop/front#0")).unwrap().0;
+    let old = world
+        .kb
+        .bindings()
+        .live(&slot("default/shop/front#0"))
+        .unwrap()
+        .0;
     world
         .apply(&SHOP.replace("[front]", "[front, -v]"))
         .unwrap();
@@ -574,7 +587,7 @@ fn a_copy_that_was_ended_while_nobody_looked_is_stopped() {
             report: Box::new(report),
         })
         .unwrap();
-    assert_eq!(world.kb.owed_stops[&name("fog")].len(), 1);
+    assert_eq!(world.kb.bindings().owed_stops()[&name("fog")].len(), 1);
 }
 
 #[test]
@@ -587,7 +600,7 @@ fn an_absurd_bandwidth_is_refused_unless_the_link_has_it_already() {
     };
     let mut kb = control_state::fixture::founded();
     let mut apply = |level, application: goal::Application| {
-        kb.level = level;
+        *kb.raw().level = level;
         control_state::fixture::apply(&mut kb, 1, Command::Apply(application.into()))
     };
     let level = Feature::Uplinks.level();

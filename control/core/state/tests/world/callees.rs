@@ -85,7 +85,7 @@ fn what_two_callees_would_share_is_the_nearer_ones_and_each_has_names_of_its_own
         let (kb, told) = told("n/shop/web", &[near, far]);
         let value = |key: &str| told.env[&format!("WEFT_{key}_ADDR")].clone();
         let vips = |of| {
-            let vips = kb.vips(&service(of)).into_iter();
+            let vips = kb.applications().vips(kb.meta(), &service(of)).into_iter();
             let addresses = vips.map(|vip| (vip.addr4.unwrap().to_string(), vip.addr6.to_string()));
             <[_; 2]>::try_from(addresses.collect::<Vec<_>>()).unwrap()
         };
@@ -139,7 +139,11 @@ fn who_calls_a_service_on_ipv6_alone_is_told_the_address_that_is_answered() {
             world.apply(goal).unwrap();
         }
         world.settle();
-        let vip = world.kb.vips(&service(store)).remove(0);
+        let vip = world
+            .kb
+            .applications()
+            .vips(world.kb.meta(), &service(store))
+            .remove(0);
         let [addr4, addr6] = [vip.addr4.unwrap().to_string(), vip.addr6.to_string()];
         let callees = [service(store)].into();
         let told = Callees::of(
@@ -168,13 +172,15 @@ fn a_caller_in_a_cluster_without_ipv4_is_told_ipv6() {
     world.apply(SHOP).unwrap();
     world.settle();
     world.agent("edge").facts.prefixes =
-        vec![world.kb.mesh.as_ref().unwrap().prefix4.unwrap().into()];
+        vec![world.kb.meta().mesh().unwrap().prefix4.unwrap().into()];
     world.register("edge");
     let (client, front) = (
         service("default/shop/client"),
         service("default/shop/front"),
     );
-    let addr6 = world.kb.vips(&front)[0].addr6.to_string();
+    let addr6 = world.kb.applications().vips(world.kb.meta(), &front)[0]
+        .addr6
+        .to_string();
     let told = Callees::of(
         &world.kb,
         &client,

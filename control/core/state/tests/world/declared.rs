@@ -7,9 +7,11 @@ use control_model::{
 };
 use control_planner::world::World;
 use control_state::{
-    command::{Applied, Command, Outcome},
+    command::Command,
     declared::Declaration,
     fixture::{SHOP, facts, name, service},
+    outcome::{Applied, Outcome},
+    query::exports,
     table::{self, Backend, BackendState},
 };
 use ebpf_common::addr::{Name6, Policy};
@@ -30,7 +32,7 @@ fn world() -> World {
 
 fn declare(world: &mut World, cluster: &str, declaration: Declaration) -> Outcome {
     let cluster = name(cluster);
-    let session = world.kb.clusters[&cluster].session;
+    let session = world.kb.clusters()[&cluster].session;
     world.one(Command::Declare {
         cluster,
         session,
@@ -40,8 +42,8 @@ fn declare(world: &mut World, cluster: &str, declaration: Declaration) -> Outcom
 
 /// Exports `WEB` with one pod on node n1.
 fn export(world: &mut World, cluster: &str, target_port: u16) -> Outcome {
-    let node = world.kb.clusters[&name(cluster)].nodes["n1"].number;
-    let space = world.kb.mesh.as_ref().unwrap().space6().unwrap();
+    let node = world.kb.clusters()[&name(cluster)].nodes["n1"].number;
+    let space = world.kb.meta().mesh().unwrap().space6().unwrap();
     let addr6 = space
         .encode(Name6::Endpoint {
             node,
@@ -84,7 +86,7 @@ fn table(world: &World) -> table::Table {
 }
 
 fn states(world: &World) -> Vec<BackendState> {
-    let backends = world.kb.exported_backends(&service(WEB));
+    let backends = exports::exported_backends(&world.kb, &service(WEB));
     backends.iter().map(|it| it.state).collect()
 }
 
@@ -120,10 +122,13 @@ fn attached_pods_of_its_namespace_reach_an_export_in_all_clusters() {
 fn an_export_keeps_its_addresses_until_the_last_cluster_withdraws_it() {
     let mut world = world();
     export(&mut world, "cloud", 80).unwrap();
-    let vips = world.kb.vips(&service(WEB));
+    let vips = world.kb.applications().vips(world.kb.meta(), &service(WEB));
     export(&mut world, "fog", 80).unwrap();
     declare(&mut world, "cloud", Declaration::Export(service(WEB), None)).unwrap();
-    assert_eq!(world.kb.vips(&service(WEB)), vips);
+    assert_eq!(
+        world.kb.applications().vips(world.kb.meta(), &service(WEB)),
+        vips
+    );
     world.lose("fog");
     world
         .one(Command::ForgetCluster {
@@ -131,7 +136,7 @@ fn an_export_keeps_its_addresses_until_the_last_cluster_withdraws_it() {
             abandon: false,
         })
         .unwrap();
-    assert!(world.kb.applications.is_empty() && world.kb.declared.is_empty());
+    assert!(world.kb.applications().is_empty() && world.kb.declared().is_empty());
 }
 
 #[test]
@@ -157,7 +162,7 @@ fn exports_and_goal_files_never_overwrite_each_other() {
     };
     world.apply(&namesake).unwrap();
     assert!(export(&mut world, "cloud", 80).is_err());
-    assert!(world.kb.declared.is_empty());
+    assert!(world.kb.declared().is_empty());
     world.one(delete()).unwrap();
     export(&mut world, "cloud", 80).unwrap();
     assert!(world.apply(&namesake).is_err());
@@ -190,10 +195,10 @@ fn an_application_has_one_source() {
 
     world.lose("fog");
     world.apply(&other).unwrap();
-    assert!(world.kb.declared.is_empty());
+    assert!(world.kb.declared().is_empty());
     declare(&mut world, "edge", apply(&other)).unwrap();
     declare(&mut world, "edge", Declaration::Delete(app)).unwrap();
-    assert!(world.kb.applications.is_empty());
+    assert!(world.kb.applications().is_empty());
 }
 
 #[test]
@@ -202,20 +207,23 @@ fn a_restore_brings_back_an_exports_addresses_and_none_of_its_old_pods() {
     export(&mut world, "cloud", 80).unwrap();
     let backup = world.kb.sketch();
     declare(&mut world, "cloud", Declaration::Export(service(WEB), None)).unwrap();
-    world.now_ms += control_state::base::REST_MS;
+    world.now_ms += control_state::meta::REST_MS;
     world.run(2);
     world
         .one(Command::Restore(Box::new(backup.clone())))
         .unwrap();
     assert_eq!(states(&world), []);
     export(&mut world, "cloud", 80).unwrap();
-    assert_eq!(world.kb.vips(&service(WEB)), backup.vips(&service(WEB)));
+    assert_eq!(
+        world.kb.applications().vips(world.kb.meta(), &service(WEB)),
+        backup.applications().vips(backup.meta(), &service(WEB))
+    );
 }
 
 fn edit(world: &mut World, cluster: &str, change: impl FnOnce(&mut Export)) {
     let mut export = world
         .kb
-        .declared
+        .declared()
         .export(&service(WEB), &name(cluster))
         .unwrap()
         .clone();

@@ -11,9 +11,11 @@ use control_model::{
 use control_planner::world::World;
 use control_state::{
     assignment, backup,
-    base::Statement,
-    command::{Applied, Command, Outcome, Refusal},
+    clusters::Statement,
+    command::Command,
     fixture::{name, slot},
+    outcome::{Applied, Outcome, Refusal},
+    query::{exposure, reports},
 };
 
 use crate::settled;
@@ -70,7 +72,7 @@ fn runs(world: &World, cluster: &Name) -> Vec<Run> {
 /// The clusters whose orders have a secret's value.
 fn holders(world: &World) -> Vec<String> {
     let has_any = |it: &&Name| runs(world, it).iter().any(|it| !it.secrets.is_empty());
-    let clusters = world.kb.clusters.keys().filter(has_any);
+    let clusters = world.kb.clusters().keys().filter(has_any);
     clusters.map(Name::to_string).collect()
 }
 
@@ -98,7 +100,10 @@ fn an_agent_gets_no_order_of_a_namespace_that_it_does_not_accept() {
         world.step();
         assert_eq!(runs(&world, &name("cloud")), []);
     }
-    let decisions = format!("{:?}", world.kb.services[&slot(DB).service].decisions);
+    let decisions = format!(
+        "{:?}",
+        world.kb.applications().services()[&slot(DB).service].decisions
+    );
     assert!(decisions.contains("accepts.namespaces") && !decisions.contains("team"));
     assert_eq!(holders(&world), ["fog"]);
 }
@@ -110,9 +115,13 @@ fn an_agent_that_accepts_less_keeps_what_runs_and_gets_no_secret_for_a_start() {
     world.register("cloud");
     world.settle();
     assert_eq!(holders(&world), ["cloud"]);
-    let mut unstarted = world.kb.live(&slot(DB)).unwrap().1.clone();
+    let mut unstarted = world.kb.bindings().live(&slot(DB)).unwrap().1.clone();
     unstarted.node = Default::default();
-    assert!(!world.kb.may_deliver(&slot(DB).service, &unstarted));
+    assert!(!exposure::may_deliver(
+        &world.kb,
+        &slot(DB).service,
+        &unstarted
+    ));
 }
 
 #[test]
@@ -124,8 +133,8 @@ fn a_stated_fact_wins_over_the_agents_until_it_is_unset() {
     let mut world = settled(world, &secret_goal("constraints: { residency: [DE] }"));
     assert_eq!(holders(&world), ["fog"]);
     state(&mut world, "cloud", "{}", &[Fact::Region]).unwrap();
-    assert_eq!(world.kb.clusters[&name("cloud")].facts.region, "de");
-    assert!(world.kb.stated.is_empty());
+    assert_eq!(world.kb.clusters()[&name("cloud")].facts.region, "de");
+    assert!(world.kb.clusters().stated().is_empty());
 }
 
 #[test]
@@ -133,7 +142,14 @@ fn a_statement_stops_the_secrets_at_once_and_moves_even_a_pinned_instance() {
     let mut world = settled(with_secret(), &secret_goal("pinned: true"));
     state(&mut world, "cloud", r#"{"namespaces":["team"]}"#, &[]).unwrap();
     assert_eq!(holders(&world), [""; 0]);
-    assert_eq!(world.kb.ruled_out_slots(&name("cloud")), [slot(DB)]);
+    assert_eq!(
+        world.kb.clusters().ruled_out_slots(
+            world.kb.bindings(),
+            world.kb.applications(),
+            &name("cloud")
+        ),
+        [slot(DB)]
+    );
     world.settle();
     assert_eq!(holders(&world), ["fog"]);
     assert_eq!(runs(&world, &name("cloud")), []);
@@ -162,7 +178,7 @@ fn an_agent_that_keeps_changing_its_facts_fills_only_a_part_of_the_audit_log() {
     for number in 0..120 {
         claim_region(&mut world, "edge", &format!("r{number}"));
     }
-    let audit = &world.kb.security.audit;
+    let audit = &world.kb.access().security().audit;
     assert_eq!(audit.len(), 100);
     assert!(audit[99].what.ends_with("to r119"));
 }
@@ -183,9 +199,19 @@ fn a_restricted_namespace_neither_preempts_nor_learns_of_another() {
         "default/shop".parse().unwrap(),
         "bank/vault".parse().unwrap(),
     );
-    assert!(world.kb.may_preempt(&own, &other));
+    assert!(
+        world
+            .kb
+            .access()
+            .may_preempt(world.kb.applications(), &own, &other)
+    );
     restrict(&mut world).unwrap();
-    assert!(!world.kb.may_preempt(&own, &other));
+    assert!(
+        !world
+            .kb
+            .access()
+            .may_preempt(world.kb.applications(), &own, &other)
+    );
     let taken = world.apply(&goal(ports));
     assert!(
         matches!(taken, Err(Refusal::PortTaken { holder: None, .. })),
@@ -206,9 +232,9 @@ fn a_restore_keeps_statements_and_adopts_no_instance_against_them() {
     )
     .unwrap();
     world.one(backup).unwrap();
-    assert_eq!(world.kb.clusters[&name("edge")].facts.region, "us");
+    assert_eq!(world.kb.clusters()[&name("edge")].facts.region, "us");
     let (cluster, session) = (name("edge"), world.agent("edge").session);
-    let (_, mut report) = world.kb.reported(&cluster, session).unwrap();
+    let (_, mut report) = reports::reported(&world.kb, &cluster, session).unwrap();
     report.instances.push(InstanceReport {
         id: slot(DB).at(77),
         node: report.nodes.keys().next().unwrap().clone(),
@@ -241,7 +267,8 @@ fn an_agents_change_of_its_facts_is_audited_once() {
     let audit = Vec::from_iter(
         world
             .kb
-            .security
+            .access()
+            .security()
             .audit
             .iter()
             .map(|it| (&*it.by, &*it.what)),
@@ -259,9 +286,11 @@ fn a_secret_that_rests_on_a_clusters_own_word_is_named_until_that_is_stated() {
         &secret_goal("constraints: { tier: [cloud] }"),
     );
     let unguarded = |world: &World, cluster| {
-        let (secrets, facts) = world
-            .kb
-            .unguarded_secrets(&name(cluster), &world.kb.secret_users());
+        let (secrets, facts) = exposure::unguarded_secrets(
+            &world.kb,
+            &name(cluster),
+            &world.kb.applications().secret_users(),
+        );
         (Vec::from_iter(secrets), Vec::from_iter(facts))
     };
     assert_eq!(unguarded(&world, "cloud"), (vec![], vec![]));
@@ -314,7 +343,7 @@ fn a_restricted_namespace_gets_nothing_of_its_hosts() {
         );
     }
     assert!(matches!(world.one(allow), Err(Refusal::Restricted { .. })));
-    assert!(world.kb.privileged.is_empty());
+    assert!(world.kb.access().privileged().is_empty());
     let world = settled(world, &goal(CONTAINER));
     assert_eq!(runs(&world, &name("cloud"))[0].max_processes, Some(4_096));
 }
@@ -354,5 +383,5 @@ fn a_restore_keeps_a_later_restriction() {
     let backup = saved(&world);
     restrict(&mut world).unwrap();
     world.one(backup).unwrap();
-    assert!(world.kb.restricted.contains(&name("default")));
+    assert!(world.kb.access().restricted().contains(&name("default")));
 }

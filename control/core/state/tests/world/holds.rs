@@ -80,7 +80,7 @@ fn nodes_hold_from_a_planned_stop_until_the_successor_is_ready() {
         for cluster in ["cloud", "fog"] {
             world.agent(cluster).loads.insert(WEB.to_owned());
         }
-        let first = world.kb.live(&service(WEB).slot(0)).unwrap().0;
+        let first = world.kb.bindings().live(&service(WEB).slot(0)).unwrap().0;
         world.agent("cloud").loaded.insert((WEB.to_owned(), first));
         world.one(command).unwrap();
         assert_eq!(watch(&mut world, 6), (6, 6), "{fields}");
@@ -131,7 +131,13 @@ fn a_gap_ends_when_autoscaling_removes_its_slot() {
         let service = service(WEB);
         world.one(Command::Scale { service, replicas }).unwrap();
     };
-    let gaps = |world: &World| Vec::from_iter(world.kb.services[&service(WEB)].gaps.clone());
+    let gaps = |world: &World| {
+        Vec::from_iter(
+            world.kb.applications().services()[&service(WEB)]
+                .gaps
+                .clone(),
+        )
+    };
     scale(&mut world, 2);
     world.settle();
     world.one(restart()).unwrap();

@@ -3,9 +3,12 @@ use std::collections::BTreeSet;
 use control_model::goal::Tier;
 use control_planner::world::World;
 use control_state::{
+    base::{
+        DirtyTables,
+        peers::{all, of},
+    },
     fixture::{SHOP, facts, name},
-    index::{DirtyTables, NodeKey},
-    peers::{all, of},
+    marks::NodeKey,
 };
 use proptest::prelude::*;
 
@@ -78,7 +81,7 @@ fn a_joined_host_is_a_peer_of_its_whole_cluster_in_a_large_mesh_too() {
 fn a_node_with_another_key_concerns_its_peers_alone() {
     let mut world = large();
     let mut changed = |cluster: &str, node: &str| {
-        let seen = world.kb.index;
+        let seen = world.kb.meta().index();
         let it = world.agent(cluster).cluster.node(node);
         it.report.public_key = "another".to_owned();
         world.run(1);
@@ -122,7 +125,7 @@ proptest! {
                 Event::Key, Event::Managed, Event::Gone, Event::Carbon, Event::Prefix, Event::Apply,
                 Event::Later, Event::Lost,
             ][event];
-            let index = world.kb.index;
+            let index = world.kb.meta().index();
             let agent = world.agent(cluster);
             let node = agent.cluster.nodes.get_mut(&format!("n{node}"));
             match (event, node) {

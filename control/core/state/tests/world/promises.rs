@@ -5,6 +5,7 @@ use control_planner::world::World;
 use control_state::{
     command::Command,
     fixture::{SHOP, apply, name},
+    query::reports,
 };
 
 use crate::settled;
@@ -18,13 +19,16 @@ fn shop() -> World {
 #[test]
 fn a_cluster_reports_on_no_instance_of_another() {
     let mut world = shop();
-    let slot = world.kb.slots.keys().next().unwrap().clone();
-    let before = world.kb.live(&slot).unwrap().1.clone();
+    let slot = world.kb.bindings().keys().next().unwrap().clone();
+    let before = world.kb.bindings().live(&slot).unwrap().1.clone();
     let reported = |cluster| {
-        let session = world.kb.clusters[cluster].session;
-        (session, world.kb.reported(cluster, session).unwrap().1)
+        let session = world.kb.clusters()[cluster].session;
+        (
+            session,
+            reports::reported(&world.kb, cluster, session).unwrap().1,
+        )
     };
-    let cluster = world.kb.clusters.keys().find(|it| **it != before.cluster);
+    let cluster = world.kb.clusters().keys().find(|it| **it != before.cluster);
     let cluster = cluster.unwrap().clone();
     let (session, mut report) = reported(&cluster);
     for mut foreign in reported(&before.cluster).1.instances {
@@ -39,7 +43,7 @@ fn a_cluster_reports_on_no_instance_of_another() {
             report,
         })
         .unwrap();
-    let after = world.kb.live(&slot).unwrap().1;
+    let after = world.kb.bindings().live(&slot).unwrap().1;
     assert_eq!(
         (after.phase, &after.endpoint),
         (Phase::Ready, &before.endpoint)
@@ -54,7 +58,7 @@ fn a_cluster_causes_new_incarnations_at_intervals_that_double_up_to_23_hours() {
     let mut reincarnate = |at_ms| {
         let command = Command::Reincarnate {
             cluster: name("edge"),
-            incarnation: kb.mesh.as_ref().unwrap().incarnation,
+            incarnation: kb.meta().mesh().unwrap().incarnation,
             steps: 1,
         };
         apply(&mut kb, at_ms, command)

@@ -9,15 +9,13 @@ use control_model::{
 };
 use control_planner::world::World;
 use control_state::{
-    command::{Applied, Command, Outcome, Reason, Refusal, StartMigration},
+    access::Publishers,
+    bindings::migration::{Reason, State},
+    command::{Command, StartMigration},
     declared::Declaration,
     fixture::{facts, name, service, slot},
-    migration::State,
-    publish::{
-        admission::Publishers,
-        project,
-        status::{PortState, port_states},
-    },
+    outcome::{Applied, Outcome, Refusal},
+    publish::{PortState, port_states, project},
     table,
 };
 use ebpf_common::addr::Policy;
@@ -60,7 +58,7 @@ fn opened(world: &World) -> Vec<String> {
         let ports = ports.map(|it| format!("{cluster}:{}->{}", it.port, it.vip_port));
         ports.collect::<Vec<_>>()
     };
-    world.kb.clusters.keys().flat_map(of).collect()
+    world.kb.clusters().keys().flat_map(of).collect()
 }
 
 /// A cluster's nodes report on their orders.
@@ -100,7 +98,7 @@ fn allow(world: &mut World, namespace: &str) -> Outcome {
 fn start_move(world: &mut World, to: &str) {
     let slot = slot("default/one/web#0");
     let start = StartMigration {
-        source: world.kb.live(&slot).unwrap().0,
+        source: world.kb.bindings().live(&slot).unwrap().0,
         slot,
         to: name(to),
         session: world.agent(to).session,
@@ -164,12 +162,12 @@ fn publishing_restarts_nothing_and_lets_the_hosts_call_that_port_alone() {
     world.agent("cloud").by4.insert(WEB.to_owned());
     world.apply(&publishing("one", "false")).unwrap();
     world.settle();
-    let before = world.kb.slots.clone();
+    let before = world.kb.bindings().slots().clone();
     world
         .apply(&publishing("one", "{ port: 443, clusters: [edge] }"))
         .unwrap();
     world.settle();
-    assert_eq!(world.kb.slots, before);
+    assert_eq!(*world.kb.bindings().slots(), before);
     assert_eq!(opened(&world), ["edge:443->80"]);
 
     let edge = name("edge");
@@ -214,7 +212,11 @@ fn a_large_mesh_connects_the_publishing_nodes_with_the_instance() {
         .apply(&publishing("one", "{ clusters: [edge] }"))
         .unwrap();
     world.run(3);
-    let (_, binding) = world.kb.live(&slot("default/one/web#0")).unwrap();
+    let (_, binding) = world
+        .kb
+        .bindings()
+        .live(&slot("default/one/web#0"))
+        .unwrap();
     let peers = |cluster: &str, node: &str| {
         let table = table::project(&world.kb, &name(cluster), node).unwrap();
         table
@@ -267,7 +269,7 @@ fn a_move_that_would_close_a_port_is_rolled_back_with_the_reason() {
     start_move(&mut world, "fog");
     answer(&mut world, "fog", "it is taken by nginx");
     world.settle();
-    let migration = &world.kb.migrations[&slot("default/one/web#0")];
+    let migration = &world.kb.bindings().migrations()[&slot("default/one/web#0")];
     assert_eq!(migration.state, State::RolledBack);
     assert!(
         migration.failure.ends_with("it is taken by nginx"),
@@ -294,7 +296,7 @@ fn a_state_has_the_addresses_or_the_reason() {
         "port 80/TCP is not open in edge: node n1 and 1 more: the cluster's agent is too old";
     assert!(problems(&world).starts_with(want), "{}", problems(&world));
     assert!(problems(&world).contains("in moon: there is no such cluster"));
-    let seen = world.kb.index;
+    let seen = world.kb.meta().index();
     answer(&mut world, "edge", "");
     let mut changed = world.kb.changed_since(seen).unwrap();
     assert!(changed.any(|it| it.to_string() == WEB), "watches are told");
@@ -380,7 +382,7 @@ fn a_failed_update_is_undone_although_its_port_was_taken_meanwhile() {
         failure: Some("it crashed".to_owned()),
     };
     world.one(failed).unwrap();
-    let goal = world.kb.goal(&service(WEB)).unwrap();
+    let goal = world.kb.applications().goal(&service(WEB)).unwrap();
     let published: Vec<_> = goal.published.iter().map(|it| it.port).collect();
     assert_eq!((goal.ports.len(), published), (3, vec![1]));
 }
@@ -407,5 +409,8 @@ fn only_allowed_namespaces_publish_and_a_denial_closes_and_frees_their_ports() {
     assert!(refusal(allow(&mut world, "default")).contains("taken by shop/one/web"));
     let (_, restored) =
         control_state::backup::read(&control_state::backup::write(&world.kb).unwrap()).unwrap();
-    assert_eq!(restored.publishers, Publishers([name("shop")].into()));
+    assert_eq!(
+        *restored.access().publishers(),
+        Publishers([name("shop")].into())
+    );
 }

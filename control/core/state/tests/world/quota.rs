@@ -1,9 +1,11 @@
 use control_model::goal::{Bytes, Cpu};
 use control_planner::world::World;
 use control_state::{
-    command::{Applied, Command, Outcome, Refusal},
+    access::Quota,
+    command::Command,
     fixture::{SHOP, name},
-    quota::Quota,
+    outcome::{Applied, Outcome, Refusal},
+    query::namespaces,
 };
 
 /// A quota that every amount of [`SHOP`] just fits into.
@@ -70,10 +72,10 @@ fn goals_are_taken_up_to_the_quota_and_refused_beyond_each_amount_of_it() {
         ),
     ] {
         let mut world = world(quota);
-        let before = world.kb.numbers.clone();
+        let before = world.kb.numbers().clone();
         assert_eq!(problems(world.apply(SHOP)), [problem]);
-        assert_eq!(world.kb.applications.len(), 0);
-        assert_eq!(world.kb.numbers, before);
+        assert_eq!(world.kb.applications().len(), 0);
+        assert_eq!(*world.kb.numbers(), before);
         // Another namespace is not concerned.
         let elsewhere = SHOP.replace("name: shop", "name: shop, namespace: other");
         assert_eq!(world.apply(&elsewhere), Ok(Applied::Generation(1)));
@@ -99,7 +101,10 @@ fn replicas_and_other_applications_count_and_what_is_deleted_no_more() {
     let application = "default/shop".parse().unwrap();
     world.one(Command::Delete { application }).unwrap();
     assert_eq!(world.apply(&more), Ok(Applied::Generation(2)));
-    assert_eq!(world.kb.usage(&name("default"), None).instances, 5);
+    assert_eq!(
+        namespaces::usage(world.kb.applications(), &name("default"), None).instances,
+        5
+    );
 }
 
 #[test]
@@ -134,7 +139,7 @@ fn a_quota_that_bounds_nothing_is_refused_and_the_same_one_again_changes_nothing
     let (namespace, quota) = (name("default"), Quota::default());
     let nothing = world.one(Command::SetQuota { namespace, quota });
     assert!(matches!(nothing, Err(Refusal::Invalid { .. })));
-    assert_eq!(world.kb.quotas.len(), 1);
+    assert_eq!(world.kb.access().quotas().len(), 1);
     let namespace = name("other");
     let unknown = world.one(Command::RemoveQuota { namespace });
     assert_eq!(unknown, Ok(Applied::Unchanged));
@@ -146,9 +151,9 @@ fn a_quota_is_in_a_backup_and_comes_back_with_it() {
     let backup = Box::new(world.kb.sketch());
     let namespace = name("default");
     world.one(Command::RemoveQuota { namespace }).unwrap();
-    assert!(world.kb.quotas.is_empty());
+    assert!(world.kb.access().quotas().is_empty());
     let level = control_model::feature::LEVEL;
     world.one(Command::RaiseLevel { level }).unwrap();
     world.one(Command::Restore(backup)).unwrap();
-    assert_eq!(world.kb.quotas[&name("default")], FITS);
+    assert_eq!(world.kb.access().quotas()[&name("default")], FITS);
 }

@@ -5,11 +5,12 @@ use control_model::{
 };
 use control_planner::world::World;
 use control_state::{
+    access::{History, TOGETHER},
+    applications::HISTORY,
     assignment, backup,
-    command::{Applied, Command, Refusal},
+    command::Command,
     fixture::{name, service, slot},
-    secret::{History, TOGETHER},
-    update::HISTORY,
+    outcome::{Applied, Refusal},
 };
 
 const GOAL: &str = r#"
@@ -42,7 +43,7 @@ fn delete() -> Command {
 
 /// The secret values of all running instances.
 fn given(world: &World) -> Vec<Option<Value>> {
-    let orders = world.kb.clusters.keys();
+    let orders = world.kb.clusters().keys();
     let orders = orders.flat_map(|cluster| assignment::project(&world.kb, cluster));
     let runs = orders.filter_map(|order| match order.want {
         Want::Run(run) => Some(run.secrets.get(&name("password")).cloned()),
@@ -80,7 +81,13 @@ fn what_runs_goes_on_without_its_secret_and_a_new_value_restarts_nothing() {
     world.one(set("default", SWORDFISH)).unwrap();
     world.apply(GOAL).unwrap();
     world.settle();
-    let live = |world: &World| world.kb.live(&slot("default/shop/db#0")).map(|it| it.0);
+    let live = |world: &World| {
+        world
+            .kb
+            .bindings()
+            .live(&slot("default/shop/db#0"))
+            .map(|it| it.0)
+    };
     let before = live(&world);
     world.one(set("default", b"other")).unwrap();
     world.settle();
@@ -100,7 +107,8 @@ fn a_value_is_in_no_backup_and_no_debug_output_and_a_restore_keeps_it() {
     let text = backup::write(&world.kb).unwrap();
     let (_, backup) = backup::read(&text).unwrap();
     let names: Vec<_> = backup
-        .secrets
+        .access()
+        .secrets()
         .iter()
         .map(|(_, name, _)| name.as_str())
         .collect();
@@ -217,7 +225,11 @@ fn a_version_keeps_the_value_that_it_was_imported_with() {
 #[test]
 fn an_earlier_value_goes_with_its_last_version() {
     let kept = |world: &World| {
-        let secret = world.kb.secrets.get(&name("default"), &name("password"));
+        let secret = world
+            .kb
+            .access()
+            .secrets()
+            .get(&name("default"), &name("password"));
         secret
             .unwrap()
             .history

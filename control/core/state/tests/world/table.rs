@@ -21,7 +21,7 @@ fn names(table: &Table) -> Vec<String> {
 
 fn node_of(world: &World, name: &str) -> (Name, Atom) {
     let slot = service(name).slot(0);
-    let (_, binding) = world.kb.live(&slot).unwrap();
+    let (_, binding) = world.kb.bindings().live(&slot).unwrap();
     (binding.cluster.clone(), binding.node.clone())
 }
 
@@ -199,7 +199,7 @@ fn each_of_several_instances_is_called_on_its_own_ports_while_they_are_replaced(
             .filter(|it| it.state == BackendState::Ready)
         {
             let slot = service(&front.name).slot(backend.instance);
-            let own = &world.kb.slots[&slot][&backend.epoch].template.ports;
+            let own = &world.kb.bindings()[&slot][&backend.epoch].template.ports;
             let said = backend.ports.as_ref().unwrap_or(&front.ports);
             assert_eq!(*said, unnamed_ports(own));
             seen.insert((front.ports[0].target_port, own[0].target_port));
@@ -237,7 +237,7 @@ fn a_cluster_whose_prefixes_collide_is_reached_by_ipv6_only() {
     let table = project(&world.kb, &cluster, &node).unwrap();
     assert_eq!((table.mesh.prefix4, table.node.blocks4.len()), (None, 0));
     assert!(table.services[0].vips.iter().all(|vip| vip.addr4.is_none()));
-    let why = world.kb.clusters[&name("edge")]
+    let why = world.kb.clusters()[&name("edge")]
         .without_ipv4
         .as_ref()
         .unwrap();
@@ -345,7 +345,7 @@ fn with_stopping_front() -> (World, Name, Atom) {
     let none = SHOP.replace("command: [front]", "command: [front]\n      replicas: 0");
     world.apply(&none).unwrap();
     world.run(5);
-    let mut bindings = world.kb.slots[&slot("default/shop/front#0")].values();
+    let mut bindings = world.kb.bindings()[&slot("default/shop/front#0")].values();
     assert_eq!(bindings.next().unwrap().state, BindingState::Stopping);
     (world, cluster, node)
 }
@@ -429,7 +429,7 @@ fn replicas_know_each_other_while_they_are_not_ready_and_other_callers_do_not() 
 #[test]
 fn a_starting_replica_leaves_its_peers_tables_with_its_node() {
     let mut world = with_starting_members(12);
-    let nodes = world.kb.slots.range(service(MEMBER).slots());
+    let nodes = world.kb.bindings().range(service(MEMBER).slots());
     let nodes = nodes.flat_map(|(_, it)| it.values().map(|it| it.node.clone()));
     // The first node is the landmark, whose loss marks all tables dirty.
     let node = nodes.max().unwrap();

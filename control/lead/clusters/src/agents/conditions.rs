@@ -8,7 +8,10 @@ use std::collections::BTreeSet;
 
 use control_api::stream::ToAgent;
 use control_model::{name::Name, usage::Usage};
-use control_state::{base::KnowledgeBase, index::DirtyTables, table::RemoteRefs};
+use control_state::{
+    base::{DirtyTables, KnowledgeBase},
+    table::RemoteRefs,
+};
 use netmanager_api::conditions::{Conditions, ConditionsFilter};
 use tokio::{
     sync::watch,
@@ -94,7 +97,7 @@ impl<'a> Exchange<'a> {
         if naming.peek().is_some() {
             let own = |base: &KnowledgeBase| {
                 Some(
-                    base.clusters
+                    base.clusters()
                         .get(self.cluster)?
                         .nodes
                         .values()
@@ -103,7 +106,7 @@ impl<'a> Exchange<'a> {
                 )
             };
             let own: BTreeSet<u32> = self.lead.replica.read(own).unwrap_or_default();
-            let mesh = self.lead.replica.read(|base| base.mesh.clone());
+            let mesh = self.lead.replica.read(|base| base.meta().mesh().cloned());
             for it in naming {
                 it.silent_peers.retain(|peer| own.contains(peer));
                 it.suspects.retain(|address| {
@@ -141,7 +144,7 @@ impl<'a> Exchange<'a> {
                     self.ask(conditions).await?
                 }
                 Ok(()) = has_new_tables, if sent.is_some() => {
-                    let clusters = self.lead.replica.read(|base| base.clusters.len() as u32);
+                    let clusters = self.lead.replica.read(|base| base.clusters().len() as u32);
                     filter_at = Instant::now() + FILTER_INTERVAL.max(clusters * FILTER_INTERVAL_PER_CLUSTER);
                     self.update_filter();
                     None
@@ -204,7 +207,7 @@ impl<'a> Exchange<'a> {
         };
         let (seen, named) = self.lead.replica.read(|base| {
             let named = (!is_same(base)).then(|| RemoteRefs::of(base, cluster));
-            (base.index, named)
+            (base.meta().index(), named)
         });
         self.seen = Some(seen);
         if let Some(named) = named {

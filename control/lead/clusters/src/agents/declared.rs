@@ -73,10 +73,14 @@ struct Round<'a> {
 
 impl Round<'_> {
     fn admit(&self, namespace: &Name) -> Result<(), String> {
-        if !self.base.supports(Feature::Declarations) {
+        if !self.base.meta().supports(Feature::Declarations) {
             return Err("some leads run an older version: upgrade all of them".to_owned());
         }
-        if !self.base.allows_namespace(self.cluster, namespace) {
+        if !self
+            .base
+            .clusters()
+            .allows_namespace(self.cluster, namespace)
+        {
             return Err(format!(
                 "an admin has limited cluster {0} to other namespaces than {namespace}: add it with weft cluster set {0} --namespaces",
                 self.cluster
@@ -147,7 +151,9 @@ pub(super) async fn keep(
                 ingress::compare(&mut round, &it, &mut addresses);
                 if let Some(imports) = &imports {
                     let is_dropped = |service: &ServiceName| {
-                        !imports.contains_key(service) && base.import(service, cluster).is_some()
+                        !imports.contains_key(service)
+                            && control_state::query::exports::import(base, service, cluster)
+                                .is_some()
                     };
                     exports::refuse_dropped(&mut addresses, &it, is_dropped);
                 }
@@ -156,10 +162,12 @@ pub(super) async fn keep(
             let states = parsed.compare(&mut round, observed.evidence(None), now_ms);
             // The leads may have yet to learn the addresses that the cluster has published.
             let is_unreported = base
-                .clusters
+                .clusters()
                 .get(cluster)
                 .is_none_or(|it| it.first_epoch == 0);
-            if base.is_relearning() || is_unreported && base.supports(Feature::Relearning) {
+            if base.recovery().is_relearning()
+                || is_unreported && base.meta().supports(Feature::Relearning)
+            {
                 round.due.retain(|_| !is_unreported);
                 return ([None, None, None, None], round.due);
             }
@@ -244,7 +252,7 @@ fn is_audited(base: &KnowledgeBase, cluster: &Name, declaration: &Declaration) -
         | Declaration::Notices(_)
         | Declaration::Elected(_) => false,
         Declaration::Export(service, Some(export)) => {
-            let known = base.declared.export(service, cluster);
+            let known = base.declared().export(service, cluster);
             !known.is_some_and(|known| known.has_spec_of(export))
         }
         _ => true,

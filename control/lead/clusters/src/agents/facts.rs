@@ -22,7 +22,7 @@ pub(super) fn check(facts: &ClusterFacts) -> Result<(), Status> {
 }
 
 fn level(lead: &Lead) -> u32 {
-    lead.replica.read(|base| base.level)
+    lead.replica.read(|base| base.meta().level())
 }
 
 /// Removes the details while a lead could not decode them in the log. Returns whether any were removed.

@@ -3,9 +3,9 @@
 use control_api::stream::ResumePoint;
 use control_model::{name::Name, text::printable};
 use control_state::{
-    base::{Evidence, KnowledgeBase},
-    command::Command,
-    security::Signed,
+    base::KnowledgeBase,
+    command::{Command, Signed},
+    query::relearning::{self, Evidence},
 };
 use tonic::{Code, Status};
 use weft_lead_leader::Lead;
@@ -22,7 +22,7 @@ pub(crate) struct LeadStart {
 impl LeadStart {
     pub(crate) fn of(lead: &Lead) -> Self {
         Self {
-            index: lead.replica.read(|base| base.index),
+            index: lead.replica.read(|base| base.meta().index()),
             at_ms: lead.log_now_ms(),
         }
     }
@@ -32,7 +32,7 @@ impl LeadStart {
     pub(super) fn may_have_lost(self, lead: &Lead, cluster: &Name, point: &ResumePoint) -> bool {
         let reported_ms = lead
             .replica
-            .read(|base| Some(base.clusters.get(cluster)?.reported_ms));
+            .read(|base| Some(base.clusters().get(cluster)?.reported_ms));
         point.state.1 > self.index && reported_ms.is_some_and(|it| (1..self.at_ms).contains(&it))
     }
 }
@@ -64,7 +64,7 @@ impl Witness {
             lead.catch_up().await.map_err(unavailable)?;
             found = lead.replica.read(&find);
         }
-        let incarnation = lead.replica.read(|base| base.revision().incarnation);
+        let incarnation = lead.replica.read(|base| base.meta().incarnation());
         let known = self.0.take().filter(|it| it.incarnation == incarnation);
         let is_new = known.is_none();
         self.0 = found.or(known);
@@ -72,7 +72,7 @@ impl Witness {
             return Ok(());
         };
         let seen = printable(&evidence.seen).into_owned();
-        if lead.replica.read(|base| base.level == 0) {
+        if lead.replica.read(|base| base.meta().level() == 0) {
             // They would give its nodes other numbers.
             return Err(Status::unavailable(
                 "the leads are new, and wait until all of them have started",
@@ -113,5 +113,5 @@ impl Witness {
 fn obstacle(lead: &Lead, cluster: &Name, evidence: &Evidence) -> Option<&'static str> {
     let now_ms = lead.log_now_ms();
     lead.replica
-        .read(|base| base.incarnation_obstacle(cluster, evidence.steps, now_ms))
+        .read(|base| relearning::incarnation_obstacle(base, cluster, evidence.steps, now_ms))
 }

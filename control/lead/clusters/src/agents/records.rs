@@ -7,8 +7,7 @@ use std::{cmp::Reverse, collections::BTreeMap};
 use control_api::stream::{SealedRecord, ToAgent};
 use control_model::name::{AppName, Name};
 use control_state::{
-    base::{AppRecord, KnowledgeBase},
-    command::Command,
+    apply, base::KnowledgeBase, command::Command, query::relearning, recovery::AppRecord,
 };
 use tonic::{Code, Status};
 use weft_lead_authority::seal;
@@ -36,7 +35,10 @@ pub(super) async fn learn(lead: &Lead, cluster: &Name, sealed: &str) -> Result<(
         return Ok(());
     };
     let application = record.name.clone();
-    if !lead.replica.read(|base| base.would_learn(&record)) {
+    if !lead
+        .replica
+        .read(|base| apply::recovery::records::would_learn(base, &record))
+    {
         return Ok(());
     }
     let command = Command::Learn(Box::new(record));
@@ -51,15 +53,20 @@ pub(super) async fn learn(lead: &Lead, cluster: &Name, sealed: &str) -> Result<(
 
 /// The records that the cluster lacks, and `None` for those that it is to drop.
 fn due(base: &KnowledgeBase, cluster: &Name, held: &Stamps) -> Vec<(AppName, Option<AppRecord>)> {
-    let mut wanted = base.kept_by(cluster);
+    let mut wanted = relearning::kept_by(base, cluster);
     let mut former = Vec::from_iter(held.keys().filter(|it| !wanted.contains(it)));
-    former.sort_by_key(|it| Reverse(base.stamp(it)));
+    former.sort_by_key(|it| Reverse(base.recovery().stamp(it)));
     let dropped = former.split_off(former.len().min(MAX_FORMER));
     wanted.extend(former.into_iter().cloned());
-    wanted.retain(|it| held.get(it) != Some(&base.stamp(it)));
-    let records = wanted.into_iter().map(|it| (base.record(&it), it));
+    wanted.retain(|it| held.get(it) != Some(&base.recovery().stamp(it)));
+    let records = wanted
+        .into_iter()
+        .map(|it| (relearning::record(base, &it), it));
     // One that the leads have refused or could not open may be the only copy.
-    let is_obsolete = |it: &AppName| held.get(it).is_some_and(|own| *own < base.stamp(it));
+    let is_obsolete = |it: &AppName| {
+        held.get(it)
+            .is_some_and(|own| *own < base.recovery().stamp(it))
+    };
     let records = records.filter(|(record, it)| record.is_some() || is_obsolete(it));
     let dropped = dropped.into_iter().map(|it| (it.clone(), None));
     (records.map(|(record, it)| (it, record)).chain(dropped)).collect()
@@ -76,9 +83,10 @@ pub(super) async fn keep(
     loop {
         applied.mark_unchanged();
         let due = lead.replica.read(|base| {
-            let is_held = base.is_relearning() || base.is_unheard(cluster);
+            let is_held =
+                base.recovery().is_relearning() || base.clusters().is_unheard(base.meta(), cluster);
             let is_new = seen.is_none_or(|it| base.records_changed(cluster, it));
-            (is_new && !is_held).then(|| (base.index, due(base, cluster, &held)))
+            (is_new && !is_held).then(|| (base.meta().index(), due(base, cluster, &held)))
         });
         seen = due.as_ref().map(|it| it.0).or(seen);
         for (app, record) in due.into_iter().flat_map(|it| it.1) {

@@ -7,7 +7,11 @@ use control_model::{
     name::{InstanceId, Name},
     report::Report,
 };
-use control_state::{base::KnowledgeBase, command::Command};
+use control_state::{
+    base::KnowledgeBase,
+    command::Command,
+    query::{relearning, reports},
+};
 use tokio::{sync::watch, time::Instant};
 use tonic::{Code, Status};
 use weft_lead_access::limits::Limits;
@@ -16,7 +20,7 @@ use weft_lead_leader::Lead;
 use super::{commit, lost_history::Witness};
 use crate::confinement;
 
-/// A report that says the same is looked at again after this, and logged if something [waits](KnowledgeBase::awaits_report).
+/// A report that says the same is looked at again after this, and logged if something [waits](control_state::query::reports::awaits_report).
 const REFRESH: Duration = Duration::from_secs(8);
 /// A full report is logged after one to two times this interval, which repairs any drift.
 const RESYNC: Duration = Duration::from_secs(300);
@@ -31,7 +35,7 @@ const NO_ROOM: Duration = Duration::from_secs(1);
 struct LoggedReport {
     index: u64,
     report: Arc<Report>,
-    /// Instances that every delta repeats ([`KnowledgeBase::unsettled`]).
+    /// Instances that every delta repeats ([`unsettled`](control_state::bindings::Bindings::unsettled)).
     unsettled: BTreeSet<InstanceId>,
     incarnation: u64,
     /// The feature level, which decides what is kept of a report.
@@ -41,21 +45,21 @@ struct LoggedReport {
 impl LoggedReport {
     /// Reads it from the Knowledge Base: another lead may have committed it.
     fn by_anybody(base: &KnowledgeBase, cluster: &Name, session: u64) -> Option<Self> {
-        let (index, report) = base.reported(cluster, session)?;
+        let (index, report) = reports::reported(base, cluster, session)?;
         Some(Self {
             index,
             report: Arc::new(report),
             unsettled: BTreeSet::new(),
-            incarnation: base.revision().incarnation,
-            level: base.level,
+            incarnation: base.meta().incarnation(),
+            level: base.meta().level(),
         })
     }
 
     /// Whether a delta against this report may be committed.
     fn stands(&self, base: &KnowledgeBase) -> bool {
-        base.supports(Feature::Base)
-            && base.revision().incarnation == self.incarnation
-            && base.level == self.level
+        base.meta().supports(Feature::Base)
+            && base.meta().incarnation() == self.incarnation
+            && base.meta().level() == self.level
     }
 
     /// True if committing `report` would have no effect.
@@ -66,12 +70,12 @@ impl LoggedReport {
         report: &Report,
     ) -> bool {
         let is_last = base
-            .clusters
+            .clusters()
             .get(cluster)
             .is_some_and(|it| (it.session, it.reported_index) == (session, self.index));
         is_last
             && self.stands(base)
-            && !base.awaits_report(cluster)
+            && !reports::awaits_report(base, cluster)
             && self.unsettled.is_empty()
             && *self.report == *report
     }
@@ -101,7 +105,7 @@ pub(super) async fn keep(
         };
         let is_known =
             |(last, at): &(Arc<Report>, Instant)| *last == said && at.elapsed() < REFRESH;
-        let incarnation = lead.replica.read(|base| base.revision().incarnation);
+        let incarnation = lead.replica.read(|base| base.meta().incarnation());
         if last.as_ref().is_some_and(is_known)
             && logged
                 .as_ref()
@@ -110,7 +114,7 @@ pub(super) async fn keep(
         {
             continue;
         }
-        let in_report = |base: &KnowledgeBase| base.evidence_in_report(cluster, &said);
+        let in_report = |base: &KnowledgeBase| relearning::evidence_in_report(base, cluster, &said);
         if let Err(status) = witness.examine(lead, cluster, in_report).await {
             tracing::debug!(%cluster, reason = status.message(), "failed to compare the cluster's status report with the leader's state; retrying");
             tokio::time::sleep(RETRY_DELAY).await;
@@ -127,7 +131,7 @@ pub(super) async fn keep(
         }
         let (incarnation, level) = lead
             .replica
-            .read(|base| (base.revision().incarnation, base.level));
+            .read(|base| (base.meta().incarnation(), base.meta().level()));
         says_all |= whole_at.elapsed() >= resync;
         let known = lead.replica.read(|base| {
             let known = logged.take().filter(|_| !says_all);
@@ -159,7 +163,8 @@ pub(super) async fn keep(
                     (whole_at, says_all) = (now, false);
                 }
                 let named = changed.as_ref().unwrap_or(&report.instances);
-                let unsettled = |base: &KnowledgeBase| base.unsettled(cluster, named);
+                let unsettled =
+                    |base: &KnowledgeBase| base.bindings().unsettled(base.meta(), cluster, named);
                 logged = Some(LoggedReport {
                     index,
                     unsettled: lead.replica.read(unsettled),

@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use control_model::{name::Name, volume::VolumeReport};
-use control_state::{base::KnowledgeBase, command::Command};
+use control_state::{apply, base::KnowledgeBase, command::Command};
 use tokio::{sync::watch, time::sleep};
 use tonic::{Code, Status};
 use weft_lead_access::limits::Limits;
@@ -39,8 +39,8 @@ pub(super) async fn keep(
             continue;
         }
         let is_new = lead.replica.read(|base: &KnowledgeBase| {
-            seen = Some((base.level, base.index));
-            base.would_change_volumes(cluster, &volumes)
+            seen = Some((base.meta().level(), base.meta().index()));
+            apply::volumes::would_change_volumes(base, cluster, &volumes)
         });
         if !is_new {
             continue;

@@ -46,11 +46,14 @@ pub(crate) fn reason(base: &KnowledgeBase, order: &Assignment) -> Option<String>
 fn callee_field(base: &KnowledgeBase, id: &InstanceId) -> Option<&'static str> {
     let caller: ServiceName = id.service.parse().ok()?;
     // The field may be newer than the instance, which must not be taken out of service for it.
-    let binding = base.slots.get(&caller.slot(id.instance))?.get(&id.epoch)?;
+    let binding = base
+        .bindings()
+        .get(&caller.slot(id.instance))?
+        .get(&id.epoch)?;
     if !binding.node.is_empty() {
         return None;
     }
-    let spec = &base.applications.get(&caller.app())?.spec;
+    let spec = &base.applications().get(&caller.app())?.spec;
     let links = spec
         .links
         .iter()
@@ -95,7 +98,7 @@ pub(super) async fn refuse(
             changed = said.changed() => if changed.is_err() { return },
             () = orders_change(lead, cluster, seen) => {
                 let newer = lead.replica.read(|base| {
-                    seen = (base.level, base.index);
+                    seen = (base.meta().level(), base.meta().index());
                     let orders = assignment::project(base, cluster);
                     orders.iter().filter_map(|it| Some((it.id.clone(), reason(base, it)?))).collect()
                 });

@@ -9,7 +9,10 @@ pub(super) fn complete(
     (cluster, name): (&Name, &str),
     node: &mut NodeReport,
 ) {
-    let known = base.clusters.get(cluster).and_then(|it| it.nodes.get(name));
+    let known = base
+        .clusters()
+        .get(cluster)
+        .and_then(|it| it.nodes.get(name));
     if std::mem::take(&mut node.is_unheard)
         && let Some(known) = known.map(|it| &it.report)
         && !may_be_revoked(base, cluster, name)
@@ -27,14 +30,14 @@ pub(super) fn complete(
 ///
 /// Every join revokes its predecessors. A node that was ready well after a revocation is not meant by it.
 fn may_be_revoked(base: &KnowledgeBase, cluster: &Name, node: &str) -> bool {
-    let (Some(mesh), Some(known)) = (&base.mesh, base.clusters.get(cluster)) else {
+    let (Some(mesh), Some(known)) = (base.meta().mesh(), base.clusters().get(cluster)) else {
         return true;
     };
     let ready_until_ms = known
         .nodes
         .get(node)
         .and_then(|it| it.not_ready_since_ms)
-        .unwrap_or(base.log_time_ms);
+        .unwrap_or(base.meta().log_time_ms());
     // Nodes count as ready for a lease after their agent has fallen silent.
     let is_recent =
         |revoked_ms: &u64| revoked_ms.saturating_add(2 * mesh.lease_ms) >= ready_until_ms;
@@ -48,7 +51,7 @@ fn may_be_revoked(base: &KnowledgeBase, cluster: &Name, node: &str) -> bool {
         .chain([Role::Node { cluster, node }])
         .any(|role| {
             let mesh = mesh.name.clone();
-            let (holder, security) = (Identity { mesh, role }.holder(), &base.security);
+            let (holder, security) = (Identity { mesh, role }.holder(), base.access().security());
             security.holders.get(&holder).is_some_and(is_recent)
                 || security.certificates.values().any(|it| *it == holder)
         })
@@ -82,10 +85,10 @@ mod tests {
         assert_eq!(completed(&base, false), NodeReport::default());
 
         for holder in ["node/edge/n1", "agent/edge"] {
-            let holder = format!("weft://{}/{holder}", base.mesh.as_ref().unwrap().name);
-            base.security.holders = Arc::new([(holder, base.log_time_ms)].into());
+            let holder = format!("weft://{}/{holder}", base.meta().mesh().unwrap().name);
+            base.raw().security.holders = Arc::new([(holder, base.meta().log_time_ms())].into());
             assert_eq!(completed(&base, true), NodeReport::default());
-            base.log_time_ms += 3_600_000;
+            *base.raw().log_time_ms += 3_600_000;
             assert_eq!(completed(&base, true), node, "it has been ready since");
         }
     }

@@ -9,9 +9,7 @@ use control_api::join::{
 };
 use control_model::{feature::Feature, name::Name};
 use control_state::{
-    base::{ClusterState, KnowledgeBase},
-    command::Command,
-    invitation::NodeRenewal,
+    access::NodeRenewal, base::KnowledgeBase, clusters::ClusterState, command::Command,
 };
 use netmanager_api::identity::{CertificateInfo, Role};
 use tonic::{Request, Response, Status};
@@ -123,10 +121,10 @@ fn status_of(base: &KnowledgeBase, caller: &CallingNode) -> Result<NodeStatus, S
         shown,
     } = caller;
     // The listeners learn of a revocation a moment later.
-    if base.revoked_until(&shown.identity.holder()) >= shown.issued_ms {
+    if base.access().revoked_until(&shown.identity.holder()) >= shown.issued_ms {
         return Err(Status::permission_denied("this certificate is revoked"));
     }
-    let known = base.clusters.get(cluster);
+    let known = base.clusters().get(cluster);
     // Before the first report of a session, the nodes are those of the previous agent.
     let known = known.filter(|it| it.state == ClusterState::Ready && it.reported_ms > 0);
     let listed = known.and_then(|it| it.nodes.get(node.as_str()));

@@ -7,9 +7,11 @@ use std::{sync::Arc, time::Duration};
 use control_api::join::{AgentLocation, Candidacy, LocateRequest};
 use control_model::name::Name;
 use control_state::{
-    base::{ClusterState, KnowledgeBase},
-    command::{Command, Refusal},
-    invitation::{NodeRenewal, NodeSigning, TakeOver},
+    access::{NodeRenewal, NodeSigning},
+    base::KnowledgeBase,
+    clusters::ClusterState,
+    command::{Command, TakeOver},
+    outcome::Refusal,
 };
 use netmanager_api::identity::{CertificateInfo, Identity, Role, fingerprint};
 use tonic::{Code, Request, Status};
@@ -82,7 +84,7 @@ pub(super) async fn locate(
         }
     }
     let location = |base: &KnowledgeBase| {
-        let known = base.clusters.get(&cluster)?;
+        let known = base.clusters().get(&cluster)?;
         Some(AgentLocation {
             term: known.term(),
             node: known
@@ -115,7 +117,7 @@ async fn session_to_replace(
     let now_ms = lead.log_now_ms();
     let found = lead.replica.read(|base| {
         let known = base
-            .clusters
+            .clusters()
             .get(cluster)
             .filter(|it| it.term() == candidacy.term && it.is_standby(node.as_str()))?;
         let is_over = known.state != ClusterState::Ready
@@ -123,7 +125,7 @@ async fn session_to_replace(
         Some((
             known.session,
             is_over,
-            Duration::from_millis(base.mesh.as_ref()?.lease_ms),
+            Duration::from_millis(base.meta().mesh()?.lease_ms),
         ))
     });
     match found {

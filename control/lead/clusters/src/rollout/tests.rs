@@ -11,9 +11,9 @@ use control_planner::{
     plan::{self, Inputs},
 };
 use control_state::{
-    base::Binding,
+    bindings::Binding,
+    clusters::LASTING_MS,
     command::{Batch, Command},
-    paths::LASTING_MS,
 };
 
 use super::*;
@@ -69,7 +69,7 @@ impl Mesh {
             log_time_ms: self.now_ms,
             commands,
         };
-        let outcomes = self.base.apply(self.base.index + 1, &batch);
+        let outcomes = self.base.apply(self.base.meta().index() + 1, &batch);
         assert!(outcomes.iter().all(Result::is_ok), "{outcomes:?}");
     }
 
@@ -89,7 +89,7 @@ impl Mesh {
                     ..NodeReport::default()
                 };
                 for peer in ["n1", "n2"].into_iter().filter(|_| !cut.is_empty()) {
-                    let number = self.base.node(&other, peer).unwrap().node.number;
+                    let number = self.base.clusters().node(&other, peer).unwrap().node.number;
                     if cut.contains(if here == "edge" { &name } else { &peer }) {
                         let path = PeerPath::broken(PathCause::NoRelay);
                         node.paths.insert(number, path);
@@ -100,7 +100,7 @@ impl Mesh {
                 (name.to_owned(), node)
             };
             let instance = |slot: &Slot| {
-                let (epoch, live) = self.base.live(slot)?;
+                let (epoch, live) = self.base.bindings().live(slot)?;
                 (live.cluster == cluster).then(|| InstanceReport {
                     id: slot.at(epoch),
                     node: "n1".to_owned(),
@@ -120,7 +120,7 @@ impl Mesh {
             };
             let report = Box::new(Report {
                 nodes: ["n1", "n2"].map(node).into(),
-                instances: self.base.slots.keys().filter_map(instance).collect(),
+                instances: self.base.bindings().keys().filter_map(instance).collect(),
             });
             self.apply(vec![Command::Report {
                 cluster,
@@ -181,10 +181,10 @@ fn the_warning_of_a_ready_container_reaches_the_rollout() {
     let mut mesh = Mesh::serving(&[application("app", &web("image: redis"), "")]);
     assert_eq!(mesh.warnings(), [""; 0]);
     let slot: Slot = "default/app/web#0".parse().unwrap();
-    let (epoch, live) = mesh.base.live(&slot).unwrap();
+    let (epoch, live) = mesh.base.bindings().live(&slot).unwrap();
     let mut warned = Binding::clone(live);
     warned.reason = "it loses data".into();
-    let bindings = mesh.base.slots.get_mut(&slot).unwrap();
+    let bindings = mesh.base.raw().slots.get_mut(&slot).unwrap();
     bindings.insert(epoch, warned.into());
     assert_eq!(mesh.warnings(), ["web: it loses data"]);
 }
@@ -247,11 +247,11 @@ fn a_pull_that_fails_beyond_the_start_time_is_stuck_with_its_reason() {
     let service = "{ name: web, image: redis, constraints: { tier: [cloud] } }";
     let mut mesh = Mesh::serving(&[application("app", service, "")]);
     let slot: Slot = "default/app/web#0".parse().unwrap();
-    let (epoch, live) = mesh.base.live(&slot).unwrap();
+    let (epoch, live) = mesh.base.bindings().live(&slot).unwrap();
     let mut failing = Binding::clone(live);
     (failing.phase, failing.phase_since_ms) = (Phase::Starting, mesh.now_ms);
     (failing.endpoint, failing.reason) = (None, "the registry refuses the login".into());
-    let bindings = mesh.base.slots.get_mut(&slot).unwrap();
+    let bindings = mesh.base.raw().slots.get_mut(&slot).unwrap();
     bindings.insert(epoch, failing.into());
     assert!(!mesh.rollout().waiting[0].is_stuck);
 
@@ -273,7 +273,7 @@ fn only_a_server_without_a_probe_is_on_trial_and_only_until_it_has_lasted() {
     ] {
         let mut mesh = Mesh::serving(&[application("app", &web(fields), "")]);
         assert_eq!(mesh.rollout().on_trial, [], "{fields}");
-        mesh.now_ms = control_state::update::CANARY_MS;
+        mesh.now_ms = control_state::applications::CANARY_MS;
         assert_eq!(mesh.rollout().on_trial.len(), count, "{fields}");
     }
 }

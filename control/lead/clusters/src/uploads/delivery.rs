@@ -17,7 +17,7 @@ use control_model::{
     report::Phase,
     table::BindingState,
 };
-use control_state::base::KnowledgeBase;
+use control_state::{base::KnowledgeBase, query::exposure};
 use futures::Stream;
 use netmanager_api::beat;
 use tokio::{
@@ -52,17 +52,19 @@ type Offer = (Receiver, Key);
 fn waiting(base: &KnowledgeBase, stored: &BTreeSet<Key>, namespace: &Name) -> Vec<(Offer, Atom)> {
     let mut offers = Vec::new();
     for (slot, bindings) in base
+        .applications()
         .services_of_namespace(namespace)
-        .flat_map(|(name, _)| base.slots.range(name.slots()))
+        .flat_map(|(name, _)| base.bindings().range(name.slots()))
     {
         for (epoch, binding) in bindings.iter().filter(|(_, it)| {
             matches!(it.phase, Phase::Starting | Phase::NotReady)
                 && it.state != BindingState::Stopping
                 && !it.node.is_empty()
-                && base.may_deliver(&slot.service, it)
+                && exposure::may_deliver(base, &slot.service, it)
                 && (it.is_pulling() || it.endpoint.is_none())
         }) {
             let image = base
+                .applications()
                 .ordered_image(&slot.service, binding.version())
                 .filter(|it| it.is_pushed);
             let digests = binding
@@ -103,7 +105,8 @@ impl Clusters {
         body: impl Stream<Item = Bytes> + Unpin,
         to: &mpsc::Sender<Frame>,
     ) {
-        let is_restricted = |base: &KnowledgeBase| base.restricted.contains(&offer.namespace);
+        let is_restricted =
+            |base: &KnowledgeBase| base.access().restricted().contains(&offer.namespace);
         let uploads = self.uploads.get();
         let uploads = uploads.filter(|_| self.lead.replica.read(is_restricted));
         match uploads.map(|it| it.reserve(offer)).transpose() {
@@ -176,12 +179,15 @@ impl Clusters {
     async fn offers(&self, uploads: &Uploads) -> Vec<(Offer, Atom)> {
         let stored: BTreeSet<Key> = uploads.stored().keys().cloned().collect();
         let namespaces: BTreeSet<&Name> = stored.iter().map(|it| &it.0).collect();
-        let is_used = |base: &KnowledgeBase, key: &Key| base.uploads_in(&key.0).contains(&key.1);
+        let is_used = |base: &KnowledgeBase, key: &Key| {
+            base.applications().uploads_in(&key.0).contains(&key.1)
+        };
         let (mut offers, mut used) = (Vec::new(), Vec::new());
         for namespace in namespaces {
             self.lead.replica.read(|base| {
                 offers.extend(waiting(base, &stored, namespace));
                 let keys = base
+                    .applications()
                     .uploads_in(namespace)
                     .into_iter()
                     .map(|it| (namespace.clone(), it.clone()));

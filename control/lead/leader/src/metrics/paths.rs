@@ -28,7 +28,7 @@ fn by_state(counts: PairCounts) -> [(String, u32); 3] {
 impl PathGauges {
     pub(super) fn of(base: &KnowledgeBase) -> Self {
         let mut gauges = Self::default();
-        if !base.supports(Feature::Paths) {
+        if !base.meta().supports(Feature::Paths) {
             return gauges;
         }
         let census = PathCensus::of(base);

@@ -1,5 +1,8 @@
 use control_planner::ledger::{Account, Amounts};
-use control_state::command::{Applied, Command, Refusal};
+use control_state::{
+    command::Command,
+    outcome::{Applied, Refusal},
+};
 use weft_testkit::metrics::{Families, check_page, parse};
 
 use super::*;

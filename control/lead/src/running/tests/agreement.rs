@@ -88,7 +88,9 @@ fn spoil(group: &Group, name: &str) {
         .iter()
         .find(|it| it.lead.name == name)
         .unwrap();
-    lead.lead.replica.write(|base| base.next_epoch += 1_000);
+    lead.lead
+        .replica
+        .write(|base| *base.raw().next_epoch += 1_000);
 }
 
 async fn follower(group: &Group) -> String {

@@ -32,7 +32,7 @@ async fn the_time_of_the_log_goes_on_after_a_clock_that_was_ahead_is_set_back() 
     let tick = async || {
         let ticked = lead.lead.propose(vec![Command::Tick]).await;
         ticked.unwrap();
-        lead.read(|base| base.log_time_ms)
+        lead.read(|base| base.meta().log_time_ms())
     };
     let before = tick().await;
     ahead_ms.store(0, Ordering::Relaxed);

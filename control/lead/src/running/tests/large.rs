@@ -116,7 +116,7 @@ async fn a_lead_that_was_away_gets_what_takes_longer_than_a_heartbeat_to_send() 
     }
     is_away.store(false, Ordering::Relaxed);
     let end = Instant::now() + LIMIT;
-    while group.running[2].read(|base| base.applications.len()) < 4 {
+    while group.running[2].read(|base| base.applications().len()) < 4 {
         assert!(Instant::now() < end, "c does not catch up");
         sleep(LOOK).await;
     }

@@ -89,7 +89,7 @@ fn much() -> String {
 /// Makes a mesh of the clusters, which is to run `goals`.
 async fn fill(lead: &Lead, goals: &str) {
     let end = Instant::now() + LIMIT;
-    while lead.replica.read(|base| base.mesh.is_none()) {
+    while lead.replica.read(|base| base.meta().mesh().is_none()) {
         assert!(Instant::now() < end, "there is no mesh");
         sleep(LOOK).await;
     }
@@ -110,7 +110,7 @@ async fn await_slots(group: &Group, count: usize) {
                 leases.renew(cluster(number), 1, Instant::now());
             }
         }
-        let bound = group.running[0].read(|base| base.slots.len());
+        let bound = group.running[0].read(|base| base.bindings().len());
         if bound == count {
             return;
         }

@@ -30,7 +30,7 @@ spec:
 async fn usage_that_a_follower_hears_scales_the_service_and_shows_on_that_follower() {
     let group = Group::start(Arc::new(|_: &Message<'_>| Fate::Arrives)).await;
     let end = Instant::now() + 2 * LIMIT;
-    while !group.running[0].read(|base| base.supports(Feature::Autoscaling)) {
+    while !group.running[0].read(|base| base.meta().supports(Feature::Autoscaling)) {
         assert!(Instant::now() < end, "the feature level is not raised");
         sleep(LOOK).await;
     }
@@ -64,7 +64,7 @@ async fn usage_that_a_follower_hears_scales_the_service_and_shows_on_that_follow
     };
     while follower
         .replica
-        .read(|base| base.goal(&web).map(|it| it.replicas))
+        .read(|base| base.applications().goal(&web).map(|it| it.replicas))
         != Some(3)
     {
         assert!(Instant::now() < end, "the service is not scaled");

@@ -16,7 +16,7 @@ use control_model::{
     placement::Measurements,
 };
 use control_planner::health::Judge;
-use control_state::base::{AppState, KnowledgeBase};
+use control_state::{applications::AppState, base::KnowledgeBase};
 use weft_lead_access::problem::Refusal;
 use weft_lead_leader::Live;
 
@@ -67,8 +67,8 @@ pub(super) async fn application_status(
             .copied()
             .unwrap_or_default();
         let services = selection.services.iter();
-        let services =
-            services.filter_map(|it| Some(show::service(base, it, base.services.get(it)?)));
+        let services = services
+            .filter_map(|it| Some(show::service(base, it, base.applications().service(it)?)));
         let evidence = observed.evidence(Some(&live));
         let mut health = Judge::around(base, evidence, log_now_ms, vec![app.clone()]).services();
         health.retain(|it| selection.services.contains(&it.name));
@@ -91,7 +91,7 @@ pub(super) async fn application_status(
             loads: Vec::new(),
             refusals: Vec::new(),
             clusters: Vec::new(),
-            now_ms: now_ms.max(base.log_time_ms),
+            now_ms: now_ms.max(base.meta().log_time_ms()),
             warnings,
             stale: fresh.stale,
             age_ms: fresh.age_ms,
@@ -132,13 +132,13 @@ impl Selection {
         only: Option<&Name>,
     ) -> Result<Self, Refusal> {
         let state = base
-            .applications
+            .applications()
             .get(app)
             .ok_or_else(|| no_application(app))?;
         let callee = only.map(|it| app.service(it));
         let callers = match &callee {
-            Some(it) if base.goal(it).is_none() => return Err(no_service(base, it)),
-            Some(_) => base.applications.values().cloned().collect(),
+            Some(it) if base.applications().goal(it).is_none() => return Err(no_service(base, it)),
+            Some(_) => base.applications().values().cloned().collect(),
             None => vec![state.clone()],
         };
         let names = state.spec.services.keys();
@@ -158,11 +158,11 @@ impl Selection {
         let (mut bindings, mut migrations, mut clusters) =
             (Vec::new(), Vec::new(), BTreeSet::new());
         for service in &self.services {
-            for (slot, epochs) in base.slots.range(service.slots()) {
+            for (slot, epochs) in base.bindings().range(service.slots()) {
                 bindings.extend(epochs.iter().map(|(epoch, it)| (slot, *epoch, it)));
             }
-            migrations.extend(base.migrations.range(service.slots()));
-            clusters.extend(base.declared.pods(service).map(|(cluster, _)| cluster));
+            migrations.extend(base.bindings().migrations().range(service.slots()));
+            clusters.extend(base.declared().pods(service).map(|(cluster, _)| cluster));
         }
         if bindings.len() > MAX_INSTANCES {
             let all = bindings.len();

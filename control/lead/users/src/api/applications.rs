@@ -23,9 +23,11 @@ use control_model::{
 use control_planner::{explain::Outlook, plan};
 use control_raft::Done;
 use control_state::{
+    apply,
     base::KnowledgeBase,
-    command::{Applied, Batch, Command, Outcome},
+    command::{Batch, Command},
     eligibility::Interrupt,
+    outcome::{Applied, Outcome},
 };
 use tokio::time::{Instant, timeout};
 use weft_lead_access::{caller::Authorisation, problem::Refusal};
@@ -139,8 +141,12 @@ pub(super) async fn apply(
 async fn note_folder(lead: &Lead, goals: &[Arc<Goal>], folder: &str) -> Result<(), Refusal> {
     for goal in goals {
         let is_new = |base: &KnowledgeBase| {
-            base.supports(Feature::Folders)
-                && base.folders.get(&goal.name).is_none_or(|it| it != folder)
+            base.meta().supports(Feature::Folders)
+                && base
+                    .applications()
+                    .folders()
+                    .get(&goal.name)
+                    .is_none_or(|it| it != folder)
         };
         if lead.replica.read(is_new) {
             let (application, folder) = (goal.name.clone(), folder.to_owned());
@@ -158,12 +164,12 @@ async fn note_folder(lead: &Lead, goals: &[Arc<Goal>], folder: &str) -> Result<(
 
 /// Names the services that a goal removes or starts again, and a host that would ignore some of its fields.
 fn side_effects(before: &KnowledgeBase, goal: &Goal) -> Vec<String> {
-    let known = before.applications.get(&goal.name).into_iter();
+    let known = before.applications().get(&goal.name).into_iter();
     let known = known.flat_map(|it| it.spec.services.keys());
     let removed = known.filter(|it| !goal.services.contains_key(*it));
     let removed = removed
         .map(|it| format!("service {it} is removed, since the file lacks it; its volumes stay"));
-    let exited = before.exited_services(goal).into_iter();
+    let exited = apply::services::exited_services(before, goal).into_iter();
     let exited = exited.map(|it| {
         format!(
             "service {} has exited and starts again, as with docker compose up",
@@ -175,7 +181,7 @@ fn side_effects(before: &KnowledgeBase, goal: &Goal) -> Vec<String> {
         .values()
         .filter_map(|it| it.runtime.options.as_deref());
     let has_new_options = options.any(|it| *it != it.before_projects());
-    let clusters = before.clusters.iter().filter(|_| has_new_options);
+    let clusters = before.clusters().iter().filter(|_| has_new_options);
     let mut nodes = clusters.flat_map(|(cluster, it)| {
         it.nodes
             .iter()
@@ -193,7 +199,8 @@ fn response_size(base: &KnowledgeBase, goals: &[Arc<Goal>]) -> JobSize {
     let services = goals.iter().flat_map(|goal| goal.services.values());
     let slots: u32 = services.map(|service| service.replicas.max(1)).sum();
     let has_links = goals.iter().any(|goal| !goal.links.is_empty());
-    match slots <= 4 && !has_links && base.clusters.len() <= 16 && base.slots.len() <= 1_000 {
+    match slots <= 4 && !has_links && base.clusters().len() <= 16 && base.bindings().len() <= 1_000
+    {
         true => JobSize::Small,
         false => JobSize::Unknown,
     }
@@ -212,8 +219,8 @@ struct Trial {
 impl Trial {
     fn run(lead: &Lead, goals: &[Arc<Goal>]) -> Result<Self, Refusal> {
         let mut base = lead.replica.read(KnowledgeBase::sketch);
-        let now = lead.clock.now_ms().max(base.log_time_ms);
-        let index = base.index;
+        let now = lead.clock.now_ms().max(base.meta().log_time_ms());
+        let index = base.meta().index();
         let results = goals.iter().map(|goal| result(&base, goal)).collect();
         let outcomes = try_out(&mut base, commands(goals), now).into_iter();
         let refusals = outcomes.filter_map(Outcome::err).map(Refusal::from);
@@ -264,9 +271,10 @@ impl Trial {
 /// commands must have keys: without catching up they may go to a dead leader, and must be safe to resend.
 fn is_clear(lead: &Lead, goals: &[Arc<Goal>]) -> bool {
     match goals {
-        [goal] => lead
-            .replica
-            .read(|base| base.supports(Feature::Base) && base.check_application(goal).is_ok()),
+        [goal] => lead.replica.read(|base| {
+            base.meta().supports(Feature::Base)
+                && apply::services::check_application(base, goal).is_ok()
+        }),
         _ => false,
     }
 }
@@ -314,7 +322,10 @@ fn committed(
     results: &[ApplyResult],
     mut budget: Budget,
 ) -> ApplyResponse {
-    let (index, now) = (lead.replica.read(|base| base.index), lead.clock.now_ms());
+    let (index, now) = (
+        lead.replica.read(|base| base.meta().index()),
+        lead.clock.now_ms(),
+    );
     let measurements = lead.measurements();
     let application = |(goal, result): (&Arc<Goal>, &ApplyResult)| {
         let copy = |base: &KnowledgeBase| Outlook::of(base, &goal.name, now, &measurements);
@@ -344,13 +355,18 @@ fn try_out(tried: &mut KnowledgeBase, commands: Vec<Command>, now: u64) -> Vec<O
         log_time_ms: now,
         commands,
     };
-    tried.apply(tried.index + 1, &batch)
+    tried.apply(tried.meta().index() + 1, &batch)
 }
 
 fn result(before: &KnowledgeBase, goal: &Goal) -> ApplyResult {
-    match before.applications.get(&goal.name) {
+    match before.applications().get(&goal.name) {
         None => ApplyResult::Created,
-        Some(known) if *known.written() == *before.with_secret_revisions(goal) => {
+        Some(known)
+            if *known.written()
+                == *before
+                    .access()
+                    .with_secret_revisions(before.applications(), goal) =>
+        {
             ApplyResult::Unchanged
         }
         Some(_) => ApplyResult::Configured,
@@ -358,7 +374,9 @@ fn result(before: &KnowledgeBase, goal: &Goal) -> ApplyResult {
 }
 
 fn generation(base: &KnowledgeBase, goal: &Goal) -> Option<u64> {
-    base.applications.get(&goal.name).map(|app| app.generation)
+    base.applications()
+        .get(&goal.name)
+        .map(|app| app.generation)
 }
 
 fn applied(
@@ -392,7 +410,8 @@ pub(super) async fn stored(
     query: Read,
 ) -> Answer<StoredGoal> {
     let name = app_name(&path)?;
-    let find = |base: &KnowledgeBase, _| (base.applications.get(&name).cloned(), base.index);
+    let find =
+        |base: &KnowledgeBase, _| (base.applications().get(&name).cloned(), base.meta().index());
     let Json((state, index)) = read(&users.lead, query, find).await?;
     let state = state.ok_or_else(|| no_application(&name))?;
     let text = users

@@ -9,10 +9,7 @@ use axum::{
 use control_api::http::{Problem, Restored};
 use control_model::feature::Feature;
 use control_raft::{ProposeError, pieces};
-use control_state::{
-    backup,
-    command::{Command, Outcome},
-};
+use control_state::{backup, command::Command, outcome::Outcome};
 use weft_lead_access::{limits::BACKUP, problem::Refusal};
 use weft_lead_leader::ask::AskError;
 
@@ -25,7 +22,7 @@ use crate::idempotency::Key;
 pub(super) async fn backup(State(lead): Shared) -> Result<Response, Refusal> {
     lead.catch_up().await?;
     let text = lead.backup().await;
-    let text = text.ok_or_else(|| Refusal::from(control_state::command::Refusal::NoMesh))?;
+    let text = text.ok_or_else(|| Refusal::from(control_state::outcome::Refusal::NoMesh))?;
     let kind = [(header::CONTENT_TYPE, "application/x-weft-backup")];
     Ok((StatusCode::OK, kind, text).into_response())
 }
@@ -62,7 +59,7 @@ pub(super) async fn restore(
         .unwrap_or_default();
     let is_missing = |namespace, name| {
         lead.replica
-            .read(|base| base.secrets.get(namespace, name).is_none())
+            .read(|base| base.access().secrets().get(namespace, name).is_none())
     };
     let missing = secrets
         .iter()
@@ -88,11 +85,10 @@ pub(super) async fn restore(
     if !lead.replica.reach(done.index, FOLLOW + transfer).await {
         return Err(AskError::Lagging.into());
     }
-    let incarnation = lead
-        .replica
-        .read(|base| base.mesh.as_ref().map_or(0, |mesh| mesh.incarnation));
+    let incarnation = lead.replica.read(|base| base.meta().incarnation());
     let missing = base
-        .secrets
+        .access()
+        .secrets()
         .iter()
         .filter(|(namespace, name, _)| is_missing(*namespace, *name));
     Ok(Json(Restored {

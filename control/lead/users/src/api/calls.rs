@@ -71,7 +71,7 @@ fn service_name(namespace: &str, application: &str, service: &str) -> Result<Ser
 }
 
 fn known(base: &KnowledgeBase, name: &ServiceName) -> Result<(), Refusal> {
-    match base.services.contains_key(name) {
+    match base.applications().services().contains_key(name) {
         true => Ok(()),
         false => Err(no_service(base, name)),
     }
@@ -183,18 +183,21 @@ fn opening(base: &KnowledgeBase, slot: &Slot, wish: CallOperation) -> Result<Ope
         CallOperation::Exec(query) => query.epoch,
         CallOperation::PortForward(_) | CallOperation::Upload(_) => None,
     };
-    let lives = base.slots.get(slot);
+    let lives = base.bindings().get(slot);
     let found = match epoch {
         Some(epoch) => lives.and_then(|lives| Some((epoch, &**lives.get(&epoch)?))),
         // Without a live instance, take the newest.
-        None => base.live(slot).or_else(|| {
+        None => base.bindings().live(slot).or_else(|| {
             let last = lives?.iter().next_back();
             last.map(|(epoch, binding)| (*epoch, &**binding))
         }),
     };
     let Some((epoch, binding)) = found else {
         known(base, &slot.service)?;
-        let replicas = base.goal(&slot.service).map_or(0, |goal| goal.replicas);
+        let replicas = base
+            .applications()
+            .goal(&slot.service)
+            .map_or(0, |goal| goal.replicas);
         let service = &slot.service;
         return Err(match epoch {
             Some(epoch) => Refusal::no_instance(
@@ -212,7 +215,7 @@ fn opening(base: &KnowledgeBase, slot: &Slot, wish: CallOperation) -> Result<Ope
         });
     };
     let cluster = binding.cluster.to_string();
-    if base.is_lost(&binding.cluster) {
+    if base.clusters().is_lost(&binding.cluster) {
         return Err(Refusal::no_instance(
             format!("{slot} is in cluster {cluster}, which is lost: its instances are unreachable"),
             "weft get clusters shows when the cluster was lost",

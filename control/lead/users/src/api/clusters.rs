@@ -17,9 +17,7 @@ use control_api::{
 use control_model::{feature::Feature, name::Name};
 use control_planner::plan::is_given_up;
 use control_state::{
-    base::{KnowledgeBase, Statement},
-    command::{self, Command},
-    security::check_hash,
+    access::check_hash, base::KnowledgeBase, clusters::Statement, command::Command, outcome,
 };
 use weft_lead_access::problem::Refusal;
 use weft_lead_leader::{Lead, leases::failover};
@@ -86,13 +84,15 @@ pub(super) async fn state_facts(
             changed,
             index,
             stated: base
-                .stated
+                .clusters()
+                .stated()
                 .get(&cluster)
                 .cloned()
                 .unwrap_or_default()
                 .into(),
             ruled_out: Vec::from_iter(
-                base.ruled_out_slots(&cluster)
+                base.clusters()
+                    .ruled_out_slots(base.bindings(), base.applications(), &cluster)
                     .iter()
                     .map(ToString::to_string),
             ),
@@ -208,9 +208,9 @@ async fn ask(
 
 /// Refuses to forget a cluster whose instances wait for an operator's word; they would be waited for in vain.
 fn check_given_up(base: &KnowledgeBase, cluster: &Name) -> Result<(), Refusal> {
-    let lease_ms = base.mesh.as_ref().map_or(0, |mesh| mesh.lease_ms);
-    let waits = base.clusters.contains_key(cluster)
-        && base.is_lost(cluster)
+    let lease_ms = base.meta().lease_ms();
+    let waits = base.clusters().contains_key(cluster)
+        && base.clusters().is_lost(cluster)
         && base.bound_to(cluster) > 0
         && !is_given_up(base, failover(base, lease_ms), cluster);
     if !waits {
@@ -220,7 +220,7 @@ fn check_given_up(base: &KnowledgeBase, cluster: &Name) -> Result<(), Refusal> {
         "instances are bound there, and failover is paused because many clusters were lost at once: if this one is gone for good, \
          weft cluster drain {cluster} has them placed elsewhere (after weft cluster undrain {cluster}, if it was drained before)"
     );
-    Err(command::Refusal::ClusterInUse {
+    Err(outcome::Refusal::ClusterInUse {
         cluster: cluster.clone(),
         problem,
     }

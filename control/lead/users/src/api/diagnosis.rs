@@ -124,11 +124,11 @@ fn nodes(lead: &Lead) -> Vec<Node> {
     let mut all = Vec::new();
     for cluster in lead
         .replica
-        .read(|base| Vec::from_iter(base.clusters.keys().cloned()))
+        .read(|base| Vec::from_iter(base.clusters().keys().cloned()))
     {
         lead.replica.read(|base| {
             let nodes = base
-                .clusters
+                .clusters()
                 .get(&cluster)
                 .into_iter()
                 .flat_map(|it| &it.nodes);
@@ -147,10 +147,7 @@ const fn freshness(reply: &Reply) -> Freshness {
 
 fn shares_node(base: &KnowledgeBase, service: &ServiceName) -> bool {
     let mut nodes = BTreeSet::new();
-    let mut bindings = base
-        .slots
-        .range(service.slots())
-        .flat_map(|(_, it)| it.values());
+    let mut bindings = base.bindings().of_service(service);
     bindings.any(|it| !nodes.insert((&it.cluster, &it.node)))
 }
 
@@ -171,10 +168,15 @@ fn view(
         .services
         .iter()
         .filter(|it| it.1.degraded.is_some());
-    let loads =
-        degraded.filter_map(|(name, _)| Some(measured::service_load(name, base.goal(name)?, live)));
+    let loads = degraded.filter_map(|(name, _)| {
+        Some(measured::service_load(
+            name,
+            base.applications().goal(name)?,
+            live,
+        ))
+    });
     let (counts, mut services) = (users.readiness.current(base), Vec::new());
-    for (app, state) in &base.applications {
+    for (app, state) in base.applications().iter() {
         let is_waiting = counts.get(app).is_some_and(|it| it.lacks_instances());
         for (name, goal) in &state.spec.services {
             let name = app.service(name);
@@ -183,8 +185,8 @@ fn view(
                 || goal.replicas > 1 && shares_node(base, &name)
             {
                 services.extend(
-                    base.services
-                        .get(&name)
+                    base.applications()
+                        .service(&name)
                         .map(|it| show::service(base, &name, it)),
                 );
             }

@@ -26,7 +26,7 @@ pub(super) async fn events(
     let Json(mut answer) = list(&lead, query, |_| Vec::new()).await?;
     if !lead
         .replica
-        .read(|base| base.supports(Feature::ScaleHistory))
+        .read(|base| base.meta().supports(Feature::ScaleHistory))
     {
         answer.warnings.push(
             "events may be missing until every lead is upgraded: see weft lead list".to_owned(),

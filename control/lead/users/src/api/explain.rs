@@ -42,7 +42,7 @@ pub(super) async fn explain(
     let name: ServiceName = text
         .parse()
         .map_err(|error| Refusal::name("service", &text, &error))?;
-    let choose = |base: &KnowledgeBase| match base.goal(&name) {
+    let choose = |base: &KnowledgeBase| match base.applications().goal(&name) {
         Some(goal) if goal.replicas > 0 => Ok((vec![name.clone()], None)),
         _ => Err(rollouts::no_service(base, &name)),
     };
@@ -85,7 +85,7 @@ type Choice = (Vec<ServiceName>, Option<String>);
 
 /// As many services of an application as one response lists.
 fn first_services(base: &KnowledgeBase, app: &AppName) -> Result<Choice, Refusal> {
-    let state = base.applications.get(app);
+    let state = base.applications().get(app);
     let state = state.ok_or_else(|| rollouts::no_application(app))?;
     let (mut services, mut slots) = (Vec::new(), 0);
     for (name, goal) in &state.spec.services {
@@ -113,9 +113,14 @@ async fn explained(
     let measurements = lead.measurements();
     let clock_ms = lead.clock.now_ms();
     let copy = read(lead, query, |base, fresh| {
-        let now_ms = clock_ms.max(base.log_time_ms);
+        let now_ms = clock_ms.max(base.meta().log_time_ms());
         let outlook = |choice| (choice, Outlook::of(base, app, now_ms, &measurements));
-        (choose(base).map(outlook), base.index, now_ms, fresh)
+        (
+            choose(base).map(outlook),
+            base.meta().index(),
+            now_ms,
+            fresh,
+        )
     });
     let Json((chosen, index, now_ms, fresh)) = copy.await?;
     let ((services, unlisted), outlook) = chosen?;

@@ -14,9 +14,7 @@ use control_model::{
     name::{AppName, ServiceName},
 };
 use control_state::{
-    base::{KnowledgeBase, Template},
-    command::Command,
-    update::Verdict,
+    applications::Verdict, base::KnowledgeBase, command::Command, template::Template,
 };
 use weft_lead_access::problem::Refusal;
 
@@ -49,7 +47,7 @@ pub(super) async fn show(
 }
 
 fn revisions(base: &KnowledgeBase, name: &ServiceName) -> Vec<ServiceRevision> {
-    let Some(service) = base.services.get(name) else {
+    let Some(service) = base.applications().service(name) else {
         return Vec::new();
     };
     let versions = &service.versions;
@@ -60,7 +58,7 @@ fn revisions(base: &KnowledgeBase, name: &ServiceName) -> Vec<ServiceRevision> {
         };
         (it.number, it.since_ms, &it.template, state, failure)
     });
-    let state = if base.updates.contains_key(name) {
+    let state = if base.applications().is_on_trial(name) {
         "updating"
     } else {
         "current"
@@ -202,7 +200,7 @@ pub(super) async fn scalings(
     let name = scope.application("application", &format!("{namespace}/{application}"))?;
     let mut is_known = false;
     let found = list(&lead, query, |base| {
-        is_known = base.applications.contains_key(&name);
+        is_known = base.applications().contains_key(&name);
         scalings_in(base, &name)
     });
     let found = found.await?;
@@ -213,10 +211,10 @@ pub(super) async fn scalings(
 
 fn scalings_in(base: &KnowledgeBase, app: &AppName) -> Vec<Scaling> {
     let mut all = Vec::new();
-    let state = base.applications.get(app).into_iter();
+    let state = base.applications().get(app).into_iter();
     for name in state.flat_map(|it| it.spec.services.keys()) {
         let service = app.service(name);
-        all.extend(base.scalings_of(&service).map(|it| Scaling {
+        all.extend(base.applications().scalings_of(&service).map(|it| Scaling {
             at_ms: it.at_ms,
             service: service.to_string(),
             from: it.from,

@@ -36,7 +36,7 @@ pub(super) async fn applications(
     }
     let cluster = optional_name("cluster", filter.cluster.as_deref())?;
     let answer = read(&users.lead, query, |base, fresh| {
-        let mut matches = Vec::from_iter(&base.applications);
+        let mut matches = Vec::from_iter(base.applications().applications());
         matches.retain(|(name, _)| scope.sees(&name.namespace) && page.matches(name));
         if let Some(cluster) = &cluster {
             let there: BTreeSet<_> = hosted(base, cluster).iter().map(ServiceName::app).collect();
@@ -78,9 +78,9 @@ pub(super) async fn services(
         let mut matches = match &cluster {
             Some(cluster) => hosted(base, cluster)
                 .iter()
-                .filter_map(|it| base.services.get_key_value(it))
+                .filter_map(|it| base.applications().services().get_key_value(it))
                 .collect(),
-            None => Vec::from_iter(&base.services),
+            None => Vec::from_iter(base.applications().services()),
         };
         matches.retain(|(name, _)| scope.sees(&name.namespace) && page.matches(name));
         if filter.unready == Some(true) {
@@ -107,8 +107,8 @@ pub(super) async fn services(
 /// The services with instances or exported pods in a cluster.
 fn hosted(base: &KnowledgeBase, cluster: &Name) -> BTreeSet<ServiceName> {
     let mut services = base.services_in(cluster);
-    let exported = base.declared.exports.keys();
-    let exported = exported.filter(|it| base.declared.pods(it).any(|(at, _)| at == cluster));
+    let exported = base.declared().exports.keys();
+    let exported = exported.filter(|it| base.declared().pods(it).any(|(at, _)| at == cluster));
     services.extend(exported.cloned());
     services
 }

@@ -21,7 +21,7 @@ use control_planner::{
     autoscale::Status,
     measured::{InstanceCalls, STEP_MS, WINDOW_MS},
 };
-use control_state::base::{AppState, KnowledgeBase};
+use control_state::{applications::AppState, base::KnowledgeBase};
 use tokio::time::timeout;
 use weft_lead_access::problem::Refusal;
 use weft_lead_leader::{Lead, Live, ask::AskError};
@@ -40,7 +40,7 @@ const NO_LEADER: &str = "current measurements are missing: the leader does not a
 pub(super) fn missing(lead: &Lead, fresh: Freshness) -> Option<String> {
     if !lead
         .replica
-        .read(|base| base.supports(Feature::Measurements))
+        .read(|base| base.meta().supports(Feature::Measurements))
     {
         return Some(OLDER_LEADS.to_owned());
     }
@@ -73,7 +73,7 @@ async fn list_live<T: Send + 'static>(
     rows: impl FnOnce(&[Arc<AppState>], &Live) -> Vec<T> + Send + 'static,
 ) -> Answer<List<T>> {
     let goals = list(&lead, query, |base| {
-        let all = base.applications.iter();
+        let all = base.applications().iter();
         let visible = all.filter(|(name, _)| scope.sees(&name.namespace));
         visible.map(|(_, state)| state.clone()).collect()
     });
@@ -206,7 +206,8 @@ pub(super) async fn call_series(
             .map_err(|error| Refusal::name("service", &service, &error))?,
     );
     lead.replica.read(|base| {
-        base.goal(&service)
+        base.applications()
+            .goal(&service)
             .map(drop)
             .ok_or_else(|| super::rollouts::no_service(base, &service))
     })?;

@@ -15,10 +15,12 @@ use control_model::{
 };
 use control_planner::plan;
 use control_state::{
-    base::MoveRecord,
-    command::{self, Command},
-    migration::{self, Event},
-    transfer::StartTransfer,
+    applications::MoveRecord,
+    bindings::migration::{self, Event},
+    command::Command,
+    outcome,
+    query::{copies, data},
+    volumes::StartTransfer,
 };
 use weft_lead_access::{caller::Authorisation, problem::Refusal};
 
@@ -55,10 +57,13 @@ pub(super) async fn moves(
     let name = scope.application("application", &format!("{namespace}/{application}"))?;
     let (mut is_known, mut is_recorded) = (false, false);
     let moves = list(&lead, query, |base| {
-        is_known = base.applications.contains_key(&name);
-        is_recorded = base.supports(Feature::MoveHistory);
+        is_known = base.applications().contains_key(&name);
+        is_recorded = base.meta().supports(Feature::MoveHistory);
         let now_ms = lead.clock.now_ms();
-        base.moves_of(&name).map(|it| ended(it, now_ms)).collect()
+        base.applications()
+            .moves_of(&name)
+            .map(|it| ended(it, now_ms))
+            .collect()
     });
     let Json(mut moves) = moves.await?;
     if !is_known {
@@ -147,9 +152,9 @@ pub(super) async fn migrate(
         return change(&lead, &request, Command::UseCopy { slot, copy }).await;
     }
     let leaves_data = lead.replica.read(|base| {
-        base.data_of(&slot).is_some_and(|it| {
-            node.is_some() || Some(&it.cluster) != to.as_ref() || base.is_split(&slot)
-        }) && base.supports(Feature::Transfers)
+        data::data_of(base, &slot).is_some_and(|it| {
+            node.is_some() || Some(&it.cluster) != to.as_ref() || copies::is_split(base, &slot)
+        }) && base.meta().supports(Feature::Transfers)
     });
     if wish.snapshot.is_some() || leaves_data && !wish.abandon_data {
         check_level(&lead, "backups of volumes", Feature::VolumeBackups.level())?;
@@ -168,10 +173,11 @@ pub(super) async fn migrate(
     }
     let has_data = lead.replica.read(|base| {
         let goal = base
+            .applications()
             .goal(&slot.service)
-            .filter(|_| base.supports(Feature::Volumes));
+            .filter(|_| base.meta().supports(Feature::Volumes));
         goal.is_some_and(|goal| goal.runtime.local_volumes().next().is_some())
-            || base.has_image_volumes(&slot)
+            || data::has_image_volumes(base, &slot)
     });
     if let (Some(cluster), Some(_), true) = (&to, &node, wish.abandon_data && has_data) {
         check_level(
@@ -199,13 +205,13 @@ pub(super) async fn migrate(
     let now = lead.clock.now_ms();
     if lead
         .replica
-        .read(|base| plan::has_arrived(base, &slot, &to, now.max(base.log_time_ms)))
+        .read(|base| plan::has_arrived(base, &slot, &to, now.max(base.meta().log_time_ms())))
     {
         return changed(Vec::new(), lead.replica.applied());
     }
     let command = lead
         .replica
-        .read(|base| plan::request_move(base, &slot, &to, now.max(base.log_time_ms)))?;
+        .read(|base| plan::request_move(base, &slot, &to, now.max(base.meta().log_time_ms())))?;
     change(&lead, &request, command).await
 }
 
@@ -257,12 +263,13 @@ pub(super) async fn cancel(State(lead): Shared, key: Key, parts: SlotParts) -> A
         return changed(outcomes, lead.replica.applied());
     }
     let target = lead.replica.read(|base| {
-        base.migrating(&slot)
+        base.bindings()
+            .migrating(&slot)
             .filter(|it| it.state != migration::State::Stopping)
             .map(|it| it.target)
     });
     let Some(target) = target else {
-        return Err(command::Refusal::WrongEvent {
+        return Err(outcome::Refusal::WrongEvent {
             slot,
             problem: "has no move that can be cancelled: see weft get migrations".to_owned(),
         }

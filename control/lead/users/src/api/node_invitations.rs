@@ -9,10 +9,7 @@ use control_api::{
     join::AgentListener,
 };
 use control_model::{feature::Feature, name::Name};
-use control_state::{
-    base::Cluster,
-    command::{self, Command},
-};
+use control_state::{clusters::Cluster, command::Command, outcome};
 use weft_lead_access::problem::Refusal;
 use weft_lead_leader::Lead;
 
@@ -31,9 +28,9 @@ pub(super) async fn agent(
     let cluster = checked_cluster(&lead, &cluster)?;
     let found = lead
         .replica
-        .read(|base| base.clusters.get(&cluster).map(listener));
+        .read(|base| base.clusters().get(&cluster).map(listener));
     Ok(Json(
-        found.ok_or(command::Refusal::UnknownCluster(cluster))?,
+        found.ok_or(outcome::Refusal::UnknownCluster(cluster))?,
     ))
 }
 

@@ -3,7 +3,7 @@
 use axum::{Json, extract::State};
 use control_api::http::{List, NodeUsage, PageQuery, ReadQuery, SearchQuery};
 use control_model::host::NodePath;
-use control_state::base::{KnowledgeBase, Node};
+use control_state::{base::KnowledgeBase, clusters::Node};
 use weft_lead_leader::Live;
 
 use super::{
@@ -29,7 +29,7 @@ pub(super) async fn node_usage(
     let (fresh, mut warnings) = (Freshness::of(&lead, params(query)?).await?, Vec::new());
     let live = from_leader(&lead, fresh, lead.live(None), &mut warnings).await;
     Ok(Json(lead.replica.read(|base| {
-        let all = base.clusters.iter().flat_map(|(cluster, it)| {
+        let all = base.clusters().iter().flat_map(|(cluster, it)| {
             it.nodes.iter().map(|(node, it)| {
                 (
                     NodePath {
@@ -43,7 +43,7 @@ pub(super) async fn node_usage(
         let mut matches: Vec<_> = all.filter(|(path, _)| page.matches(path)).collect();
         matches.sort_by_key(|(path, it)| {
             (
-                show::is_ready(it) && !base.is_lost(&path.cluster),
+                show::is_ready(it) && !base.clusters().is_lost(&path.cluster),
                 it.report.host.pressure.is_none(),
             )
         });
@@ -86,7 +86,7 @@ fn usage(
     let idle = bindings.is_empty().then_some(0);
     NodeUsage {
         node,
-        is_lost: base.is_lost(&path.cluster),
+        is_lost: base.clusters().is_lost(&path.cluster),
         instances: count(bindings.len()),
         slots: visible
             .take(MAX_SLOTS)

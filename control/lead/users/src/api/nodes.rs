@@ -11,11 +11,15 @@ use control_api::{
 use control_model::{feature::Feature, host::NodePath, name::Slot, table::BindingState};
 use control_planner::plan::drain_obstacle;
 use control_state::{
-    base::{Binding, KnowledgeBase, Orphan},
-    command::{self, Command, NodeData},
+    base::KnowledgeBase,
+    bindings::Binding,
+    command::{Command, NodeData},
     eligibility::View,
-    update::Pace,
-    volume::VolumeState,
+    outcome,
+    pace::Pace,
+    query::{data, nodes},
+    recovery::Orphan,
+    volumes::VolumeState,
 };
 use weft_lead_access::problem::Refusal;
 use weft_lead_leader::Lead;
@@ -102,29 +106,37 @@ fn node_drain(
     base: &KnowledgeBase,
     path: &NodePath,
     now_ms: u64,
-) -> Result<NodeDrain, command::Refusal> {
-    base.reported_node(path)?;
-    let is_drained = base.node_drain(&path.cluster, &path.node).is_some();
+) -> Result<NodeDrain, outcome::Refusal> {
+    nodes::reported_node(base, path)?;
+    let is_drained = base
+        .clusters()
+        .node_drain(&path.cluster, &path.node)
+        .is_some();
     let mut tied = BTreeMap::new();
-    for (slot, record) in base.volumes_on(path) {
-        if base.is_wanted(slot)
+    for (slot, record) in base.volumes().volumes_on(path) {
+        if base.applications().is_wanted(slot)
             && record.state == VolumeState::Current
-            && base.is_tied(slot, &path.cluster)
+            && data::is_tied(base, slot, &path.cluster)
         {
             tied.insert(slot, &record.name);
         }
     }
     let mut others = base.bindings_on(path);
     others.retain(|(slot, _, it)| !it.has_ended() && !tied.contains_key(slot));
-    let mut unreported = base.unreported_at_drain(path, now_ms);
+    let mut unreported = nodes::unreported_at_drain(base, path, now_ms);
     unreported.retain(|slot| !tied.contains_key(slot) && others.iter().all(|it| it.0 != slot));
     let is_here = |it: &Orphan| it.cluster == path.cluster && it.report.node == *path.node;
-    let orphans = Vec::from_iter(base.orphans().filter(|it| is_here(it.1)).map(|it| it.0));
+    let orphans = Vec::from_iter(
+        base.recovery()
+            .orphans()
+            .filter(|it| is_here(it.1))
+            .map(|it| it.0),
+    );
     let remaining = others.len() + tied.len() + unreported.len() + orphans.len();
     let remaining = u32::try_from(remaining).unwrap_or(u32::MAX);
     // Those that are under way come first and need no placement, which bounds the work while a drain goes on.
     others.sort_by_key(|(slot, _, it)| {
-        it.state == BindingState::Active && base.migrating(slot).is_none()
+        it.state == BindingState::Active && base.bindings().migrating(slot).is_none()
     });
     let view = LazyCell::new(|| View::new(base, now_ms));
     let others = others.iter().take(NAMED).map(|(slot, _, binding)| {
@@ -132,7 +144,11 @@ fn node_drain(
             .then(|| drain_obstacle(base, &view, slot));
         match obstacle.flatten() {
             Some(reason) => RemainingInstance {
-                is_stuck: base.planned(&slot.service.app()).next().is_none(),
+                is_stuck: base
+                    .bindings()
+                    .planned(&slot.service.app())
+                    .next()
+                    .is_none(),
                 ..instance(slot, reason)
             },
             None => leaving(base, slot, binding, now_ms),
@@ -151,7 +167,7 @@ fn node_drain(
         .take(NAMED)
         .map(|slot| instance(slot, "its node is not known yet".to_owned()));
     let orphans = orphans.iter().take(NAMED).map(|slot| RemainingInstance {
-        is_stuck: !base.is_wanted(slot),
+        is_stuck: !base.applications().is_wanted(slot),
         ..instance(slot, "it is an orphan: see weft diagnose".to_owned())
     });
     let mut instances: Vec<_> = others
@@ -166,7 +182,7 @@ fn node_drain(
         is_drained,
         remaining,
         instances,
-        index: base.index,
+        index: base.meta().index(),
     })
 }
 
@@ -182,10 +198,12 @@ fn instance(slot: &Slot, reason: String) -> RemainingInstance {
 
 /// An instance that nothing keeps on its node for good.
 fn leaving(base: &KnowledgeBase, slot: &Slot, binding: &Binding, now_ms: u64) -> RemainingInstance {
-    let migration = base.migrating(slot);
-    let target = migration.and_then(|it| base.slots.get(slot)?.get(&it.target));
+    let migration = base.bindings().migrating(slot);
+    let target = migration.and_then(|it| base.bindings().get(slot)?.get(&it.target));
     let reason = match (binding.state, target) {
-        _ if base.is_lost(&binding.cluster) => format!("cluster {} is lost", binding.cluster),
+        _ if base.clusters().is_lost(&binding.cluster) => {
+            format!("cluster {} is lost", binding.cluster)
+        }
         (BindingState::Stopping, _) => "it is stopping".to_owned(),
         (BindingState::Draining { .. }, _) => "it is draining its connections".to_owned(),
         (_, Some(target)) if target.reason.is_empty() => {
@@ -196,7 +214,7 @@ fn leaving(base: &KnowledgeBase, slot: &Slot, binding: &Binding, now_ms: u64) ->
             target.cluster, target.reason
         ),
         _ if binding.is_job() => "it is a job, and runs to completion".to_owned(),
-        _ if !base.is_on_drained_node(binding) => "its node is not drained".to_owned(),
+        _ if !base.clusters().is_on_drained_node(binding) => "its node is not drained".to_owned(),
         _ => match Pace::of(base, &slot.service, now_ms).way(slot) {
             Ok(_) => "it waits for its turn".to_owned(),
             Err(hold) => format!("it waits for its turn: {hold}"),

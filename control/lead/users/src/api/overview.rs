@@ -9,7 +9,7 @@ use control_api::http::{
 };
 use control_model::{goal::Tier, name::Name, report::PathState};
 use control_planner::health::Readiness;
-use control_state::base::{Cluster, KnowledgeBase};
+use control_state::{base::KnowledgeBase, clusters::Cluster};
 
 use super::{
     Answer, Freshness, Params, Read, Users, count,
@@ -48,7 +48,8 @@ pub(super) async fn overview(
             .filter(|(name, _)| scope.sees(&name.namespace));
         let sum = Readiness::sum(visible.clone().map(|(_, it)| *it));
         let moving = base
-            .migrations
+            .bindings()
+            .migrations()
             .iter()
             .filter(|(slot, it)| it.state.is_running() && scope.sees(&slot.service.namespace));
         let tiers =
@@ -57,8 +58,8 @@ pub(super) async fn overview(
         let listed = listed.concat();
         let overview = Overview {
             mesh: base
-                .mesh
-                .as_ref()
+                .meta()
+                .mesh()
                 .map(|it| it.name.clone())
                 .unwrap_or_default(),
             lead: lead.name.clone(),
@@ -94,14 +95,18 @@ fn tier<'a>(
     page: &Page,
     selected: Option<&Name>,
 ) -> (TierSummary, Vec<&'a Name>) {
-    let mut all = Vec::from_iter(base.clusters.iter().filter(|(_, it)| it.facts.tier == tier));
-    all.sort_by_cached_key(|(name, _)| !base.is_lost(name));
+    let mut all = Vec::from_iter(
+        base.clusters()
+            .iter()
+            .filter(|(_, it)| it.facts.tier == tier),
+    );
+    all.sort_by_cached_key(|(name, _)| !base.clusters().is_lost(name));
     let matching = all.iter().filter(|(name, it)| matches(page, name, it));
     let matching: Vec<_> = matching.map(|(name, _)| *name).collect();
     let summary = TierSummary {
         tier,
         clusters: count(all.len()),
-        lost: count(all.partition_point(|(name, _)| base.is_lost(name))),
+        lost: count(all.partition_point(|(name, _)| base.clusters().is_lost(name))),
         matching: count(matching.len()),
     };
     let names = all.iter().map(|(name, _)| *name);
@@ -117,7 +122,7 @@ fn matches(page: &Page, name: &Name, cluster: &Cluster) -> bool {
 }
 
 pub(super) fn summary(base: &KnowledgeBase, name: &Name) -> Option<ClusterSummary> {
-    let (cluster, requested) = (base.clusters.get(name)?, base.requested_in(name));
+    let (cluster, requested) = (base.clusters().get(name)?, base.requested_in(name));
     let ready = || cluster.nodes.values().filter(|it| show::is_ready(it));
     Some(ClusterSummary {
         name: name.to_string(),
@@ -125,7 +130,7 @@ pub(super) fn summary(base: &KnowledgeBase, name: &Name) -> Option<ClusterSummar
         region: cluster.facts.region.clone(),
         labels: cluster.facts.labels.clone(),
         state: match cluster.drained_since_ms.or(cluster.leaving_since_ms) {
-            _ if base.is_lost(name) => ClusterHealth::Lost,
+            _ if base.clusters().is_lost(name) => ClusterHealth::Lost,
             Some(_) => ClusterHealth::Drained,
             None => ClusterHealth::Ready,
         },
@@ -148,14 +153,14 @@ pub(super) fn summary(base: &KnowledgeBase, name: &Name) -> Option<ClusterSummar
 
 /// The paths among some clusters, without their traffic. The last reports about a lost cluster prove nothing.
 fn paths(base: &KnowledgeBase, clusters: &BTreeSet<Name>) -> Vec<([Name; 2], ClusterPath)> {
-    let live = Vec::from_iter(clusters.iter().filter(|it| !base.is_lost(it)));
+    let live = Vec::from_iter(clusters.iter().filter(|it| !base.clusters().is_lost(it)));
     let mut paths = Vec::new();
     for (at, &a) in live.iter().enumerate() {
         for &b in &live[at + 1..] {
             let rtt_us = base.rtt_between(a, b);
             let (state, cause) = match (
-                base.paths.unreachable.get(a, b),
-                base.paths.relayed.get(a, b),
+                base.clusters().paths().unreachable.get(a, b),
+                base.clusters().paths().relayed.get(a, b),
             ) {
                 (Some(broken), _) => (PathState::Unreachable, Some(broken.cause)),
                 (None, Some(cause)) => (PathState::Relayed, Some(*cause)),

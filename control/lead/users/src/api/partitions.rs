@@ -37,7 +37,7 @@ pub(super) async fn partitions(
     let after = query.after.map(parse).transpose()?;
     let names = list(&lead, read, |base| {
         let later = base
-            .applications
+            .applications()
             .keys()
             .filter(|it| Some(*it) > after.as_ref());
         let visible = later.filter(|it| scope.sees(&it.namespace));

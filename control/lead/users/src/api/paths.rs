@@ -6,7 +6,8 @@ use control_api::{
 };
 use control_model::{feature::Feature, name::ServiceName, report::PathState};
 use control_state::{
-    base::{KnowledgeBase, Node},
+    base::KnowledgeBase,
+    clusters::Node,
     paths::{PathCensus, link_paths},
 };
 
@@ -19,7 +20,7 @@ const PEER_DOWN: (&str, &str) = (
 /// A node's own report of each peer, by name. The last report of a node that is not ready proves nothing.
 pub(super) fn of_node(base: &KnowledgeBase, node: &Node) -> Vec<NodePath> {
     let report = &node.report;
-    if !base.supports(Feature::Paths) || !report.ready {
+    if !base.meta().supports(Feature::Paths) || !report.ready {
         return Vec::new();
     }
     let path = |number: u32| {
@@ -50,6 +51,7 @@ pub(super) fn of_node(base: &KnowledgeBase, node: &Node) -> Vec<NodePath> {
 
 pub(super) fn summary(base: &KnowledgeBase) -> Option<PathSummary> {
     let census = base
+        .meta()
         .supports(Feature::Paths)
         .then(|| PathCensus::of(base))?;
     let groups = census.indirect.iter();
@@ -57,7 +59,7 @@ pub(super) fn summary(base: &KnowledgeBase) -> Option<PathSummary> {
     let breaks = broken.take(NAMED).map(|(a, b, (counts, pair))| PathBreak {
         clusters: [a, b].map(ToString::to_string),
         pairs: counts.unreachable,
-        is_total: base.paths.is_broken(a, b),
+        is_total: base.clusters().paths().is_broken(a, b),
         nodes: [pair.reporter, pair.peer].map(|it| it.to_string()),
         reason: pair.cause.reason().to_owned(),
         remedy: pair.cause.remedy().to_owned(),

@@ -77,7 +77,7 @@ pub(super) async fn plan(
         if !scenario.weights.is_empty() && scenario.weighted.is_empty() {
             scenario.weighted = weighted_by_default(&base, &scope, &scenario.goals);
         }
-        let (index, measurements) = (base.index, lead.measurements());
+        let (index, measurements) = (base.meta().index(), lead.measurements());
         let context = Context {
             now_ms: lead.clock.now_ms(),
             inputs: &inputs,
@@ -107,7 +107,7 @@ pub(super) async fn plan(
 
 /// The settings that the leader would plan `base` with.
 fn inputs(base: &KnowledgeBase) -> Inputs {
-    let lease_ms = base.mesh.as_ref().map_or(0, |mesh| mesh.lease_ms);
+    let lease_ms = base.meta().lease_ms();
     Inputs {
         failover: failover(base, lease_ms),
         ..Inputs::default()
@@ -165,14 +165,15 @@ fn weighted_by_default(base: &KnowledgeBase, scope: &Scope, goals: &[Goal]) -> B
     if !goals.is_empty() {
         return goals.iter().map(|goal| goal.name.clone()).collect();
     }
-    let stored = base.applications.iter().filter(|(name, state)| {
+    let stored = base.applications().iter().filter(|(name, state)| {
         scope.sees(&name.namespace) && state.spec.services.values().any(|it| it.replicas > 0)
     });
     stored.map(|(name, _)| name.clone()).collect()
 }
 
 fn scratch_losses(base: &KnowledgeBase, goals: &[Goal]) -> Vec<String> {
-    let losses = |goal: &Goal| Some(goal.scratch_losses(&base.applications.get(&goal.name)?.spec));
+    let losses =
+        |goal: &Goal| Some(goal.scratch_losses(&base.applications().get(&goal.name)?.spec));
     goals.iter().filter_map(losses).flatten().collect()
 }
 

@@ -6,7 +6,7 @@ use control_api::{
     publish::PrivilegedNamespace,
 };
 use control_model::{feature::Feature, name::Name};
-use control_state::command::Command;
+use control_state::{command::Command, query::namespaces};
 use weft_lead_access::problem::Refusal;
 use weft_lead_leader::Lead;
 
@@ -25,12 +25,13 @@ pub(super) async fn privileged_namespaces(
         let shown = |namespace: &Name| PrivilegedNamespace {
             namespace: namespace.to_string(),
             services: Vec::from_iter(
-                base.privileged_services(namespace)
+                namespaces::privileged_services(base.bindings(), base.applications(), namespace)
                     .iter()
                     .map(ToString::to_string),
             ),
         };
-        base.privileged
+        base.access()
+            .privileged()
             .iter()
             .filter(|it| scope.lists(it.as_str()))
             .map(shown)

@@ -45,11 +45,12 @@ pub(super) async fn publishers(
     list(&lead, query, |base| {
         let shown = |namespace: &Name| Publisher {
             namespace: namespace.to_string(),
-            services: (base.publishing_services(namespace).iter())
+            services: (base.applications().publishing_services(namespace).iter())
                 .map(ToString::to_string)
                 .collect(),
         };
-        base.publishers
+        base.access()
+            .publishers()
             .0
             .iter()
             .filter(|it| scope.lists(it.as_str()))

@@ -6,7 +6,7 @@ use axum::{
 };
 use control_api::http::{Amounts, Changed, List, Quota, ReadQuery};
 use control_model::{feature::Feature, name::Name};
-use control_state::{base::KnowledgeBase, command::Command, quota};
+use control_state::{access, base::KnowledgeBase, command::Command, query::namespaces};
 use weft_lead_access::problem::Refusal;
 
 use super::{Answer, Read, Shared, change, check_level, list, scope::Scope};
@@ -40,9 +40,9 @@ pub(super) async fn list_all(
     query: Read,
 ) -> Answer<List<Quota>> {
     let show = |base: &KnowledgeBase| {
-        let quotas = base.quotas.iter();
+        let quotas = base.access().quotas().iter();
         let quotas = quotas.map(|(namespace, most)| {
-            let used = base.usage(namespace, None);
+            let used = namespaces::usage(base.applications(), namespace, None);
             Quota {
                 namespace: namespace.to_string(),
                 most: Amounts {
@@ -78,7 +78,7 @@ pub(super) async fn set(
 ) -> Answer<Changed> {
     let Json(wish) = wish.map_err(|error| Refusal::field("body", "", error.body_text()))?;
     check_level(&lead, WHAT, Feature::Base.level())?;
-    let quota = quota::Quota {
+    let quota = access::Quota {
         applications: wish.applications,
         instances: wish.instances,
         cpu: amount("cpu", wish.cpu.as_deref())?,

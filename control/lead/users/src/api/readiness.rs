@@ -8,7 +8,7 @@ use std::{
 use control_api::watch::Kind;
 use control_model::name::AppName;
 use control_planner::health::Readiness;
-use control_state::{base::KnowledgeBase, index::ObjectKey};
+use control_state::{base::KnowledgeBase, marks::ObjectKey};
 
 use super::show;
 use crate::watches::feed::concerned;
@@ -27,7 +27,7 @@ impl ReadinessCache {
     /// `base` must be the replica, which records its changes.
     pub(super) fn current(&self, base: &KnowledgeBase) -> Arc<BTreeMap<AppName, Readiness>> {
         let mut counted = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let incarnation = base.mesh.as_ref().map_or(0, |it| it.incarnation);
+        let incarnation = base.meta().incarnation();
         let before = counted.at.take().filter(|(it, _)| *it == incarnation);
         let changed = before.and_then(|(_, index)| concerned(base, Kind::Applications, index));
         let changed = changed.unwrap_or_else(|| {
@@ -40,13 +40,13 @@ impl ReadinessCache {
             };
             let applications = Arc::make_mut(&mut counted.applications);
             applications.remove(name);
-            if let Some(state) = base.applications.get(name) {
+            if let Some(state) = base.applications().get(name) {
                 let services = state.spec.services.keys();
                 let each = services.map(|it| Readiness::of(base, &name.service(it)));
                 applications.insert(name.clone(), Readiness::sum(each));
             }
         }
-        counted.at = Some((incarnation, base.index));
+        counted.at = Some((incarnation, base.meta().index()));
         counted.applications.clone()
     }
 }

@@ -22,7 +22,7 @@ pub(super) async fn restricted_namespaces(
     query: Read,
 ) -> Answer<List<RestrictedNamespace>> {
     let all = list(&lead, query, |base| {
-        let names = base.restricted.iter().map(Name::to_string);
+        let names = base.access().restricted().iter().map(Name::to_string);
         names
             .map(|namespace| RestrictedNamespace { namespace })
             .collect()

@@ -106,11 +106,12 @@ pub(super) async fn known(
         .parse()
         .map_err(|error| Refusal::name("service", &text, &error))?;
     lead.catch_up().await?;
-    lead.replica
-        .read(|base| match base.services.contains_key(&name) {
+    lead.replica.read(
+        |base| match base.applications().services().contains_key(&name) {
             true => Ok(name),
             false => Err(no_service(base, &name)),
-        })
+        },
+    )
 }
 
 /// Says that there is no such service, and which there are: of its application, else of its namespace, else of all.
@@ -119,15 +120,19 @@ pub(super) fn no_service(base: &KnowledgeBase, name: &ServiceName) -> Refusal {
         &|it| it.app() == name.app(),
         &|it| it.namespace == name.namespace,
         // The caller may be a deployer of a restricted namespace.
-        &|_| base.restricted.is_empty(),
+        &|_| base.access().restricted().is_empty(),
     ];
     let found = near.iter().find_map(|is_near| {
-        let names = base.services.keys().filter(|it| is_near(it));
+        let names = base
+            .applications()
+            .services()
+            .keys()
+            .filter(|it| is_near(it));
         let names: Vec<_> = names.take(NAMES + 1).map(ToString::to_string).collect();
         (!names.is_empty()).then_some(names)
     });
     let hint = match found {
-        None if !base.services.is_empty() => {
+        None if !base.applications().services().is_empty() => {
             "its namespace has none: see weft get services".to_owned()
         }
         None => "there are no services: create one with weft apply".to_owned(),

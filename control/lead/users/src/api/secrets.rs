@@ -8,7 +8,7 @@ use axum::{
 };
 use control_api::http::{Changed, List, ReadQuery, Secret, SecretQuery};
 use control_model::{feature::Feature, name::Name, secret::Value};
-use control_state::{base::KnowledgeBase, command::Command, secret::History};
+use control_state::{access::History, base::KnowledgeBase, command::Command};
 use weft_lead_access::problem::Refusal;
 
 use super::{
@@ -36,12 +36,16 @@ pub(super) async fn list_all(
     query: Read,
 ) -> Answer<List<Secret>> {
     let show = |base: &KnowledgeBase| {
-        let secrets = base.secrets.iter();
-        let show = |(namespace, name, secret): (&Name, &Name, &control_state::secret::Secret)| {
-            let services = base.services.iter().filter(|(service, state)| {
-                let mut named = state.template.runtime.secret_names();
-                service.namespace == *namespace && named.any(|it| it == name)
-            });
+        let secrets = base.access().secrets().iter();
+        let show = |(namespace, name, secret): (&Name, &Name, &control_state::access::Secret)| {
+            let services = base
+                .applications()
+                .services()
+                .iter()
+                .filter(|(service, state)| {
+                    let mut named = state.template.runtime.secret_names();
+                    service.namespace == *namespace && named.any(|it| it == name)
+                });
             Secret {
                 namespace: namespace.to_string(),
                 name: name.to_string(),
@@ -75,7 +79,7 @@ pub(super) async fn set(
     }
     let request = key.request(&value);
     let value = Value::new(&value);
-    let can_stage = (lead.replica).read(|base| base.supports(Feature::SecretRevisions));
+    let can_stage = (lead.replica).read(|base| base.meta().supports(Feature::SecretRevisions));
     let history = application
         .filter(|_| can_stage)
         .map(|application| History {

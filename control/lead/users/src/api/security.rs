@@ -12,7 +12,7 @@ use control_api::http::{
     RevocationResult, Token, TokenRequest,
 };
 use control_model::{feature::Feature, name::Name};
-use control_state::{base::KnowledgeBase, command::Command, security::check_hash};
+use control_state::{access::check_hash, base::KnowledgeBase, command::Command};
 use netmanager_api::identity::{Access, Identity, Role};
 use weft_lead_access::problem::Refusal;
 
@@ -38,7 +38,7 @@ fn name(text: &str) -> Result<Name, Refusal> {
 pub(super) async fn tokens(State(lead): Shared, query: Read) -> Answer<List<Token>> {
     let now_ms = lead.log_now_ms();
     let show = |base: &KnowledgeBase| {
-        let tokens = base.security.tokens.iter();
+        let tokens = base.access().security().tokens.iter();
         tokens
             .filter(|(_, token)| token.expires_ms > now_ms)
             .map(|(name, token)| Token {
@@ -103,7 +103,8 @@ pub(super) async fn revoke_token(
 pub(super) async fn revocations(State(lead): Shared, query: Read) -> Answer<List<Revocation>> {
     let show = |base: &KnowledgeBase| {
         let holders = base
-            .security
+            .access()
+            .security()
             .holders
             .iter()
             .map(|(holder, until)| Revocation {
@@ -111,7 +112,7 @@ pub(super) async fn revocations(State(lead): Shared, query: Read) -> Answer<List
                 issued_until_ms: Some(*until),
                 certificate: None,
             });
-        let certificates = base.security.certificates.iter();
+        let certificates = base.access().security().certificates.iter();
         let certificates = certificates.map(|(certificate, holder)| Revocation {
             holder: holder.clone(),
             issued_until_ms: None,
@@ -142,7 +143,7 @@ pub(super) async fn revoke(
     check_level(&lead, WHAT, Feature::Base.level())?;
     let mesh = lead
         .replica
-        .read(|base| base.mesh.as_ref().map(|mesh| mesh.name.clone()));
+        .read(|base| base.meta().mesh().map(|mesh| mesh.name.clone()));
     if mesh.is_some_and(|mesh| mesh != holder.mesh) {
         let rule = "belongs to another mesh";
         return Err(Refusal::field("holder", &wish.holder, rule));
@@ -184,8 +185,8 @@ pub(super) async fn audit(
 ) -> Answer<List<AuditEntry>> {
     let Query(AuditQuery { limit, consistent }) = query.map_err(|error| bad_query(&error))?;
     let show = |base: &KnowledgeBase| {
-        let incarnation = base.mesh.as_ref().map_or(0, |mesh| mesh.incarnation);
-        let newest = base.security.audit.iter().rev().take(limit);
+        let incarnation = base.meta().incarnation();
+        let newest = base.access().security().audit.iter().rev().take(limit);
         newest
             .map(|it| AuditEntry {
                 revision: [incarnation, it.index],

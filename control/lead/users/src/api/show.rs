@@ -26,10 +26,17 @@ use control_model::{
 use control_planner::{health::Readiness, plan::Failover};
 use control_raft::GroupStatus;
 use control_state::{
-    base::{self, AppState, ClusterState, KnowledgeBase, Template},
-    command::Reason,
-    index::ObjectKey,
-    migration::{self, State},
+    applications::{self, AppState},
+    base::KnowledgeBase,
+    bindings::{
+        self,
+        migration::{self, Reason, State},
+    },
+    clusters::{self, ClusterState},
+    marks::ObjectKey,
+    query::{backups, data, exposure, versions},
+    recovery,
+    template::Template,
 };
 use serde::Serialize;
 use weft_lead_leader::{Lead, leases::failover};
@@ -60,37 +67,39 @@ pub(super) fn known(text: &str) -> Option<String> {
 
 /// The keys of all objects of a kind.
 pub(crate) fn things(base: &KnowledgeBase, kind: Kind) -> Vec<ObjectKey> {
-    let nodes = |(cluster, it): (&Name, &base::Cluster)| {
+    let nodes = |(cluster, it): (&Name, &clusters::Cluster)| {
         let node = |node: &Atom| ObjectKey::Node(cluster.clone(), node.clone());
         it.nodes.keys().map(node).collect::<Vec<_>>()
     };
-    let bindings = |(slot, lives): (&Slot, &base::SlotBindings)| {
+    let bindings = |(slot, lives): (&Slot, &bindings::SlotBindings)| {
         let binding = |epoch: &u64| ObjectKey::Binding(slot.clone(), *epoch);
         lives.keys().map(binding).collect::<Vec<_>>()
     };
     match kind {
         Kind::Applications => base
-            .applications
+            .applications()
             .keys()
             .cloned()
             .map(ObjectKey::Application)
             .collect(),
         Kind::Services => base
-            .services
+            .applications()
+            .services()
             .keys()
             .cloned()
             .map(ObjectKey::Service)
             .collect(),
-        Kind::Bindings => base.slots.iter().flat_map(bindings).collect(),
+        Kind::Bindings => base.bindings().iter().flat_map(bindings).collect(),
         Kind::Clusters => base
-            .clusters
+            .clusters()
             .keys()
             .cloned()
             .map(ObjectKey::Cluster)
             .collect(),
-        Kind::Nodes => base.clusters.iter().flat_map(nodes).collect(),
+        Kind::Nodes => base.clusters().iter().flat_map(nodes).collect(),
         Kind::Migrations => base
-            .migrations
+            .bindings()
+            .migrations()
             .keys()
             .cloned()
             .map(ObjectKey::Migration)
@@ -101,26 +110,30 @@ pub(crate) fn things(base: &KnowledgeBase, kind: Kind) -> Vec<ObjectKey> {
 pub(crate) fn item(base: &KnowledgeBase, thing: &ObjectKey) -> Option<Item> {
     Some(match thing {
         ObjectKey::Application(name) => {
-            Item::Application(application(base, name, base.applications.get(name)?))
+            Item::Application(application(base, name, base.applications().get(name)?))
         }
-        ObjectKey::Service(name) => Item::Service(service(base, name, base.services.get(name)?)),
+        ObjectKey::Service(name) => {
+            Item::Service(service(base, name, base.applications().service(name)?))
+        }
         ObjectKey::Binding(slot, epoch) => Item::Binding(binding(
             base,
             slot,
             *epoch,
-            base.slots.get(slot)?.get(epoch)?,
+            base.bindings().get(slot)?.get(epoch)?,
         )),
-        ObjectKey::Migration(slot) => Item::Migration(migration(slot, base.migrations.get(slot)?)),
-        ObjectKey::Cluster(name) => Item::Cluster(cluster(base, name, base.clusters.get(name)?)),
+        ObjectKey::Migration(slot) => {
+            Item::Migration(migration(slot, base.bindings().migration(slot)?))
+        }
+        ObjectKey::Cluster(name) => Item::Cluster(cluster(base, name, base.clusters().get(name)?)),
         ObjectKey::Node(cluster, name) => {
-            let known = base.clusters.get(cluster)?;
+            let known = base.clusters().get(cluster)?;
             Item::Node(node(base, cluster, name, known.nodes.get(name)?))
         }
     })
 }
 
 pub(super) fn applications(base: &KnowledgeBase) -> Vec<Application> {
-    let applications = base.applications.iter();
+    let applications = base.applications().iter();
     applications
         .map(|(name, state)| application(base, name, state))
         .collect()
@@ -133,7 +146,7 @@ pub(super) fn application(base: &KnowledgeBase, name: &AppName, app: &AppState) 
     Application {
         name: name.to_string(),
         project: app.spec.project.clone(),
-        folder: base.folders.get(name).cloned(),
+        folder: base.applications().folders().get(name).cloned(),
         generation: app.generation,
         wanted: counts.wanted,
         ready: counts.ready,
@@ -150,18 +163,25 @@ pub(super) fn application(base: &KnowledgeBase, name: &AppName, app: &AppState) 
 /// A service's undone update, failed jobs, slots that wait for their data or image or were preempted, and broken links.
 fn notes(base: &KnowledgeBase, name: &ServiceName) -> Vec<String> {
     let failed = base
-        .applications
+        .applications()
         .get(&name.app())
         .and_then(|it| it.failed.as_ref());
     let undone = failed.and_then(|it| it.reasons.get(&name.service));
-    let replicas = base.goal(name).map_or(0, |goal| goal.replicas);
+    let replicas = base
+        .applications()
+        .goal(name)
+        .map_or(0, |goal| goal.replicas);
     let slots = (0..replicas).filter_map(|instance| {
         let slot = name.slot(instance);
-        match base.completion(&slot) {
+        match base.applications().completion(&slot) {
             Some(it) => (it.exit_code != Some(0)).then(|| format!("{slot}: it {it}")),
             None => {
-                let preempted = || base.preemption(&slot).map(ToString::to_string);
-                let wait = base.data_wait(&slot).or_else(preempted);
+                let preempted = || {
+                    base.applications()
+                        .preemption(&slot)
+                        .map(ToString::to_string)
+                };
+                let wait = data::data_wait(base, &slot).or_else(preempted);
                 wait.map(|wait| format!("{slot}: {wait}"))
             }
         }
@@ -177,12 +197,13 @@ fn notes(base: &KnowledgeBase, name: &ServiceName) -> Vec<String> {
 
 /// The progress or failure of the first live instance that waits for its image.
 fn pull(base: &KnowledgeBase, name: &ServiceName) -> Option<String> {
-    base.services.get(name)?.template.image.as_ref()?;
-    let mut slots = base.slots.range(name.slots());
+    base.applications().service(name)?.template.image.as_ref()?;
+    let mut slots = base.bindings().range(name.slots());
     slots.find_map(|(slot, _)| {
         let (_, it) = base
+            .bindings()
             .live(slot)
-            .filter(|(_, it)| !base.is_lost(&it.cluster))?;
+            .filter(|(_, it)| !base.clusters().is_lost(&it.cluster))?;
         let Template {
             image,
             command,
@@ -199,24 +220,27 @@ fn pull(base: &KnowledgeBase, name: &ServiceName) -> Option<String> {
 
 /// The reasons that slots of a service still run an old version.
 fn updates(base: &KnowledgeBase, name: &ServiceName) -> Vec<String> {
-    let replicas = base.goal(name).map_or(0, |goal| goal.replicas);
-    let Some(service) = base.services.get(name) else {
+    let replicas = base
+        .applications()
+        .goal(name)
+        .map_or(0, |goal| goal.replicas);
+    let Some(service) = base.applications().service(name) else {
         return Vec::new();
     };
     let update = |instance: u32| {
         let slot = name.slot(instance);
-        let (_, live) = base.live(&slot)?;
+        let (_, live) = base.bindings().live(&slot)?;
         if live.template == service.template {
             return None;
         }
-        let migration = base.migrations.get(&slot);
+        let migration = base.bindings().migration(&slot);
         let migration = migration.filter(|it| it.reason == Reason::Update);
         let what = match migration {
             Some(it) if it.state.is_running() => {
-                let lives = base.slots.get(&slot);
+                let lives = base.bindings().get(&slot);
                 let target = lives.and_then(|lives| lives.get(&it.target));
                 let reason = target.map_or("", |target| &*target.reason);
-                let seconds = base.log_time_ms.saturating_sub(it.since_ms) / 1_000;
+                let seconds = base.meta().log_time_ms().saturating_sub(it.since_ms) / 1_000;
                 let text = format!(
                     "its new version has been starting in {} for {seconds} s",
                     it.to
@@ -237,16 +261,16 @@ fn updates(base: &KnowledgeBase, name: &ServiceName) -> Vec<String> {
 }
 
 pub(super) fn services(base: &KnowledgeBase) -> Vec<Service> {
-    let services = base.services.iter();
+    let services = base.applications().services().iter();
     services.map(|(name, it)| service(base, name, it)).collect()
 }
 
 pub(super) fn service(
     base: &KnowledgeBase,
     name: &ServiceName,
-    service: &base::Service,
+    service: &applications::Service,
 ) -> Service {
-    let goal = base.goal(name);
+    let goal = base.applications().goal(name);
     let Readiness {
         wanted,
         ready,
@@ -254,10 +278,10 @@ pub(super) fn service(
         ..
     } = Readiness::of(base, name);
     let clusters: BTreeSet<String> = (0..wanted)
-        .filter_map(|instance| base.live(&name.slot(instance)))
+        .filter_map(|instance| base.bindings().live(&name.slot(instance)))
         .map(|(_, binding)| binding.cluster.to_string())
         .chain(
-            base.declared
+            base.declared()
                 .pods(name)
                 .map(|(cluster, _)| cluster.to_string()),
         )
@@ -272,8 +296,8 @@ pub(super) fn service(
         notes: notes(base, name),
         clusters: clusters.into_iter().collect(),
         nodes: (0..wanted)
-            .filter_map(|instance| base.live(&name.slot(instance)))
-            .filter(|(_, it)| base.is_ready(it))
+            .filter_map(|instance| base.bindings().live(&name.slot(instance)))
+            .filter(|(_, it)| base.clusters().is_ready(it))
             .map(|(_, it)| format!("{}/{}", it.cluster, it.node))
             .collect(),
         ports: ports
@@ -289,7 +313,8 @@ pub(super) fn service(
             })
             .collect(),
         vips: base
-            .vips(name)
+            .applications()
+            .vips(base.meta(), name)
             .into_iter()
             .map(|vip| Vip {
                 policy: vip.policy.to_string(),
@@ -303,15 +328,19 @@ pub(super) fn service(
 }
 
 pub(super) fn bindings(base: &KnowledgeBase) -> Vec<Binding> {
-    base.slots
+    base.bindings()
         .iter()
         .flat_map(|(slot, lives)| lives.iter().map(move |(epoch, life)| (slot, epoch, life)))
         .map(|(slot, epoch, life)| binding(base, slot, *epoch, life))
-        .chain(base.orphans().map(|(slot, it)| orphan(base, slot, it)))
+        .chain(
+            base.recovery()
+                .orphans()
+                .map(|(slot, it)| orphan(base, slot, it)),
+        )
         .collect()
 }
 
-fn orphan(base: &KnowledgeBase, slot: &Slot, orphan: &base::Orphan) -> Binding {
+fn orphan(base: &KnowledgeBase, slot: &Slot, orphan: &recovery::Orphan) -> Binding {
     let (report, endpoint) = (&orphan.report, orphan.report.endpoint.as_ref());
     Binding {
         slot: slot.to_string(),
@@ -319,7 +348,7 @@ fn orphan(base: &KnowledgeBase, slot: &Slot, orphan: &base::Orphan) -> Binding {
         cluster: orphan.cluster.to_string(),
         node: report.node.clone(),
         state: "orphan".to_owned(),
-        phase: match base.is_lost(&orphan.cluster) {
+        phase: match base.clusters().is_lost(&orphan.cluster) {
             true => "unknown".to_owned(),
             false => word(report.phase),
         },
@@ -338,7 +367,7 @@ fn orphan(base: &KnowledgeBase, slot: &Slot, orphan: &base::Orphan) -> Binding {
 
 /// All bindings of a service's slots, of every epoch.
 pub(super) fn instances(base: &KnowledgeBase, service: &ServiceName) -> Vec<Binding> {
-    let slots = base.slots.range(service.slots());
+    let slots = base.bindings().range(service.slots());
     slots
         .flat_map(|(slot, lives)| lives.iter().map(move |(epoch, life)| (slot, epoch, life)))
         .map(|(slot, epoch, life)| binding(base, slot, *epoch, life))
@@ -349,19 +378,20 @@ pub(super) fn binding(
     base: &KnowledgeBase,
     slot: &Slot,
     epoch: u64,
-    life: &base::Binding,
+    life: &bindings::Binding,
 ) -> Binding {
-    let is_unknown = base.is_lost(&life.cluster) && !life.has_ended();
+    let is_unknown = base.clusters().is_lost(&life.cluster) && !life.has_ended();
     let (phase, reason) = if is_unknown {
         let lost = || format!("cluster {} is lost", life.cluster);
         (
             "unknown".to_owned(),
-            base.data_wait(slot).unwrap_or_else(lost),
+            data::data_wait(base, slot).unwrap_or_else(lost),
         )
     } else {
         (word(life.phase), life.reason.to_string())
     };
     let completion = base
+        .applications()
         .completion(slot)
         .filter(|_| life.phase == Phase::Completed);
     Binding {
@@ -387,27 +417,32 @@ pub(super) fn binding(
         digest: known(&life.digest),
         is_pulling: life.is_pulling() && !is_unknown,
         runs_unready: matches!(life.phase, Phase::Starting | Phase::NotReady)
-            && base.runs_unready(&slot.service, life),
+            && versions::runs_unready(base, &slot.service, life),
     }
 }
 
 /// The clusters, with the fields that time alone changes. A watch would not learn of such a change.
 pub(super) fn clusters(base: &KnowledgeBase, now_ms: u64) -> Vec<Cluster> {
-    let secret_users = base.secret_users();
+    let secret_users = base.applications().secret_users();
     let mut orphans = BTreeMap::<_, Vec<_>>::new();
-    for (slot, it) in base.orphans() {
+    for (slot, it) in base.recovery().orphans() {
         orphans.entry(&it.cluster).or_default().push(slot);
     }
-    let at_now = |(name, it): (&Name, &base::Cluster)| {
+    let at_now = |(name, it): (&Name, &clusters::Cluster)| {
         let mut shown = cluster(base, name, it);
         for slot in orphans.get(name).into_iter().flatten() {
             shown.bindings += 1;
-            (shown.orphans).extend((!base.is_wanted(slot)).then(|| slot.service.app().to_string()));
+            (shown.orphans).extend(
+                (!base.applications().is_wanted(slot)).then(|| slot.service.app().to_string()),
+            );
         }
         shown.orphans.dedup();
-        shown.reported_ms = base.heard_ms(it, now_ms);
-        shown.unguarded = unguarded(&it.facts, base.unguarded_secrets(name, &secret_users));
-        for (slot, status) in base.overdue_backups(name, now_ms) {
+        shown.reported_ms = it.heard_ms(base.meta(), now_ms);
+        shown.unguarded = unguarded(
+            &it.facts,
+            exposure::unguarded_secrets(base, name, &secret_users),
+        );
+        for (slot, status) in backups::overdue_backups(base, name, now_ms) {
             let age = status.taken_s.map(|it| {
                 weft_explain::show::units::span(now_ms.saturating_sub(it.saturating_mul(1_000)))
             });
@@ -421,14 +456,14 @@ pub(super) fn clusters(base: &KnowledgeBase, now_ms: u64) -> Vec<Cluster> {
                     .map_or(age.clone(), |it| format!("{age}: {it}")),
             );
         }
-        let is_learnt = base.supports(Feature::Availability);
+        let is_learnt = base.meta().supports(Feature::Availability);
         shown.downtime_ppm = is_learnt.then(|| it.downtime_ppm(now_ms));
         for figure in &mut shown.figures {
             figure.age_ms = figure.read_ms.map(|ms| now_ms.saturating_sub(ms));
         }
         shown
     };
-    base.clusters.iter().map(at_now).collect()
+    base.clusters().iter().map(at_now).collect()
 }
 
 fn figure(facts: &ClusterFacts, figure: Figure) -> ClusterFigure {
@@ -473,7 +508,7 @@ fn unguarded(
     })
 }
 
-fn cluster(base: &KnowledgeBase, name: &Name, cluster: &base::Cluster) -> Cluster {
+fn cluster(base: &KnowledgeBase, name: &Name, cluster: &clusters::Cluster) -> Cluster {
     let count = |nodes: usize| u32::try_from(nodes).unwrap_or(u32::MAX);
     let (state, lost_since_ms) = match cluster.state {
         ClusterState::Ready => ("ready", None),
@@ -508,19 +543,24 @@ fn cluster(base: &KnowledgeBase, name: &Name, cluster: &base::Cluster) -> Cluste
         downtime_ppm: None,
         orphans: Vec::new(),
         overdue_backups: Default::default(),
-        stated: base.stated.get(name).cloned().map(Into::into),
+        stated: base.clusters().stated().get(name).cloned().map(Into::into),
         unguarded: None,
-        notices: base.declared.notices.get(name).cloned().unwrap_or_default(),
+        notices: base
+            .declared()
+            .notices
+            .get(name)
+            .cloned()
+            .unwrap_or_default(),
         figures: Figure::ALL.map(|it| figure(&cluster.facts, it)).into(),
     }
 }
 
-pub(super) fn is_ready(node: &base::Node) -> bool {
+pub(super) fn is_ready(node: &clusters::Node) -> bool {
     node.report.ready && node.absent_since_ms.is_none()
 }
 
 pub(super) fn nodes(base: &KnowledgeBase) -> Vec<Node> {
-    base.clusters
+    base.clusters()
         .iter()
         .flat_map(|(cluster, it)| {
             it.nodes
@@ -530,8 +570,13 @@ pub(super) fn nodes(base: &KnowledgeBase) -> Vec<Node> {
         .collect()
 }
 
-pub(super) fn node(base: &KnowledgeBase, cluster: &Name, name: &str, node: &base::Node) -> Node {
-    let (host, drain) = (&node.report.host, base.node_drain(cluster, name));
+pub(super) fn node(
+    base: &KnowledgeBase,
+    cluster: &Name,
+    name: &str,
+    node: &clusters::Node,
+) -> Node {
+    let (host, drain) = (&node.report.host, base.clusters().node_drain(cluster, name));
     let table_failure = known(&host.table_failure).filter(|_| is_ready(node));
     Node {
         cluster: cluster.to_string(),
@@ -557,7 +602,7 @@ pub(super) fn node(base: &KnowledgeBase, cluster: &Name, name: &str, node: &base
         drained_since_ms: drain.map(|it| it.since_ms),
         is_leaving: drain.is_some_and(|it| it.removal.is_some()),
         is_successor: base
-            .clusters
+            .clusters()
             .get(cluster)
             .and_then(|it| it.successor.as_ref())
             .is_some_and(|it| *it.node == *name),
@@ -568,7 +613,7 @@ pub(super) fn node(base: &KnowledgeBase, cluster: &Name, name: &str, node: &base
 }
 
 pub(super) fn migrations(base: &KnowledgeBase) -> Vec<Migration> {
-    let migrations = base.migrations.iter();
+    let migrations = base.bindings().migrations().iter();
     migrations.map(|(slot, it)| migration(slot, it)).collect()
 }
 
@@ -609,7 +654,7 @@ pub(super) async fn status(lead: &Lead) -> Status {
     let (term, log_index) = lead.group.see(known);
     let applied_index = lead.replica.applied();
     lead.replica.read(|base| {
-        let lease_ms = base.mesh.as_ref().map_or(0, |mesh| mesh.lease_ms);
+        let lease_ms = base.meta().lease_ms();
         Status {
             lead: lead.name.clone(),
             leader,
@@ -623,14 +668,14 @@ pub(super) async fn status(lead: &Lead) -> Status {
                 .collect(),
             log_index,
             applied_index,
-            mesh: base.mesh.as_ref().map(|mesh| Mesh {
+            mesh: base.meta().mesh().map(|mesh| Mesh {
                 name: mesh.name.clone(),
                 prefix6: mesh.prefix6.to_string(),
                 prefix4: mesh.prefix4.map(|prefix| prefix.to_string()),
                 incarnation: mesh.incarnation,
                 lease_ms,
             }),
-            log_time_ms: base.log_time_ms,
+            log_time_ms: base.meta().log_time_ms(),
             failover: match failover(base, lease_ms) {
                 Failover::Run => "run".to_owned(),
                 Failover::Paused => "paused".to_owned(),
@@ -638,7 +683,7 @@ pub(super) async fn status(lead: &Lead) -> Status {
             stale,
             age_ms,
             version: env!("CARGO_PKG_VERSION").to_owned(),
-            level: base.level,
+            level: base.meta().level(),
             paths: paths::summary(base),
         }
     })

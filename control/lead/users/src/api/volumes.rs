@@ -13,7 +13,8 @@ use control_model::{
 use control_state::{
     base::KnowledgeBase,
     command::Command,
-    volume::{VolumeRecord, VolumeState},
+    query::{backups, copies, data},
+    volumes::{VolumeRecord, VolumeState},
 };
 use weft_lead_access::problem::Refusal;
 use weft_lead_leader::Lead;
@@ -33,7 +34,7 @@ pub(super) async fn list_all(
     query: Read,
 ) -> Answer<List<Volume>> {
     let answer = read(&lead, query, |base, fresh| {
-        let all = base.volumes.iter().filter(|(slot, _)| {
+        let all = base.volumes().iter().filter(|(slot, _)| {
             !page.is_requested() && !scope.is_confined || scope.sees(&slot.service.namespace)
         });
         let all = all.flat_map(|(slot, records)| records.iter().map(move |it| (slot, it)));
@@ -60,41 +61,52 @@ pub(super) async fn list_all(
 }
 
 fn volume(base: &KnowledgeBase, slot: &Slot, record: &VolumeRecord) -> Volume {
-    let is_in_use = base.is_volume_in_use(slot, record);
+    let is_in_use = data::is_volume_in_use(base, slot, record);
     let state = match record.state {
         VolumeState::Deleting => "deleting",
-        _ if base.is_moved(record) => "moved",
-        VolumeState::Found if base.is_incoming(slot, record) => "incoming",
-        _ if base.is_diverged(slot, record) => "diverged",
+        _ if data::is_moved(base, record) => "moved",
+        VolumeState::Found if base.volumes().is_incoming(slot, record) => "incoming",
+        _ if base.volumes().is_diverged(slot, record) => "diverged",
         _ if record.is_home() && record.is_gone() => "missing",
         _ if record.is_aside() => "abandoned",
         VolumeState::Abandoned => "abandoned",
         _ if is_in_use => "in_use",
-        VolumeState::Found if base.data_of(slot).is_some_and(|it| it.name == record.name) => {
+        VolumeState::Found
+            if data::data_of(base, slot).is_some_and(|it| it.name == record.name) =>
+        {
             "abandoned"
         }
         _ => "unused",
     };
-    let is_wanted = base
-        .goal(&slot.service)
-        .is_some_and(|goal| slot.instance < goal.replicas);
+    let is_wanted = base.applications().is_wanted(&slot);
     let backup = record.backup.clone().unwrap_or_default();
     Volume {
         slot: slot.to_string(),
         name: record.listed_name().to_string(),
-        folder: base.folders.get(&slot.service.app()).cloned(),
+        folder: base
+            .applications()
+            .folders()
+            .get(&slot.service.app())
+            .cloned(),
         project: base
-            .projects
+            .applications()
+            .projects()
             .get(&slot.service.app())
             .map(|it| it.name.clone()),
-        claim: (base.claims.get(&slot.service.app()).into_iter().flatten())
-            .find(|it| *it.1 == control_model::volume::VolumeId::of(slot, &record.name))
-            .map(|it| it.0.to_string()),
+        claim: (base
+            .volumes()
+            .claims()
+            .get(&slot.service.app())
+            .into_iter()
+            .flatten())
+        .find(|it| *it.1 == control_model::volume::VolumeId::of(slot, &record.name))
+        .map(|it| it.0.to_string()),
         copy: base
+            .meta()
             .supports(Feature::Generations)
-            .then(|| base.copy_name(record).to_string()),
+            .then(|| copies::copy_name(base, record).to_string()),
         used_ms: record.copy.used_s.map(|it| it.saturating_mul(1_000)),
-        problem: base.copy_problem(slot, record).map(str::to_owned),
+        problem: base.volumes().copy_problem(slot, record).map(str::to_owned),
         cluster: record.cluster.to_string(),
         node: show::known(&record.node),
         bytes: record.bytes,
@@ -103,13 +115,12 @@ fn volume(base: &KnowledgeBase, slot: &Slot, record: &VolumeRecord) -> Volume {
         host_path: record.host_path.clone(),
         backup_ms: backup.taken_s.map(|it| it.saturating_mul(1_000)),
         backup_failure: backup.failure,
-        backup_every_s: base
-            .backup_order(slot)
+        backup_every_s: backups::backup_order(base, slot)
             .filter(|_| record.is_home() && record.host_path.is_none())
             .map(|it| it.policy.every_s),
         migration: base
-            .migrations
-            .get(slot)
+            .bindings()
+            .migration(slot)
             .filter(|_| record.is_home())
             .map(|it| show::migration(slot, it)),
         awaits_backup: record.is_home()
@@ -200,15 +211,14 @@ pub(super) async fn backups(
 ) -> Answer<List<Volume>> {
     let slot = slot(parts)?;
     list(&lead, query, |base| {
-        let ids = base
-            .backup_order(&slot)
+        let ids = backups::backup_order(base, &slot)
             .into_iter()
             .flat_map(|it| it.volumes);
         ids.filter_map(|id| {
             Some(volume(
                 base,
                 &id.slot()?,
-                base.records_of(&id).find(|it| it.is_home())?,
+                base.volumes().records_of(&id).find(|it| it.is_home())?,
             ))
         })
         .collect()

@@ -10,7 +10,7 @@ use std::{
 use bytes::Bytes;
 use control_api::watch::{Item, Kind, Revision, WatchEvent};
 use control_model::name::ServiceName;
-use control_state::{base::KnowledgeBase, index::ObjectKey};
+use control_state::{base::KnowledgeBase, marks::ObjectKey};
 use serde::Serialize;
 
 use super::revision;
@@ -77,7 +77,7 @@ impl Feed {
                 .filter_map(shown)
                 .collect(),
             steps: VecDeque::new(),
-            since: base.index,
+            since: base.meta().index(),
             bytes: 0,
             most,
         }
@@ -194,12 +194,12 @@ pub(crate) fn concerned(
                 concerned.extend(with_callers(base, &slot.service).map(ObjectKey::Service));
             }
             (Kind::Services, ObjectKey::Application(name)) => {
-                let state = base.applications.get(name);
+                let state = base.applications().get(name);
                 let services = state.into_iter().flat_map(|it| it.spec.services.keys());
                 concerned.extend(services.map(|service| ObjectKey::Service(name.service(service))));
             }
             (Kind::Nodes, ObjectKey::Cluster(name)) => {
-                let nodes = base.clusters.get(name).map(|it| it.nodes.keys());
+                let nodes = base.clusters().get(name).map(|it| it.nodes.keys());
                 let nodes = nodes.into_iter().flatten().cloned();
                 concerned.extend(nodes.map(|node| ObjectKey::Node(name.clone(), node)));
             }

@@ -11,8 +11,8 @@ use control_model::{
 use control_planner::plan::{self, Inputs};
 use control_raft::Replica;
 use control_state::{
-    base::Mesh,
     command::{Batch, Command},
+    meta::Mesh,
 };
 use proptest::prelude::*;
 use serde_json::Value;
@@ -170,7 +170,7 @@ spec:
 fn register(base: &KnowledgeBase, at: usize) -> Command {
     Command::RegisterCluster {
         cluster: cluster(at),
-        session: base.index + 1,
+        session: base.meta().index() + 1,
         facts: Box::new(ClusterFacts::new(Tier::Edge, "de")),
         term: 0,
     }
@@ -187,19 +187,19 @@ fn report(base: &KnowledgeBase, at: usize, ready: u8) -> Command {
         public_key: format!("key of {number}"),
         tunnel: None,
         underlay: vec![IpAddr::from([127, 0, 0, number])],
-        applied: (0, base.index),
+        applied: (0, base.meta().index()),
         rtt_us: BTreeMap::new(),
         reached: Vec::new(),
         draining_flows: Vec::new(),
         used4: Vec::new(),
         ..NodeReport::default()
     };
-    let bindings = base.slots.iter().flat_map(|(slot, bindings)| {
+    let bindings = base.bindings().iter().flat_map(|(slot, bindings)| {
         let bindings = bindings.iter();
         bindings.map(move |(epoch, binding)| (slot, *epoch, &**binding))
     });
     let instance = |(i, (slot, epoch, binding)): (u32, (&Slot, u64, &_))| {
-        let control_state::base::Binding { state, .. } = binding;
+        let control_state::bindings::Binding { state, .. } = binding;
         let is_ready = ready.rotate_right(i) & 1 == 1;
         InstanceReport {
             id: slot.at(epoch),
@@ -224,7 +224,7 @@ fn report(base: &KnowledgeBase, at: usize, ready: u8) -> Command {
     };
     let here = bindings.filter(|(_, _, binding)| binding.cluster == name);
     Command::Report {
-        session: base.clusters.get(&name).map_or(0, |it| it.session),
+        session: base.clusters().get(&name).map_or(0, |it| it.session),
         report: Box::new(Report {
             nodes: [0, 1].map(|it| (format!("n{it}"), node(it))).into(),
             instances: (0..).zip(here).map(instance).collect(),
@@ -235,7 +235,7 @@ fn report(base: &KnowledgeBase, at: usize, ready: u8) -> Command {
 
 /// The entry that comes of an event.
 fn entry(base: &KnowledgeBase, event: Event) -> Batch {
-    let now = base.log_time_ms + 1_000;
+    let now = base.meta().log_time_ms() + 1_000;
     let commands = match event {
         Event::Apply { app, replicas } => vec![application(app, replicas)],
         Event::Delete { app } => vec![Command::Delete {
@@ -244,7 +244,7 @@ fn entry(base: &KnowledgeBase, event: Event) -> Batch {
         Event::Plan => plan::plan(base, &Inputs::default(), now),
         Event::Report { cluster, ready } => vec![report(base, cluster, ready)],
         Event::Lost { cluster: at } => vec![Command::Lost {
-            session: base.clusters.get(&cluster(at)).map_or(0, |it| it.session),
+            session: base.clusters().get(&cluster(at)).map_or(0, |it| it.session),
             cluster: cluster(at),
         }],
         Event::Register { cluster } => vec![register(base, cluster)],
@@ -252,7 +252,7 @@ fn entry(base: &KnowledgeBase, event: Event) -> Batch {
             cluster: cluster(at),
         }],
         Event::Move { to } => {
-            let slots = base.slots.keys();
+            let slots = base.bindings().keys();
             let moves = slots.filter_map(|it| plan::request_move(base, it, &cluster(to), now).ok());
             moves.take(1).collect()
         }
@@ -290,7 +290,7 @@ fn founding() -> Batch {
 }
 
 fn write(replica: &WatchedReplica, batch: &Batch) {
-    replica.write(|base| base.apply(base.index + 1, batch));
+    replica.write(|base| base.apply(base.meta().index() + 1, batch));
 }
 
 proptest! {

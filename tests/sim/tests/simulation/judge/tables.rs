@@ -30,8 +30,8 @@ pub(super) struct TableChecker {
 impl TableChecker {
     /// Records a new state of the Knowledge Base.
     pub(super) fn note(&mut self, base: &KnowledgeBase) {
-        let slots = base.slots.keys();
-        let live = slots.filter_map(|slot| Some(slot.at(base.live(slot)?.0)));
+        let slots = base.bindings().keys();
+        let live = slots.filter_map(|slot| Some(slot.at(base.bindings().live(slot)?.0)));
         self.were_live.extend(live);
     }
 

@@ -15,7 +15,7 @@ use std::{
 };
 
 use control_model::name::Name;
-use control_state::{base::KnowledgeBase, migration::State, transfer::Stage};
+use control_state::{base::KnowledgeBase, bindings::migration::State, volumes::Stage};
 
 use super::{command, mesh::Mesh};
 use crate::{
@@ -93,7 +93,7 @@ fn ends_at(base: &KnowledgeBase, stage: &str) -> Option<[HostId; 2]> {
         ),
         node => host_of(node),
     };
-    let of_transfer = base.transfers.values().find_map(|it| {
+    let of_transfer = base.volumes().transfers().values().find_map(|it| {
         let own = match it.stage {
             Stage::Copying => "copying",
             Stage::Stopping => "pausing",
@@ -103,7 +103,7 @@ fn ends_at(base: &KnowledgeBase, stage: &str) -> Option<[HostId; 2]> {
         };
         (own == stage).then(|| [&it.from, &it.to].map(|it| host(&it.cluster, &it.node)))
     });
-    let of_migration = base.migrations.iter().find_map(|(slot, it)| {
+    let of_migration = base.bindings().migrations().iter().find_map(|(slot, it)| {
         let own = match it.state {
             State::Repointing { .. } => "repointing",
             State::Draining { .. } => "draining",
@@ -111,7 +111,7 @@ fn ends_at(base: &KnowledgeBase, stage: &str) -> Option<[HostId; 2]> {
             State::Done | State::RolledBack | State::Copying => return None,
             State::Checking | State::Starting => "starting",
         };
-        let node = |epoch| Some(&*base.slots.get(slot)?.get(&epoch)?.node);
+        let node = |epoch| Some(&*base.bindings().get(slot)?.get(&epoch)?.node);
         (own == stage).then(|| {
             [(&it.from, it.source), (&it.to, it.target)]
                 .map(|(cluster, epoch)| host(cluster, node(epoch).unwrap_or_default()))
@@ -297,7 +297,7 @@ impl Mesh {
         }
         let find = |base: &KnowledgeBase| {
             let new = base
-                .clusters
+                .clusters()
                 .values()
                 .find(|it| it.term() != 0 && !self.faults.terms.contains(&it.term()))?;
             Some((new.term(), host_of(&new.successor.as_ref()?.node)))

@@ -6,7 +6,7 @@ use control_model::{
     mover::{MoverPhase, MoverStatus, Role},
     name::InstanceId,
 };
-use control_state::{command::Command, transfer::Stage};
+use control_state::{command::Command, volumes::Stage};
 
 use super::mesh::Mesh;
 
@@ -31,7 +31,8 @@ impl Mesh {
         let lead = &self.leads[self.random.within(0, self.leads.len() as u64) as usize];
         let stages = lead.read(|base| {
             BTreeMap::from_iter(
-                base.transfers
+                base.volumes()
+                    .transfers()
                     .iter()
                     .map(|(number, it)| (*number, it.stage)),
             )

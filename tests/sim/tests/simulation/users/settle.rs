@@ -10,7 +10,6 @@ use control_api::{
     },
     volume::Volume,
 };
-use control_state::base::KnowledgeBase;
 use http::Method;
 
 use super::{Checked, command::Command, mesh::name, session::Session, traffic::Call};
@@ -84,7 +83,7 @@ impl Session {
     }
 
     fn under_way(&mut self, conditions: &[ServiceCondition]) -> Checked<Option<String>> {
-        if self.mesh.read(KnowledgeBase::is_relearning) == Some(true) {
+        if self.mesh.read(|base| base.recovery().is_relearning()) == Some(true) {
             return Ok(Some("the leads learn from the clusters".to_owned()));
         }
         // A dependant waits for as long as its dependency fails, and only that is listed as the fault.

@@ -116,7 +116,7 @@ fn an_undone_move_shows_in_the_history_and_is_not_tried_again_for_a_day() {
     assert!(!scene.world.quiet_migrations(), "no cool-down delays it");
     scene.run(HEALTHY, 15);
     let (web, kb) = (service(WEB), &scene.world.kb);
-    let causes = kb.moves_of(&web.app()).map(|it| it.cause);
+    let causes = kb.applications().moves_of(&web.app()).map(|it| it.cause);
     assert_eq!(
         Vec::from_iter(causes),
         [[MoveCause::Goal; 3], [MoveCause::Undo; 3]].concat()

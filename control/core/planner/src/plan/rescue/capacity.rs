@@ -9,8 +9,8 @@ use control_model::{
     placement::Load,
 };
 use control_state::{
-    base::{Binding, KnowledgeBase},
-    command::Reason,
+    base::KnowledgeBase,
+    bindings::{Binding, migration::Reason},
 };
 
 use crate::plan::reservations::{is_leaving, occupants};
@@ -78,12 +78,12 @@ pub(super) fn size(load: Load) -> (u64, u64, u64) {
 }
 
 fn needs(kb: &KnowledgeBase, service: &ServiceName) -> Load {
-    let goal = kb.goal(service);
+    let goal = kb.applications().goal(service);
     goal.map(|it| Load::of(&it.requests)).unwrap_or_default()
 }
 
 fn node_needs<'a>(kb: &'a KnowledgeBase, service: &ServiceName) -> Option<NodeNeeds<'a>> {
-    let known = kb.services.get(service)?;
+    let known = kb.applications().service(service)?;
     Some(NodeNeeds::of(
         known.template.image.as_deref(),
         &known.template.command,
@@ -95,7 +95,7 @@ fn node_needs<'a>(kb: &'a KnowledgeBase, service: &ServiceName) -> Option<NodeNe
 impl Room {
     /// Linear in the cluster's nodes and instances.
     pub(super) fn of(kb: &KnowledgeBase, name: &Name) -> Option<Self> {
-        let cluster = kb.clusters.get(name)?;
+        let cluster = kb.clusters().get(name)?;
         let nodes = cluster.nodes.iter();
         let nodes = nodes
             .filter(|(node, it)| it.report.ready && !cluster.drained_nodes.contains_key(*node));
@@ -120,11 +120,16 @@ impl Room {
         for occupant in occupants(kb, name) {
             if is_leaving(kb, occupant) {
                 room.is_emptying = true;
-            } else if !kb.is_on_drained_node(occupant.2) {
+            } else if !kb.clusters().is_on_drained_node(occupant.2) {
                 room.add(occupant);
             }
         }
-        for (slot, planned) in kb.moves.iter().filter(|(_, it)| it.to == *name) {
+        for (slot, planned) in kb
+            .bindings()
+            .moves()
+            .iter()
+            .filter(|(_, it)| it.to == *name)
+        {
             let load = needs(kb, &slot.service);
             let mut nodes = room.nodes.values_mut();
             let is_claim = planned.reason == Reason::MakeRoom;
@@ -173,7 +178,8 @@ impl Room {
         kb: &KnowledgeBase,
         service: &ServiceName,
     ) -> Vec<(Atom, Shortage)> {
-        let Some((goal, wanted)) = kb.goal(service).zip(node_needs(kb, service)) else {
+        let Some((goal, wanted)) = kb.applications().goal(service).zip(node_needs(kb, service))
+        else {
             return Vec::new();
         };
         let needs = Load::of(&goal.requests);

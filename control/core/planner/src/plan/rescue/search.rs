@@ -7,8 +7,9 @@ use control_model::{
     placement::{Decision, Load, Lost, Reservation},
 };
 use control_state::{
-    base::{KnowledgeBase, PlannedMove},
-    command::{Command, Reason, StartMigration},
+    base::KnowledgeBase,
+    bindings::{PlannedMove, migration::Reason},
+    command::{Command, StartMigration},
     eligibility::View,
 };
 
@@ -106,7 +107,7 @@ impl<'k> Search<'k> {
                 if can_move && may_move(kb, tenant, slot) {
                     return Some((Departure::Move, tenant));
                 }
-                let owner = kb.applications.get(&tenant.slot.service.app())?;
+                let owner = kb.applications().get(&tenant.slot.service.app())?;
                 let stop = (Departure::Stop(owner.spec.priority), tenant);
                 may_stop(kb, tenant, &slot.service.app()).then_some(stop)
             });
@@ -153,9 +154,9 @@ impl<'k> Search<'k> {
         let (kb, inputs, _) = self.state;
         let (slot, app) = (&tenant.slot, tenant.slot.service.app());
         let mut others = kb
-            .clusters
+            .clusters()
             .keys()
-            .filter(|it| *it != from && !kb.is_lost(it));
+            .filter(|it| *it != from && !kb.clusters().is_lost(it));
         if !others.any(|it| view.free(it).covers(tenant.load)) {
             return None;
         }
@@ -164,7 +165,7 @@ impl<'k> Search<'k> {
             avoid: BTreeMap::from([(slot.clone(), from.clone())]),
             ..Task::default()
         };
-        let spec = &kb.applications.get(&app)?.spec;
+        let spec = &kb.applications().get(&app)?.spec;
         let answer = if is_partitioned(view, (kb, inputs), spec) {
             let free = BTreeSet::from([slot.service.clone()]);
             let scope = Shortlist::of(view, &app, spec.partition.as_ref(), &free)
@@ -192,7 +193,10 @@ impl<'k> Search<'k> {
         let (kb, to) = (self.state.0, found.decision.cluster.clone());
         self.view = found.view;
         self.view.place(slot, &to);
-        let needs = kb.goal(&slot.service).map(|it| Load::of(&it.requests));
+        let needs = kb
+            .applications()
+            .goal(&slot.service)
+            .map(|it| Load::of(&it.requests));
         if let Some(room) = self.rooms.get_mut(&to) {
             let victims: Vec<&Tenant> = found.victims.iter().map(|(it, _)| it).collect();
             room.exchange(&victims, &found.node, needs.unwrap_or_default());
@@ -211,12 +215,12 @@ impl<'k> Search<'k> {
                 room.reserve(tenant.load);
             }
             self.moved.push(tenant.slot.clone());
-            let state = kb.applications.get(&tenant.slot.service.app());
+            let state = kb.applications().get(&tenant.slot.service.app());
             commands.push(Command::StartMigration(Box::new(StartMigration {
                 source: tenant.epoch,
                 to: decision.cluster.clone(),
                 session: kb
-                    .clusters
+                    .clusters()
                     .get(&decision.cluster)
                     .map_or(0, |it| it.session),
                 generation: state.map_or(0, |it| it.generation),
@@ -227,7 +231,7 @@ impl<'k> Search<'k> {
             })));
         }
         let claim = PlannedMove {
-            source: kb.live(slot).map(|(epoch, _)| epoch),
+            source: kb.bindings().live(slot).map(|(epoch, _)| epoch),
             to,
             reason: Reason::MakeRoom,
             decision: found.decision,

@@ -2,8 +2,10 @@
 
 use control_model::name::{AppName, Atom, Slot};
 use control_state::{
-    base::{Binding, KnowledgeBase},
-    update::{Pace, Way},
+    base::KnowledgeBase,
+    bindings::Binding,
+    pace::{Pace, Way},
+    query::{data, slots},
 };
 
 use super::capacity::{Shortage, Tenant, size};
@@ -21,29 +23,43 @@ pub(super) enum Departure {
 /// The tenant's binding, unless it must stay whatever else waits: it is pinned, has data there, or cannot be repeated.
 fn unattached<'a>(kb: &'a KnowledgeBase, tenant: &Tenant) -> Option<&'a Binding> {
     let slot = &tenant.slot;
-    let (_, binding) = kb.live(slot).filter(|(epoch, _)| *epoch == tenant.epoch)?;
+    let (_, binding) = kb
+        .bindings()
+        .live(slot)
+        .filter(|(epoch, _)| *epoch == tenant.epoch)?;
     let is_attached = control_state::eligibility::stay(kb, slot).is_some()
-        || kb.is_tied(slot, &binding.cluster)
+        || data::is_tied(kb, slot, &binding.cluster)
         || binding.template.runtime.local_volumes().next().is_some()
-        || kb.must_stop_first(slot);
-    let is_busy = kb.migrating(slot).is_some() || kb.moves.contains_key(slot);
+        || slots::must_stop_first(kb, slot);
+    let is_busy =
+        kb.bindings().migrating(slot).is_some() || kb.bindings().moves().contains_key(slot);
     (!is_attached && !is_busy).then_some(binding)
 }
 
 /// True if `by` may stop the tenant. An `emptyDir` ends with its instance, so it counts as data.
 pub(super) fn may_stop(kb: &KnowledgeBase, tenant: &Tenant, by: &AppName) -> bool {
     let has_scratch = |it: &Binding| it.template.runtime.volumes.iter().any(|it| it.empty_dir);
-    kb.may_preempt(by, &tenant.slot.service.app())
+    kb.access()
+        .may_preempt(kb.applications(), by, &tenant.slot.service.app())
         && unattached(kb, tenant).is_some_and(|it| !has_scratch(it))
 }
 
 /// True if the tenant may move for `by`. The instance of an unreachable host moves any other, and a new one only those
 /// that it could preempt.
 pub(super) fn may_move(kb: &KnowledgeBase, tenant: &Tenant, by: &Slot) -> bool {
-    let is_stranded = kb.live(by).is_some_and(|(_, it)| !kb.is_in_touch(it));
-    (is_stranded || kb.may_preempt(&by.service.app(), &tenant.slot.service.app()))
-        && unattached(kb, tenant)
-            .is_some_and(|it| kb.is_ready(it) && kb.is_current(&tenant.slot.service, it))
+    let is_stranded = kb
+        .bindings()
+        .live(by)
+        .is_some_and(|(_, it)| !kb.clusters().is_in_touch(it));
+    (is_stranded
+        || kb.access().may_preempt(
+            kb.applications(),
+            &by.service.app(),
+            &tenant.slot.service.app(),
+        ))
+        && unattached(kb, tenant).is_some_and(|it| {
+            kb.clusters().is_ready(it) && kb.applications().is_current(&tenant.slot.service, it)
+        })
 }
 
 /// True if the budgets of the slot's application and service allow its move, beside the `chosen` ones.
@@ -53,7 +69,7 @@ pub(super) fn has_turn<'a>(
     chosen: impl Iterator<Item = &'a Slot>,
 ) -> bool {
     let app = slot.service.app();
-    let Some(state) = kb.applications.get(&app) else {
+    let Some(state) = kb.applications().get(&app) else {
         return false;
     };
     let mut pace = Pace::of(kb, &slot.service, now_ms);
@@ -65,11 +81,11 @@ pub(super) fn has_turn<'a>(
         }
     }
     for name in state.spec.services.keys() {
-        let migrations = kb.migrations.range(app.service(name).slots());
+        let migrations = kb.bindings().migrations().range(app.service(name).slots());
         moving += migrations.filter(|(_, it)| it.state.is_running()).count();
     }
     moving < inputs.moves
-        && kb.planned(&app).next().is_none()
+        && kb.bindings().planned(&app).next().is_none()
         && pace.way(slot) == Ok(Way::Surge)
         && !just_rolled_back(kb, slot, state, now_ms)
 }

@@ -13,7 +13,13 @@ fn set_price(world: &mut World, cluster: &str, ueur_h: u64) {
 }
 
 fn bound_ms(world: &World) -> u64 {
-    world.kb.live(&service(A).slot(0)).unwrap().1.since_ms
+    world
+        .kb
+        .bindings()
+        .live(&service(A).slot(0))
+        .unwrap()
+        .1
+        .since_ms
 }
 
 /// Clusters that differ in nothing.
@@ -88,7 +94,7 @@ fn only_a_large_gain_ends_a_rest_and_the_decision_keeps_it_in_money() {
     set_price(&mut world, "cloud", 1_000);
     assert_eq!(pass(&mut world, 0), 1);
     assert_eq!(wait(&world, A), None);
-    let decision = &world.kb.services[&service(A)].decisions[&0];
+    let decision = &world.kb.applications().services()[&service(A)].decisions[&0];
     let gain = decision.gain.as_deref().unwrap();
     let costs = (gain.before.cost_ueur_h, gain.after.cost_ueur_h);
     assert_eq!(costs, (15_000, 1_000));
@@ -161,7 +167,7 @@ fn an_instance_backs_off_after_a_failed_move_and_says_until_when() {
     assert_eq!(pass(&mut world, HOUR_MS), 1);
     let slot = service(A).slot(0);
     let cancel = Command::AdvanceMigration {
-        target: world.kb.migrations[&slot].target,
+        target: world.kb.bindings().migrations()[&slot].target,
         slot,
         event: Event::Cancel,
     };

@@ -6,7 +6,7 @@ use control_model::{
     mover::Role,
     volume::{BackupLine, BackupOrder, BackupStatus, VolumeId, VolumeReport},
 };
-use control_state::{assignment, transfer::StartTransfer};
+use control_state::{assignment, volumes::StartTransfer};
 
 use super::*;
 
@@ -48,7 +48,7 @@ fn runs<T>(
     read: impl Fn(&control_model::name::InstanceId, &Run) -> T,
 ) -> Vec<(String, T)> {
     let mut found = Vec::new();
-    for cluster in world.kb.clusters.keys() {
+    for cluster in world.kb.clusters().keys() {
         for order in assignment::project(&world.kb, cluster) {
             if let Want::Run(run) = &order.want {
                 found.push((cluster.to_string(), read(&order.id, run)));
@@ -137,6 +137,7 @@ fn replicas_in_two_clusters_meet_once_a_job_fills_their_claim() {
     let cluster = |world: &World| {
         world
             .kb
+            .bindings()
             .live(&service(A).slot(1))
             .unwrap()
             .1
@@ -157,7 +158,13 @@ fn replicas_in_two_clusters_meet_once_a_job_fills_their_claim() {
     let job = format!("command: [exit, '0'], restart: never, {CLAIM}");
     apply(&mut world, &[("a", &waiting), ("b", &job)]);
     world.run(80);
-    assert!(world.kb.completion(&service(B).slot(0)).is_some());
+    assert!(
+        world
+            .kb
+            .applications()
+            .completion(&service(B).slot(0))
+            .is_some()
+    );
     let mounts = mounts(&world);
     assert_eq!(mounts, vec![mounts[0].clone(); 3]);
 }
@@ -261,11 +268,13 @@ fn an_upload_that_comes_back_is_old_until_another_is_applied() {
     };
     upload(&mut world, "1");
     let service = service(A);
-    let first = world.kb.services[&service].template.clone();
+    let first = world.kb.applications().services()[&service]
+        .template
+        .clone();
     upload(&mut world, "2");
     assert!(!is_old(&world));
     assert_eq!(
-        world.kb.old_uploads(&service, &first).len(),
+        world.kb.applications().old_uploads(&service, &first).len(),
         1,
         "a stand-in has it"
     );
@@ -297,6 +306,7 @@ fn report(world: &mut World, cluster: &str, volumes: &[(&str, &str)]) {
         bytes: 4096,
         node: world
             .kb
+            .bindings()
             .live(&super::slot(slot))
             .unwrap()
             .1
@@ -422,7 +432,7 @@ fn backed_up(base: &str) -> String {
 fn with_backup() -> World {
     let mut world = upgraded();
     apply(&mut world, &[("b", &backed_up("first"))]);
-    let binding = world.kb.live(&service(B).slot(0)).unwrap().1;
+    let binding = world.kb.bindings().live(&service(B).slot(0)).unwrap().1;
     let line = BackupLine {
         name: "l.0".to_owned(),
         repository: REPOSITORY.to_owned(),
@@ -440,7 +450,7 @@ fn with_backup() -> World {
         }),
     }];
     let cluster = binding.cluster.clone();
-    let session = world.kb.clusters[&cluster].session;
+    let session = world.kb.clusters()[&cluster].session;
     world
         .one(Command::ReportVolumes {
             cluster,

@@ -10,7 +10,8 @@ use control_model::{
 use control_state::{
     base::KnowledgeBase,
     command::NodeData,
-    transfer::{Stage, StartTransfer},
+    query::copies,
+    volumes::{Stage, StartTransfer},
 };
 
 use self::disks::Disks;
@@ -150,13 +151,14 @@ impl Mesh {
     /// The copies of `data` that are not the slot's data.
     fn old_copies(&self) -> Vec<String> {
         let kb = &self.world.kb;
-        let records = kb.volumes_of(&slot(SLOT)).iter();
+        let records = kb.volumes().volumes_of(&slot(SLOT)).iter();
         let old = records.filter(|it| !it.is_home() && it.name.as_str() == "data");
-        old.map(|it| kb.copy_name(it).to_string()).collect()
+        old.map(|it| copies::copy_name(kb, it).to_string())
+            .collect()
     }
 
     fn epoch(&self) -> Option<u64> {
-        self.world.kb.live(&slot(SLOT)).map(|it| it.0)
+        self.world.kb.bindings().live(&slot(SLOT)).map(|it| it.0)
     }
 
     /// Restarts the slot up to its check, and returns the order of that.
@@ -173,14 +175,15 @@ impl Mesh {
     }
 
     fn problem(&self) -> String {
-        self.world.kb.data_problem(&slot(SLOT)).unwrap_or_default()
+        copies::data_problem(&self.world.kb, &slot(SLOT)).unwrap_or_default()
     }
 
     /// Leads without a state take the backup, and these clusters connect.
     fn restore_leads(&mut self, backup: &KnowledgeBase, clusters: &[&str]) {
         let (present, mut empty) = (self.world.kb.clone(), KnowledgeBase::default());
-        (empty.mesh, empty.level, empty.index) = (present.mesh, present.level, present.index);
-        empty.secrets = present.secrets;
+        let (raw, meta) = (empty.raw(), present.meta());
+        (*raw.mesh, *raw.level, *raw.index) = (meta.mesh().cloned(), meta.level(), meta.index());
+        raw.secrets.clone_from(present.access().secrets());
         (self.world.kb, self.world.replica) = (empty.clone(), empty);
         self.world
             .one(Command::Restore(Box::new(backup.sketch())))
@@ -192,7 +195,16 @@ impl Mesh {
             }
         }
         // They report late and keep no records, so only the copies' stamps tell where the data is.
-        self.world.now_ms = self.world.kb.relearning_ends_ms().unwrap();
+        self.world.now_ms = self
+            .world
+            .kb
+            .recovery()
+            .relearning_ends_ms(
+                self.world.kb.meta(),
+                self.world.kb.clusters(),
+                self.world.kb.declared(),
+            )
+            .unwrap();
         self.world.one(Command::Resume).unwrap();
         self.settle();
     }
@@ -231,7 +243,7 @@ fn a_move_takes_the_own_volume_of_a_sharer_that_is_away() {
 fn the_volume_of_a_sharer_that_does_not_run_is_put_in_place_by_another() {
     let (mut mesh, b) = (Mesh::of(&shared(None)), slot("default/app/b#0"));
     mesh.apply(&shared(Some(1)));
-    let (_, binding) = mesh.world.kb.live(&slot(SLOT)).unwrap();
+    let (_, binding) = mesh.world.kb.bindings().live(&slot(SLOT)).unwrap();
     let orders = control_state::assignment::project(&mesh.world.kb, &binding.cluster);
     let Want::Run(run) = &orders[0].want else {
         panic!("{orders:?}");
@@ -255,8 +267,8 @@ fn the_pause_of_a_move_waits_for_a_sharer_that_is_leaving() {
         mesh.world.report();
         mesh.disks.step(&mut mesh.world);
     }
-    assert!(mesh.world.kb.slots.contains_key(&b));
-    let progress = &mesh.world.kb.migrations[&slot(SLOT)].progress;
+    assert!(mesh.world.kb.bindings().contains_key(&b));
+    let progress = &mesh.world.kb.bindings().migrations()[&slot(SLOT)].progress;
     assert_eq!(progress, "default/app/b#0 still has its volumes");
     mesh.settle();
     assert_eq!(mesh.world.places(A), ["fog/n1"]);
@@ -482,7 +494,16 @@ fn a_disk_that_went_back_starts_only_on_the_users_word() {
 fn a_move_commits_only_to_a_copy_that_its_target_lists() {
     let mut mesh = Mesh::new();
     mesh.world.one(transfer("fog/n1", None)).unwrap();
-    while mesh.world.kb.transfer_of(&slot(SLOT)).unwrap().1.stage < Stage::Stopping {
+    while mesh
+        .world
+        .kb
+        .volumes()
+        .transfer_of(&slot(SLOT))
+        .unwrap()
+        .1
+        .stage
+        < Stage::Stopping
+    {
         mesh.world.step();
         mesh.disks.step(&mut mesh.world);
     }
@@ -493,7 +514,7 @@ fn a_move_commits_only_to_a_copy_that_its_target_lists() {
         volumes: Vec::new(),
     });
     assert!(
-        mesh.world.kb.migrations[&slot(SLOT)]
+        mesh.world.kb.bindings().migrations()[&slot(SLOT)]
             .failure
             .contains("was deleted")
     );
@@ -624,7 +645,14 @@ fn an_update_that_ends_a_move_is_carried_out_at_once() {
     mesh.run(transfer("fog/n1", None));
     mesh.apply(&single(&fields(&[DATA]).replace("[db]", "[newer]")));
     assert_eq!(
-        mesh.world.kb.live(&slot(SLOT)).unwrap().1.template.command,
+        mesh.world
+            .kb
+            .bindings()
+            .live(&slot(SLOT))
+            .unwrap()
+            .1
+            .template
+            .command,
         ["newer"]
     );
 }
@@ -649,6 +677,7 @@ fn no_user_takes_the_name_of_a_mover_or_commands_one() {
     let service = mesh
         .world
         .kb
+        .volumes()
         .transfer_of(&slot(SLOT))
         .unwrap()
         .1
@@ -698,7 +727,7 @@ fn an_unready_instance_is_checked_for_too() {
     let mut mesh = Mesh::new();
     let epoch = mesh.epoch().unwrap();
     for kb in [&mut mesh.world.kb, &mut mesh.world.replica] {
-        let bindings = kb.slots.get_mut(&slot(SLOT)).unwrap();
+        let bindings = kb.raw().slots.get_mut(&slot(SLOT)).unwrap();
         let mut unready = (**bindings.get(&epoch).unwrap()).clone();
         unready.phase = Phase::NotReady;
         bindings.insert(epoch, unready.into());
@@ -715,7 +744,7 @@ fn an_update_leaves_the_instance_of_a_missing_volume_running() {
     mesh.settle();
     mesh.apply(&single(&fields(&[DATA]).replace("[db]", "[newer]")));
     assert_eq!(mesh.epoch(), instance);
-    let failure = &mesh.world.kb.migrations[&slot(SLOT)].failure;
+    let failure = &mesh.world.kb.bindings().migrations()[&slot(SLOT)].failure;
     assert!(failure.contains("is missing"), "{failure}");
 }
 

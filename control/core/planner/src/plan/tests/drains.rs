@@ -6,10 +6,10 @@ use control_model::{
     volume::{VolumeId, VolumeReport},
 };
 use control_state::{
-    assignment,
+    apply, assignment,
     command::NodeData::{self, Abandon, Keep},
     eligibility::capture,
-    volume::VolumeState,
+    volumes::VolumeState,
 };
 
 use super::*;
@@ -46,7 +46,7 @@ fn status(world: &World) -> String {
 }
 
 fn copies(world: &World) -> Vec<(&str, VolumeState)> {
-    let records = world.kb.volumes_of(&slot(SLOT)).iter();
+    let records = world.kb.volumes().volumes_of(&slot(SLOT)).iter();
     records.map(|it| (&*it.node, it.state)).collect()
 }
 
@@ -67,7 +67,11 @@ fn list(world: &mut World, nodes: &[&str]) {
             volumes: volumes.clone(),
         })
         .unwrap();
-    assert!(!world.kb.would_change_volumes(&name("cloud"), &volumes));
+    assert!(!apply::volumes::would_change_volumes(
+        &world.kb,
+        &name("cloud"),
+        &volumes
+    ));
 }
 
 #[test]
@@ -76,7 +80,7 @@ fn a_drain_replaces_instances_within_the_cluster_at_their_pace_and_without_a_gap
     assert_eq!(world.one(drain("cloud/n1", Keep)), Ok(Applied::Changed));
     assert_eq!(world.one(drain("cloud/n1", Keep)), Ok(Applied::Unchanged));
     assert_eq!(
-        world.kb.node_orders(&name("cloud")),
+        world.kb.clusters().node_orders(&name("cloud")),
         [("n1".to_owned(), NodeOrder::Drain)].into()
     );
     for _ in 0..30 {
@@ -163,7 +167,12 @@ fn single_writers_that_stop_first_do_not_count_on_the_same_room() {
     world.settle();
     assert_eq!(world.places("default/one/a"), ["cloud/n2"]);
     assert_eq!(world.places("default/two/a"), ["fog/n1"]);
-    let targets = world.kb.migrations.values().map(|it| it.to.as_str());
+    let targets = world
+        .kb
+        .bindings()
+        .migrations()
+        .values()
+        .map(|it| it.to.as_str());
     assert_eq!(targets.collect::<Vec<_>>(), ["cloud", "fog"]);
 }
 
@@ -179,7 +188,11 @@ fn an_instance_that_does_not_serve_leaves_at_once_and_bars_no_cluster() {
         world.one(drain("cloud/n1", Keep)).unwrap();
         world.run(3);
         assert_eq!(world.places(A), [place, "cloud/n2"]);
-        assert!(world.kb.services[&service(A)].refused_by.is_empty());
+        assert!(
+            world.kb.applications().services()[&service(A)]
+                .refused_by
+                .is_empty()
+        );
     }
 }
 
@@ -193,8 +206,16 @@ fn a_job_runs_to_its_end_on_a_drained_node() {
     let place = world.places(A).remove(0);
     world.one(drain(&place, Keep)).unwrap();
     world.settle();
-    assert_eq!(world.kb.completion(&slot(SLOT)).unwrap().exit_code, Some(0));
-    assert!(world.kb.slots.is_empty() && world.kb.migrations.is_empty());
+    assert_eq!(
+        world
+            .kb
+            .applications()
+            .completion(&slot(SLOT))
+            .unwrap()
+            .exit_code,
+        Some(0)
+    );
+    assert!(world.kb.bindings().is_empty() && world.kb.bindings().migrations().is_empty());
 }
 
 #[test]
@@ -204,14 +225,14 @@ fn a_slot_stays_and_restarts_with_its_volume_until_that_is_abandoned() {
     for node in ["cloud/n1", "cloud/n2"] {
         world.one(drain(node, Keep)).unwrap();
     }
-    let first = world.kb.live(&slot(SLOT)).unwrap().0;
+    let first = world.kb.bindings().live(&slot(SLOT)).unwrap().0;
     world
         .one(Command::Restart {
             service: service(A),
         })
         .unwrap();
     world.run(30);
-    assert_ne!(world.kb.live(&slot(SLOT)).unwrap().0, first);
+    assert_ne!(world.kb.bindings().live(&slot(SLOT)).unwrap().0, first);
     assert_eq!(
         (world.places(A), world.backends(A).len()),
         (vec!["cloud/n1".to_owned()], 1)
@@ -229,6 +250,7 @@ fn a_slot_stays_and_restarts_with_its_volume_until_that_is_abandoned() {
     world.one(drain("cloud/n1", Abandon)).unwrap();
     while world
         .kb
+        .bindings()
         .live(&slot(SLOT))
         .is_none_or(|(_, it)| !it.node.is_empty())
     {
@@ -260,7 +282,7 @@ fn an_instance_that_waits_for_its_node_gets_new_volumes_once_the_data_is_abandon
     };
     world.one(restart).unwrap();
     let is_unplaced = |world: &World| {
-        let mut bindings = world.kb.slots.values().flat_map(|it| it.values());
+        let mut bindings = world.kb.bindings().values().flat_map(|it| it.values());
         bindings.any(|it| it.node.is_empty())
     };
     let has_waited = (0..30).any(|_| {
@@ -300,11 +322,11 @@ fn a_removed_node_is_revoked_and_forgotten_and_its_name_is_free() {
     world.one(drain("cloud/n1", Keep)).unwrap();
     world.settle();
     let machine = world.machine("cloud/n1").clone();
-    let number = world.kb.clusters[&name("cloud")].nodes["n1"].number;
+    let number = world.kb.clusters()[&name("cloud")].nodes["n1"].number;
     world.one(remove("cloud/n1", Keep)).unwrap();
-    assert!(world.kb.security.holders.contains_key(REVOKED));
+    assert!(world.kb.access().security().holders.contains_key(REVOKED));
     assert_eq!(
-        world.kb.node_orders(&name("cloud"))["n1"],
+        world.kb.clusters().node_orders(&name("cloud"))["n1"],
         NodeOrder::Remove
     );
     assert_eq!(world.one(remove("cloud/n1", Keep)), Ok(Applied::Unchanged));
@@ -315,7 +337,7 @@ fn a_removed_node_is_revoked_and_forgotten_and_its_name_is_free() {
             .contains("join-string")
     );
     world.step();
-    assert!(world.kb.node_orders(&name("cloud")).is_empty());
+    assert!(world.kb.clusters().node_orders(&name("cloud")).is_empty());
     assert!(matches!(
         world.refusal(drain("cloud/n1", Keep)),
         Refusal::UnknownNode(_)
@@ -327,8 +349,14 @@ fn a_removed_node_is_revoked_and_forgotten_and_its_name_is_free() {
         .nodes
         .insert("n1".to_owned(), machine);
     world.step();
-    assert!(world.kb.clusters[&name("cloud")].nodes["n1"].number > number);
-    assert!(world.kb.node_drain(&name("cloud"), "n1").is_none());
+    assert!(world.kb.clusters()[&name("cloud")].nodes["n1"].number > number);
+    assert!(
+        world
+            .kb
+            .clusters()
+            .node_drain(&name("cloud"), "n1")
+            .is_none()
+    );
 }
 
 #[test]
@@ -343,13 +371,16 @@ fn a_dead_host_is_forgotten_only_once_its_single_writer_is_fenced() {
     // The lease, a tenth of it and the grace.
     for _ in 0..15 {
         world.step();
-        assert_eq!(world.kb.node_orders(&name("cloud"))["n1"], NodeOrder::Drain);
+        assert_eq!(
+            world.kb.clusters().node_orders(&name("cloud"))["n1"],
+            NodeOrder::Drain
+        );
         assert_eq!(world.places(A), [""; 0]);
     }
     world.run(2);
     world.agent("cloud").lingers.clear();
     world.settle();
-    assert!(world.kb.security.holders.contains_key(REVOKED));
+    assert!(world.kb.access().security().holders.contains_key(REVOKED));
     assert_eq!(world.places(A), ["cloud/n2"]);
     assert_eq!(copies(&world), [("n2", VolumeState::Current)]);
 }
@@ -371,18 +402,18 @@ fn nodes_that_have_not_joined_are_refused_with_the_way_out() {
     }
     world.one(drain("fog/n1", Keep)).unwrap();
     world.register("fog");
-    assert!(world.kb.node_drain(&name("fog"), "n1").is_some());
+    assert!(world.kb.clusters().node_drain(&name("fog"), "n1").is_some());
 }
 
 #[test]
 fn an_instance_that_its_agent_moves_to_another_node_takes_its_room_along() {
     let mut world = serving("command: [a], requests: { cpu: 3 }");
-    let id = slot(SLOT).at(world.kb.live(&slot(SLOT)).unwrap().0);
+    let id = slot(SLOT).at(world.kb.bindings().live(&slot(SLOT)).unwrap().0);
     world.machine("cloud/n1").alive = false;
     world.run(2);
     world.agent("cloud").cluster.kill(&id);
     world.run(20);
-    assert_eq!(world.kb.live(&slot(SLOT)).unwrap().0, id.epoch);
+    assert_eq!(world.kb.bindings().live(&slot(SLOT)).unwrap().0, id.epoch);
     assert_eq!(world.places(A), ["cloud/n2"]);
     let grounds = capture(&world.kb, world.now_ms);
     assert_eq!(grounds.clusters[&name("cloud")].freest.cpu_milli, 1_000);

@@ -24,9 +24,9 @@ spec:
         world.apply(&goal).unwrap();
         world.settle();
         let shown = &explain::explain(&world.kb, &service("default/shop/front"), world.now_ms)[0];
-        assert_eq!(shown.footprints.len(), world.kb.clusters.len());
+        assert_eq!(shown.footprints.len(), world.kb.clusters().len());
         for (cluster, footprint) in &shown.footprints {
-            let facts = &world.kb.clusters[cluster].facts;
+            let facts = &world.kb.clusters()[cluster].facts;
             assert_eq!(
                 footprint.cost_ueur_h,
                 facts.cpu_price_ueur_h / 2 + facts.memory_price_ueur_h
@@ -52,7 +52,12 @@ fn the_gain_of_a_move_follows_the_cpu_in_use_or_says_that_it_does_not() {
         (fog.cpu_price_ueur_h, fog.carbon_g_kwh) = (1_000, 100);
         world.register("fog");
         pass(&mut world, 600_000);
-        let record = world.kb.moves_of(&service(A).app()).next().unwrap();
+        let record = world
+            .kb
+            .applications()
+            .moves_of(&service(A).app())
+            .next()
+            .unwrap();
         let gain = record.gain.unwrap();
         assert_eq!(gain.before.carbon_mg_h - gain.after.carbon_mg_h, saved_mg_h);
         assert_eq!(gain.assumes_request, used_milli.is_none());

@@ -30,7 +30,7 @@ fn first(name: &str) -> Slot {
 }
 
 fn epoch(world: &World, name: &str) -> u64 {
-    world.kb.live(&first(name)).unwrap().0
+    world.kb.bindings().live(&first(name)).unwrap().0
 }
 
 fn places(world: &World, name: &str) -> Vec<String> {
@@ -41,7 +41,7 @@ fn places(world: &World, name: &str) -> Vec<String> {
 
 /// The order for a service's first instance, unless it is withheld.
 fn order(world: &World, name: &str) -> Option<control_model::assignment::Run> {
-    let (epoch, binding) = world.kb.live(&first(name)).unwrap();
+    let (epoch, binding) = world.kb.bindings().live(&first(name)).unwrap();
     let mut orders = assignment::project(&world.kb, &binding.cluster).into_iter();
     orders.find_map(|it| match it.want {
         Want::Run(run) if it.id.epoch == epoch => Some(*run),
@@ -60,7 +60,7 @@ fn resolve(world: &World, caller: &str, host: &str) -> Option<std::net::IpAddr> 
 
 /// A service in the table of the caller's node.
 fn entry(world: &World, caller: &str, callee: &str) -> netmanager_table::Service {
-    let (_, binding) = world.kb.live(&first(caller)).unwrap();
+    let (_, binding) = world.kb.bindings().live(&first(caller)).unwrap();
     let table = table::project(&world.kb, &binding.cluster, &binding.node).unwrap();
     let mut services = table.services.into_iter();
     services
@@ -106,7 +106,9 @@ fn a_failed_update_gives_the_old_instance_its_links_back() {
             &[("a", &AT_EDGE.replace("[x]", "[late]")), ("b", X)],
         );
         assert_eq!(
-            world.kb.services[&service(A)].versions.current(),
+            world.kb.applications().services()[&service(A)]
+                .versions
+                .current(),
             1,
             "{before} to {after}"
         );
@@ -352,7 +354,7 @@ fn a_waiting_update_keeps_its_old_links_and_ends_only_with_the_last_old_instance
     put(&mut world, "links: all", &[("a", X), ("b", job)]);
     let a = "command: [new], replicas: 2, startupSeconds: 5, dependsOn: [{ service: b, condition: completed }]";
     put(&mut world, "", &[("a", a), ("b", job)]);
-    assert!(world.kb.updates.contains_key(&service(A)));
+    assert!(world.kb.applications().is_on_trial(&service(A)));
     assert!(
         entry(&world, "a", "b")
             .callers

@@ -14,7 +14,7 @@ use crate::world::Pull;
 fn pins(world: &World) -> String {
     let orders = world
         .kb
-        .clusters
+        .clusters()
         .keys()
         .flat_map(|it| assignment::project(&world.kb, it));
     let digit = |it: ResolvedImage| it.digest.chars().last();
@@ -72,7 +72,7 @@ fn later_instances_run_the_first_digest_until_a_restart() {
         &mut anew,
         2_000,
         Command::RaiseLevel {
-            level: world.kb.level,
+            level: world.kb.meta().level(),
         },
     )
     .unwrap();
@@ -116,7 +116,7 @@ fn a_failed_version_is_tried_again_with_the_image_that_was_pushed_since() {
     let broken = "image: web:2, entrypoint: [crash]";
     world.apply(&single(broken)).unwrap();
     world.run(80);
-    assert!(world.kb.updates.is_empty());
+    assert!(world.kb.applications().updates().is_empty());
     assert_eq!(pins(&world), "1");
     world.registry.push("web:2", 'b', &["amd64"]);
     world.apply(&single(broken)).unwrap();
@@ -169,7 +169,14 @@ fn a_long_pull_keeps_its_instance_and_a_failing_one_has_the_usual_time() {
     world.registry.pull = Pull::Advances;
     world.apply(&single("image: web:1")).unwrap();
     world.step();
-    let epoch = |world: &World| world.kb.live(&slot("default/app/a#0")).unwrap().0;
+    let epoch = |world: &World| {
+        world
+            .kb
+            .bindings()
+            .live(&slot("default/app/a#0"))
+            .unwrap()
+            .0
+    };
     let first = epoch(&world);
     world.run(40);
     world.registry.pull = Pull::Fails;
@@ -193,7 +200,7 @@ fn a_long_pull_fails_neither_an_update_nor_a_move() {
         world.registry.pull = Pull::Ends;
         world.run(12);
         assert_eq!(
-            (pins(&world), world.kb.updates.len()),
+            (pins(&world), world.kb.applications().updates().len()),
             ("2".to_owned(), 0),
             "{fields}"
         );
@@ -222,7 +229,7 @@ fn a_failing_pull_undoes_an_update() {
     world.run(70);
     let failed = world
         .kb
-        .applications
+        .applications()
         .values()
         .next()
         .unwrap()
@@ -306,7 +313,10 @@ fn an_update_follows_its_image_to_another_cluster_or_is_undone() {
         world.run(50);
         assert_eq!(world.backends(A), [cluster], "{fields} {arch}");
         assert_eq!(pins(&world), pin, "{fields} {arch}");
-        assert!(world.kb.updates.is_empty(), "{fields} {arch}");
+        assert!(
+            world.kb.applications().updates().is_empty(),
+            "{fields} {arch}"
+        );
     }
 }
 
@@ -319,7 +329,7 @@ fn a_cluster_that_could_not_pull_is_barred_with_the_reason() {
         .unwrap();
     world.run(70);
     assert_eq!(
-        world.kb.services[&service(A)].refused_by[&name("cloud")].reason,
+        world.kb.applications().services()[&service(A)].refused_by[&name("cloud")].reason,
         "it did not become ready there: the registry is down"
     );
 }

@@ -9,7 +9,11 @@ fn job(restart: &str, code: i32) -> String {
 }
 
 fn exit_code(world: &World) -> Option<Option<i32>> {
-    world.kb.completion(&slot(SLOT)).map(|it| it.exit_code)
+    world
+        .kb
+        .applications()
+        .completion(&slot(SLOT))
+        .map(|it| it.exit_code)
 }
 
 #[test]
@@ -17,7 +21,7 @@ fn a_completed_job_survives_failover_drain_and_scaling_without_a_second_run() {
     for (restart, code) in [("onFailure", 0), ("never", 3)] {
         let mut world = running(&job(restart, code));
         assert_eq!(exit_code(&world), Some(Some(code)));
-        let epochs = world.kb.next_epoch;
+        let epochs = world.kb.meta().next_epoch();
         world.lose("cloud");
         world.run(30);
         world.register("cloud");
@@ -25,7 +29,10 @@ fn a_completed_job_survives_failover_drain_and_scaling_without_a_second_run() {
         let cluster = name("cloud");
         world.one(Command::DrainCluster { cluster }).unwrap();
         world.run(30);
-        assert_eq!((world.kb.next_epoch, world.kb.slots.len()), (epochs, 0));
+        assert_eq!(
+            (world.kb.meta().next_epoch(), world.kb.bindings().len()),
+            (epochs, 0)
+        );
         world
             .one(Command::Scale {
                 service: service(A),
@@ -34,7 +41,7 @@ fn a_completed_job_survives_failover_drain_and_scaling_without_a_second_run() {
             .unwrap();
         world.settle();
         assert_eq!(
-            (world.kb.next_epoch, exit_code(&world)),
+            (world.kb.meta().next_epoch(), exit_code(&world)),
             (epochs + 1, Some(Some(code)))
         );
     }

@@ -169,22 +169,22 @@ fn a_replica_that_cannot_move_goes_on_after_an_upgrade_and_the_way_out_is_named(
         said.iter().all(|it| it.contains("policy: closest")),
         "{said:?}"
     );
-    let epoch = world.kb.next_epoch;
+    let epoch = world.kb.meta().next_epoch();
     let goal = near(stock, "maxLatency: 5ms, rate: 100, policy: closest");
     let world = running(world, &goal);
     assert_eq!(breaches(&world), [""; 0]);
-    assert_eq!(world.kb.next_epoch, epoch);
+    assert_eq!(world.kb.meta().next_epoch(), epoch);
 }
 
 #[test]
 fn the_plain_name_follows_the_link_in_a_running_instance() {
     let mut world = running(newest(), &near("", ""));
     assert_eq!(aliases(&world, "stock")[0], "balanced.stock");
-    let epoch = world.kb.next_epoch;
+    let epoch = world.kb.meta().next_epoch();
     world = running(world, &near("", "policy: closest"));
     assert_eq!(aliases(&world, "stock")[0], "closest.stock");
     assert_eq!(aliases(&world, "balanced.stock").len(), 2);
-    assert_eq!(world.kb.next_epoch, epoch);
+    assert_eq!(world.kb.meta().next_epoch(), epoch);
 }
 
 #[test]

@@ -15,12 +15,12 @@ fn a_lost_cluster_is_replaced_and_stops_its_copies_when_it_returns() {
     );
     world.run(6);
     assert_eq!(world.backends("default/shop/store"), ["fog"]);
-    assert_eq!(world.kb.owed_stops[&name("cloud")].len(), 3);
+    assert_eq!(world.kb.bindings().owed_stops()[&name("cloud")].len(), 3);
     world.register("cloud");
     world.step();
     assert_eq!(world.running("cloud"), 0);
     world.run(2);
-    assert!(world.kb.owed_stops.is_empty());
+    assert!(world.kb.bindings().owed_stops().is_empty());
 }
 
 #[test]
@@ -29,7 +29,7 @@ fn paused_failover_replaces_nothing() {
     world.inputs.failover = Failover::Paused;
     world.lose("cloud");
     world.run(30);
-    assert!(world.kb.owed_stops.is_empty());
+    assert!(world.kb.bindings().owed_stops().is_empty());
     world.register("cloud");
     world.settle();
     assert_eq!(world.backends("default/shop/front"), ["cloud"]);
@@ -82,7 +82,12 @@ fn that_a_cluster_was_drained_before_it_was_lost_does_not_say_that_it_is_gone() 
 #[test]
 fn a_service_waits_for_a_lost_cluster_as_long_as_it_tolerates() {
     let mut world = running("command: [x], requests: { cpu: 100m }");
-    let first = world.kb.live(&slot("default/app/a#0")).unwrap().0;
+    let first = world
+        .kb
+        .bindings()
+        .live(&slot("default/app/a#0"))
+        .unwrap()
+        .0;
     deploy(
         &mut world,
         "command: [x], requests: { cpu: 100m }, tolerationSeconds: 30s",
@@ -92,7 +97,15 @@ fn a_service_waits_for_a_lost_cluster_as_long_as_it_tolerates() {
     assert_eq!(lost_slots((&world.kb, &world.inputs, world.now_ms)), []);
     world.register("cloud");
     world.settle();
-    assert_eq!(world.kb.live(&slot("default/app/a#0")).unwrap().0, first);
+    assert_eq!(
+        world
+            .kb
+            .bindings()
+            .live(&slot("default/app/a#0"))
+            .unwrap()
+            .0,
+        first
+    );
 
     world.lose("cloud");
     let until_ms = world.now_ms + 30_000;
@@ -101,7 +114,7 @@ fn a_service_waits_for_a_lost_cluster_as_long_as_it_tolerates() {
         Some((WaitCause::ClusterLost, Some(until_ms)))
     );
     world.run(29);
-    assert!(world.kb.owed_stops.is_empty());
+    assert!(world.kb.bindings().owed_stops().is_empty());
     world.run(2);
     assert_eq!(world.backends(A), ["fog"]);
 }
@@ -130,7 +143,7 @@ fn a_toleration_never_shortens_the_fence_of_a_single_writer() {
         running("command: [x], requests: { cpu: 100m }, writers: one, tolerationSeconds: 1");
     world.lose("cloud");
     world.run(5);
-    assert!(world.kb.owed_stops.is_empty());
+    assert!(world.kb.bindings().owed_stops().is_empty());
     world.run(3);
     assert_eq!(world.backends(A), ["fog"]);
 }

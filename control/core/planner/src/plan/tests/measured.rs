@@ -68,7 +68,7 @@ fn the_book_shop_without_rates_reaches_the_placement_of_the_true_ones_within_fiv
     let goal = include_str!("../../../../../../examples/bookinfo/bookinfo.yaml");
     let goal = goal.replace("cost: 8, latency: 1", "cost: 1, latency: 8");
     let places = |world: &World| -> Vec<_> {
-        let services = world.kb.services.keys();
+        let services = world.kb.applications().services().keys();
         services
             .map(|it| clusters(world, &it.to_string()))
             .collect()
@@ -83,7 +83,7 @@ fn the_book_shop_without_rates_reaches_the_placement_of_the_true_ones_within_fiv
     world.step_ms = 3_000;
     world.run(20);
     assert_ne!(places(&world), places(&informed));
-    for (app, state) in &informed.kb.applications {
+    for (app, state) in informed.kb.applications().iter() {
         for link in &state.spec.links {
             let ends = [&app.service(&link.from), &link.to];
             let rate = calls(u64::from(link.rate) * 1_000);
@@ -111,7 +111,8 @@ fn noise_of_thirty_percent_moves_a_service_once_a_day() {
             moves += pass(&mut world, HOUR_MS);
         }
         assert_eq!((moves, world.backends(WEB)), (1, vec!["fog".to_owned()]));
-        let until_ms = world.kb.migrations[&service(WEB).slot(0)].since_ms + 24 * HOUR_MS;
+        let until_ms =
+            world.kb.bindings().migrations()[&service(WEB).slot(0)].since_ms + 24 * HOUR_MS;
         let doubted = (WaitCause::MovedToday, Some(until_ms));
         assert_eq!(wait(&world, WEB), Some(doubted));
         assert_eq!(pass(&mut world, 3 * HOUR_MS), 1);
@@ -207,7 +208,7 @@ fn a_new_replica_goes_to_the_callers_and_to_the_next_cluster_when_theirs_is_full
             assert_eq!(clusters(&world, WEB), vec!["edge"; from as usize]);
             let scale = Command::Autoscale {
                 service: service(WEB),
-                generation: world.kb.applications[&service(WEB).app()].generation,
+                generation: world.kb.applications()[&service(WEB).app()].generation,
                 from,
                 replicas: from + 1,
                 reason: Default::default(),

@@ -13,7 +13,7 @@ fn a_goal_change_moves_services_make_before_break() {
     while world.backends("default/shop/stock") != ["edge"] || !world.quiet_migrations() {
         world.step();
         steps += 1;
-        assert!(steps < 60, "{:#?}", world.kb.migrations);
+        assert!(steps < 60, "{:#?}", world.kb.bindings().migrations());
         for service in ["front", "stock"] {
             let backends = world.backends(&format!("default/shop/{service}"));
             assert_eq!(backends.len(), 1, "{service} after {steps} s: {backends:?}");
@@ -53,7 +53,7 @@ fn the_book_shop_moves_to_its_users_without_a_gap() {
     let nearer = yaml.replace("cost: 8, latency: 1", "cost: 1, latency: 8");
     assert_ne!(nearer, yaml);
     world.apply(&nearer).unwrap();
-    let services: Vec<_> = world.kb.services.keys().cloned().collect();
+    let services: Vec<_> = world.kb.applications().services().keys().cloned().collect();
     for _ in 0..60 {
         world.step();
         for service in &services {
@@ -79,7 +79,7 @@ fn a_drained_cluster_is_emptied_make_before_break_and_stays_empty_until_it_is_us
     while world.running("cloud") > 0 {
         world.step();
         steps += 1;
-        assert!(steps < 60, "{:#?}", world.kb.migrations);
+        assert!(steps < 60, "{:#?}", world.kb.bindings().migrations());
         for service in ["front", "stock"] {
             let backends = world.backends(&format!("default/shop/{service}"));
             assert_eq!(backends.len(), 1, "{service} after {steps} s: {backends:?}");
@@ -126,7 +126,8 @@ fn the_move_budget_bounds_what_is_on_its_way() {
         world.step();
         let running = world
             .kb
-            .migrations
+            .bindings()
+            .migrations()
             .values()
             .filter(|m| m.state.is_running());
         assert!(running.count() <= 1);
@@ -189,7 +190,7 @@ fn a_target_that_fails_rolls_the_migration_back() {
         world.step();
         assert_eq!(world.backends("default/shop/front"), ["cloud"]);
     }
-    let state = world.kb.migrations[&slot("default/shop/front#0")].state;
+    let state = world.kb.bindings().migrations()[&slot("default/shop/front#0")].state;
     assert_eq!(state, State::RolledBack);
     assert_eq!(world.running("fog"), 0);
 }
@@ -204,10 +205,14 @@ fn who_never_acknowledges_a_move_does_not_stop_it() {
     let command = request_move(&world.kb, &front, &name("fog"), world.now_ms);
     world.one(command.unwrap()).unwrap();
     let mut waited = 0;
-    while world.kb.migrations[&front].state != State::Done {
+    while world.kb.bindings().migrations()[&front].state != State::Done {
         world.step();
         waited += world.step_ms;
-        assert!(waited < 2 * ACKNOWLEDGE_MS, "{:?}", world.kb.migrations);
+        assert!(
+            waited < 2 * ACKNOWLEDGE_MS,
+            "{:?}",
+            world.kb.bindings().migrations()
+        );
     }
     assert!(waited > ACKNOWLEDGE_MS, "{waited}");
     assert_eq!(world.backends("default/shop/front"), ["fog"]);
@@ -225,17 +230,17 @@ fn a_source_that_is_lost_hands_over_at_once() {
     );
     world.one(command.unwrap()).unwrap();
     world.run(5);
-    let state = world.kb.migrations[&slot("default/shop/front#0")].state;
+    let state = world.kb.bindings().migrations()[&slot("default/shop/front#0")].state;
     assert!(
         matches!(state, State::Repointing { .. }),
         "nobody acknowledges: {state:?}"
     );
     world.lose("cloud");
     world.run(2);
-    let state = world.kb.migrations[&slot("default/shop/front#0")].state;
+    let state = world.kb.bindings().migrations()[&slot("default/shop/front#0")].state;
     assert_eq!(state, State::Done);
     assert_eq!(world.backends("default/shop/front"), ["fog"]);
-    assert!(!world.kb.owed_stops[&name("cloud")].is_empty());
+    assert!(!world.kb.bindings().owed_stops()[&name("cloud")].is_empty());
 }
 
 #[test]
@@ -250,9 +255,9 @@ fn a_move_that_was_rolled_back_is_not_tried_again_at_once() {
         .unwrap();
     world.run(75);
     let moved = slot("default/shop/front#0");
-    let first = world.kb.migrations[&moved].clone();
+    let first = world.kb.bindings().migrations()[&moved].clone();
     assert_eq!(first.state, State::RolledBack);
     world.run(100);
-    assert_eq!(world.kb.migrations[&moved], first);
+    assert_eq!(world.kb.bindings().migrations()[&moved], first);
     assert_eq!(world.backends("default/shop/front"), ["cloud"]);
 }

@@ -1,5 +1,7 @@
 //! Containers with privileges, devices and an end of their own.
 
+use control_state::query::slots;
+
 use super::*;
 
 const STICK: &str = "image: web:1, devices: [{ hostPath: /dev/ttyUSB0 }]";
@@ -35,7 +37,7 @@ fn privileges_need_an_admins_word_which_cannot_be_taken_back_while_they_are_in_u
         .unwrap();
     attempt(&mut world, STICK).unwrap();
     world.settle();
-    assert!(world.kb.must_stop_first(&service(A).slot(0)));
+    assert!(slots::must_stop_first(&world.kb, &service(A).slot(0)));
     let deny = |world: &mut World| {
         world.one(Command::DenyPrivileges {
             namespace: namespace(),
@@ -102,12 +104,18 @@ fn a_service_that_may_complete_runs_once_for_each_version() {
     let seed =
         |version: u32| format!("image: web:{version}, command: [exit, '0'], mayComplete: true");
     let mut world = on_workers();
-    let first = world.kb.next_epoch;
+    let first = world.kb.meta().next_epoch();
     for version in 1..=2 {
         attempt(&mut world, &seed(version)).unwrap();
         outlast_all_deadlines(&mut world);
-        assert!(world.kb.completion(&service(A).slot(0)).is_some());
-        assert_eq!(world.kb.next_epoch - first, u64::from(version));
+        assert!(
+            world
+                .kb
+                .applications()
+                .completion(&service(A).slot(0))
+                .is_some()
+        );
+        assert_eq!(world.kb.meta().next_epoch() - first, u64::from(version));
     }
 }
 
@@ -125,12 +133,16 @@ fn an_update_whose_version_completes_has_worked() {
             attempt(&mut world, &service).unwrap();
             outlast_all_deadlines(&mut world);
         }
-        assert!(world.kb.updates.is_empty(), "{fields}");
+        assert!(world.kb.applications().updates().is_empty(), "{fields}");
         assert!(
-            world.kb.completion(&service(A).slot(0)).is_some(),
+            world
+                .kb
+                .applications()
+                .completion(&service(A).slot(0))
+                .is_some(),
             "{fields}"
         );
-        let mut bindings = world.kb.slots.values().flat_map(|it| it.values());
+        let mut bindings = world.kb.bindings().values().flat_map(|it| it.values());
         assert!(bindings.all(|it| it.phase == Phase::Completed), "{fields}");
     }
 }
@@ -149,7 +161,13 @@ fn only_the_single_instance_of_an_open_service_takes_its_names_for_itself() {
         let mut world = newest();
         attempt(&mut world, &format!("image: web:1, {fields}")).unwrap();
         world.settle();
-        let cluster = &world.kb.live(&service(A).slot(0)).unwrap().1.cluster;
+        let cluster = &world
+            .kb
+            .bindings()
+            .live(&service(A).slot(0))
+            .unwrap()
+            .1
+            .cluster;
         let order = control_state::assignment::project(&world.kb, cluster).remove(0);
         assert!(
             matches!(order.want, control_model::assignment::Want::Run(run) if run.own_names == names),

@@ -73,7 +73,7 @@ fn mesh(clusters: u64, random: &mut Random) -> KnowledgeBase {
         };
         apply(&mut kb, NOW_MS, command).unwrap();
         report(&mut kb, number, BTreeMap::new());
-        let node = kb.clusters[&cluster(number)].nodes["n"].number;
+        let node = kb.clusters()[&cluster(number)].nodes["n"].number;
         points.push((node, random.below(40_000), random.below(40_000)));
     }
     for (number, (own, x, y)) in (0..).zip(&points) {
@@ -166,10 +166,10 @@ fn derived_partitions_place_all_and_cost_within_two_percent_of_searching_every_c
         for (sum, partitions) in sums.iter_mut().zip([Partitions::Derived, Partitions::Off]) {
             let mut kb = kb.clone();
             pass(&mut kb, partitions);
-            assert_eq!(kb.slots.len(), 50, "seed {seed}, {partitions:?}");
-            let first = kb.applications.keys().map(|app| app.service(&name("s0")));
+            assert_eq!(kb.bindings().len(), 50, "seed {seed}, {partitions:?}");
+            let first = kb.applications().keys().map(|app| app.service(&name("s0")));
             *sum += first
-                .map(|it| kb.services[&it].decisions[&0].objective)
+                .map(|it| kb.applications().services()[&it].decisions[&0].objective)
                 .sum::<u64>();
         }
     }
@@ -244,7 +244,10 @@ fn a_named_partition_is_filled_first_and_only_the_rest_goes_beyond_it() {
         let north = BTreeSet::from([cluster(0), cluster(1)]);
         pass(&mut kb, Partitions::Derived);
         assert_eq!(
-            kb.clusters_of(&app).cloned().collect::<BTreeSet<_>>(),
+            kb.bindings()
+                .clusters_of(&app)
+                .cloned()
+                .collect::<BTreeSet<_>>(),
             north
         );
         pass(&mut kb, Partitions::Derived);
@@ -299,7 +302,13 @@ fn a_cluster_that_is_lost_during_a_pass_comes_first_and_the_pass_then_goes_on() 
     };
     assert_eq!(step(&mut kb, false), ("default/c/a#0".to_owned(), false));
     assert_eq!(step(&mut kb, true), (String::new(), false));
-    let cluster = kb.live(&slot("default/z/a#0")).unwrap().1.cluster.clone();
+    let cluster = kb
+        .bindings()
+        .live(&slot("default/z/a#0"))
+        .unwrap()
+        .1
+        .cluster
+        .clone();
     apply(
         &mut kb,
         NOW_MS,

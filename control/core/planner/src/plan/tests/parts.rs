@@ -55,7 +55,7 @@ fn what_found_no_place_is_tried_again_when_it_or_what_is_there_has_changed_or_af
     }
     world.settle();
     let mut tried = PlanCache::default();
-    let now_ms = world.kb.log_time_ms;
+    let now_ms = world.kb.meta().log_time_ms();
     let mut counts = vec![place(&world, now_ms, &mut tried)];
     counts.push(place(&world, now_ms, &mut tried));
     // Another goal of one of them.
@@ -92,7 +92,7 @@ fn among_many_applications_each_has_its_turn_to_look_for_a_better_place() {
             .unwrap();
         world.settle();
     }
-    assert!(!world.kb.migrations.is_empty());
+    assert!(!world.kb.bindings().migrations().is_empty());
     // Running instances are left alone for ten minutes.
     let later = world.now_ms + 600_000;
     let mut tried = PlanCache::default();
@@ -127,10 +127,10 @@ fn what_a_draft_looks_at_is_what_its_applications_link_to_and_no_others() {
     let excerpt = world.kb.excerpt([&two].into_iter());
     for (name, is_known, runs) in [("one", true, 0), ("three", false, 0), ("two", true, 4)] {
         let front = service(&format!("default/{name}/front"));
-        let known = is_known.then(|| world.kb.goal(&front).unwrap());
-        assert_eq!(excerpt.goal(&front), known, "{name}");
+        let known = is_known.then(|| world.kb.applications().goal(&front).unwrap());
+        assert_eq!(excerpt.applications().goal(&front), known, "{name}");
         let slots = excerpt
-            .slots
+            .bindings()
             .keys()
             .filter(|it| it.service.is_of(&front.app()));
         assert_eq!(slots.count(), runs, "{name}");
@@ -218,7 +218,7 @@ fn while_optimisation_is_paused_only_slots_that_must_leave_move() {
         .apply(&SHOP.replace("{ cost: 1 }", "{ latency: 1 }"))
         .unwrap();
     world.settle();
-    assert!(world.kb.migrations.is_empty());
+    assert!(world.kb.bindings().migrations().is_empty());
     let running = plan(&world.kb, &Inputs::default(), world.now_ms);
     assert!(!running.is_empty());
 

@@ -7,8 +7,9 @@ use control_model::{
     table::BindingState,
 };
 use control_state::{
+    clusters::LASTING_MS,
     eligibility::capture,
-    paths::{LASTING_MS, PathCensus, link_paths, unknown_links},
+    paths::{PathCensus, link_paths, unknown_links},
 };
 
 use super::{seeded::Random, *};
@@ -59,7 +60,7 @@ fn cut(world: &mut World, pairs: &[(&str, &str)]) {
 }
 
 fn is_broken(world: &World, a: &str, b: &str) -> bool {
-    world.kb.paths.is_broken(&name(a), &name(b))
+    world.kb.clusters().paths().is_broken(&name(a), &name(b))
 }
 
 fn blocked(world: &World, caller: &str) -> Vec<String> {
@@ -102,7 +103,9 @@ fn a_slot_without_a_path_is_pending_with_the_reason_until_the_path_is_back() {
     world.heal();
     world.settle();
     assert_eq!(places(&world), ["edge", "cloud", "cloud"]);
-    assert!(world.kb.paths.is_empty() && world.kb.recent_paths.is_empty());
+    assert!(
+        world.kb.clusters().paths().is_empty() && world.kb.clusters().recent_paths().is_empty()
+    );
 }
 
 #[test]
@@ -118,7 +121,7 @@ fn a_brief_break_moves_nothing_although_it_voids_the_round_trip() {
         assert_eq!(blocked(&world, CLIENT).len(), 1);
         world.heal();
         world.run(LASTING);
-        assert!(world.kb.migrations.is_empty(), "{link}");
+        assert!(world.kb.bindings().migrations().is_empty(), "{link}");
     }
 }
 
@@ -130,7 +133,7 @@ fn an_outage_of_the_leads_does_not_make_a_break_last() {
     // Only one of the two has come back.
     world.agent("edge").connected = false;
     world.run(3);
-    assert!(is_broken(&world, "cloud", "edge") && world.kb.migrations.is_empty());
+    assert!(is_broken(&world, "cloud", "edge") && world.kb.bindings().migrations().is_empty());
 }
 
 #[test]
@@ -150,7 +153,8 @@ fn a_lasting_break_moves_what_must_follow_to_where_it_is_reached() {
         assert!(
             world
                 .kb
-                .migrations
+                .bindings()
+                .migrations()
                 .values()
                 .all(|it| it.state == State::Done)
         );
@@ -197,8 +201,8 @@ fn a_dead_node_a_bad_node_and_a_liar_break_no_pair_of_clusters() {
         let mut world = serving(&chain("", ""));
         fault(&mut world);
         world.run(LASTING);
-        assert!(world.kb.paths.is_empty(), "{case}");
-        assert!(world.kb.migrations.is_empty(), "{case}");
+        assert!(world.kb.clusters().paths().is_empty(), "{case}");
+        assert!(world.kb.bindings().migrations().is_empty(), "{case}");
         // Users hear of it all the same, unless the node is down.
         let unreachable = PathCensus::of(&world.kb).all.unreachable;
         assert_eq!(unreachable, [0, 2, 4][case]);
@@ -237,7 +241,11 @@ fn a_stranded_caller_blocks_neither_an_update_nor_a_failover() {
     world.run(LASTING);
     world.apply(&goal.replace("[w]", "[w2]")).unwrap();
     world.settle();
-    let (_, live) = world.kb.live(&slot("default/app/web#0")).unwrap();
+    let (_, live) = world
+        .kb
+        .bindings()
+        .live(&slot("default/app/web#0"))
+        .unwrap();
     assert_eq!(live.template.command, ["w2"]);
     world.lose("cloud");
     world.settle();
@@ -305,7 +313,7 @@ fn a_failover_and_a_drain_prefer_a_dearer_cluster_that_all_callers_reach() {
         event(&mut world, "cloud");
         world.settle();
         assert_eq!(world.backends(WEB), ["dear"], "{case}");
-        let decision = &world.kb.services[&service(WEB)].decisions[&0];
+        let decision = &world.kb.applications().services()[&service(WEB)].decisions[&0];
         let fog = &decision.others[&name("fog")];
         assert!(
             matches!(fog, control_model::placement::Lost::Refused(_)),
@@ -346,7 +354,13 @@ fn a_drained_caller_keeps_the_last_replica_that_it_reaches_behind_closest() {
     cut(&mut world, &pairs);
     drain(&mut world, "edge");
     world.run(LASTING);
-    assert!(!world.kb.migrations.contains_key(&service(CLIENT).slot(0)));
+    assert!(
+        !world
+            .kb
+            .bindings()
+            .migrations()
+            .contains_key(&service(CLIENT).slot(0))
+    );
 }
 
 #[test]
@@ -379,7 +393,7 @@ fn a_break_ends_once_a_cluster_has_had_no_ready_node_for_long() {
     assert!(is_broken(&world, "cloud", "edge") && world.backends(WEB).is_empty());
     world.run(LASTING);
     assert_eq!(world.backends(WEB), ["cloud"]);
-    assert!(world.kb.paths.is_empty());
+    assert!(world.kb.clusters().paths().is_empty());
 }
 
 #[test]
@@ -405,7 +419,7 @@ fn a_move_that_a_break_overtakes_comes_back_and_names_it() {
     world.one(command).unwrap();
     cut(&mut world, &[("fog", "edge")]);
     world.run(65);
-    let migration = &world.kb.migrations[&web];
+    let migration = &world.kb.bindings().migrations()[&web];
     assert_eq!(migration.state, State::RolledBack);
     assert!(migration.failure.contains("fog - edge"), "{migration:?}");
 }
@@ -417,7 +431,7 @@ fn behind_closest_one_reachable_replica_is_enough() {
     let mut world = serving(&chain(web, ""));
     cut(&mut world, &[("cloud", "edge")]);
     world.run(LASTING);
-    assert!(world.kb.migrations.is_empty() && blocked(&world, CLIENT).is_empty());
+    assert!(world.kb.bindings().migrations().is_empty() && blocked(&world, CLIENT).is_empty());
     cut(&mut world, &[("fog", "edge")]);
     assert_eq!(blocked(&world, CLIENT).len(), 1);
 }
@@ -451,7 +465,7 @@ fn a_path_that_is_not_measured_yet_is_waited_for_but_not_for_ever() {
     let mut world = serving(&chain("", ""));
     let unknown = |kb: &KnowledgeBase, now_ms| unknown_links(kb, &service(CLIENT), now_ms).len();
     assert_eq!(unknown(&world.kb, world.now_ms), 0);
-    let clusters = world.kb.clusters.values_mut();
+    let clusters = world.kb.raw().clusters.values_mut();
     for node in clusters.flat_map(|it| it.nodes.values_mut()) {
         node.report.rtt_us.clear();
     }
@@ -524,11 +538,11 @@ fn crossings(kb: &KnowledgeBase) -> BTreeSet<(Slot, Slot)> {
             .filter_map(|it| Some((control_state::eligibility::place_of(kb, &it)?.clone(), it)));
         placed.collect()
     };
-    for (app, state) in &kb.applications {
+    for (app, state) in kb.applications().iter() {
         for link in &state.spec.links {
             for (here, caller) in placed(&app.service(&link.from)) {
                 let cut = placed(&link.to).into_iter();
-                let cut = cut.filter(|(there, _)| kb.paths.is_broken(&here, there));
+                let cut = cut.filter(|(there, _)| kb.clusters().paths().is_broken(&here, there));
                 found.extend(cut.map(|(_, callee)| (caller.clone(), callee)));
             }
         }
@@ -565,16 +579,17 @@ fn no_binding_creates_a_link_across_an_unreachable_pair() {
                     "seed {seed}: {after:?} after {commands:?}"
                 );
                 let binds = commands.iter().filter(|it| matches!(it, Command::Bind(_)));
-                bound_beside_breaks += binds.count() * usize::from(!world.kb.paths.is_empty());
+                bound_beside_breaks +=
+                    binds.count() * usize::from(!world.kb.clusters().paths().is_empty());
             }
         }
         world.run(16);
-        let mut lives = world.kb.slots.values().flat_map(|it| it.values());
+        let mut lives = world.kb.bindings().values().flat_map(|it| it.values());
         assert!(
             lives.all(|it| it.state == BindingState::Active),
             "seed {seed}: a move hangs"
         );
-        moves += world.kb.migrations.len();
+        moves += world.kb.bindings().migrations().len();
     }
     assert!(
         moves > 0 && bound_beside_breaks > 20,

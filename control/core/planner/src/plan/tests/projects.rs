@@ -38,7 +38,7 @@ const PROJECT: (&str, &str) = ("default/app", "project: app");
 
 /// The order of a service's first instance, with its directory `data`.
 fn order(world: &World, name: &str) -> (Run, VolumeId) {
-    let clusters = world.kb.clusters.keys();
+    let clusters = world.kb.clusters().keys();
     let mut orders = clusters.flat_map(|it| assignment::project(&world.kb, it));
     let found = orders.find_map(|it| match it.want {
         Want::Run(run) if it.id.service == name => {
@@ -59,7 +59,7 @@ fn addresses(world: &World, caller: &str, host: &str) -> usize {
 
 /// A service's entry in the table of `caller`'s node.
 fn entry(world: &World, caller: &str, callee: &str) -> Option<netmanager_table::Service> {
-    let (_, binding) = world.kb.live(&service(caller).slot(0)).unwrap();
+    let (_, binding) = world.kb.bindings().live(&service(caller).slot(0)).unwrap();
     let table = table::project(&world.kb, &binding.cluster, &binding.node).unwrap();
     let may_call = |it: &netmanager_table::Service| {
         it.callers
@@ -82,11 +82,17 @@ fn each_apply_of_a_project_starts_its_exited_services_once_and_in_order() {
     for (spec, runs) in [(PROJECT, 2), (("default/app", ""), 0)] {
         let mut world = upgraded();
         apply(&mut world, spec, &services);
-        let (epoch, since_ms) = (world.kb.next_epoch, world.now_ms);
+        let (epoch, since_ms) = (world.kb.meta().next_epoch(), world.now_ms);
         apply(&mut world, spec, &services);
-        assert_eq!(world.kb.next_epoch - epoch, runs);
-        let ends =
-            [A, "default/app/b"].map(|it| world.kb.completion(&service(it).slot(0)).unwrap().at_ms);
+        assert_eq!(world.kb.meta().next_epoch() - epoch, runs);
+        let ends = [A, "default/app/b"].map(|it| {
+            world
+                .kb
+                .applications()
+                .completion(&service(it).slot(0))
+                .unwrap()
+                .at_ms
+        });
         assert!(
             ends[0] < ends[1] && (ends[0] > since_ms) == (runs > 0),
             "{ends:?}"
@@ -135,10 +141,10 @@ fn an_instance_that_never_passes_its_probe_takes_calls_stays_and_can_be_updated(
                 [BackendState::Ready]
             );
             assert_eq!(order(&world, A).0.env["V"], version, "{fields}");
-            let epoch = world.kb.next_epoch;
+            let epoch = world.kb.meta().next_epoch();
             world.step_ms = 30_000;
             world.run(if version == "2" { 0 } else { 45 });
-            assert_eq!(world.kb.next_epoch, epoch, "{version} {fields}");
+            assert_eq!(world.kb.meta().next_epoch(), epoch, "{version} {fields}");
         }
     }
 }
@@ -152,7 +158,7 @@ fn an_unready_instance_takes_no_calls_beside_a_ready_one_or_in_a_planned_gap() {
             PROJECT,
             &[("a", &format!("{CHECKED}, {fields}"))],
         );
-        let epoch = world.kb.live(&service(A).slot(0)).unwrap().0;
+        let epoch = world.kb.bindings().live(&service(A).slot(0)).unwrap().0;
         world.agent("cloud").loaded.insert((A.to_owned(), epoch));
         world.agent("cloud").loads.insert(A.to_owned());
         apply(
@@ -198,7 +204,14 @@ fn a_projects_name_lasts_as_long_as_its_volumes() {
             })
             .unwrap();
         world.run(40);
-        assert_eq!(world.kb.projects.contains_key(&service(A).app()), lasts);
+        assert_eq!(
+            world
+                .kb
+                .applications()
+                .projects()
+                .contains_key(&service(A).app()),
+            lasts
+        );
     }
 }
 
@@ -211,7 +224,7 @@ fn a_network_links_and_names_the_services_of_its_namespace_for_as_long_as_they_a
         PROJECT,
         &[("a", "networks: [{ name: front }]"), ("db", "")],
     );
-    let epoch = world.kb.live(&service(A).slot(0)).unwrap().0;
+    let epoch = world.kb.bindings().live(&service(A).slot(0)).unwrap().0;
     let blog = ("default/blog", "project: blog");
     apply(
         &mut world,
@@ -248,7 +261,10 @@ fn a_network_links_and_names_the_services_of_its_namespace_for_as_long_as_they_a
         (addresses(&world, A, "web"), entry(&world, A, WEB)),
         (0, None)
     );
-    assert_eq!(world.kb.live(&service(A).slot(0)).unwrap().0, epoch);
+    assert_eq!(
+        world.kb.bindings().live(&service(A).slot(0)).unwrap().0,
+        epoch
+    );
 }
 
 #[test]
@@ -266,7 +282,7 @@ fn a_neighbour_whose_name_the_callers_project_has_too_is_found_by_its_containers
 }
 
 fn epoch_of(world: &World, slot_name: &str) -> u64 {
-    world.kb.live(&slot(slot_name)).unwrap().0
+    world.kb.bindings().live(&slot(slot_name)).unwrap().0
 }
 
 #[test]
@@ -332,7 +348,13 @@ fn an_apply_starts_an_exited_replica_and_leaves_the_others_alone() {
         agent.exits.insert(before[1]);
     }
     world.run(10);
-    assert!(world.kb.completion(&service(A).slot(1)).is_some());
+    assert!(
+        world
+            .kb
+            .applications()
+            .completion(&service(A).slot(1))
+            .is_some()
+    );
     apply(&mut world, PROJECT, &[("a", &fields)]);
     let after = epochs(&world);
     assert!(after[0] == before[0] && after[1] != before[1], "{after:?}");
@@ -350,6 +372,7 @@ fn an_instance_that_never_passes_its_probe_can_be_moved() {
     let cluster = |world: &World| {
         world
             .kb
+            .bindings()
             .live(&service(A).slot(0))
             .unwrap()
             .1

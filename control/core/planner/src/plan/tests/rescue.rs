@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 
 use control_model::{feature::LEVEL, goal::Tier, placement::Measurements};
 use control_state::{
-    command::{Command, Reason},
+    bindings::migration::Reason,
+    command::Command,
     eligibility::capture,
     fixture::{facts, name, slot},
 };
@@ -116,10 +117,10 @@ fn another_application_moves_without_a_gap_and_nobody_else_takes_its_room() {
     let places = ["edgy", "other", "ahead"].map(|app| place(&world, app));
     assert_eq!(places, ["e2", "cloud", ""]);
     assert_eq!(
-        world.kb.migrations[&slot("default/other/a#0")].reason,
+        world.kb.bindings().migrations()[&slot("default/other/a#0")].reason,
         Reason::MakeRoom
     );
-    assert!(world.kb.moves.is_empty());
+    assert!(world.kb.bindings().moves().is_empty());
 }
 
 #[test]
@@ -145,9 +146,15 @@ fn a_claim_is_given_up_when_the_move_fails_or_the_cluster_returns() {
     for (event, edgy) in [(refuse, ""), (come_back, "e1")] {
         let mut world = stranded("");
         event(&mut world);
-        assert!(world.kb.migrations.contains_key(&slot("default/other/a#0")));
+        assert!(
+            world
+                .kb
+                .bindings()
+                .migrations()
+                .contains_key(&slot("default/other/a#0"))
+        );
         run(&mut world, 20);
-        assert!(world.kb.moves.is_empty());
+        assert!(world.kb.bindings().moves().is_empty());
         assert_eq!(place(&world, "edgy"), edgy);
         assert_ne!(place(&world, "other"), "");
     }
@@ -202,9 +209,9 @@ fn a_preempted_instance_returns_only_when_the_other_has_its_node() {
     assert_eq!(preempted(&run(&mut world, 1)), ["low"]);
     let (new, low) = (slot("default/new/a#0"), slot("default/low/a#0"));
     for _ in 0..20 {
-        let live = world.kb.live(&new);
+        let live = world.kb.bindings().live(&new);
         let has_node = live.is_some_and(|(_, it)| !it.node.is_empty());
-        assert!(has_node || world.kb.live(&low).is_none());
+        assert!(has_node || world.kb.bindings().live(&low).is_none());
         assert_eq!(preempted(&run(&mut world, 1)), [""; 0]);
     }
     assert_eq!([place(&world, "new"), place(&world, "low")], ["e1", "e1"]);
@@ -289,7 +296,12 @@ fn at_high_load_no_instance_stays_stranded_that_one_move_would_help() {
                     .all(|(app, ..)| !place(&world, app).is_empty())
             );
         }
-        let mut reasons = world.kb.migrations.values().map(|it| it.reason);
+        let mut reasons = world
+            .kb
+            .bindings()
+            .migrations()
+            .values()
+            .map(|it| it.reason);
         assert!(reasons.any(|it| it == Reason::MakeRoom), "seed {seed}");
 
         let mut free = BTreeMap::new();

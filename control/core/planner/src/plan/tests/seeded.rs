@@ -150,7 +150,7 @@ impl Mesh {
             log_time_ms: self.now_ms,
             commands,
         };
-        let outcomes = self.kb.apply(self.kb.index + 1, &batch);
+        let outcomes = self.kb.apply(self.kb.meta().index() + 1, &batch);
         for (command, outcome) in batch.commands.iter().zip(&outcomes) {
             if let Err(refusal) = outcome {
                 assert!(!matches!(command, Command::Apply(_)), "{refusal}");
@@ -205,16 +205,16 @@ impl Mesh {
             return;
         }
         let (name, seen) = (&self.sites[at].name, self.sites[at].seen);
-        let is_due = self.now_ms - self.kb.clusters[name].reported_ms >= 10_000;
-        let mut migrations = self.kb.migrations.values();
+        let is_due = self.now_ms - self.kb.clusters()[name].reported_ms >= 10_000;
+        let mut migrations = self.kb.bindings().migrations().values();
         let is_quiet = migrations.all(|it| !it.state.is_running());
         let has_orders = seen == 0 || self.kb.orders_changed(name, seen);
         if is_quiet && !is_due && !has_orders {
             return;
         }
         let orders = assignment::project(&self.kb, name);
-        let drained = self.kb.node_orders(name);
-        self.sites[at].seen = self.kb.index;
+        let drained = self.kb.clusters().node_orders(name);
+        self.sites[at].seen = self.kb.meta().index();
         self.sites[at].cluster.follow(&orders, |cluster, _, needs| {
             let usable = room(cluster).filter(|(node, _)| !drained.contains_key(*node));
             match usable.max_by_key(|(_, free)| free.cpu_milli) {
@@ -239,7 +239,8 @@ impl Mesh {
         let site = &self.sites[at];
         let moving = self
             .kb
-            .migrations
+            .bindings()
+            .migrations()
             .iter()
             .filter(|(_, it)| it.state.is_running());
         let (mut reached, mut draining_flows) = (Vec::new(), Vec::new());
@@ -248,7 +249,7 @@ impl Mesh {
             draining_flows.push((slot.at(it.source), 0));
         }
         let rtt_us = self.sites.iter().flat_map(|other| {
-            let nodes = self.kb.clusters[&other.name].nodes.values();
+            let nodes = self.kb.clusters()[&other.name].nodes.values();
             nodes.map(|node| (node.number, distance_us(site, other)))
         });
         let rtt_us: BTreeMap<u32, u32> = rtt_us.collect();
@@ -296,7 +297,7 @@ impl Mesh {
 
     /// The slots that run nowhere, or in a cluster or on a node that is to be empty.
     fn homeless(&self) -> Vec<Slot> {
-        let slots = self.kb.applications.iter().flat_map(|(app, state)| {
+        let slots = self.kb.applications().iter().flat_map(|(app, state)| {
             let services = state.spec.services.iter();
             services.flat_map(|(service, goal)| {
                 let service = app.service(service);
@@ -305,11 +306,10 @@ impl Mesh {
         });
         slots
             .filter(|slot| {
-                let live = self
-                    .kb
-                    .live(slot)
-                    .filter(|(_, it)| it.phase == Phase::Ready && !self.kb.is_on_drained_node(it));
-                let cluster = live.and_then(|(_, it)| self.kb.clusters.get(&it.cluster));
+                let live = self.kb.bindings().live(slot).filter(|(_, it)| {
+                    it.phase == Phase::Ready && !self.kb.clusters().is_on_drained_node(it)
+                });
+                let cluster = live.and_then(|(_, it)| self.kb.clusters().get(&it.cluster));
                 cluster.is_none_or(|it| {
                     it.state != ClusterState::Ready || it.drained_since_ms.is_some()
                 })
@@ -321,7 +321,7 @@ impl Mesh {
     fn fits(&self, slots: &[Slot]) -> Option<Vec<(Slot, Name)>> {
         let mut free: BTreeMap<(usize, &str), Load> = BTreeMap::new();
         for (at, site) in self.sites.iter().enumerate() {
-            let known = &self.kb.clusters[&site.name];
+            let known = &self.kb.clusters()[&site.name];
             if !site.is_there || known.drained_since_ms.is_some() {
                 continue;
             }
@@ -347,10 +347,10 @@ impl Mesh {
         let Some((slot, rest)) = slots.split_first() else {
             return self.holds_limits(found);
         };
-        let goal = self.kb.goal(&slot.service).unwrap();
+        let goal = self.kb.applications().goal(&slot.service).unwrap();
         let needs = Load::of(&goal.requests);
         for at in 0..self.sites.len() {
-            let facts = &self.kb.clusters[&self.sites[at].name].facts;
+            let facts = &self.kb.clusters()[&self.sites[at].name].facts;
             let want = &goal.constraints;
             let is_right = (want.tiers.is_empty() || want.tiers.contains(&facts.tier))
                 && (want.residency.is_empty() || want.residency.contains(&facts.region));
@@ -380,19 +380,19 @@ impl Mesh {
         };
         let app = first.service.app();
         let at = |service: &ServiceName| -> Vec<usize> {
-            let goal = self.kb.goal(service).unwrap();
+            let goal = self.kb.applications().goal(service).unwrap();
             let slots = (0..goal.replicas).map(|instance| service.slot(instance));
             let place = |slot: Slot| {
                 let tried = found.iter().find(|(it, _)| *it == slot);
                 tried.map(|(_, at)| *at).or_else(|| {
-                    let (_, live) = self.kb.live(&slot)?;
+                    let (_, live) = self.kb.bindings().live(&slot)?;
                     let site = self.sites.iter().position(|it| it.name == live.cluster)?;
                     self.sites[site].is_there.then_some(site)
                 })
             };
             slots.filter_map(place).collect()
         };
-        let links = &self.kb.applications[&app].spec.links;
+        let links = &self.kb.applications()[&app].spec.links;
         links.iter().all(|link| {
             let Some(limit) = link.max_latency else {
                 return true;

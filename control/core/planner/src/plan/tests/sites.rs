@@ -80,10 +80,10 @@ fn the_instances_of_a_sites_own_callers_run_through_every_outage() {
         }
         assert_eq!(world.running("cloud") + world.running("fog"), 0);
         for id in &first {
-            let live = world.kb.live(&Slot::of(id).unwrap());
+            let live = world.kb.bindings().live(&Slot::of(id).unwrap());
             assert_eq!(live.unwrap().0, id.epoch);
         }
-        assert!(world.kb.owed_stops.is_empty() && world.quiet_migrations());
+        assert!(world.kb.bindings().owed_stops().is_empty() && world.quiet_migrations());
     }
 }
 

@@ -114,8 +114,8 @@ fn a_user_cannot_move_a_replica_to_the_cluster_of_another() {
     let Ok(Command::StartMigration(mut start)) = command else {
         panic!("{command:?}");
     };
-    start.to = world.kb.live(&second).unwrap().1.cluster.clone();
-    start.session = world.kb.clusters[&start.to].session;
+    start.to = world.kb.bindings().live(&second).unwrap().1.cluster.clone();
+    start.session = world.kb.clusters()[&start.to].session;
     let refusal = world.refusal(Command::StartMigration(start)).to_string();
     assert!(refusal.contains("spread: cluster"), "{refusal}");
 }
@@ -130,7 +130,7 @@ fn the_second_copy_of_an_update_does_not_count() {
         world.apply(&goal.replace("[web]", "[web, new]")).unwrap();
         world.run(90);
         assert_eq!(clusters(&world), before);
-        let mut bindings = world.kb.slots.values().flat_map(|it| it.values());
+        let mut bindings = world.kb.bindings().values().flat_map(|it| it.values());
         assert!(bindings.all(|it| it.template.command == ["web", "new"]));
     }
 }
@@ -169,12 +169,12 @@ fn a_node_that_is_away_costs_only_its_own_replica_its_place() {
     let placed = apply(&mut world, &thrifty("replicas: 2, spread: node"));
     assert_eq!(placed, ["cloud"; 2]);
     assert_rests(&mut world);
-    let epoch = world.kb.next_epoch;
+    let epoch = world.kb.meta().next_epoch();
     let nodes = &mut world.agent("cloud").cluster.nodes;
     nodes.get_mut("n2").unwrap().alive = false;
     world.run(40);
     assert_eq!(clusters(&world), ["cloud", "fog"]);
-    assert_eq!(world.kb.next_epoch, epoch + 1);
+    assert_eq!(world.kb.meta().next_epoch(), epoch + 1);
 }
 
 #[test]
@@ -187,11 +187,11 @@ fn adding_spread_over_nodes_replaces_the_instances_and_tells_the_agent() {
     let mut world = newest();
     apply(&mut world, &thrifty("replicas: 2"));
     assert_eq!(told(&world), [false].into());
-    let epoch = world.kb.next_epoch;
+    let epoch = world.kb.meta().next_epoch();
     world.apply(&thrifty("replicas: 2, spread: node")).unwrap();
     world.run(60);
     assert_eq!(told(&world), [true].into());
-    assert_eq!(world.kb.next_epoch, epoch + 2);
+    assert_eq!(world.kb.meta().next_epoch(), epoch + 2);
 }
 
 /// Three replicas that started while two of the three hosts of `site` were down.
@@ -244,16 +244,20 @@ fn piled_replicas_stay_if_a_restart_is_unwanted_or_of_no_use() {
 fn a_host_that_cannot_start_a_replica_is_tried_once_an_hour() {
     let mut world = piled("", true);
     for instance in 0..3 {
-        let (epoch, _) = world.kb.live(&service(WEB).slot(instance)).unwrap();
+        let (epoch, _) = world
+            .kb
+            .bindings()
+            .live(&service(WEB).slot(instance))
+            .unwrap();
         world.agent("site").loaded.insert((WEB.to_owned(), epoch));
     }
     world.agent("site").loads.insert(WEB.to_owned());
-    let first = world.kb.next_epoch;
+    let first = world.kb.meta().next_epoch();
     for _ in 0..55 {
         world.now_ms += 60_000;
         world.run(2);
     }
-    assert_eq!(world.kb.next_epoch - first, 1);
+    assert_eq!(world.kb.meta().next_epoch() - first, 1);
     assert_eq!(world.places(WEB), ["site/n1"; 3]);
 }
 

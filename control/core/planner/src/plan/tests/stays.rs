@@ -1,7 +1,7 @@
 //! Slots that do not move: placed by hand, pinned, with one writer, or still starting.
 
 use control_model::{goal::Writers, placement::Stay};
-use control_state::assignment;
+use control_state::{assignment, query::fencing};
 
 use super::*;
 
@@ -100,9 +100,17 @@ fn a_service_gets_one_writer_and_many_again_and_its_copies_never_overlap() {
     for (goal, writers) in [(SHOP, Writers::One), (many.as_str(), Writers::Many)] {
         world.apply(goal).unwrap();
         world.settle();
-        assert!(world.quiet_migrations(), "{:?}", world.kb.migrations);
+        assert!(
+            world.quiet_migrations(),
+            "{:?}",
+            world.kb.bindings().migrations()
+        );
         assert_eq!(world.backends("default/shop/store"), ["cloud"]);
-        let (_, live) = world.kb.live(&slot("default/shop/store#0")).unwrap();
+        let (_, live) = world
+            .kb
+            .bindings()
+            .live(&slot("default/shop/store#0"))
+            .unwrap();
         assert_eq!(live.template.writers, writers);
         assert_eq!(world.running("cloud"), 3);
     }
@@ -123,7 +131,11 @@ fn one_writer_is_updated_where_there_is_no_room_for_two() {
         .apply(&large.replace("[store]", "[store, --new]"))
         .unwrap();
     world.settle();
-    let (_, live) = world.kb.live(&slot("default/shop/store#0")).unwrap();
+    let (_, live) = world
+        .kb
+        .bindings()
+        .live(&slot("default/shop/store#0"))
+        .unwrap();
     assert_eq!(live.template.command, ["store", "--new"]);
 }
 
@@ -136,13 +148,23 @@ fn what_needs_long_to_start_starts_once_and_is_updated_without_a_gap() {
     }
     world.apply(SHOP).unwrap();
     world.run(5);
-    let first = world.kb.live(&slot("default/shop/front#0")).unwrap().0;
+    let first = world
+        .kb
+        .bindings()
+        .live(&slot("default/shop/front#0"))
+        .unwrap()
+        .0;
     world.run(80);
     let done = |world: &mut World| {
         world.agent("cloud").loads.clear();
         world.settle();
         world.agent("cloud").loads.insert(front());
-        world.kb.live(&slot("default/shop/front#0")).unwrap().0
+        world
+            .kb
+            .bindings()
+            .live(&slot("default/shop/front#0"))
+            .unwrap()
+            .0
     };
     assert_eq!(done(&mut world), first);
     world.agent("cloud").loaded.insert((front(), first));
@@ -153,7 +175,7 @@ fn what_needs_long_to_start_starts_once_and_is_updated_without_a_gap() {
         world.step();
         assert_eq!(world.backends(FRONT), ["cloud"]);
     }
-    let target = world.kb.migrations[&slot("default/shop/front#0")].target;
+    let target = world.kb.bindings().migrations()[&slot("default/shop/front#0")].target;
     assert_eq!(done(&mut world), target);
 }
 
@@ -161,7 +183,12 @@ fn what_needs_long_to_start_starts_once_and_is_updated_without_a_gap() {
 fn what_its_own_probe_takes_out_of_the_traffic_is_left_where_it_is() {
     let probed = "command: [front]\n      readiness: { exec: { command: [ok] } }";
     let mut world = shop(&SHOP.replace("command: [front]", probed));
-    let first = world.kb.live(&slot("default/shop/front#0")).unwrap().0;
+    let first = world
+        .kb
+        .bindings()
+        .live(&slot("default/shop/front#0"))
+        .unwrap()
+        .0;
     world.agent("cloud").mute.insert(FRONT.to_owned());
     world.run(60);
     assert_eq!(world.backends(FRONT), Vec::<String>::new());
@@ -169,7 +196,12 @@ fn what_its_own_probe_takes_out_of_the_traffic_is_left_where_it_is() {
     world.settle();
     assert_eq!(world.backends(FRONT), ["cloud"]);
     assert_eq!(
-        world.kb.live(&slot("default/shop/front#0")).unwrap().0,
+        world
+            .kb
+            .bindings()
+            .live(&slot("default/shop/front#0"))
+            .unwrap()
+            .0,
         first
     );
 }
@@ -180,7 +212,12 @@ fn an_update_that_never_answers_is_given_up_after_its_time_and_says_why() {
     let brief = SHOP.replace("command: [front]", brief);
     for (seconds, goal) in [(600, SHOP), (120, brief.as_str())] {
         let mut world = shop(goal);
-        let first = world.kb.live(&slot("default/shop/front#0")).unwrap().0;
+        let first = world
+            .kb
+            .bindings()
+            .live(&slot("default/shop/front#0"))
+            .unwrap()
+            .0;
         let cloud = world.agent("cloud");
         cloud.loaded.insert((FRONT.to_owned(), first));
         cloud.loads.insert(FRONT.to_owned());
@@ -196,7 +233,7 @@ fn an_update_that_never_answers_is_given_up_after_its_time_and_says_why() {
         }
         let took = (world.now_ms - began) / 1_000;
         assert!((seconds..seconds + 20).contains(&took), "{took}");
-        let migration = &world.kb.migrations[&slot("default/shop/front#0")];
+        let migration = &world.kb.bindings().migrations()[&slot("default/shop/front#0")];
         assert_eq!(migration.state, State::RolledBack);
         assert!(
             migration.failure.ends_with("s: it takes no connection"),
@@ -214,28 +251,36 @@ fn an_instance_has_the_time_to_end_that_its_goal_gives_it_also_when_its_lease_en
         ("\n      terminationGracePeriodSeconds: 60", 60_000, 60_000),
     ] {
         let mut world = shop(&SHOP.replace("writers: one", &format!("writers: one{given}")));
-        let epoch = world.kb.live(&store).unwrap().0;
+        let epoch = world.kb.bindings().live(&store).unwrap().0;
         let orders = assignment::project(&world.kb, &name("cloud"));
         let order = orders.iter().find(|it| it.id == store.at(epoch)).unwrap();
         assert_eq!(order.grace_ms, stop_ms);
         world.lose("cloud");
         // A tenth of the lease, and its grace.
-        assert_eq!(world.kb.fence_wait(&store, world.now_ms), 1_000 + fence_ms);
+        assert_eq!(
+            fencing::fence_wait(&world.kb, &store, world.now_ms),
+            1_000 + fence_ms
+        );
         // A stop that is owed counts the same.
         let application = "default/shop".parse().unwrap();
         world.one(Command::Delete { application }).unwrap();
         world.apply(SHOP).unwrap();
-        assert_eq!(world.kb.fence_wait(&store, world.now_ms), 1_000 + fence_ms);
-        assert!(
-            !world
-                .kb
-                .admits(&name("cloud"), None, world.now_ms + fence_ms)
+        assert_eq!(
+            fencing::fence_wait(&world.kb, &store, world.now_ms),
+            1_000 + fence_ms
         );
-        assert!(
-            world
-                .kb
-                .admits(&name("cloud"), None, world.now_ms + 1_000 + fence_ms)
-        );
+        assert!(!fencing::admits(
+            &world.kb,
+            &name("cloud"),
+            None,
+            world.now_ms + fence_ms
+        ));
+        assert!(fencing::admits(
+            &world.kb,
+            &name("cloud"),
+            None,
+            world.now_ms + 1_000 + fence_ms
+        ));
     }
 }
 

@@ -52,13 +52,13 @@ fn two_services_that_a_limit_joins_leave_a_drained_cluster_together_without_a_ga
     while world.running("cloud") > 0 {
         world.step();
         steps += 1;
-        assert!(steps < 60, "{:#?}", world.kb.migrations);
+        assert!(steps < 60, "{:#?}", world.kb.bindings().migrations());
         let [a, b] = places(&world);
         assert_eq!(a.len(), 1);
         assert_eq!(a, b);
     }
     assert_eq!(places(&world), [["fog"], ["fog"]]);
-    assert!(world.kb.moves.is_empty());
+    assert!(world.kb.bindings().moves().is_empty());
 }
 
 #[test]
@@ -96,7 +96,7 @@ fn one_that_does_not_come_up_where_both_go_takes_the_other_back() {
         world.step();
         assert_eq!(places(&world), [["cloud"], ["cloud"]]);
     }
-    let failure = |it: &str| world.kb.migrations[&slot(it)].failure.clone();
+    let failure = |it: &str| world.kb.bindings().migrations()[&slot(it)].failure.clone();
     assert_eq!(
         failure("default/pair/b#0"),
         "it was not ready in fog after 60 s"
@@ -117,7 +117,13 @@ fn a_drain_does_not_wait_for_a_slot_whose_partner_was_refused() {
     let mut failures = BTreeSet::new();
     for _ in 0..60 {
         world.step();
-        failures.extend(world.kb.migrations.get(&a).map(|it| it.failure.clone()));
+        failures.extend(
+            world
+                .kb
+                .bindings()
+                .migration(&a)
+                .map(|it| it.failure.clone()),
+        );
     }
     let failure = "what must be near it did not come to fog";
     assert!(failures.contains(failure), "{failures:?}");
@@ -146,10 +152,11 @@ fn a_group_of_moves_is_carried_out_to_its_end_a_few_at_a_time() {
         .map(|(slot, it)| (slot.clone(), it.to.clone()))
         .collect();
     assert!(decided.len() > 2, "{decided:?}");
-    while !world.kb.moves.is_empty() || !world.quiet_migrations() {
+    while !world.kb.bindings().moves().is_empty() || !world.quiet_migrations() {
         let running = world
             .kb
-            .migrations
+            .bindings()
+            .migrations()
             .values()
             .filter(|it| it.state.is_running());
         assert!(running.count() <= 2);
@@ -158,7 +165,11 @@ fn a_group_of_moves_is_carried_out_to_its_end_a_few_at_a_time() {
         assert!(!commands.iter().any(is_new), "{commands:?}");
     }
     for (slot, to) in decided {
-        assert_eq!(world.kb.live(&slot).unwrap().1.cluster, to, "{slot}");
+        assert_eq!(
+            world.kb.bindings().live(&slot).unwrap().1.cluster,
+            to,
+            "{slot}"
+        );
     }
 }
 
@@ -174,7 +185,13 @@ fn what_was_planned_is_dropped_with_a_reason_when_its_place_is_lost() {
     let cluster = name("cloud");
     world.one(Command::DrainCluster { cluster }).unwrap();
     world.run(2);
-    let planned: BTreeSet<_> = world.kb.moves.values().map(|it| it.to.clone()).collect();
+    let planned: BTreeSet<_> = world
+        .kb
+        .bindings()
+        .moves()
+        .values()
+        .map(|it| it.to.clone())
+        .collect();
     let lost = planned.first().unwrap().clone();
     world.lose(lost.as_str());
     let mut reasons = Vec::new();

@@ -8,8 +8,10 @@ use control_model::{
     volume::{VolumeId, VolumeReport},
 };
 use control_state::{
-    transfer::{Stage, StartTransfer},
-    volume::VolumeState::{self, Abandoned, Current, Deleting},
+    apply,
+    query::{data, slots},
+    volumes::VolumeState::{Abandoned, Current, Deleting},
+    volumes::{Stage, StartTransfer, VolumeState},
 };
 
 use super::*;
@@ -32,8 +34,11 @@ fn serving(fields: &str, bytes: u64) -> World {
         node: "n1".to_owned(),
         backup: None,
     }];
-    let cluster = world.kb.data_of(&slot(SLOT)).unwrap().cluster.clone();
-    let session = world.kb.clusters[&cluster].session;
+    let cluster = data::data_of(&world.kb, &slot(SLOT))
+        .unwrap()
+        .cluster
+        .clone();
+    let session = world.kb.clusters()[&cluster].session;
     world
         .one(Command::ReportVolumes {
             cluster,
@@ -59,9 +64,9 @@ fn start(to: &str) -> Command {
 fn report(world: &mut World, phases: &[MoverPhase]) {
     for phase in phases {
         world.run(4);
-        world.kb.assume_incoming_copies();
-        world.replica.assume_incoming_copies();
-        let (transfer, _) = world.kb.transfer_of(&slot(SLOT)).unwrap();
+        apply::transfers::copies::assume_incoming_copies(&mut world.kb);
+        apply::transfers::copies::assume_incoming_copies(&mut world.replica);
+        let (transfer, _) = world.kb.volumes().transfer_of(&slot(SLOT)).unwrap();
         world
             .one(Command::ReportTransfer {
                 transfer,
@@ -78,6 +83,7 @@ fn report(world: &mut World, phases: &[MoverPhase]) {
 fn copies(world: &World) -> Vec<(&str, VolumeState)> {
     world
         .kb
+        .volumes()
         .volumes_of(&slot(SLOT))
         .iter()
         .filter(|it| {
@@ -112,7 +118,7 @@ fn a_drained_cluster_advises_a_move_with_the_data_and_allows_it() {
     let mut world = serving("writers: one", 4_096);
     let cluster = name("cloud");
     world.one(Command::DrainCluster { cluster }).unwrap();
-    let advice = world.kb.data_wait(&slot(SLOT)).unwrap();
+    let advice = data::data_wait(&world.kb, &slot(SLOT)).unwrap();
     assert!(advice.contains("moves it with its data"), "{advice}");
     world.one(start("fog")).unwrap();
     report(&mut world, &[CaughtUp, Finished]);
@@ -139,19 +145,22 @@ fn every_failure_before_the_commit_returns_to_the_source() {
             let mut world = serving("replicas: 1", 4_096);
             world.one(start("fog")).unwrap();
             report(&mut world, phases);
-            assert_eq!(world.kb.transfer_of(&slot(SLOT)).unwrap().1.stage, stage);
+            assert_eq!(
+                world.kb.volumes().transfer_of(&slot(SLOT)).unwrap().1.stage,
+                stage
+            );
             fail(&mut world);
             world.settle();
             assert_eq!(world.places(A), ["cloud/n1"]);
             assert_eq!(copies(&world), [("cloud", Current), ("fog", Deleting)]);
-            assert!(world.kb.transfers.is_empty());
+            assert!(world.kb.volumes().transfers().is_empty());
         }
     }
 }
 
 #[test]
 fn no_byte_goes_to_a_cluster_that_a_constraint_rules_out() {
-    let region = newest().kb.clusters[&name("cloud")].facts.region.clone();
+    let region = newest().kb.clusters()[&name("cloud")].facts.region.clone();
     let mut world = serving(&format!("constraints: {{ residency: [{region}] }}"), 4_096);
     world.agent("edge").facts.region = "elsewhere".to_owned();
     world.register("edge");
@@ -182,14 +191,14 @@ fn data_moves_by_itself_only_if_its_goal_says_so_and_the_gain_pays() {
         assert_eq!(status.contains("pays back in"), mode == "auto", "{status}");
         world.run(3);
         assert_eq!(
-            world.kb.activity(&slot(SLOT)).is_transfer(),
+            slots::activity(&world.kb, &slot(SLOT)).is_transfer(),
             moves,
             "{status}"
         );
         if moves {
             report(&mut world, &[Failed]);
             pass(&mut world, 3_600_000);
-            assert!(world.kb.transfers.is_empty(), "it backs off");
+            assert!(world.kb.volumes().transfers().is_empty(), "it backs off");
         }
     }
 }

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use control_model::{host::NodePath, table::BindingState};
 use control_state::{
+    applications::{self, HISTORY},
     command::NodeData,
-    update::{self, HISTORY},
 };
 
 use super::*;
@@ -32,7 +32,7 @@ fn watch(world: &mut World, seconds: usize) -> Seen {
         seen.least_ready = seen.least_ready.min(world.backends(A).len());
         let running = ["cloud", "fog", "edge"].map(|it| world.running(it));
         seen.most_running = seen.most_running.max(running.iter().sum());
-        for (slot, bindings) in &world.kb.slots {
+        for (slot, bindings) in world.kb.bindings().iter() {
             if bindings.values().any(|it| it.template.command != ["old"]) {
                 seen.touched.insert(slot.instance);
             }
@@ -43,13 +43,14 @@ fn watch(world: &mut World, seconds: usize) -> Seen {
 
 /// The program of each ready instance.
 fn programs(world: &World) -> Vec<&str> {
-    let bindings = world.kb.slots.values().flat_map(|it| it.values());
-    let ready = bindings.filter(|it| it.state == BindingState::Active && world.kb.is_ready(it));
+    let bindings = world.kb.bindings().values().flat_map(|it| it.values());
+    let ready =
+        bindings.filter(|it| it.state == BindingState::Active && world.kb.clusters().is_ready(it));
     ready.map(|it| &*it.template.command[0]).collect()
 }
 
 fn failure(world: &World) -> Option<&String> {
-    let state = &world.kb.applications[&service(A).app()];
+    let state = &world.kb.applications()[&service(A).app()];
     state.failed.as_ref()?.reasons.get(&name("a"))
 }
 
@@ -106,7 +107,7 @@ fn the_others_follow_once_the_first_has_lasted() {
         assert_eq!(watch(&mut world, alone_s).touched.len(), 1);
         assert_eq!(watch(&mut world, 100).least_ready, 4);
         assert_eq!(programs(&world), ["new"; 4]);
-        assert!(world.kb.updates.is_empty() && failure(&world).is_none());
+        assert!(world.kb.applications().updates().is_empty() && failure(&world).is_none());
     }
     let mut world = updating("replicas: 4, minReadySeconds: 0", "new");
     assert_eq!(watch(&mut world, 1).touched.len(), 2);
@@ -154,7 +155,7 @@ fn members_with_volumes_restart_and_move_one_at_a_time() {
         .unwrap();
     let seen = watch(&mut world, 60);
     assert_eq!((seen.least_ready, seen.most_running), (2, 3));
-    let mut bindings = world.kb.slots.values().flat_map(|it| it.values());
+    let mut bindings = world.kb.bindings().values().flat_map(|it| it.values());
     assert!(bindings.all(|it| it.template.restarts == 1));
     let cluster = name("cloud");
     world.one(Command::AbandonVolumes { cluster }).unwrap();
@@ -285,7 +286,7 @@ fn an_update_from_a_drained_node_is_not_stuck_while_room_is_being_freed() {
     world.apply(&one).unwrap();
     world.run(3);
     let first = slot("default/app/a#0");
-    let node = format!("edge/{}", world.kb.live(&first).unwrap().1.node);
+    let node = format!("edge/{}", world.kb.bindings().live(&first).unwrap().1.node);
     let (node, data) = (node.parse().unwrap(), NodeData::Keep);
     world.one(Command::DrainNode { node, data }).unwrap();
     let view = View::new(&world.kb, world.now_ms);
@@ -385,9 +386,9 @@ fn an_update_gives_up_on_an_instance_that_never_ends() {
     world.step_ms = 10_000;
     let first = slot("default/app/a#0");
     world.run(10);
-    assert!(world.kb.migrating(&first).is_none());
+    assert!(world.kb.bindings().migrating(&first).is_none());
     world.run(10);
-    assert!(world.kb.migrating(&first).is_some());
+    assert!(world.kb.bindings().migrating(&first).is_some());
 }
 
 #[test]
@@ -443,11 +444,11 @@ fn a_user_goes_back_to_the_last_version_that_worked_or_a_named_one() {
     world.one(back(None)).unwrap();
     assert_eq!(watch(&mut world, 30).least_ready, 2);
     assert_eq!(programs(&world), ["old"; 2]);
-    let versions = &world.kb.services[&service(A)].versions;
+    let versions = &world.kb.applications().services()[&service(A)].versions;
     assert_eq!(versions.current(), 1);
     assert!(matches!(
         versions.get(3).unwrap().verdict,
-        update::Verdict::Failed(_)
+        applications::Verdict::Failed(_)
     ));
     world.one(back(Some(2))).unwrap();
     world.run(30);
@@ -469,11 +470,17 @@ fn the_history_is_bounded_and_keeps_the_fallback() {
             .unwrap();
     }
     assert_eq!(
-        world.kb.services[&service(A)].versions.earlier.len(),
+        world.kb.applications().services()[&service(A)]
+            .versions
+            .earlier
+            .len(),
         HISTORY
     );
     world.settle();
-    assert_eq!(world.kb.goal(&service(A)).unwrap().command, ["old"]);
+    assert_eq!(
+        world.kb.applications().goal(&service(A)).unwrap().command,
+        ["old"]
+    );
 }
 
 #[test]
@@ -497,7 +504,14 @@ fn an_update_that_failed_before_the_upgrade_is_undone_when_it_fails_again() {
 #[test]
 fn a_rollback_during_the_trial_keeps_the_instance_that_works() {
     let mut world = updating("replicas: 1", "late");
-    let epoch = |world: &World| world.kb.live(&slot("default/app/a#0")).unwrap().0;
+    let epoch = |world: &World| {
+        world
+            .kb
+            .bindings()
+            .live(&slot("default/app/a#0"))
+            .unwrap()
+            .0
+    };
     let before = epoch(&world);
     world.run(2);
     let (service, version) = (service(A), None);
@@ -588,11 +602,11 @@ fn replicas_that_were_added_during_a_trial_get_the_version_that_passes_it() {
     world.run(7);
     scale(&mut world, 4);
     world.step();
-    let (_, added) = world.kb.live(&slot("default/app/a#3")).unwrap();
+    let (_, added) = world.kb.bindings().live(&slot("default/app/a#3")).unwrap();
     assert_eq!(added.template.command, ["new"]);
     world.run(20);
     assert_eq!(programs(&world), ["new"; 4]);
-    assert!(world.kb.updates.is_empty() && failure(&world).is_none());
+    assert!(world.kb.applications().updates().is_empty() && failure(&world).is_none());
 }
 
 #[test]

@@ -4,7 +4,7 @@ use control_model::{
     assignment::Want,
     volume::{VolumeId, VolumeReport},
 };
-use control_state::{assignment, volume::VolumeState};
+use control_state::{assignment, volumes::VolumeState};
 
 use super::*;
 
@@ -16,7 +16,7 @@ const SLOT: &str = "default/app/a#0";
 fn stays_in(world: &mut World, cluster: &str) {
     for _ in 0..120 {
         world.step();
-        let bindings = world.kb.slots.get(&slot(SLOT)).into_iter().flatten();
+        let bindings = world.kb.bindings().get(&slot(SLOT)).into_iter().flatten();
         let bindings = bindings.filter(|(_, it)| !it.has_ended() || it.cluster.as_str() != cluster);
         let places: Vec<_> = bindings.map(|(_, it)| it.cluster.as_str()).collect();
         assert!(places.is_empty() || places == [cluster], "{places:?}");
@@ -24,7 +24,7 @@ fn stays_in(world: &mut World, cluster: &str) {
 }
 
 fn copies(world: &World) -> Vec<(&str, VolumeState)> {
-    let records = world.kb.volumes_of(&slot(SLOT)).iter();
+    let records = world.kb.volumes().volumes_of(&slot(SLOT)).iter();
     records.map(|it| (it.cluster.as_str(), it.state)).collect()
 }
 
@@ -87,7 +87,7 @@ fn a_drain_leaves_a_slot_with_its_data_and_a_move_is_refused() {
         })
         .unwrap();
     stays_in(&mut world, "cloud");
-    let (_, binding) = world.kb.live(&slot(SLOT)).unwrap();
+    let (_, binding) = world.kb.bindings().live(&slot(SLOT)).unwrap();
     assert_eq!(
         (binding.phase, binding.template.restarts),
         (Phase::Ready, 1)
@@ -136,7 +136,7 @@ fn a_mistyped_update_is_undone_where_the_data_is() {
         let mut world = running(DB);
         world.apply(&single(&DB.replace("db", program))).unwrap();
         stays_in(&mut world, "cloud");
-        let (_, binding) = world.kb.live(&slot(SLOT)).unwrap();
+        let (_, binding) = world.kb.bindings().live(&slot(SLOT)).unwrap();
         assert_eq!(
             (binding.phase, &*binding.template.command[0]),
             (Phase::Ready, "db"),
@@ -212,7 +212,7 @@ fn data_from_before_the_upgrade_is_found_and_two_copies_need_a_choice() {
     list(&mut world, "fog", Some(4096));
     world.apply(&single(DB)).unwrap();
     world.settle();
-    assert!(world.kb.slots.is_empty());
+    assert!(world.kb.bindings().is_empty());
     world.one(abandon("fog")).unwrap();
     world.settle();
     assert_eq!(world.backends(A), ["fog"]);
@@ -294,9 +294,12 @@ fn only_an_unused_volume_is_deleted_and_its_slot_is_free_afterwards() {
             .contains("no such volume")
     );
     world.one(delete(None)).unwrap();
-    assert_eq!(world.kb.volumes_to_delete(&name("cloud")).len(), 1);
+    assert_eq!(
+        world.kb.volumes().volumes_to_delete(&name("cloud")).len(),
+        1
+    );
     list(&mut world, "cloud", None);
-    assert!(world.kb.volumes.is_empty());
+    assert!(world.kb.volumes().is_empty());
 }
 
 #[test]

@@ -8,8 +8,8 @@ use control_model::{
     report::Phase,
 };
 use control_state::{
-    base::{AppState, Binding, KnowledgeBase},
-    paths::LASTING_MS,
+    applications::AppState, base::KnowledgeBase, bindings::Binding, clusters::LASTING_MS,
+    query::data,
 };
 
 use super::{
@@ -31,7 +31,7 @@ pub(crate) struct Waits<'a> {
 
 impl<'a> Waits<'a> {
     pub(crate) fn of(kb: &'a KnowledgeBase, app: &AppName, now_ms: u64) -> Self {
-        let (inputs, state) = (Inputs::default(), kb.applications.get(app));
+        let (inputs, state) = (Inputs::default(), kb.applications().get(app));
         let needs = state.map(|state| wants((kb, &inputs, now_ms), (app, state)).0);
         Self {
             kb,
@@ -49,11 +49,14 @@ impl<'a> Waits<'a> {
         prospect: Option<Prospect>,
     ) -> (WaitCause, Option<u64>) {
         let (kb, task) = (self.kb, &self.needs.task);
-        if kb.migrating(slot).is_some() {
+        if kb.bindings().migrating(slot).is_some() {
             return (WaitCause::Moving, None);
         }
-        let state = kb.applications.get(&slot.service.app());
-        let live = kb.live(slot).filter(|_| !kb.moves.contains_key(slot));
+        let state = kb.applications().get(&slot.service.app());
+        let live = kb
+            .bindings()
+            .live(slot)
+            .filter(|_| !kb.bindings().moves().contains_key(slot));
         let (Some(state), Some((_, binding))) = (state, live) else {
             return (WaitCause::Turn, None);
         };
@@ -96,8 +99,8 @@ impl<'a> Waits<'a> {
     fn tie(&self, slot: &Slot, binding: &Binding) -> Option<WaitCause> {
         match control_state::eligibility::stay(self.kb, slot) {
             Some(Stay::Volume) => Some(WaitCause::Volume),
-            _ if self.kb.is_tied(slot, &binding.cluster) => Some(WaitCause::Volume),
-            _ if self.kb.is_lost(&binding.cluster) => Some(WaitCause::ClusterLost),
+            _ if data::is_tied(self.kb, slot, &binding.cluster) => Some(WaitCause::Volume),
+            _ if self.kb.clusters().is_lost(&binding.cluster) => Some(WaitCause::ClusterLost),
             _ if binding.is_job() => Some(WaitCause::Job),
             Some(Stay::Pinned) => Some(WaitCause::Pinned),
             Some(Stay::ByHand) => Some(WaitCause::ByHand),
@@ -114,7 +117,7 @@ impl<'a> Waits<'a> {
     ) -> Option<(u64, WaitCause)> {
         let (kb, now_ms) = (self.kb, self.now_ms);
         let mut delays = Vec::new();
-        if let Some(last) = kb.migrations.get(slot)
+        if let Some(last) = kb.bindings().migration(slot)
             && just_rolled_back(kb, slot, state, now_ms)
         {
             let until_ms = last.state_since_ms.saturating_add(COOL_DOWN_MS);
@@ -130,7 +133,7 @@ impl<'a> Waits<'a> {
         }
         if !is_forced && !is_goal_newer(state, binding) {
             let is_urgent = prospect.is_large || prospect.must_leave;
-            let until_ms = match is_urgent && kb.supports(Feature::Measurements) {
+            let until_ms = match is_urgent && kb.meta().supports(Feature::Measurements) {
                 true => binding.since_ms.saturating_add(self.inputs.rest_ms),
                 false => rests_until_ms((kb, &self.inputs), slot, binding),
             };

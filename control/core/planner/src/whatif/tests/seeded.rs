@@ -173,7 +173,7 @@ fn the_plan_of_other_weights_comes_true() {
         let app: AppName = format!("default/{}", random.pick(&APPLICATIONS))
             .parse()
             .unwrap();
-        let mut goal = world.kb.applications[&app].spec.clone();
+        let mut goal = world.kb.applications()[&app].spec.clone();
         (goal.weights.energy, goal.weights.cost) = (1_000_000, random.pick(&[0, 1]));
         let scenario = Scenario {
             weights: vec![

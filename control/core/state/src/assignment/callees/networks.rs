@@ -22,14 +22,21 @@ impl Callees {
         (caller, has_ipv4): (&ServiceName, bool),
         linked: &[&ServiceName],
     ) {
-        let Some(own) = kb.goal(caller).filter(|it| !it.networks.is_empty()) else {
+        let Some(own) = kb
+            .applications
+            .goal(caller)
+            .filter(|it| !it.networks.is_empty())
+        else {
             return;
         };
         let (index, app) = (kb.index(), caller.app());
         let neighbours = index.neighbours(kb, caller);
         let siblings = linked.iter().copied().filter(|it| it.is_of(&app));
         for callee in siblings.chain(&neighbours) {
-            let (Some(goal), vips) = (kb.goal(callee), kb.vips(callee)) else {
+            let (Some(goal), vips) = (
+                kb.applications.goal(callee),
+                kb.applications.vips(&kb.meta, callee),
+            ) else {
                 continue;
             };
             let (is_sibling, by4) = (
@@ -54,7 +61,11 @@ impl Callees {
                 short.extend(everywhere.filter(|_| !is_sibling));
             }
             // Its containers keep their names, even if the caller's own services hide all others.
-            let project = kb.projects.get(&callee.app()).filter(|_| !long.is_empty());
+            let project = kb
+                .applications
+                .projects()
+                .get(&callee.app())
+                .filter(|_| !long.is_empty());
             short.retain(|it| !LOOPBACK.contains(&it.as_str()));
             if is_sibling {
                 self.names.extend(short.iter().chain(&long).cloned());

@@ -12,6 +12,7 @@ use control_model::{
 };
 
 use super::View;
+use crate::query::data;
 
 impl View<'_> {
     /// True if the mesh has too many clusters to search them all for each application.
@@ -87,9 +88,9 @@ impl View<'_> {
         let mut anchors: BTreeSet<&Name> = BTreeSet::new();
         for service in state.spec.services.keys().map(|name| app.service(name)) {
             anchors.extend(self.clusters_of(&service));
-            let slots = self.kb.slots.range(service.slots());
+            let slots = self.kb.bindings.range(service.slots());
             anchors.extend(slots.flat_map(|(_, all)| all.values().map(|it| &it.cluster)));
-            anchors.extend(self.kb.data_of(&service.slot(0)).map(|it| &it.cluster));
+            anchors.extend(data::data_of(self.kb, &service.slot(0)).map(|it| &it.cluster));
             let volumes = self.kb.volumes.range(service.slots());
             anchors.extend(volumes.flat_map(|(_, all)| all.iter().map(|it| &it.cluster)));
             anchors.extend(self.users(&service).clusters);

@@ -13,12 +13,11 @@ use control_model::{
 };
 
 use crate::{
-    base::KnowledgeBase,
+    base::{KnowledgeBase, RoundTrips},
     eligibility::{
         breaks::{Call, Calls},
         inputs::{capture, capture_sites},
     },
-    index::RoundTrips,
 };
 
 /// The time for which a node that is not ready is expected back: enough for a reboot.
@@ -46,7 +45,7 @@ pub struct NodeRooms {
 impl NodeRooms {
     fn of(kb: &KnowledgeBase, now_ms: u64) -> Self {
         let (index, mut rooms) = (kb.index(), Self::default());
-        for (name, cluster) in kb.clusters.iter().filter(|it| !kb.is_lost(it.0)) {
+        for (name, cluster) in kb.clusters.iter().filter(|it| !kb.clusters.is_lost(it.0)) {
             let booked = index
                 .promised(name)
                 .map(|(node, load)| ((name.clone(), node.into()), load));
@@ -74,14 +73,14 @@ impl NodeRooms {
 
 /// The slot's cluster, or its target if it is moving.
 pub fn place_of<'a>(kb: &'a KnowledgeBase, slot: &Slot) -> Option<&'a Name> {
-    if let Some(migration) = kb.migrating(slot) {
+    if let Some(migration) = kb.bindings.migrating(slot) {
         return Some(&migration.to);
     }
-    if let Some(planned) = kb.moves.get(slot) {
+    if let Some(planned) = kb.bindings.moves().get(slot) {
         return Some(&planned.to);
     }
-    let (_, binding) = kb.live(slot)?;
-    kb.takes_room(binding).then_some(&binding.cluster)
+    let (_, binding) = kb.bindings.live(slot)?;
+    binding.takes_room(&kb.meta).then_some(&binding.cluster)
 }
 
 impl PlacementState {
@@ -108,7 +107,7 @@ impl PlacementState {
             true => capture_sites(kb, now_ms),
             false => capture(kb, now_ms),
         };
-        if kb.supports(Feature::Measurements) {
+        if kb.meta.supports(Feature::Measurements) {
             grounds.measured = measured;
         }
         Self {
@@ -120,7 +119,7 @@ impl PlacementState {
     }
 
     fn with_all_slots(mut self, kb: &KnowledgeBase) -> Self {
-        for slot in kb.slots.keys().chain(kb.moves.keys()) {
+        for slot in kb.bindings.keys().chain(kb.bindings.moves().keys()) {
             self.note(kb, slot);
         }
         for app in kb.applications.keys() {
@@ -200,8 +199,12 @@ impl PlacementState {
 
     pub(super) fn note_services(&mut self, kb: &KnowledgeBase, services: &BTreeSet<ServiceName>) {
         for service in services {
-            let bound = kb.slots.range(service.slots()).map(|(slot, _)| slot);
-            let planned = kb.moves.range(service.slots()).map(|(slot, _)| slot);
+            let bound = kb.bindings.range(service.slots()).map(|(slot, _)| slot);
+            let planned = kb
+                .bindings
+                .moves()
+                .range(service.slots())
+                .map(|(slot, _)| slot);
             for slot in bound.chain(planned) {
                 self.note(kb, slot);
             }

@@ -5,7 +5,7 @@ use control_model::feature::Feature;
 use super::*;
 
 fn addresses(world: &World, of: &str) -> Vec<(Ipv6Addr, Option<Ipv4Addr>)> {
-    let vips = world.kb.vips(&service(of));
+    let vips = world.kb.applications().vips(world.kb.meta(), &service(of));
     vips.iter().map(|vip| (vip.addr6, vip.addr4)).collect()
 }
 

@@ -2,9 +2,9 @@
 
 use control_model::{feature::LEVEL, table::BindingState};
 use control_state::{
-    base::{AppState, SCALINGS_KEPT, ScaleCause},
+    access::Quota,
+    applications::{AppState, SCALINGS_KEPT, ScaleCause},
     declared::Declaration,
-    quota::Quota,
 };
 
 use super::*;
@@ -26,11 +26,16 @@ fn running(bounds: &str) -> World {
 }
 
 fn state(world: &World) -> &AppState {
-    &world.kb.applications[&service(FRONT).app()]
+    &world.kb.applications()[&service(FRONT).app()]
 }
 
 fn replicas(world: &World) -> u32 {
-    world.kb.goal(&service(FRONT)).unwrap().replicas
+    world
+        .kb
+        .applications()
+        .goal(&service(FRONT))
+        .unwrap()
+        .replicas
 }
 
 fn autoscale(world: &World, to: u32) -> Command {
@@ -54,12 +59,20 @@ fn scale(replicas: u32) -> Command {
 fn new_slots_are_bound_at_once_and_the_same_file_changes_nothing() {
     let mut world = running("max: 4");
     let before = state(&world).clone();
-    let first = world.kb.live(&service(FRONT).slot(0)).unwrap().0;
+    let first = world.kb.bindings().live(&service(FRONT).slot(0)).unwrap().0;
     assert_eq!(world.one(autoscale(&world, 3)), Ok(Applied::Changed));
     world.step();
-    assert!(world.kb.live(&service(FRONT).slot(2)).is_some());
-    assert_eq!(world.kb.live(&service(FRONT).slot(0)).unwrap().0, first);
-    assert_eq!(world.kb.services[&service(FRONT)].instance4.len(), 3);
+    assert!(world.kb.bindings().live(&service(FRONT).slot(2)).is_some());
+    assert_eq!(
+        world.kb.bindings().live(&service(FRONT).slot(0)).unwrap().0,
+        first
+    );
+    assert_eq!(
+        world.kb.applications().services()[&service(FRONT)]
+            .instance4
+            .len(),
+        3
+    );
 
     assert_eq!(world.apply(&shop("max: 4")), Ok(Applied::Unchanged));
     let after = state(&world);
@@ -92,7 +105,9 @@ fn a_cluster_that_keeps_the_goal_keeps_it_through_scaling() {
 #[test]
 fn a_changed_file_keeps_the_count_within_its_bounds_and_replaces_no_instance() {
     let mut world = running("max: 8");
-    let template = world.kb.services[&service(FRONT)].template.clone();
+    let template = world.kb.applications().services()[&service(FRONT)]
+        .template
+        .clone();
     world.one(autoscale(&world, 5)).unwrap();
     let placed = format!("{}  priority: 7\n  partition: {{ a: b }}\n", shop("max: 8"));
     for (file, expected) in [
@@ -104,7 +119,10 @@ fn a_changed_file_keeps_the_count_within_its_bounds_and_replaces_no_instance() {
     ] {
         assert!(matches!(world.apply(&file), Ok(Applied::Generation(_))));
         assert_eq!(replicas(&world), expected, "{file}");
-        assert_eq!(world.kb.services[&service(FRONT)].template, template);
+        assert_eq!(
+            world.kb.applications().services()[&service(FRONT)].template,
+            template
+        );
         assert_eq!(world.apply(&file), Ok(Applied::Unchanged));
     }
 }
@@ -146,7 +164,7 @@ spec:
         version: None,
     };
     world.one(back).unwrap();
-    let goal = world.kb.goal(&service(FRONT)).unwrap();
+    let goal = world.kb.applications().goal(&service(FRONT)).unwrap();
     assert_eq!((goal.replicas, goal.autoscale), (3, None));
 }
 
@@ -159,11 +177,11 @@ fn an_instance_that_is_scaled_away_drains_before_it_stops() {
     world.one(autoscale(&world, 1)).unwrap();
     world.run(3);
     let second = service(FRONT).slot(1);
-    let binding = world.kb.slots[&second].values().next().unwrap();
+    let binding = world.kb.bindings()[&second].values().next().unwrap();
     assert!(matches!(binding.state, BindingState::Draining { .. }));
     world.flows = 0;
     world.settle();
-    assert!(!world.kb.slots.contains_key(&second));
+    assert!(!world.kb.bindings().contains_key(&second));
 }
 
 #[test]
@@ -216,7 +234,7 @@ fn a_quota_counts_the_maximum() {
 #[test]
 fn the_history_has_each_change_of_replicas_with_its_cause_and_is_bounded() {
     let history = |world: &World| {
-        let scalings = world.kb.scalings_of(&service(FRONT));
+        let scalings = world.kb.applications().scalings_of(&service(FRONT));
         Vec::from_iter(scalings.map(|it| (it.from, it.to, it.reason.cause)))
     };
     let mut world = running("max: 8");

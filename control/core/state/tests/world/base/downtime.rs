@@ -24,7 +24,7 @@ fn outage(world: &mut World, clusters: &[&str], lasts_ms: u64) {
 }
 
 fn ppm(world: &World, cluster: &str) -> u32 {
-    world.kb.clusters[&name(cluster)].downtime_ppm(world.now_ms)
+    world.kb.clusters()[&name(cluster)].downtime_ppm(world.now_ms)
 }
 
 #[test]

@@ -8,9 +8,9 @@ use control_model::{
 };
 use control_planner::world::{check_one_live_binding, check_trail};
 use control_state::{
-    command::{NodeData, Reason, StartMigration},
-    invitation::Join,
-    migration::Event,
+    access::Join,
+    bindings::migration::{Event, Reason},
+    command::{NodeData, StartMigration},
 };
 
 use super::*;
@@ -222,7 +222,7 @@ proptest! {
             let before = kb.sketch();
             let outcomes = kb.apply(i as u64 + 1, &entry);
             check_trail(&before, &kb);
-            kb.lookup.check(&kb);
+            kb.check_index();
             prop_assert_eq!(&replica.apply(i as u64 + 1, &entry), &outcomes);
             if i % 8 == 0 {
                 let text = serde_json::to_string(&replica).unwrap();
@@ -230,13 +230,13 @@ proptest! {
             }
             prop_assert_eq!(&kb, &replica, "replicas diverge");
             check_one_live_binding(&kb);
-            prop_assert!(kb.tables_index >= before.tables_index);
-            for service in kb.services.keys() {
-                let number = kb.services[service].number6;
-                for vip in kb.vips(service) {
+            prop_assert!(kb.meta().tables_index() >= before.meta().tables_index());
+            for service in kb.applications().services().keys() {
+                let number = kb.applications().services()[service].number6;
+                for vip in kb.applications().vips(kb.meta(), service) {
                     let addresses = [Some(vip.addr6.into()), vip.addr4.map(Into::into)];
                     for address in addresses.into_iter().flatten() {
-                        let at = kb.log_time_ms;
+                        let at = kb.meta().log_time_ms();
                         if let Some((owner, life, seen)) = owners.get(&address) {
                             let same = owner == service && *life == number;
                             prop_assert!(same || at - seen >= REST_MS, "{address} reused early");
@@ -246,10 +246,10 @@ proptest! {
                 }
             }
             let mut blocks = BTreeSet::new();
-            for node in kb.clusters.values().flat_map(|c| c.nodes.values()) {
+            for node in kb.clusters().all_nodes() {
                 for block in node.blocks4.keys() {
                     prop_assert!(blocks.insert(*block), "block {} is given twice", block);
-                    prop_assert!(kb.numbers.blocks4.holds(*block));
+                    prop_assert!(kb.numbers().blocks4.holds(*block));
                 }
             }
             let planned = control_planner::plan::plan(&kb, &control_planner::plan::Inputs::default(), now);

@@ -1,7 +1,7 @@
 //! Commands that are carried out once, and the feature level that they wait for.
 
 use control_model::feature::{Feature, LEVEL};
-use control_state::idempotency::{KEY_LIMIT, Once};
+use control_state::{command::Once, idempotency::KEY_LIMIT};
 
 use super::*;
 
@@ -23,9 +23,9 @@ fn a_command_with_a_key_is_carried_out_once_and_answers_the_same() {
     let changed = SHOP.replace("cpu: 250m", "cpu: 300m");
     assert_eq!(world.one(app(&changed)), Ok(Applied::Generation(2)));
 
-    let before = world.kb.applications.clone();
+    let before = world.kb.applications().applications().clone();
     assert_eq!(world.one(first), Ok(Applied::Generation(1)));
-    assert_eq!(world.kb.applications, before);
+    assert_eq!(*world.kb.applications().applications(), before);
     let refused = world.one(once("ann/k", "two", Command::Tick));
     assert!(
         matches!(refused, Err(Refusal::KeyReused { .. })),
@@ -62,7 +62,7 @@ fn a_key_around_a_key_or_none_is_refused() {
             "{refused:?}"
         );
     }
-    assert!(world.kb.memory.is_empty());
+    assert!(world.kb.memory().is_empty());
 }
 
 #[test]
@@ -74,5 +74,5 @@ fn the_feature_level_only_rises() {
         world.one(raise(Feature::Base.level())),
         Ok(Applied::Unchanged)
     );
-    assert_eq!(world.kb.level, LEVEL);
+    assert_eq!(world.kb.meta().level(), LEVEL);
 }

@@ -3,9 +3,9 @@
 use control_model::feature::LEVEL;
 use control_planner::plan::request_move;
 use control_state::{
+    applications::{MOVES_KEPT, MoveRecord},
     backup,
-    base::history::{MOVES_KEPT, MoveRecord},
-    migration::Event,
+    bindings::migration::Event,
 };
 
 use super::*;
@@ -37,7 +37,7 @@ fn migrate(world: &mut World, to: &str) {
 fn cancel(world: &mut World) {
     let command = Command::AdvanceMigration {
         slot: slot(WEB),
-        target: world.kb.migrations[&slot(WEB)].target,
+        target: world.kb.bindings().migrations()[&slot(WEB)].target,
         event: Event::Cancel,
     };
     world.one(command).unwrap();
@@ -53,7 +53,10 @@ fn lines(kb: &KnowledgeBase) -> Vec<String> {
             it.cause
         )
     };
-    kb.moves_of(&slot(WEB).service.app()).map(line).collect()
+    kb.applications()
+        .moves_of(&slot(WEB).service.app())
+        .map(line)
+        .collect()
 }
 
 #[test]
@@ -98,7 +101,7 @@ fn the_history_is_bounded_is_in_backups_and_ends_with_its_application() {
     let text = backup::write(&world.kb).unwrap();
     let application = slot(WEB).service.app();
     world.one(Command::Delete { application }).unwrap();
-    assert!(world.kb.history.is_empty());
+    assert!(world.kb.applications().history().is_empty());
     world.one(Command::RestoreText(text)).unwrap();
     assert_eq!(lines(&world.kb), kept);
 }
@@ -108,6 +111,9 @@ fn no_move_is_recorded_until_all_leads_agree() {
     let mut world = running(Feature::MoveHistory.level() - 1);
     world.lose("cloud");
     world.settle();
-    assert_eq!(world.kb.live(&slot(WEB)).unwrap().1.cluster, name("fog"));
-    assert!(world.kb.history.is_empty());
+    assert_eq!(
+        world.kb.bindings().live(&slot(WEB)).unwrap().1.cluster,
+        name("fog")
+    );
+    assert!(world.kb.applications().history().is_empty());
 }

@@ -2,9 +2,9 @@
 
 use control_model::{feature::LEVEL, table::BindingState};
 use control_state::{
-    base::{history::MoveCause, moves::PlannedMove},
-    command::Reason,
-    quota::Quota,
+    access::Quota,
+    applications::MoveCause,
+    bindings::{PlannedMove, migration::Reason},
 };
 
 use super::*;
@@ -26,7 +26,7 @@ fn running(fields: &str, by: &str) -> (World, Command) {
     world.settle();
     let command = Command::Preempt {
         slot: slot(LOW),
-        epoch: world.kb.live(&slot(LOW)).unwrap().0,
+        epoch: world.kb.bindings().live(&slot(LOW)).unwrap().0,
         by: slot(by),
     };
     (world, command)
@@ -35,7 +35,7 @@ fn running(fields: &str, by: &str) -> (World, Command) {
 /// Reserves room for `by` in the cluster of `low`.
 fn claim(world: &mut World, by: &str) {
     let (by, low) = (slot(by), slot(LOW));
-    let decision = world.kb.services[&low.service].decisions[&0].clone();
+    let decision = world.kb.applications().services()[&low.service].decisions[&0].clone();
     let claim = PlannedMove {
         source: None,
         to: decision.cluster.clone(),
@@ -45,7 +45,7 @@ fn claim(world: &mut World, by: &str) {
     };
     let application = by.service.app();
     let plan = control_state::command::PlanMoves {
-        generation: world.kb.applications[&application].generation,
+        generation: world.kb.applications()[&application].generation,
         application,
         moves: [(by, claim)].into(),
     };
@@ -60,18 +60,28 @@ fn a_preempted_instance_drains_and_its_slot_says_why_until_it_is_bound_again() {
     assert!(refusal.contains("has reserved none"), "{refusal}");
     claim(&mut world, "default/high/s#0");
     assert_eq!(world.one(preempt.clone()), Ok(Applied::Changed));
-    let binding = world.kb.slots[&slot(LOW)].values().next().unwrap();
+    let binding = world.kb.bindings()[&slot(LOW)].values().next().unwrap();
     assert!(matches!(binding.state, BindingState::Draining { .. }));
-    let reason = world.kb.preemption(&slot(LOW)).unwrap().to_string();
+    let reason = world
+        .kb
+        .applications()
+        .preemption(&slot(LOW))
+        .unwrap()
+        .to_string();
     assert!(reason.contains("an application of priority 5"), "{reason}");
-    let record = world.kb.moves_of(&slot(LOW).service.app()).next().unwrap();
+    let record = world
+        .kb
+        .applications()
+        .moves_of(&slot(LOW).service.app())
+        .next()
+        .unwrap();
     assert_eq!((record.cause, &record.to), (MoveCause::Preempted, &None));
     assert!(matches!(world.refusal(preempt), Refusal::StaleEpoch { .. }));
 
     world.run(20);
-    assert!(world.kb.live(&slot(LOW)).is_some());
-    assert_eq!(world.kb.slots[&slot(LOW)].len(), 1);
-    assert_eq!(world.kb.preemption(&slot(LOW)), None);
+    assert!(world.kb.bindings().live(&slot(LOW)).is_some());
+    assert_eq!(world.kb.bindings()[&slot(LOW)].len(), 1);
+    assert_eq!(world.kb.applications().preemption(&slot(LOW)), None);
 }
 
 #[test]

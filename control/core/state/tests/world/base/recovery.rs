@@ -8,7 +8,14 @@ use control_model::{
     secret::Value,
 };
 use control_planner::plan::{Inputs, plan, request_move};
-use control_state::{assignment, base::AppRecord, command::Outcome, secret::History, table};
+use control_state::{
+    access::History,
+    assignment,
+    outcome::Outcome,
+    query::{fencing, relearning, reports},
+    recovery::AppRecord,
+    table,
+};
 
 use super::*;
 
@@ -43,7 +50,7 @@ impl<'a> Behind<'a> {
             world,
             has_records: true,
         };
-        leads.kb.log_time_ms = world.now_ms;
+        *leads.kb.raw().log_time_ms = world.now_ms;
         let command = Command::Reincarnate {
             cluster: name("edge"),
             incarnation: 0,
@@ -68,28 +75,31 @@ impl<'a> Behind<'a> {
     }
 
     fn after(&mut self, wait_ms: u64, command: Command) -> Outcome {
-        let entry = batch(self.kb.log_time_ms + wait_ms, vec![command]);
-        self.kb.apply(self.kb.index + 1, &entry).remove(0)
+        let entry = batch(self.kb.meta().log_time_ms() + wait_ms, vec![command]);
+        self.kb.apply(self.kb.meta().index() + 1, &entry).remove(0)
     }
 
     /// A cluster connects, hands back its records and reports.
     fn hear(&mut self, cluster: &Name) {
         let real = &self.world.kb;
-        let session = real.clusters[cluster].session;
-        assert!(self.kb.admits(cluster, Some(session), 0));
+        let session = real.clusters()[cluster].session;
+        assert!(fencing::admits(&self.kb, cluster, Some(session), 0));
         let register = Command::RegisterCluster {
             cluster: cluster.clone(),
             session,
-            facts: Box::new(real.clusters[cluster].facts.clone()),
+            facts: Box::new(real.clusters()[cluster].facts.clone()),
             term: 0,
         };
         self.one(register).unwrap();
-        for app in real.kept_by(cluster).iter().filter(|_| self.has_records) {
-            let record = AppRecord::unpack(&real.record(app).unwrap().pack()).unwrap();
+        for app in relearning::kept_by(real, cluster)
+            .iter()
+            .filter(|_| self.has_records)
+        {
+            let record = AppRecord::unpack(&relearning::record(real, app).unwrap().pack()).unwrap();
             let entry = batch(0, vec![Command::Learn(Box::new(record))]);
-            assert!(self.kb.apply(self.kb.index + 1, &entry)[0].is_ok());
+            assert!(self.kb.apply(self.kb.meta().index() + 1, &entry)[0].is_ok());
         }
-        let (_, mut report) = real.reported(cluster, session).unwrap();
+        let (_, mut report) = reports::reported(real, cluster, session).unwrap();
         for (node, it) in &mut report.nodes {
             let table = table::project(real, cluster, node);
             it.addresses = NodeAddresses::of(table.as_ref(), None).map(Box::new);
@@ -103,7 +113,7 @@ impl<'a> Behind<'a> {
     }
 
     fn hear_all(&mut self) {
-        for cluster in self.world.kb.clusters.keys().rev() {
+        for cluster in self.world.kb.clusters().keys().rev() {
             self.hear(cluster);
         }
     }
@@ -113,7 +123,7 @@ impl<'a> Behind<'a> {
     }
 
     fn stops(&self) -> Vec<String> {
-        let all = (self.kb.clusters.keys()).flat_map(|it| assignment::project(&self.kb, it));
+        let all = (self.kb.clusters().keys()).flat_map(|it| assignment::project(&self.kb, it));
         // Those that have ended in the lost history do not count.
         let runs = |id| (self.world.agents.values()).any(|it| it.cluster.running.contains_key(&id));
         let stops = all.filter(|it| it.want == Want::Stop && runs(it.id.clone()));
@@ -124,7 +134,7 @@ impl<'a> Behind<'a> {
     #[track_caller]
     fn change_nothing(&self) {
         assert_eq!(self.stops(), [""; 0]);
-        for (cluster, real) in &self.world.kb.clusters {
+        for (cluster, real) in self.world.kb.clusters().iter() {
             let [own, theirs] = [&self.kb, &self.world.kb].map(|kb| {
                 let mut orders = assignment::project(kb, cluster);
                 orders.retain(|it| it.want != Want::Stop);
@@ -136,7 +146,10 @@ impl<'a> Behind<'a> {
             });
             assert_eq!(own, theirs, "{cluster}");
         }
-        assert_eq!(plan(&self.kb, &Inputs::default(), self.kb.log_time_ms), []);
+        assert_eq!(
+            plan(&self.kb, &Inputs::default(), self.kb.meta().log_time_ms()),
+            []
+        );
     }
 }
 
@@ -161,7 +174,7 @@ fn leads_whose_disks_went_back_learn_goals_addresses_and_instances() {
     leads.hear_all();
     leads.resume();
     leads.change_nothing();
-    assert_eq!(leads.kb.orphans().count(), 0);
+    assert_eq!(leads.kb.recovery().orphans().count(), 0);
 }
 
 #[test]
@@ -169,7 +182,7 @@ fn a_restore_changes_nothing_that_runs_although_agents_have_reached_the_empty_le
     let (backup, world) = grown();
     let mut leads = Behind::empty(&world);
     leads.hear_all();
-    assert!(leads.kb.awaits_restore());
+    assert!(leads.kb.recovery().awaits_restore());
     assert_eq!(
         leads.after(REST_MS, Command::Resume),
         Ok(Applied::Unchanged)
@@ -221,9 +234,9 @@ fn a_published_port_stays_open_although_its_permission_came_after_the_backup() {
     world = settled(world, &goal.replace("8080 }", "8080, publish: 8081 }"));
     let mut leads = Behind::reverted(backup.clone(), &world);
     leads.hear_all();
-    assert!(leads.kb.may_publish(&name("team")));
+    assert!(leads.kb.access().may_publish(&name("team")));
     world.one(Command::Restore(Box::new(backup))).unwrap();
-    assert!(world.kb.may_publish(&name("team")));
+    assert!(world.kb.access().may_publish(&name("team")));
 }
 
 #[test]
@@ -268,7 +281,11 @@ fn a_secret_that_an_import_has_changed_comes_back_with_its_goal() {
 
     changed.after(1_000, stage(b"latest")).unwrap();
     changed.hear_all();
-    let secret = changed.kb.secrets.get(&name("default"), &name("key"));
+    let secret = changed
+        .kb
+        .access()
+        .secrets()
+        .get(&name("default"), &name("key"));
     assert_eq!(secret.unwrap().value, Value::new(b"latest"));
 }
 
@@ -276,7 +293,7 @@ fn a_secret_that_an_import_has_changed_comes_back_with_its_goal() {
 fn an_earlier_record_undoes_no_deletion() {
     let mut world = shop();
     let application = app("default/shop");
-    let record = Box::new(world.kb.record(&application).unwrap());
+    let record = Box::new(relearning::record(&world.kb, &application).unwrap());
     world.one(Command::Delete { application }).unwrap();
     assert_eq!(world.one(Command::Learn(record)), Ok(Applied::Unchanged));
 }
@@ -290,18 +307,27 @@ fn instances_without_a_goal_are_listed_until_a_user_applies_or_deletes_it() {
     leads.has_records = false;
     leads.hear_all();
     leads.resume();
-    assert_eq!((leads.kb.orphans().count(), leads.stops().len()), (4, 0));
+    assert_eq!(
+        (leads.kb.recovery().orphans().count(), leads.stops().len()),
+        (4, 0)
+    );
     let unknown = leads.kb.clone();
 
     let goal = goal::parse(&later()).unwrap().remove(0);
     leads.one(Command::Apply(goal.into())).unwrap();
-    assert_eq!((leads.kb.orphans().count(), leads.stops().len()), (0, 0));
-    assert!(leads.kb.slots.keys().eq(world.kb.slots.keys()));
+    assert_eq!(
+        (leads.kb.recovery().orphans().count(), leads.stops().len()),
+        (0, 0)
+    );
+    assert!(leads.kb.bindings().keys().eq(world.kb.bindings().keys()));
 
     leads.kb = unknown;
     let application = app("default/later");
     leads.one(Command::Delete { application }).unwrap();
-    assert_eq!((leads.kb.orphans().count(), leads.stops().len()), (0, 4));
+    assert_eq!(
+        (leads.kb.recovery().orphans().count(), leads.stops().len()),
+        (0, 4)
+    );
 }
 
 /// The shop before and after its single writer has moved.
@@ -333,19 +359,21 @@ fn a_single_writer_whose_cluster_stays_away_waits_for_its_fence_and_gets_a_new_e
     leads.hear(&name("cloud"));
     leads.hear(&name("edge"));
     let cluster = name("fog");
-    let session = leads.kb.clusters[&cluster].session;
+    let session = leads.kb.clusters()[&cluster].session;
     let lost = Command::Lost { cluster, session };
     leads.after(10_000, lost).unwrap();
     assert_eq!(leads.after(60_000, Command::Resume), Ok(Applied::Unchanged));
     let cluster = name("fog");
     leads.one(Command::DrainCluster { cluster }).unwrap();
     leads.resume();
-    assert_eq!(leads.kb.live(&slot(STORE)), None);
+    assert_eq!(leads.kb.bindings().live(&slot(STORE)), None);
     // As if its old cluster had confirmed the stop.
-    leads.kb.slots.remove(&slot(STORE));
-    let wait_ms = leads
-        .kb
-        .fence_wait(&slot(STORE), leads.kb.log_time_ms - 65_000);
+    leads.kb.raw().slots.remove(&slot(STORE));
+    let wait_ms = fencing::fence_wait(
+        &leads.kb,
+        &slot(STORE),
+        leads.kb.meta().log_time_ms() - 65_000,
+    );
     assert_eq!(wait_ms, 1_000 + STOP_GRACE_MS);
 }
 
@@ -353,15 +381,15 @@ fn a_single_writer_whose_cluster_stays_away_waits_for_its_fence_and_gets_a_new_e
 fn of_two_instances_that_serve_the_higher_epoch_wins_but_only_after_a_loss() {
     let world = shop();
     let stock = slot("default/shop/stock#0");
-    let (epoch, binding) = world.kb.live(&stock).unwrap();
-    let (_, report) = (world.kb.reported(&binding.cluster, binding.session)).unwrap();
+    let (epoch, binding) = world.kb.bindings().live(&stock).unwrap();
+    let (_, report) = (reports::reported(&world.kb, &binding.cluster, binding.session)).unwrap();
     let mut claim = report.instances.into_iter().find(|it| it.id.epoch == epoch);
-    let higher = world.kb.next_epoch - 1;
+    let higher = world.kb.meta().next_epoch() - 1;
     claim.as_mut().unwrap().id.epoch = higher;
     let live_after_claim = |leads: &mut Behind<'_>| {
         let cluster = name("fog");
-        let session = leads.kb.clusters[&cluster].session;
-        let (_, mut report) = leads.kb.reported(&cluster, session).unwrap();
+        let session = leads.kb.clusters()[&cluster].session;
+        let (_, mut report) = reports::reported(&leads.kb, &cluster, session).unwrap();
         report.instances.extend(claim.clone());
         let report = Box::new(report);
         let command = Command::Report {
@@ -370,7 +398,7 @@ fn of_two_instances_that_serve_the_higher_epoch_wins_but_only_after_a_loss() {
             report,
         };
         leads.one(command).unwrap();
-        leads.kb.live(&stock).unwrap().0
+        leads.kb.bindings().live(&stock).unwrap().0
     };
     let mut leads = Behind::reverted(world.kb.clone(), &world);
     leads.hear_all();
@@ -394,13 +422,20 @@ fn a_restore_in_place_undoes_updates_and_keeps_what_was_added() {
     world
         .one(Command::Restore(Box::new(backup.sketch())))
         .unwrap();
-    assert_eq!(world.kb.slots, before.slots);
+    assert_eq!(world.kb.bindings().slots(), before.bindings().slots());
     world.settle();
-    let stock = world.kb.goal(&service("default/shop/stock")).unwrap();
+    let stock = world
+        .kb
+        .applications()
+        .goal(&service("default/shop/stock"))
+        .unwrap();
     assert_eq!((stock.command.len(), stock.replicas), (1, 2));
-    for (slot, bindings) in &before.slots {
-        let is_same = world.kb.slots[slot].keys().eq(bindings.keys());
+    for (slot, bindings) in before.bindings().iter() {
+        let is_same = world.kb.bindings()[slot].keys().eq(bindings.keys());
         assert_eq!(is_same, slot.service != service("default/shop/stock"));
-        assert_eq!(world.kb.vips(&slot.service), before.vips(&slot.service));
+        assert_eq!(
+            world.kb.applications().vips(world.kb.meta(), &slot.service),
+            before.applications().vips(before.meta(), &slot.service)
+        );
     }
 }

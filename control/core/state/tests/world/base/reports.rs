@@ -18,7 +18,7 @@ fn changes_count_only_on_top_of_the_report_that_they_follow() {
         after,
         changes: Box::default(),
     };
-    let last = world.kb.clusters[&edge].reported_index;
+    let last = world.kb.clusters()[&edge].reported_index;
     assert!(last > 0);
     assert_eq!(world.one(changes(last)), Ok(Applied::Changed));
     // Like a report that was overtaken in flight.
@@ -43,8 +43,12 @@ fn of_two_reports_in_one_entry_neither_is_gone_on_from() {
         for outcome in world.entry(vec![report.clone(); times]) {
             outcome.unwrap();
         }
-        let last = world.kb.clusters[&edge].reported_index;
-        let want = if times == 1 { world.kb.index } else { 0 };
+        let last = world.kb.clusters()[&edge].reported_index;
+        let want = if times == 1 {
+            world.kb.meta().index()
+        } else {
+            0
+        };
         assert_eq!(last, want, "{times}");
     }
 }
@@ -56,7 +60,7 @@ fn what_was_ended_and_runs_again_is_stopped_and_what_nobody_knows_is_left_alone(
     world.apply(SHOP).unwrap();
     world.settle();
     let stock = slot("default/shop/stock#0");
-    let (epoch, binding) = world.kb.live(&stock).unwrap();
+    let (epoch, binding) = world.kb.bindings().live(&stock).unwrap();
     let cluster = binding.cluster.clone();
     let application = "default/shop".parse().unwrap();
     world.one(Command::Delete { application }).unwrap();
@@ -66,9 +70,9 @@ fn what_was_ended_and_runs_again_is_stopped_and_what_nobody_knows_is_left_alone(
     world.run_again(&cluster, stock.at(epoch));
     world.settle();
     assert_eq!(world.running(cluster.as_str()), 0);
-    assert!(world.kb.owed_stops.is_empty());
+    assert!(world.kb.bindings().owed_stops().is_empty());
 
-    let strange = stock.at(world.kb.next_epoch + 7);
+    let strange = stock.at(world.kb.meta().next_epoch() + 7);
     world.run_again(&cluster, strange);
     world.settle();
     assert_eq!(world.running(cluster.as_str()), 1);
@@ -85,7 +89,7 @@ fn what_runs_in_a_mesh_that_was_founded_anew_is_left_alone() {
         world.run_again(&name(cluster), id);
         world.run(3);
     }
-    assert!(world.kb.owed_stops.is_empty());
+    assert!(world.kb.bindings().owed_stops().is_empty());
     for cluster in ["cloud", "edge", "fog"] {
         assert_eq!(world.running(cluster), 1, "{cluster}");
     }

@@ -1,6 +1,6 @@
 //! Restarts and other numbers of replicas, beside the goals.
 
-use control_state::migration::Event;
+use control_state::bindings::migration::Event;
 
 use super::*;
 
@@ -21,9 +21,9 @@ fn scale(replicas: u32) -> Command {
 
 /// The epochs of the live bindings of a service.
 fn epochs(world: &World, name: &str) -> Vec<u64> {
-    let slots = world.kb.slots.range(service(name).slots());
+    let slots = world.kb.bindings().range(service(name).slots());
     slots
-        .filter_map(|(slot, _)| Some(world.kb.live(slot)?.0))
+        .filter_map(|(slot, _)| Some(world.kb.bindings().live(slot)?.0))
         .collect()
 }
 
@@ -61,7 +61,7 @@ fn a_restart_tries_again_what_came_to_nothing() {
     world.one(restart()).unwrap();
     world.step();
     let front = slot("default/shop/front#0");
-    let target = world.kb.migrations[&front].target;
+    let target = world.kb.bindings().migrations()[&front].target;
     let cancel = Command::AdvanceMigration {
         slot: front,
         target,
@@ -114,7 +114,7 @@ fn scaling_keeps_to_the_limit_on_replicas_once_all_leads_agree() {
         .extend(names.map(|name| (name, large.clone())));
     let mut kb = control_state::fixture::founded();
     let mut apply = |level, command| {
-        kb.level = level;
+        *kb.raw().level = level;
         control_state::fixture::apply(&mut kb, 1, command)
     };
     let level = Feature::ScaleLimit.level();

@@ -6,14 +6,15 @@ use control_model::{
     table::BindingState,
 };
 use control_planner::world::check_one_live_binding;
+use control_state::query::{relearning, reports};
 
 use super::*;
 
 fn restored(kb: &KnowledgeBase, backup: &KnowledgeBase) -> KnowledgeBase {
     let mut kb = kb.clone();
     let restore = Command::Restore(Box::new(backup.sketch()));
-    let now = kb.log_time_ms;
-    let outcome = kb.apply(kb.index + 1, &batch(now, vec![restore]));
+    let now = kb.meta().log_time_ms();
+    let outcome = kb.apply(kb.meta().index() + 1, &batch(now, vec![restore]));
     assert_eq!(outcome, [Ok(Applied::Changed)]);
     kb
 }
@@ -29,31 +30,35 @@ fn a_restore_brings_wishes_and_addresses_back_and_leaves_alone_what_runs() {
         application: "default/later".parse().unwrap(),
     };
     world.settle();
-    let taken = world.kb.services[&service("default/later/front")].number6;
-    let running = world.kb.slots[&slot("default/shop/front#0")].clone();
+    let taken = world.kb.applications().services()[&service("default/later/front")].number6;
+    let running = world.kb.bindings()[&slot("default/shop/front#0")].clone();
 
     let kb = restored(&world.kb, &backup);
-    assert_eq!(kb.applications.keys().collect::<Vec<_>>(), [&shop]);
+    assert_eq!(kb.applications().keys().collect::<Vec<_>>(), [&shop]);
     assert_eq!(
-        kb.services.keys().collect::<Vec<_>>(),
-        backup.services.keys().collect::<Vec<_>>()
+        kb.applications().services().keys().collect::<Vec<_>>(),
+        backup.applications().services().keys().collect::<Vec<_>>()
     );
-    for (name, service) in &backup.services {
-        assert_eq!(kb.services[name].number6, service.number6, "{name}");
+    for (name, service) in backup.applications().services() {
+        assert_eq!(
+            kb.applications().services()[name].number6,
+            service.number6,
+            "{name}"
+        );
     }
-    assert_eq!(kb.slots[&slot("default/shop/front#0")], running);
+    assert_eq!(kb.bindings()[&slot("default/shop/front#0")], running);
     assert!(
-        kb.slots.keys().all(|slot| slot.service.app() == shop),
+        kb.bindings().keys().all(|slot| slot.service.app() == shop),
         "{:?}",
-        kb.slots.keys()
+        kb.bindings().keys()
     );
     assert!(
-        kb.owed_stops.is_empty(),
+        kb.bindings().owed_stops().is_empty(),
         "what runs is not stopped for being unknown"
     );
-    assert!(kb.revision() > world.kb.revision());
-    assert_eq!(kb.mesh.as_ref().unwrap().incarnation, 1);
-    assert!(kb.next_epoch > world.kb.next_epoch);
+    assert!(kb.meta().revision() > world.kb.meta().revision());
+    assert_eq!(kb.meta().mesh().unwrap().incarnation, 1);
+    assert!(kb.meta().next_epoch() > world.kb.meta().next_epoch());
     check_one_live_binding(&kb);
 
     // An address that was given since is not given to another before it has rested.
@@ -64,10 +69,11 @@ fn a_restore_brings_wishes_and_addresses_back_and_leaves_alone_what_runs() {
             .remove(0)
             .into(),
     );
-    let now = later.log_time_ms;
-    assert!(later.apply(later.index + 1, &batch(now, vec![new]))[0].is_ok());
+    let now = later.meta().log_time_ms();
+    assert!(later.apply(later.meta().index() + 1, &batch(now, vec![new]))[0].is_ok());
     let given: Vec<u32> = later
-        .services
+        .applications()
+        .services()
         .values()
         .map(|service| service.number6)
         .collect();
@@ -79,16 +85,16 @@ fn a_restore_brings_wishes_and_addresses_back_and_leaves_alone_what_runs() {
 fn a_backup_of_another_mesh_is_refused() {
     let world = World::new();
     let mut other = world.kb.clone();
-    other.mesh.as_mut().unwrap().seed += 1;
+    other.raw().mesh.as_mut().unwrap().seed += 1;
     for backup in [other, KnowledgeBase::default()] {
         let mut kb = world.kb.clone();
         let restore = Command::Restore(Box::new(backup));
-        let outcome = kb.apply(kb.index + 1, &batch(0, vec![restore]));
+        let outcome = kb.apply(kb.meta().index() + 1, &batch(0, vec![restore]));
         assert!(
             matches!(&outcome[0], Err(Refusal::OtherBackup(_))),
             "{outcome:?}"
         );
-        assert_eq!(kb.mesh, world.kb.mesh);
+        assert_eq!(kb.meta().mesh(), world.kb.meta().mesh());
     }
 }
 
@@ -114,14 +120,14 @@ impl RestoredMesh {
         fresh.apply(1, &batch(0, vec![Command::InitMesh(mesh())]));
         fresh.apply(2, &batch(0, vec![Command::RaiseLevel { level }]));
         let kb = restored(&fresh, &world.kb);
-        for (name, cluster) in &kb.clusters {
+        for (name, cluster) in kb.clusters().iter() {
             let said = (cluster.session, cluster.reported_ms, cluster.reported_index);
             assert_eq!(said, (0, 0, 0), "{name}");
         }
         let moved = slot("default/shop/front#0");
-        let (old, binding) = kb.live(&moved).unwrap();
+        let (old, binding) = kb.bindings().live(&moved).unwrap();
         let from = binding.cluster.clone();
-        let to = kb.clusters.keys().find(|name| **name != from).unwrap();
+        let to = kb.clusters().keys().find(|name| **name != from).unwrap();
         let copy = InstanceReport {
             id: moved.at(old + 5),
             node: "n".to_owned(),
@@ -146,8 +152,8 @@ impl RestoredMesh {
     }
 
     fn one(&mut self, command: Command) {
-        let now = self.kb.log_time_ms;
-        let at = self.kb.index + 1;
+        let now = self.kb.meta().log_time_ms();
+        let at = self.kb.meta().index() + 1;
         self.kb.apply(at, &batch(now, vec![command]))[0]
             .as_ref()
             .unwrap();
@@ -158,7 +164,7 @@ impl RestoredMesh {
         self.one(Command::RegisterCluster {
             cluster: cluster.clone(),
             session: 77,
-            facts: Box::new(self.kb.clusters[cluster].facts.clone()),
+            facts: Box::new(self.kb.clusters()[cluster].facts.clone()),
             term: 0,
         });
         self.one(Command::Report {
@@ -173,11 +179,11 @@ impl RestoredMesh {
 
     /// The later copy serves, and the other is stopped.
     fn is_adopted(&self) {
-        let (epoch, live) = self.kb.live(&self.moved).unwrap();
+        let (epoch, live) = self.kb.bindings().live(&self.moved).unwrap();
         assert_eq!((epoch, &live.cluster), (self.copy.id.epoch, &self.to));
-        let old = &self.kb.slots[&self.moved][&self.old];
+        let old = &self.kb.bindings()[&self.moved][&self.old];
         assert_eq!(old.state, BindingState::Stopping);
-        assert!(self.kb.next_epoch > epoch);
+        assert!(self.kb.meta().next_epoch() > epoch);
         check_one_live_binding(&self.kb);
     }
 }
@@ -202,19 +208,27 @@ fn what_was_left_alone_is_adopted_although_nothing_changed_of_it_since() {
         nodes: BTreeMap::new(),
         instances: vec![copy.clone()],
     };
-    let again = back.kb.unsettled(&to, &report.instances);
+    let again = back
+        .kb
+        .bindings()
+        .unsettled(back.kb.meta(), &to, &report.instances);
     assert_eq!(again, [copy.id.clone()].into());
-    assert_eq!(back.kb.live(&back.moved).unwrap().0, back.old);
+    assert_eq!(back.kb.bindings().live(&back.moved).unwrap().0, back.old);
     back.say(&from, Vec::new());
     let changes = |back: &RestoredMesh, again| Command::ReportChanges {
         cluster: to.clone(),
         session: 77,
-        after: back.kb.clusters[&to].reported_index,
+        after: back.kb.clusters()[&to].reported_index,
         changes: Box::new(report.since(&report, again)),
     };
     back.one(changes(&back, &again));
     back.is_adopted();
-    assert!(back.kb.unsettled(&to, &report.instances).is_empty());
+    assert!(
+        back.kb
+            .bindings()
+            .unsettled(back.kb.meta(), &to, &report.instances)
+            .is_empty()
+    );
 }
 
 fn at_last_level() -> KnowledgeBase {
@@ -234,10 +248,10 @@ fn a_cluster_that_is_ahead_is_believed_ever_more_rarely() {
             steps,
         };
         let _ = kb.apply(
-            kb.index + 1,
-            &batch(kb.log_time_ms + wait_ms, vec![command]),
+            kb.meta().index() + 1,
+            &batch(kb.meta().log_time_ms() + wait_ms, vec![command]),
         );
-        kb.revision().incarnation
+        kb.meta().incarnation()
     };
     assert_eq!(claim(0, u64::MAX, 0), 0);
     assert_eq!(claim(0, 1, 0), 1);
@@ -251,17 +265,17 @@ fn a_cluster_that_is_ahead_is_believed_ever_more_rarely() {
 #[test]
 fn an_epoch_that_was_never_issued_or_issued_twice_shows_lost_entries() {
     let mut kb = at_last_level();
-    let (epoch, binding) = kb.live(&slot("default/shop/front#0")).unwrap();
+    let (epoch, binding) = kb.bindings().live(&slot("default/shop/front#0")).unwrap();
     let cluster = binding.cluster.clone();
-    let (_, honest) = kb.reported(&cluster, binding.session).unwrap();
+    let (_, honest) = reports::reported(&kb, &cluster, binding.session).unwrap();
     let steps = |kb: &KnowledgeBase, epoch| {
         let (mut report, mut other) = (honest.clone(), honest.instances[0].clone());
         other.id = slot("default/lost/web#0").at(epoch);
         report.instances.push(other);
-        kb.evidence_in_report(&cluster, &report).map(|it| it.steps)
+        relearning::evidence_in_report(kb, &cluster, &report).map(|it| it.steps)
     };
-    assert_eq!(kb.evidence_in_report(&cluster, &honest), None);
-    let next = kb.next_epoch;
+    assert_eq!(relearning::evidence_in_report(&kb, &cluster, &honest), None);
+    let next = kb.meta().next_epoch();
     for (epoch, want) in [
         (epoch, Some(1)),
         (next, Some(1)),

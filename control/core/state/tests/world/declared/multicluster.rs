@@ -4,7 +4,7 @@ use control_model::{
     declared::{ServiceExport, ServicePort},
     feature::Feature,
 };
-use control_state::declared::multicluster::resolve;
+use control_state::{apply, declared::multicluster::resolve, query::exports};
 
 use super::*;
 
@@ -25,13 +25,13 @@ fn with_ports(ports: &[(&str, u16)]) -> ServiceExport {
 fn export_as(world: &mut World, cluster: &str, said: ServiceExport, hostname: &str) {
     if world
         .kb
-        .declared
+        .declared()
         .export(&service(WEB), &name(cluster))
         .is_none()
     {
         export(world, cluster, 8080).unwrap();
     }
-    let known = world.kb.declared.export(&service(WEB), &name(cluster));
+    let known = world.kb.declared().export(&service(WEB), &name(cluster));
     let mut export = known.unwrap().clone();
     export.multicluster = Some(Box::new(said));
     export.pods[0].hostname = Some(name(hostname));
@@ -68,7 +68,7 @@ fn ports_are_united_and_a_clash_goes_to_the_oldest_export() {
 #[test]
 fn the_oldest_export_decides_the_type_for_as_long_as_it_lasts() {
     let mut world = world();
-    let import = |world: &World| world.kb.import(&service(WEB), &name("edge"));
+    let import = |world: &World| exports::import(&world.kb, &service(WEB), &name("edge"));
     export(&mut world, "cloud", 8080).unwrap();
     assert_eq!(import(&world), None, "an annotation makes no import");
     export_as(&mut world, "cloud", headless(2), "web-0");
@@ -76,7 +76,7 @@ fn the_oldest_export_decides_the_type_for_as_long_as_it_lasts() {
     let both = import(&world).unwrap();
     assert_eq!((both.oldest, both.spec.is_headless), (name("fog"), false));
     assert_eq!(both.conflicts, ["TypeConflict"]);
-    assert!(world.kb.declared.pod_numbers.is_empty());
+    assert!(world.kb.declared().pod_numbers.is_empty());
 
     declare(&mut world, "fog", Declaration::Export(service(WEB), None)).unwrap();
     let left = import(&world).unwrap();
@@ -91,7 +91,7 @@ fn each_pod_of_a_headless_service_has_a_vip_that_leads_to_it_alone() {
     export_as(&mut world, "fog", headless(2), "web-0");
     attach(&mut world, "shop", &["n2"]);
     let vip_of = |world: &World, cluster: &str| {
-        let import = world.kb.import(&service(WEB), &name("edge")).unwrap();
+        let import = exports::import(&world.kb, &service(WEB), &name("edge")).unwrap();
         import.sources[&name(cluster)].endpoints[0].vip.addr6
     };
     let web = table(&world).services.remove(0);
@@ -100,10 +100,17 @@ fn each_pod_of_a_headless_service_has_a_vip_that_leads_to_it_alone() {
         let vip = web.vips.iter().find(|it| it.addr6 == address).unwrap();
         let behind = web.backends.iter();
         let behind = behind.filter(|it| Some(it.instance) == vip.instance);
-        let node = world.kb.clusters[&name(cluster)].nodes["n1"].number;
+        let node = world.kb.clusters()[&name(cluster)].nodes["n1"].number;
         assert_eq!(behind.map(|it| it.node).collect::<Vec<_>>(), [node]);
     }
-    assert_eq!(world.kb.vips(&service(WEB)).len(), 1);
+    assert_eq!(
+        world
+            .kb
+            .applications()
+            .vips(world.kb.meta(), &service(WEB))
+            .len(),
+        1
+    );
 
     let (cloud, fog) = (vip_of(&world, "cloud"), vip_of(&world, "fog"));
     export_as(&mut world, "fog", headless(2), "web-1");
@@ -112,21 +119,21 @@ fn each_pod_of_a_headless_service_has_a_vip_that_leads_to_it_alone() {
     for cluster in ["cloud", "fog"] {
         declare(&mut world, cluster, Declaration::Export(service(WEB), None)).unwrap();
     }
-    assert!(world.kb.declared.pod_numbers.is_empty());
+    assert!(world.kb.declared().pod_numbers.is_empty());
 }
 
 #[test]
 fn a_group_with_an_older_lead_stores_no_service_export() {
     let mut world = World::new();
-    world.kb.level = Feature::Declarations.level();
+    *world.kb.raw().level = Feature::Declarations.level();
     let export = Export {
         policies: [PolicyName(Policy::Balanced)].into(),
         multicluster: Some(Box::new(headless(1))),
         ..Export::default()
     };
     let declaration = Declaration::Export(service(WEB), Some(export));
-    world.kb.declare(&name("fog"), &declaration).unwrap();
-    let stored = world.kb.declared.export(&service(WEB), &name("fog"));
+    apply::declarations::declare(&mut world.kb, &name("fog"), &declaration).unwrap();
+    let stored = world.kb.declared().export(&service(WEB), &name("fog"));
     assert_eq!(stored.unwrap().multicluster, None);
 }
 
@@ -161,7 +168,11 @@ fn an_imports_earlier_addresses_last_as_long_as_it_does() {
         )
         .unwrap();
         assert_eq!(
-            world.kb.vips(&service(WEB)).len(),
+            world
+                .kb
+                .applications()
+                .vips(world.kb.meta(), &service(WEB))
+                .len(),
             vips,
             "{cluster} {has_affinity:?}"
         );

@@ -11,7 +11,7 @@ use control_model::{
     feature::Feature,
     name::ServiceName,
 };
-use control_state::declared::Declaration;
+use control_state::{declared::Declaration, query::exports};
 
 use super::{MAX_CLIENTS, Round, named_pods::NameBudget};
 use crate::confinement;
@@ -19,38 +19,38 @@ use crate::confinement;
 /// Notes the declarations that are due; returns the answer for each export that has one yet.
 pub(super) fn compare(round: &mut Round<'_>, exports: &Exports) -> Addresses {
     let (base, cluster) = (round.base, round.cluster);
-    let own = base.clusters.get(cluster);
+    let own = base.clusters().get(cluster);
     let has_ipv4 = own.is_some_and(|it| it.without_ipv4.is_none());
     let mut addresses = Addresses::new();
     let bits = base
-        .mesh
-        .as_ref()
+        .meta()
+        .mesh()
         .and_then(|it| Some(it.space4()?.number_bits()));
     let pool = bits.map_or(usize::MAX, |it| 1_usize << it);
-    let mut budget = NameBudget::new(&base.declared, cluster, pool);
+    let mut budget = NameBudget::new(base.declared().declared(), cluster, pool);
     for (service, export) in &exports.services {
-        let has_ipv4 = has_ipv4 && !base.declared.has_ipv6_alone(service);
+        let has_ipv4 = has_ipv4 && !base.declared().has_ipv6_alone(service);
         let answer = declare(round, service, export, exports, &mut budget).map(|()| {
-            let vips = base.vips(service).into_iter();
+            let vips = base.applications().vips(base.meta(), service).into_iter();
             vips.map(|vip| Vip {
                 addr4: vip.addr4.filter(|_| has_ipv4),
                 ..vip
             })
             .collect()
         });
-        if answer.is_err() || base.declared.export(service, cluster).is_some() {
+        if answer.is_err() || base.declared().export(service, cluster).is_some() {
             addresses.insert(service.clone(), answer);
         }
     }
     // No object is left to show the refusal of any of the following; they are tried again.
-    for service in base.declared.exported_by(cluster) {
+    for service in base.declared().exported_by(cluster) {
         if !exports.services.contains_key(service) || round.admit(&service.namespace).is_err() {
             let _ = round.propose(Declaration::Export(service.clone(), None));
         }
     }
-    let namespaces = base.declared.clients.keys().chain(exports.clients.keys());
+    let namespaces = base.declared().clients.keys().chain(exports.clients.keys());
     let namespaces: BTreeSet<_> = namespaces.collect();
-    let all = base.declared.clients.values();
+    let all = base.declared().clients.values();
     let mut count = all.filter(|it| it.contains_key(cluster)).count();
     for namespace in namespaces {
         let said = exports
@@ -59,7 +59,7 @@ pub(super) fn compare(round: &mut Round<'_>, exports: &Exports) -> Addresses {
             .filter(|_| round.admit(namespace).is_ok());
         let mut nodes = said.cloned().unwrap_or_default();
         let known = base
-            .declared
+            .declared()
             .clients
             .get(namespace)
             .and_then(|it| it.get(cluster));
@@ -106,13 +106,13 @@ pub(super) fn refuse_dropped(
 /// The cluster's imports, if it wants them and all leads know of ServiceExports.
 pub(super) fn imports(round: &Round<'_>, exports: &Exports) -> Option<Imports> {
     let (base, cluster) = (round.base, round.cluster);
-    if !exports.wants_imports || !base.supports(Feature::Multicluster) {
+    if !exports.wants_imports || !base.meta().supports(Feature::Multicluster) {
         return None;
     }
-    let services = base.declared.exports.keys();
+    let services = base.declared().exports.keys();
     let shared = services.filter(|it| round.admit(&it.namespace).is_ok());
     let mut all: Vec<_> = shared
-        .filter_map(|it| Some((it.clone(), base.import(it, cluster)?)))
+        .filter_map(|it| Some((it.clone(), exports::import(base, it, cluster)?)))
         .collect();
     // A message beyond the stream's limit would end the cluster's lease. New imports displace no old ones.
     all.sort_by_key(|(_, it)| it.spec.created_s);
@@ -137,9 +137,9 @@ fn declare(
 ) -> Result<(), String> {
     round.admit(&service.namespace)?;
     let (base, cluster) = (round.base, round.cluster);
-    let known = base.declared.export(service, cluster);
+    let known = base.declared().export(service, cluster);
     let mut export = said.clone();
-    if !base.supports(Feature::Multicluster) {
+    if !base.meta().supports(Feature::Multicluster) {
         export.clear_multicluster();
     }
     if let Some(known) = known.filter(|_| export.policies.is_empty()) {
@@ -179,13 +179,14 @@ fn declare(
         ))
     });
     export.selection = selection
-        .filter(|_| base.supports(Feature::PodPolicies))
+        .filter(|_| base.meta().supports(Feature::PodPolicies))
         .collect();
-    let enforced = match !base.supports(Feature::NetworkPolicies) && export.clear_ingress() {
+    let enforced = match !base.meta().supports(Feature::NetworkPolicies) && export.clear_ingress() {
         true => Err(POLICIES_NEED_UPGRADE.to_owned()),
         false => Ok(()),
     };
-    let named = enforced.and(budget.limit(&base.declared, (service, cluster), &mut export));
+    let named =
+        enforced.and(budget.limit(base.declared().declared(), (service, cluster), &mut export));
     if known == Some(&export) {
         return named;
     }

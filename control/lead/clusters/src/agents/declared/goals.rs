@@ -14,7 +14,7 @@ use control_model::{
     name::AppName,
 };
 use control_planner::health::{Evidence, Judge};
-use control_state::{base::KnowledgeBase, declared::Declaration};
+use control_state::{apply, base::KnowledgeBase, declared::Declaration};
 
 use super::Round;
 use crate::rollout::rollout;
@@ -61,7 +61,7 @@ impl ParsedGoals {
         now_ms: u64,
     ) -> Option<GoalStates> {
         let (base, goals) = (round.base, self.said.as_ref()?);
-        for (name, owner) in &base.declared.owners {
+        for (name, owner) in &base.declared().owners {
             // An object that is merely missing deletes nothing: the cluster's etcd may be an old copy.
             let is_kept = goals.contains_key(name) && round.admit(&name.namespace).is_ok();
             if owner == round.cluster && !is_kept {
@@ -71,7 +71,7 @@ impl ParsedGoals {
         let judge = Judge::around(base, evidence, now_ms, goals.keys().cloned().collect());
         let mut states = GoalStates::new();
         for (name, goal) in &**goals {
-            let is_own = base.declared.owners.get(name) == Some(round.cluster);
+            let is_own = base.declared().owners.get(name) == Some(round.cluster);
             let mut state = GoalState {
                 version: goal.version.clone(),
                 phase: GoalPhase::Progressing,
@@ -121,16 +121,17 @@ fn parse(name: &AppName, document: &str) -> Result<Application, String> {
 fn apply(round: &mut Round<'_>, spec: &Application) -> Result<Option<(GoalPhase, String)>, String> {
     let (base, name) = (round.base, &spec.name);
     round.admit(&name.namespace)?;
-    if base.level < spec.level() {
+    if base.meta().level() < spec.level() {
         return Err("some leads are too old for its fields: upgrade all of them".to_owned());
     }
-    base.may_keep(round.cluster, spec)
-        .map_err(|why| why.to_string())?;
-    if base.declared.owners.get(name) == Some(round.cluster)
-        && base
-            .applications
-            .get(name)
-            .is_some_and(|it| *it.requested() == *base.with_secret_revisions(spec))
+    apply::declarations::may_keep(base, round.cluster, spec).map_err(|why| why.to_string())?;
+    if base.declared().owners.get(name) == Some(round.cluster)
+        && base.applications().get(name).is_some_and(|it| {
+            *it.requested()
+                == *base
+                    .access()
+                    .with_secret_revisions(base.applications(), spec)
+        })
     {
         return Ok(None);
     }
@@ -143,7 +144,7 @@ fn apply(round: &mut Round<'_>, spec: &Application) -> Result<Option<(GoalPhase,
 
 fn delete(round: &mut Round<'_>, name: &AppName) -> Result<(GoalPhase, String), String> {
     let base = round.base;
-    if base.declared.owners.get(name) == Some(round.cluster) {
+    if base.declared().owners.get(name) == Some(round.cluster) {
         round.admit(&name.namespace)?;
         round.propose(Declaration::Delete(name.clone()))?;
         return Ok((
@@ -152,11 +153,13 @@ fn delete(round: &mut Round<'_>, name: &AppName) -> Result<(GoalPhase, String), 
         ));
     }
     // An application of that name is somebody else's.
-    let is_foreign = base.applications.contains_key(name) || round.admit(&name.namespace).is_err();
+    let is_foreign =
+        base.applications().contains_key(name) || round.admit(&name.namespace).is_err();
     let prefix = format!("{name}/");
-    let owing = base.owed_stops.iter();
+    let owing = base.bindings().owed_stops().iter();
     let owing = owing.filter(|(_, stops)| stops.iter().any(|id| id.service.starts_with(&prefix)));
     let left = base
+        .bindings()
         .clusters_of(name)
         .chain(owing.map(|(cluster, _)| cluster))
         .min();
@@ -174,11 +177,11 @@ fn delete(round: &mut Round<'_>, name: &AppName) -> Result<(GoalPhase, String), 
 /// Fills in the services that pods may call without a link.
 fn list_granted(round: &Round<'_>, name: &AppName, state: &mut GoalState) {
     let base = round.base;
-    let Some(spec) = base.applications.get(name).map(|it| &it.spec) else {
+    let Some(spec) = base.applications().get(name).map(|it| &it.spec) else {
         return;
     };
     let has_ipv4 = base
-        .clusters
+        .clusters()
         .get(round.cluster)
         .is_some_and(|it| it.without_ipv4.is_none());
     for (service, goal) in spec.services.iter().filter(|(_, it)| !it.ports.is_empty()) {
@@ -187,7 +190,9 @@ fn list_granted(round: &Round<'_>, name: &AppName, state: &mut GoalState) {
             .iter()
             .filter(|it| matches!(it.to, goal::Grantee::Namespace(_)));
         if grants.any(|it| it.services.is_empty() || it.services.contains(service)) {
-            let mut vips = base.vips(&name.service(service));
+            let mut vips = base
+                .applications()
+                .vips(base.meta(), &name.service(service));
             vips.retain_mut(|vip| {
                 vip.addr4 = vip.addr4.filter(|_| has_ipv4);
                 vip.instance.is_none()
@@ -206,7 +211,7 @@ fn observe(base: &KnowledgeBase, judge: &Judge<'_>, name: &AppName, state: &mut 
     };
     rollout.await_trials();
     (state.ready, state.wanted) = (rollout.updated, rollout.wanted);
-    state.clusters = base.clusters_of(name).cloned().collect();
+    state.clusters = base.bindings().clusters_of(name).cloned().collect();
     let describe = |wait: &WaitingSlot| {
         let text = format!("{} {}: {}", wait.slot, wait.state.words(), wait.reason);
         text.trim_end_matches(": ").to_owned()
@@ -221,7 +226,7 @@ fn observe(base: &KnowledgeBase, judge: &Judge<'_>, name: &AppName, state: &mut 
     for warning in &rollout.warnings {
         state.message = format!("{}; {warning}", state.message);
     }
-    let application = base.applications.get(name);
+    let application = base.applications().get(name);
     for warning in application.iter().flat_map(|it| it.spec.warnings()) {
         state.message = format!("{}; {warning}", state.message);
     }
@@ -274,7 +279,7 @@ mod tests {
                  spec: {{ services: [{{ name: web, {fields} }}] }}\n"
             );
             let mut base = fixture::base();
-            base.level = level;
+            *base.raw().level = level;
             let mut round = Round {
                 base: &base,
                 cluster: &cluster,

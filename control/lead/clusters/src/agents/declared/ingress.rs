@@ -11,19 +11,17 @@ use super::Round;
 /// Notes the declarations that are due, and confirms the policies that are logged.
 pub(super) fn compare(round: &mut Round<'_>, exports: &Exports, answers: &mut Addresses) {
     let (base, cluster) = (round.base, round.cluster);
-    if !base.supports(Feature::PodPolicies) {
+    if !base.meta().supports(Feature::PodPolicies) {
         return;
     }
-    for service in BTreeSet::from_iter(base.declared.ingress.keys().chain(exports.ingress.keys())) {
+    for service in BTreeSet::from_iter(base.declared().ingress.keys().chain(exports.ingress.keys()))
+    {
         let known = base
-            .declared
+            .declared()
             .ingress
             .get(service)
             .and_then(|it| it.get(cluster));
-        let bindings = base
-            .slots
-            .range(service.slots())
-            .flat_map(|(_, it)| it.values());
+        let bindings = base.bindings().of_service(service);
         let own = bindings.filter(|it| it.cluster == *cluster);
         let said = exports
             .ingress

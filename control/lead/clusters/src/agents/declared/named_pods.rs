@@ -101,7 +101,7 @@ fn is_headless(
 #[cfg(test)]
 mod tests {
     use control_model::declared::{ExportedPod, ServiceExport};
-    use control_state::declared::PodNumbers;
+    use control_state::declared::multicluster::PodNumbers;
     use serde_json::{from_value, json};
 
     use super::*;

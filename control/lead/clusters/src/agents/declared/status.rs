@@ -14,8 +14,8 @@ const MAX_TEXT_BYTES: usize = 1_024;
 
 /// Notes the declarations that are due; returns the time of a later election than this agent's.
 pub(super) fn compare(round: &mut Round<'_>, exports: &Exports) -> Option<i64> {
-    let (declared, cluster) = (&round.base.declared, round.cluster);
-    if !round.base.supports(Feature::ClusterNotices) {
+    let (declared, cluster) = (round.base.declared().declared(), round.cluster);
+    if !round.base.meta().supports(Feature::ClusterNotices) {
         return None;
     }
     let notices = bounded(&exports.notices);

@@ -1,4 +1,4 @@
-use control_state::{base::Statement, command::Command};
+use control_state::{clusters::Statement, command::Command};
 use serde_json::{from_value, json};
 
 use super::*;
@@ -14,7 +14,7 @@ fn an_upload_is_not_offered_to_a_cluster_that_is_limited_to_other_namespaces() {
     let offers = |mesh: &Mesh| {
         // Turns the instance into one that waits for the upload.
         let mut base = mesh.base.clone();
-        for (_, binding) in base.slots.values_mut().flat_map(|it| it.iter_mut()) {
+        for (_, binding) in base.raw().slots.values_mut().flat_map(|it| it.iter_mut()) {
             let binding = Arc::make_mut(binding);
             (binding.phase, binding.endpoint) = (Phase::Starting, None);
             let volumes = json!([{ "name": "site", "mount_path": "/site", "upload": key.1 }]);

@@ -64,7 +64,7 @@ pub(in crate::api) async fn port_forward(
     let by = &asking.caller.name;
     let since_ms = lead.log_now_ms().saturating_sub(AUDIT_INTERVAL_MS);
     let is_audited = lead.replica.read(|base| {
-        let records = base.security.audit.iter().rev();
+        let records = base.access().security().audit.iter().rev();
         let mut recent = records.take_while(|it| it.at_ms >= since_ms);
         recent.any(|it| it.by == *by && it.what == what)
     });
@@ -82,20 +82,26 @@ fn opening(
     port: &str,
 ) -> Result<(Opening, String), Refusal> {
     known(base, service)?;
-    let serving = base.members(service).chain([service.clone()]);
+    let serving = base
+        .applications()
+        .members(service)
+        .chain([service.clone()]);
     let slots = serving
-        .flat_map(|it| base.slots.range(it.slots()))
+        .flat_map(|it| base.bindings().range(it.slots()))
         .map(|(slot, _)| slot);
-    let mut live = slots.filter_map(|slot| Some((slot, base.live(slot)?)));
+    let mut live = slots.filter_map(|slot| Some((slot, base.bindings().live(slot)?)));
     let Some((slot, (epoch, binding))) =
-        live.find(|(_, (_, it))| base.is_ready(it) && base.is_in_touch(it))
+        live.find(|(_, (_, it))| base.clusters().is_ready(it) && base.clusters().is_in_touch(it))
     else {
         return Err(Refusal::no_instance(
             format!("{service} has no ready instance"),
             "weft get bindings says why",
         ));
     };
-    let group = base.goal(service).filter(|it| !it.backends.is_empty());
+    let group = base
+        .applications()
+        .goal(service)
+        .filter(|it| !it.backends.is_empty());
     let port = target_port(group.map_or(&binding.template.ports, |it| &it.ports), port)
         .map_err(|problem| Refusal::field("port", port, problem))?;
     let opening = Opening {

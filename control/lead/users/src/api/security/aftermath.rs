@@ -2,7 +2,10 @@
 
 use control_api::http::{ExposedSecret, RevocationResult};
 use control_model::{feature::Feature, name::Name};
-use control_state::{base::KnowledgeBase, invitation::Exposure};
+use control_state::{
+    base::KnowledgeBase,
+    query::exposure::{self, Exposure},
+};
 use netmanager_api::identity::{Identity, Role};
 
 const CHANGE: &str = "make each old value invalid where it is accepted, then run weft restart for its services; a backup's key can also read and delete the backups";
@@ -13,14 +16,18 @@ const LEAD: &str = "if the host was stolen, rotate the CA (weft cert rotate-ca) 
 /// Describes the revocation of `holder` from the state before it.
 pub(super) fn of(base: &KnowledgeBase, holder: &Identity) -> RevocationResult {
     let mut result = RevocationResult {
-        also_revoked: base.revoked_with(&holder.holder()).into_iter().collect(),
+        also_revoked: base
+            .access()
+            .revoked_with(base.meta(), base.clusters(), &holder.holder())
+            .into_iter()
+            .collect(),
         ..RevocationResult::default()
     };
     let (cluster, node) = match &holder.role {
         Role::Agent { cluster } => (cluster, None),
         Role::Node { cluster, node } => (cluster, Some(node.as_str())),
         Role::Lead { .. } => {
-            let all = base.secrets.iter();
+            let all = base.access().secrets().iter();
             let all = all.map(|(namespace, name, _)| secret(namespace, name, Exposure::Held));
             result.secrets = all.collect();
             result.notes = vec![LEAD.to_owned(), CHANGE.to_owned()];
@@ -31,19 +38,19 @@ pub(super) fn of(base: &KnowledgeBase, holder: &Identity) -> RevocationResult {
     let Ok(cluster) = cluster.parse::<Name>() else {
         return result;
     };
-    let nodes = base.clusters.get(&cluster).map(|it| &it.nodes);
+    let nodes = base.clusters().get(&cluster).map(|it| &it.nodes);
     if !nodes.is_some_and(|nodes| node.is_none_or(|it| nodes.contains_key(it))) {
         result.notes.push(format!(
             "the leads list no such host: if {holder} is a typo, the real one stays valid; see weft get nodes"
         ));
     }
-    let agent = base.agent(&cluster);
-    let known = base.clusters.get(&cluster).into_iter();
+    let agent = base.meta().agent(&cluster);
+    let known = base.clusters().get(&cluster).into_iter();
     let agent_hosts = known.flat_map(|it| it.agent_nodes());
     let agent_hosts = Vec::from_iter(agent_hosts.filter_map(|it| it.0.parse::<Name>().ok()));
     let is_agent = result.also_revoked.contains(&agent)
         || node.is_none_or(|node| agent_hosts.iter().any(|it| it.as_str() == node));
-    let exposed = base.exposed_secrets(&cluster, node.filter(|_| !is_agent));
+    let exposed = exposure::exposed_secrets(base, &cluster, node.filter(|_| !is_agent));
     let exposed = exposed.iter();
     result.secrets = exposed
         .map(|((namespace, name), exposure)| secret(namespace, name, *exposure))
@@ -54,7 +61,7 @@ pub(super) fn of(base: &KnowledgeBase, holder: &Identity) -> RevocationResult {
         None => Vec::from_iter(
             agent_hosts
                 .iter()
-                .map(|it| base.node_identity(&cluster, it)),
+                .map(|it| base.meta().node_identity(&cluster, it)),
         ),
         Some(_) => Vec::from_iter(is_agent.then_some(agent)),
     };
@@ -65,9 +72,13 @@ pub(super) fn of(base: &KnowledgeBase, holder: &Identity) -> RevocationResult {
             ));
         }
     }
-    if !base.supports(Feature::StolenHosts) {
+    if !base.meta().supports(Feature::StolenHosts) {
         result.notes.push("node certificates that the host got as agent may stay valid: repeat this command once all leads are upgraded".to_owned());
-    } else if is_agent && !base.records_all_nodes(&cluster) {
+    } else if is_agent
+        && !base
+            .access()
+            .records_all_nodes(base.meta(), base.clusters(), &cluster)
+    {
         result.notes.push("any certificates that the agent got for Kubernetes nodes stay valid for up to 30 days: revoke each unknown node that the leads have logged with \"issued a node certificate\"".to_owned());
     }
     if !result.secrets.is_empty() {

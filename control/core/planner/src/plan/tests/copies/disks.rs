@@ -10,7 +10,12 @@ use control_model::{
     name::{Name, Slot},
     volume::{VolumeId, VolumeReport},
 };
-use control_state::{assignment, command::Command, transfer::Stage};
+use control_state::{
+    apply, assignment,
+    command::Command,
+    query::{copies, data},
+    volumes::Stage,
+};
 
 use crate::world::World;
 
@@ -153,7 +158,7 @@ fn runs(world: &World, cluster: &Name) -> Vec<(Slot, String, Run)> {
             let (slot, Want::Run(run)) = (Slot::of(&order.id).ok()?, order.want) else {
                 return None;
             };
-            let node = world.kb.slots[&slot][&order.id.epoch].node.to_string();
+            let node = world.kb.bindings()[&slot][&order.id.epoch].node.to_string();
             Some((slot, node, *run))
         });
     placed.collect()
@@ -162,7 +167,7 @@ fn runs(world: &World, cluster: &Name) -> Vec<(Slot, String, Run)> {
 impl Disks {
     /// The counter that the slot's live instance has in a volume; `None` if it has none, or its host refuses.
     pub(super) fn counter(&mut self, world: &World, slot: &Slot, volume: &str) -> Option<&mut u64> {
-        let cluster = &world.kb.live(slot)?.1.cluster;
+        let cluster = &world.kb.bindings().live(slot)?.1.cluster;
         let (_, node, run) = runs(world, cluster)
             .into_iter()
             .find(|it| it.0 == *slot && !it.1.is_empty())?;
@@ -181,9 +186,9 @@ impl Disks {
         for cluster in Vec::from_iter(
             world
                 .kb
-                .clusters
+                .clusters()
                 .keys()
-                .filter(|it| !world.kb.is_lost(it))
+                .filter(|it| !world.kb.clusters().is_lost(it))
                 .cloned(),
         ) {
             for (slot, node, run) in runs(world, &cluster) {
@@ -205,10 +210,11 @@ impl Disks {
                 }
             }
             let (retirements, deletions) = (
-                world.kb.retirements(&cluster),
-                world.kb.copies_to_delete(&cluster),
+                copies::retirements(&world.kb, &cluster),
+                data::copies_to_delete(&world.kb, &cluster),
             );
-            let (everywhere, mut volumes) = (world.kb.volumes_to_delete(&cluster), Vec::new());
+            let (everywhere, mut volumes) =
+                (world.kb.volumes().volumes_to_delete(&cluster), Vec::new());
             for ((_, node), disk) in self.of.iter_mut().filter(|it| it.0.0 == cluster) {
                 retirements
                     .get(node)
@@ -229,7 +235,7 @@ impl Disks {
                 })
                 .unwrap();
             assert!(
-                !world.kb.would_change_volumes(&cluster, &volumes),
+                !apply::volumes::would_change_volumes(&world.kb, &cluster, &volumes),
                 "a list is logged once"
             );
         }
@@ -239,7 +245,7 @@ impl Disks {
     }
 
     fn copy(&mut self, world: &mut World) {
-        for (number, transfer) in world.kb.transfers.clone() {
+        for (number, transfer) in world.kb.volumes().transfers().clone() {
             let phase = match transfer.stage {
                 Stage::Copying => MoverPhase::CaughtUp,
                 Stage::Finishing => MoverPhase::Finished,

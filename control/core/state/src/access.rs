@@ -1,0 +1,70 @@
+//! The part that decides who may do what. It reads the bindings, applications and clusters.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use control_model::name::Name;
+
+pub use self::{
+    agent_nodes::{AgentNodes, NodeSigning},
+    invitations::{Invitation, Invitations, Join, Renewal, TokenUse},
+    node_invitations::{NodeInvitation, NodeInvitations, NodeRenewal},
+    publishing::Publishers,
+    quota::{Amounts, Quota},
+    secrets::{History, Secret, Secrets, TOGETHER},
+    security::{AUDIT, AuditRecord, Security, Token, check_hash},
+};
+pub(crate) use self::{
+    namespaces::host_access,
+    node_invitations::CHAIN,
+    publishing::without_foreign_holder,
+    security::{HOLDER, check_length, invalid, short},
+};
+use crate::{log_time::log_times, meta::Meta, part::part};
+
+mod agent_nodes;
+mod invitations;
+mod namespaces;
+mod node_invitations;
+mod publishing;
+mod quota;
+mod secrets;
+mod security;
+mod stolen;
+mod superseded;
+
+part! {
+    /// Credentials, secrets, and the rights and quotas of namespaces.
+    pub struct Access {
+        /// Tokens, revocations and the audit log.
+        security: Security,
+        secrets: Secrets,
+        /// Keyed by namespace.
+        quotas: BTreeMap<Name, Quota>,
+        publishers: Publishers,
+        /// The namespaces whose containers may have power over their hosts.
+        privileged: BTreeSet<Name>,
+        /// The namespaces that get nothing of their hosts, and whose deployers see no other.
+        restricted: BTreeSet<Name>,
+    }
+}
+
+log_times! { Access: security, secrets; }
+
+impl Access {
+    /// Takes the secrets, tokens and audit log of the `present`, since a backup has none, and the revocations of both.
+    pub(crate) fn take_credentials(&mut self, meta: &Meta, present: &mut Self, backup: &Self) {
+        self.secrets = std::mem::take(&mut present.secrets);
+        self.security = std::mem::take(&mut present.security).after(&backup.security, meta.level());
+        self.marks.reindex();
+    }
+
+    /// Takes the quotas and the namespaces' rights of a backup, and adds its revocations.
+    pub(crate) fn restore_rules(&mut self, meta: &Meta, backup: &Self) {
+        self.quotas.clone_from(&backup.quotas);
+        self.publishers.clone_from(&backup.publishers);
+        self.privileged.clone_from(&backup.privileged);
+        self.restricted.clone_from(&backup.restricted);
+        self.security = std::mem::take(&mut self.security).after(&backup.security, meta.level());
+        self.marks.reindex();
+    }
+}

@@ -1,0 +1,217 @@
+//! Joins, take-overs and revocations, which change both credentials and clusters.
+
+use control_model::{feature::Feature, host::NodePath, name::Name};
+
+use super::{cluster, nodes};
+use crate::{
+    access::{Access, CHAIN, HOLDER, Join, NodeSigning, Renewal, check_hash, check_length},
+    base::KnowledgeBase,
+    clusters::{Clusters, Successor, stale},
+    command::TakeOver,
+    meta::Meta,
+    outcome::{Applied, Outcome, Refusal},
+};
+
+pub(super) fn join(
+    meta: &Meta,
+    clusters: &mut Clusters,
+    access: &mut Access,
+    join: &Join,
+) -> Outcome {
+    let Join {
+        cluster,
+        hash,
+        request,
+        chain,
+        ..
+    } = join;
+    check_hash("request", request)?;
+    check_length("chain", chain, CHAIN)?;
+    if access
+        .may_join(meta, clusters, cluster, hash, request, 0)?
+        .is_some()
+    {
+        return Ok(Applied::Unchanged);
+    }
+    let used = access.supersede(meta, meta.agent(cluster), join)?;
+    access.revoke_nodes_of(meta, &meta.agent(cluster));
+    if clusters.contains_key(cluster) {
+        clusters.set_successor(cluster, None);
+        clusters.dismiss_standbys(cluster);
+    }
+    access.use_invitation(cluster, used);
+    Ok(Applied::Changed)
+}
+
+/// Notes that an agent gets another certificate, unless the one that it has shown is revoked or superseded.
+pub(super) fn renewed(
+    meta: &Meta,
+    clusters: &mut Clusters,
+    access: &mut Access,
+    renewal: &Renewal,
+) -> Outcome {
+    let holder = meta.agent(&renewal.cluster);
+    access.check_not_revoked(holder.clone(), &renewal.shown, renewal.shown_issued_ms)?;
+    if !clusters.contains_key(&renewal.cluster) {
+        return Err(Refusal::UnknownCluster(renewal.cluster.clone()));
+    }
+    let noted = access.note_renewal(meta, holder, renewal.shown_ends_ms)?;
+    match clusters.note_certificate(&renewal.cluster, renewal.ends_ms)? {
+        Applied::Unchanged => Ok(noted),
+        applied => Ok(applied),
+    }
+}
+
+/// Ends what would readmit a revoked `holder`: invitations, and the nodes that an agent had signed.
+fn withdraw_of(meta: &Meta, clusters: &mut Clusters, access: &mut Access, holder: &str) {
+    access.forget_renewals(holder);
+    access.revoke_nodes_of(meta, holder);
+    access.withdraw_nodes_of(meta, holder);
+    end_succession(meta, clusters, access, holder);
+    access.withdraw_invitation_of(meta, holder);
+}
+
+pub(super) fn join_node(kb: &mut KnowledgeBase, node: &Name, join: &Join) -> Outcome {
+    check_hash("request", &join.request)?;
+    check_length("chain", &join.chain, CHAIN)?;
+    let earlier = kb.access.may_join_node(
+        &kb.meta,
+        &kb.clusters,
+        (&join.cluster, node),
+        &join.hash,
+        &join.request,
+        0,
+    )?;
+    if earlier.is_some() {
+        return Ok(Applied::Unchanged);
+    }
+    let used = kb
+        .access
+        .supersede(&kb.meta, kb.meta.node_identity(&join.cluster, node), join)?;
+    kb.access.release_node(&kb.meta, &join.cluster, node);
+    kb.access
+        .begin_renewals(&kb.meta, kb.meta.node_identity(&join.cluster, node));
+    if kb
+        .clusters
+        .get(&join.cluster)
+        .is_some_and(|it| it.successor.is_some())
+    {
+        nodes::interrupt_jobs(
+            kb,
+            &NodePath {
+                cluster: join.cluster.clone(),
+                node: node.as_str().into(),
+            },
+        );
+    }
+    kb.access.use_node_invitation(join, node, used);
+    Ok(Applied::Changed)
+}
+
+/// Carries out an admin's revocation. The limit on revocations holds up only that of `holder` itself.
+pub(super) fn revoke_host(
+    meta: &Meta,
+    clusters: &mut Clusters,
+    access: &mut Access,
+    holder: &str,
+    certificate: Option<&String>,
+) -> Outcome {
+    if certificate.is_some() || !meta.supports(Feature::StolenHosts) {
+        return revoke_certificate(meta, clusters, access, holder, certificate);
+    }
+    let others = access.revoked_with(meta, clusters, holder).into_iter();
+    let others = Vec::from_iter(others.map(|it| (access.revoked_until(&it), it)));
+    let applied = revoke_certificate(meta, clusters, access, holder, None)?;
+    access.revoke_others(meta, holder, others);
+    Ok(applied)
+}
+
+pub(super) fn take_over(kb: &mut KnowledgeBase, command: &TakeOver) -> Outcome {
+    let NodeSigning { request, issued_ms } = &command.signing;
+    let (name, node) = (&request.cluster, request.node.as_str());
+    let cluster = kb
+        .clusters
+        .get(name)
+        .ok_or_else(|| Refusal::UnknownCluster(name.clone()))?;
+    if cluster.session != command.replaces {
+        return Err(stale(name, cluster, command.replaces));
+    }
+    if !cluster.is_standby(node) {
+        return Err(Refusal::Invalid {
+            path: format!("node {name}/{node}"),
+            problem: "it is not a standby for the agent".to_owned(),
+        });
+    }
+    kb.access.check_not_revoked(
+        kb.meta.node_identity(name, &request.node),
+        &request.shown,
+        request.shown_issued_ms,
+    )?;
+    let agent = kb.meta.agent(name);
+    if kb.access.revoked_until(&agent) >= *issued_ms {
+        return Err(Refusal::Revoked { holder: agent });
+    }
+    let first = match &cluster.successor {
+        Some(successor) => successor.first.clone(),
+        None => cluster.agent_nodes().next().map(|(name, ..)| name.clone()),
+    };
+    let facts = cluster.facts.clone();
+    kb.access.revoke_until(&agent, issued_ms - 1)?;
+    let applied = cluster::register_cluster(kb, name, command.term, &facts)?;
+    let successor = Successor {
+        node: node.into(),
+        term: command.term,
+        port: command.port,
+        first,
+    };
+    kb.clusters.set_successor(name, Some(successor));
+    Ok(applied)
+}
+
+/// Keeps a revocation from being bypassed: no worker replaces a revoked agent, and a revoked node is the agent no more.
+fn end_succession(meta: &Meta, clusters: &mut Clusters, access: &mut Access, holder: &str) {
+    let mut deposed = Vec::new();
+    for name in Vec::from_iter(clusters.keys().cloned()) {
+        let agent = meta.agent(&name);
+        let node = clusters[&name]
+            .successor
+            .as_ref()
+            .and_then(|it| it.node.parse().ok());
+        if node.is_some_and(|node| meta.node_identity(&name, &node) == holder) {
+            deposed.push(agent);
+        } else if agent == holder {
+            clusters.dismiss_standbys(&name);
+        }
+    }
+    for agent in deposed {
+        let until_ms = meta.log_time_ms().max(access.revoked_until(&agent) + 1);
+        // The take-over has made its entry, so the limit on revocations cannot refuse this.
+        let _ = access.revoke_until(&agent, until_ms);
+    }
+}
+
+pub(super) fn revoke_certificate(
+    meta: &Meta,
+    clusters: &mut Clusters,
+    access: &mut Access,
+    holder: &str,
+    certificate: Option<&String>,
+) -> Outcome {
+    check_length("holder", holder, HOLDER)?;
+    if let Some(certificate) = certificate {
+        check_hash("certificate", certificate)?;
+    }
+    let known = match certificate {
+        Some(certificate) => access.security().certificates.contains_key(certificate),
+        None => access.security().holders.contains_key(holder),
+    };
+    if !known {
+        access.security().check_room()?;
+    }
+    if certificate.is_none() {
+        withdraw_of(meta, clusters, access, holder);
+    } else if !known {
+        end_succession(meta, clusters, access, holder);
+    }
+    access.add_revocation(meta, holder, certificate)
+}

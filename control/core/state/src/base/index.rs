@@ -1,0 +1,650 @@
+//! Secondary indexes: the call graph, the locations of instances, and dirty marks for tables and assignments.
+//!
+//! ```text
+//!  a command --touch--> PendingChanges --settle--> calls, places (by service and back) --> dirt (by cluster and node)
+//! ```
+//!
+//! The index is derived from the rest of the Knowledge Base and is never in a snapshot. Only the dirty marks (`dirt`)
+//! have history: they hold the log index of the last possible change, so that a stream projects only newer changes. An
+//! extra mark costs time, but a missing one would leave a node with a stale table, so the simulations compare against a
+//! full recomputation.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+use control_model::{
+    goal::Implied,
+    name::{AppName, Atom, Name, ServiceName},
+    placement::Load,
+    table::BindingState,
+};
+
+use self::{
+    links::Links, measured::ClusterRtts, networks::Networks, promised::ReservedCapacity,
+    published::PublishedServices, trail::Trail,
+};
+pub use self::{measured::RoundTrips, query::DirtyTables};
+use super::{KnowledgeBase, peers};
+use crate::{
+    applications::AppState,
+    bindings::SlotBindings,
+    marks::{NodeKey, Touch},
+};
+
+mod links;
+mod measured;
+mod networks;
+mod promised;
+mod published;
+mod query;
+mod settle;
+mod trail;
+
+#[derive(Debug)]
+pub struct Index {
+    touched: PendingChanges,
+    /// The nodes on which each service has bindings, with the capacity reserved there.
+    places: BTreeMap<ServiceName, BTreeMap<NodeKey, Load>>,
+    promised: ReservedCapacity,
+    measured: ClusterRtts,
+    /// Services with bindings that end once they are idle.
+    draining: BTreeSet<ServiceName>,
+    /// Services whose instances are reached by IPv6 alone.
+    only6: BTreeSet<ServiceName>,
+    /// The inverse of `places`: services by cluster and node.
+    hosted: BTreeMap<Name, BTreeMap<Atom, BTreeSet<ServiceName>>>,
+    /// The number of bindings per cluster.
+    bound: BTreeMap<Name, u32>,
+    /// Calls that links and shared networks permit.
+    calls: Links,
+    networks: Networks,
+    /// The callees whose addresses each service's instances get.
+    told: Links,
+    /// From each service with `backends` to those. It counts as being wherever they are.
+    members: Links,
+    /// The services that wait for their `dependsOn`.
+    awaiting: BTreeSet<ServiceName>,
+    /// The applications that grant something.
+    granting: BTreeSet<AppName>,
+    /// The label keys in each application's node selectors; without empty entries.
+    selected: BTreeMap<AppName, BTreeSet<String>>,
+    published: PublishedServices,
+    /// Dirty marks per cluster.
+    dirt: BTreeMap<Name, DirtyMarks>,
+    /// The last entry that marked all clusters dirty.
+    everything: u64,
+    all_tables: u64,
+    /// Whether all nodes are peers.
+    is_full_mesh: bool,
+    /// The last entry that changed placement inputs other than goals.
+    facts: u64,
+    /// Recently changed API objects, for watches.
+    trail: Trail,
+    /// The last entry that changed each application's goals, bindings or migrations.
+    applications: BTreeMap<AppName, u64>,
+    /// The last entry that changed the set of usable clusters and nodes.
+    standing: u64,
+    /// The last entry that changed an application's record.
+    records: u64,
+}
+
+#[derive(Debug, Default)]
+struct DirtyMarks {
+    orders: u64,
+    tables: u64,
+    nodes: BTreeMap<Atom, u64>,
+}
+
+/// Changes that the index has not absorbed yet.
+#[derive(Debug, Default)]
+struct PendingChanges {
+    everything: bool,
+    nodes: BTreeSet<NodeKey>,
+    /// Clusters with a new landmark.
+    landmarks: BTreeSet<Name>,
+    /// Clusters with new round-trip times.
+    measured: BTreeSet<Name>,
+    services: BTreeMap<ServiceName, Touch>,
+    applications: BTreeSet<AppName>,
+    clusters: BTreeSet<Name>,
+}
+
+impl PendingChanges {
+    fn add_service(&mut self, service: ServiceName, touch: Touch) {
+        let known = self.services.entry(service).or_insert(touch);
+        *known = touch.max(*known);
+    }
+}
+
+impl Default for Index {
+    fn default() -> Self {
+        let touched = PendingChanges {
+            everything: true,
+            ..PendingChanges::default()
+        };
+        Self {
+            touched,
+            places: BTreeMap::new(),
+            promised: ReservedCapacity::default(),
+            measured: ClusterRtts::default(),
+            draining: BTreeSet::new(),
+            only6: BTreeSet::new(),
+            hosted: BTreeMap::new(),
+            bound: BTreeMap::new(),
+            calls: Links::default(),
+            networks: Networks::default(),
+            told: Links::default(),
+            members: Links::default(),
+            awaiting: BTreeSet::new(),
+            granting: BTreeSet::new(),
+            selected: BTreeMap::new(),
+            published: PublishedServices::default(),
+            dirt: BTreeMap::new(),
+            everything: 0,
+            all_tables: 0,
+            is_full_mesh: true,
+            facts: 0,
+            trail: Trail::default(),
+            applications: BTreeMap::new(),
+            standing: 0,
+            records: 0,
+        }
+    }
+}
+
+/// A clone of the Knowledge Base rebuilds its index on demand.
+impl Clone for Index {
+    fn clone(&self) -> Self {
+        Self::default()
+    }
+}
+
+/// Derived state does not affect equality.
+impl PartialEq for Index {
+    fn eq(&self, _: &Self) -> bool {
+        true
+    }
+}
+
+impl Eq for Index {}
+
+impl Index {
+    /// Builds the index from scratch.
+    pub(crate) fn of(kb: &KnowledgeBase) -> Self {
+        let mut index = Self::default();
+        index.rebuild(kb);
+        index.touched = PendingChanges::default();
+        index
+    }
+
+    pub(crate) fn bind(&mut self, cluster: &Name) {
+        let bound = self.bound.entry(cluster.clone()).or_default();
+        *bound = bound.saturating_add(1);
+    }
+
+    pub(crate) fn unbind(&mut self, cluster: &Name) {
+        if let Some(bound) = self.bound.get_mut(cluster) {
+            *bound = bound.saturating_sub(1);
+            if *bound == 0 {
+                self.bound.remove(cluster);
+            }
+        }
+    }
+
+    pub(crate) fn is_settled(&self) -> bool {
+        let touched = &self.touched;
+        !touched.everything
+            && touched.nodes.is_empty()
+            && touched.landmarks.is_empty()
+            && touched.measured.is_empty()
+            && touched.services.is_empty()
+            && touched.applications.is_empty()
+            && touched.clusters.is_empty()
+    }
+
+    /// Brings everything up to date with `kb`.
+    pub(crate) fn settle(&mut self, kb: &KnowledgeBase) {
+        let touched = std::mem::take(&mut self.touched);
+        let grants = |name: &AppName| {
+            let state = kb.applications.get(name);
+            state.is_some_and(|state| !state.spec.grants.is_empty())
+        };
+        let regranted = |name: &AppName| self.granting.contains(name) || grants(name);
+        if touched.everything || touched.applications.iter().any(regranted) {
+            self.rebuild(kb);
+            self.everything = kb.meta.index();
+            return;
+        }
+        for cluster in touched.clusters {
+            self.dirt.entry(cluster).or_default().orders = kb.meta.index();
+        }
+        let mut applications = touched.applications.clone();
+        for application in &touched.applications {
+            applications.extend(self.networks.put(kb, application));
+        }
+        for application in &applications {
+            self.respecify(kb, application, touched.services.keys());
+            self.select(kb, application);
+        }
+        for (service, touch) in &touched.services {
+            self.replace(kb, service, *touch);
+            for group in self
+                .members
+                .callers_of(service)
+                .cloned()
+                .collect::<Vec<_>>()
+            {
+                self.replace(kb, &group, Touch::Backends);
+            }
+        }
+        let is_gone = |(cluster, node): &NodeKey| {
+            let cluster = kb.clusters.get(cluster);
+            !cluster.is_some_and(|it| it.nodes.contains_key(node))
+        };
+        if touched.nodes.iter().any(is_gone) {
+            self.measured = ClusterRtts::of(kb);
+        } else {
+            for place in &touched.nodes {
+                self.measured.know(kb, place);
+            }
+            for cluster in &touched.measured {
+                self.measured.look(kb, cluster);
+            }
+        }
+        self.meet(kb, touched.nodes, &touched.landmarks);
+    }
+
+    /// Asserts that it equals a rebuilt index.
+    #[cfg(any(test, feature = "testing"))]
+    pub fn check(&self, kb: &KnowledgeBase) {
+        assert!(self.is_settled());
+        let new = Self::of(kb);
+        assert_eq!(self.places, new.places);
+        assert_eq!(self.promised, new.promised);
+        assert_eq!(self.measured, new.measured);
+        assert_eq!(self.draining, new.draining);
+        assert_eq!(self.only6, new.only6);
+        assert_eq!(self.hosted, new.hosted);
+        assert_eq!(self.bound, new.bound);
+        assert_eq!(self.calls, new.calls);
+        assert_eq!(self.networks, new.networks);
+        assert_eq!(self.told, new.told);
+        assert_eq!(self.members, new.members);
+        assert_eq!(self.awaiting, new.awaiting);
+        assert_eq!(self.granting, new.granting);
+        assert_eq!(self.selected, new.selected);
+        assert_eq!(self.published, new.published);
+        assert_eq!(self.is_full_mesh, new.is_full_mesh);
+    }
+
+    /// Marks the tables dirty that show `nodes` or the changed `landmarks`.
+    fn meet(&mut self, kb: &KnowledgeBase, nodes: BTreeSet<NodeKey>, landmarks: &BTreeSet<Name>) {
+        let is_full_mesh = peers::is_full_mesh(kb);
+        if std::mem::replace(&mut self.is_full_mesh, is_full_mesh) != is_full_mesh {
+            self.all_tables = kb.meta.index();
+            return;
+        }
+        let mut concerned = BTreeSet::new();
+        for place in nodes {
+            concerned.extend(peers::of(kb, self, &place));
+            concerned.insert(place);
+        }
+        for cluster in landmarks {
+            concerned.extend(peers::nodes_of(kb, cluster));
+        }
+        if !landmarks.is_empty() {
+            concerned.extend(peers::landmarks(kb));
+        }
+        self.mark_dirty(kb, concerned);
+    }
+
+    fn rebuild(&mut self, kb: &KnowledgeBase) {
+        self.is_full_mesh = peers::is_full_mesh(kb);
+        self.dirt.clear();
+        self.applications.clear();
+        self.places.clear();
+        self.promised = ReservedCapacity::default();
+        self.measured = ClusterRtts::of(kb);
+        self.draining.clear();
+        self.only6.clear();
+        self.hosted.clear();
+        self.selected.clear();
+        self.bound.clear();
+        for binding in kb.bindings.values().flat_map(SlotBindings::values) {
+            self.bind(&binding.cluster);
+        }
+        (self.calls, self.told) = (Links::default(), Links::default());
+        let granting = |(name, state): (&AppName, &Arc<AppState>)| {
+            (!state.spec.grants.is_empty()).then(|| name.clone())
+        };
+        self.granting = kb.applications.iter().filter_map(granting).collect();
+        let mut slots = kb.bindings.keys().peekable();
+        while let Some(slot) = slots.next() {
+            if slots.peek().is_none_or(|next| next.service != slot.service) {
+                let bound = BindingSummary::of(kb, &slot.service);
+                if bound.is_draining {
+                    self.draining.insert(slot.service.clone());
+                }
+                if bound.families == Some(Families::Only6) {
+                    self.only6.insert(slot.service.clone());
+                }
+                self.put_places(&slot.service, bound.places);
+                self.told.put(&slot.service, bound.calls);
+            }
+        }
+        for service in kb.declared.placed() {
+            if kb.declared.has_ipv6_alone(&service) {
+                self.only6.insert(service.clone());
+            }
+            self.put_places(&service, BindingSummary::of(kb, &service).places);
+        }
+        self.networks = Networks::default();
+        for name in kb.applications.keys() {
+            self.networks.put(kb, name);
+        }
+        for name in kb.applications.keys() {
+            self.select(kb, name);
+            for (caller, called) in links(kb, &self.networks, name) {
+                self.calls.put(&caller, called);
+            }
+        }
+        self.rebuild_groups(kb);
+        self.rebuild_published(kb);
+        let awaiting = kb
+            .applications
+            .services()
+            .iter()
+            .filter(|(_, it)| it.awaits_dependencies);
+        self.awaiting = awaiting.map(|(name, _)| name.clone()).collect();
+    }
+
+    fn rebuild_groups(&mut self, kb: &KnowledgeBase) {
+        self.members = Links::default();
+        for (app, state) in kb.applications.iter() {
+            let services = state.spec.services.iter();
+            for (name, _) in services.filter(|(_, it)| !it.backends.is_empty()) {
+                let group = app.service(name);
+                self.members
+                    .put(&group, kb.applications.members(&group).collect());
+                let bound = BindingSummary::of(kb, &group);
+                if bound.families == Some(Families::Only6) {
+                    self.only6.insert(group.clone());
+                }
+                self.put_places(&group, bound.places);
+            }
+        }
+    }
+
+    fn select(&mut self, kb: &KnowledgeBase, application: &AppName) {
+        let services = kb.applications.get(application).into_iter();
+        let services = services.flat_map(|it| it.spec.services.values());
+        let keys = services.flat_map(|it| it.runtime.node_selector.keys());
+        let keys: BTreeSet<String> = keys.cloned().collect();
+        match keys.is_empty() {
+            true => self.selected.remove(application),
+            false => self.selected.insert(application.clone(), keys),
+        };
+    }
+
+    fn put_places(&mut self, service: &ServiceName, places: BTreeMap<NodeKey, Load>) {
+        for (place, load) in self.places.remove(service).unwrap_or_default() {
+            self.promised.take(&place, load);
+            let (cluster, node) = place;
+            let Some(nodes) = self.hosted.get_mut(&cluster) else {
+                continue;
+            };
+            if let Some(services) = nodes.get_mut(&node) {
+                services.remove(service);
+                if services.is_empty() {
+                    nodes.remove(&node);
+                }
+            }
+            if nodes.is_empty() {
+                self.hosted.remove(&cluster);
+            }
+        }
+        for (place, load) in &places {
+            self.promised.add(place, *load);
+            let (cluster, node) = place;
+            let nodes = self.hosted.entry(cluster.clone()).or_default();
+            let services = nodes.entry(node.clone()).or_default();
+            services.insert(service.clone());
+        }
+        if !places.is_empty() {
+            self.places.insert(service.clone(), places);
+        }
+    }
+
+    /// Reindexes an application whose links, addresses or ports changed. `gone` holds services that it may have lost.
+    fn respecify<'a>(
+        &mut self,
+        kb: &KnowledgeBase,
+        application: &AppName,
+        gone: impl Iterator<Item = &'a ServiceName>,
+    ) {
+        let of = |name: &&ServiceName| name.app() == *application;
+        let mut links = links(kb, &self.networks, application);
+        let mut services: BTreeSet<ServiceName> = gone.filter(of).cloned().collect();
+        let first = application.service(&Name::least());
+        let callers = self.calls.from.range(first.clone()..).map(|(name, _)| name);
+        services.extend(callers.take_while(of).cloned());
+        let placed = self.places.range(first..).map(|(name, _)| name);
+        services.extend(placed.take_while(of).cloned());
+        if let Some(state) = kb.applications.get(application) {
+            let names = state.spec.services.keys();
+            services.extend(names.map(|name| application.service(name)));
+        }
+        for service in &services {
+            self.mark_dirty_around(kb, service);
+            let called = links.remove(service).unwrap_or_default();
+            self.calls.put(service, called);
+            self.members
+                .put(service, kb.applications.members(service).collect());
+        }
+        for service in &services {
+            self.replace(kb, service, Touch::Bindings);
+            self.mark_dirty_around(kb, service);
+            self.mark_dirty_callers(kb, service);
+        }
+    }
+
+    /// Reindexes a service whose bindings changed.
+    fn replace(&mut self, kb: &KnowledgeBase, service: &ServiceName, touch: Touch) {
+        let BindingSummary {
+            places,
+            calls,
+            is_draining,
+            families,
+        } = BindingSummary::of(kb, service);
+        match kb
+            .applications
+            .service(service)
+            .is_some_and(|it| it.awaits_dependencies)
+        {
+            true => self.awaiting.insert(service.clone()),
+            false => self.awaiting.remove(service),
+        };
+        if is_draining {
+            self.draining.insert(service.clone());
+        } else {
+            self.draining.remove(service);
+        }
+        let is_other = match families {
+            Some(Families::Only6) => self.only6.insert(service.clone()),
+            _ => self.only6.remove(service),
+        };
+        if is_other {
+            self.mark_dirty_callers(kb, service);
+        }
+        let before = self.places.get(service);
+        let moved = before.map_or(!places.is_empty(), |before| {
+            !before.keys().eq(places.keys())
+        });
+        let is_told_others = !self.told.called_by(service).eq(&calls);
+        if moved || is_told_others {
+            self.mark_dirty_around(kb, service);
+            self.mark_dirty_orders(kb, service);
+            self.put_places(service, places);
+            self.told.put(service, calls);
+            self.mark_dirty_around(kb, service);
+        } else {
+            if before != Some(&places) {
+                self.put_places(service, places);
+            }
+            let concerned = self.concerned(kb, service);
+            self.mark_dirty(kb, concerned);
+        }
+        if moved || is_told_others || touch == Touch::Bindings {
+            self.mark_dirty_orders(kb, service);
+        }
+        self.republish(kb, service);
+    }
+
+    /// Marks the callers of a service dirty after its addresses changed.
+    fn mark_dirty_callers(&mut self, kb: &KnowledgeBase, service: &ServiceName) {
+        let mut callers = self.networks.neighbours(kb, service);
+        callers.extend(self.told.callers_of(service).cloned());
+        for caller in callers {
+            self.mark_dirty_orders(kb, &caller);
+        }
+    }
+
+    fn mark_dirty_orders(&mut self, kb: &KnowledgeBase, service: &ServiceName) {
+        for (cluster, _) in self
+            .places
+            .get(service)
+            .into_iter()
+            .flat_map(BTreeMap::keys)
+        {
+            self.dirt.entry(cluster.clone()).or_default().orders = kb.meta.index();
+        }
+    }
+
+    /// Marks the nodes of the service, its callers and its callees dirty: they are peers.
+    fn mark_dirty_around(&mut self, kb: &KnowledgeBase, service: &ServiceName) {
+        let mut places = self.concerned(kb, service);
+        let called = self.callable_from(kb, service);
+        for service in called.iter().chain([service]) {
+            let known = self.places.get(service).into_iter();
+            places.extend(known.flat_map(BTreeMap::keys).cloned());
+        }
+        self.mark_dirty(kb, places);
+    }
+
+    fn mark_dirty(&mut self, kb: &KnowledgeBase, places: BTreeSet<NodeKey>) {
+        for (cluster, node) in places {
+            let dirt = self.dirt.entry(cluster).or_default();
+            dirt.tables = kb.meta.index();
+            dirt.nodes.insert(node, kb.meta.index());
+        }
+    }
+}
+
+/// A summary of one service's bindings.
+struct BindingSummary {
+    places: BTreeMap<NodeKey, Load>,
+    calls: BTreeSet<ServiceName>,
+    is_draining: bool,
+    /// `None` while no instance is known to be reached.
+    families: Option<Families>,
+}
+
+/// The address families by which a service's instances are reachable.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Families {
+    Only6,
+    Both,
+}
+
+impl BindingSummary {
+    fn of(kb: &KnowledgeBase, service: &ServiceName) -> Self {
+        let mut bound = Self::of_own(kb, service);
+        for member in kb
+            .applications
+            .members(service)
+            .map(|it| Self::of_own(kb, &it))
+        {
+            for place in member.places.into_keys() {
+                bound.places.entry(place).or_default();
+            }
+            if bound.families != Some(Families::Both) {
+                bound.families = member.families.or(bound.families);
+            }
+        }
+        bound
+    }
+
+    fn of_own(kb: &KnowledgeBase, service: &ServiceName) -> Self {
+        let bindings = kb.bindings.of_service(service);
+        let mut bound = Self {
+            places: BTreeMap::new(),
+            calls: BTreeSet::new(),
+            is_draining: false,
+            families: None,
+        };
+        if bindings.clone().any(|it| it.template.calls_all) {
+            bound.calls.extend(kb.applications.called_siblings(service));
+        }
+        let mut last = None;
+        for binding in bindings {
+            let place = (binding.cluster.clone(), binding.node.clone());
+            let load = bound.places.entry(place).or_default();
+            if binding.takes_room(&kb.meta) {
+                *load = load.plus(Load::of(&binding.template.requests));
+            }
+            // Their nodes keep the service's peers and links.
+            for pod in &binding.terminating {
+                let place = (binding.cluster.clone(), pod.node.as_str().into());
+                bound.places.entry(place).or_default();
+            }
+            bound.is_draining |= matches!(binding.state, BindingState::Draining { .. });
+            if let Some(endpoint) = &binding.endpoint
+                && binding.state != BindingState::Stopping
+            {
+                let is_only6 = endpoint.addr4.is_none() && bound.families != Some(Families::Both);
+                bound.families = Some(if is_only6 {
+                    Families::Only6
+                } else {
+                    Families::Both
+                });
+            }
+            // Most instances share a template.
+            if last != Some(&binding.template.calls) {
+                bound.calls.extend(binding.template.calls.iter().cloned());
+                last = Some(&binding.template.calls);
+            }
+        }
+        if kb.declared.has_ipv6_alone(service) {
+            bound.families = Some(Families::Only6);
+        }
+        for place in kb.declared.places(service) {
+            bound.places.entry(place).or_default();
+        }
+        bound
+    }
+}
+
+/// The links of an application within its namespace, by caller, with those that its networks imply.
+fn links(
+    kb: &KnowledgeBase,
+    networks: &Networks,
+    name: &AppName,
+) -> BTreeMap<ServiceName, BTreeSet<ServiceName>> {
+    let mut links: BTreeMap<_, BTreeSet<_>> = BTreeMap::new();
+    let state = kb.applications.get(name);
+    for link in state.into_iter().flat_map(|state| &state.spec.links) {
+        if link.to.namespace == name.namespace && link.implied != Some(Implied::Backend) {
+            let called = links.entry(name.service(&link.from)).or_default();
+            called.insert(link.to.clone());
+        }
+    }
+    for service in state.into_iter().flat_map(|it| it.spec.services.keys()) {
+        let service = name.service(service);
+        for neighbour in networks.neighbours(kb, &service) {
+            links.entry(service.clone()).or_default().insert(neighbour);
+        }
+    }
+    links
+}

@@ -1,0 +1,145 @@
+//! Round-trip times between clusters, out of what their nodes report.
+
+use std::{collections::BTreeMap, iter::Peekable, sync::Arc};
+
+use control_model::name::Name;
+
+use crate::{base::KnowledgeBase, marks::NodeKey};
+
+/// All times are microseconds.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) struct ClusterRtts {
+    /// The node of each number.
+    pub(super) owners: BTreeMap<u32, NodeKey>,
+    /// The minimum from each cluster to each node.
+    nodes: BTreeMap<Name, BTreeMap<u32, u32>>,
+    pub(super) clusters: RoundTrips,
+}
+
+/// The minimum from each cluster to each cluster, itself included, microseconds. Clones share the rows, and a report
+/// replaces only its cluster's.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct RoundTrips(BTreeMap<Name, Arc<BTreeMap<Name, u32>>>);
+
+impl ClusterRtts {
+    pub(super) fn of(kb: &KnowledgeBase) -> Self {
+        let mut measured = Self::default();
+        for (name, cluster) in kb.clusters.iter() {
+            let nodes = cluster.nodes.iter();
+            let owners = nodes.map(|(node, it)| (it.number, (name.clone(), node.clone())));
+            measured.owners.extend(owners);
+        }
+        for name in kb.clusters.keys() {
+            measured.look(kb, name);
+        }
+        measured
+    }
+
+    /// Registers a node's number. Others may have measured it already.
+    pub(super) fn know(&mut self, kb: &KnowledgeBase, key: &NodeKey) {
+        let (cluster, node) = key;
+        let known = kb.clusters.get(cluster);
+        let Some(node) = known.and_then(|known| known.nodes.get(node)) else {
+            return;
+        };
+        if self.owners.insert(node.number, key.clone()).is_some() {
+            return;
+        }
+        for (from, times) in &self.nodes {
+            if let Some(us) = times.get(&node.number) {
+                let row = self.clusters.0.entry(from.clone()).or_default();
+                note(Arc::make_mut(row), cluster, *us);
+            }
+        }
+    }
+
+    /// Rereads a cluster's measurements.
+    pub(super) fn look(&mut self, kb: &KnowledgeBase, cluster: &Name) {
+        let mut times: BTreeMap<u32, u32> = BTreeMap::new();
+        let known = kb.clusters.get(cluster).into_iter();
+        for node in known.flat_map(|known| known.nodes.values()) {
+            for (peer, us) in &node.report.rtt_us {
+                let least = times.entry(*peer).or_insert(*us);
+                *least = (*least).min(*us);
+            }
+        }
+        let mut row = BTreeMap::new();
+        for (peer, us) in &times {
+            if let Some((owner, _)) = self.owners.get(peer) {
+                note(&mut row, owner, *us);
+            }
+        }
+        put(&mut self.nodes, cluster, times);
+        put(&mut self.clusters.0, cluster, row);
+    }
+}
+
+impl RoundTrips {
+    /// The minimum of both directions.
+    pub(crate) fn between(&self, a: &Name, b: &Name) -> Option<u32> {
+        let one_way = |from: &Name, to: &Name| self.0.get(from)?.get(to).copied();
+        match (one_way(a, b), one_way(b, a)) {
+            (Some(there), Some(back)) => Some(there.min(back)),
+            (there, back) => there.or(back),
+        }
+    }
+
+    /// The times from one cluster to each of `sorted`, as it measured them, or else as they did. Linear in the clusters.
+    pub fn row(&self, from: &Name, sorted: &[&Name]) -> Vec<Option<u32>> {
+        let own = self.0.get(from).into_iter();
+        let mut own = own.flat_map(|row| row.iter()).peekable();
+        let mut rows = self.0.iter().peekable();
+        let mut times = Vec::with_capacity(sorted.len());
+        for to in sorted {
+            let there = seek(&mut own, to).copied();
+            times.push(there.or_else(|| seek(&mut rows, to)?.get(from).copied()));
+        }
+        times
+    }
+
+    /// All of it, each pair under the smaller name.
+    pub(crate) fn all(&self) -> BTreeMap<Name, BTreeMap<Name, u32>> {
+        let mut all: BTreeMap<Name, BTreeMap<Name, u32>> = BTreeMap::new();
+        for (from, row) in &self.0 {
+            for (to, us) in row.iter() {
+                let (a, b) = (from.min(to), from.max(to));
+                match all.get_mut(a) {
+                    Some(row) => note(row, b, *us),
+                    None => _ = all.insert(a.clone(), BTreeMap::from([(b.clone(), *us)])),
+                }
+            }
+        }
+        all
+    }
+}
+
+/// Advances sorted entries to `name`, and returns its value.
+fn seek<'a, V: 'a>(
+    entries: &mut Peekable<impl Iterator<Item = (&'a Name, &'a V)>>,
+    name: &Name,
+) -> Option<&'a V> {
+    while entries.next_if(|(it, _)| *it < name).is_some() {}
+    entries
+        .next_if(|(it, _)| *it == name)
+        .map(|(_, value)| value)
+}
+
+/// Keeps the minimum.
+fn note(row: &mut BTreeMap<Name, u32>, to: &Name, us: u32) {
+    match row.get_mut(to) {
+        Some(least) => *least = us.min(*least),
+        None => _ = row.insert(to.clone(), us),
+    }
+}
+
+fn put<K, R: From<BTreeMap<K, u32>>>(
+    rows: &mut BTreeMap<Name, R>,
+    name: &Name,
+    row: BTreeMap<K, u32>,
+) {
+    if row.is_empty() {
+        rows.remove(name);
+    } else {
+        rows.insert(name.clone(), row.into());
+    }
+}

@@ -1,0 +1,358 @@
+//! Queries on the index.
+
+use std::{
+    borrow::Cow,
+    collections::{BTreeMap, BTreeSet},
+};
+
+use control_model::{
+    feature::Feature,
+    goal::{Grant, Grantee},
+    host::NodePath,
+    name::{AppName, Atom, Name, ServiceName, Slot},
+    placement::Load,
+};
+
+use super::{Index, measured::RoundTrips};
+use crate::{
+    base::{KnowledgeBase, peers},
+    bindings::Binding,
+    clusters::NodeRef,
+    marks::NodeKey,
+};
+
+/// The nodes whose tables may have changed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum DirtyTables {
+    All,
+    Nodes(Vec<Atom>),
+}
+
+/// Whether a link of a template allows a call. One into another namespace never does: that takes a grant.
+fn links_earlier(kb: &KnowledgeBase, from: &ServiceName, to: &ServiceName) -> bool {
+    kb.meta.supports(Feature::KeptLinks) && from.namespace == to.namespace
+}
+
+impl Index {
+    /// The services that `from` may call: those it links to (in another namespace only with a grant), and those
+    /// that are granted to its namespace.
+    pub(crate) fn callable_from(
+        &self,
+        kb: &KnowledgeBase,
+        from: &ServiceName,
+    ) -> BTreeSet<ServiceName> {
+        let granted = |to: &Grantee| *to == Grantee::Namespace(from.namespace.clone());
+        let mut services = self.granted(kb, granted);
+        services.extend(self.linked_from(kb, from).cloned());
+        services
+    }
+
+    /// The services that `from` may call by a link: of the goal, and of the templates that its instances still run. One may
+    /// come twice.
+    pub(crate) fn linked_from(
+        &self,
+        kb: &KnowledgeBase,
+        from: &ServiceName,
+    ) -> impl Iterator<Item = &ServiceName> {
+        let earlier = self.told.called_by(from);
+        let earlier = earlier.filter(|to| links_earlier(kb, from, to));
+        self.calls.called_by(from).chain(earlier)
+    }
+
+    /// The services that may call `to` by a link, as [`Index::linked_from`].
+    fn linked_to(
+        &self,
+        kb: &KnowledgeBase,
+        to: &ServiceName,
+    ) -> impl Iterator<Item = &ServiceName> {
+        let earlier = self.told.callers_of(to);
+        let earlier = earlier.filter(|from| links_earlier(kb, from, to));
+        self.calls.callers_of(to).chain(earlier)
+    }
+
+    /// The services of its namespace whose goals link to `to`.
+    pub(crate) fn callers_of(&self, to: &ServiceName) -> impl Iterator<Item = &ServiceName> {
+        self.calls.callers_of(to)
+    }
+
+    /// The services of other applications that share a network with `service`.
+    pub(crate) fn neighbours(
+        &self,
+        kb: &KnowledgeBase,
+        service: &ServiceName,
+    ) -> BTreeSet<ServiceName> {
+        self.networks.neighbours(kb, service)
+    }
+
+    pub(crate) fn node_by_number(&self, number: u32) -> Option<&NodeKey> {
+        self.measured.owners.get(&number)
+    }
+
+    /// The services that are granted to whom `to` names.
+    pub(crate) fn granted(
+        &self,
+        kb: &KnowledgeBase,
+        to: impl Fn(&Grantee) -> bool,
+    ) -> BTreeSet<ServiceName> {
+        let mut services = BTreeSet::new();
+        for name in &self.granting {
+            let Some(state) = kb.applications.get(name) else {
+                continue;
+            };
+            for grant in state.spec.grants.iter().filter(|grant| to(&grant.to)) {
+                let of = |service: &Name| name.service(service);
+                if grant.services.is_empty() {
+                    services.extend(state.spec.services.keys().map(of));
+                } else {
+                    services.extend(grant.services.iter().map(of));
+                }
+            }
+        }
+        services
+    }
+
+    /// The nodes whose tables hold `service`.
+    pub(crate) fn concerned(&self, kb: &KnowledgeBase, service: &ServiceName) -> BTreeSet<NodeKey> {
+        let mut nodes = self.calling(kb, service);
+        for group in self.groups_of(service) {
+            nodes.extend(self.calling(kb, group));
+        }
+        nodes
+    }
+
+    pub(crate) fn members(&self, group: &ServiceName) -> impl Iterator<Item = &ServiceName> {
+        self.members.called_by(group)
+    }
+
+    pub fn groups_of(&self, member: &ServiceName) -> impl Iterator<Item = &ServiceName> {
+        self.members.callers_of(member)
+    }
+
+    pub(crate) fn awaiting(&self) -> impl Iterator<Item = &ServiceName> {
+        self.awaiting.iter()
+    }
+
+    /// The nodes from which `service` may be called.
+    fn calling(&self, kb: &KnowledgeBase, service: &ServiceName) -> BTreeSet<NodeKey> {
+        let callers = self.linked_to(kb, service);
+        let mut nodes: BTreeSet<NodeKey> = callers
+            .flat_map(|caller| self.nodes_with(caller))
+            .cloned()
+            .collect();
+        let publishing = self.publishing(service);
+        nodes.extend(publishing.flat_map(|cluster| peers::nodes_of(kb, cluster)));
+        if self.granting.is_empty() {
+            return nodes;
+        }
+        let Some(application) = kb.applications.get(&service.app()) else {
+            return nodes;
+        };
+        let is_there = application.spec.services.contains_key(&service.service);
+        let of_it = |grant: &&Grant| match &grant.services {
+            all if all.is_empty() => is_there,
+            some => some.contains(&service.service),
+        };
+        for grant in application.spec.grants.iter().filter(of_it) {
+            match &grant.to {
+                Grantee::Namespace(namespace) => {
+                    nodes.extend(self.nodes_of_namespace(namespace).cloned());
+                }
+                Grantee::HostsOf(cluster) => nodes.extend(peers::nodes_of(kb, cluster)),
+            }
+        }
+        nodes
+    }
+
+    fn nodes_of_namespace(&self, namespace: &Name) -> impl Iterator<Item = &NodeKey> {
+        let first = ServiceName {
+            namespace: namespace.clone(),
+            application: Name::least(),
+            service: Name::least(),
+        };
+        let services = self.places.range(first..);
+        let services = services.take_while(|(name, _)| name.namespace == *namespace);
+        services.flat_map(|(name, _)| self.nodes_with(name))
+    }
+
+    /// The nodes on which a service has instances.
+    pub fn nodes_with(&self, service: &ServiceName) -> impl Iterator<Item = &NodeKey> {
+        let places = self.places.get(service).into_iter();
+        let places = places.flat_map(BTreeMap::keys);
+        places.filter(|(_, node)| !node.is_empty())
+    }
+
+    /// The services with bindings on a node.
+    pub fn on(&self, cluster: &Name, node: &str) -> impl Iterator<Item = &ServiceName> {
+        let services = self.hosted.get(cluster).and_then(|nodes| nodes.get(node));
+        services.into_iter().flatten()
+    }
+
+    /// The label keys that any node selector names.
+    pub(crate) fn selected_labels(&self) -> BTreeSet<&str> {
+        self.selected
+            .values()
+            .flatten()
+            .map(String::as_str)
+            .collect()
+    }
+
+    /// Reserved capacity per node. The empty name holds bindings that have no node yet.
+    pub fn promised(&self, cluster: &Name) -> impl Iterator<Item = (&str, Load)> {
+        self.promised.within(cluster)
+    }
+
+    pub(crate) fn round_trips(&self) -> &RoundTrips {
+        &self.measured.clusters
+    }
+
+    /// The smallest measured round-trip time between two clusters, microseconds.
+    pub(crate) fn rtt_us(&self, a: &Name, b: &Name) -> Option<u32> {
+        self.round_trips().between(a, b)
+    }
+
+    /// The services with bindings that end once they are idle.
+    pub fn draining(&self) -> impl Iterator<Item = &ServiceName> {
+        self.draining.iter()
+    }
+
+    /// True for a service whose known instances all lack IPv4.
+    pub fn is_reached_by_ipv6_alone(&self, service: &ServiceName) -> bool {
+        self.only6.contains(service)
+    }
+
+    /// The services with bindings in a cluster.
+    pub fn within(&self, cluster: &Name) -> BTreeSet<&ServiceName> {
+        let nodes = self
+            .hosted
+            .get(cluster)
+            .into_iter()
+            .flat_map(BTreeMap::values);
+        nodes.flatten().collect()
+    }
+}
+
+impl KnowledgeBase {
+    /// The last entry that may have changed placement inputs other than goals: membership, capacity and load.
+    #[must_use]
+    pub fn facts_index(&self) -> u64 {
+        self.lookup.facts
+    }
+
+    /// The bindings on a node, each with its slot and epoch.
+    #[must_use]
+    pub fn bindings_on(&self, path: &NodePath) -> Vec<(&Slot, u64, &Binding)> {
+        let index = self.index();
+        let services = index.on(&path.cluster, &path.node);
+        let slots = services.flat_map(|service| self.bindings.range(service.slots()));
+        slots
+            .flat_map(|(slot, all)| all.iter().map(move |(epoch, it)| (slot, *epoch, &**it)))
+            .filter(|(_, _, it)| it.cluster == path.cluster && it.node == path.node)
+            .collect()
+    }
+
+    pub(crate) fn bindings_in(
+        &self,
+        cluster: &Name,
+        pick: impl Fn(&Slot, u64, &Binding) -> bool,
+    ) -> Vec<(Slot, u64)> {
+        let index = self.index();
+        let services = index.within(cluster);
+        let slots = services
+            .iter()
+            .flat_map(|service| self.bindings.range(service.slots()));
+        slots
+            .flat_map(|(slot, bindings)| bindings.iter().map(move |(epoch, it)| (slot, *epoch, it)))
+            .filter(|(slot, epoch, it)| it.cluster == *cluster && pick(slot, *epoch, it))
+            .map(|(slot, epoch, _)| (slot.clone(), epoch))
+            .collect()
+    }
+
+    /// Returns whether the records that `cluster` keeps may have changed after entry `seen`.
+    #[must_use]
+    pub fn records_changed(&self, cluster: &Name, seen: u64) -> bool {
+        self.lookup.records > seen || self.orders_changed(cluster, seen)
+    }
+
+    /// Whether the assignments of `cluster` may have changed after entry `seen`.
+    #[must_use]
+    pub fn orders_changed(&self, cluster: &Name, seen: u64) -> bool {
+        let dirt = self.lookup.dirt.get(cluster);
+        !self.is_settled()
+            || self.lookup.everything > seen
+            || dirt.is_some_and(|dirt| dirt.orders > seen)
+    }
+
+    /// The nodes of `cluster` whose tables may have changed after entry `seen`.
+    #[must_use]
+    pub fn tables_changed(&self, cluster: &Name, seen: u64) -> DirtyTables {
+        let all = self.lookup.everything.max(self.lookup.all_tables);
+        if !self.is_settled() || all > seen {
+            return DirtyTables::All;
+        }
+        let dirt = self
+            .lookup
+            .dirt
+            .get(cluster)
+            .filter(|dirt| dirt.tables > seen);
+        let nodes = dirt.into_iter().flat_map(|dirt| &dirt.nodes);
+        let newer = nodes.filter(|(_, at)| **at > seen);
+        DirtyTables::Nodes(newer.map(|(node, _)| node.clone()).collect())
+    }
+
+    /// The last entry that may have changed an application's goals, bindings or usable clusters.
+    #[must_use]
+    pub fn touched_index(&self, app: &AppName) -> u64 {
+        let touched = self.lookup.applications.get(app);
+        let touched = touched.copied().unwrap_or_default();
+        touched
+            .max(self.lookup.standing)
+            .max(self.lookup.everything)
+    }
+
+    #[must_use]
+    pub fn bound_to(&self, cluster: &Name) -> u32 {
+        self.index().bound.get(cluster).copied().unwrap_or(0)
+    }
+
+    /// The services of its namespace whose goals link to `service`.
+    #[must_use]
+    pub fn callers_of(&self, service: &ServiceName) -> Vec<ServiceName> {
+        self.index().callers_of(service).cloned().collect()
+    }
+
+    /// The capacity that is reserved for a cluster's instances.
+    #[must_use]
+    pub fn requested_in(&self, cluster: &Name) -> Load {
+        let index = self.index();
+        let loads = index.promised(cluster).map(|(_, load)| load);
+        loads.fold(Load::default(), Load::plus)
+    }
+
+    /// The smallest measured round-trip time between two clusters, microseconds.
+    #[must_use]
+    pub fn rtt_between(&self, a: &Name, b: &Name) -> Option<u32> {
+        self.index().rtt_us(a, b)
+    }
+
+    /// The services with bindings in a cluster.
+    #[must_use]
+    pub fn services_in(&self, cluster: &Name) -> BTreeSet<ServiceName> {
+        self.index().within(cluster).into_iter().cloned().collect()
+    }
+
+    /// The index, rebuilt if changes are pending.
+    pub fn index(&self) -> Cow<'_, Index> {
+        if self.is_settled() {
+            Cow::Borrowed(&self.lookup)
+        } else {
+            Cow::Owned(Index::of(self))
+        }
+    }
+
+    #[must_use]
+    pub fn node_by_number(&self, number: u32) -> Option<NodeRef<'_>> {
+        let index = self.index();
+        let (cluster, name) = index.node_by_number(number)?;
+        self.clusters.node(cluster, name)
+    }
+}

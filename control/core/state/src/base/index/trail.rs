@@ -1,0 +1,110 @@
+//! The keys of recently changed objects, for watches to follow and resume from.
+//!
+//! Only the latest keys are kept; current values are in the Knowledge Base. An extra key costs a lookup, but a missing
+//! one would hide a change, so the simulations compare against the full state.
+
+use std::collections::VecDeque;
+
+use super::Index;
+use crate::{base::KnowledgeBase, marks::ObjectKey};
+
+/// About 10 MB of keys. That covers ten seconds at thousands of changes a second, or over an hour in a mesh of a few
+/// dozen clusters, their reports included.
+const KEPT: usize = 1 << 16;
+
+/// Changed keys, each with its log index.
+#[derive(Debug, Default)]
+pub(super) struct Trail {
+    /// The trail is complete after this entry; `None` before the first.
+    since: Option<u64>,
+    names: VecDeque<(u64, ObjectKey)>,
+}
+
+impl Trail {
+    fn add(&mut self, index: u64, thing: ObjectKey) {
+        if self.names.len() >= KEPT
+            && let Some((at, _)) = self.names.pop_front()
+        {
+            self.since = self.since.max(Some(at));
+        }
+        self.names.push_back((index, thing));
+    }
+}
+
+impl Index {
+    /// Records that `thing` may have changed in entry `index`.
+    pub(super) fn mark(&mut self, thing: ObjectKey, index: u64) {
+        let application = match &thing {
+            ObjectKey::Application(name) => Some(name.clone()),
+            ObjectKey::Service(name) => Some(name.app()),
+            ObjectKey::Binding(slot, _) | ObjectKey::Migration(slot) => Some(slot.service.app()),
+            ObjectKey::Cluster(_) | ObjectKey::Node(..) => None,
+        };
+        if let Some(name) = application {
+            self.applications.insert(name, index);
+        }
+        self.trail.add(index, thing);
+    }
+}
+
+impl KnowledgeBase {
+    /// The objects that may have changed after entry `seen`, with duplicates; `None` if the trail does not reach back
+    /// that far.
+    ///
+    /// An application stands for its services as well, a binding for its service and its application, and a cluster for its
+    /// nodes: these are named themselves only when they are gone.
+    #[must_use]
+    pub fn changed_since(&self, seen: u64) -> Option<impl Iterator<Item = &ObjectKey>> {
+        let trail = &self.lookup.trail;
+        let newer = trail.names.iter().rev();
+        let newer = newer.take_while(move |(at, _)| *at > seen);
+        (trail.since.unwrap_or(self.meta.index()) <= seen).then(|| newer.map(|(_, thing)| thing))
+    }
+
+    /// Starts recording after the last applied entry.
+    pub(crate) fn begin_trail(&mut self) {
+        self.lookup.trail.since.get_or_insert(self.meta.index());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{
+        command::Command,
+        fixture::{apply, founded, mesh, name},
+    };
+
+    fn clusters(kb: &KnowledgeBase, seen: u64) -> Option<Vec<String>> {
+        let names = kb.changed_since(seen)?.map(ToString::to_string);
+        Some(names.collect())
+    }
+
+    #[test]
+    fn what_is_not_known_any_more_is_not_passed_off_as_nothing() {
+        let mut kb = founded();
+        for index in 2..KEPT as u64 + 2 {
+            kb.lookup.mark(ObjectKey::Cluster(name("edge")), index);
+        }
+        assert_eq!(kb.changed_since(1).unwrap().count(), KEPT);
+        let last = KEPT as u64 + 2;
+        kb.lookup.mark(ObjectKey::Cluster(name("fog")), last);
+        kb.lookup.mark(ObjectKey::Cluster(name("cloud")), last);
+        assert_eq!(clusters(&kb, 2), None);
+        assert_eq!(clusters(&kb, last - 1).unwrap(), ["cloud", "fog"]);
+        assert_eq!(clusters(&kb, last).unwrap(), [""; 0]);
+    }
+
+    #[test]
+    fn a_state_that_was_read_from_a_disk_knows_of_nothing_before() {
+        let mut kb = founded();
+        *kb.raw().index = 7;
+        let text = serde_json::to_string(&kb).unwrap();
+        let mut read: KnowledgeBase = serde_json::from_str(&text).unwrap();
+        for _ in 0..2 {
+            assert_eq!(clusters(&read, 6), None);
+            assert_eq!(clusters(&read, 7).unwrap(), [""; 0]);
+            apply(&mut read, 1_000, Command::InitMesh(mesh())).unwrap();
+        }
+    }
+}

@@ -1,0 +1,148 @@
+//! The facts that an admin has stated of a cluster, and the secrets that they keep from it.
+//!
+//! [`Cluster::facts`] always holds the values in force, so no reader knows of statements. A statement outlives its
+//! cluster's record, since an agent that is not revoked can register again.
+
+use std::collections::BTreeSet;
+
+use control_model::{
+    facts::{
+        ClusterFacts,
+        stated::{Fact, StatedFacts},
+    },
+    name::{Name, ServiceName, Slot},
+};
+use serde::{Deserialize, Serialize};
+
+use super::{Clusters, cluster::Cluster};
+use crate::{applications::Applications, bindings::Bindings, marks::ObjectKey};
+
+/// An admin's change of the stated facts of a cluster.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Statement {
+    pub cluster: Name,
+    pub set: StatedFacts,
+    /// The facts that are left to the agent again.
+    pub unset: BTreeSet<Fact>,
+}
+
+/// An agent's last change of the facts that placement's constraints rest on.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FactChange {
+    /// Log time.
+    pub at_ms: u64,
+    pub what: String,
+}
+
+impl Cluster {
+    /// The facts as its agent reports them.
+    pub(crate) fn reported_facts(&self) -> ClusterFacts {
+        let mut facts = self.facts.clone();
+        if let Some(reported) = &self.overridden {
+            reported.override_in(&mut facts);
+        }
+        facts
+    }
+
+    /// Puts `stated` in force, in place of any earlier statement.
+    pub(super) fn follow(&mut self, stated: Option<&StatedFacts>) {
+        let reported = self.reported_facts();
+        self.facts = reported.clone();
+        if let Some(stated) = stated {
+            stated.override_in(&mut self.facts);
+        }
+        self.overridden = (self.facts != reported).then(|| Box::new(StatedFacts::of(&reported)));
+    }
+
+    /// True if a registration with these facts changes no decision, and claims nothing new.
+    pub(super) fn reports_like(&self, facts: &ClusterFacts) -> bool {
+        self.reported_facts().decides_like(facts)
+    }
+}
+
+impl Clusters {
+    pub(crate) fn put_statement(
+        &mut self,
+        bindings: &Bindings,
+        applications: &Applications,
+        name: &Name,
+        stated: StatedFacts,
+    ) {
+        if let Some(cluster) = self.clusters.get_mut(name) {
+            cluster.follow(Some(&stated));
+        }
+        match stated.is_empty() {
+            true => self.stated.remove(name),
+            false => self.stated.insert(name.clone(), stated),
+        };
+        self.note_ruled_out(bindings, applications, name);
+        self.marks.mark(ObjectKey::Cluster(name.clone()));
+        self.marks.touch_everything();
+    }
+
+    /// Keeps the statements of `present`, which are newer than a backup's.
+    pub(crate) fn keep_statements(
+        &mut self,
+        bindings: &Bindings,
+        applications: &Applications,
+        present: &Self,
+    ) {
+        self.marks.reindex();
+        self.stated.extend(present.stated.clone());
+        for (name, cluster) in &mut self.clusters {
+            cluster.follow(self.stated.get(name));
+        }
+        for name in Vec::from_iter(self.stated.keys().cloned()) {
+            self.note_ruled_out(bindings, applications, &name);
+        }
+    }
+
+    fn note_ruled_out(&mut self, bindings: &Bindings, applications: &Applications, name: &Name) {
+        let slots = self.ruled_out_slots(bindings, applications, name);
+        if let Some(cluster) = self.clusters.get_mut(name) {
+            cluster.ruled_out = slots.into_iter().map(|it| it.service).collect();
+        }
+    }
+
+    /// True unless an admin has stated the cluster's namespaces without this one.
+    #[must_use]
+    pub fn allows_namespace(&self, cluster: &Name, namespace: &Name) -> bool {
+        (self.stated.get(cluster)).is_none_or(|it| it.accepts(namespace))
+    }
+
+    /// True if the facts that an admin has stated of a cluster rule out a service.
+    #[must_use]
+    pub fn rules_out(
+        &self,
+        applications: &Applications,
+        cluster: &Name,
+        service: &ServiceName,
+    ) -> bool {
+        let Some(stated) = self.stated.get(cluster) else {
+            return false;
+        };
+        match applications.goal(service) {
+            Some(goal) => (stated.objection(&service.namespace, &goal.constraints)).is_some(),
+            None => !stated.accepts(&service.namespace),
+        }
+    }
+
+    /// True if the `accepts.namespaces` of a cluster's agent leave this one out.
+    pub(crate) fn agent_refuses(&self, cluster: &Name, namespace: &Name) -> bool {
+        let accepted = (self.clusters.get(cluster)).and_then(|it| it.facts.namespaces.as_ref());
+        accepted.is_some_and(|it| !it.contains(namespace))
+    }
+
+    /// The slots that are bound in a cluster although its stated facts rule them out.
+    #[must_use]
+    pub fn ruled_out_slots(
+        &self,
+        bindings: &Bindings,
+        applications: &Applications,
+        cluster: &Name,
+    ) -> Vec<Slot> {
+        let here = (bindings.iter()).filter(|it| it.1.values().any(|it| it.cluster == *cluster));
+        let ruled_out = here.filter(|it| self.rules_out(applications, cluster, &it.0.service));
+        ruled_out.map(|it| it.0.clone()).collect()
+    }
+}

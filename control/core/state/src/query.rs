@@ -1,0 +1,14 @@
+//! Questions that span parts of the Knowledge Base. Nothing here changes it.
+
+pub mod backups;
+pub mod copies;
+pub mod data;
+pub mod exports;
+pub mod exposure;
+pub mod fencing;
+pub mod namespaces;
+pub mod nodes;
+pub mod relearning;
+pub mod reports;
+pub mod slots;
+pub mod versions;
