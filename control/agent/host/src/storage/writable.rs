@@ -1,15 +1,18 @@
 //! Remembers the directories that instances could write to, and resolves host paths without trusting the links in them.
 //!
 //! A container's root owns its links as the host's root does, so the owner alone cannot tell an admin's link from an instance's.
-//! A link outlasts its instance, and so does the record.
+//! A link outlasts its instance, and so does the record. A link that was followed before any instance could write it stays
+//! trusted while it has the same target.
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     fs, io,
     os::unix::fs::MetadataExt,
     path::{Component, Path, PathBuf},
     sync::{Mutex, MutexGuard, PoisonError},
 };
+
+use serde::{Deserialize, Serialize};
 
 use crate::linux::durable;
 
@@ -19,31 +22,42 @@ const MAX_LINKS: u8 = 40;
 #[derive(Debug)]
 pub(crate) struct WritableDirs {
     file: PathBuf,
-    dirs: Mutex<BTreeSet<PathBuf>>,
+    record: Mutex<Record>,
+}
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+struct Record {
+    dirs: BTreeSet<PathBuf>,
+    /// The target of each link that was followed while it lay in none of `dirs`.
+    links: BTreeMap<PathBuf, PathBuf>,
 }
 
 impl WritableDirs {
     pub(crate) fn open(data: &Path) -> Self {
         let file = data.join("writable.json");
         // The instances that run or start enter theirs again.
-        let dirs = Mutex::new(durable::read(&file).ok().flatten().unwrap_or_default());
-        Self { file, dirs }
+        let record = Mutex::new(durable::read(&file).ok().flatten().unwrap_or_default());
+        Self { file, record }
     }
 
-    fn dirs(&self) -> MutexGuard<'_, BTreeSet<PathBuf>> {
-        self.dirs.lock().unwrap_or_else(PoisonError::into_inner)
+    fn record(&self) -> MutexGuard<'_, Record> {
+        self.record.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Records a directory before an instance gets it. A full disk keeps none from starting.
-    pub(crate) fn insert(&self, dir: &Path) {
-        let Ok(dir) = self.resolve(dir) else {
-            return;
-        };
-        let mut dirs = self.dirs();
-        if dirs.insert(dir)
-            && let Err(error) = durable::write(&self.file, &*dirs)
+    /// Stores the record if `change` returns true. A full disk keeps no instance from starting.
+    fn update(&self, change: impl FnOnce(&mut Record) -> bool) {
+        let mut record = self.record();
+        if change(&mut record)
+            && let Err(error) = durable::write(&self.file, &*record)
         {
-            tracing::warn!(%error, "failed to record a directory that an instance writes to");
+            tracing::warn!(%error, "failed to record the directories that instances write to");
+        }
+    }
+
+    /// Records a directory before an instance gets it.
+    pub(crate) fn insert(&self, dir: &Path) {
+        if let Ok(dir) = self.resolve(dir) {
+            self.update(|it| it.dirs.insert(dir));
         }
     }
 
@@ -86,22 +100,30 @@ impl WritableDirs {
         }
         let dir = link.parent().unwrap_or(link);
         let target = self.walk(dir.to_owned(), &fs::read_link(link)?, links)?;
-        let innermost = dir.ancestors().find(|it| self.dirs().contains(*it));
+        let innermost = dir.ancestors().find(|it| self.record().dirs.contains(*it));
+        let is_known = self.record().links.get(link) == Some(&target);
         let problem = match innermost {
             Some(dir) if target.starts_with(dir) => None,
-            Some(dir) => Some(format!(
+            Some(dir) if !is_known => Some(format!(
                 "out of {}, which instances write to",
                 dir.display()
             )),
             // A host program can write wherever its user can.
-            None if owner != 0 && target.symlink_metadata()?.uid() != owner => Some(format!(
+            _ if owner != 0 && target.symlink_metadata()?.uid() != owner => Some(format!(
                 "to a file that its owner, user {owner}, does not own"
             )),
-            None => None,
+            _ => None,
         };
         let Some(problem) = problem else {
             // Nothing is created behind a dangling link, whose disk may not be mounted.
-            return target.symlink_metadata().map(|_| target);
+            target.symlink_metadata()?;
+            if innermost.is_none() && !is_known {
+                self.update(|it| {
+                    it.links.insert(link.to_owned(), target.clone());
+                    true
+                });
+            }
+            return Ok(target);
         };
         let message = format!(
             "the symbolic link {} leads {problem}: remove it, or name its target",
@@ -152,5 +174,29 @@ mod tests {
             let found = dirs.resolve(&root.join(path)).ok();
             assert_eq!(found, want.map(|it| root.join(it)), "{path}");
         }
+    }
+
+    #[test]
+    fn a_link_that_was_followed_before_instances_could_write_it_holds_until_it_changes() {
+        let temp = tempfile::tempdir().unwrap();
+        let root = temp.path().canonicalize().unwrap();
+        let [home, big, other] = ["home", "big", "other"].map(|it| root.join(it));
+        for dir in [&home, &big, &other] {
+            fs::create_dir(dir).unwrap();
+        }
+        let resolve = |path: &PathBuf| WritableDirs::open(&root).resolve(path).ok();
+        let link = home.join("media");
+        symlink(&big, &link).unwrap();
+        assert_eq!(resolve(&link), Some(big.clone()));
+        WritableDirs::open(&root).insert(&home);
+        assert_eq!(resolve(&link), Some(big.clone()));
+
+        let copy = home.join("copy");
+        symlink(&big, &copy).unwrap();
+        fs::remove_file(&link).unwrap();
+        symlink(&other, &link).unwrap();
+        // The refusal says to name the target.
+        let found = [&copy, &link, &other].map(resolve);
+        assert_eq!(found, [None, None, Some(other)]);
     }
 }
