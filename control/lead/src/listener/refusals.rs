@@ -1,7 +1,8 @@
 //! Lets a client that is still sending its body read an early refusal.
 //!
 //! Over HTTP/2, dropping an unread body resets its stream. RFC 9113, 8.1 allows that after a complete response, but curl 7.88
-//! then reports a stream error instead of the response. So the rest of a refused body is discarded, within bounds.
+//! then reports a stream error instead of the response. Over HTTP/1.1 it closes the connection, and the client's next write fails.
+//! So the rest of a refused body is discarded, within bounds.
 
 use std::{
     convert::Infallible,
@@ -12,7 +13,7 @@ use std::{
     time::Duration,
 };
 
-use axum::{body::Bytes, extract::Request, http::Version, response::Response};
+use axum::{body::Bytes, extract::Request, response::Response};
 use hyper::body::{Body, Frame, Incoming, SizeHint};
 use tokio::time::timeout;
 use tower::{ServiceExt, util::BoxCloneService};
@@ -30,7 +31,7 @@ pub(super) async fn respond(
     routes: BoxCloneService<Request, Response, Infallible>,
     request: Request<Incoming>,
 ) -> Result<Response, Infallible> {
-    if request.version() != Version::HTTP_2 || request.body().is_end_stream() {
+    if request.body().is_end_stream() {
         return routes.oneshot(request.map(axum::body::Body::new)).await;
     }
     let request = request.map(|it| SharedBody(Arc::new(Mutex::new(it))));
@@ -84,13 +85,16 @@ mod tests {
     use axum::{Router, http::StatusCode, routing::post};
     use futures::{StreamExt, stream};
     use hyper_util::rt::{TokioExecutor, TokioIo};
-    use tokio::{sync::oneshot, time::Instant};
+    use tokio::{
+        io::{AsyncReadExt, AsyncWriteExt, DuplexStream},
+        sync::oneshot,
+        time::Instant,
+    };
 
     use super::*;
 
-    /// Sends chunks of 64 KiB to a route that reads none, and then stalls. Returns the bytes that the server took, and the
-    /// time until it reset the stream.
-    async fn refused(chunks: usize) -> (usize, Duration) {
+    /// Connects to a route that refuses every request without reading its body.
+    fn connect() -> DuplexStream {
         let (client, server) = tokio::io::duplex(1 << 16);
         let routes = Router::new().route("/", post(async || StatusCode::PAYLOAD_TOO_LARGE));
         tokio::spawn(super::super::speak(
@@ -98,8 +102,14 @@ mod tests {
             ([127, 0, 0, 1], 1).into(),
             routes,
         ));
+        client
+    }
+
+    /// Sends chunks of 64 KiB over HTTP/2, and then stalls. Returns the bytes that the server took, and the
+    /// time until it reset the stream.
+    async fn refused(chunks: usize) -> (usize, Duration) {
         let handshake =
-            hyper::client::conn::http2::handshake(TokioExecutor::new(), TokioIo::new(client));
+            hyper::client::conn::http2::handshake(TokioExecutor::new(), TokioIo::new(connect()));
         let (mut sender, connection) = handshake.await.unwrap();
         tokio::spawn(connection);
         let (sent, (alive, dropped)) = (Arc::new(AtomicUsize::new(0)), oneshot::channel::<()>());
@@ -131,5 +141,19 @@ mod tests {
             bytes < 2 * LINGER_BYTES && time < LINGER_TIME,
             "{bytes} {time:?}"
         );
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_client_of_http_1_can_send_its_whole_body_before_it_reads_the_refusal() {
+        let (mut client, body) = (connect(), vec![0; 3 << 20]);
+        let head = format!(
+            "POST / HTTP/1.1\r\nhost: lead\r\ncontent-length: {}\r\n\r\n",
+            body.len()
+        );
+        client.write_all(head.as_bytes()).await.unwrap();
+        client.write_all(&body).await.unwrap();
+        let mut status = [0; 12];
+        client.read_exact(&mut status).await.unwrap();
+        assert_eq!(&status, b"HTTP/1.1 413");
     }
 }
