@@ -2,16 +2,16 @@
 
 use std::collections::BTreeMap;
 
+pub(crate) use control_model::goal::{DEFAULT_POLICIES, runtime::DEFAULT_MODE};
 use control_model::{
     goal::{
-        Bytes, Condition, PolicyName, Port, Protocol, Runtime, Service,
+        Bytes, Condition, Port, Protocol, Runtime, Service,
         options::ContainerOptions,
         publish::Reach,
         runtime::{ConfigFile, SecretUse, StopSignal, Tmpfs, Volume},
     },
     name::Name,
 };
-use ebpf_common::addr::Policy;
 
 use crate::{
     field::Field,
@@ -19,9 +19,6 @@ use crate::{
     tree::NODE_BYTES,
 };
 
-pub(crate) const DEFAULT_POLICIES: [PolicyName; 2] =
-    [PolicyName(Policy::Balanced), PolicyName(Policy::Closest)];
-pub(crate) const DEFAULT_MODE: u32 = 0o644;
 /// The default of `startupSeconds` for an instance that runs.
 const DEFAULT_STARTUP_S: u32 = 600;
 

@@ -12,6 +12,7 @@ use std::{
     net::IpAddr,
 };
 
+use ebpf_common::addr::Policy;
 pub use netmanager_table::PolicyName;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -43,6 +44,7 @@ mod check;
 pub mod crd;
 mod document;
 mod errors;
+pub mod fields;
 mod graph;
 pub mod location;
 pub mod options;
@@ -61,6 +63,9 @@ pub mod yaml;
 pub const API_VERSION: &str = "weft.dev/v1alpha1";
 /// The only kind there is.
 pub const KIND: &str = "MeshApplication";
+/// The policies of a service that names none.
+pub const DEFAULT_POLICIES: [PolicyName; 2] =
+    [PolicyName(Policy::Balanced), PolicyName(Policy::Closest)];
 
 /// A checked application: a graph of services and the goals of its owner.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -304,77 +309,82 @@ pub struct Service {
 }
 
 impl Service {
-    /// The features that its fields need.
+    /// The features that its fields need. The pattern has no `..`, so that a new field does not compile until its
+    /// feature is decided.
     fn features(&self) -> impl Iterator<Item = Feature> {
-        let mut volumes = self.runtime.volumes.iter();
+        let Self {
+            // Every release has these.
+            image: _,
+            command: _,
+            ports: _,
+            replicas: _,
+            requests: _,
+            env: _,
+            writers: _,
+            vips: _,
+            splice: _,
+            policies,
+            constraints,
+            ingress,
+            pinned,
+            toleration_s,
+            runtime,
+            update,
+            spread,
+            published,
+            autoscale,
+            any_port,
+            keeps_outliers,
+            closes_connections,
+            publishes_unready,
+            keeps_image_volumes,
+            aliases,
+            backends,
+            depends_on,
+            backup,
+            moves_data,
+            fails_open,
+            keeps_layer,
+            networks,
+        } = self;
+        let has_response_time = autoscale.is_some_and(|it| it.response_time.is_some());
+        let has_scope = *publishes_unready || published.iter().any(|it| !it.reach.is_default());
+        let has_aliases = !aliases.is_empty() || !backends.is_empty();
+        let limits_ingress = ingress.iter().any(|it| it.max_latency.is_some());
         let used = [
-            (self.pinned, Feature::RuntimeFields),
-            (self.toleration_s.is_some(), Feature::Tolerations),
-            (!self.runtime.is_default(), Feature::RuntimeFields),
-            (
-                volumes.any(|it| it.shared.is_some() || it.empty_dir),
-                Feature::Volumes,
-            ),
-            (self.runtime.has_kubernetes_field(), Feature::PodTemplates),
-            (!self.update.is_default(), Feature::Rollouts),
-            (!self.runtime.restart.is_always(), Feature::Jobs),
-            (self.spread.is_some(), Feature::Spread),
-            (
-                self.runtime.container_field().is_some(),
-                Feature::Containers,
-            ),
-            (self.runtime.node_field().is_some(), Feature::Hosts),
-            (!self.constraints.clusters.is_empty(), Feature::Hosts),
-            (self.constraints.location.is_some(), Feature::Locations),
-            (!self.published.is_empty(), Feature::PublishedPorts),
-            (self.autoscale.is_some(), Feature::Autoscaling),
-            (
-                self.autoscale.is_some_and(|it| it.response_time.is_some()),
-                Feature::ResponseTimeTargets,
-            ),
-            (self.runtime.options.is_some(), Feature::ContainerOptions),
-            (
-                self.keeps_image_volumes
-                    || (self.runtime.volumes.iter())
-                        .any(|it| it.claim_name.is_some() || it.sub_path.is_some() || it.create),
-                Feature::SharedVolumes,
-            ),
-            (self.runtime.uploads().next().is_some(), Feature::Uploads),
-            (
-                self.publishes_unready || self.published.iter().any(|it| !it.reach.is_default()),
-                Feature::PortScopes,
-            ),
-            (self.any_port, Feature::OpenCalls),
-            (
-                self.fails_open
-                    || self.keeps_layer
-                    || !self.networks.is_empty()
-                    || self.runtime.secrets.iter().any(|it| it.mode.is_some())
-                    || *self.runtime.options() != self.runtime.options().before_projects()
-                    || (self.runtime.volumes.iter())
-                        .any(|it| it.memory.is_some() || it.creates_untied()),
-                Feature::Projects,
-            ),
-            (self.moves_data, Feature::Transfers),
-            (self.backup.is_some(), Feature::VolumeBackups),
-            (self.keeps_outliers, Feature::OutlierDetection),
-            (self.closes_connections, Feature::ClosedConnections),
-            (
-                !self.aliases.is_empty() || !self.backends.is_empty(),
-                Feature::Aliases,
-            ),
-            (!self.depends_on.is_empty(), Feature::Dependencies),
-            (
-                self.runtime.supervision_field().is_some(),
-                Feature::Supervision,
-            ),
-            (
-                self.ingress.iter().any(|it| it.max_latency.is_some()),
-                Feature::Budgets,
-            ),
+            (*pinned, Feature::RuntimeFields),
+            (toleration_s.is_some(), Feature::Tolerations),
+            (!update.is_default(), Feature::Rollouts),
+            (spread.is_some(), Feature::Spread),
+            (!constraints.clusters.is_empty(), Feature::Hosts),
+            (constraints.location.is_some(), Feature::Locations),
+            (!published.is_empty(), Feature::PublishedPorts),
+            (autoscale.is_some(), Feature::Autoscaling),
+            (has_response_time, Feature::ResponseTimeTargets),
+            (*keeps_image_volumes, Feature::SharedVolumes),
+            (has_scope, Feature::PortScopes),
+            (*any_port, Feature::OpenCalls),
+            (*fails_open || *keeps_layer, Feature::Projects),
+            (!networks.is_empty(), Feature::Projects),
+            (*moves_data, Feature::Transfers),
+            (backup.is_some(), Feature::VolumeBackups),
+            (*keeps_outliers, Feature::OutlierDetection),
+            (*closes_connections, Feature::ClosedConnections),
+            (has_aliases, Feature::Aliases),
+            (!depends_on.is_empty(), Feature::Dependencies),
+            (limits_ingress, Feature::Budgets),
         ];
-        let used = used.into_iter().filter(|(is_used, _)| *is_used);
-        used.map(|(_, feature)| feature)
+        let used = used.into_iter().chain(runtime.features());
+        let used = used.filter_map(|(is_used, feature)| is_used.then_some(feature));
+        used.chain(policies.iter().copied().filter_map(policy_feature))
+    }
+}
+
+/// A lead cannot read the name of a policy that is newer than itself.
+fn policy_feature(PolicyName(policy): PolicyName) -> Option<Feature> {
+    use Policy::{Balanced, Closest, Greenest, Instance, LeastLoaded, Sticky};
+    match policy {
+        Balanced | Closest | LeastLoaded | Greenest | Sticky | Instance => None,
     }
 }
 

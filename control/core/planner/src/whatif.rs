@@ -18,7 +18,7 @@ use control_state::{
 };
 
 pub use self::{
-    diff::{FieldChange, HIDDEN, diff},
+    diff::{FieldChange, diff},
     outcome::{Action, AppOutcome, InstanceChange, Outcome, Totals},
     scenario::{Scenario, ScenarioError, Setting, Weight},
 };

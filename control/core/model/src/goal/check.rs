@@ -11,8 +11,8 @@ use std::{
 use ebpf_common::addr::Policy;
 
 use super::{
-    API_VERSION, Application, Constraints, ErrorList, Ingress, KIND, MAX_REPLICAS, PolicyName,
-    Port, Protocol, Requests, Service, Spread, Weights, Writers,
+    API_VERSION, Application, Constraints, DEFAULT_POLICIES, ErrorList, Ingress, KIND,
+    MAX_REPLICAS, PolicyName, Port, Protocol, Requests, Service, Spread, Weights, Writers,
     document::{
         ConstraintsDoc, Document, MetadataDoc, PortDoc, ServiceDoc, SpecDoc, Text, Time,
         WeightsDoc, Whole,
@@ -426,7 +426,7 @@ impl Check {
 
     fn policies(&mut self, path: &str, document: &ServiceDoc) -> BTreeSet<PolicyName> {
         let Some(texts) = &document.policies else {
-            return [Policy::Balanced, Policy::Closest].map(PolicyName).into();
+            return DEFAULT_POLICIES.into();
         };
         texts
             .iter()

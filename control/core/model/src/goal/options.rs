@@ -21,6 +21,8 @@ const DEFAULT_CAPABILITIES: &str = "AUDIT_WRITE CHOWN DAC_OVERRIDE FOWNER FSETID
 pub const ALL: &str = "ALL";
 /// In place of an address: the instance's host.
 pub const HOST_GATEWAY: &str = "host-gateway";
+/// The [fields](ContainerOptions::fields) that `weft plan` hides: a hook's variables may be confidential.
+pub(super) const CONFIDENTIAL: [&str; 2] = ["postStart", "preStop"];
 /// The resources of getrlimit(2).
 pub(super) const ULIMITS: &str = "as core cpu data fsize locks memlock msgqueue nice nofile nproc rss rtprio rttime sigpending stack";
 /// These put a process before the host's own.
@@ -143,32 +145,56 @@ impl ContainerOptions {
         (self != *Self::NONE).then(|| Box::new(self))
     }
 
-    /// The fields that are set, as a goal file has them.
+    /// The fields that are set, as a goal file has them. They are part of a service's [description](super::fields).
     #[must_use]
     pub fn fields(&self) -> Vec<(&'static str, Value)> {
-        let aliases = self.host_aliases.iter().map(|HostAlias { ip, hostnames }| {
+        let Self {
+            hostname,
+            host_aliases,
+            host_network,
+            privileged,
+            no_new_privileges,
+            added_capabilities,
+            dropped_capabilities,
+            sysctls,
+            groups,
+            ulimits,
+            devices,
+            host_time_zone,
+            image_healthcheck,
+            may_complete,
+            max_restarts,
+            tty,
+            stdin,
+            init,
+            post_start,
+            pre_stop,
+            unset_env,
+            read_only_files,
+        } = self;
+        let aliases = host_aliases.iter().map(|HostAlias { ip, hostnames }| {
             json!({ "ip": ip.map_or(json!(HOST_GATEWAY), |it| json!(it)), "hostnames": hostnames })
         });
-        let sysctls = self.sysctls.iter();
         let sysctls: Value = sysctls
+            .iter()
             .map(|(name, value)| json!({ "name": name, "value": value }))
             .collect();
-        let ulimits = self.ulimits.iter();
+        let ulimits = ulimits.iter();
         let ulimits =
             ulimits.map(|(name, (soft, hard))| json!({ "name": name, "soft": soft, "hard": hard }));
-        let devices = self.devices.iter();
+        let devices = devices.iter();
         let devices = devices.map(|(path, host)| json!({ "hostPath": host, "path": path }));
         let capabilities = object([
-            ("add", json!(self.added_capabilities)),
-            ("drop", json!(self.dropped_capabilities)),
+            ("add", json!(added_capabilities)),
+            ("drop", json!(dropped_capabilities)),
         ]);
         let mut context = object([
-            ("privileged", json!(self.privileged)),
+            ("privileged", json!(privileged)),
             ("capabilities", capabilities),
             ("sysctls", sysctls),
-            ("supplementalGroups", json!(self.groups)),
+            ("supplementalGroups", json!(groups)),
         ]);
-        if self.no_new_privileges {
+        if *no_new_privileges {
             context["allowPrivilegeEscalation"] = json!(false);
         }
         let hook = |it: &Hook| {
@@ -180,23 +206,23 @@ impl ContainerOptions {
             ])
         };
         let fields = [
-            ("hostname", json!(self.hostname)),
+            ("hostname", json!(hostname)),
             ("hostAliases", aliases.collect()),
-            ("hostNetwork", json!(self.host_network)),
+            ("hostNetwork", json!(host_network)),
             ("securityContext", context),
             ("ulimits", ulimits.collect()),
             ("devices", devices.collect()),
-            ("hostTimeZone", json!(self.host_time_zone)),
-            ("imageHealthcheck", json!(self.image_healthcheck)),
-            ("mayComplete", json!(self.may_complete)),
-            ("maxRestarts", json!(self.max_restarts)),
-            ("tty", json!(self.tty)),
-            ("stdin", json!(self.stdin)),
-            ("init", json!(self.init)),
-            ("postStart", self.post_start.iter().map(hook).collect()),
-            ("preStop", self.pre_stop.iter().map(hook).collect()),
-            ("unsetEnv", json!(self.unset_env)),
-            ("readOnlyFiles", json!(self.read_only_files)),
+            ("hostTimeZone", json!(host_time_zone)),
+            ("imageHealthcheck", json!(image_healthcheck)),
+            ("mayComplete", json!(may_complete)),
+            ("maxRestarts", json!(max_restarts)),
+            ("tty", json!(tty)),
+            ("stdin", json!(stdin)),
+            ("init", json!(init)),
+            ("postStart", post_start.iter().map(hook).collect()),
+            ("preStop", pre_stop.iter().map(hook).collect()),
+            ("unsetEnv", json!(unset_env)),
+            ("readOnlyFiles", json!(read_only_files)),
         ];
         fields.into_iter().filter(|it| is_set(&it.1)).collect()
     }

@@ -9,10 +9,12 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{Bytes, Cpu, options::ContainerOptions};
-use crate::name::Name;
+use crate::{feature::Feature, name::Name};
 
 /// Bytes of `files` that one service may have, as much as a ConfigMap.
 pub const MAX_FILES: usize = 1 << 20;
+/// The permissions of an entry of `files` without `mode`.
+pub const DEFAULT_MODE: u32 = 0o644;
 /// A new volume with this entry of `files` at its top hides the image's directory instead of copying it.
 pub const NO_COPY_FILE: &str = ".weft-nocopy";
 /// The slot's volume that holds the `VOLUME`s of its image, with `keepImageVolumes`.
@@ -220,10 +222,64 @@ impl Runtime {
             .or(self.uncapped_memory.then_some("limits.memory: none"))
     }
 
-    /// True if a field is set that only Kubernetes reads.
-    pub(super) fn has_kubernetes_field(&self) -> bool {
-        let describes_claim = |it: &Volume| it.size.is_some() || it.storage_class.is_some();
-        self.pod_template.is_some() || self.volumes.iter().any(describes_claim)
+    /// The features that its fields may need, each with whether they do. The pattern has no `..`, so that a new field
+    /// does not compile until its feature is decided.
+    pub(super) fn features(&self) -> impl Iterator<Item = (bool, Feature)> {
+        let Self {
+            // Any field needs `RuntimeFields`, and these no more.
+            startup_s: _,
+            grace_s: _,
+            stop_signal: _,
+            working_dir: _,
+            user: _,
+            files: _,
+            limits: _,
+            // An old agent must not get these, so `container_field`, `node_field` and `supervision_field` name them.
+            args: _,
+            in_image: _,
+            read_only_root: _,
+            image_pull_secrets: _,
+            egress: _,
+            arch: _,
+            node_selector: _,
+            readiness: _,
+            liveness: _,
+            unprobed_ports: _,
+            uncapped_memory: _,
+            volumes,
+            secrets,
+            restart,
+            pod_template,
+            options,
+        } = self;
+        let volume = |is_used: fn(&Volume) -> bool| volumes.iter().any(is_used);
+        let describes_claim = volume(|it| it.size.is_some() || it.storage_class.is_some());
+        let shares = volume(|it| it.claim_name.is_some() || it.sub_path.is_some() || it.create);
+        let is_of_project = secrets.iter().any(|it| it.mode.is_some())
+            || options
+                .as_ref()
+                .is_some_and(|it| **it != it.before_projects())
+            || volume(|it| it.memory.is_some() || it.creates_untied());
+        let used = [
+            (!self.is_default(), Feature::RuntimeFields),
+            (
+                volume(|it| it.shared.is_some() || it.empty_dir),
+                Feature::Volumes,
+            ),
+            (
+                pod_template.is_some() || describes_claim,
+                Feature::PodTemplates,
+            ),
+            (!restart.is_always(), Feature::Jobs),
+            (self.container_field().is_some(), Feature::Containers),
+            (self.node_field().is_some(), Feature::Hosts),
+            (self.supervision_field().is_some(), Feature::Supervision),
+            (options.is_some(), Feature::ContainerOptions),
+            (shares, Feature::SharedVolumes),
+            (volume(|it| it.upload.is_some()), Feature::Uploads),
+            (is_of_project, Feature::Projects),
+        ];
+        used.into_iter()
     }
 
     /// The secrets that an instance needs, for itself or for its image. One may come twice.

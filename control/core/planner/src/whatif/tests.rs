@@ -325,7 +325,8 @@ fn an_impossible_scenario_is_refused() {
 
 #[test]
 fn a_diff_has_the_words_of_a_goal_file_and_no_value_that_may_be_secret() {
-    let fields = "env: { KEY: hunter2 }, files: [{ path: /etc/a, content: hunter2 }]";
+    let fields = "env: { KEY: hunter2 }, files: [{ path: /etc/a, content: hunter2 }], \
+        readiness: { httpGet: { port: 1, httpHeaders: [{ name: A, value: hunter2 }] } }";
     let old = single("one", (1, "250m"), fields);
     let new = old
         .replace("hunter2", "hunter3")
@@ -341,6 +342,7 @@ fn a_diff_has_the_words_of_a_goal_file_and_no_value_that_may_be_secret() {
         [
             "services.web.env.KEY: (hidden) (hidden)",
             "services.web.files./etc/a.content: (hidden) (hidden)",
+            "services.web.readiness.httpGet.httpHeaders.A: (hidden) (hidden)",
             "services.web.requests.cpu: 250m 1000m",
             "weights.cost: 1 2.5",
         ]
@@ -350,12 +352,19 @@ fn a_diff_has_the_words_of_a_goal_file_and_no_value_that_may_be_secret() {
 }
 
 #[test]
-fn a_diff_hides_a_pod_template() {
+fn a_diff_hides_a_pod_template_and_hooks() {
     let mut goal = parsed(SHOP);
     for service in goal.services.values_mut() {
         let template = goal::runtime::PodTemplate("hunter2".to_owned());
         service.runtime.pod_template = Some(template);
+        let options = service.runtime.options.get_or_insert_default();
+        options.post_start.push(goal::options::Hook::default());
+        options.pre_stop.push(goal::options::Hook::default());
     }
     let rows = diff(Some(&parsed(SHOP)), &goal);
-    assert_eq!(rows[0].after.as_deref(), Some("(hidden)"));
+    assert_eq!(rows.len(), 3 * goal.services.len());
+    assert!(
+        rows.iter()
+            .all(|it| it.after == Some("(hidden)".to_owned()))
+    );
 }

@@ -10,7 +10,10 @@ use control_api::{
 };
 use control_model::{
     feature::Feature,
-    goal::Runtime,
+    goal::{
+        Service, Spread,
+        fields::{Value, View},
+    },
     name::{AppName, ServiceName},
 };
 use control_state::{
@@ -27,6 +30,11 @@ use super::{
     show::cause,
 };
 use crate::idempotency::Key;
+
+/// The fields that come first among a version's changes. The others follow as a goal file has them.
+const ORDER: &str = "image command entrypoint args imagePullSecrets readOnlyRoot egress constraints.arch nodeSelector \
+    podTemplate env ports requests writers links spread readiness liveness startupSeconds terminationGracePeriodSeconds \
+    stopSignal workingDir user volumes files secrets limits restart";
 
 /// The current version of a service and up to ten earlier ones, by revision.
 #[utoipa::path(get, path = "/v1/history/{namespace}/{application}/{service}", operation_id = "history",
@@ -93,10 +101,51 @@ fn revisions(base: &KnowledgeBase, name: &ServiceName) -> Vec<ServiceRevision> {
     shown.collect()
 }
 
-/// The goal file's fields in which two versions differ. The patterns have no `..`, so that a new field does not compile
-/// until it is listed.
+/// The goal file's fields in which two versions differ.
 fn changes(a: &Template, b: &Template) -> Vec<String> {
+    let (before, after) = (fields(a), fields(b));
+    let set = after.iter().filter(|it| !before.contains(it));
+    let removed = before
+        .iter()
+        .filter(|it| after.iter().all(|other| other.0 != it.0));
+    // A template has no other constraint.
+    let mut changed = Vec::from_iter(set.chain(removed).map(|it| match it.0.as_str() {
+        "constraints" => "constraints.arch",
+        name => name,
+    }));
+    let enters = a.runtime.in_image != b.runtime.in_image && !b.command.is_empty();
+    let unwritten = [
+        ("entrypoint", enters),
+        ("links", a.calls != b.calls || a.calls_all != b.calls_all),
+        ("volumes", a.borrowed != b.borrowed),
+        // Their revisions.
+        ("secrets", a.runtime.secrets != b.runtime.secrets),
+        ("restart", a.restarts < b.restarts),
+    ];
+    changed.extend(unwritten.iter().filter(|it| it.1).map(|it| it.0));
+    changed.sort_by_key(|name| ORDER.split(' ').take_while(|it| it != name).count());
+    changed.dedup();
+    changed.into_iter().map(str::to_owned).collect()
+}
+
+/// The fields of a version that a goal file has, with its program as `command`. [`changes`] compares the others.
+fn fields(template: &Template) -> Vec<(String, Value)> {
     let Template {
+        mut runtime,
+        image,
+        command,
+        env,
+        ports,
+        requests,
+        writers,
+        one_per_node,
+        calls: _,
+        calls_all: _,
+        restarts: _,
+        borrowed: _,
+    } = template.clone();
+    runtime.in_image = false;
+    let service = Service {
         runtime,
         image,
         command,
@@ -104,89 +153,10 @@ fn changes(a: &Template, b: &Template) -> Vec<String> {
         ports,
         requests,
         writers,
-        calls,
-        calls_all,
-        one_per_node,
-        restarts,
-        borrowed,
-    } = a;
-    let Runtime {
-        in_image,
-        args,
-        image_pull_secrets,
-        read_only_root,
-        egress,
-        arch,
-        node_selector,
-        pod_template,
-        unprobed_ports,
-        readiness,
-        liveness,
-        startup_s,
-        grace_s,
-        stop_signal,
-        working_dir,
-        user,
-        volumes,
-        files,
-        secrets,
-        limits,
-        uncapped_memory,
-        restart,
-        options: _,
-    } = runtime;
-    let y = &b.runtime;
-    let fields = [
-        ("image", *image != b.image),
-        ("command", *command != b.command),
-        (
-            "entrypoint",
-            *in_image != y.in_image && !b.command.is_empty(),
-        ),
-        ("args", *args != y.args),
-        (
-            "imagePullSecrets",
-            *image_pull_secrets != y.image_pull_secrets,
-        ),
-        ("readOnlyRoot", *read_only_root != y.read_only_root),
-        ("egress", *egress != y.egress),
-        ("constraints.arch", *arch != y.arch),
-        ("nodeSelector", *node_selector != y.node_selector),
-        ("podTemplate", *pod_template != y.pod_template),
-        ("env", *env != b.env),
-        (
-            "ports",
-            *ports != b.ports || *unprobed_ports != y.unprobed_ports,
-        ),
-        ("requests", *requests != b.requests),
-        ("writers", *writers != b.writers),
-        ("links", *calls != b.calls || *calls_all != b.calls_all),
-        ("spread", *one_per_node != b.one_per_node),
-        ("readiness", *readiness != y.readiness),
-        ("liveness", *liveness != y.liveness),
-        ("startupSeconds", *startup_s != y.startup_s),
-        ("terminationGracePeriodSeconds", *grace_s != y.grace_s),
-        ("stopSignal", *stop_signal != y.stop_signal),
-        ("workingDir", *working_dir != y.working_dir),
-        ("user", *user != y.user),
-        ("volumes", *volumes != y.volumes || *borrowed != b.borrowed),
-        ("files", *files != y.files),
-        ("secrets", *secrets != y.secrets),
-        (
-            "limits",
-            *limits != y.limits || *uncapped_memory != y.uncapped_memory,
-        ),
-        ("restart", *restart != y.restart || *restarts < b.restarts),
-    ];
-    let changed = fields.into_iter().filter(|(_, differs)| *differs);
-    let mut changed: Vec<_> = changed.map(|(field, _)| field.to_owned()).collect();
-    let [before, after] = [runtime, y].map(|it| it.options().fields());
-    let added = after.iter().filter(|it| !before.contains(it));
-    let removed = before
-        .iter()
-        .filter(|it| after.iter().all(|other| other.0 != it.0));
-    changed.extend(added.chain(removed).map(|it| it.0.to_owned()));
-    changed
+        spread: one_per_node.then_some(Spread::Node),
+        ..Service::default()
+    };
+    View::File.service("", &service).into_fields()
 }
 
 /// The last 50 changes of replicas of each service of an application, oldest first. A deployer sees its namespaces.

@@ -6,7 +6,7 @@ use super::{Check, probe::unprobed_ports};
 use crate::goal::{
     Port, Requests, Restart, Runtime,
     document::{FileDoc, LimitsDoc, ProbeDoc, SecretDoc, ServiceDoc, Text, Time},
-    runtime::{ConfigFile, Limits, MAX_FILES, SecretUse, StopSignal},
+    runtime::{ConfigFile, DEFAULT_MODE, Limits, MAX_FILES, SecretUse, StopSignal},
     size::{MAX_FILE_NAME_BYTES, MAX_PATH_BYTES},
 };
 
@@ -187,7 +187,7 @@ impl Check {
             let place = self.place(&format!("{path}.path"), &document.path, taken);
             let mode = match &document.mode {
                 Some(text) => self.mode(&format!("{path}.mode"), text, 0o777),
-                None => Some(0o644),
+                None => Some(DEFAULT_MODE),
             };
             if let (Some(place), Some(mode)) = (place, mode) {
                 files.push(ConfigFile {
