@@ -5,12 +5,13 @@
 
 use std::net::{IpAddr, Ipv6Addr};
 
+use control_model::goal::image::{is_tag, parts, split_port};
+
 use crate::{Error, digest::Digest};
 
 pub(crate) const DOCKER_HUB: &str = "docker.io";
-/// The limits of the distribution specification.
+/// The limit of the distribution specification.
 const MAX_NAME_BYTES: usize = 255;
-const MAX_TAG_BYTES: usize = 128;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Reference {
@@ -29,14 +30,11 @@ impl Reference {
                 "`{text}` is not an image such as nginx:1.27 or registry.example.com/shop/web:2: {problem}"
             ))
         };
-        let (name, digest) = match text.split_once('@') {
-            Some((name, digest)) => (name, Some(Digest::parse(digest)?)),
-            None => (text, None),
-        };
-        let (name, tag) = match name.rsplit_once(':') {
-            Some((name, tag)) if !tag.contains('/') => (name, tag),
-            _ => (name, "latest"),
-        };
+        let (name, tag, digest) = parts(text);
+        let (tag, digest) = (
+            tag.unwrap_or("latest"),
+            digest.map(Digest::parse).transpose()?,
+        );
         let (registry, path) = match name.split_once('/') {
             Some((host, path)) if host.contains(['.', ':']) || host == "localhost" => (host, path),
             _ => (DOCKER_HUB, name),
@@ -82,13 +80,6 @@ pub(crate) fn canonical_registry(registry: &str) -> String {
     }
 }
 
-fn split_port(registry: &str) -> (&str, Option<&str>) {
-    match registry.rsplit_once(':') {
-        Some((host, port)) if !port.contains(']') => (host, Some(port)),
-        _ => (registry, None),
-    }
-}
-
 pub(crate) fn is_registry(text: &str) -> bool {
     let (host, port) = split_port(text);
     let is_label = |label: &str| {
@@ -117,13 +108,6 @@ pub(crate) fn is_path(path: &str) -> bool {
             && part.ends_with(is_plain)
             && part.chars().all(|c| is_plain(c) || "._-".contains(c))
     })
-}
-
-fn is_tag(tag: &str) -> bool {
-    let is_word = |c: char| c.is_ascii_alphanumeric() || c == '_';
-    tag.len() <= MAX_TAG_BYTES
-        && tag.starts_with(is_word)
-        && tag.chars().all(|c| is_word(c) || ".-".contains(c))
 }
 
 #[cfg(test)]

@@ -20,9 +20,9 @@ use serde::{Deserialize, Serialize};
 pub use self::{
     autoscale::Autoscale,
     backup::Backup,
-    check::image::{is_digest, objection as image_objection},
     errors::{ErrorList, GoalError, GoalErrors, InvalidField},
     graph::{Condition, Implied},
+    image::{is_digest, objection as image_objection},
     runtime::{Restart, Runtime},
     size::MAX_REPLICAS,
     unit::{Bandwidth, Bytes, Cpu, Distance, Latency},
@@ -46,6 +46,7 @@ mod document;
 mod errors;
 pub mod fields;
 mod graph;
+pub mod image;
 pub mod location;
 pub mod options;
 pub mod publish;

@@ -29,7 +29,6 @@ mod autoscale;
 mod calls;
 mod container;
 mod graph;
-pub(super) mod image;
 mod options;
 mod placement;
 mod pod_template;

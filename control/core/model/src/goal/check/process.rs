@@ -2,9 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use super::{Check, image};
+use super::Check;
 use crate::goal::{
     document::{ServiceDoc, Text, Value, Variable},
+    image_objection,
     size::{MAX_ARGUMENT_BYTES, MAX_EXEC_BYTES},
 };
 
@@ -13,7 +14,7 @@ const OVERHEAD: usize = 9;
 
 impl Check {
     pub(super) fn image(&mut self, path: &str, text: &Text) -> String {
-        if let Some(way_out) = image::objection(&text.value) {
+        if let Some(way_out) = image_objection(&text.value) {
             let message = format!("{:?} is not an image reference: {way_out}", text.value);
             self.error(path, text.referenced.line(), message);
         }

@@ -16,9 +16,7 @@ pub fn objection(reference: &str) -> Option<&'static str> {
     if reference.contains("://") {
         return Some("leave the scheme out, as in registry.example/shop/web:1.2");
     }
-    let (rest, digest) = split(reference, reference.find('@'));
-    let colon = rest.rfind(':').filter(|at| !rest[*at..].contains('/'));
-    let (name, tag) = split(rest, colon);
+    let (name, tag, digest) = parts(reference);
     if !is_name(name) {
         Some(match is_name(&name.to_ascii_lowercase()) {
             true => "write its name in lower case",
@@ -31,6 +29,26 @@ pub fn objection(reference: &str) -> Option<&'static str> {
     } else {
         None
     }
+}
+
+/// The name, the tag and the digest, unchecked.
+#[must_use]
+pub fn parts(reference: &str) -> (&str, Option<&str>, Option<&str>) {
+    let (rest, digest) = split(reference, reference.find('@'));
+    let colon = rest.rfind(':').filter(|at| !rest[*at..].contains('/'));
+    let (name, tag) = split(rest, colon);
+    (name, tag, digest)
+}
+
+/// The host and the port, unchecked.
+#[must_use]
+pub fn split_port(registry: &str) -> (&str, Option<&str>) {
+    split(
+        registry,
+        registry
+            .rfind(':')
+            .filter(|at| !registry[*at..].contains(']')),
+    )
 }
 
 fn split(text: &str, separator: Option<usize>) -> (&str, Option<&str>) {
@@ -53,8 +71,7 @@ fn is_component(component: &str) -> bool {
 }
 
 fn is_registry(registry: &str) -> bool {
-    let colon = registry.rfind(':').filter(|_| !registry.ends_with(']'));
-    let (host, port) = split(registry, colon);
+    let (host, port) = split_port(registry);
     let is_label = |label: &str| {
         let is_inner = |c: char| c.is_ascii_alphanumeric();
         label.starts_with(is_inner)
@@ -68,7 +85,8 @@ fn is_registry(registry: &str) -> bool {
     is_host && port.is_none_or(|it| !it.is_empty() && it.bytes().all(|b| b.is_ascii_digit()))
 }
 
-fn is_tag(tag: &str) -> bool {
+#[must_use]
+pub fn is_tag(tag: &str) -> bool {
     let is_word = |c: char| c.is_ascii_alphanumeric() || c == '_';
     tag.len() <= MAX_TAG
         && tag.starts_with(is_word)
