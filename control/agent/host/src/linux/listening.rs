@@ -1,38 +1,17 @@
 //! Lists a network namespace's listening sockets and their families through sock_diag(7), without connecting.
 
-use std::{
-    collections::BTreeSet,
-    io,
-    net::{IpAddr, Ipv4Addr, Ipv6Addr},
-    os::fd::AsRawFd,
-};
+use std::{collections::BTreeSet, io, net::IpAddr};
 
 use control_model::goal::{Port, Protocol};
-use nix::{
-    errno::Errno,
-    sys::socket::{AddressFamily, MsgFlags, SockFlag, SockProtocol, SockType, recv, send, socket},
+use netlink_packet_sock_diag::{
+    AF_INET, AF_INET6, IPPROTO_TCP, IPPROTO_UDP, SockDiagMessage,
+    inet::{ExtensionFlags, InetRequest, InetResponse, SocketId, StateFlags, nlas::Nla},
 };
+use nix::sys::socket::SockProtocol;
+use rtnetlink::packet_core::NLM_F_DUMP;
 use weft_agent_driver::Families;
 
-/// `SOCK_DIAG_BY_FAMILY` (linux/sock_diag.h).
-const BY_FAMILY: u16 = 20;
-/// `NLM_F_REQUEST | NLM_F_DUMP` (linux/netlink.h).
-const DUMP: u16 = 0x301;
-const NLMSG_ERROR: u16 = 2;
-const NLMSG_DONE: u16 = 3;
-const HEADER: usize = 16;
-/// `struct inet_diag_req_v2` and `struct inet_diag_msg` (linux/inet_diag.h).
-const REQUEST: usize = 56;
-const MESSAGE: usize = 72;
-const TCP: u8 = 6;
-const TCP_LISTEN: u32 = 10;
-const UDP: u8 = 17;
-/// `TCP_CLOSE`, the state of a UDP server.
-const UNCONNECTED: u32 = 7;
-/// The attribute of IPv6 listeners that says whether they leave IPv4 to others.
-const V6ONLY: u16 = 11;
-/// As much as the kernel puts into one datagram of a dump.
-const DATAGRAM: usize = 32 << 10;
+use super::netlink::Netlink;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Listener {
@@ -45,6 +24,16 @@ struct Listener {
 }
 
 impl Listener {
+    fn of(InetResponse { header, nlas }: &InetResponse) -> Self {
+        Self {
+            address: header.socket_id.source_address,
+            port: header.socket_id.source_port,
+            is_v6only: nlas.contains(&Nla::SkV6Only(true)),
+            // For a listener these are the length of its accept queue, and the limit.
+            is_full: header.recv_queue > header.send_queue,
+        }
+    }
+
     /// The families on which it accepts connections to one of `addresses`.
     fn families_for(&self, addresses: &[IpAddr]) -> Families {
         let is_any = self.address.is_unspecified();
@@ -156,99 +145,28 @@ fn listeners() -> io::Result<Vec<Listener>> {
 }
 
 fn sockets(protocol: Protocol) -> io::Result<Vec<Listener>> {
-    let mut all = Vec::new();
-    let kind = match protocol {
-        Protocol::Tcp => (TCP, TCP_LISTEN),
-        Protocol::Udp => (UDP, UNCONNECTED),
+    let (protocol, states) = match protocol {
+        Protocol::Tcp => (IPPROTO_TCP, StateFlags::LISTEN),
+        // The state of an unconnected socket.
+        Protocol::Udp => (IPPROTO_UDP, StateFlags::CLOSE),
     };
-    for family in [AddressFamily::Inet, AddressFamily::Inet6] {
-        dump(family as u8, kind, &mut all)?;
+    let (netlink, mut all) = (Netlink::open(SockProtocol::NetlinkSockDiag)?, Vec::new());
+    for family in [AF_INET, AF_INET6] {
+        let request = SockDiagMessage::InetRequest(InetRequest {
+            family,
+            protocol,
+            extensions: ExtensionFlags::empty(),
+            states: states.clone(),
+            // All zero, which matches any socket of either family.
+            socket_id: SocketId::new_v6(),
+        });
+        netlink.request(NLM_F_DUMP, request, |message| {
+            if let SockDiagMessage::InetResponse(socket) = message {
+                all.push(Listener::of(&socket));
+            }
+        })?;
     }
     Ok(all)
-}
-
-fn dump(family: u8, (protocol, state): (u8, u32), all: &mut Vec<Listener>) -> io::Result<()> {
-    let netlink = socket(
-        AddressFamily::Netlink,
-        SockType::Datagram,
-        SockFlag::SOCK_CLOEXEC,
-        SockProtocol::NetlinkSockDiag,
-    )?;
-    let mut request = [0; HEADER + REQUEST];
-    request[..4].copy_from_slice(&((HEADER + REQUEST) as u32).to_ne_bytes());
-    request[4..6].copy_from_slice(&BY_FAMILY.to_ne_bytes());
-    request[6..8].copy_from_slice(&DUMP.to_ne_bytes());
-    request[HEADER..HEADER + 2].copy_from_slice(&[family, protocol]);
-    request[HEADER + 4..HEADER + 8].copy_from_slice(&(1_u32 << state).to_ne_bytes());
-    send(netlink.as_raw_fd(), &request, MsgFlags::empty())?;
-    let mut datagram = vec![0; DATAGRAM];
-    loop {
-        let length = recv(netlink.as_raw_fd(), &mut datagram, MsgFlags::empty())?;
-        if !parse_datagram(&datagram[..length], all)? {
-            return Ok(());
-        }
-    }
-}
-
-/// Parses one datagram; returns whether more follow.
-fn parse_datagram(mut datagram: &[u8], all: &mut Vec<Listener>) -> io::Result<bool> {
-    let short = || io::Error::other("truncated netlink message");
-    while !datagram.is_empty() {
-        let length = u32_at(datagram, 0).ok_or_else(short)? as usize;
-        let kind = u16_at(datagram, 4).ok_or_else(short)?;
-        let body = datagram.get(HEADER..length).ok_or_else(short)?;
-        match kind {
-            NLMSG_DONE => return Ok(false),
-            NLMSG_ERROR => {
-                let errno = u32_at(body, 0).ok_or_else(short)?.cast_signed();
-                return Err(Errno::from_raw(-errno).into());
-            }
-            _ => all.push(listener(body).ok_or_else(short)?),
-        }
-        datagram = datagram.get(aligned(length)..).unwrap_or_default();
-    }
-    Ok(true)
-}
-
-fn listener(message: &[u8]) -> Option<Listener> {
-    let address = message.get(8..24)?;
-    let address = if i32::from(message[0]) == AddressFamily::Inet as i32 {
-        IpAddr::from(Ipv4Addr::from(<[u8; 4]>::try_from(&address[..4]).ok()?))
-    } else {
-        IpAddr::from(Ipv6Addr::from(<[u8; 16]>::try_from(address).ok()?))
-    };
-    Some(Listener {
-        address,
-        port: u16::from_be_bytes([message[4], message[5]]),
-        is_v6only: attribute(message.get(MESSAGE..)?, V6ONLY).is_some_and(|value| value == [1]),
-        is_full: u32_at(message, 56)? > u32_at(message, 60)?,
-    })
-}
-
-fn attribute(mut attributes: &[u8], wanted: u16) -> Option<&[u8]> {
-    loop {
-        let length = usize::from(u16_at(attributes, 0)?);
-        let value = attributes.get(4..length)?;
-        if u16_at(attributes, 2)? == wanted {
-            return Some(value);
-        }
-        attributes = attributes.get(aligned(length)..)?;
-    }
-}
-
-/// The offset of the next message or attribute (`NLMSG_ALIGN`, `NLA_ALIGN`).
-fn aligned(length: usize) -> usize {
-    length.next_multiple_of(4)
-}
-
-fn u16_at(bytes: &[u8], at: usize) -> Option<u16> {
-    let bytes = bytes.get(at..at + 2)?;
-    Some(u16::from_ne_bytes(bytes.try_into().ok()?))
-}
-
-fn u32_at(bytes: &[u8], at: usize) -> Option<u32> {
-    let bytes = bytes.get(at..at + 4)?;
-    Some(u32::from_ne_bytes(bytes.try_into().ok()?))
 }
 
 #[cfg(test)]

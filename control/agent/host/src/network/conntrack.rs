@@ -7,36 +7,19 @@ use std::{
     collections::BTreeSet,
     io,
     net::{IpAddr, SocketAddr},
-    os::fd::{AsRawFd, OwnedFd},
 };
 
 use control_model::goal::Protocol;
 use ipnet::IpNet;
-use nix::sys::socket::{
-    AddressFamily, MsgFlags, SockFlag, SockProtocol, SockType, recv, send, socket,
+use netlink_packet_netfilter::{
+    NetfilterHeader, NetfilterMessage, NetfilterMessageInner, NetfilterProtoFamily,
+    conntrack::{self, ConntrackAttribute, ConntrackMessage, IPTuple, ProtoTuple, Tuple},
 };
-use rtnetlink::packet_core::{
-    NLA_F_NESTED, NLM_F_ACK, NLM_F_DUMP, NLM_F_REQUEST, NLMSG_DONE, NLMSG_ERROR, NetlinkBuffer,
-    NlasIterator, parse_ip,
-};
+use nix::sys::socket::SockProtocol;
+use rtnetlink::packet_core::{NLM_F_ACK, NLM_F_DUMP};
 
 use super::ruleset::Redirect;
-
-/// `IPCTNL_MSG_CT_GET` and `_DELETE` of the subsystem `NFNL_SUBSYS_CTNETLINK`.
-const GET: u16 = 0x101;
-const DELETE: u16 = 0x102;
-const CTA_TUPLE_ORIG: u16 = 1;
-const CTA_TUPLE_REPLY: u16 = 2;
-const CTA_TUPLE_IP: u16 = 1;
-const CTA_TUPLE_PROTO: u16 = 2;
-/// The attributes of a tuple's source and destination: its IPv4 address, IPv6 address and port.
-const SOURCE: [u16; 3] = [1, 3, 2];
-const DESTINATION: [u16; 3] = [2, 4, 3];
-const CTA_PROTO_NUM: u16 = 1;
-/// Sizes of `struct nlmsghdr` and `struct nfgenmsg`.
-const NETLINK_HEADER: usize = 16;
-const NETFILTER_HEADER: usize = 4;
-const MAX_DATAGRAM_BYTES: usize = 32 << 10;
+use crate::linux::netlink::Netlink;
 
 #[derive(Clone, Copy, Debug)]
 struct Flow {
@@ -90,21 +73,24 @@ impl Change<'_> {
     }
 
     pub(super) fn delete_outdated_flows(&self) -> io::Result<()> {
-        let (flags, protocol) = (SockFlag::SOCK_CLOEXEC, SockProtocol::NetlinkNetFilter);
-        let netlink = socket(AddressFamily::Netlink, SockType::Raw, flags, protocol)?;
+        let netlink = Netlink::open(SockProtocol::NetlinkNetFilter)?;
+        let all_families = NetfilterHeader::new(NetfilterProtoFamily::Unspec, 0, 0);
+        let dump = NetfilterMessage::new(all_families, ConntrackMessage::Get(Vec::new()));
         let mut deletions = Vec::new();
-        exchange(&netlink, GET, &[0; NETFILTER_HEADER], |entry| {
-            if let Some((header, attributes)) = entry.split_at_checked(NETFILTER_HEADER)
-                && parse(attributes).is_some_and(|flow| self.outdates(&flow))
-                && let Some(tuple) = attribute(attributes, CTA_TUPLE_ORIG)
+        netlink.request(NLM_F_DUMP, dump, |entry| {
+            if let NetfilterMessageInner::Conntrack(ConntrackMessage::New(mut all)) = entry.inner
+                && parse(&all).is_some_and(|flow| self.outdates(&flow))
             {
-                let length = (tuple.len() as u16 + 4).to_ne_bytes();
-                let kind = (CTA_TUPLE_ORIG | NLA_F_NESTED).to_ne_bytes();
-                deletions.push([header, &length, &kind, tuple].concat());
+                // The original tuple names the entry. A deletion without a tuple would flush the table.
+                all.retain(|it| matches!(it, ConntrackAttribute::CtaTupleOrig(_)));
+                deletions.push(NetfilterMessage::new(
+                    entry.header,
+                    ConntrackMessage::Delete(all),
+                ));
             }
         })?;
         for deletion in deletions {
-            match exchange(&netlink, DELETE, &deletion, |_| {}) {
+            match netlink.request(NLM_F_ACK, deletion, drop) {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
                 deleted => deleted?,
             }
@@ -113,69 +99,46 @@ impl Change<'_> {
     }
 }
 
-/// Sends a request and hands each message of the response to `on_message`.
-fn exchange(
-    netlink: &OwnedFd,
-    kind: u16,
-    payload: &[u8],
-    mut on_message: impl FnMut(&[u8]),
-) -> io::Result<()> {
-    let mut request = [&[0; NETLINK_HEADER], payload].concat();
-    let length = request.len() as u32;
-    let mut header = NetlinkBuffer::new(&mut request);
-    header.set_length(length);
-    header.set_message_type(kind);
-    header.set_flags(NLM_F_REQUEST | if kind == GET { NLM_F_DUMP } else { NLM_F_ACK });
-    send(netlink.as_raw_fd(), &request, MsgFlags::empty())?;
-    let mut datagram = vec![0; MAX_DATAGRAM_BYTES];
-    loop {
-        let length = recv(netlink.as_raw_fd(), &mut datagram, MsgFlags::empty())?;
-        let mut rest = &datagram[..length];
-        while let Ok(message) = NetlinkBuffer::new_checked(rest) {
-            if matches!(message.message_type(), NLMSG_DONE | NLMSG_ERROR) {
-                let code = message.payload().first_chunk().copied();
-                return match code.map_or(0, i32::from_ne_bytes) {
-                    0 => Ok(()),
-                    code => Err(io::Error::from_raw_os_error(-code)),
-                };
-            }
-            on_message(message.payload());
-            let next = (message.length() as usize).next_multiple_of(4);
-            rest = rest.get(next..).unwrap_or_default();
+fn parse(attributes: &[ConntrackAttribute]) -> Option<Flow> {
+    let (mut original, mut reply) = (None, None);
+    for attribute in attributes {
+        match attribute {
+            ConntrackAttribute::CtaTupleOrig(tuple) => original = ends(tuple),
+            ConntrackAttribute::CtaTupleReply(tuple) => reply = ends(tuple),
+            _ => {}
         }
     }
-}
-
-fn attribute(attributes: &[u8], kind: u16) -> Option<&[u8]> {
-    let mut all = NlasIterator::new(attributes).map_while(Result::ok);
-    let found = all.find(|attribute| attribute.kind() == kind)?;
-    let length = usize::from(found.length());
-    found.into_inner().get(4..length)
-}
-
-fn parse(attributes: &[u8]) -> Option<Flow> {
-    let end = |tuple: &[u8], [ipv4, ipv6, port]: [u16; 3]| {
-        let addresses = attribute(tuple, CTA_TUPLE_IP)?;
-        let address = attribute(addresses, ipv4).or_else(|| attribute(addresses, ipv6))?;
-        let port = attribute(attribute(tuple, CTA_TUPLE_PROTO)?, port);
-        let port = port.and_then(|bytes| bytes.try_into().ok());
-        Some(SocketAddr::new(
-            parse_ip(address).ok()?,
-            port.map_or(0, u16::from_be_bytes),
-        ))
-    };
-    let original = attribute(attributes, CTA_TUPLE_ORIG)?;
-    let reply = attribute(attributes, CTA_TUPLE_REPLY)?;
+    let ((protocol, source, destination), (_, replier, replied)) = (original?, reply?);
     Some(Flow {
-        protocol: match attribute(attribute(original, CTA_TUPLE_PROTO)?, CTA_PROTO_NUM)? {
-            [6] => Some(Protocol::Tcp),
-            [17] => Some(Protocol::Udp),
-            _ => None,
-        },
-        source: end(original, SOURCE)?,
-        destination: end(original, DESTINATION)?,
-        translated: (end(reply, DESTINATION)?, end(reply, SOURCE)?),
+        protocol,
+        source,
+        destination,
+        translated: (replied, replier),
     })
+}
+
+/// A tuple's protocol, source and destination. Without ports, they are 0.
+fn ends(tuple: &[Tuple]) -> Option<(Option<Protocol>, SocketAddr, SocketAddr)> {
+    let (mut protocol, mut source, mut destination) = (None, (None, 0), (None, 0));
+    for part in tuple {
+        match part {
+            Tuple::Ip(addresses) => addresses.iter().for_each(|it| match *it {
+                IPTuple::SourceAddress(address) => source.0 = Some(address),
+                IPTuple::DestinationAddress(address) => destination.0 = Some(address),
+                _ => {}
+            }),
+            Tuple::Proto(fields) => fields.iter().for_each(|it| match *it {
+                ProtoTuple::Protocol(conntrack::Protocol::Tcp) => protocol = Some(Protocol::Tcp),
+                ProtoTuple::Protocol(conntrack::Protocol::Udp) => protocol = Some(Protocol::Udp),
+                ProtoTuple::SourcePort(port) => source.1 = port,
+                ProtoTuple::DestinationPort(port) => destination.1 = port,
+                _ => {}
+            }),
+            _ => {}
+        }
+    }
+    let end = |(address, port): (Option<IpAddr>, u16)| Some(SocketAddr::new(address?, port));
+    Some((protocol, end(source)?, end(destination)?))
 }
 
 #[cfg(test)]
