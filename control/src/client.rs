@@ -80,17 +80,12 @@ impl Refused {
     pub(crate) fn new(answer: &[u8]) -> Self {
         Self(explain(answer))
     }
-
-    /// Whether the lead lacks the route. Every release words this alike, while a 404 may also mean a missing object.
-    fn is_unknown_route(&self) -> bool {
-        self.0.starts_with("nothing is at /")
-    }
 }
 
 /// Whether the request failed because the lead is older than its route.
 pub(crate) fn is_too_old(error: &anyhow::Error) -> bool {
     let refused = error.downcast_ref::<Refused>();
-    refused.is_some_and(Refused::is_unknown_route)
+    refused.is_some_and(|it| it.0.starts_with(Problem::NO_ROUTE))
 }
 
 /// Replaces an older lead's refusal of a route by the feature that it lacks. Other errors pass.

@@ -104,6 +104,12 @@ pub struct Problem {
     pub more: Vec<Self>,
 }
 
+impl Problem {
+    /// Begins the error for a route that a lead lacks, while a 404 may also mean a missing object. It is part of the
+    /// protocol: older leads have no other sign, so it never changes.
+    pub const NO_ROUTE: &str = "nothing is at ";
+}
+
 /// Options of a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, IntoParams)]
 #[serde(default)]
@@ -708,6 +714,12 @@ pub struct AuditEntry {
     pub by: String,
     /// A description of the change.
     pub what: String,
+}
+
+impl AuditEntry {
+    /// Begins the entry of `weft exec`, which goes on with the instance, `: ` and the command line. It is part of the
+    /// protocol: logged entries have no other sign, so it never changes.
+    pub const EXEC: &str = "run in ";
 }
 
 /// A request to let a cluster join with a token.

@@ -14,10 +14,13 @@ use std::{path::PathBuf, time::Duration};
 
 use anyhow::{Context, ensure};
 use clap::Args;
-use weft_explain::diagnose::{
-    checks, failure, print,
-    report::{self, Verdict, counted},
-    snapshot,
+use weft_explain::{
+    diagnose::{
+        checks, failure, print,
+        report::{self, Verdict},
+        snapshot,
+    },
+    show::units::counted,
 };
 
 use self::bundle::Workloads;

@@ -7,6 +7,7 @@ use control_model::{
     goal::{Bytes, Writers, runtime::Restart},
     host::{HostFacts, NodeNeeds},
     name::InstanceId,
+    report::NO_RUNTIME,
 };
 
 use super::View;
@@ -259,8 +260,8 @@ fn mismatch(needs: &NodeNeeds<'_>, host: &HostFacts) -> Option<String> {
     } else if let Some(field) = needs.host_field.filter(|_| !host.is_current_host()) {
         format!("is too old for {field}: upgrade it")
     } else if !host.runtime_failure.is_empty() {
-        format!("has no working container runtime: {}", host.runtime_failure)
+        format!("has no working {NO_RUNTIME}: {}", host.runtime_failure)
     } else {
-        "has no container runtime: install runc or crun".to_owned()
+        format!("has no {NO_RUNTIME}: install runc or crun")
     })
 }

@@ -179,6 +179,9 @@ pub struct InstanceReport {
     pub closes_connections: bool,
 }
 
+/// Is part of the reason of a slot that waits for a node that runs containers. Like the next, it is part of the protocol:
+/// the log and older agents have no other sign, so it never changes.
+pub const NO_RUNTIME: &str = "container runtime";
 /// Begins the reason of a ready instance whose objects the API server does not let its agent write.
 pub const WRITE_DENIED: &str = "Kubernetes denies a write to its objects";
 

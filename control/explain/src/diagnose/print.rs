@@ -4,8 +4,9 @@ use std::iter::once;
 
 use netmanager_api::table::PathState;
 
-use super::report::{Check, Finding, Report, Verdict, counted, milliseconds};
+use super::report::{Check, Finding, Report, Verdict, milliseconds};
 use crate::show::table::table;
+use crate::show::units::counted;
 
 /// The matrix of more clusters would not fit a terminal.
 const MATRIX_CLUSTERS: usize = 8;

@@ -128,11 +128,6 @@ pub struct Pair {
     pub in_state: usize,
 }
 
-/// A count with its noun, as in `1 node` and `2 nodes`.
-pub fn counted(count: usize, noun: &str) -> String {
-    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
-}
-
 /// A round trip, as in `0.3 ms`.
 pub fn milliseconds(us: u32) -> String {
     let tenths = us.div_ceil(100);

@@ -82,8 +82,11 @@ impl Refusal {
     }
 
     pub fn no_path(path: &str) -> Self {
-        Self::new(StatusCode::NOT_FOUND, format!("nothing is at {path}"))
-            .hint("GET /openapi.json lists all routes")
+        Self::new(
+            StatusCode::NOT_FOUND,
+            format!("{}{path}", Problem::NO_ROUTE),
+        )
+        .hint("GET /openapi.json lists all routes")
     }
 
     pub fn method(method: &str, path: &str) -> Self {

@@ -31,7 +31,7 @@ use weft_lead::dial::Lines;
 
 use super::{CallRoute, QUEUE, broke_off};
 use crate::{
-    client::{ApiRequest, Leads, runtime},
+    client::{ApiRequest, Leads, is_too_old, runtime},
     terminal,
 };
 
@@ -210,7 +210,7 @@ impl RemotePort {
                 lead,
                 proof: proof.into(),
             }),
-            Err(error) if error.to_string().starts_with("nothing is at") => {
+            Err(error) if is_too_old(&error) => {
                 bail!("the lead is too old to forward ports: upgrade the leads")
             }
             Err(error) => Err(error),

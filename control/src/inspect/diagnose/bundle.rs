@@ -101,7 +101,7 @@ impl Workloads {
 /// Cuts the command line of `weft exec` from its audit entry; it may hold a password.
 fn withhold_command(what: &mut String) {
     if let Some((instance, _)) = what.split_once(": ")
-        && instance.starts_with("run in ")
+        && instance.starts_with(AuditEntry::EXEC)
     {
         *what = format!("{instance}: {WITHHELD}");
     }

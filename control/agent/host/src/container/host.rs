@@ -8,6 +8,7 @@ use std::{
     time::{Duration, Instant, SystemTime},
 };
 
+use control_model::report::NO_RUNTIME;
 use tokio::sync::watch;
 use weft_agent_driver::Hosts;
 use weft_image::{Settings, Store};
@@ -101,7 +102,7 @@ impl ContainerHost {
                 "driver.local.runtime = {} is not an executable file: install it, or leave the field out",
                 path.display()
             ),
-            None => "this node has no container runtime: apt-get install runc".to_owned(),
+            None => format!("this node has no {NO_RUNTIME}: apt-get install runc"),
         });
         for (path, _) in candidates {
             found = found.or_else(|_| Runtime::probe(path));

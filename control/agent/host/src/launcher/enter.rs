@@ -53,8 +53,28 @@ use crate::{
 
 /// Room for standard input and one file per cgroup hierarchy, of which v1 has four.
 const DESCRIPTORS: usize = cmsg_space!(ScmRights(5));
-/// The start of an error that is the agent's and not the command's.
-pub(crate) const NOT_ENTERED: &str = "failed to enter the instance";
+
+/// The reason why a command or a probe did not succeed.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum RunError {
+    /// The agent could not run it, which says nothing about the instance.
+    #[error("{0}")]
+    Agent(String),
+    #[error("{0}")]
+    Instance(String),
+}
+
+impl From<String> for RunError {
+    fn from(reason: String) -> Self {
+        Self::Instance(reason)
+    }
+}
+
+impl From<RunError> for String {
+    fn from(error: RunError) -> Self {
+        error.to_string()
+    }
+}
 
 /// The order for `weft enter`.
 #[derive(Debug, Serialize, Deserialize)]
@@ -74,7 +94,7 @@ pub(crate) fn spawn(
     record: &PodRecord,
     command: &[String],
     streams: [OwnedFd; 3],
-) -> Result<Child, String> {
+) -> Result<Child, RunError> {
     if record.container.is_some() {
         return spawn_in_container(shared, record, &command.into(), streams);
     }
@@ -100,12 +120,9 @@ pub(crate) fn spawn_in_container(
     record: &PodRecord,
     command: &ExecCommand,
     streams: [OwnedFd; 3],
-) -> Result<Child, String> {
+) -> Result<Child, RunError> {
     let pod = Pod::of(&shared.pods, &record.id)?;
-    let container = record
-        .container
-        .as_ref()
-        .ok_or("the instance is not a container")?;
+    let container = record.container.as_ref().ok_or_else(not_a_container)?;
     let mut order = ExecOrder::new(&command.words)?;
     let (_dir, exec) =
         ExecDir::create(pod.bundle(container), command, None).map_err(not_entered)?;
@@ -119,14 +136,9 @@ pub(crate) fn spawn_on_container_terminal(
     record: &PodRecord,
     command: &[String],
     size: (u16, u16),
-) -> Result<(Child, File), String> {
+) -> Result<(Child, File), RunError> {
     let pod = Pod::of(&shared.pods, &record.id)?;
-    let bundle = pod.bundle(
-        record
-            .container
-            .as_ref()
-            .ok_or("the instance is not a container")?,
-    );
+    let bundle = pod.bundle(record.container.as_ref().ok_or_else(not_a_container)?);
     let mut order = ExecOrder::new(command)?;
     let (dir, exec) = ExecDir::create(bundle, &command.into(), Some(size)).map_err(not_entered)?;
     order.container = Some(exec);
@@ -148,8 +160,10 @@ fn start_helper(
     record: &PodRecord,
     order: &ExecOrder,
     [input, output, errors]: [OwnedFd; 3],
-) -> Result<Child, String> {
-    let process = record.process.ok_or("no process of it runs")?;
+) -> Result<Child, RunError> {
+    let process = record
+        .process
+        .ok_or_else(|| "no process of it runs".to_owned())?;
     let groups = shared.cgroups.open(pod.name());
     let started = on_thread(|| {
         if let Some(account) = &order.account {
@@ -173,21 +187,25 @@ fn start_helper(
     match send_order(socket, order) {
         Ok(()) => Ok(child),
         Err(SpawnError::Permanent(reason) | SpawnError::Transient(reason)) => {
-            Err(abort(&mut child, reason))
+            Err(abort(&mut child, reason).into())
         }
     }
 }
 
 /// Ends a helper whose start has failed; returns `reason`.
-pub(crate) fn abort(helper: &mut Child, reason: String) -> String {
+pub(crate) fn abort<E>(helper: &mut Child, reason: E) -> E {
     kill_command(Pid::from_raw(helper.id().cast_signed()));
     // It may have ended by itself, or not lead a group yet.
     let _ = helper.kill().and_then(|()| helper.wait());
     reason
 }
 
-fn not_entered(error: impl Display) -> String {
-    format!("{NOT_ENTERED}: {error}")
+pub(crate) fn not_entered(error: impl Display) -> RunError {
+    RunError::Agent(format!("failed to enter the instance: {error}"))
+}
+
+fn not_a_container() -> String {
+    "the instance is not a container".to_owned()
 }
 
 /// Runs `weft enter`: reads the order from standard input and executes the command. For a container it waits for the

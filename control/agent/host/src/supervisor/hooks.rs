@@ -42,7 +42,10 @@ impl Supervisor {
         let result = match &self.hooks.post_start {
             None => self.begin(hook).map(|it| self.hooks.post_start = Some(it)),
             Some(_) => match self.hooks.post_start.take_if(|it| it.is_finished()) {
-                Some(ended) => ended.result().map(|()| self.note_post_start()),
+                Some(ended) => ended
+                    .result()
+                    .map(|()| self.note_post_start())
+                    .map_err(String::from),
                 None => Ok(()),
             },
         };
@@ -71,7 +74,7 @@ impl Supervisor {
         }
         let mut result = Ok(());
         if let Some(ended) = self.hooks.pre_stop.take_if(|it| it.is_finished()) {
-            result = ended.result();
+            result = ended.result().map_err(String::from);
         }
         if result.is_ok() && self.hooks.pre_stop.is_none() {
             let Some(hook) = self

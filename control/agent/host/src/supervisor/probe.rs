@@ -24,6 +24,7 @@ use nix::{
 
 use crate::{
     error::describe_exec_error,
+    launcher::enter::RunError,
     linux::process::{describe_status, kill_command},
 };
 
@@ -43,12 +44,12 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Starts a command with these standard streams as a part of the instance, in a process group of its own.
 pub(crate) type CommandStarter =
-    Box<dyn FnOnce(&[String], [OwnedFd; 3]) -> Result<Child, String> + Send>;
+    Box<dyn FnOnce(&[String], [OwnedFd; 3]) -> Result<Child, RunError> + Send>;
 
 /// A probe that is under way.
 #[derive(Debug)]
 pub(crate) struct RunningProbe {
-    thread: JoinHandle<Result<(), String>>,
+    thread: JoinHandle<Result<(), RunError>>,
     _guard: ProbeGuard,
 }
 
@@ -78,7 +79,7 @@ impl RunningProbe {
             .stack_size(STACK_BYTES)
             .spawn(move || {
                 let deadline = Instant::now() + timeout;
-                match check {
+                let answered = match check {
                     ProbeCheck::Tcp { port } => connect(&addresses, port, deadline)
                         .map(drop)
                         .map_err(|error| format!("no connection to TCP port {port}: {error}")),
@@ -91,8 +92,11 @@ impl RunningProbe {
                         .map_err(Into::into)
                         .and_then(|stream| grpc::check(stream, &service, deadline))
                         .map_err(|error| format!("gRPC health check on port {port}: {error}")),
-                    ProbeCheck::Exec { command } => execute(&command, start, deadline, &is_wanted),
-                }
+                    ProbeCheck::Exec { command } => {
+                        return execute(&command, start, deadline, &is_wanted);
+                    }
+                };
+                answered.map_err(RunError::Instance)
             })?;
         let _guard = ProbeGuard(wanted);
         Ok(Self { thread, _guard })
@@ -103,9 +107,9 @@ impl RunningProbe {
     }
 
     /// Waits for the result.
-    pub(crate) fn result(self) -> Result<(), String> {
+    pub(crate) fn result(self) -> Result<(), RunError> {
         let result = self.thread.join();
-        result.unwrap_or_else(|_| Err("the probe panicked".to_owned()))
+        result.unwrap_or_else(|_| Err("the probe panicked".to_owned().into()))
     }
 }
 
@@ -240,9 +244,9 @@ fn execute(
     start: CommandStarter,
     deadline: Instant,
     is_wanted: &AtomicBool,
-) -> Result<(), String> {
+) -> Result<(), RunError> {
     let Some(program) = command.first() else {
-        return Err("the probe has no command".to_owned());
+        return Err("the probe has no command".to_owned().into());
     };
     let failed = |error: io::Error| describe_exec_error(program, &error);
     let (mut output, child_stdout) = io::pipe().map_err(failed)?;
@@ -260,16 +264,14 @@ fn execute(
             let outcome = describe_status(status).replace("its process", &format!("{program:?}"));
             return match status.success() {
                 true => Ok(()),
-                false => Err(with_output(outcome, &captured)),
+                false => Err(with_output(outcome, &captured).into()),
             };
         }
         if Instant::now() >= deadline || !is_wanted.load(Ordering::Relaxed) {
             kill_command(Pid::from_raw(child.id().cast_signed()));
             child.wait().map_err(failed)?;
-            return Err(with_output(
-                format!("{program:?} did not end in time"),
-                &captured,
-            ));
+            let outcome = format!("{program:?} did not end in time");
+            return Err(with_output(outcome, &captured).into());
         }
         thread::sleep(POLL_INTERVAL);
     }
@@ -325,9 +327,10 @@ mod tests {
             let mut command = Command::new(&words[0]);
             command.args(&words[1..]).process_group(0);
             let child = command.stdin(input).stdout(output).stderr(errors).spawn();
-            child.map_err(|error| describe_exec_error(&words[0], &error))
+            child.map_err(|error| describe_exec_error(&words[0], &error).into())
         });
-        RunningProbe::begin(&probe, &HERE, start).unwrap().result()
+        let running = RunningProbe::begin(&probe, &HERE, start).unwrap();
+        running.result().map_err(String::from)
     }
 
     fn http(path: String, port: u16) -> ProbeCheck {

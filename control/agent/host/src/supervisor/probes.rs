@@ -12,27 +12,20 @@ use weft_agent_driver::{
 use super::Supervisor;
 use crate::{
     instance::output,
-    launcher::enter::{self, NOT_ENTERED},
+    launcher::enter::{self, RunError},
     linux::listening::{self, PortCheckError},
     supervisor::probe::{self, CommandStarter, RunningProbe},
 };
 
 /// Connect timeout; the connection never leaves the machine.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(250);
-const NOT_STARTED: &str = "failed to start its probe";
 
 /// The event of a probe's result. A liveness probe that the agent could not run says nothing about the instance.
-fn outcome(check: Check, result: Result<(), String>) -> Event {
-    let result = result.or_else(|reason| match check {
-        Check::Readiness => Err(format!("its readiness probe fails: {reason}")),
-        Check::Liveness
-            if [NOT_STARTED, NOT_ENTERED]
-                .iter()
-                .any(|it| reason.starts_with(it)) =>
-        {
-            Ok(())
-        }
-        Check::Liveness => Err(format!("its liveness probe fails: {reason}")),
+fn outcome(check: Check, result: Result<(), RunError>) -> Event {
+    let result = result.or_else(|error| match (check, error) {
+        (Check::Readiness, error) => Err(format!("its readiness probe fails: {error}")),
+        (Check::Liveness, RunError::Agent(_)) => Ok(()),
+        (Check::Liveness, error) => Err(format!("its liveness probe fails: {error}")),
     });
     Event::Probed(check, result)
 }
@@ -80,8 +73,7 @@ impl Supervisor {
         // Outside the pod's namespace, its addresses are unreachable or belong to someone else.
         if !self.is_in_netns {
             if let Err(error) = self.pod.enter() {
-                let reason = format!("{NOT_ENTERED}: {error}");
-                return Some(outcome(check, Err(reason)));
+                return Some(outcome(check, Err(enter::not_entered(error))));
             }
             self.is_in_netns = true;
         }
@@ -110,8 +102,8 @@ impl Supervisor {
                 None
             }
             Err(error) => {
-                let reason = format!("{NOT_STARTED}: {error}");
-                Some(outcome(check, Err(reason)))
+                let reason = format!("failed to start its probe: {error}");
+                Some(outcome(check, Err(RunError::Agent(reason))))
             }
         }
     }
@@ -167,14 +159,20 @@ mod tests {
 
     #[test]
     fn a_probe_that_could_not_run_restarts_nothing() {
-        for (check, reason, fails) in [
-            (Check::Liveness, NOT_ENTERED, false),
-            (Check::Liveness, NOT_STARTED, false),
-            (Check::Liveness, "connection refused", true),
-            (Check::Readiness, NOT_ENTERED, true),
+        let not_entered = || enter::not_entered("too many open files");
+        for (check, error, fails) in [
+            (Check::Liveness, not_entered(), false),
+            (Check::Liveness, RunError::Agent(String::new()), false),
+            (
+                Check::Liveness,
+                RunError::Instance(not_entered().into()),
+                true,
+            ),
+            (Check::Readiness, not_entered(), true),
         ] {
-            let event = outcome(check, Err(format!("{reason}: too many open files")));
-            assert_eq!(matches!(event, Event::Probed(_, Err(_))), fails, "{reason}");
+            let case = format!("{error:?}");
+            let event = outcome(check, Err(error));
+            assert_eq!(matches!(event, Event::Probed(_, Err(_))), fails, "{case}");
         }
     }
 }

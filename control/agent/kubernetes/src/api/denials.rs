@@ -8,38 +8,38 @@ use std::{
 };
 
 use super::{
-    ownership::{FOREIGN_NAME, is_conflict},
+    ownership::FOREIGN_NAME,
     request::{is_rbac_denial, rbac_remedy},
-    writes::{Kind, Object, Op, Write},
+    writes::{Kind, Object, Op, Outcome, Write, WriteError},
 };
 
 /// Helm may start the agent before it has made all RoleBindings.
 const GRACE: Duration = Duration::from_secs(5);
+/// Admission webhooks and policies choose their own status codes, so only the API server's wording marks a denial.
+const DENIALS: [&str; 3] = ["denied", "forbidden", "webhook"];
 
 /// The warning for each object that the agent may not write.
 #[derive(Debug, Default)]
 pub(crate) struct Denials(BTreeMap<Object, Op>);
 
 impl Denials {
-    pub(crate) fn note(&mut self, outcomes: &[(Object, Result<(), String>)]) {
+    pub(crate) fn note(&mut self, outcomes: &[Outcome]) {
         for (object, outcome) in outcomes {
-            let Err(error) = outcome else { continue };
             // For an import, the agent writes no existing object.
             let takes_event = !object.uid.is_empty() || object.kind == Kind::ServiceImport;
-            if is_conflict(error) {
-                self.0
-                    .insert(object.clone(), Op::Warn(FOREIGN_NAME, error.clone()));
-            } else if takes_event && is_rbac_denial(error) {
-                let note = format!("Weft may not write it: {}", rbac_remedy(&object.namespace));
-                self.0.insert(object.clone(), Op::Warn("Forbidden", note));
-            } else if takes_event
-                && ["denied", "forbidden", "webhook"]
-                    .iter()
-                    .any(|it| error.contains(it))
-            {
-                let note = format!("Weft may not write it: {error}");
-                self.0.insert(object.clone(), Op::Warn("Forbidden", note));
-            }
+            let forbidden =
+                |why: &str| Op::Warn("Forbidden", format!("Weft may not write it: {why}"));
+            let is_denial = |error: &str| DENIALS.iter().any(|it| error.contains(it));
+            let warning = match outcome {
+                Err(WriteError::ForeignName(error)) => Op::Warn(FOREIGN_NAME, error.clone()),
+                _ if !takes_event => continue,
+                Err(WriteError::Other(error)) if is_rbac_denial(error) => {
+                    forbidden(&rbac_remedy(&object.namespace))
+                }
+                Err(WriteError::Other(error)) if is_denial(error) => forbidden(error),
+                _ => continue,
+            };
+            self.0.insert(object.clone(), warning);
         }
     }
 
@@ -59,6 +59,10 @@ impl Denials {
 mod tests {
     use super::*;
 
+    fn failed(message: &str) -> Result<(), WriteError> {
+        Err(WriteError::Other(message.to_owned()))
+    }
+
     #[test]
     fn an_import_that_cannot_be_made_has_a_warning() {
         let import = Object {
@@ -70,7 +74,7 @@ mod tests {
         let wanted = vec![import.write(Op::Apply(serde_json::Value::Null))];
         let denied = r#"User "a" cannot patch resource "serviceimports" in API group "x""#;
         let mut denials = Denials::default();
-        denials.note(&[(import, Err(denied.to_owned()))]);
+        denials.note(&[(import, failed(denied))]);
         let writes = denials.with_warnings(wanted);
         assert!(matches!(writes[1].op, Op::Warn("Forbidden", _)));
     }
@@ -84,15 +88,15 @@ mod tests {
             uid: "1".to_owned(),
         };
         let (wanted, mut denials) = (vec![service.write(Op::Delete)], Denials::default());
-        denials.note(&[(service.clone(), Err("connection reset".to_owned()))]);
+        denials.note(&[(service.clone(), failed("connection reset"))]);
         assert_eq!(denials.with_warnings(wanted.clone()), wanted);
 
-        denials.note(&[(service.clone(), Err("denied request: no label".to_owned()))]);
+        denials.note(&[(service.clone(), failed("denied request: no label"))]);
         let writes = denials.with_warnings(wanted.clone());
         assert!(matches!(&writes[1].op, Op::Warn(_, note) if note.ends_with("no label")));
 
         let denied = r#"User "a" cannot delete resource "services" in API group """#;
-        denials.note(&[(service, Err(denied.to_owned()))]);
+        denials.note(&[(service, failed(denied))]);
         let writes = denials.with_warnings(wanted.clone());
         assert!(matches!(&writes[1].op, Op::Warn(_, note) if note.contains("helm upgrade")));
 

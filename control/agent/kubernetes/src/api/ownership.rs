@@ -33,10 +33,6 @@ pub(crate) fn conflict(kind: &str, found: &ObjectMeta) -> Error {
     ))
 }
 
-pub(crate) fn is_conflict(message: &str) -> bool {
-    message.ends_with(CONFLICT)
-}
-
 /// The object that a write to `name` would meet. The dry run of an empty patch needs no right but that of the write.
 pub(crate) async fn find<K>(api: &Api<K>, name: &str) -> Result<Option<K>, Error>
 where
@@ -128,11 +124,9 @@ mod tests {
             };
             let write = object.write(Op::Apply(json!({})));
             let writer = Writer::new(users(taken.resource().plural));
-            let Err(Error::Api(status)) = writer.write(&write).await else {
-                panic!("{kind:?} was not refused");
-            };
+            let error = writer.write(&write).await.unwrap_err();
             let mut denials = Denials::default();
-            denials.note(&[(object, Err(status.message))]);
+            denials.note(&[(object, Err(error.into()))]);
             let writes = denials.with_warnings(vec![write]);
             assert!(matches!(writes[1].op, Op::Warn(FOREIGN_NAME, _)));
         }

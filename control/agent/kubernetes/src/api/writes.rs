@@ -27,7 +27,7 @@ use tokio::time::{Instant, timeout};
 use super::{
     backoff::Backoff,
     dry_run,
-    ownership::{check, put_own},
+    ownership::{FOREIGN_NAME, check, put_own},
     request::{ANSWER, AT_ONCE, gone_is_done, put},
 };
 use crate::manifest::MANAGER;
@@ -328,7 +328,7 @@ impl WriteQueue {
     }
 
     /// Carries out one batch of the due writes: the next round does not wait for a long queue.
-    pub(crate) async fn flush(&mut self, writer: &Writer) -> Vec<(Object, Result<(), String>)> {
+    pub(crate) async fn flush(&mut self, writer: &Writer) -> Vec<Outcome> {
         let now = Instant::now();
         let mut due: Vec<_> = self
             .0
@@ -345,15 +345,31 @@ impl WriteQueue {
     }
 }
 
-async fn attempt(
-    writer: &Writer,
-    write: &Write,
-    backoff: &mut Backoff,
-) -> (Object, Result<(), String>) {
+pub(crate) type Outcome = (Object, Result<(), WriteError>);
+
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum WriteError {
+    /// A user's object has the name.
+    #[error("{0}")]
+    ForeignName(String),
+    #[error("{0}")]
+    Other(String),
+}
+
+impl From<Error> for WriteError {
+    fn from(error: Error) -> Self {
+        match error {
+            Error::Api(it) if it.reason == FOREIGN_NAME => Self::ForeignName(it.message),
+            Error::Api(status) => Self::Other(status.message),
+            error => Self::Other(chain(&error)),
+        }
+    }
+}
+
+async fn attempt(writer: &Writer, write: &Write, backoff: &mut Backoff) -> Outcome {
     let result = match timeout(ANSWER, writer.write(write)).await {
-        Ok(Err(Error::Api(status))) => Err(status.message),
-        Ok(result) => result.map_err(|error| chain(&error)),
-        Err(error) => Err(error.to_string()),
+        Ok(result) => result.map_err(WriteError::from),
+        Err(error) => Err(WriteError::Other(error.to_string())),
     };
     *backoff = backoff.next(Instant::now());
     match &result {
@@ -361,6 +377,7 @@ async fn attempt(
         Ok(()) => {}
         Err(error) => {
             let (kind, name) = (write.object.kind, write.object.key());
+            let error = error.to_string();
             tracing::warn!(?kind, name, error, "failed to write a Kubernetes object");
         }
     }

@@ -27,7 +27,7 @@ use super::{
 use crate::{
     api::{
         request::{is_rbac_denial, rbac_remedy},
-        writes::{Kind, Object, Op, Write},
+        writes::{Kind, Object, Op, Outcome, Write},
     },
     cluster::{
         hosts::{Machine, Machines},
@@ -278,11 +278,11 @@ impl PortObjects {
         due
     }
 
-    pub(super) fn note(&mut self, outcomes: Vec<(Object, Result<(), String>)>) {
+    pub(super) fn note(&mut self, outcomes: Vec<Outcome>) {
         for (object, outcome) in outcomes {
             match outcome {
                 Ok(()) => self.errors.remove(&object.key()),
-                Err(error) => self.errors.insert(object.key(), error),
+                Err(error) => self.errors.insert(object.key(), error.to_string()),
             };
         }
     }

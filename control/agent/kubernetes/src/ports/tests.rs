@@ -151,7 +151,8 @@ fn a_port_that_cannot_open_has_the_reason() {
     let (mut cluster, wanted) = (FakeCluster::default(), [publication(30_080)]);
     let refused = cluster.writes(&wanted).remove(0).object;
     let taken = "provided port is already allocated";
-    cluster.0.note(vec![(refused, Err(taken.to_owned()))]);
+    let error = crate::api::writes::WriteError::Other(taken.to_owned());
+    cluster.0.note(vec![(refused, Err(error))]);
     assert_eq!(cluster.statuses(&wanted)[0].error, taken);
 
     let mut only6 = wanted.clone();

@@ -10,6 +10,7 @@ use super::inputs::{Load, Site};
 use crate::{
     goal::Spread,
     host::{HostFacts, NodeNeeds},
+    report::NO_RUNTIME,
 };
 
 /// Ready and undrained nodes that are alike. The fields are in the order of their names, as in [`Site`].
@@ -218,8 +219,9 @@ impl Site {
                 architectures(&left)
             ),
             None => {
-                "image: no node that fits has a working container runtime (weft diagnose says why)"
-                    .to_owned()
+                format!(
+                    "image: no node that fits has a working {NO_RUNTIME} (weft diagnose says why)"
+                )
             }
         })
     }

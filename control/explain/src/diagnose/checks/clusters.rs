@@ -4,15 +4,12 @@
 use std::collections::BTreeMap;
 
 use control_api::http::{Node, ObjectKind};
-use control_model::{declared::Severity, feature::Feature, host::ManagedBy};
+use control_model::{declared::Severity, feature::Feature, host::ManagedBy, report::NO_RUNTIME};
 
 use super::{Findings, Inventory, is_lost, names, node_name};
 use crate::{
-    diagnose::{
-        report::{Verdict, counted},
-        snapshot::takes_no_images,
-    },
-    show::units::moment,
+    diagnose::{report::Verdict, snapshot::takes_no_images},
+    show::units::{counted, moment},
 };
 
 pub(super) fn check(mesh: &Inventory<'_>, found: &mut Findings) {
@@ -185,7 +182,7 @@ fn check_sources(mesh: &Inventory<'_>, found: &mut Findings) {
 /// A node without a runtime is no problem until an instance waits for one.
 fn check_runtimes(mesh: &Inventory<'_>, found: &mut Findings) {
     let waiting = mesh.rollouts.iter().flat_map(|it| &it.waiting);
-    let waiting = waiting.filter(|it| it.reason.contains("container runtime"));
+    let waiting = waiting.filter(|it| it.reason.contains(NO_RUNTIME));
     let slots: Vec<_> = waiting.map(|it| &it.slot).collect();
     let nodes = mesh.live.iter().filter(|it| takes_no_images(it));
     let failure = nodes

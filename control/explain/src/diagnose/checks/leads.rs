@@ -6,9 +6,12 @@ use control_api::http::{Lead, Status};
 use control_model::goal::Bytes;
 
 use super::{Findings, names};
-use crate::diagnose::{
-    report::{Verdict, counted},
-    snapshot::{MeshView, Origin, Snapshot},
+use crate::{
+    diagnose::{
+        report::Verdict,
+        snapshot::{MeshView, Origin, Snapshot},
+    },
+    show::units::counted,
 };
 
 /// Log entries that a lead may be behind. Under load, a few batches are always in flight.

@@ -9,7 +9,10 @@ use control_api::http::{Node, NodePath, ObjectKind};
 use netmanager_api::table::PathState;
 
 use super::{Findings, Inventory, names, node_name};
-use crate::diagnose::report::{Pair, Verdict, counted, milliseconds};
+use crate::{
+    diagnose::report::{Pair, Verdict, milliseconds},
+    show::units::counted,
+};
 
 /// One node's report on one peer.
 #[derive(Clone, Copy)]

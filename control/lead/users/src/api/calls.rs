@@ -11,7 +11,7 @@ use axum::{
 };
 use control_api::{
     call::{CallOperation, ExecQuery, Frame, Frames, LogsQuery, Opening},
-    http::{Binding, List, Problem, ReadQuery},
+    http::{AuditEntry, Binding, List, Problem, ReadQuery},
     permits::KeyedPermit,
 };
 use control_model::{
@@ -156,7 +156,7 @@ pub(super) async fn exec(
     let command = query.command.join(" ");
     let opening = open(&lead, &slot, CallOperation::Exec(query))?;
     let epoch = opening.instance.epoch;
-    let what = format!("run in {slot}@{epoch}: {command}");
+    let what = format!("{}{slot}@{epoch}: {command}", AuditEntry::EXEC);
     note(&lead, &asking.caller.name, what).await?;
     let line = clusters.call(opening).await?;
     let mut frames = Frames::default();
