@@ -32,9 +32,7 @@ use weft_lab::LabCommand;
 use weft_lead::LeadError;
 
 use self::{
-    admin::{
-        authority, backup, clusters, leads, namespaces, nodes, privileges, publish, quota, security,
-    },
+    admin::{authority, backup, clusters, leads, nodes, quota, rights, security},
     applications::{call, explain, goals, history, import, plan, rollout, secret, volume},
     client::context,
     daemon::{agent, relay, worker},
@@ -77,13 +75,13 @@ enum Command {
     Quota(quota::Quota),
     /// Decides which namespaces may publish ports.
     #[command(subcommand)]
-    Publish(publish::Publish),
+    Publish(rights::Publish),
     /// Decides which namespaces' containers may have devices and privileges.
     #[command(subcommand)]
-    Privileges(privileges::Privileges),
+    Privileges(rights::Privileges),
     /// Restricts namespaces whose deployers are not trusted with the hosts.
     #[command(subcommand)]
-    Namespace(namespaces::Namespaces),
+    Namespace(rights::Namespaces),
     /// Manages secrets: values that goal files refer to and that are never shown.
     #[command(subcommand)]
     Secret(secret::Secret),

@@ -167,7 +167,7 @@ impl IssueArgs {
         let (dir, issuer) = (self.out.display().to_string(), self.issuer);
         let identity = self.sign()?;
         if let Role::User { access, .. } = &identity.role {
-            super::namespaces::warn_of_deployer(access, None);
+            super::rights::warn_of_deployer(access, None);
         }
         let identity = identity.to_string();
         let files = if issuer {

@@ -1,4 +1,4 @@
-//! `weft publish`: the namespaces that may publish ports.
+//! Shows published ports.
 
 use std::{
     collections::BTreeSet,
@@ -6,82 +6,19 @@ use std::{
     time::{Duration, Instant},
 };
 
-use ::http::Method;
-use clap::{Args, Subcommand};
 use control_api::{
-    http::{Changed, List, Service},
-    publish::{PublishedPort, Publisher},
+    http::{List, Service},
+    publish::PublishedPort,
 };
-use control_model::name::Name;
 
 use crate::{
     client::{ApiRequest, RESPONSE_TIMEOUT},
-    show::{self, Rows},
     terminal,
     user::Common,
 };
 
-const PATH: &str = "/v1/publishers";
 /// Addresses that a table shows of one port in one cluster; `-o json` has all.
 const SHOWN_ADDRESSES: usize = 4;
-
-/// Decides which namespaces may publish ports; at first only `default` may.
-#[derive(Debug, Subcommand)]
-pub(crate) enum Publish {
-    /// Lets a namespace's goals publish ports.
-    Allow(Namespace),
-    /// Closes a namespace's published ports and refuses new ones.
-    Deny(Namespace),
-    /// Lists the namespaces that may publish ports, with the services that do.
-    List {
-        #[command(flatten)]
-        common: Common,
-    },
-}
-
-#[derive(Debug, Args)]
-pub(crate) struct Namespace {
-    /// The namespace.
-    namespace: Name,
-    #[command(flatten)]
-    common: Common,
-}
-
-impl Publish {
-    pub(crate) fn run(self) -> anyhow::Result<()> {
-        match self {
-            Self::Allow(it) => it.change(Method::POST, PATH, "may publish ports"),
-            Self::Deny(it) => it.change(Method::DELETE, PATH, "may not publish ports"),
-            Self::List { common } => common.answer(&ApiRequest::get(PATH), show::list::<Publisher>),
-        }
-    }
-}
-
-impl Namespace {
-    pub(super) fn change(self, method: Method, list: &str, outcome: &str) -> anyhow::Result<()> {
-        let path = format!("{list}/{}", self.namespace);
-        let request = ApiRequest {
-            method,
-            ..ApiRequest::get(&path)
-        };
-        self.common.answer(&request, |it: &Changed| {
-            let when = if it.changed {
-                "from now on"
-            } else {
-                "as before"
-            };
-            format!("namespace {} {outcome}, {when}", self.namespace)
-        })
-    }
-}
-
-impl Rows for Publisher {
-    const HEADER: &'static [&'static str] = &["NAMESPACE", "PUBLISHING"];
-
-    fn row(&self) -> Vec<String> {
-        vec![self.namespace.clone(), self.services.join("\n")]
-    }
-}
 
 /// In a lab, prints the URLs on the host of these applications' published ports.
 pub(crate) fn show_lab_urls(common: &Common, applications: &[String]) -> anyhow::Result<()> {

@@ -101,7 +101,7 @@ impl Create {
         keep_secret(&self.out, &content, "check with weft token list", || {
             self.common.answer(&ask, text)
         })?;
-        super::namespaces::warn_of_deployer(&self.access, Some(&self.common));
+        super::rights::warn_of_deployer(&self.access, Some(&self.common));
         Ok(())
     }
 }

@@ -1,0 +1,146 @@
+//! Routes for the rights of namespaces: published ports, privileges and restrictions.
+
+use axum::extract::{Path, State};
+use control_api::{
+    http::{Changed, List, Problem, ReadQuery},
+    publish::{PrivilegedNamespace, Publisher, RestrictedNamespace},
+};
+use control_model::{feature::Feature, name::Name};
+use control_state::command::Command;
+
+use super::{Answer, Read, Shared, change, check_level, list, quotas::namespace, scope::Scope};
+use crate::idempotency::Key;
+
+/// A right's name in a refusal, and the feature that brings it.
+type Right = (&'static str, Feature);
+const PUBLISHING: Right = ("published ports", Feature::PublishedPorts);
+const PRIVILEGES: Right = ("privileges", Feature::ContainerOptions);
+const RESTRICTIONS: Right = ("restricted namespaces", Feature::Restrictions);
+
+/// A request about the namespace in its path.
+type Request = (Shared, Key, Path<String>);
+
+async fn set(
+    (State(lead), key, Path(name)): Request,
+    (subject, feature): Right,
+    command: fn(Name) -> Command,
+) -> Answer<Changed> {
+    check_level(&lead, subject, feature.level())?;
+    change(&lead, &key.request(b""), command(namespace(&name)?)).await
+}
+
+/// The namespaces that may publish ports.
+#[utoipa::path(get, path = "/v1/publishers", params(ReadQuery),
+    responses((status = 200, body = List<Publisher>)))]
+pub(super) async fn publishers(
+    State(lead): Shared,
+    scope: Scope,
+    query: Read,
+) -> Answer<List<Publisher>> {
+    list(&lead, query, |base| {
+        let shown = |namespace: &Name| Publisher {
+            namespace: namespace.to_string(),
+            services: (base.publishing_services(namespace).iter())
+                .map(ToString::to_string)
+                .collect(),
+        };
+        base.publishers
+            .0
+            .iter()
+            .filter(|it| scope.lists(it.as_str()))
+            .map(shown)
+            .collect()
+    })
+    .await
+}
+
+/// Lets the goals of a namespace publish ports.
+#[utoipa::path(post, path = "/v1/publishers/{namespace}", params(("namespace" = String, Path)),
+    responses((status = 200, body = Changed)))]
+pub(super) async fn allow_publishing(request: Request) -> Answer<Changed> {
+    let command = |namespace| Command::AllowPublishing { namespace };
+    set(request, PUBLISHING, command).await
+}
+
+/// Closes the published ports of a namespace, and refuses new ones.
+#[utoipa::path(delete, path = "/v1/publishers/{namespace}", params(("namespace" = String, Path)),
+    responses((status = 200, body = Changed)))]
+pub(super) async fn deny_publishing(request: Request) -> Answer<Changed> {
+    let command = |namespace| Command::DenyPublishing { namespace };
+    set(request, PUBLISHING, command).await
+}
+
+/// The namespaces whose containers may have devices and privileges.
+#[utoipa::path(get, path = "/v1/privileges", params(ReadQuery),
+    responses((status = 200, body = List<PrivilegedNamespace>)))]
+pub(super) async fn privileged_namespaces(
+    State(lead): Shared,
+    scope: Scope,
+    query: Read,
+) -> Answer<List<PrivilegedNamespace>> {
+    list(&lead, query, |base| {
+        let shown = |namespace: &Name| PrivilegedNamespace {
+            namespace: namespace.to_string(),
+            services: Vec::from_iter(
+                base.privileged_services(namespace)
+                    .iter()
+                    .map(ToString::to_string),
+            ),
+        };
+        base.privileged
+            .iter()
+            .filter(|it| scope.lists(it.as_str()))
+            .map(shown)
+            .collect()
+    })
+    .await
+}
+
+/// Lets the containers of a namespace have devices and privileges.
+#[utoipa::path(post, path = "/v1/privileges/{namespace}", params(("namespace" = String, Path)),
+    responses((status = 200, body = Changed)))]
+pub(super) async fn allow_privileges(request: Request) -> Answer<Changed> {
+    let command = |namespace| Command::AllowPrivileges { namespace };
+    set(request, PRIVILEGES, command).await
+}
+
+/// Takes that back. It is refused while a service of the namespace has any.
+#[utoipa::path(delete, path = "/v1/privileges/{namespace}", params(("namespace" = String, Path)),
+    responses((status = 200, body = Changed)))]
+pub(super) async fn deny_privileges(request: Request) -> Answer<Changed> {
+    let command = |namespace| Command::DenyPrivileges { namespace };
+    set(request, PRIVILEGES, command).await
+}
+
+/// The restricted namespaces.
+#[utoipa::path(get, path = "/v1/restrictions", params(ReadQuery),
+    responses((status = 200, body = List<RestrictedNamespace>)))]
+pub(super) async fn restricted_namespaces(
+    State(lead): Shared,
+    scope: Scope,
+    query: Read,
+) -> Answer<List<RestrictedNamespace>> {
+    let all = list(&lead, query, |base| {
+        let names = base.restricted.iter().map(Name::to_string);
+        names
+            .map(|namespace| RestrictedNamespace { namespace })
+            .collect()
+    });
+    Ok(scope.confine(all.await?, |it| &it.namespace))
+}
+
+/// Restricts a namespace. It is refused while one of its services reaches its host.
+#[utoipa::path(post, path = "/v1/restrictions/{namespace}", params(("namespace" = String, Path)),
+    responses((status = 200, body = Changed), (status = 409, body = Problem)))]
+pub(super) async fn restrict(request: Request) -> Answer<Changed> {
+    let command = |namespace| Command::Restrict { namespace };
+    set(request, RESTRICTIONS, command).await
+}
+
+/// Lifts the restriction of a namespace.
+#[utoipa::path(delete, path = "/v1/restrictions/{namespace}", params(("namespace" = String, Path)),
+    responses((status = 200, body = Changed)))]
+pub(super) async fn unrestrict(request: Request) -> Answer<Changed> {
+    let command = |namespace| Command::Unrestrict { namespace };
+    set(request, RESTRICTIONS, command).await
+}
