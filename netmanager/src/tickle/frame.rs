@@ -43,8 +43,7 @@ pub(super) fn ip4(addresses: &[u8], proto: u8, payload: u16) -> Vec<u8> {
     ip.extend((20 + payload).to_be_bytes());
     ip.extend([0, 0, 0x40, 0, HOPS, proto, 0, 0]);
     ip.extend(addresses);
-    let check = !fold(sum(&ip));
-    ip[10..12].copy_from_slice(&check.to_be_bytes());
+    put_checksum(&mut ip, 10, 0);
     ip
 }
 
@@ -55,6 +54,16 @@ pub(super) fn ip6(addresses: &[u8], proto: u8, payload: u16) -> Vec<u8> {
     ip.extend([proto, HOPS]);
     ip.extend(addresses);
     ip
+}
+
+/// The sum of the pseudo-header of a payload to the client (RFC 9293, 3.1).
+pub(super) fn pseudo_header(key: &FlowKey, proto: u8, payload: &[u8]) -> u32 {
+    sum(&addresses(key)) + u32::from(proto) + payload.len() as u32
+}
+
+pub(super) fn put_checksum(message: &mut [u8], at: usize, pseudo_header: u32) {
+    let check = !fold(pseudo_header + sum(message));
+    message[at..at + 2].copy_from_slice(&check.to_be_bytes());
 }
 
 /// The sum of 16-bit words in network byte order, an odd octet padded with zero (RFC 1071).
@@ -68,4 +77,19 @@ pub(super) fn sum(octets: &[u8]) -> u32 {
 pub(super) fn fold(sum: u32) -> u16 {
     let sum = (sum & 0xffff) + (sum >> 16);
     ((sum & 0xffff) + (sum >> 16)) as u16
+}
+
+/// For each family a flow from port 40000, the length of its IP header, and the addresses' place in that.
+#[cfg(test)]
+pub(super) fn flows_to(port: u16) -> [(FlowKey, usize, std::ops::Range<usize>); 2] {
+    let key = |[dst, src]: [Addr; 2]| FlowKey {
+        src,
+        dst,
+        sport_be: 40_000_u16.to_be(),
+        dport_be: port.to_be(),
+        ..FlowKey::default()
+    };
+    let v4 = [0x0a18_0005, 0x0a10_0003].map(Addr::from_v4);
+    let v6 = [0xfd12_u128 << 112 | 5, 0xfd12_u128 << 112 | 3].map(Addr::from_v6);
+    [(key(v4), 20, 12..20), (key(v6), 40, 8..40)]
 }

@@ -2,7 +2,7 @@
 
 use ebpf_common::layout::{Endpoint, FlowKey, PROTO_ICMP, PROTO_ICMP6, PROTO_UDP};
 
-use super::frame::{addresses, fold, frame, ip4, ip6, sum};
+use super::frame::{addresses, frame, ip4, ip6, pseudo_header, put_checksum};
 
 /// Port unreachable (RFC 792; RFC 4443, 3.1).
 const ICMP4_PORT: [u8; 2] = [3, 3];
@@ -29,31 +29,20 @@ pub fn notice(key: &FlowKey, endpoint: &Endpoint) -> Vec<u8> {
     let pseudo = if is_v4 {
         0
     } else {
-        sum(&to_client) + u32::from(proto) + icmp.len() as u32
+        pseudo_header(key, proto, &icmp)
     };
-    let check = !fold(pseudo + sum(&icmp));
-    icmp[2..4].copy_from_slice(&check.to_be_bytes());
+    put_checksum(&mut icmp, 2, pseudo);
     frame(key, endpoint, proto, &icmp)
 }
 
 #[cfg(test)]
 mod tests {
-    use ebpf_common::layout::Addr;
-
     use super::*;
+    use crate::tickle::frame::{flows_to, fold, sum};
 
     #[test]
     fn it_quotes_the_clients_datagram_under_right_checksums() {
-        let v4 = [0x0a18_0005, 0x0a10_0003].map(Addr::from_v4);
-        let v6 = [0xfd12_u128 << 112 | 5, 0xfd12_u128 << 112 | 3].map(Addr::from_v6);
-        for ([vip, client], header, addresses) in [(v4, 20, 12..20), (v6, 40, 8..40)] {
-            let key = FlowKey {
-                src: client,
-                dst: vip,
-                sport_be: 40_000_u16.to_be(),
-                dport_be: 53_u16.to_be(),
-                ..FlowKey::default()
-            };
+        for (key, header, addresses) in flows_to(53) {
             let frame = notice(&key, &Endpoint::default());
             let (ip, icmp) = frame[14..].split_at(header);
             let (message, quote) = icmp.split_at(8);

@@ -2,7 +2,7 @@
 
 use ebpf_common::layout::{Endpoint, Flow, FlowKey, PROTO_TCP};
 
-use super::frame::{addresses, fold, frame, sum};
+use super::frame::{frame, pseudo_header, put_checksum};
 
 /// A TCP header without options, and the one octet after it.
 const TCP_LEN: u16 = 20;
@@ -15,8 +15,7 @@ const ACK: u8 = 0x10;
 /// outside the window is answered, and one inside of it, too, for the octets that are missing before it.
 #[must_use]
 pub fn segment(key: &FlowKey, flow: &Flow, endpoint: &Endpoint) -> Vec<u8> {
-    let length = TCP_LEN + PAYLOAD;
-    let mut tcp = Vec::with_capacity(usize::from(length));
+    let mut tcp = Vec::with_capacity(usize::from(TCP_LEN + PAYLOAD));
     tcp.extend(key.dport_be.to_ne_bytes());
     tcp.extend(key.sport_be.to_ne_bytes());
     tcp.extend(flow.isn_be.to_ne_bytes());
@@ -25,31 +24,19 @@ pub fn segment(key: &FlowKey, flow: &Flow, endpoint: &Endpoint) -> Vec<u8> {
     tcp.extend(1_u16.to_be_bytes());
     tcp.extend([0; 4]); // Checksum, urgent pointer.
     tcp.push(0);
-    let pseudo = sum(&addresses(key)) + u32::from(PROTO_TCP) + u32::from(length);
-    let check = !fold(pseudo + sum(&tcp));
-    tcp[16..18].copy_from_slice(&check.to_be_bytes());
+    let pseudo = pseudo_header(key, PROTO_TCP, &tcp);
+    put_checksum(&mut tcp, 16, pseudo);
     frame(key, endpoint, PROTO_TCP, &tcp)
 }
 
 #[cfg(test)]
 mod tests {
-    use ebpf_common::layout::Addr;
-
     use super::*;
-    use crate::tickle::frame::octets;
+    use crate::tickle::frame::{flows_to, fold, octets, sum};
 
     #[test]
     fn it_is_a_right_segment_from_the_vip_to_the_client() {
-        let v4 = [0x0a18_0005, 0x0a10_0003].map(Addr::from_v4);
-        let v6 = [0xfd12_u128 << 112 | 5, 0xfd12_u128 << 112 | 3].map(Addr::from_v6);
-        for ([vip, client], header, addresses) in [(v4, 20, 12..20), (v6, 40, 8..40)] {
-            let key = FlowKey {
-                src: client,
-                dst: vip,
-                sport_be: 40_000_u16.to_be(),
-                dport_be: 80_u16.to_be(),
-                ..FlowKey::default()
-            };
+        for (key, header, addresses) in flows_to(80) {
             let flow = Flow {
                 isn_be: 0x0102_0304_u32.to_be(),
                 ..Flow::default()
@@ -69,7 +56,7 @@ mod tests {
             }
             assert_eq!(
                 ip[addresses.clone()],
-                [octets(&vip), octets(&client)].concat()
+                [octets(&key.dst), octets(&key.src)].concat()
             );
             assert_eq!(tcp[..8], [0, 80, 0x9c, 0x40, 1, 2, 3, 4]);
             let pseudo = sum(&ip[addresses]) + 6 + 21;
