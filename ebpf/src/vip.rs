@@ -218,7 +218,11 @@ fn open(table: Table, config: &Config, packet: &mut Packet, policy: Policy) -> R
     let hash = hash_flow(config, packet);
     let choice = match policy {
         Policy::Sticky => hash_source(config, packet),
-        _ => hash,
+        Policy::Balanced
+        | Policy::Closest
+        | Policy::LeastLoaded
+        | Policy::Greenest
+        | Policy::Instance => hash,
     };
     let first = pick_backend(packet, choice, vip)?;
     compare_queues(packet, vip, first, hash);

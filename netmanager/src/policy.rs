@@ -13,8 +13,8 @@
 //! | sticky | a Maglev table of 16,381 ([`maglev`]) |
 //! | instance | that instance, or none |
 //!
-//! A new policy is a variant of [`Policy`], an arm in [`slots`] and one in [`follows`]; the kernel's programs and
-//! the maps stay as they are. Ejected backends and those behind a silent peer are left out, unless that would leave
+//! A new policy is a variant of [`Policy`], an arm in [`slots`] and one in [`follows`]; the maps stay as they are, and
+//! `CONTRIBUTING.md` has the other steps. Ejected backends and those behind a silent peer are left out, unless that would leave
 //! none: then a wrong suspicion costs nothing. Pure: no clock and no I/O; what a policy remembers is passed in.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -23,6 +23,7 @@ use ebpf_common::{
     addr::Policy,
     layout::{MAX_SPARES, SPARE_RANK_SHIFT},
 };
+use netmanager_api::table::policy::{MIN_BAND_US, band_width_us};
 use serde::{Deserialize, Serialize};
 
 use crate::{feedback::Verdict, probe::rtt::mix};
@@ -175,12 +176,12 @@ pub fn spares(policy: Policy, candidates: &[Candidate], view: View<'_>, slots: &
     let distance = |it: &Candidate| distances.get(&it.node).copied().unwrap_or(u32::MAX);
     // Nodes differ in their order of equals.
     let shuffled = |it: &Candidate| mix(u64::from(view.here) << 32 ^ it.identity as u64);
-    others.sort_by_key(|it| (distance(it) / near::MIN_BAND_US, shuffled(it)));
+    others.sort_by_key(|it| (distance(it) / MIN_BAND_US, shuffled(it)));
     let (mut rank, mut edge) = (0, None);
     let ranked = others.iter().take(MAX_SPARES).map(|it| {
         if edge < Some(distance(it)) {
             rank += 1;
-            edge = Some(distance(it).saturating_add(near::width(distance(it))));
+            edge = Some(distance(it).saturating_add(band_width_us(distance(it))));
         }
         rank << SPARE_RANK_SHIFT | it.index
     });

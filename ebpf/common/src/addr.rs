@@ -63,6 +63,15 @@ impl Policy {
         })
     }
 
+    /// True if the caller, and not the node, determines the backend.
+    #[must_use]
+    pub const fn is_callers_choice(self) -> bool {
+        match self {
+            Self::Sticky | Self::Instance => true,
+            Self::Balanced | Self::Closest | Self::LeastLoaded | Self::Greenest => false,
+        }
+    }
+
     /// The name that users write: `balanced`, `closest`, `least_loaded`, `greenest`, `sticky`, `instance`.
     #[must_use]
     pub const fn name(self) -> &'static str {

@@ -72,7 +72,11 @@ pub const fn slot(hash: u32, count: u32) -> Option<u32> {
 pub fn choice(key: &FlowKey, policy: Policy, seed: u64) -> u32 {
     match policy {
         Policy::Sticky => source_hash(&key.src, seed),
-        _ => key_hash(key, seed),
+        Policy::Balanced
+        | Policy::Closest
+        | Policy::LeastLoaded
+        | Policy::Greenest
+        | Policy::Instance => key_hash(key, seed),
     }
 }
 
@@ -175,11 +179,18 @@ pub const fn cost(queue: &Queue, slot: u32, policy: u8, hash: u32, now_s: u32) -
     const MAX_WAITING: u32 = 1 << 16;
     let rank = slot >> SPARE_RANK_SHIFT;
     let waiting = queue.waiting();
+    // Whether it heeds a backend's trial, its limit, and its waiting calls.
+    let (heeds_trial, heeds_limit, compares) = match Policy::from_code(policy) {
+        Some(Policy::Closest | Policy::Greenest) => (true, true, false),
+        Some(Policy::LeastLoaded) => (true, false, true),
+        Some(Policy::Sticky) => (false, false, false),
+        Some(Policy::Balanced | Policy::Instance) | None => (true, false, false),
+    };
     let limit = if now_s >= queue.until_s {
         0
-    } else if queue.trial != 0 && policy != Policy::Sticky.code() {
+    } else if queue.trial != 0 && heeds_trial {
         queue.trial
-    } else if policy == Policy::Closest.code() || policy == Policy::Greenest.code() {
+    } else if heeds_limit {
         queue.limit
     } else {
         0
@@ -187,7 +198,7 @@ pub const fn cost(queue: &Queue, slot: u32, policy: u8, hash: u32, now_s: u32) -
     let used = waiting * LIMIT_UNIT + ((hash ^ slot).wrapping_mul(K0 as u32) >> 24);
     if limit != 0 && used >= limit {
         MAX_WAITING * 256 + used * 64 / limit
-    } else if rank != 0 || policy == Policy::LeastLoaded.code() {
+    } else if rank != 0 || compares {
         MAX_WAITING * rank + waiting + queue.streams()
     } else {
         0

@@ -248,10 +248,7 @@ fn by_service(samples: Samples, vips: &Vips) -> ServiceSamples {
             continue;
         };
         // These callers choose their backend, so one that waits by design or sends bad requests would make it look broken.
-        if [Policy::Sticky, Policy::Instance]
-            .map(Policy::code)
-            .contains(&vip.policy)
-        {
+        if Policy::from_code(vip.policy).is_some_and(Policy::is_callers_choice) {
             sample.overdue.clear();
             (sample.owed, sample.repeated, sample.dropped, sample.errors) = (0, 0, 0, 0);
         }

@@ -15,9 +15,9 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use ebpf_common::{call::LIMIT_UNIT, histogram::floor_us};
+use netmanager_api::table::policy::band_width_us;
 
 use super::{Observed, Sample, Verdict, track};
-use crate::policy::near::width;
 
 /// A queue below this many seconds is none (CoDel's target, RFC 8289) ...
 const MIN_QUEUE_S: f64 = 0.005;
@@ -307,8 +307,8 @@ impl Queues {
         let nearest = nearest_first
             .first()
             .map_or(Duration::ZERO, |it| it.distance);
-        let edge =
-            nearest + Duration::from_micros(2 * u64::from(width(nearest.as_micros() as u32)));
+        let edge = nearest
+            + Duration::from_micros(2 * u64::from(band_width_us(nearest.as_micros() as u32)));
         let mut farther = nearest_first
             .iter()
             .filter(|it| it.distance > edge)

@@ -1,17 +1,17 @@
 //! `greenest`: weights by the carbon of the backend's power, within a latency bound.
 //!
 //! A backend's weight is `(cleanest / its own) ^ 2` of the carbon intensities: twice the intensity gets a quarter, and
-//! a weight below 1/32 gets nothing. Nodes beyond [`BOUND_US`] are excluded; if none remains, the nearest band is used
+//! a weight below 1/32 gets nothing. Nodes beyond [`GREENEST_BOUND_US`] are excluded; if none remains, the nearest band is used
 //! with the same weighting. If no distance to another node is known, all are included. An unknown intensity counts as
 //! the highest known one; if none is known, all are equal.
 
 use std::collections::BTreeSet;
 
+use netmanager_api::table::policy::GREENEST_BOUND_US;
+
 use super::{Candidate, PolicyState, View, near};
 
-/// A node enters the choice at this distance, microseconds: what a person does not notice in an answer ...
-pub const BOUND_US: u32 = 50_000;
-/// ... and leaves it only here.
+/// A node enters the choice at [`GREENEST_BOUND_US`], and leaves it only here.
 pub const LEAVE_US: u32 = 60_000;
 /// A weight below this is none.
 const LEAST: f64 = 1.0 / 32.0;
@@ -55,7 +55,7 @@ fn within(usable: &[Candidate], view: View<'_>, chosen: &mut PolicyState) -> Vec
             let edge = if chosen.within.contains(node) {
                 LEAVE_US
             } else {
-                BOUND_US
+                GREENEST_BOUND_US
             };
             *distance <= edge
         })

@@ -12,12 +12,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Candidate, PolicyState, View};
+use netmanager_api::table::policy::band_width_us;
 
-/// The narrowest band, microseconds: below it, a difference is noise of the scheduler.
-pub const MIN_BAND_US: u32 = 1_000;
-/// A band is one in this many of the nearest distance wide.
-pub const BAND_RATIO: u32 = 10;
+use super::{Candidate, PolicyState, View};
 
 /// A path counts as this much longer for each percent of loss, since a lost SYN costs a second.
 const LOSS_PENALTY_US: u32 = 10_000;
@@ -67,15 +64,10 @@ pub(super) fn distances(candidates: &[Candidate], view: View<'_>) -> BTreeMap<u3
     known.collect()
 }
 
-/// The width of a band that starts at this distance.
-pub(crate) fn width(distance_us: u32) -> u32 {
-    MIN_BAND_US.max(distance_us / BAND_RATIO)
-}
-
 /// The nearest band of `known`; those in `before` leave it late.
 fn nearest(known: &BTreeMap<u32, u32>, before: Option<&BTreeSet<u32>>) -> Option<BTreeSet<u32>> {
     let best = *known.values().min()?;
-    let width = width(best);
+    let width = band_width_us(best);
     let edge = |node| {
         if before.is_some_and(|before| before.contains(node)) {
             2 * width

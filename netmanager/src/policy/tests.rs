@@ -383,7 +383,7 @@ mod jitter {
             let candidates: Vec<Candidate> = (0..truth.len() as u32)
                 .map(|number| candidate(number, number + 2))
                 .collect();
-            let width = near::MIN_BAND_US.max(truth.iter().min().unwrap() / near::BAND_RATIO);
+            let width = band_width_us(*truth.iter().min().unwrap());
             let wanted = VipPolicy { policy: Policy::Closest, instance: None };
             let mut chosen = PolicyState::default();
             let mut moves = vec![0; truth.len()];

@@ -8,10 +8,7 @@
 //! [`Revision`], [`PolicyName`] and [`ingress::Ingress`] are also part of the leads' replicated state.
 #![forbid(unsafe_code)]
 
-use std::{
-    fmt,
-    net::{Ipv4Addr, Ipv6Addr, SocketAddr},
-};
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use ebpf_common::addr::{Mesh6, Name6, Policy};
 pub use ebpf_common::{addr::NODE_ENDPOINT, layout::VISITOR_MARK};
@@ -20,12 +17,14 @@ use serde::{Deserialize, Serialize};
 
 pub use self::{
     path::{PathCause, PathState, PeerPath},
+    policy::PolicyName,
     responses::{Ejection, ResponseSummary, Responses, Spill},
     selector::LabelSelector,
 };
 
 pub mod ingress;
 mod path;
+pub mod policy;
 mod responses;
 mod selector;
 
@@ -214,33 +213,6 @@ pub fn is_sticky(address: Ipv6Addr) -> bool {
     let mesh = Mesh6::new(address.to_bits() & !(u128::MAX >> Mesh6::LEN));
     let name = mesh.and_then(|mesh| mesh.decode(address.to_bits()));
     matches!(name, Some(Name6::Vip { policy, .. }) if policy == Policy::Sticky)
-}
-
-/// A policy in the table: [`Policy`] by its name.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-#[serde(try_from = "String", into = "&'static str")]
-pub struct PolicyName(pub Policy);
-
-impl TryFrom<String> for PolicyName {
-    type Error = String;
-
-    fn try_from(name: String) -> Result<Self, String> {
-        Policy::from_name(&name)
-            .map(Self)
-            .ok_or_else(|| format!("unknown policy {name:?}"))
-    }
-}
-
-impl From<PolicyName> for &'static str {
-    fn from(policy: PolicyName) -> Self {
-        policy.0.name()
-    }
-}
-
-impl fmt::Display for PolicyName {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.0.name())
-    }
 }
 
 /// An instance that takes traffic.

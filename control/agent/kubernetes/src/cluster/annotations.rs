@@ -143,16 +143,12 @@ pub(crate) fn public_addresses(metadata: &ObjectMeta) -> (Vec<IpAddr>, Option<St
 
 fn policies(policies: &str, implied: BTreeSet<PolicyName>) -> Result<BTreeSet<PolicyName>, String> {
     let wrong = |word: &str| {
-        format!(
-            "{POLICIES}: {word:?} is not a policy of a Service: write some of balanced, closest, \
-             least_loaded, greenest, sticky"
-        )
+        let known = Vec::from_iter(PolicyName::choosing().map(<&str>::from)).join(", ");
+        format!("{POLICIES}: {word:?} is not a policy of a Service: write some of {known}")
     };
     let policy = |word: &str| {
-        let policy = PolicyName::try_from(word.replace('-', "_")).ok();
-        policy
-            .filter(|_| word != "instance")
-            .ok_or_else(|| wrong(word))
+        let policy = PolicyName::choosing().find(|it| it.0.name() == word.replace('-', "_"));
+        policy.ok_or_else(|| wrong(word))
     };
     let named: BTreeSet<_> = words(policies).map(policy).collect::<Result<_, _>>()?;
     let policies = if named.is_empty() { implied } else { named };

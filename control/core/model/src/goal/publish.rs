@@ -2,7 +2,6 @@
 
 use std::{collections::BTreeSet, net::IpAddr};
 
-use ebpf_common::addr::Policy;
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
@@ -14,14 +13,6 @@ pub const MAX_PORTS: usize = 256;
 
 /// The most `sourceRanges` of one port.
 pub const MAX_SOURCE_RANGES: usize = 256;
-/// The policies that a published port may use, best first. `sticky` comes last: it hashes the source, which is the node.
-const POLICIES: [Policy; 5] = [
-    Policy::Closest,
-    Policy::Balanced,
-    Policy::LeastLoaded,
-    Policy::Greenest,
-    Policy::Sticky,
-];
 
 /// A port that a goal publishes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -130,6 +121,6 @@ impl PublishedPort {
 
 /// The policy of the VIP that a service's published ports lead to.
 pub fn policy(policies: &BTreeSet<PolicyName>) -> Option<PolicyName> {
-    let mut best = POLICIES.into_iter().map(PolicyName);
-    best.find(|it| policies.contains(it))
+    let ranked = policies.iter().filter_map(|it| Some((it.rank()?, *it)));
+    ranked.min().map(|(_, policy)| policy)
 }

@@ -117,7 +117,10 @@ fn spread_calls(usage: &Usage) -> impl Iterator<Item = (&ServiceName, Rate)> {
     let entering = usage.entering.iter();
     links
         .chain(entering.filter_map(|it| Some((&it.service, it.policy?, it.rate))))
-        .filter(|(_, policy, _)| matches!(policy.0, Policy::Balanced | Policy::LeastLoaded))
+        .filter(|(_, policy, _)| match policy.0 {
+            Policy::Balanced | Policy::LeastLoaded => true,
+            Policy::Closest | Policy::Greenest | Policy::Sticky | Policy::Instance => false,
+        })
         .map(|(service, _, rate)| (service, rate))
 }
 

@@ -8,6 +8,7 @@ use control_model::{
     placement::{AppMeasurements, Parts},
 };
 use ebpf_common::addr::Policy;
+use netmanager_table::policy::{GREENEST_BOUND_US, band_width_us};
 
 use super::{
     demand::Flow,
@@ -17,9 +18,6 @@ use super::{
 
 /// All calls of one caller.
 const WHOLE: u64 = 1 << 12;
-/// The narrowest band of `closest`, and the reach of `greenest`, as on the nodes.
-const BAND_US: u32 = 1_000;
-const GREENEST_US: u32 = 50_000;
 
 /// Clusters, each with a number of slots.
 pub(super) type Spread = [(usize, u32)];
@@ -34,10 +32,12 @@ pub(super) enum Division {
 
 impl Division {
     pub(super) fn of(policy: Option<PolicyName>) -> Self {
-        match policy {
-            Some(PolicyName(Policy::Closest)) => Self::Closest,
-            Some(PolicyName(Policy::Greenest)) => Self::Greenest,
-            _ => Self::Equal,
+        match policy.map_or(Policy::Balanced, |it| it.0) {
+            Policy::Closest => Self::Closest,
+            Policy::Greenest => Self::Greenest,
+            Policy::Balanced | Policy::LeastLoaded | Policy::Sticky | Policy::Instance => {
+                Self::Equal
+            }
         }
     }
 
@@ -52,8 +52,8 @@ impl Division {
         let nearest_us = called.iter().map(rtt_us).min().unwrap_or(0);
         let reach_us = match self {
             Self::Equal => u32::MAX,
-            Self::Greenest if nearest_us <= GREENEST_US => GREENEST_US,
-            _ => nearest_us.saturating_add(BAND_US.max(nearest_us / 10)),
+            Self::Greenest if nearest_us <= GREENEST_BOUND_US => GREENEST_BOUND_US,
+            Self::Closest | Self::Greenest => nearest_us.saturating_add(band_width_us(nearest_us)),
         };
         let carbon = move |to: &(usize, u32)| {
             let site = problem.sites.get(to.0).filter(|_| self == Self::Greenest);
