@@ -58,15 +58,45 @@ pub(crate) struct ApiRequest<'a> {
 }
 
 impl<'a> ApiRequest<'a> {
-    pub(crate) fn get(path: &'a str) -> Self {
+    pub(crate) fn new(method: Method, path: &'a str) -> Self {
         Self {
-            method: Method::GET,
+            method,
             path,
             content_type: "application/json",
             body: Bytes::new(),
             key: None,
             own_key: own_key(),
         }
+    }
+
+    pub(crate) fn get(path: &'a str) -> Self {
+        Self::new(Method::GET, path)
+    }
+
+    pub(crate) fn post(path: &'a str) -> Self {
+        Self::new(Method::POST, path)
+    }
+
+    pub(crate) fn delete(path: &'a str) -> Self {
+        Self::new(Method::DELETE, path)
+    }
+
+    /// A call whose body is a stream of frames.
+    pub(crate) fn call(path: &'a str) -> Self {
+        Self::post(path).body("application/octet-stream", Vec::new())
+    }
+
+    pub(crate) fn body(mut self, content_type: &'static str, body: Vec<u8>) -> Self {
+        (self.content_type, self.body) = (content_type, body.into());
+        self
+    }
+
+    pub(crate) fn json(self, body: &impl serde::Serialize) -> serde_json::Result<Self> {
+        Ok(self.body("application/json", serde_json::to_vec(body)?))
+    }
+
+    pub(crate) fn keyed(self, key: Option<String>) -> Self {
+        Self { key, ..self }
     }
 }
 
@@ -331,10 +361,8 @@ mod tests {
         let (leads, token) = by_token(dir.path());
         fs::write(token, "secret").unwrap();
         let proof = leads.proof().unwrap();
-        let ask = |key: Option<&str>| ApiRequest {
-            method: Method::DELETE,
-            key: key.map(str::to_owned),
-            ..ApiRequest::get("/v1/applications/shop/one")
+        let ask = |key: Option<&str>| {
+            ApiRequest::delete("/v1/applications/shop/one").keyed(key.map(str::to_owned))
         };
         let shown = |ask: &ApiRequest<'_>| {
             let request = proof.request(ask).unwrap();

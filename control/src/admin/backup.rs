@@ -5,7 +5,6 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use ::http::Method;
 use anyhow::{Context, bail};
 use clap::{Args, ValueEnum, error::ErrorKind};
 use control_api::http::Restored;
@@ -130,12 +129,7 @@ impl Restore {
 
 pub(crate) fn restore_request(file: &Path) -> anyhow::Result<ApiRequest<'static>> {
     let body = fs::read(file).with_context(|| format!("failed to read {}", file.display()))?;
-    Ok(ApiRequest {
-        method: Method::POST,
-        content_type: "application/x-weft-backup",
-        body: body.into(),
-        ..ApiRequest::get("/v1/restore")
-    })
+    Ok(ApiRequest::post("/v1/restore").body("application/x-weft-backup", body))
 }
 
 pub(crate) fn warn_of_missing_secrets(restored: &Restored) {

@@ -116,10 +116,7 @@ pub(crate) struct Invite {
 
 impl Invite {
     pub(crate) fn withdraw_at(&self, path: &str) -> anyhow::Result<()> {
-        let ask = ApiRequest {
-            method: Method::DELETE,
-            ..ApiRequest::get(path)
-        };
+        let ask = ApiRequest::delete(path);
         let text = |changed: &Changed| match changed.changed {
             true => format!(
                 "invalidated the unused join strings of cluster {}",
@@ -169,11 +166,7 @@ impl Invite {
             sealed,
             minutes: self.minutes.unwrap_or(self.ttl_minutes),
         };
-        let ask = ApiRequest {
-            method: Method::POST,
-            body: serde_json::to_vec(&request)?.into(),
-            ..ApiRequest::get(path)
-        };
+        let ask = ApiRequest::post(path).json(&request)?;
         let content = format!("{string}\n");
         let invite = || {
             self.common.leads.ask::<Changed>(&ask)?;
@@ -235,11 +228,7 @@ impl Drain {
             ""
         };
         let path = format!("/v1/clusters/{name}/drain{query}");
-        let ask = ApiRequest {
-            method: Method::POST,
-            key: self.once.key(),
-            ..ApiRequest::get(&path)
-        };
+        let ask = ApiRequest::post(&path).keyed(self.once.key());
         let changed: Changed = self.common.leads.ask(&ask)?;
         let Some(wait) = self.wait else {
             let tied = tied_slots(&self.common, name)?;
@@ -416,10 +405,7 @@ impl Leave {
 
     fn change(&self, method: Method, rest: &str) -> anyhow::Result<Changed> {
         let path = format!("/v1/clusters/{}{rest}", self.name);
-        let ask = ApiRequest {
-            method,
-            ..ApiRequest::get(&path)
-        };
+        let ask = ApiRequest::new(method, &path);
         self.common.leads.ask(&ask)
     }
 
@@ -429,11 +415,7 @@ impl Leave {
             holder: format!("weft://{mesh}/agent/{}", self.name),
             certificate: None,
         };
-        let ask = ApiRequest {
-            method: Method::POST,
-            body: serde_json::to_vec(&request)?.into(),
-            ..ApiRequest::get("/v1/revocations")
-        };
+        let ask = ApiRequest::post("/v1/revocations").json(&request)?;
         let _: Changed = self.common.leads.ask(&ask)?;
         Ok(())
     }
@@ -466,11 +448,7 @@ pub(crate) struct Undrain {
 impl Undrain {
     fn run(self) -> anyhow::Result<()> {
         let path = format!("/v1/clusters/{}/drain", self.name);
-        let ask = ApiRequest {
-            method: Method::DELETE,
-            key: self.once.key(),
-            ..ApiRequest::get(&path)
-        };
+        let ask = ApiRequest::delete(&path).keyed(self.once.key());
         let text = |_: &Changed| format!("cluster {} accepts instances again", self.name);
         self.common.answer(&ask, text)
     }
@@ -493,11 +471,7 @@ pub(crate) struct Forget {
 impl Forget {
     fn run(self) -> anyhow::Result<()> {
         let path = format!("/v1/clusters/{}?abandon={}", self.name, self.abandon);
-        let ask = ApiRequest {
-            method: Method::DELETE,
-            key: self.once.key(),
-            ..ApiRequest::get(&path)
-        };
+        let ask = ApiRequest::delete(&path).keyed(self.once.key());
         let mut holders = vec![format!("agent/{}", self.name)];
         holders.extend(node_holders(&self.common, &self.name)?);
         let mesh = mesh_name(&self.common)?;

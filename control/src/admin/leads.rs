@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use ::http::Method;
 use anyhow::{Context, ensure};
 use clap::{Args, Subcommand};
 use control_api::http::{Changed, Drained, Lead as Shown, LeadAdded, LeadRequest, List};
@@ -131,11 +130,7 @@ impl Replace {
 }
 
 fn admit(common: &Common, request: &LeadRequest, wait: Option<Duration>) -> anyhow::Result<()> {
-    let ask = ApiRequest {
-        method: Method::POST,
-        body: serde_json::to_vec(request)?.into(),
-        ..ApiRequest::get("/v1/leads")
-    };
+    let ask = ApiRequest::post("/v1/leads").json(request)?;
     let added: LeadAdded = common.leads.ask(&ask)?;
     let Some(wait) = wait else {
         return common.write(&added, show::lead_added);
@@ -178,10 +173,7 @@ struct Remove {
 impl Remove {
     fn run(self) -> anyhow::Result<()> {
         let path = format!("/v1/leads/{}", self.name);
-        let ask = ApiRequest {
-            method: Method::DELETE,
-            ..ApiRequest::get(&path)
-        };
+        let ask = ApiRequest::delete(&path);
         let leads = &self.common.leads;
         let changed: Changed = leads.ask(&ask)?;
         let name = &self.name;
@@ -216,10 +208,7 @@ impl Drain {
             Some(name) => format!("/v1/leads/{name}/drain"),
             None => "/v1/leads/drain".to_owned(),
         };
-        let ask = ApiRequest {
-            method: Method::POST,
-            ..ApiRequest::get(&path)
-        };
+        let ask = ApiRequest::post(&path);
         let text = |drained: &Drained| format!("lead {} is the leader", drained.leader);
         let answer = self.common.answer(&ask, text);
         answer.context("no other lead has taken over the leadership")

@@ -1,6 +1,5 @@
 //! `weft quota`: limits on the total requests of a namespace's goals.
 
-use ::http::Method;
 use clap::{Args, Subcommand};
 use control_api::http::{Amounts, Changed, Quota as Shown};
 use control_model::{
@@ -80,11 +79,7 @@ impl Set {
             gpus: most.gpus,
         };
         let path = format!("/v1/quotas/{}", self.namespace);
-        let ask = ApiRequest {
-            method: Method::POST,
-            body: serde_json::to_vec(&request)?.into(),
-            ..ApiRequest::get(&path)
-        };
+        let ask = ApiRequest::post(&path).json(&request)?;
         let text = |changed: &Changed| match changed.changed {
             true => format!("set the quota of namespace {}", self.namespace),
             false => format!("namespace {} had that quota already", self.namespace),
@@ -104,10 +99,7 @@ pub(crate) struct Remove {
 impl Remove {
     fn run(self) -> anyhow::Result<()> {
         let path = format!("/v1/quotas/{}", self.namespace);
-        let ask = ApiRequest {
-            method: Method::DELETE,
-            ..ApiRequest::get(&path)
-        };
+        let ask = ApiRequest::delete(&path);
         let text = |changed: &Changed| match changed.changed {
             true => format!("namespace {} has no quota any more", self.namespace),
             false => format!("namespace {} had no quota", self.namespace),

@@ -51,10 +51,7 @@ impl Publish {
 impl Namespace {
     fn change(self, method: Method, list: &str, outcome: &str) -> anyhow::Result<()> {
         let path = format!("{list}/{}", self.namespace);
-        let request = ApiRequest {
-            method,
-            ..ApiRequest::get(&path)
-        };
+        let request = ApiRequest::new(method, &path);
         self.common.answer(&request, |it: &Changed| {
             let when = if it.changed {
                 "from now on"

@@ -7,7 +7,6 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use ::http::Method;
 use anyhow::{Context, bail};
 use clap::{Args, Subcommand};
 use control_api::http::{
@@ -85,11 +84,7 @@ impl Create {
             access: self.access.to_string(),
             days: self.days.unwrap_or(self.ttl_days),
         };
-        let ask = ApiRequest {
-            method: Method::POST,
-            body: serde_json::to_vec(&request)?.into(),
-            ..ApiRequest::get("/v1/tokens")
-        };
+        let ask = ApiRequest::post("/v1/tokens").json(&request)?;
         let text = |_: &Changed| {
             let (name, access, days) = (&self.name, &self.access, request.days);
             format!(
@@ -163,10 +158,7 @@ pub(crate) struct Revoke {
 impl Revoke {
     fn run(self) -> anyhow::Result<()> {
         let path = format!("/v1/tokens/{}", self.name);
-        let ask = ApiRequest {
-            method: Method::DELETE,
-            ..ApiRequest::get(&path)
-        };
+        let ask = ApiRequest::delete(&path);
         let text = |changed: &Changed| match changed.changed {
             true => format!("token {} is revoked", self.name),
             false => format!("there was no token {}", self.name),
@@ -232,11 +224,7 @@ impl RevokeCertificate {
                 certificate: None,
             },
         };
-        let ask = ApiRequest {
-            method: Method::POST,
-            body: serde_json::to_vec(&request)?.into(),
-            ..ApiRequest::get("/v1/revocations")
-        };
+        let ask = ApiRequest::post("/v1/revocations").json(&request)?;
         let text = |result: &RevocationResult| match &request.certificate {
             Some(certificate) => {
                 format!("certificate {certificate} of {} is revoked", request.holder)

@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use ::http::{Method, StatusCode};
+use ::http::StatusCode;
 use anyhow::{Context, anyhow, bail};
 use bytes::Bytes;
 use clap::Args;
@@ -364,11 +364,7 @@ impl Target {
         let (to, body) = mpsc::channel(QUEUE);
         to.send(head.into()).await?;
         let path = format!("/v1/exec/{}/{}", self.service, number.unwrap_or(0));
-        let ask = ApiRequest {
-            method: Method::POST,
-            content_type: "application/octet-stream",
-            ..ApiRequest::get(&path)
-        };
+        let ask = ApiRequest::call(&path);
         Ok((way.open(&ask, Some(body)).await?, to))
     }
 }

@@ -285,11 +285,7 @@ impl Delete {
         );
         for (done, application) in names.iter().enumerate() {
             let path = format!("/v1/applications/{application}");
-            let ask = ApiRequest {
-                method: Method::DELETE,
-                key: self.once.key(),
-                ..ApiRequest::get(&path)
-            };
+            let ask = ApiRequest::delete(&path).keyed(self.once.key());
             let text =
                 |_: &Changed| format!("{application} is deleted; its instances drain and stop");
             let stopped =

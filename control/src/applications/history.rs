@@ -1,6 +1,5 @@
 //! `weft history` and `weft rollback`.
 
-use ::http::Method;
 use clap::Args;
 use control_api::{
     http::{Changed, List, Move},
@@ -218,12 +217,9 @@ impl Rollback {
         let request = RollbackRequest {
             revision: self.to_revision,
         };
-        let ask = ApiRequest {
-            method: Method::POST,
-            body: serde_json::to_vec(&request)?.into(),
-            key: self.once.key(),
-            ..ApiRequest::get(&path)
-        };
+        let ask = ApiRequest::post(&path)
+            .json(&request)?
+            .keyed(self.once.key());
         let text = |changed: &Changed| match changed.changed {
             true => format!(
                 "{service} is rolling back to an earlier version; the next weft apply overrides this"

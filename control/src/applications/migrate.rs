@@ -5,7 +5,6 @@ use std::{
     time::{Duration, Instant},
 };
 
-use ::http::Method;
 use anyhow::Context;
 use clap::Args;
 use control_api::http::{Changed, List, Migration, MigrationRequest};
@@ -102,11 +101,7 @@ impl Migrate {
         let Self { slot, common, .. } = &self;
         let Some(to) = &self.to else {
             let path = format!("/v1/migrations/{}/{}", slot.service, slot.instance);
-            let ask = ApiRequest {
-                method: Method::DELETE,
-                key: self.once.key(),
-                ..ApiRequest::get(&path)
-            };
+            let ask = ApiRequest::delete(&path).keyed(self.once.key());
             return common
                 .answer(&ask, |_: &Changed| {
                     format!("the move of {slot} is cancelled")
@@ -139,12 +134,7 @@ pub(crate) fn start(
     request: &MigrationRequest,
     key: Option<String>,
 ) -> anyhow::Result<Changed> {
-    leads.ask(&ApiRequest {
-        method: Method::POST,
-        body: serde_json::to_vec(request)?.into(),
-        key,
-        ..ApiRequest::get("/v1/migrations")
-    })
+    leads.ask(&ApiRequest::post("/v1/migrations").json(request)?.keyed(key))
 }
 
 /// Reads a list until `step` has a result; `None` after `timeout`.

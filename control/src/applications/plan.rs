@@ -2,7 +2,6 @@
 
 use std::{collections::BTreeMap, path::PathBuf};
 
-use ::http::Method;
 use anyhow::{Context, ensure};
 use clap::Args;
 use control_api::http::{self, PlanQuery, PlanRequest};
@@ -77,11 +76,9 @@ impl Plan {
 
     fn ask(&self, request: &PlanRequest) -> anyhow::Result<http::Plan> {
         let path = format!("/v1/plan?limit_ms={}", PlanQuery::MAX_LIMIT_MS);
-        self.common.leads.ask(&ApiRequest {
-            method: Method::POST,
-            body: serde_json::to_vec(request)?.into(),
-            ..ApiRequest::get(&path)
-        })
+        self.common
+            .leads
+            .ask(&ApiRequest::post(&path).json(request)?)
     }
 
     /// Names the file behind a refusal. The lead counts the lines of all files together, so each is tried alone.

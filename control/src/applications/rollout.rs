@@ -2,7 +2,6 @@
 
 use std::{cell::Cell, convert::Infallible, time::Duration};
 
-use ::http::Method;
 use clap::{Args, builder::FalseyValueParser};
 use control_api::{
     http::{Application, Binding, Changed, Explained, List, Migration},
@@ -520,11 +519,7 @@ pub(crate) struct Restart {
 impl Restart {
     pub(crate) fn run(self) -> anyhow::Result<()> {
         let path = format!("/v1/services/{}/restart", self.service);
-        let ask = ApiRequest {
-            method: Method::POST,
-            key: self.once.key(),
-            ..ApiRequest::get(&path)
-        };
+        let ask = ApiRequest::post(&path).keyed(self.once.key());
         let text = |_: &Changed| {
             let service = &self.service;
             format!("the instances of {service} are replaced one after another")
@@ -559,12 +554,9 @@ impl Scale {
         let request = ScaleRequest {
             replicas: self.replicas,
         };
-        let ask = ApiRequest {
-            method: Method::POST,
-            body: serde_json::to_vec(&request)?.into(),
-            key: self.once.key(),
-            ..ApiRequest::get(&path)
-        };
+        let ask = ApiRequest::post(&path)
+            .json(&request)?
+            .keyed(self.once.key());
         let text = |changed: &Changed| {
             let (service, replicas) = (&self.service, self.replicas);
             match changed.changed {

@@ -7,7 +7,6 @@ use std::{
     str::FromStr,
 };
 
-use ::http::Method;
 use anyhow::{Context, ensure};
 use clap::{Args, Subcommand};
 use control_api::http::{Changed, Secret as Shown};
@@ -121,12 +120,7 @@ impl Set {
 /// `name` is namespace/name, and may have a query.
 pub(crate) fn set(leads: &Leads, name: &str, value: Vec<u8>) -> anyhow::Result<Changed> {
     let path = format!("/v1/secrets/{name}");
-    leads.ask(&ApiRequest {
-        method: Method::POST,
-        content_type: "application/octet-stream",
-        body: value.into(),
-        ..ApiRequest::get(&path)
-    })
+    leads.ask(&ApiRequest::post(&path).body("application/octet-stream", value))
 }
 
 /// Docker's `config.json`. The password loses its final line break, as with `docker login --password-stdin`.
@@ -172,10 +166,7 @@ pub(crate) struct Delete {
 impl Delete {
     fn run(self) -> anyhow::Result<()> {
         let path = format!("/v1/secrets/{}", self.name);
-        let ask = ApiRequest {
-            method: Method::DELETE,
-            ..ApiRequest::get(&path)
-        };
+        let ask = ApiRequest::delete(&path);
         let name = &self.name;
         let text = |changed: &Changed| match changed.changed {
             true => format!("secret {name} is deleted"),

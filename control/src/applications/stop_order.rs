@@ -8,7 +8,6 @@ use std::{
     time::{Duration, Instant},
 };
 
-use ::http::Method;
 use control_api::{
     http::{Binding, Changed},
     rollout::ScaleRequest,
@@ -65,12 +64,11 @@ pub(super) fn stop_dependants(
     for round in rounds(&goal) {
         for service in &round {
             let path = format!("/v1/services/{}/scale", name.service(service));
-            let scaled = leads.ask::<Changed>(&ApiRequest {
-                method: Method::POST,
-                key: key.map(|it| step_key(it, service)),
-                body: serde_json::to_vec(&ScaleRequest { replicas: 0 })?.into(),
-                ..ApiRequest::get(&path)
-            });
+            let scaled = leads.ask::<Changed>(
+                &ApiRequest::post(&path)
+                    .json(&ScaleRequest { replicas: 0 })?
+                    .keyed(key.map(|it| step_key(it, service))),
+            );
             match scaled {
                 Err(error) if error.is::<Refused>() => return Ok(()),
                 scaled => scaled?,

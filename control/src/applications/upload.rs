@@ -8,7 +8,6 @@ use std::{
     rc::Rc,
 };
 
-use ::http::Method;
 use anyhow::{Context, bail, ensure};
 use clap::Args;
 use control_api::{
@@ -186,13 +185,8 @@ fn name_image(
             digest: digest.cloned(),
         },
     );
-    let body = serde_json::to_vec(&push)?.into();
     leads
-        .ask(&ApiRequest {
-            method: Method::POST,
-            body,
-            ..ApiRequest::get(&path)
-        })
+        .ask(&ApiRequest::post(&path).json(&push)?)
         .map_err(lacking("pushed images"))
 }
 

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use ::http::Method;
 use clap::{Args, Subcommand};
 use control_api::{
     http::{Changed, List, MigrationRequest},
@@ -84,11 +83,7 @@ impl Delete {
         let copy = self.copy.as_ref().map(|it| format!("copy={it}"));
         let query = given.chain(copy).collect::<Vec<_>>().join("&");
         let path = format!("/v1/volumes/{}/{}?{query}", slot.service, slot.instance);
-        let ask = ApiRequest {
-            method: Method::DELETE,
-            key: self.once.key(),
-            ..ApiRequest::get(&path)
-        };
+        let ask = ApiRequest::delete(&path).keyed(self.once.key());
         let text = |_: &Changed| {
             format!(
                 "the volume of {slot} is being deleted: weft get volumes lists it until it is gone"
@@ -189,10 +184,7 @@ impl Backup {
         let (slot, leads) = (&self.slot, &self.common.leads);
         let path = format!("/v1/volumes/{}/{}/backups", slot.service, slot.instance);
         let changed: Changed = leads
-            .ask(&ApiRequest {
-                method: Method::POST,
-                ..ApiRequest::get(&path)
-            })
+            .ask(&ApiRequest::post(&path))
             .map_err(lacking("backups of volumes"))?;
         let _progress = Progress::timed(format!("backing up {slot}"));
         let mut last = String::new();

@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ::http::Method;
 use anyhow::ensure;
 use clap::Args;
 use control_api::http::{Stated, StatementRequest, StatementResult, Status};
@@ -87,11 +86,9 @@ fn state(
     unset: BTreeSet<Fact>,
 ) -> anyhow::Result<StatementResult> {
     let path = format!("/v1/clusters/{name}/facts");
-    let result: StatementResult = common.leads.ask(&ApiRequest {
-        method: Method::POST,
-        body: serde_json::to_vec(&StatementRequest { set, unset })?.into(),
-        ..ApiRequest::get(&path)
-    })?;
+    let result: StatementResult = common
+        .leads
+        .ask(&ApiRequest::post(&path).json(&StatementRequest { set, unset })?)?;
     if !result.ruled_out.is_empty() {
         let slots = Vec::from_iter(result.ruled_out.iter().map(String::as_str));
         eprintln!(

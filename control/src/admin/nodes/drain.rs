@@ -87,11 +87,9 @@ impl Drain {
     pub(crate) fn run(self) -> anyhow::Result<()> {
         let Self { node, common, .. } = &self;
         let path = format!("/v1/nodes/{node}/drain?abandon_data={}", self.abandon_data);
-        let changed: Changed = common.leads.ask(&ApiRequest {
-            method: Method::POST,
-            key: self.once.key(),
-            ..ApiRequest::get(&path)
-        })?;
+        let changed: Changed = common
+            .leads
+            .ask(&ApiRequest::post(&path).keyed(self.once.key()))?;
         if self.with_data {
             self.move_data()?;
         }
@@ -202,11 +200,7 @@ pub(crate) struct Undrain {
 impl Undrain {
     pub(crate) fn run(self) -> anyhow::Result<()> {
         let path = format!("/v1/nodes/{}/drain", self.node);
-        let ask = ApiRequest {
-            method: Method::DELETE,
-            key: self.once.key(),
-            ..ApiRequest::get(&path)
-        };
+        let ask = ApiRequest::delete(&path).keyed(self.once.key());
         self.common.answer(&ask, |_: &Changed| {
             format!("node {} accepts instances again", self.node)
         })
@@ -259,10 +253,7 @@ impl Remove {
             "/v1/nodes/{}{rest}?abandon_data={}",
             self.node, self.abandon_data
         );
-        self.common.leads.ask(&ApiRequest {
-            method,
-            ..ApiRequest::get(&path)
-        })
+        self.common.leads.ask(&ApiRequest::new(method, &path))
     }
 
     fn find(&self) -> anyhow::Result<Option<Node>> {

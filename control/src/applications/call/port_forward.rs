@@ -8,7 +8,6 @@ use std::{
     time::Duration,
 };
 
-use ::http::Method;
 use anyhow::{Context, bail};
 use bytes::Bytes;
 use clap::Args;
@@ -194,18 +193,10 @@ struct RemotePort {
 }
 
 impl RemotePort {
-    fn request(path: &str) -> ApiRequest<'_> {
-        ApiRequest {
-            method: Method::POST,
-            content_type: "application/octet-stream",
-            ..ApiRequest::get(path)
-        }
-    }
-
     /// Finds a lead that would forward a connection now, by a dry run.
     async fn route(&self) -> anyhow::Result<CallRoute> {
         let (proof, path) = (self.leads.proof()?, format!("{}?dry_run=true", self.path));
-        match self.leads.in_turn(&proof, &Self::request(&path)).await {
+        match self.leads.in_turn(&proof, &ApiRequest::call(&path)).await {
             Ok((lead, _)) => Ok(CallRoute {
                 lead,
                 proof: proof.into(),
@@ -220,7 +211,7 @@ impl RemotePort {
     async fn forward(&self, connection: &mut TcpStream) -> anyhow::Result<()> {
         connection.set_nodelay(true)?;
         let (to, body) = mpsc::channel(QUEUE);
-        let (route, request) = (self.route().await?, Self::request(&self.path));
+        let (route, request) = (self.route().await?, ApiRequest::call(&self.path));
         let answer = route.open(&request, Some(body)).await?;
         let (reader, writer) = connection.split();
         tokio::select! {

@@ -7,7 +7,6 @@ use std::{
     thread,
 };
 
-use ::http::Method;
 use anyhow::{Context, anyhow, bail, ensure};
 use bytes::Bytes;
 use clap::Args;
@@ -58,11 +57,7 @@ async fn offer<R: Read + Send + 'static>(
     path: &str,
     start: impl Fn() -> io::Result<R>,
 ) -> anyhow::Result<()> {
-    let ask = ApiRequest {
-        method: Method::POST,
-        content_type: "application/octet-stream",
-        ..ApiRequest::get(path)
-    };
+    let ask = ApiRequest::call(path);
     let (to, body) = mpsc::channel(QUEUE);
     let (mut answer, mut frames, mut to) = (
         way.open(&ask, Some(body)).await?,

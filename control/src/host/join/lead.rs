@@ -13,7 +13,6 @@ use control_api::{
     join::JoinString,
 };
 use control_model::{feature::Feature, name::Name};
-use http::Method;
 use netmanager_api::{
     dial::{HostPort, HostPortError},
     identity::{Access, Role, fingerprints_of_file},
@@ -268,11 +267,7 @@ impl NewLead<'_> {
             _ => {
                 let dead = namesake.or(members.iter().find(|it| is_here(it) && !it.answers));
                 request.replaces = request.replaces.take().or(dead.map(|it| it.name.clone()));
-                let ask = ApiRequest {
-                    method: Method::POST,
-                    body: serde_json::to_vec(&request)?.into(),
-                    ..ApiRequest::get("/v1/leads")
-                };
+                let ask = ApiRequest::post("/v1/leads").json(&request)?;
                 client.ask::<LeadAdded>(&ask)?.id
             }
         };
