@@ -40,16 +40,20 @@ mod uploads;
 mod volumes;
 mod watch;
 
-use std::{sync::Arc, time::Duration};
+use std::{str::FromStr, sync::Arc, time::Duration};
 
 use axum::{
     Json, Router,
-    extract::{FromRef, Query, State, rejection::QueryRejection},
+    extract::{
+        FromRef, Query, State,
+        rejection::{JsonRejection, QueryRejection},
+    },
     http::{Method, Uri},
     middleware::{Next, from_fn_with_state},
     response::Response,
 };
 use control_api::http::{Changed, List, ReadQuery};
+use control_model::name::NameError;
 use control_state::{
     base::KnowledgeBase,
     command::{Applied, Command, Outcome},
@@ -78,6 +82,7 @@ const PREVIEWS: usize = 2;
 type Answer<T> = Result<Json<T>, Refusal>;
 type Shared = State<Arc<Lead>>;
 type Params<T> = Result<Query<T>, QueryRejection>;
+type JsonBody<T> = Result<Json<T>, JsonRejection>;
 type Read = Params<ReadQuery>;
 
 /// The state of the control API's handlers.
@@ -190,6 +195,16 @@ fn bad_query(error: &QueryRejection) -> Refusal {
 
 fn params<T>(query: Params<T>) -> Result<T, Refusal> {
     query.map(|it| it.0).map_err(|error| bad_query(&error))
+}
+
+fn json_body<T>(body: JsonBody<T>) -> Result<T, Refusal> {
+    let refusal = |error: JsonRejection| Refusal::field("body", "", error.body_text());
+    body.map(|it| it.0).map_err(refusal)
+}
+
+fn parse_name<T: FromStr<Err = NameError>>(field: &str, text: &str) -> Result<T, Refusal> {
+    let parsed = text.parse();
+    parsed.map_err(|error| Refusal::name(field, text, &error))
 }
 
 fn count(number: usize) -> u32 {

@@ -34,7 +34,7 @@ use weft_lead_leader::Lead;
 use super::{
     Answer, FOLLOW, Read, Shared, Users, bad_query, change, check_level,
     outlook::{Budget, Planning},
-    read,
+    parse_name, read,
     rollouts::no_application,
 };
 use crate::{
@@ -403,9 +403,7 @@ pub(super) async fn stored(
 }
 
 fn app_name((namespace, name): &(String, String)) -> Result<AppName, Refusal> {
-    let text = format!("{namespace}/{name}");
-    text.parse()
-        .map_err(|error| Refusal::name("application", &text, &error))
+    parse_name("application", &format!("{namespace}/{name}"))
 }
 
 /// Deletes an application; its instances drain and stop.

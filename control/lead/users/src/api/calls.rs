@@ -32,7 +32,7 @@ use weft_lead_access::{
 use weft_lead_clusters::calls::CallChannel;
 use weft_lead_leader::Lead;
 
-use super::{Answer, Read, Shared, Users, bad_query, list, rollouts::no_service, show};
+use super::{Answer, Read, Shared, Users, bad_query, list, parse_name, rollouts::no_service, show};
 use crate::idempotency::note;
 
 pub(super) mod port_forward;
@@ -65,9 +65,7 @@ pub(super) async fn instances(
 }
 
 fn service_name(namespace: &str, application: &str, service: &str) -> Result<ServiceName, Refusal> {
-    let text = format!("{namespace}/{application}/{service}");
-    text.parse()
-        .map_err(|error| Refusal::name("service", &text, &error))
+    parse_name("service", &format!("{namespace}/{application}/{service}"))
 }
 
 fn known(base: &KnowledgeBase, name: &ServiceName) -> Result<(), Refusal> {

@@ -2,10 +2,7 @@
 
 use axum::{
     Json,
-    extract::{
-        Path, Query, State,
-        rejection::{JsonRejection, QueryRejection},
-    },
+    extract::{Path, Query, State, rejection::QueryRejection},
 };
 use control_api::{
     http::{
@@ -24,7 +21,10 @@ use control_state::{
 use weft_lead_access::problem::Refusal;
 use weft_lead_leader::{Lead, leases::failover};
 
-use super::{Answer, Read, Shared, bad_query, change, check_level, list, scope::Scope, show};
+use super::{
+    Answer, JsonBody, Read, Shared, bad_query, change, check_level, json_body, list, parse_name,
+    scope::Scope, show,
+};
 use crate::idempotency::{Key, Request};
 
 const WHAT: &str = "draining and forgetting clusters";
@@ -62,17 +62,15 @@ pub(super) async fn state_facts(
     State(lead): Shared,
     key: Key,
     Path(name): Path<String>,
-    body: Result<Json<StatementRequest>, JsonRejection>,
+    body: JsonBody<StatementRequest>,
 ) -> Answer<StatementResult> {
-    let Json(wish) = body.map_err(|error| Refusal::field("body", "", error.body_text()))?;
+    let wish = json_body(body)?;
     check_level(
         &lead,
         "stating a cluster's facts",
         Feature::StatedFacts.level(),
     )?;
-    let cluster: Name = name
-        .parse()
-        .map_err(|error| Refusal::name("cluster", &name, &error))?;
+    let cluster: Name = parse_name("cluster", &name)?;
     let request = key.request(format!("{wish:?}").as_bytes());
     let statement = Statement {
         cluster: cluster.clone(),
@@ -141,7 +139,7 @@ pub(super) async fn invite(
     State(lead): Shared,
     key: Key,
     Path(cluster): Path<String>,
-    wish: Result<Json<InvitationRequest>, JsonRejection>,
+    wish: JsonBody<InvitationRequest>,
 ) -> Answer<Changed> {
     let wish = checked_invitation(wish)?;
     let request = key.request(format!("{wish:?}").as_bytes());
@@ -154,9 +152,9 @@ pub(super) async fn invite(
 }
 
 pub(super) fn checked_invitation(
-    body: Result<Json<InvitationRequest>, JsonRejection>,
+    body: JsonBody<InvitationRequest>,
 ) -> Result<InvitationRequest, Refusal> {
-    let Json(wish) = body.map_err(|error| Refusal::field("body", "", error.body_text()))?;
+    let wish = json_body(body)?;
     if !(1..=MINUTES).contains(&wish.minutes) {
         let rule = format!("an invitation's lifetime must be 1 to {MINUTES} minutes");
         return Err(Refusal::field("minutes", &wish.minutes.to_string(), rule));
@@ -200,9 +198,7 @@ async fn ask(
     command: impl FnOnce(Name) -> Command,
 ) -> Answer<Changed> {
     check_level(lead, what, Feature::Base.level())?;
-    let cluster = cluster
-        .parse()
-        .map_err(|error| Refusal::name("cluster", cluster, &error))?;
+    let cluster = parse_name("cluster", cluster)?;
     change(lead, &request, command(cluster)).await
 }
 

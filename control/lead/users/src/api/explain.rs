@@ -20,7 +20,7 @@ use super::{
     Answer, Params, Read, Users,
     measured::missing,
     outlook::{Budget, MAX_SLOTS},
-    params, read, rollouts,
+    params, parse_name, read, rollouts,
     scope::Scope,
 };
 
@@ -39,9 +39,7 @@ pub(super) async fn explain(
     options: Params<ExplainQuery>,
 ) -> Answer<Explained> {
     let text = format!("{namespace}/{application}/{service}");
-    let name: ServiceName = text
-        .parse()
-        .map_err(|error| Refusal::name("service", &text, &error))?;
+    let name: ServiceName = parse_name("service", &text)?;
     let choose = |base: &KnowledgeBase| match base.goal(&name) {
         Some(goal) if goal.replicas > 0 => Ok((vec![name.clone()], None)),
         _ => Err(rollouts::no_service(base, &name)),

@@ -1,9 +1,6 @@
 //! Routes for a service's versions and scaling.
 
-use axum::{
-    Json,
-    extract::{Path, State, rejection::JsonRejection},
-};
+use axum::extract::{Path, State};
 use control_api::{
     http::{Changed, List, Problem, ReadQuery},
     rollout::{RollbackRequest, Scaling, ServiceRevision},
@@ -21,10 +18,9 @@ use control_state::{
     command::Command,
     update::Verdict,
 };
-use weft_lead_access::problem::Refusal;
 
 use super::{
-    Answer, Read, Shared, change, check_level, list,
+    Answer, JsonBody, Read, Shared, change, check_level, json_body, list, parse_name,
     rollouts::{known, no_application, no_service},
     scope::Scope,
     show::cause,
@@ -45,10 +41,7 @@ pub(super) async fn show(
     Path((namespace, application, service)): Path<(String, String, String)>,
     query: Read,
 ) -> Answer<List<ServiceRevision>> {
-    let text = format!("{namespace}/{application}/{service}");
-    let name: ServiceName = text
-        .parse()
-        .map_err(|error| Refusal::name("service", &text, &error))?;
+    let name: ServiceName = parse_name("service", &format!("{namespace}/{application}/{service}"))?;
     let found = list(&lead, query, |base| revisions(base, &name)).await?;
     match found.items.is_empty() {
         true => Err(lead.replica.read(|base| no_service(base, &name))),
@@ -208,10 +201,9 @@ pub(super) async fn roll_back(
     State(lead): Shared,
     key: Key,
     Path(path): Path<(String, String, String)>,
-    wish: Result<Json<RollbackRequest>, JsonRejection>,
+    wish: JsonBody<RollbackRequest>,
 ) -> Answer<Changed> {
-    let Json(RollbackRequest { revision }) =
-        wish.map_err(|error| Refusal::field("body", "", error.body_text()))?;
+    let RollbackRequest { revision } = json_body(wish)?;
     check_level(&lead, "rollbacks", Feature::Rollouts.level())?;
     let service = known(&lead, path).await?;
     let request = key.request(format!("{revision:?}").as_bytes());

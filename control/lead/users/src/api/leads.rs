@@ -2,7 +2,7 @@
 
 use axum::{
     Json,
-    extract::{Path, State, rejection::JsonRejection},
+    extract::{Path, State},
 };
 use control_api::http::{
     Changed, Drained, Lead as Shown, LeadAdded, LeadDisk, LeadRequest, LeadState, LeadTimers, List,
@@ -16,7 +16,7 @@ use weft_lead_leader::{
     ask::{self, Ask, AskError},
 };
 
-use super::{Answer, Freshness, Read, Shared, bad_query};
+use super::{Answer, Freshness, JsonBody, Read, Shared, bad_query, json_body};
 use crate::idempotency::note;
 
 pub(super) fn show(seat: &Seat, all: &[Seat]) -> Shown {
@@ -125,9 +125,9 @@ pub(super) async fn list(State(lead): Shared, query: Read) -> Answer<List<Shown>
 pub(super) async fn add(
     State(lead): Shared,
     asking: Authorisation,
-    request: Result<Json<LeadRequest>, JsonRejection>,
+    request: JsonBody<LeadRequest>,
 ) -> Answer<LeadAdded> {
-    let Json(request) = request.map_err(|error| Refusal::field("body", "", error.body_text()))?;
+    let request = json_body(request)?;
     if !is_label(&request.name) {
         let rule = "a name is 1 to 63 of a-z, 0-9 and '-', first and last a letter or digit";
         return Err(Refusal::field("name", &request.name, rule));

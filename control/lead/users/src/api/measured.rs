@@ -23,10 +23,9 @@ use control_planner::{
 };
 use control_state::base::{AppState, KnowledgeBase};
 use tokio::time::timeout;
-use weft_lead_access::problem::Refusal;
 use weft_lead_leader::{Lead, Live, ask::AskError};
 
-use super::{Answer, Freshness, Read, Shared, Users, list, scope::Scope, show::cause};
+use super::{Answer, Freshness, Read, Shared, Users, list, parse_name, scope::Scope, show::cause};
 
 /// The wait for the leader's figures.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(2);
@@ -200,11 +199,7 @@ pub(super) async fn call_series(
     Path((namespace, application, service)): Path<(String, String, String)>,
 ) -> Answer<CallSeries> {
     let app = scope.application("application", &format!("{namespace}/{application}"))?;
-    let service = app.service(
-        &service
-            .parse()
-            .map_err(|error| Refusal::name("service", &service, &error))?,
-    );
+    let service = app.service(&parse_name("service", &service)?);
     lead.replica.read(|base| {
         base.goal(&service)
             .map(drop)

@@ -2,7 +2,7 @@
 
 use axum::{
     Json,
-    extract::{Path, State, rejection::JsonRejection},
+    extract::{Path, State},
 };
 use control_api::http::{Changed, List, Migration, MigrationRequest, Move, Problem, ReadQuery};
 use control_model::{
@@ -23,7 +23,7 @@ use control_state::{
 use weft_lead_access::{caller::Authorisation, problem::Refusal};
 
 use super::{
-    Answer, Read, Shared, change, changed, check_level, list,
+    Answer, JsonBody, Read, Shared, change, changed, check_level, json_body, list, parse_name,
     rollouts::no_application,
     scope::Scope,
     show,
@@ -92,13 +92,10 @@ pub(super) async fn migrate(
     State(lead): Shared,
     asking: Authorisation,
     key: Key,
-    wish: Result<Json<MigrationRequest>, JsonRejection>,
+    wish: JsonBody<MigrationRequest>,
 ) -> Answer<Changed> {
-    let Json(wish) = wish.map_err(|error| Refusal::field("body", "", error.body_text()))?;
-    let slot: Slot = wish
-        .slot
-        .parse()
-        .map_err(|error| Refusal::name("slot", &wish.slot, &error))?;
+    let wish = json_body(wish)?;
+    let slot: Slot = parse_name("slot", &wish.slot)?;
     asking.within(slot.service.namespace.as_str())?;
     let (to, node) = match wish.to.as_str() {
         "" => (None, None),
@@ -108,13 +105,7 @@ pub(super) async fn migrate(
                 .map_err(|error| Refusal::field("to", text, error))?;
             (Some(path.cluster), Some(path.node))
         }
-        text => (
-            Some(
-                text.parse()
-                    .map_err(|error| Refusal::name("to", text, &error))?,
-            ),
-            None,
-        ),
+        text => (Some(parse_name("to", text)?), None),
     };
     let abandon = if wish.abandon_data { " abandon" } else { "" };
     let request = key.request(

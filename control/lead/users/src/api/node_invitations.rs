@@ -2,7 +2,7 @@
 
 use axum::{
     Json,
-    extract::{Path, State, rejection::JsonRejection},
+    extract::{Path, State},
 };
 use control_api::{
     http::{Changed, InvitationRequest, Problem},
@@ -16,7 +16,9 @@ use control_state::{
 use weft_lead_access::problem::Refusal;
 use weft_lead_leader::Lead;
 
-use super::{Answer, Shared, change, check_level, clusters::checked_invitation};
+use super::{
+    Answer, JsonBody, Shared, change, check_level, clusters::checked_invitation, parse_name,
+};
 use crate::idempotency::Key;
 
 /// The addresses at which further hosts reach a cluster's agent.
@@ -58,7 +60,7 @@ pub(super) async fn invite(
     State(lead): Shared,
     key: Key,
     Path(cluster): Path<String>,
-    body: Result<Json<InvitationRequest>, JsonRejection>,
+    body: JsonBody<InvitationRequest>,
 ) -> Answer<Changed> {
     let invitation = checked_invitation(body)?;
     let request = key.request(format!("{invitation:?}").as_bytes());
@@ -89,6 +91,5 @@ pub(super) async fn withdraw(
 
 fn checked_cluster(lead: &Lead, name: &str) -> Result<Name, Refusal> {
     check_level(lead, "joining hosts", Feature::Hosts.level())?;
-    name.parse()
-        .map_err(|error| Refusal::name("cluster", name, &error))
+    parse_name("cluster", name)
 }

@@ -10,7 +10,7 @@ use control_api::http::{PageQuery, SearchQuery};
 use control_model::name::Name;
 use weft_lead_access::problem::Refusal;
 
-use super::params;
+use super::{params, parse_name};
 
 #[derive(Clone, Debug)]
 pub(super) struct Page {
@@ -61,9 +61,6 @@ impl<S: Send + Sync> FromRequestParts<S> for Page {
 
 /// Parses a name that may be left out or empty, as a form sends it.
 pub(super) fn optional_name(field: &str, text: Option<&str>) -> Result<Option<Name>, Refusal> {
-    let parse = |text: &str| {
-        text.parse()
-            .map_err(|error| Refusal::name(field, text, &error))
-    };
+    let parse = |text: &str| parse_name(field, text);
     text.filter(|it| !it.is_empty()).map(parse).transpose()
 }

@@ -10,9 +10,8 @@ use control_api::http::{List, Partition, PartitionQuery, PartitionSource, ReadQu
 use control_model::name::{AppName, Name};
 use control_planner::partition::{self, Source, Survey};
 use tokio::time::Instant;
-use weft_lead_access::problem::Refusal;
 
-use super::{Answer, Read, Users, bad_query, list, scope::Scope};
+use super::{Answer, Read, Users, bad_query, list, parse_name, scope::Scope};
 use crate::jobs::Cancellation;
 
 /// The time for one response. A partition takes some milliseconds in a mesh of 1,000 clusters.
@@ -30,10 +29,7 @@ pub(super) async fn partitions(
     query: Result<Query<PartitionQuery>, QueryRejection>,
 ) -> Answer<List<Partition>> {
     let Query(query) = query.map_err(|error| bad_query(&error))?;
-    let parse = |text: String| {
-        let name = text.parse::<AppName>();
-        name.map_err(|error| Refusal::name("after", &text, &error))
-    };
+    let parse = |text: String| parse_name::<AppName>("after", &text);
     let after = query.after.map(parse).transpose()?;
     let names = list(&lead, read, |base| {
         let later = base

@@ -28,7 +28,8 @@ use weft_lead_access::problem::Refusal;
 use weft_lead_leader::{Lead, leases::failover};
 
 use super::{
-    Answer, Freshness, Read, Users, bad_query, check_level, count, measured::missing, scope::Scope,
+    Answer, Freshness, Read, Users, bad_query, check_level, count, measured::missing, parse_name,
+    scope::Scope,
 };
 use crate::jobs::Cancellation;
 
@@ -135,8 +136,7 @@ fn scenario(lead: &Lead, scope: &Scope, request: &PlanRequest) -> Result<Scenari
         check_level(lead, "fields of this goal file", goal.level())?;
     }
     for text in &request.lose {
-        let cluster = text.parse::<Name>();
-        let cluster = cluster.map_err(|error| Refusal::name("lose", text, &error))?;
+        let cluster: Name = parse_name("lose", text)?;
         scenario.lost.insert(cluster);
     }
     for (key, text) in &request.set {

@@ -1,22 +1,20 @@
 //! Routes for namespace quotas and their usage.
 
-use axum::{
-    Json,
-    extract::{Path, State, rejection::JsonRejection},
-};
+use axum::extract::{Path, State};
 use control_api::http::{Amounts, Changed, List, Quota, ReadQuery};
 use control_model::{feature::Feature, name::Name};
 use control_state::{base::KnowledgeBase, command::Command, quota};
 use weft_lead_access::problem::Refusal;
 
-use super::{Answer, Read, Shared, change, check_level, list, scope::Scope};
+use super::{
+    Answer, JsonBody, Read, Shared, change, check_level, json_body, list, parse_name, scope::Scope,
+};
 use crate::idempotency::Key;
 
 const WHAT: &str = "quotas";
 
 pub(super) fn namespace(text: &str) -> Result<Name, Refusal> {
-    text.parse()
-        .map_err(|error| Refusal::name("namespace", text, &error))
+    parse_name("namespace", text)
 }
 
 fn amount<T: std::str::FromStr<Err: ToString>>(
@@ -74,9 +72,9 @@ pub(super) async fn set(
     State(lead): Shared,
     key: Key,
     Path(name): Path<String>,
-    wish: Result<Json<Amounts>, JsonRejection>,
+    wish: JsonBody<Amounts>,
 ) -> Answer<Changed> {
-    let Json(wish) = wish.map_err(|error| Refusal::field("body", "", error.body_text()))?;
+    let wish = json_body(wish)?;
     check_level(&lead, WHAT, Feature::Base.level())?;
     let quota = quota::Quota {
         applications: wish.applications,

@@ -2,7 +2,7 @@
 
 use axum::{
     Json,
-    extract::{Path, State, rejection::JsonRejection},
+    extract::{Path, State},
 };
 use control_api::{
     http::{Changed, Problem, ReadQuery},
@@ -21,7 +21,9 @@ use weft_lead_access::problem::Refusal;
 use weft_lead_clusters::rollout::{add_moves, rollout};
 use weft_lead_leader::Lead;
 
-use super::{Answer, Read, Shared, Users, change, check_level, read};
+use super::{
+    Answer, JsonBody, Read, Shared, Users, change, check_level, json_body, parse_name, read,
+};
 use crate::idempotency::Key;
 
 /// Maximum number of names in a hint.
@@ -36,10 +38,7 @@ pub(super) async fn show(
     Path((namespace, application)): Path<(String, String)>,
     query: Read,
 ) -> Answer<Rollout> {
-    let text = format!("{namespace}/{application}");
-    let name: AppName = text
-        .parse()
-        .map_err(|error| Refusal::name("application", &text, &error))?;
+    let name: AppName = parse_name("application", &format!("{namespace}/{application}"))?;
     let (now_ms, observed) = (lead.log_now_ms(), lead.observations());
     let shown = read(&lead, query, |base, _| {
         let judge = Judge::around(base, observed.evidence(None), now_ms, vec![name.clone()]);
@@ -86,10 +85,9 @@ pub(super) async fn scale(
     State(lead): Shared,
     key: Key,
     Path(path): Path<(String, String, String)>,
-    wish: Result<Json<ScaleRequest>, JsonRejection>,
+    wish: JsonBody<ScaleRequest>,
 ) -> Answer<Changed> {
-    let Json(ScaleRequest { replicas }) =
-        wish.map_err(|error| Refusal::field("body", "", error.body_text()))?;
+    let ScaleRequest { replicas } = json_body(wish)?;
     check_level(&lead, "scaling", Feature::Restarts.level())?;
     let service = known(&lead, path).await?;
     let request = key.request(replicas.to_string().as_bytes());
@@ -101,10 +99,7 @@ pub(super) async fn known(
     lead: &Lead,
     (namespace, application, service): (String, String, String),
 ) -> Result<ServiceName, Refusal> {
-    let text = format!("{namespace}/{application}/{service}");
-    let name: ServiceName = text
-        .parse()
-        .map_err(|error| Refusal::name("service", &text, &error))?;
+    let name: ServiceName = parse_name("service", &format!("{namespace}/{application}/{service}"))?;
     lead.catch_up().await?;
     lead.replica
         .read(|base| match base.services.contains_key(&name) {

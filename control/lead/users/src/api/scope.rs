@@ -53,9 +53,7 @@ impl Scope {
 
     /// Parses `namespace/application`, and refuses an application that the caller does not see, existing or not.
     pub(super) fn application(&self, field: &str, text: &str) -> Result<AppName, Refusal> {
-        let name: AppName = text
-            .parse()
-            .map_err(|error| Refusal::name(field, text, &error))?;
+        let name: AppName = super::parse_name(field, text)?;
         if !self.sees(&name.namespace) {
             self.check_deployer(&name.namespace)?;
         }

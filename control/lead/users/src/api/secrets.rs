@@ -12,18 +12,16 @@ use control_state::{base::KnowledgeBase, command::Command, secret::History};
 use weft_lead_access::problem::Refusal;
 
 use super::{
-    Answer, Read, Shared, bad_query, change, check_level, list, page::optional_name, scope::Scope,
+    Answer, Read, Shared, bad_query, change, check_level, list, page::optional_name, parse_name,
+    scope::Scope,
 };
 use crate::idempotency::Key;
 
 const WHAT: &str = "secrets";
 
 fn names((namespace, name): &(String, String)) -> Result<(Name, Name), Refusal> {
-    let of = |field: &str, text: &str| {
-        let name = text.parse();
-        name.map_err(|error| Refusal::name(field, text, &error))
-    };
-    Ok((of("namespace", namespace)?, of("name", name)?))
+    let namespace = parse_name("namespace", namespace)?;
+    Ok((namespace, parse_name("name", name)?))
 }
 
 /// The names of all secrets, and the services whose goals name them.

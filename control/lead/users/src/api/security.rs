@@ -2,10 +2,7 @@
 
 use axum::{
     Json,
-    extract::{
-        Path, Query, State,
-        rejection::{JsonRejection, QueryRejection},
-    },
+    extract::{Path, Query, State, rejection::QueryRejection},
 };
 use control_api::http::{
     AuditEntry, AuditQuery, Changed, List, ReadQuery, Revocation, RevocationRequest,
@@ -16,7 +13,9 @@ use control_state::{base::KnowledgeBase, command::Command, security::check_hash}
 use netmanager_api::identity::{Access, Identity, Role};
 use weft_lead_access::problem::Refusal;
 
-use super::{Answer, Read, Shared, bad_query, change, check_level, list};
+use super::{
+    Answer, JsonBody, Read, Shared, bad_query, change, check_level, json_body, list, parse_name,
+};
 use crate::idempotency::Key;
 
 mod aftermath;
@@ -28,8 +27,7 @@ const DAY_MS: u64 = 86_400_000;
 const WHAT: &str = "tokens and revocations";
 
 fn name(text: &str) -> Result<Name, Refusal> {
-    text.parse()
-        .map_err(|error| Refusal::name("name", text, &error))
+    parse_name("name", text)
 }
 
 /// The valid API tokens.
@@ -58,9 +56,9 @@ pub(super) async fn tokens(State(lead): Shared, query: Read) -> Answer<List<Toke
 pub(super) async fn create_token(
     State(lead): Shared,
     key: Key,
-    wish: Result<Json<TokenRequest>, JsonRejection>,
+    wish: JsonBody<TokenRequest>,
 ) -> Answer<Changed> {
-    let Json(wish) = wish.map_err(|error| Refusal::field("body", "", error.body_text()))?;
+    let wish = json_body(wish)?;
     let access: Access = wish
         .access
         .parse()
@@ -129,9 +127,9 @@ pub(super) async fn revocations(State(lead): Shared, query: Read) -> Answer<List
 pub(super) async fn revoke(
     State(lead): Shared,
     key: Key,
-    wish: Result<Json<RevocationRequest>, JsonRejection>,
+    wish: JsonBody<RevocationRequest>,
 ) -> Answer<RevocationResult> {
-    let Json(wish) = wish.map_err(|error| Refusal::field("body", "", error.body_text()))?;
+    let wish = json_body(wish)?;
     let holder: Identity = wish
         .holder
         .parse()

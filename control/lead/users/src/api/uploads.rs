@@ -3,12 +3,9 @@
 use std::{convert::Infallible, future::ready, sync::Arc};
 
 use axum::{
-    Extension, Json,
+    Extension,
     body::Body,
-    extract::{
-        Path, Query, State,
-        rejection::{JsonRejection, QueryRejection},
-    },
+    extract::{Path, Query, State, rejection::QueryRejection},
     http::header::CONTENT_TYPE,
     response::{IntoResponse, Response},
 };
@@ -22,7 +19,10 @@ use futures::{StreamExt, stream};
 use tokio::sync::mpsc;
 use weft_lead_access::{caller::Authorisation, limits::Limits, problem::Refusal};
 
-use super::{Answer, Shared, Users, bad_query, calls::take_place, change, check_level, quotas};
+use super::{
+    Answer, JsonBody, Shared, Users, bad_query, calls::take_place, change, check_level, json_body,
+    quotas,
+};
 use crate::idempotency::Key;
 
 /// Stores the archive of a folder or an image, for a volume's `upload` or `POST /v1/images`. The answer is frames: see the
@@ -67,9 +67,9 @@ pub(super) async fn push_image(
     State(lead): Shared,
     key: Key,
     Path(namespace): Path<String>,
-    body: Result<Json<ImagePush>, JsonRejection>,
+    body: JsonBody<ImagePush>,
 ) -> Answer<Changed> {
-    let Json(push) = body.map_err(|error| Refusal::field("body", "", error.body_text()))?;
+    let push = json_body(body)?;
     let namespace = quotas::namespace(&namespace)?;
     check_level(&lead, "pushed images", Feature::Uploads.level())?;
     let request = key.request(format!("{push:?}").as_bytes());

@@ -19,8 +19,8 @@ use weft_lead_access::problem::Refusal;
 use weft_lead_leader::Lead;
 
 use super::{
-    Answer, Read, Shared, bad_query, change, check_level, count, list, page::Page, read,
-    scope::Scope, show,
+    Answer, Read, Shared, bad_query, change, check_level, count, list, page::Page, parse_name,
+    read, scope::Scope, show,
 };
 use crate::idempotency::Key;
 
@@ -133,11 +133,7 @@ pub(super) async fn remove(
     let Query(query) = query.map_err(|error| bad_query(&error))?;
     let slot = slot(parts)?;
     let parse = |field, text: Option<&String>| -> Result<Option<Name>, Refusal> {
-        let parsed = text.map(|text| {
-            text.parse()
-                .map_err(|error| Refusal::name(field, text, &error))
-        });
-        parsed.transpose()
+        text.map(|text| parse_name(field, text)).transpose()
     };
     let copy = query
         .copy
@@ -171,8 +167,7 @@ pub(super) fn slot(
     Path((namespace, application, service, instance)): SlotParts,
 ) -> Result<Slot, Refusal> {
     let text = format!("{namespace}/{application}/{service}#{instance}");
-    text.parse()
-        .map_err(|error| Refusal::name("slot", &text, &error))
+    parse_name("slot", &text)
 }
 
 /// Asks a slot's host for a backup. Its volumes have `awaits_backup` until that is over.
