@@ -288,7 +288,10 @@ impl Check {
             keeps_layer: document.keep_writable_layer,
             fails_open: document.fail_open,
             networks: self.networks(path, document),
-            ..Service::default()
+            // `graph` sets these, once all services are known.
+            aliases: Vec::new(),
+            backends: BTreeSet::new(),
+            depends_on: BTreeMap::new(),
         };
         self.autoscale_fits(path, document, &service);
         Some(service)
