@@ -11,8 +11,8 @@ use std::{
 use ebpf_common::addr::Policy;
 
 use super::{
-    API_VERSION, Application, Constraints, ErrorList, Ingress, KIND, MAX_REPLICAS, PolicyName,
-    Port, Protocol, Requests, Service, Spread, Weights, Writers,
+    API_VERSION, Application, Constraints, DEFAULT_POLICIES, ErrorList, Ingress, KIND,
+    MAX_REPLICAS, PolicyName, Port, Protocol, Requests, Service, Spread, Weights, Writers,
     document::{
         ConstraintsDoc, Document, MetadataDoc, PortDoc, ServiceDoc, SpecDoc, Text, Time,
         WeightsDoc, Whole,
@@ -29,7 +29,6 @@ mod autoscale;
 mod calls;
 mod container;
 mod graph;
-pub(super) mod image;
 mod options;
 mod placement;
 mod pod_template;
@@ -289,7 +288,10 @@ impl Check {
             keeps_layer: document.keep_writable_layer,
             fails_open: document.fail_open,
             networks: self.networks(path, document),
-            ..Service::default()
+            // `graph` sets these, once all services are known.
+            aliases: Vec::new(),
+            backends: BTreeSet::new(),
+            depends_on: BTreeMap::new(),
         };
         self.autoscale_fits(path, document, &service);
         Some(service)
@@ -426,7 +428,7 @@ impl Check {
 
     fn policies(&mut self, path: &str, document: &ServiceDoc) -> BTreeSet<PolicyName> {
         let Some(texts) = &document.policies else {
-            return [Policy::Balanced, Policy::Closest].map(PolicyName).into();
+            return DEFAULT_POLICIES.into();
         };
         texts
             .iter()

@@ -11,7 +11,7 @@ use axum::{
 };
 use control_api::{
     call::{CallOperation, ExecQuery, Frame, Frames, LogsQuery, Opening},
-    http::{Binding, List, Problem, ReadQuery},
+    http::{AuditEntry, Binding, List, Problem, ReadQuery},
     permits::KeyedPermit,
 };
 use control_model::{
@@ -32,7 +32,7 @@ use weft_lead_access::{
 use weft_lead_clusters::calls::CallChannel;
 use weft_lead_leader::Lead;
 
-use super::{Answer, Read, Shared, Users, bad_query, list, rollouts::no_service, show};
+use super::{Answer, Read, Shared, Users, bad_query, list, parse_name, rollouts::no_service, show};
 use crate::idempotency::note;
 
 pub(super) mod port_forward;
@@ -65,9 +65,7 @@ pub(super) async fn instances(
 }
 
 fn service_name(namespace: &str, application: &str, service: &str) -> Result<ServiceName, Refusal> {
-    let text = format!("{namespace}/{application}/{service}");
-    text.parse()
-        .map_err(|error| Refusal::name("service", &text, &error))
+    parse_name("service", &format!("{namespace}/{application}/{service}"))
 }
 
 fn known(base: &KnowledgeBase, name: &ServiceName) -> Result<(), Refusal> {
@@ -156,7 +154,7 @@ pub(super) async fn exec(
     let command = query.command.join(" ");
     let opening = open(&lead, &slot, CallOperation::Exec(query))?;
     let epoch = opening.instance.epoch;
-    let what = format!("run in {slot}@{epoch}: {command}");
+    let what = format!("{}{slot}@{epoch}: {command}", AuditEntry::EXEC);
     note(&lead, &asking.caller.name, what).await?;
     let line = clusters.call(opening).await?;
     let mut frames = Frames::default();
