@@ -48,7 +48,7 @@ pub(crate) fn cargo(args: &[&str]) -> Command {
 
 /// The workspace's root.
 pub(crate) fn root() -> &'static Path {
-    Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../.."))
+    Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/.."))
 }
 
 /// Cargo's target directory.

@@ -44,7 +44,7 @@ use crate::{
 
 /// The folders of the packages whose tests run there; the rest of the workspace does not speak to the kernel.
 const PACKAGES: [&str; 6] = [
-    "tests",
+    "tests/integration",
     "netmanager",
     "cni",
     "control/agent",

@@ -550,7 +550,7 @@ fn object_path() -> PathBuf {
         || {
             PathBuf::from(concat!(
                 env!("CARGO_MANIFEST_DIR"),
-                "/../ebpf/prebuilt/weft.bpf.o"
+                "/../../ebpf/prebuilt/weft.bpf.o"
             ))
         },
         PathBuf::from,

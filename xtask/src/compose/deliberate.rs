@@ -442,7 +442,7 @@ mod tests {
 
     #[test]
     fn each_deliberate_difference_stands_in_the_manual() {
-        let page = include_str!("../../../../docs/import.md");
+        let page = include_str!("../../../docs/import.md");
         let (_, section) = page.split_once("# Differences from Docker\n").unwrap();
         let table = section.split("\n#").next().unwrap();
         for row in RULES.map(|it| it.0).into_iter().chain(OTHER_ROWS) {

@@ -56,12 +56,12 @@ pub(super) fn check(built: &Path, programs: &Path) -> Result<()> {
 mod tests {
     #[test]
     fn the_chart_has_the_version_of_the_programs() {
-        let chart = include_str!("../../../../daemonset/chart/Chart.yaml");
+        let chart = include_str!("../../../daemonset/chart/Chart.yaml");
         for field in ["version", "appVersion"] {
             let want = format!("{field}: {}", env!("CARGO_PKG_VERSION"));
             assert!(chart.lines().any(|line| line == want), "no {want:?}");
         }
-        let values = include_str!("../../../../daemonset/chart/values.yaml");
+        let values = include_str!("../../../daemonset/chart/values.yaml");
         assert!(values.contains(&format!("\nimage: {}\n", crate::kubernetes::image::WEFT.0)));
     }
 }

@@ -15,7 +15,7 @@ use crate::{
     debian::{cache, output},
 };
 
-const MANIFEST: &str = include_str!("../../../kubernetes/tools/metrics-server.yaml");
+const MANIFEST: &str = include_str!("../../../tests/kubernetes/tools/metrics-server.yaml");
 
 /// Builds a package, and returns the folder with its program.
 fn install(package: &str) -> Result<PathBuf> {

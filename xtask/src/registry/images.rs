@@ -214,7 +214,7 @@ pub(crate) fn visits() -> Result<Image> {
         "python3-minimal",
         "python3-psycopg2",
     ];
-    let source = include_str!("../../../imports/visits.py");
+    let source = include_str!("../../../tests/imports/visits.py");
     let layer = server(&packages, "app", PLAIN_ENTRYPOINT)?.file("app/visits.py", 0o644, source);
     let config =
         json!({ "Env": [PATH], "Cmd": ["python3", "/app/visits.py"], "StopSignal": "SIGINT" });

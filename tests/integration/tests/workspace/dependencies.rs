@@ -6,7 +6,7 @@ use cargo_metadata::{DependencyKind, Metadata, MetadataCommand};
 
 /// Any crate but the pure core may name it.
 const ATOMIC_FILE: &str = "weft-atomic-file";
-/// Each crate outside `tests/` and the crates below it. It may name those, and all that they may name.
+/// Each crate of the product and the crates below it. It may name those, and all that they may name.
 const LAYERS: &[(&str, &[&str])] = &[
     (ATOMIC_FILE, &[]),
     (TESTKIT, &["netmanager-api"]),
@@ -56,7 +56,7 @@ const LAYERS: &[(&str, &[&str])] = &[
 ];
 /// The one crate under `tests/` that the product may name, as a dev-dependency.
 const TESTKIT: &str = "weft-testkit";
-/// The other crates under `tests/`. They may depend on anything; the product may not depend on them.
+/// The other crates under `tests/`, and `xtask`. They may depend on anything; the product may not depend on them.
 const TESTS: &[&str] = &[
     "weft-tests",
     "weft-fuzz",
@@ -168,7 +168,7 @@ fn resolved(metadata: &Metadata) -> Graph {
 
 pub(crate) fn workspace() -> (Metadata, BTreeSet<String>) {
     let metadata = MetadataCommand::new()
-        .manifest_path(concat!(env!("CARGO_MANIFEST_DIR"), "/../Cargo.toml"))
+        .manifest_path(concat!(env!("CARGO_MANIFEST_DIR"), "/../../Cargo.toml"))
         .exec()
         .expect("cargo knows this workspace");
     let members = metadata
@@ -211,7 +211,7 @@ fn nothing_outside_tests_names_a_crate_of_tests_for_any_purpose() {
 #[test]
 fn the_kernel_programs_know_only_their_common_crate() {
     let metadata = MetadataCommand::new()
-        .manifest_path(concat!(env!("CARGO_MANIFEST_DIR"), "/../ebpf/Cargo.toml"))
+        .manifest_path(concat!(env!("CARGO_MANIFEST_DIR"), "/../../ebpf/Cargo.toml"))
         .no_deps()
         .exec()
         .unwrap();

@@ -1,5 +1,5 @@
 //! The driver's part of egress: name resolution inside an instance, `egress: none`, and a host without nft.
-//! `tests/tests/network/host_network.rs` covers the packets' paths.
+//! `tests/integration/tests/network/host_network.rs` covers the packets' paths.
 
 use std::{net::UdpSocket, os::unix::fs::symlink};
 
