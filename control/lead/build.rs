@@ -21,6 +21,7 @@ const TABLES: &[&str] = &[
     "../clusters/src/tables.rs",
     "../clusters/src/revoked.rs",
     "../../api/src",
+    "../../../identity/src",
     "../../../netmanager/api/src",
 ];
 

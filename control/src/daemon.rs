@@ -11,13 +11,14 @@ use std::{
 use anyhow::{Context, anyhow, ensure};
 use clap::Args;
 use control_model::goal::{Bytes, time};
-use netmanager_api::{dial::HostPort, identity::is_node_name};
+use netmanager_api::dial::HostPort;
 use tokio::{
     runtime::{Builder, Runtime},
     signal::unix::{SignalKind, signal},
     time::sleep,
 };
 use tokio_util::sync::CancellationToken;
+use weft_identity::is_node_name;
 use weft_lead::{CertificateFiles, ConsoleOptions, DATABASE, Options, REQUESTS, Timers};
 
 use crate::inspect::ui;

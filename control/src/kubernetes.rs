@@ -29,7 +29,7 @@ use control_api::join::JoinString;
 use futures::StreamExt;
 use ipnet::Ipv4Net;
 use kube::Client;
-use netmanager_api::identity::{Access, Role};
+use weft_identity::{Access, Role};
 use weft_lead::authority::{self, DEFAULT_PREFIX4, MeshOptions};
 
 use self::{

@@ -18,8 +18,7 @@ use std::{
 
 use rustls::sign::CertifiedKey;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, pem, pem::PemObject};
-pub use weft_atomic_file::StagedFile;
-use weft_atomic_file::{AtomicFile, Fsync, Mode};
+use weft_atomic_file::{AtomicFile, Fsync, Mode, StagedFile};
 
 use super::{
     CertificateInfo, IdentityError, check_key_mode, file_error, provider, reload::LoadedCredentials,
@@ -181,7 +180,7 @@ mod tests {
     use weft_testkit::authority::Authority;
 
     use super::*;
-    use crate::identity::Credentials;
+    use crate::Credentials;
 
     fn files(authority: &Authority) -> Files {
         let (chain, key) = authority.issue_pem("agent/edge");

@@ -10,7 +10,8 @@
 //! Both ends of a connection present a certificate signed by the mesh's CA. A lead with a signing certificate may also
 //! sign for agents and nodes. Each server decides which roles it admits. Verification covers the chain, the mesh and
 //! the role but not the host name, so an address can change without a new certificate. Session resumption is off,
-//! because it would skip verification. This module does *not* issue certificates.
+//! because it would skip verification. This crate does *not* issue certificates.
+#![forbid(unsafe_code)]
 
 mod access;
 mod certificate;
@@ -31,6 +32,7 @@ use rustls::{
     server::NoServerSessionStorage,
 };
 use rustls_pki_types::{CertificateDer, pem::PemObject};
+use tokio::time::Sleep;
 use x509_parser::prelude::{FromDer, GeneralName, X509Certificate};
 
 pub use self::{
@@ -274,9 +276,14 @@ impl Credentials {
 
     /// Reloads changed files of the same identity within seconds. All TLS configurations built from these credentials
     /// use them for later handshakes, and peers whose CA was removed are disconnected. Runs until dropped.
-    pub fn follow(&self) -> impl Future<Output = ()> + Send + 'static {
+    ///
+    /// `sleep` pauses between polls, so that a daemon can align them with its other timers.
+    pub fn follow(
+        &self,
+        sleep: fn(Duration) -> Sleep,
+    ) -> impl Future<Output = ()> + Send + 'static {
         let held = self.held.clone();
-        async move { held.follow().await }
+        async move { held.follow(sleep).await }
     }
 
     /// Number of reloads. Connections opened before a reload still use the old certificate.

@@ -29,7 +29,7 @@ use rustls::{
     sign::CertifiedKey,
 };
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, UnixTime, pem::PemObject};
-use tokio::time::Instant;
+use tokio::time::{Instant, Sleep};
 
 use super::{
     CertificateInfo, Identity, IdentityError, file_error,
@@ -216,7 +216,7 @@ impl ReloadingCredentials {
     }
 
     /// Reloads changed files until the task is dropped.
-    pub(super) async fn follow(&self) {
+    pub(super) async fn follow(&self, sleep: fn(Duration) -> Sleep) {
         let mut seen = ReloadHistory::default();
         let mut complained: Option<Instant> = None;
         loop {
@@ -254,7 +254,7 @@ impl ReloadingCredentials {
                 let hours = expires.as_secs() / 3600;
                 tracing::warn!(hours, "this process's certificate expires soon: {way_out}");
             }
-            crate::beat::sleep(LOOK).await;
+            sleep(LOOK).await;
         }
     }
 

@@ -51,7 +51,7 @@ mod tests {
     use x509_parser::prelude::X509Certificate;
 
     use super::*;
-    use crate::identity::{CertificateInfo, Revoked, fingerprint};
+    use crate::{CertificateInfo, Revoked, fingerprint};
 
     #[test]
     fn a_revoked_certificate_stays_revoked_as_its_valid_twin() {

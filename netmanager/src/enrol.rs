@@ -9,10 +9,6 @@ use hyper_util::rt::TokioIo;
 use netmanager_api::{
     causes::chain,
     enrol::{EnrolDoorClient, EnrolRequest},
-    identity::{
-        CertificateInfo, Credentials, IdentityError, KeyRequest, Role, SERVER_NAME,
-        client_without_certificate, files::Files,
-    },
 };
 use rustls_pki_types::ServerName;
 use tokio::{
@@ -21,6 +17,10 @@ use tokio::{
 };
 use tokio_rustls::TlsConnector;
 use tonic::transport;
+use weft_identity::{
+    CertificateInfo, Credentials, IdentityError, KeyRequest, Role, SERVER_NAME,
+    client_without_certificate, files::Files,
+};
 
 use crate::follow::Agent;
 

@@ -12,10 +12,6 @@ use netmanager_api::{
     beat,
     causes::chain,
     conditions::Conditions,
-    identity::{
-        CertificateInfo, Credentials, IdentityError, Revoked, RevokedList, Role, SERVER_NAME,
-        VerifiedStream,
-    },
     stream::{Endpoint, FromNode, Hello, MESSAGE_LIMIT, Measured, NodeDoorClient, Pods, ToNode},
     table::{Revision, Table},
 };
@@ -28,6 +24,10 @@ use tokio::{
 use tokio_rustls::{TlsConnector, rustls::ClientConfig};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport;
+use weft_identity::{
+    CertificateInfo, Credentials, IdentityError, Revoked, RevokedList, Role, SERVER_NAME,
+    VerifiedStream,
+};
 
 /// Pauses between attempts.
 const FIRST_PAUSE: Duration = Duration::from_millis(200);

@@ -3,11 +3,7 @@
 use std::{path::PathBuf, sync::Arc};
 
 use control_api::worker::StandbySettings;
-use netmanager_api::{
-    conditions::Conditions,
-    dial::AddressBook,
-    identity::{Credentials, Identity, IdentityError, Role},
-};
+use netmanager_api::{beat, conditions::Conditions, dial::AddressBook};
 use tokio::{
     net::TcpListener,
     sync::{mpsc, watch},
@@ -15,6 +11,7 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 use weft_agent_driver::{Driver, lease::now};
+use weft_identity::{Credentials, Identity, IdentityError, Role};
 
 use crate::{
     calls::CallHandler,
@@ -285,7 +282,7 @@ impl<D: Driver> Agent<D> {
                 ends.run_until_cancelled(file.follow()).await;
             }));
         }
-        let (following, ends) = (credentials.follow(), end.clone());
+        let (following, ends) = (credentials.follow(beat::sleep), end.clone());
         tasks.spawn(finish(async move {
             ends.run_until_cancelled(following).await;
         }));

@@ -6,10 +6,7 @@ mod kubernetes;
 
 use std::{io, net::SocketAddr, path::PathBuf, sync::Arc};
 
-use netmanager_api::{
-    dial::{AddressBook, HostPort},
-    identity::{Credentials, IdentityError},
-};
+use netmanager_api::dial::{AddressBook, HostPort};
 use tokio::{
     net::TcpListener,
     signal::{
@@ -23,6 +20,7 @@ use weft_agent_driver::Driver;
 use weft_agent_host::{AgentPaths, LocalDriver, LocalError};
 #[cfg(feature = "kubernetes")]
 use weft_agent_kubernetes::{ElectionError, KubernetesError};
+use weft_identity::{Credentials, IdentityError};
 
 use self::first_host::FirstHost;
 use crate::{

@@ -24,12 +24,12 @@ use control_model::{
     goal::{ErrorList, GoalErrors, Requests, yaml},
     name::NameError,
 };
-use netmanager_api::identity::is_label;
 use serde::Deserialize;
 #[cfg(feature = "kubernetes")]
 use weft_agent_driver::kubernetes_config::EnrolmentConfig;
 use weft_agent_driver::kubernetes_config::KubernetesConfig;
 use weft_agent_host::config::{LocalConfig, LocalNode};
+use weft_identity::is_label;
 
 pub use self::{
     sources::{

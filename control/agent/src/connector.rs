@@ -4,12 +4,7 @@ use std::{io, sync::Arc, time::Duration};
 
 use futures::future::BoxFuture;
 use hyper_util::rt::TokioIo;
-use netmanager_api::{
-    dial::{self, HostPort},
-    identity::{
-        CertificateInfo, Credentials, IdentityError, RevokedList, Role, SERVER_NAME, VerifiedStream,
-    },
-};
+use netmanager_api::dial::{self, HostPort};
 use rustls::ClientConfig;
 use tokio::{
     io::{AsyncRead, AsyncWrite},
@@ -17,6 +12,9 @@ use tokio::{
 };
 use tokio_rustls::TlsConnector;
 use tonic::transport::{Channel, Endpoint, Uri};
+use weft_identity::{
+    CertificateInfo, Credentials, IdentityError, RevokedList, Role, SERVER_NAME, VerifiedStream,
+};
 
 /// Connect timeout.
 const CONNECT: Duration = Duration::from_secs(3);

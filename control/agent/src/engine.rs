@@ -11,7 +11,6 @@ use control_model::{report::Report, table::amend::PodLabels, usage};
 use netmanager_api::{
     beat,
     conditions::{Conditions, NodeCandidates, REPEAT},
-    identity::RevokedList,
     stream::{FromNode, Pods},
 };
 use tokio::{
@@ -24,6 +23,7 @@ use weft_agent_driver::{
     lease::{Lease, clock, now},
     update,
 };
+use weft_identity::RevokedList;
 
 use self::{old_copies::OldCopies, worker_streams::WorkerStreams};
 use crate::{

@@ -13,11 +13,11 @@ use control_api::{
 use control_model::name::AppName;
 use netmanager_api::{
     conditions::Conditions,
-    identity::RevocationKey,
     stream::{FromNode, Hello},
     table::Table,
 };
 use tokio::sync::{mpsc, watch};
+use weft_identity::RevocationKey;
 
 /// Feeds tables to a node's stream.
 pub type TableSender = watch::Sender<Option<Arc<Table>>>;

@@ -8,12 +8,10 @@ use std::{
 };
 
 use control_model::report::{Phase, Report};
-use netmanager_api::{
-    identity::Credentials,
-    metrics::{self, Text},
-};
+use netmanager_api::metrics::{self, Text};
 use tokio::{net::TcpListener, sync::watch};
 use weft_agent_driver::lease::now;
+use weft_identity::Credentials;
 
 #[derive(Clone, Debug, Default)]
 pub struct Gauges {

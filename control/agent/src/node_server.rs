@@ -27,9 +27,6 @@ use control_api::{
 use futures::{Stream, StreamExt};
 use netmanager_api::{
     conditions::Conditions,
-    identity::{
-        CertificateInfo, Identity, RevocationKey, Revoked, RevokedList, Role, VerifiedStream,
-    },
     stream::{
         FromNode, Hello, MESSAGE_LIMIT, Pods, ToNode,
         node_door_server::{NodeDoor, NodeDoorServer},
@@ -50,6 +47,9 @@ use tonic::{
     transport::{Server, server::Connected},
 };
 use weft_agent_driver::Capacity;
+use weft_identity::{
+    CertificateInfo, Identity, RevocationKey, Revoked, RevokedList, Role, VerifiedStream,
+};
 
 pub use self::call_router::{CallRouter, CallRoutes, PendingCalls};
 use crate::{

@@ -25,11 +25,11 @@ use control_model::{
 };
 use netmanager_api::{
     conditions::{MAX_CANDIDATES, MAX_SILENT_PEERS, MAX_SUSPECTS, NodeCandidates},
-    identity::RevocationKey,
     stream::{Endpoint, FromNode, Hello, InstanceRef, Measured, NodeTraffic},
     table::{Revision, Spill, Table},
 };
 use serde::{Deserialize, Serialize};
+use weft_identity::RevocationKey;
 
 pub use self::worker_link::WorkerLink;
 use self::{path_filter::PathFilter, smooth::Smoother, worker_link::postpone};

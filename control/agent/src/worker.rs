@@ -18,7 +18,7 @@ use std::{
 use control_api::worker::{Hello, StandbySettings, WorkerReport};
 use control_model::{goal::Requests, host::HostFacts, name::InstanceId};
 use netmanager_api::beat;
-use netmanager_api::{backoff::random, dial::HostPort, identity::RevokedList};
+use netmanager_api::{backoff::random, dial::HostPort};
 use tokio::{
     sync::{mpsc, watch},
     time::sleep,
@@ -29,6 +29,7 @@ use weft_agent_driver::{
     lease::{Lease, now},
     update,
 };
+use weft_identity::RevokedList;
 
 pub(crate) use self::command::{Host, lead_book};
 pub use self::{

@@ -5,8 +5,9 @@
 //!  lead -> relay   Revocations    first, then whenever they changed
 //! ```
 
-use netmanager_api::{dial::HostPort, identity::Revoked};
+use netmanager_api::dial::HostPort;
 use serde::{Deserialize, Serialize};
+use weft_identity::Revoked;
 
 /// Limit of a relay's addresses: each node may dial every one.
 pub const MAX_ADDRESSES: usize = 4;

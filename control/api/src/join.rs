@@ -20,9 +20,10 @@ pub use generated::{
     join_door_client::JoinDoorClient, join_door_server, membership_client::MembershipClient,
     membership_server, renew_door_client::RenewDoorClient, renew_door_server,
 };
-use netmanager_api::{dial::HostPort, identity::fingerprint};
+use netmanager_api::dial::HostPort;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
+use weft_identity::fingerprint;
 
 /// The ALPN protocol by which a client without a certificate reaches the join service.
 pub const ALPN: &[u8] = b"weft-join/1";

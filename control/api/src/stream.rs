@@ -37,8 +37,9 @@ use control_model::{
     volume::{VolumeId, VolumeReport},
 };
 pub use generated::{lead_door_client::LeadDoorClient, lead_door_server};
-use netmanager_api::{conditions::Conditions, dial::HostPort, identity::Revoked, table::Table};
+use netmanager_api::{conditions::Conditions, dial::HostPort, table::Table};
 use serde::{Deserialize, Serialize};
+use weft_identity::Revoked;
 
 use crate::{
     call::CallOperation,

@@ -25,8 +25,9 @@ use control_model::{
     volume::{VolumeId, VolumeReport},
 };
 pub use generated::{workers_client::WorkersClient, workers_server};
-use netmanager_api::{dial::HostPort, identity::Revoked};
+use netmanager_api::dial::HostPort;
 use serde::{Deserialize, Serialize};
+use weft_identity::Revoked;
 
 pub use self::status::{Families, State, Status};
 use crate::stream::Call;

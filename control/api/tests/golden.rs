@@ -300,7 +300,7 @@ fn what_a_lead_says_has_a_golden_file() {
         &ToAgent::Assignments(Assignments {
             revision: (0, 41),
             list: vec![order(3, Want::Stop), order(4, Want::Run(Box::new(run)))],
-            revoked: netmanager_api::identity::Revoked::default(),
+            revoked: weft_identity::Revoked::default(),
             delete_volumes: vec![volume()],
             delete_copies: Default::default(),
             retirements: Default::default(),

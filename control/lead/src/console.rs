@@ -8,7 +8,6 @@ use std::{
 };
 
 use axum::http::uri::Authority;
-use netmanager_api::identity::{SERVER_NAME, check_secret_mode};
 use rustls::{
     ServerConfig,
     crypto::ring::default_provider,
@@ -17,6 +16,7 @@ use rustls::{
     sign::CertifiedKey,
 };
 use weft_console::{Assets, Site};
+use weft_identity::{SERVER_NAME, check_secret_mode};
 
 use crate::{LeadError, Options};
 

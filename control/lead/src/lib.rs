@@ -34,9 +34,10 @@ pub use control_raft::{
     StartError, Storage, Survivor, Timers, Wire, Work, WorkerPool, World, examine,
 };
 use control_state::base::Mesh;
-use netmanager_api::identity::{Credentials, IdentityError, Role};
+use netmanager_api::beat;
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
+use weft_identity::{Credentials, IdentityError, Role};
 pub use weft_lead_access::{dial, limits::REQUESTS, oidc::OidcError, shares::Share};
 use weft_lead_access::{
     dial::Connections,
@@ -270,7 +271,7 @@ pub async fn serve(options: Options, listeners: Listeners, stop: Stop) -> Result
         let thread = RelayThread::spawn(server).await;
         relay = Some(Arc::new(thread.map_err(LeadError::Relay)?));
     }
-    let (revoked, following) = (credentials.revoked(), credentials.follow());
+    let (revoked, following) = (credentials.revoked(), credentials.follow(beat::sleep));
     let credentials = Arc::new(credentials);
     let database = options.data.join(control_raft::FILE);
     let storage = Arc::new(DataDir(options.data));

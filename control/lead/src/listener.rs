@@ -47,9 +47,6 @@ use hyper_util::{
     server::conn::auto::Builder,
     service::TowerToHyperService,
 };
-use netmanager_api::identity::{
-    CertificateInfo, Credentials, Identity, IdentityError, RevokedList, SERVER_NAME, VerifiedStream,
-};
 use rustls::{ServerConfig, server::Acceptor};
 use tokio::{
     io::{AsyncRead, AsyncWrite},
@@ -60,6 +57,9 @@ use tokio::{
 use tokio_rustls::{LazyConfigAcceptor, server::TlsStream};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use tower::{Layer, Service, service_fn, util::BoxCloneService};
+use weft_identity::{
+    CertificateInfo, Credentials, Identity, IdentityError, RevokedList, SERVER_NAME, VerifiedStream,
+};
 use weft_lead_access::{
     caller::{Caller, Peer},
     limits::Limits,

@@ -5,10 +5,7 @@ use std::{collections::BTreeMap, net::SocketAddr, path::PathBuf, sync::Arc, time
 use axum::{Extension, Router};
 use control_raft::{Cause, FailureSignal, Replica, World};
 use control_state::base::KnowledgeBase;
-use netmanager_api::{
-    identity::{Credentials, Identity, RevokedList},
-    metrics,
-};
+use netmanager_api::metrics;
 use tokio::{
     io::{AsyncRead, AsyncWrite},
     net::TcpListener,
@@ -16,6 +13,7 @@ use tokio::{
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use tower::Layer;
 use weft_console::{Assets, Site};
+use weft_identity::{Credentials, Identity, RevokedList};
 use weft_lead_access::{oidc::Provider, tokens};
 use weft_lead_authority::issuer::Issuer;
 use weft_lead_clusters::{Clusters, revoked};

@@ -1,6 +1,6 @@
 //! A relay for tests that need no handshake.
 
-use netmanager_api::identity::{Credentials, Role};
+use weft_identity::{Credentials, Role};
 use weft_lead_authority::{MeshOptions, init, issue};
 
 use crate::{Limits, Relay};

@@ -23,7 +23,7 @@ mod thread;
 
 use std::{io, net::SocketAddr, num::NonZeroU64, path::PathBuf};
 
-use netmanager_api::identity::IdentityError;
+use weft_identity::IdentityError;
 
 pub use crate::{
     server::{Relay, is_asked_for, listen},

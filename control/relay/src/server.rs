@@ -15,10 +15,7 @@ use control_api::{
     line,
     permits::{KeyedPermit, KeyedSemaphore, host},
 };
-use netmanager_api::{
-    identity::{CertificateInfo, Credentials, IdentityError, RevokedList, Role, VerifiedStream},
-    relay::{ALPN, Welcome},
-};
+use netmanager_api::relay::{ALPN, Welcome};
 use rustls::{ServerConfig, server::ClientHello};
 use socket2::SockRef;
 use tokio::{
@@ -28,6 +25,9 @@ use tokio::{
     time::{sleep, timeout},
 };
 use tokio_rustls::{Accept, TlsAcceptor};
+use weft_identity::{
+    CertificateInfo, Credentials, IdentityError, RevokedList, Role, VerifiedStream,
+};
 
 use crate::{Limits, connection, router::Router};
 

@@ -19,9 +19,9 @@ use control_api::{
 };
 use hyper_util::rt::TokioIo;
 use netmanager_api::{
+    beat,
     conditions::REPEAT,
     dial::{self, AddressBook, HostPort},
-    identity::{CertificateInfo, Credentials, RevokedList, Role, SERVER_NAME, VerifiedStream},
     metrics,
 };
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
@@ -34,6 +34,7 @@ use tokio::{
 use tokio_rustls::{TlsConnector, client::TlsStream};
 use tokio_stream::{StreamExt, wrappers::IntervalStream};
 use tonic::{Status, transport::Endpoint};
+use weft_identity::{CertificateInfo, Credentials, RevokedList, Role, SERVER_NAME, VerifiedStream};
 
 use crate::{Limits, Relay, RelayError, listen};
 
@@ -121,7 +122,13 @@ pub async fn run(mut options: Options, listeners: Listeners) -> Result<Infallibl
         }
     };
     let announcing = announcer.run(options.leads.clone().into());
-    Ok(tokio::join!(serving, announcing, exporting, credentials.follow()).0)
+    Ok(tokio::join!(
+        serving,
+        announcing,
+        exporting,
+        credentials.follow(beat::sleep)
+    )
+    .0)
 }
 
 /// Raises the soft limit of descriptors for `wanted` connections, and returns how many fit.

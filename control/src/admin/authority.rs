@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, ensure};
 use clap::{Args, Subcommand, ValueEnum};
 use ipnet::{Ipv4Net, Ipv6Net};
-use netmanager_api::identity::{Access, Identity, Role};
 use serde_json::json;
+use weft_identity::{Access, Identity, Role};
 use weft_lead::authority::{self, DEFAULT_PREFIX4, Lifetime, MeshOptions, rotation};
 
 use crate::{

@@ -17,8 +17,9 @@ use control_api::{
     volume::Volume,
 };
 use control_model::{feature::Feature, name::Name};
-use netmanager_api::{dial::HostPort, identity::is_node_name};
+use netmanager_api::dial::HostPort;
 use serde_json::json;
+use weft_identity::is_node_name;
 
 use crate::{
     admin::security::{keep_secret, random_secret},

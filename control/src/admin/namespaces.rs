@@ -3,7 +3,7 @@
 use ::http::Method;
 use clap::Subcommand;
 use control_api::{http::List, publish::RestrictedNamespace};
-use netmanager_api::identity::Access;
+use weft_identity::Access;
 
 use super::publish::Namespace;
 use crate::{

@@ -15,7 +15,7 @@ use control_api::http::{
     TokenRequest,
 };
 use control_model::name::Name;
-use netmanager_api::identity::{Access, CertificateInfo as Certificate, fingerprint};
+use weft_identity::{Access, CertificateInfo as Certificate, fingerprint};
 use weft_lead::authority;
 
 use crate::{

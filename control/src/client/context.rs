@@ -22,10 +22,10 @@ use control_model::goal::decode;
 use netmanager_api::{
     cni::roamed_file,
     dial::{AddressBook, BookSources, HostPort},
-    identity::fingerprint,
 };
 use serde::{Deserialize, Serialize};
 use weft_atomic_file::{AtomicFile, Fsync, Mode};
+use weft_identity::fingerprint;
 
 use crate::user::Output;
 

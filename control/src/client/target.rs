@@ -11,14 +11,12 @@ use std::{
 use anyhow::{Context as _, anyhow, bail};
 use clap::{ArgMatches, Args, Command, FromArgMatches, error::ErrorKind, parser::ValueSource};
 use http::HeaderValue;
-use netmanager_api::{
-    dial::{AddressBook, HostPort},
-    identity::{
-        BACKDATED, CertificateInfo, Credentials, Role, check_secret_mode,
-        client_without_certificate, fingerprints_of_file,
-    },
-};
+use netmanager_api::dial::{AddressBook, HostPort};
 use rustls::ClientConfig;
+use weft_identity::{
+    BACKDATED, CertificateInfo, Credentials, Role, check_secret_mode, client_without_certificate,
+    fingerprints_of_file,
+};
 use weft_lab::HostAccess;
 
 use crate::client::context::{Context, Contexts, address_book};

@@ -22,11 +22,9 @@ use std::{
 use anyhow::{Context, ensure};
 use clap::Args;
 use control_api::join::{AgentListener, JoinString, NoJoinString, NodeJoinString, address_list};
-use netmanager_api::{
-    dial::HostPort,
-    identity::{Identity, Role},
-};
+use netmanager_api::dial::HostPort;
 use weft_agent::certificates::join::{JoinError, certify_node, node_status, redeem};
+use weft_identity::{Identity, Role};
 
 use self::{
     cluster::ClusterOptions,

@@ -19,10 +19,8 @@ use control_model::{
     feature::{Feature, LEVEL},
     name::Name,
 };
-use netmanager_api::{
-    dial::HostPort,
-    identity::{Credentials, Identity, KeyRequest, Role, files::Files, fingerprints_of_file},
-};
+use netmanager_api::dial::HostPort;
+use weft_identity::{Credentials, Identity, KeyRequest, Role, files::Files, fingerprints_of_file};
 use weft_lead::{
     DATABASE,
     authority::{self, MeshFile, MeshOptions, issuer::Issuer},

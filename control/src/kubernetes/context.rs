@@ -6,10 +6,7 @@ use anyhow::{Context as _, bail};
 use clap::Args;
 use futures::future::join_all;
 use kube::{Client, config::Kubeconfig};
-use netmanager_api::{
-    dial::{HostPort, connect_with},
-    identity::{Credentials, Identity, Role, SERVER_NAME, files::Files, fingerprint},
-};
+use netmanager_api::dial::{HostPort, connect_with};
 use rustls::{
     ClientConfig, RootCertStore,
     crypto::ring::default_provider,
@@ -17,6 +14,7 @@ use rustls::{
 };
 use serde_json::Value;
 use tokio_rustls::TlsConnector;
+use weft_identity::{Credentials, Identity, Role, SERVER_NAME, files::Files, fingerprint};
 
 use super::{
     objects::{ADMIN, LEADS, Objects},
@@ -243,8 +241,8 @@ fn shell_variables(lead: &HostPort, dir: &Path) -> String {
 
 #[cfg(test)]
 mod tests {
-    use netmanager_api::identity::Access;
     use serde_json::json;
+    use weft_identity::Access;
     use weft_lead::authority::{self, MeshOptions};
 
     use super::*;

@@ -31,7 +31,7 @@ pub(super) fn read(dir: &Path, prefix: &str) -> anyhow::Result<Contents> {
 }
 
 pub(super) fn write(dir: &Path, files: &Contents) -> anyhow::Result<()> {
-    use netmanager_api::identity::files::write_new;
+    use weft_identity::files::write_new;
     fs::create_dir_all(dir)?;
     for (name, content) in files {
         ensure!(

@@ -19,10 +19,7 @@ use kube::{
     Client,
     api::{Patch, PatchParams},
 };
-use netmanager_api::{
-    dial::HostPort,
-    identity::{Access, CertificateInfo, Revoked, Role, files::Files},
-};
+use netmanager_api::dial::HostPort;
 use rustls::{
     RootCertStore,
     crypto::ring,
@@ -30,6 +27,7 @@ use rustls::{
     server::WebPkiClientVerifier,
 };
 use serde_json::json;
+use weft_identity::{Access, CertificateInfo, Revoked, Role, files::Files};
 use weft_lead::authority::{issue, rotation};
 
 use super::objects::{ADMIN, AGENT, AUTHORITY, Contents, LEADS, Objects, read, write};
@@ -288,7 +286,7 @@ fn is_due(shown: &CertificateInfo, now_ms: u64) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use netmanager_api::identity::Credentials;
+    use weft_identity::Credentials;
     use weft_lead::authority::{self, MeshOptions};
 
     use super::*;

@@ -11,9 +11,9 @@ use std::{
 
 use control_api::stream::{Assignments, FromAgent, LeadDoorClient, ToAgent};
 use futures::channel::mpsc;
-use netmanager_api::identity::Credentials;
 use serde_json::{Value, json};
 use tokio::runtime::Runtime;
+use weft_identity::Credentials;
 use weft_testkit::wait::retry;
 
 use super::{GOAL, LIMIT, Leads, cert, done, text, weft, words};

@@ -2,8 +2,8 @@
 
 use std::{fs, net::TcpListener, path::Path, process::Command};
 
-use netmanager_api::identity::{CertificateInfo, Credentials};
 use weft_agent::config::{Config, WorkerConfig};
+use weft_identity::{CertificateInfo, Credentials};
 
 use crate::{
     Leads,

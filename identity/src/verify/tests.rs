@@ -11,7 +11,7 @@ use rustls::{
 use tokio::io::AsyncWriteExt;
 use weft_testkit::authority::Authority;
 
-use crate::identity::{
+use crate::{
     CertificateInfo, Credentials, Revoked, RevokedList, Role, SERVER_NAME, VerifiedStream,
 };
 

@@ -1,11 +1,11 @@
-//! Wire types of the NetManager's interfaces, and the TLS and metrics code that all daemons share.
+//! Wire types of the NetManager's interfaces, and the dialling and metrics code that all daemons share.
 //!
 //! - [`cni`]: what the CNI plugin asks over the unix socket (one JSON request line, one JSON reply line);
 //! - [`observe`]: what `weft flows` and `weft trace` ask over another;
 //! - [`table`]: what a node must know, with its revision;
 //! - [`conditions`]: load and network coordinates, beside the table;
 //! - [`stream`]: what a node and its agent say to each other (feature `stream` adds the gRPC client and server,
-//!   [`codec`] and the certificates' roles, [`identity`]);
+//!   and [`codec`]);
 //! - `enrol` (with the same feature): how a node of a Kubernetes cluster gets its certificate;
 //! - `relay` and `dial` (with the same feature): what a node and a relay say to each other, and how it connects;
 //! - `metrics` (with the same feature): how every daemon exports its numbers;
@@ -26,8 +26,6 @@ pub mod conditions;
 pub mod dial;
 #[cfg(feature = "stream")]
 pub mod enrol;
-#[cfg(feature = "stream")]
-pub mod identity;
 #[cfg(feature = "stream")]
 pub mod log;
 #[cfg(feature = "stream")]

@@ -10,9 +10,9 @@ use std::{
 };
 
 use serde::{Deserialize, Serialize};
-
 #[cfg(feature = "stream")]
-use crate::identity::Revoked;
+use weft_identity::Revoked;
+
 use crate::{
     conditions::{Conditions, Coordinate},
     table::{Ejection, PeerPath, PolicyName, Responses, Revision, Spill, Table},

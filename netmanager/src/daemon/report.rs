@@ -5,10 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use ebpf_common::{addr::Mesh6, layout::Addr};
 use netmanager_api::{
     causes::chain,
-    identity::{CertificateInfo, Role},
     stream::{DrainingFlows, Hello, InstanceRef, Measured},
     table::{Backend, BackendState, Peer, Service, Table},
 };
+use weft_identity::{CertificateInfo, Role};
 
 use super::{monotonic, node::Node};
 use crate::{

@@ -11,11 +11,11 @@ use netmanager_api::{
     causes::chain,
     cni::roamed_file,
     conditions::{Conditions, NodeCandidates},
-    identity::Revoked,
     table::{PathCause, PathState, PeerPath, Table},
 };
 use serde::{Deserialize, Serialize};
 use tokio::{sync::watch, task::JoinSet, time::timeout};
+use weft_identity::Revoked;
 
 use weft_atomic_file::{AtomicFile, Fsync};
 

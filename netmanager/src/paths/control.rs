@@ -13,7 +13,7 @@ use std::{
 
 use futures::{SinkExt, StreamExt};
 use ipnet::IpNet;
-use netmanager_api::{identity::Revoked, table::PeerPath};
+use netmanager_api::table::PeerPath;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use tokio::{
     net::{UnixListener, UnixStream},
@@ -21,6 +21,7 @@ use tokio::{
     task::JoinSet,
 };
 use tokio_util::codec::{Framed, LinesCodec};
+use weft_identity::Revoked;
 
 use crate::wireguard::{Kind, key::PublicKey};
 

@@ -13,9 +13,6 @@ use std::{
 use futures::{SinkExt, StreamExt};
 use netmanager_api::{
     dial::{self, HostPort},
-    identity::{
-        CertificateInfo, Credentials, Revoked, RevokedList, Role, SERVER_NAME, VerifiedStream,
-    },
     relay::{ALPN, Frame, FrameCodec, PING_INTERVAL, Pings, Welcome},
 };
 use rustls_pki_types::ServerName;
@@ -27,6 +24,9 @@ use tokio::{
 };
 use tokio_rustls::{TlsConnector, client::TlsStream};
 use tokio_util::{codec::Framed, task::AbortOnDropHandle};
+use weft_identity::{
+    CertificateInfo, Credentials, Revoked, RevokedList, Role, SERVER_NAME, VerifiedStream,
+};
 
 /// Bytes of packets that may wait for the connection. Small packets get as much again: they are probes and
 /// acknowledgements.

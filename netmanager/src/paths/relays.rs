@@ -13,11 +13,11 @@ use std::{
 use bytes::Bytes;
 use netmanager_api::{
     causes::chain,
-    identity::RevokedList,
     relay::{Frame, Peers},
     table::PathCause,
 };
 use tokio::{sync::mpsc, task::JoinSet};
+use weft_identity::RevokedList;
 
 use super::{
     control::Config,

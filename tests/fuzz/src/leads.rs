@@ -22,7 +22,7 @@ use control_state::{
     command::{Batch, Command},
     table::project,
 };
-use netmanager_api::identity::{Access, Identity};
+use weft_identity::{Access, Identity};
 
 /// Planning rounds after each command.
 const ROUNDS: usize = 4;

@@ -18,13 +18,13 @@ use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
 use http::Request;
 use http_body_util::Full;
-use netmanager_api::identity::{Credentials, Role};
 use nix::{
     sys::signal::{Signal, kill},
     unistd::Pid,
 };
 use serde_json::Value;
 use tokio::time::Instant;
+use weft_identity::{Credentials, Role};
 
 use self::{
     apart::LeadNetwork,

@@ -7,8 +7,8 @@
 
 use std::{net::Ipv6Addr, path::Path};
 
-use netmanager_api::identity::Credentials;
 use tokio::runtime::{Builder, Runtime};
+use weft_identity::Credentials;
 use weft_relay::Limits;
 
 use crate::Netns;

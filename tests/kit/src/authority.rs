@@ -7,12 +7,12 @@ use std::{
     sync::Arc,
 };
 
-use netmanager_api::identity::{Credentials, SERVER_NAME, files::Files};
 use rcgen::{
     BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair, PublicKeyData,
     SanType,
 };
 use rustls::{ServerConfig, crypto::ring::default_provider, pki_types::PrivateKeyDer};
+use weft_identity::{Credentials, SERVER_NAME, files::Files};
 
 /// The root of the mesh `m`, or an intermediate issuer.
 #[derive(Debug)]

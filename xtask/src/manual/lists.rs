@@ -10,7 +10,7 @@ use crate::build;
 
 type Names = BTreeSet<String>;
 
-const PRODUCT: [&str; 3] = ["cni", "control", "netmanager"];
+const PRODUCT: [&str; 4] = ["cni", "control", "identity", "netmanager"];
 /// The pages whose tables quote messages, under the heading `Message`.
 const QUOTING: [&str; 9] = [
     "messages.md",

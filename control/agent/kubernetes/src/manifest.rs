@@ -18,8 +18,8 @@ use control_model::{
     },
     name::ServiceName,
 };
-use netmanager_api::identity::fingerprint;
 use serde_json::{Map, Value, json};
+use weft_identity::fingerprint;
 
 pub(super) use self::{
     image::login_name,

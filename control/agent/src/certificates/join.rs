@@ -19,20 +19,17 @@ use control_api::join::{
     ALPN, JoinDoorClient, JoinRequest, JoinString, Joined, MESSAGE_LIMIT, NoJoinString,
     NodeJoinRequest, UnsealRequest,
 };
-use netmanager_api::{
-    causes::chain,
-    dial::HostPort,
-    identity::{
-        Identity, IdentityError, KeyRequest, RevokedList, Role, check_secret_mode,
-        client_by_fingerprints,
-        files::{Files, existing, write_new},
-        fingerprint,
-    },
-};
+use netmanager_api::{causes::chain, dial::HostPort};
 use rustls::ClientConfig;
 use rustls_pki_types::{CertificateDer, pem::PemObject};
 use tokio::time::{Instant, sleep, timeout};
 use tonic::{Code, Status};
+use weft_identity::{
+    Identity, IdentityError, KeyRequest, RevokedList, Role, check_secret_mode,
+    client_by_fingerprints,
+    files::{Files, existing, write_new},
+    fingerprint,
+};
 
 pub use self::member::{certify_node, node_status};
 use crate::connector::{TlsLeadConnector, connect};

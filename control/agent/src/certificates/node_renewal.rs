@@ -5,10 +5,8 @@
 
 use std::{path::Path, sync::Arc};
 
-use netmanager_api::{
-    dial::AddressBook,
-    identity::{Credentials, IdentityError, Role},
-};
+use netmanager_api::{beat, dial::AddressBook};
+use weft_identity::{Credentials, IdentityError, Role};
 
 use crate::certificates::renewal::Renewal;
 
@@ -37,6 +35,9 @@ pub(crate) fn for_directory(
         )));
     }
     Ok((credentials.clone(), async move {
-        tokio::join!(credentials.follow(), run(credentials.clone(), leads));
+        tokio::join!(
+            credentials.follow(beat::sleep),
+            run(credentials.clone(), leads)
+        );
     }))
 }

@@ -13,10 +13,10 @@ use control_api::join::{MembershipClient, RENEW_ALPN, RenewDoorClient, RenewRequ
 use netmanager_api::{
     causes::chain,
     dial::{AddressBook, HostPort},
-    identity::{CertificateInfo, Credentials, IdentityError, KeyRequest, Role},
 };
 use tokio::time::{Instant, sleep, timeout};
 use tonic::Status;
+use weft_identity::{CertificateInfo, Credentials, IdentityError, KeyRequest, Role};
 
 use crate::connector::{TlsLeadConnector, connect};
 

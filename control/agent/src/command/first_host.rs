@@ -14,14 +14,11 @@ use control_api::{
     worker::StandbySettings,
 };
 use netmanager_api::beat;
-use netmanager_api::{
-    cni::agent_file,
-    dial::AddressBook,
-    identity::{Credentials, Role},
-};
+use netmanager_api::{cni::agent_file, dial::AddressBook};
 use tokio_util::sync::CancellationToken;
 use weft_agent_driver::Driver;
 use weft_agent_host::{LocalDriver, config::LocalConfig};
+use weft_identity::{Credentials, Role};
 
 use super::{Args, CommandError, bind, load_credentials, prepare};
 use crate::{

@@ -19,7 +19,6 @@ use netmanager_api::{
     backoff::{doubled, jittered, random},
     causes::chain,
     dial::{AddressBook, BookSources, HostPort},
-    identity::{CertificateInfo, RevokedList, SERVER_NAME, VerifiedStream},
 };
 use rustls::{AlertDescription, ClientConfig};
 use tokio::{
@@ -32,6 +31,7 @@ use tokio_rustls::TlsConnector;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::{Channel, Endpoint};
 use weft_agent_driver::lease::now;
+use weft_identity::{CertificateInfo, RevokedList, SERVER_NAME, VerifiedStream};
 
 use weft_atomic_file::{AtomicFile, Fsync};
 

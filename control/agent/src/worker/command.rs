@@ -6,13 +6,14 @@ use std::{
 };
 
 use netmanager_api::{
+    beat,
     cni::{agent_file, roamed_file},
     dial::{AddressBook, BookSources, HostPort},
-    identity::{Credentials, Identity, IdentityError, Role},
 };
 use tokio_util::sync::CancellationToken;
 use weft_agent_driver::Driver;
 use weft_agent_host::{AgentPaths, LocalDriver, LocalError, config::LocalConfig};
+use weft_identity::{Credentials, Identity, IdentityError, Role};
 
 use super::{Failover, TlsAgentConnector, Worker, WorkerNode, successor::Successor};
 use crate::{
@@ -107,7 +108,7 @@ pub async fn run(args: WorkerArgs, shutdown: CancellationToken) -> Result<(), Wo
     };
     let driver = LocalDriver::open(&host.config.local, paths)?;
     let mut tasks = tokio::task::JoinSet::new();
-    tasks.spawn(credentials.follow());
+    tasks.spawn(credentials.follow(beat::sleep));
     tasks.spawn(node_renewal::run(credentials, leads));
     host.serve(args.agents, driver, shutdown).await
 }

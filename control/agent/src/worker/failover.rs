@@ -26,12 +26,12 @@ use netmanager_api::beat;
 use netmanager_api::{
     causes::chain,
     dial::{AddressBook, HostPort},
-    identity::KeyRequest,
 };
 use serde::{Deserialize, Serialize};
 use tokio::{sync::watch, time::sleep};
 use tokio_util::sync::CancellationToken;
 use weft_agent_driver::{State, Statuses, lease::now};
+use weft_identity::KeyRequest;
 
 use super::{Locator, client::AgentContact, new_id};
 use crate::{

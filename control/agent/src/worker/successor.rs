@@ -19,18 +19,15 @@ use control_model::{
     name::InstanceId,
 };
 use futures::future::BoxFuture;
-use netmanager_api::{
-    causes::chain,
-    dial::AddressBook,
-    identity::{
-        Credentials, KeyRequest,
-        files::{self, Files},
-    },
-};
+use netmanager_api::{causes::chain, dial::AddressBook};
 use serde::{Deserialize, Serialize};
 use tokio::{net::TcpListener, sync::watch, time::sleep};
 use tokio_util::sync::CancellationToken;
 use weft_agent_driver::{Driver, State, Status, Statuses, VolumeList};
+use weft_identity::{
+    Credentials, KeyRequest,
+    files::{self, Files},
+};
 
 use super::{Appointment, StandbyAgent};
 use crate::{

@@ -10,10 +10,7 @@ use std::{
 
 use control_api::stream::{Assignments, ToAgent};
 use control_model::report::Report;
-use netmanager_api::{
-    identity::{Revoked, SERVER_NAME},
-    stream::ToNode,
-};
+use netmanager_api::stream::ToNode;
 use rustls::{
     ClientConfig, RootCertStore,
     pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject},
@@ -23,6 +20,7 @@ use tokio::{
     net::{TcpSocket, TcpStream},
 };
 use tokio_rustls::TlsConnector;
+use weft_identity::{Revoked, SERVER_NAME};
 use weft_testkit::{authority::Authority, log::Log};
 
 use crate::{

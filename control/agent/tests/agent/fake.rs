@@ -38,7 +38,6 @@ use http_body_util::Full;
 use hyper_util::rt::TokioIo;
 use netmanager_api::{
     conditions::Conditions,
-    identity::{Credentials, Role, SERVER_NAME},
     stream::{self, FromNode, NodeDoorClient, ToNode},
     table::Revision,
 };
@@ -62,6 +61,7 @@ use weft_agent_driver::{
     CallChannels, CallFuture, Driver, ExternalIps, Hosts, InstanceAccess, State, Statuses,
     VolumeList,
 };
+use weft_identity::{Credentials, Role, SERVER_NAME};
 use weft_testkit::authority::Authority;
 
 /// No step of a test takes longer.

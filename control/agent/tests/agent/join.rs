@@ -12,12 +12,12 @@ use control_api::join::{
     ALPN, JoinRequest, JoinString, Joined, NodeJoinRequest,
     join_door_server::{JoinDoor, JoinDoorServer},
 };
-use netmanager_api::identity::{Credentials, fingerprint, fingerprints_of_file};
 use rcgen::CertificateSigningRequestParams;
 use tokio::{net::TcpListener, task::JoinHandle};
 use tokio_rustls::TlsAcceptor;
 use tonic::{Request, Response, Status, transport::Server};
 use weft_agent::certificates::join::{JoinError, Member, join};
+use weft_identity::{Credentials, fingerprint, fingerprints_of_file};
 use weft_testkit::authority::Authority;
 
 use crate::fake::incoming;

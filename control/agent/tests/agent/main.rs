@@ -34,7 +34,6 @@ use control_model::{
 };
 use netmanager_api::{
     conditions::{Conditions, Coordinate, NodeCoordinate},
-    identity::Credentials,
     stream::{FromNode, Measured},
     table::{Mesh, Node, Peer, Revision, Service, Table},
 };
@@ -49,6 +48,7 @@ use weft_agent::{
     config::Config,
 };
 use weft_agent_driver::State;
+use weft_identity::Credentials;
 use weft_testkit::{authority::Authority, log::Log};
 
 use crate::{

@@ -6,14 +6,12 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use netmanager_api::{
-    identity::{BACKDATED, CertificateInfo, Credentials, Role, SERVER_NAME},
-    stream::{FromNode, Measured},
-};
+use netmanager_api::stream::{FromNode, Measured};
 use rcgen::KeyPair;
 use rustls::ClientConfig;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
+use weft_identity::{BACKDATED, CertificateInfo, Credentials, Role, SERVER_NAME};
 use weft_testkit::{authority::Authority, log::Log};
 
 use crate::{

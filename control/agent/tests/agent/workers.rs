@@ -13,11 +13,11 @@ use control_model::{
     publish::Publication,
     volume::{VolumeId, VolumeReport},
 };
-use netmanager_api::identity::{CertificateInfo, Credentials, Role};
 use weft_agent::{
     store::{Folder, StoreError},
     worker::{TlsAgentConnector, Worker, WorkerNode},
 };
+use weft_identity::{CertificateInfo, Credentials, Role};
 use weft_testkit::log::Log;
 
 use super::*;

@@ -9,7 +9,7 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use control_model::name::Name;
-use netmanager_api::identity::{Access, Identity, Role};
+use weft_identity::{Access, Identity, Role};
 use weft_lead_leader::Lead;
 
 use crate::{

@@ -21,12 +21,7 @@ use control_raft::{Boxed, Wire};
 use futures::StreamExt;
 use http::{HeaderMap, Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
-use netmanager_api::{
-    dial::{HostPort, TIMEOUT, connect_with},
-    identity::{
-        CertificateInfo, Credentials, IdentityError, RevokedList, Role, SERVER_NAME, VerifiedStream,
-    },
-};
+use netmanager_api::dial::{HostPort, TIMEOUT, connect_with};
 use rustls::ClientConfig;
 use rustls_pki_types::ServerName;
 use tokio::{net::TcpStream, sync::mpsc};
@@ -34,6 +29,9 @@ use tokio_rustls::{TlsConnector, client::TlsStream};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::{Channel, Endpoint};
 use tower::{Service, ServiceExt};
+use weft_identity::{
+    CertificateInfo, Credentials, IdentityError, RevokedList, Role, SERVER_NAME, VerifiedStream,
+};
 
 /// The limit of one connection attempt between leads, TLS included.
 const CONNECT: Duration = Duration::from_secs(2);

@@ -22,7 +22,7 @@ use control_api::{
     rates::Rates,
 };
 use control_model::name::Name;
-use netmanager_api::identity::{Identity, Role};
+use weft_identity::{Identity, Role};
 
 use crate::{
     problem::Refusal,

@@ -18,7 +18,7 @@ use control_model::{
 };
 use control_raft::{MemberError, ProposeError};
 use control_state::command;
-use netmanager_api::identity::Identity;
+use weft_identity::Identity;
 use weft_lead_leader::ask::AskError;
 
 use crate::caller::Caller;
@@ -412,7 +412,7 @@ mod tests {
         let identity: Identity = "weft://demo/agent/edge".parse().unwrap();
         let caller = Caller {
             name: "ann".to_owned(),
-            access: netmanager_api::identity::Access::Viewer,
+            access: weft_identity::Access::Viewer,
         };
         let goals = GoalErrors(vec![
             GoalError {

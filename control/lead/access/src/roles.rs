@@ -13,7 +13,7 @@
 //!
 //! Each route of the control API names its [`Permission`] where it is registered.
 
-use netmanager_api::identity::{Access, Role};
+use weft_identity::{Access, Role};
 
 /// Checks that `role` may request `path`; the error names the required role.
 ///

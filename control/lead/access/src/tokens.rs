@@ -27,8 +27,8 @@ use axum::{
 };
 use control_model::name::Name;
 use control_state::security;
-use netmanager_api::identity::fingerprint;
 use weft_console::{Assets, Site};
+use weft_identity::fingerprint;
 use weft_lead_leader::{Lead, metrics::Area};
 
 use crate::{

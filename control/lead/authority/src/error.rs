@@ -1,6 +1,6 @@
 use std::{io, path::PathBuf};
 
-use netmanager_api::identity::IdentityError;
+use weft_identity::IdentityError;
 
 #[derive(Debug, thiserror::Error)]
 pub enum AuthorityError {

@@ -6,18 +6,13 @@
 //! ```
 //!
 //! The intermediate's certificate names the lead, so revoking the lead revokes everything that it signed. Verifiers
-//! accept only agents and nodes below it (`netmanager_api::identity`).
+//! accept only agents and nodes below it (`weft_identity`).
 
 use std::{
     path::{Path, PathBuf},
     time::Duration,
 };
 
-use netmanager_api::identity::{
-    CertificateInfo, Identity, IdentityError, RevokedList, Role,
-    files::{self, StagedFile},
-    fingerprint,
-};
 use rcgen::{
     BasicConstraints, CertificateParams, CertificateSigningRequestParams, DnType, IsCa,
     Issuer as Signer, KeyPair, KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, PKCS_ECDSA_P384_SHA384,
@@ -25,6 +20,10 @@ use rcgen::{
 };
 use rustls_pki_types::{CertificateDer, pem::PemObject};
 use time::OffsetDateTime;
+use weft_atomic_file::StagedFile;
+use weft_identity::{
+    CertificateInfo, Identity, IdentityError, RevokedList, Role, files, fingerprint,
+};
 
 use super::{
     AuthorityError, Lifetime, Validity, check_label, issue_for, leaf_params, named, read,
@@ -244,7 +243,7 @@ impl Issuer {
             return Err(IssueError::None(self.name.clone()));
         }
         let key_path = self.dir.join(KEY);
-        netmanager_api::identity::check_secret_mode(&key_path).map_err(|error| self.bad(&error))?;
+        weft_identity::check_secret_mode(&key_path).map_err(|error| self.bad(&error))?;
         let key = KeyPair::from_pem(&self.read(KEY)?).map_err(|error| self.bad(&error))?;
         let text = self.read(CERTIFICATE)?;
         let signer = Signer::from_ca_cert_pem(&text, key).map_err(|error| self.bad(&error))?;
@@ -303,7 +302,7 @@ pub fn parse(request: &str) -> Result<CertificateSigningRequestParams, IssueErro
 mod tests {
     use std::fs;
 
-    use netmanager_api::identity::Credentials;
+    use weft_identity::Credentials;
 
     use super::{
         super::{MeshOptions, init, rotation},
@@ -432,7 +431,7 @@ mod tests {
         let edge = identity("weft://demo/agent/edge");
         let sign = |issuer: &Issuer| issuer.sign(&edge, &request(&key), now_ms(), now_ms());
         let issuer = mesh.issuer();
-        let revoked = netmanager_api::identity::Revoked {
+        let revoked = weft_identity::Revoked {
             holders: [("weft://demo/lead/a".to_owned(), u64::MAX)].into(),
             ..Default::default()
         };

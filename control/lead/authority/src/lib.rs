@@ -22,17 +22,17 @@ use std::{
 };
 
 use ipnet::{Ipv4Net, Ipv6Net};
-use netmanager_api::identity::{
-    BACKDATED, Identity, Role, SERVER_NAME,
-    files::{self, Files},
-    is_label,
-};
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
     Issuer, KeyPair, KeyUsagePurpose, SanType,
 };
 use serde::{Deserialize, Serialize};
 use time::{Duration, OffsetDateTime};
+use weft_identity::{
+    BACKDATED, Identity, Role, SERVER_NAME,
+    files::{self, Files},
+    is_label,
+};
 
 pub use self::{
     error::AuthorityError,
@@ -380,7 +380,7 @@ fn write_new(path: &Path, content: &[u8], mode: u32) -> Result<(), AuthorityErro
 mod tests {
     use std::os::unix::fs::PermissionsExt;
 
-    use netmanager_api::identity::{Access, Credentials};
+    use weft_identity::{Access, Credentials};
 
     use super::*;
 

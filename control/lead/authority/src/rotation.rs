@@ -19,10 +19,10 @@ use std::{
     path::Path,
 };
 
-use netmanager_api::identity::{CertificateInfo, Identity, Role, files};
 use rcgen::KeyPair;
 use rustls::{crypto::ring, sign::CertifiedKey};
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject};
+use weft_identity::{CertificateInfo, Identity, Role, files};
 
 use super::{
     AuthorityError, LEAF_DAYS, Lifetime, MeshFile, authority_params, check_role, issuer, read,
@@ -264,7 +264,7 @@ pub(super) fn not_replaced(path: &Path, source: io::Error) -> AuthorityError {
 
 #[cfg(test)]
 mod tests {
-    use netmanager_api::identity::{Access, Credentials, Role};
+    use weft_identity::{Access, Credentials, Role};
 
     use super::{super::*, *};
 

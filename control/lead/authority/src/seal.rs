@@ -3,11 +3,11 @@
 use std::{fs, os::unix::fs::DirBuilderExt, path::Path};
 
 use base64::{Engine, prelude::BASE64_STANDARD};
-use netmanager_api::identity::fingerprint_of;
 use ring::{
     aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey},
     digest::{SHA256, digest},
 };
+use weft_identity::fingerprint_of;
 
 use super::{AuthorityError, random, read, rotation};
 

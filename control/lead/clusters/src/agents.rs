@@ -41,16 +41,14 @@ use control_state::{
     base::{ClusterState, KnowledgeBase},
     command::{Command, Outcome, Refusal},
 };
-use netmanager_api::{
-    conditions::{Conditions, REPEAT},
-    identity::{CertificateInfo, Identity, Role},
-};
+use netmanager_api::conditions::{Conditions, REPEAT};
 use tokio::{
     sync::{mpsc, watch},
     time::timeout,
 };
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
+use weft_identity::{CertificateInfo, Identity, Role};
 use weft_lead_access::limits::Limits;
 use weft_lead_leader::{
     Lead,

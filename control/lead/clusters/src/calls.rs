@@ -24,13 +24,13 @@ use control_api::{
     stream::{Call, Hello, ToAgent},
 };
 use control_model::name::Name;
-use netmanager_api::identity::{Credentials, Identity, Role};
 use tokio::{
     sync::{mpsc, oneshot},
     time::timeout,
 };
 use tokio_stream::{StreamExt, wrappers::ReceiverStream};
 use tonic::{Code, Request, Response, Status, Streaming};
+use weft_identity::{Credentials, Identity, Role};
 use weft_lead_access::{dial::dial, problem::Refusal};
 use weft_lead_authority as authority;
 

@@ -27,9 +27,9 @@ use control_state::{
     command::{Applied, Command, Outcome, Refusal},
     invitation::{Join, NodeRenewal, NodeSigning, Renewal},
 };
-use netmanager_api::identity::{CertificateInfo, Identity, Role, fingerprint, is_node_name};
 use tokio::time::Instant;
 use tonic::{Request, Response, Status};
+use weft_identity::{CertificateInfo, Identity, Role, fingerprint, is_node_name};
 use weft_lead_access::caller::Peer;
 use weft_lead_authority::issuer::{
     IssueError, IssuedCertificate, Issuer, Renewable, issued_at, request_print,

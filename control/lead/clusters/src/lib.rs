@@ -34,9 +34,9 @@ use control_api::{
     },
     stream::{MESSAGE_LIMIT, lead_door_server::LeadDoorServer},
 };
-use netmanager_api::identity::Credentials;
 use tokio::sync::Semaphore;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
+use weft_identity::Credentials;
 use weft_lead_leader::Lead;
 
 use crate::{calls::Calls, joins::Renewals, uploads::Uploads};

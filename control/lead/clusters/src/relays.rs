@@ -1,17 +1,14 @@
 //! The gRPC service for relays that run alone: their addresses go to the leader, and revocations come back.
 
 use control_api::announce::{Announcement, MAX_ADDRESSES, Revocations, registry_server::Registry};
-use netmanager_api::{
-    conditions::STALE,
-    dial::HostPort,
-    identity::{Identity, Role},
-};
+use netmanager_api::{conditions::STALE, dial::HostPort};
 use tokio::{
     sync::mpsc,
     time::{Duration, sleep, timeout},
 };
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
+use weft_identity::{Identity, Role};
 use weft_lead_leader::Lead;
 
 use crate::{Clusters, agents::unavailable, revoked};

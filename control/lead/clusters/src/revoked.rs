@@ -6,9 +6,9 @@ use control_api::announce;
 use control_model::name::Name;
 use control_raft::Replica;
 use control_state::base::KnowledgeBase;
-use netmanager_api::identity::{Identity, Revoked, RevokedList, Role, fingerprint};
 use tokio::sync::mpsc;
 use tonic::Status;
+use weft_identity::{Identity, Revoked, RevokedList, Role, fingerprint};
 use weft_lead_leader::Lead;
 
 /// Changes within this time are looked at together: the log may be busy with other things.

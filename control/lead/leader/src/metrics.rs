@@ -25,12 +25,10 @@ use control_state::{
     base::{ClusterState, KnowledgeBase, SlotBindings},
     command::{Batch, Outcome},
 };
-use netmanager_api::{
-    identity::Credentials,
-    metrics::{Histogram, LATENCY_BUCKETS, Text},
-};
+use netmanager_api::metrics::{Histogram, LATENCY_BUCKETS, Text};
 use redb::{Builder, Database};
 use tokio::time::{Instant, timeout};
+use weft_identity::Credentials;
 
 use self::{paths::PathGauges, usage::UsageMetrics};
 use crate::Lead;

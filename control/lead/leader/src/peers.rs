@@ -14,8 +14,8 @@ use control_model::{
     usage::Usage,
 };
 use control_raft::{PULSE, Server, decode, encode};
-use netmanager_api::identity::{Identity, Role};
 use serde::{Serialize, de::DeserializeOwned};
+use weft_identity::{Identity, Role};
 
 use crate::{
     Lead, addresses,

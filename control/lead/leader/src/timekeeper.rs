@@ -5,8 +5,8 @@ use std::{sync::Arc, time::Duration};
 use control_model::feature::Feature;
 use control_state::command::Command;
 use netmanager_api::beat;
-use netmanager_api::identity::CertificateInfo;
 use tokio::time::Instant;
+use weft_identity::CertificateInfo;
 
 use crate::{Lead, ask::Ask};
 

@@ -17,11 +17,11 @@ use control_api::{
     join::ALPN,
     permits::{KeyedSemaphore, host},
 };
-use netmanager_api::identity::{Credentials, IdentityError};
 use rustls::{ServerConfig, server::ClientHello};
 use tokio::{net::TcpStream, sync::Semaphore, time::timeout};
 use tokio_rustls::server::TlsStream;
 use tower::Layer;
+use weft_identity::{Credentials, IdentityError};
 use weft_lead_access::caller::Peer;
 
 use crate::listener::speak;

@@ -9,10 +9,10 @@ use axum::{
     middleware::{Next, from_fn},
     response::{IntoResponse, Response},
 };
-use netmanager_api::identity::CertificateInfo;
 use tokio::{net::TcpStream, time::timeout};
 use tokio_rustls::server::TlsStream;
 use tower::Layer;
+use weft_identity::CertificateInfo;
 
 use super::speak;
 

@@ -12,12 +12,13 @@ use std::{
 };
 
 use control_model::name::Name;
-use netmanager_api::{dial::HostPort, identity::SERVER_NAME};
+use netmanager_api::dial::HostPort;
 use rustls::{
     ServerConfig,
     crypto::ring::default_provider,
     sign::{CertifiedKey, SingleCertAndKey},
 };
+use weft_identity::SERVER_NAME;
 use weft_lead_leader::Lead;
 
 use crate::Options;

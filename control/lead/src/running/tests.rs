@@ -17,7 +17,6 @@ use control_raft::{
 use control_state::base::Mesh;
 use futures::future::join_all;
 use http::{Method, Request, StatusCode};
-use netmanager_api::identity::{Access, Identity, Role};
 use redb::{Builder, Database, backends::InMemoryBackend};
 use serde_json::Value;
 use tokio::{
@@ -25,6 +24,7 @@ use tokio::{
     time::{Instant, sleep},
 };
 use tower::ServiceExt;
+use weft_identity::{Access, Identity, Role};
 use weft_lead_leader::join::Join;
 
 use super::*;

@@ -6,11 +6,11 @@ use axum::body::{Body, to_bytes};
 use http::{Request, Response};
 use hyper::client::conn::http1::handshake;
 use hyper_util::rt::TokioIo;
-use netmanager_api::identity::fingerprint;
 use rustls::{ClientConfig, RootCertStore, crypto::ring::default_provider};
 use serde_json::{Value, json};
 use tokio::net::TcpStream;
 use tokio_rustls::{TlsConnector, client::TlsStream};
+use weft_identity::fingerprint;
 use weft_lead::CertificateFiles;
 use weft_testkit::{oidc::Signer, wait::wait_until};
 

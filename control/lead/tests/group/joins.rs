@@ -11,10 +11,6 @@ use control_api::{
 };
 use control_model::feature::LEVEL;
 use http::StatusCode;
-use netmanager_api::identity::{
-    CertificateInfo, Credentials, Role, SERVER_NAME, client_by_fingerprints, files::Files,
-    fingerprint, fingerprints_of_file,
-};
 use rcgen::{
     BasicConstraints, CertificateParams, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, SanType,
 };
@@ -22,6 +18,10 @@ use rustls::ClientConfig;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tonic::{Code, transport::Channel};
+use weft_identity::{
+    CertificateInfo, Credentials, Role, SERVER_NAME, client_by_fingerprints, files::Files,
+    fingerprint, fingerprints_of_file,
+};
 use weft_lead::{
     authority::{self, rotation},
     dial::dial_by,

@@ -2,7 +2,7 @@
 
 use std::num::NonZeroU32;
 
-use netmanager_api::identity::{Role, client_without_certificate};
+use weft_identity::{Role, client_without_certificate};
 use weft_lead::dial::dial_by;
 use weft_testkit::wait::wait_until;
 

@@ -13,7 +13,6 @@ use control_api::http::Problem;
 use http::StatusCode;
 use hyper::client::conn::http2;
 use hyper_util::rt::{TokioExecutor, TokioIo};
-use netmanager_api::identity::{BACKDATED, SERVER_NAME};
 use rcgen::{CertificateParams, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, SanType};
 use rustls::{ClientConfig, ConfigBuilder, RootCertStore, client::WantsClientCert};
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject};
@@ -23,6 +22,7 @@ use tokio::{
     time::timeout,
 };
 use tokio_rustls::{TlsConnector, client::TlsStream};
+use weft_identity::{BACKDATED, SERVER_NAME};
 use weft_testkit::log::Log;
 
 use crate::{

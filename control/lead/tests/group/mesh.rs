@@ -11,7 +11,6 @@ use std::{
 use bytes::Bytes;
 use control_api::http::{List, Status};
 use http::{Method, Request, StatusCode};
-use netmanager_api::identity::{Access, Credentials, Role};
 use serde::de::DeserializeOwned;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
@@ -20,6 +19,7 @@ use tokio::{
     time::timeout,
 };
 use tonic::transport::Channel;
+use weft_identity::{Access, Credentials, Role};
 use weft_lead::{
     ConsoleOptions, LeadError, Listeners, Options, REQUESTS, Recovery, Survivor, Timers,
     authority::{self, MeshOptions},

@@ -4,8 +4,8 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use control_api::http::{AuditEntry, List};
 use http::StatusCode;
-use netmanager_api::identity::{Role, client_without_certificate};
 use serde_json::{Value, json};
+use weft_identity::{Role, client_without_certificate};
 use weft_lead::dial::dial_by;
 use weft_testkit::{log::Log, oidc::Signer, wait::wait_until};
 

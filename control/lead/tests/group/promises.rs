@@ -10,10 +10,7 @@ use control_api::{
 use control_model::feature::LEVEL;
 use control_state::backup;
 use http::StatusCode;
-use netmanager_api::{
-    identity::{Credentials, Role, SERVER_NAME, client_without_certificate, fingerprint},
-    relay,
-};
+use netmanager_api::relay;
 use rustls::ClientConfig;
 use serde_json::{Value, from_value, json};
 use tokio::{
@@ -23,6 +20,7 @@ use tokio::{
 };
 use tokio_rustls::{TlsConnector, client::TlsStream};
 use tonic::{Code, transport::Channel};
+use weft_identity::{Credentials, Role, SERVER_NAME, client_without_certificate, fingerprint};
 use weft_lead::{
     authority::{self, seal},
     dial::dial_by,

@@ -12,12 +12,12 @@ use control_api::stream::FromAgent;
 use futures::{SinkExt, StreamExt};
 use netmanager_api::{
     conditions::{Conditions, NodeCandidates},
-    identity::{Credentials, Role, SERVER_NAME},
     relay::{ALPN, Frame, FrameCodec, Peers, Welcome},
 };
 use tokio::{net::TcpStream, time::timeout};
 use tokio_rustls::{TlsConnector, client::TlsStream};
 use tokio_util::{codec::Framed, task::AbortOnDropHandle};
+use weft_identity::{Credentials, Role, SERVER_NAME};
 use weft_lead::authority;
 use weft_relay::{Limits, Listeners, Options, Relay, RelayError};
 use weft_testkit::wait::{ensure, undisturbed, wait_until};
@@ -32,8 +32,7 @@ use crate::{
 fn folder(mesh: &TestMesh, holder: &str) -> std::path::PathBuf {
     let out = mesh.path().join(holder.replace('/', "_"));
     if !out.exists() {
-        let identity: netmanager_api::identity::Identity =
-            format!("weft://demo/{holder}").parse().unwrap();
+        let identity: weft_identity::Identity = format!("weft://demo/{holder}").parse().unwrap();
         authority::issue(&mesh.path().join("ca"), identity.role, &out).unwrap();
     }
     out

@@ -11,7 +11,7 @@ use std::{
 
 use control_api::http::ApplyResponse;
 use http::StatusCode;
-use netmanager_api::identity::{Access, Role};
+use weft_identity::{Access, Role};
 use weft_lead::authority::{self, rotation};
 use weft_testkit::wait::wait_until;
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use control_api::http::{AuditEntry, Changed, List, Revocation, Token};
 use http::StatusCode;
-use netmanager_api::identity::{
+use weft_identity::{
     Access, CertificateInfo, Credentials, Revoked, Role, client_without_certificate, fingerprint,
 };
 use weft_lead::{

@@ -6,10 +6,10 @@ use control_api::{
     watch::{Revision, WatchEvent},
 };
 use http::{Request, StatusCode, header::AUTHORIZATION};
-use netmanager_api::identity::{Role, client_without_certificate, fingerprint};
 use serde::de::DeserializeOwned;
 use tokio::time::timeout;
 use tonic::transport::Channel;
+use weft_identity::{Role, client_without_certificate, fingerprint};
 use weft_lead::dial::{Lines, dial_by, follow};
 use weft_testkit::wait::wait_until;
 

@@ -15,7 +15,7 @@ use control_state::{
     idempotency::{Digest, KEY_LIMIT, Once, digest},
     security::Signed,
 };
-use netmanager_api::identity::fingerprint;
+use weft_identity::fingerprint;
 use weft_lead_access::{caller::Caller, problem::Refusal};
 use weft_lead_leader::Lead;
 

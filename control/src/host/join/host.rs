@@ -13,12 +13,10 @@ use std::{
 use anyhow::{Context, anyhow, bail, ensure};
 use clap::Args;
 use control_model::name::Name;
-use netmanager_api::{
-    dial::HostPort,
-    identity::{CertificateInfo, Role, fingerprints_of_file},
-};
+use netmanager_api::dial::HostPort;
 use serde_json::{Value, json};
 use weft_agent::certificates::join::node_status;
+use weft_identity::{CertificateInfo, Role, fingerprints_of_file};
 
 use crate::{client::runtime, daemon, user::Output};
 

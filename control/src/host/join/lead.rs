@@ -14,11 +14,9 @@ use control_api::{
 };
 use control_model::{feature::Feature, name::Name};
 use http::Method;
-use netmanager_api::{
-    dial::{HostPort, HostPortError},
-    identity::{Access, Role, fingerprints_of_file},
-};
+use netmanager_api::dial::{HostPort, HostPortError};
 use weft_agent::certificates::join::fetch_sealed_ca;
+use weft_identity::{Access, Role, fingerprints_of_file};
 use weft_lead::{
     DATABASE,
     authority::{self, Lifetime, MeshFile, seal},

@@ -5,8 +5,9 @@ use std::{collections::BTreeMap, fs, net::IpAddr};
 use anyhow::{Context, bail, ensure};
 use clap::Args;
 use control_model::name::Name;
-use netmanager_api::{dial::HostPort, identity::is_label};
+use netmanager_api::dial::HostPort;
 use serde_json::json;
+use weft_identity::is_label;
 
 use super::{
     host::{RESET, program},

@@ -7,8 +7,8 @@ use std::{env, fs, io, os::unix::fs::PermissionsExt, path::PathBuf};
 
 use anyhow::{Context, ensure};
 use control_model::goal::decode;
-use netmanager_api::identity::files::write_beside;
 use serde_json::Value;
+use weft_identity::files::write_beside;
 
 use super::host::{Host, Start};
 
@@ -299,7 +299,7 @@ impl Change {
 
 #[cfg(test)]
 mod tests {
-    use netmanager_api::identity::fingerprint;
+    use weft_identity::fingerprint;
 
     use super::*;
 

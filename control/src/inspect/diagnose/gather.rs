@@ -12,11 +12,12 @@ use control_api::{
 };
 use futures::future::join_all;
 use http::StatusCode;
-use netmanager_api::{dial::HostPort, identity::fingerprint};
+use netmanager_api::dial::HostPort;
 use rustls::pki_types::{CertificateDer, pem::PemObject};
 use serde::de::DeserializeOwned;
 use tokio::time::timeout;
 use tonic::transport::Channel;
+use weft_identity::fingerprint;
 use weft_lead::dial::{dial_by, exchange};
 use x509_parser::{parse_x509_certificate, time::ASN1Time};
 

@@ -8,11 +8,11 @@ use http::{HeaderMap, Request, StatusCode};
 use http_body_util::{BodyExt, Full};
 use hyper::client::conn::http2::{SendRequest, handshake};
 use hyper_util::rt::{TokioExecutor, TokioIo};
-use netmanager_api::identity::SERVER_NAME;
 use rustls::ClientConfig;
 use rustls_pki_types::ServerName;
 use tokio::{net::TcpStream, task::JoinHandle, time::timeout};
 use tokio_rustls::TlsConnector;
+use weft_identity::SERVER_NAME;
 
 /// Connect and request timeout.
 const LIMIT: Duration = Duration::from_secs(15);

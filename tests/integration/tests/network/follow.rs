@@ -13,7 +13,6 @@ use std::{
 
 use netmanager_api::{
     conditions::{BackendLoad, Conditions},
-    identity::{CertificateInfo, Revoked},
     stream::{FromNode, Hello, ToNode},
     table::{Mesh, Node, Revision, Table},
 };
@@ -22,6 +21,7 @@ use tokio::{
     task::JoinHandle,
     time::timeout,
 };
+use weft_identity::{CertificateInfo, Revoked};
 use weft_netmanager::follow::{self, FollowError, Inbox, Outbox, follow, way_to};
 use weft_testkit::authority::Authority;
 

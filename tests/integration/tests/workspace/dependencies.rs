@@ -11,8 +11,9 @@ const LAYERS: &[(&str, &[&str])] = &[
     (ATOMIC_FILE, &[]),
     (TESTKIT, &["netmanager-api"]),
     ("ebpf-common", &[]),
+    ("weft-identity", &[]),
     ("netmanager-table", &["ebpf-common"]),
-    ("netmanager-api", &["netmanager-table"]),
+    ("netmanager-api", &["netmanager-table", "weft-identity"]),
     ("weft-netmanager-tunnel", &["ebpf-common"]),
     (
         "weft-netmanager",
@@ -211,7 +212,10 @@ fn nothing_outside_tests_names_a_crate_of_tests_for_any_purpose() {
 #[test]
 fn the_kernel_programs_know_only_their_common_crate() {
     let metadata = MetadataCommand::new()
-        .manifest_path(concat!(env!("CARGO_MANIFEST_DIR"), "/../../ebpf/Cargo.toml"))
+        .manifest_path(concat!(
+            env!("CARGO_MANIFEST_DIR"),
+            "/../../ebpf/Cargo.toml"
+        ))
         .no_deps()
         .exec()
         .unwrap();
@@ -254,6 +258,7 @@ fn a_planted_violation_is_found() {
     for (from, to) in [
         ("weft-lead", "weft-agent"),
         ("weft-cni", "control-model"),
+        ("weft-identity", "netmanager-api"),
         ("control-raft", "control-planner"),
         ("weft-agent", "control-state"),
         ("weft-agent-host", "weft-agent-kubernetes"),

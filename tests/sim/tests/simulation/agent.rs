@@ -13,7 +13,6 @@ use futures::{FutureExt, future::BoxFuture};
 use netmanager_api::{
     conditions::Conditions,
     dial::{AddressBook, HostPort},
-    identity::{Identity, RevokedList, Role},
 };
 use tokio::{
     sync::{mpsc, watch},
@@ -30,6 +29,7 @@ use weft_agent::{
     store::{StateStorage, Store},
 };
 use weft_agent_driver::Driver;
+use weft_identity::{Identity, RevokedList, Role};
 
 use crate::{
     faults::WorkerEvent,

@@ -18,16 +18,14 @@ use bytes::Bytes;
 use control_state::base::KnowledgeBase;
 use futures::{StreamExt, TryStreamExt};
 use http::Request;
-use netmanager_api::{
-    causes::chain,
-    identity::{Access, Identity, Role},
-};
+use netmanager_api::causes::chain;
 use tokio::{
     runtime::{Builder, Runtime},
     time::{Instant, advance, sleep, sleep_until},
 };
 use tokio_util::sync::CancellationToken;
 use tower::ServiceExt;
+use weft_identity::{Access, Identity, Role};
 use weft_lead::{Clock, Join, Running, Settings, WorkerPool, World};
 
 use crate::{

@@ -4,7 +4,6 @@ use std::{fmt, sync::Arc, time::Duration};
 
 use control_api::{join::LocateRequest, worker::StandbySettings};
 use futures::{FutureExt, future::BoxFuture};
-use netmanager_api::identity::KeyRequest;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 use weft_agent::{
@@ -15,6 +14,7 @@ use weft_agent::{
     },
 };
 use weft_agent_driver::Driver;
+use weft_identity::KeyRequest;
 
 use crate::{
     agent::{AgentPosition, Seat, capacity, facts},

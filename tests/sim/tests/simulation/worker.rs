@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use control_model::goal::{Bytes, Cpu, Requests, runtime::STOP_GRACE_MS};
-use netmanager_api::identity::RevokedList;
 use tokio_util::sync::CancellationToken;
 use weft_agent::worker::{Worker, WorkerNode};
+use weft_identity::RevokedList;
 
 use crate::{
     agent::{AgentPosition, Seat},

@@ -133,7 +133,7 @@ impl Pod {
     /// If the ID does not name a service.
     pub(crate) fn of(pods: &Path, id: &InstanceId) -> Result<Self, String> {
         let parts: Vec<_> = id.service.split('/').collect();
-        let label = |part: &&str| netmanager_api::identity::is_label(part);
+        let label = |part: &&str| weft_identity::is_label(part);
         if parts.len() != 3 || !parts.iter().all(label) {
             return Err(format!(
                 "{:?} is not namespace/application/service",

@@ -15,9 +15,9 @@ use control_model::{
     publish::{PortStatus, Publication},
 };
 use k8s_openapi::api::{core::v1::Service, discovery::v1::EndpointSlice};
-use netmanager_api::identity::fingerprint;
 use serde_json::{Value, json};
 use weft_agent_driver::Hosts;
+use weft_identity::fingerprint;
 
 use super::{
     super::manifest::{labels, object_name},

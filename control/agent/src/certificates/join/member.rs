@@ -5,13 +5,10 @@ use std::{fs, path::Path, sync::Arc};
 use control_api::join::{
     MembershipClient, NodeRequest, NodeStatus, RenewDoorClient, StatusRequest,
 };
-use netmanager_api::{
-    causes::chain,
-    dial::HostPort,
-    identity::{Credentials, KeyRequest, files::Files},
-};
+use netmanager_api::{causes::chain, dial::HostPort};
 use tokio::time::timeout;
 use tonic::{Code, Response, Status, transport::Channel};
+use weft_identity::{Credentials, KeyRequest, files::Files};
 
 use super::{ANSWER, JoinError, file_error};
 use crate::connector::{TlsLeadConnector, connect};

@@ -13,8 +13,8 @@
 
 use std::collections::BTreeSet;
 
-use netmanager_api::identity::Access;
 use serde_json::Value;
+use weft_identity::Access;
 
 use super::{
     TokenError,

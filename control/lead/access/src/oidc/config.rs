@@ -20,8 +20,8 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use netmanager_api::identity::Access;
 use serde::{Deserialize, Deserializer, de};
+use weft_identity::Access;
 
 use super::fetch::HttpsUrl;
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use control_model::report::{NodeReport, PathState};
-use netmanager_api::identity::is_label;
+use weft_identity::is_label;
 
 /// The most faults and path MTUs of one node: a landmark's peers in the largest cluster and in as many other clusters.
 const MAX_PEERS: usize = 2 * super::NODES;

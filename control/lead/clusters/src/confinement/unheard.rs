@@ -2,7 +2,7 @@
 
 use control_model::{name::Name, report::NodeReport};
 use control_state::base::KnowledgeBase;
-use netmanager_api::identity::{Identity, Role};
+use weft_identity::{Identity, Role};
 
 pub(super) fn complete(
     base: &KnowledgeBase,

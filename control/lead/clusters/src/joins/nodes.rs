@@ -13,8 +13,8 @@ use control_state::{
     command::Command,
     invitation::NodeRenewal,
 };
-use netmanager_api::identity::{CertificateInfo, Role};
 use tonic::{Request, Response, Status};
+use weft_identity::{CertificateInfo, Role};
 
 use super::{
     Renewals, check_level, commit, parse_name, reissue, shown_ends_ms, shown_in, takeover,

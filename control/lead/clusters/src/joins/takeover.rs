@@ -11,8 +11,8 @@ use control_state::{
     command::{Command, Refusal},
     invitation::{NodeRenewal, NodeSigning, TakeOver},
 };
-use netmanager_api::identity::{CertificateInfo, Identity, Role, fingerprint};
 use tonic::{Code, Request, Status};
+use weft_identity::{CertificateInfo, Identity, Role, fingerprint};
 use weft_lead_authority::issuer::Renewable;
 use weft_lead_leader::{
     Lead,

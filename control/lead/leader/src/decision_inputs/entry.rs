@@ -3,9 +3,9 @@
 //! Consecutive rounds differ in few clusters, so an entry is a JSON merge patch (RFC 7396). The result must match the
 //! entry's hash, which detects corruption and reordering.
 
-use netmanager_api::identity::fingerprint;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
+use weft_identity::fingerprint;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HashedGrounds {

@@ -9,7 +9,7 @@ use control_api::http::{
     Problem,
 };
 use control_raft::{About, Checkpoints, DiskReserve, MemberError, PaceReport, Seat};
-use netmanager_api::identity::is_label;
+use weft_identity::is_label;
 use weft_lead_access::{caller::Authorisation, problem::Refusal};
 use weft_lead_leader::{
     Lead,

@@ -4,7 +4,7 @@
 use axum::{Json, extract::FromRequestParts, http::request::Parts};
 use control_api::http::{self, CallerRole, List};
 use control_model::name::{AppName, Name};
-use netmanager_api::identity::Access;
+use weft_identity::Access;
 use weft_lead_access::{
     caller::{Authorisation, Caller},
     problem::Refusal,

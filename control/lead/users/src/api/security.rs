@@ -13,7 +13,7 @@ use control_api::http::{
 };
 use control_model::{feature::Feature, name::Name};
 use control_state::{base::KnowledgeBase, command::Command, security::check_hash};
-use netmanager_api::identity::{Access, Identity, Role};
+use weft_identity::{Access, Identity, Role};
 use weft_lead_access::problem::Refusal;
 
 use super::{Answer, Read, Shared, bad_query, change, check_level, list};

@@ -3,12 +3,9 @@
 use std::{io, net::SocketAddr, path::Path, pin::Pin, sync::Arc, time::Duration};
 
 use futures::{Stream, StreamExt};
-use netmanager_api::{
-    identity::Credentials,
-    stream::{
-        FromNode, ToNode,
-        node_door_server::{NodeDoor, NodeDoorServer},
-    },
+use netmanager_api::stream::{
+    FromNode, ToNode,
+    node_door_server::{NodeDoor, NodeDoorServer},
 };
 use rustls::ServerConfig;
 use tokio::{
@@ -21,6 +18,7 @@ use tokio::{
 use tokio_rustls::TlsAcceptor;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming, transport::Server};
+use weft_identity::Credentials;
 
 /// A running server; stopped on drop.
 pub(crate) struct Agent {

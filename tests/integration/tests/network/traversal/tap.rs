@@ -13,16 +13,14 @@ use std::{
 
 use bytes::Bytes;
 use futures::{SinkExt, StreamExt, TryStreamExt};
-use netmanager_api::{
-    identity::{CertificateInfo, Credentials, Identity, SERVER_NAME},
-    relay::{ALPN, Frame, FrameCodec},
-};
+use netmanager_api::relay::{ALPN, Frame, FrameCodec};
 use tokio::{
     net::{TcpListener, TcpStream},
     runtime::Runtime,
 };
 use tokio_rustls::{TlsAcceptor, TlsConnector, client::TlsStream};
 use tokio_util::codec::Framed;
+use weft_identity::{CertificateInfo, Credentials, Identity, SERVER_NAME};
 use weft_tests::{
     Netns,
     mesh::{service::prefix6, watch::in_clear},

@@ -6,8 +6,8 @@ use std::sync::LazyLock;
 
 use control_model::secret;
 use http::Method;
-use netmanager_api::identity::Access;
 use serde_json::Value;
+use weft_identity::Access;
 
 use super::{
     Checked,

@@ -3,7 +3,7 @@
 use control_api::http::{ExposedSecret, RevocationResult};
 use control_model::{feature::Feature, name::Name};
 use control_state::{base::KnowledgeBase, invitation::Exposure};
-use netmanager_api::identity::{Identity, Role};
+use weft_identity::{Identity, Role};
 
 const CHANGE: &str = "make each old value invalid where it is accepted, then run weft restart for its services; a backup's key can also read and delete the backups";
 const UNKNOWN: &str = "the leads keep no record of the secrets that they sent: the host may also have had those of deleted applications and of instances that have left, besides its volumes and the plain values in goal files";

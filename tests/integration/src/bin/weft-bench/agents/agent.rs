@@ -9,10 +9,7 @@ use std::{
 };
 
 use anyhow::{Context, Result};
-use netmanager_api::{
-    identity::{Credentials, RevokedList, Role},
-    table::Table,
-};
+use netmanager_api::table::Table;
 use tokio::{
     sync::{mpsc, watch},
     task::JoinSet,
@@ -23,6 +20,7 @@ use weft_agent::{
     event::Event,
     lead::{LeadClient, Outbox},
 };
+use weft_identity::{Credentials, RevokedList, Role};
 use weft_tests::leads::Leads;
 
 use super::{

@@ -6,11 +6,11 @@ use anyhow::{Context, Result, bail, ensure};
 use bytes::{BufMut, Bytes, BytesMut};
 use http::Request;
 use http_body_util::Full;
-use netmanager_api::identity::SERVER_NAME;
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair, SanType};
 use rustls::{ClientConfig, RootCertStore, crypto::ring};
 use rustls_pki_types::PrivateKeyDer;
 use tokio::time::Instant;
+use weft_identity::SERVER_NAME;
 use weft_tests::{
     Process,
     leads::{
