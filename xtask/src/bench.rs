@@ -10,6 +10,7 @@ use std::{
 
 use anyhow::{Context, Result, ensure};
 use clap::{Args, ValueEnum};
+use weft_rig::command::{self, output};
 
 use crate::{
     build,
@@ -104,20 +105,18 @@ fn console(args: &BenchArgs) -> Result<()> {
         Some(dir) => dir.canonicalize()?,
         None => release_with_bench()?,
     };
-    let status = Command::new(binaries.join("weft-bench"))
-        .args(["console", "--binaries"])
-        .arg(&binaries)
-        .arg("--")
-        .args(script)
-        .arg("--")
-        .arg(binaries.join("weft"))
-        .arg(args.rounds.to_string())
-        .args(args.gate.then_some("--gate"))
-        .args(args.json.then_some("--json"))
-        .status()
-        .context("failed to start weft-bench")?;
-    ensure!(status.success(), "weft-bench: {status}");
-    Ok(())
+    command::run(
+        Command::new(binaries.join("weft-bench"))
+            .args(["console", "--binaries"])
+            .arg(&binaries)
+            .arg("--")
+            .args(script)
+            .arg("--")
+            .arg(binaries.join("weft"))
+            .arg(args.rounds.to_string())
+            .args(args.gate.then_some("--gate"))
+            .args(args.json.then_some("--json")),
+    )
 }
 
 /// Builds the product and the benchmark, and runs it.
@@ -163,19 +162,17 @@ pub(crate) fn run(args: &BenchArgs) -> Result<()> {
         Bench::Soak => on_disk(&binaries, &[("--minutes", args.minutes)]),
         _ => Vec::new(),
     };
-    let status = Command::new(binaries.join("weft-bench"))
-        .arg(name)
-        .args(own)
-        .arg("--binaries")
-        .arg(binaries)
-        .args(["--machine", &host::machine()])
-        .args(["--rounds", &args.rounds.to_string()])
-        .args(args.json.then_some("--json"))
-        .args(args.gate.then_some("--gate"))
-        .status()
-        .context("failed to start weft-bench")?;
-    ensure!(status.success(), "weft-bench {name}: {status}");
-    Ok(())
+    command::run(
+        Command::new(binaries.join("weft-bench"))
+            .arg(name)
+            .args(own)
+            .arg("--binaries")
+            .arg(binaries)
+            .args(["--machine", &host::machine()])
+            .args(["--rounds", &args.rounds.to_string()])
+            .args(args.json.then_some("--json"))
+            .args(args.gate.then_some("--gate")),
+    )
 }
 
 /// Prints the median of each figure beside its limit.
@@ -194,11 +191,7 @@ fn volumes(args: &BenchArgs) -> Result<()> {
         build::beside_release(PROGRAM, PROGRAM)?,
         args.binaries.clone().map_or_else(build::release, Ok)?,
     );
-    let lines = debian::output(
-        Command::new(built)
-            .arg(args.rounds.to_string())
-            .stderr(std::process::Stdio::inherit()),
-    )?;
+    let lines = output(Command::new(built).arg(args.rounds.to_string()))?;
     let mut figures = BTreeMap::from([(
         "pause",
         crate::software::data::pause_ratios(&binaries, args.rounds)?,
@@ -234,13 +227,11 @@ fn placement(args: &BenchArgs) -> Result<()> {
     if let Some(series) = &args.series {
         command.arg("--series").arg(series);
     }
-    let status = command
-        .args(args.json.then_some("--json"))
-        .args(args.gate.then_some("--gate"))
-        .status()
-        .context("failed to start the benchmark")?;
-    ensure!(status.success(), "{PROGRAM}: {status}");
-    Ok(())
+    command::run(
+        command
+            .args(args.json.then_some("--json"))
+            .args(args.gate.then_some("--gate")),
+    )
 }
 
 /// Builds the release's programs and `weft-bench`; returns their folder.
@@ -257,7 +248,7 @@ fn wireguard_go() -> Result<PathBuf> {
         let module = format!("golang.zx2c4.com/wireguard@{WIREGUARD_GO}");
         eprintln!("$ go install {module}");
         let mut go = Command::new("go");
-        debian::output(go.args(["install", &module]).env("GOBIN", &folder)).context(
+        output(go.args(["install", &module]).env("GOBIN", &folder)).context(
             "failed to build wireguard-go, which needs Go 1.23 or later: https://go.dev/dl",
         )?;
     }

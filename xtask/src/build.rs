@@ -5,12 +5,13 @@ use std::{
     env,
     ffi::OsString,
     path::{Path, PathBuf},
-    process::{Command, Stdio},
+    process::Command,
 };
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result};
 use clap::ValueEnum;
 use serde_json::Value;
+use weft_rig::command;
 
 use crate::{arch::Arch, cross, elf::Elf};
 
@@ -61,11 +62,7 @@ pub(crate) fn target() -> PathBuf {
 pub(crate) fn run(args: &[&str]) -> Result<()> {
     let line = args.join(" ");
     eprintln!("$ cargo {line}");
-    let status = cargo(args)
-        .status()
-        .with_context(|| format!("failed to start cargo {line}"))?;
-    ensure!(status.success(), "cargo {line}: {status}");
-    Ok(())
+    command::run(&mut cargo(args)).with_context(|| format!("cargo {line}"))
 }
 
 /// Builds the product for release; returns the folder that holds all of it.
@@ -195,12 +192,7 @@ fn test_program(line: &str) -> Option<TestProgram> {
 fn messages(mut cargo: Command, args: &[&str]) -> Result<String> {
     let line = args.join(" ");
     eprintln!("$ cargo {line}");
-    let output = cargo
-        .stderr(Stdio::inherit())
-        .output()
-        .with_context(|| format!("failed to start cargo {line}"))?;
-    ensure!(output.status.success(), "cargo {line}: {}", output.status);
-    String::from_utf8(output.stdout).context("cargo's messages are not UTF-8")
+    command::output(&mut cargo).with_context(|| format!("cargo {line}"))
 }
 
 /// The name and path in one of cargo's messages, if it announces a binary.

@@ -9,10 +9,10 @@ use nix::{
     sched::{CloneFlags, unshare},
 };
 use serde_json::Value;
+use weft_rig::command::output;
 
 use crate::{
     build::{self, TestProgram},
-    debian,
     demo::mesh::{find, text},
     host,
     lint::{self, CHECKED},
@@ -36,7 +36,7 @@ pub(crate) struct CheckArgs {
 /// Format, lints, rustdoc and the tests that need no root. The tests that need it count as skipped.
 pub(crate) fn quick(args: &CheckArgs) -> Result<Tally> {
     let mut metadata = build::cargo(&["metadata", "--no-deps", "--format-version", "1"]);
-    let metadata = serde_json::from_str(&debian::output(&mut metadata)?)?;
+    let metadata = serde_json::from_str(&output(&mut metadata)?)?;
     let only = args
         .package
         .as_ref()

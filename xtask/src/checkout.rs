@@ -5,7 +5,8 @@ use std::{
     process::Command,
 };
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result};
+use weft_rig::command::said;
 
 use crate::build;
 
@@ -39,11 +40,6 @@ impl Drop for Checkout {
 pub(crate) fn git(arguments: &[&str]) -> Result<String> {
     let mut command = Command::new("git");
     command.args(arguments).current_dir(build::root());
-    let output = command.output().context("failed to start git")?;
-    ensure!(
-        output.status.success(),
-        "git {arguments:?}: {}",
-        String::from_utf8_lossy(&output.stderr)
-    );
-    Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned())
+    let text = said(&mut command).with_context(|| format!("git {arguments:?}"))?;
+    Ok(text.trim().to_owned())
 }

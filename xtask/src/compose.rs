@@ -7,7 +7,6 @@
 mod answers;
 mod case;
 mod deliberate;
-mod dice;
 mod draw;
 mod engine;
 mod lab;
@@ -27,16 +26,12 @@ use std::{
 use anyhow::{Context, Result, ensure};
 use clap::Args;
 use nix::sched::{CloneFlags, unshare};
+use weft_rig::command::output;
 
 use self::{
     answers::Answers, case::Case, engine::Engine, lab::Lab, play::Verdict, puppets::Puppets,
 };
-use crate::{
-    build,
-    debian::{cache, output},
-    host,
-    stories::Binaries,
-};
+use crate::{build, debian::cache, host, stories::Binaries};
 
 /// Labs at once. A change costs more, the more instances its lab has.
 const LABS: usize = 3;

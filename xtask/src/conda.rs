@@ -6,45 +6,37 @@ use std::{
     process::{Command, Stdio},
 };
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result};
+use weft_rig::command::{self, said};
 
 use crate::debian::{cache, lock};
 
 /// Checks that micromamba runs.
 pub(crate) fn check() -> Result<()> {
-    let asked = Command::new("micromamba")
-        .arg("--version")
-        .stdout(Stdio::null())
-        .stderr(Stdio::null())
-        .status();
-    ensure!(
-        asked.is_ok_and(|status| status.success()),
-        "micromamba is missing, which gets the programs: conda install -c conda-forge micromamba, or see https://mamba.readthedocs.io"
-    );
-    Ok(())
+    said(Command::new("micromamba").arg("--version")).map(drop).context(
+        "micromamba is missing, which gets the programs: conda install -c conda-forge micromamba, or see https://mamba.readthedocs.io",
+    )
 }
 
 /// Installs `packages` in the folder `prefix`.
 pub(crate) fn install(packages: &[&str], prefix: &Path) -> Result<()> {
     check()?;
     eprintln!("$ micromamba create -c conda-forge {}", packages.join(" "));
-    let status = Command::new("micromamba")
-        .args([
-            "create",
-            "--yes",
-            "--quiet",
-            "--override-channels",
-            "-c",
-            "conda-forge",
-            "-p",
-        ])
-        .arg(prefix)
-        .args(packages)
-        .stdout(Stdio::null())
-        .status()
-        .context("failed to start micromamba")?;
-    ensure!(status.success(), "micromamba: {status}");
-    Ok(())
+    command::run(
+        Command::new("micromamba")
+            .args([
+                "create",
+                "--yes",
+                "--quiet",
+                "--override-channels",
+                "-c",
+                "conda-forge",
+                "-p",
+            ])
+            .arg(prefix)
+            .args(packages)
+            .stdout(Stdio::null()),
+    )
 }
 
 /// The path of a program of `package`, written as `NAME=VERSION`, which is installed once.

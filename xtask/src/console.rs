@@ -7,14 +7,11 @@ use std::{
     process::Command,
 };
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result};
 use clap::Subcommand;
+use weft_rig::command::{output, run};
 
-use crate::{
-    build,
-    debian::{cache, output},
-    host,
-};
+use crate::{build, debian::cache, host};
 
 const KEYCLOAK: &str = "26.5.6";
 const KEYCLOAK_SHA256: &str = "fa3dd5df90b9ac006712c2f0991be4e8a6cb30ac538e0439ce2f45fc40f4c692";
@@ -59,7 +56,7 @@ fn log_in_by_keycloak() -> Result<()> {
                 .current_dir(&folder),
         )?;
     }
-    let status = Command::new("unshare")
+    run(Command::new("unshare")
         .args([
             "--net",
             "sh",
@@ -69,11 +66,8 @@ fn log_in_by_keycloak() -> Result<()> {
         ])
         .args(in_a_browser("keycloak")?)
         .arg("--")
-        .args([build::debug()?.join("weft"), unpacked])
-        .status();
-    let status = status.context("failed to start unshare")?;
-    ensure!(status.success(), "the login: {status}");
-    Ok(())
+        .args([build::debug()?.join("weft"), unpacked]))
+    .context("the login failed")
 }
 
 fn source() -> PathBuf {
@@ -82,13 +76,7 @@ fn source() -> PathBuf {
 
 fn npm(args: &[&str]) -> Result<()> {
     eprintln!("$ npm {}", args.join(" "));
-    let status = Command::new("npm")
-        .args(args)
-        .current_dir(source())
-        .status();
-    let status = status.context("failed to start npm")?;
-    ensure!(status.success(), "npm {}: {status}", args.join(" "));
-    Ok(())
+    run(Command::new("npm").args(args).current_dir(source()))
 }
 
 /// Installs Node, and the locked packages unless they are there.

@@ -10,11 +10,12 @@ use std::{
 };
 
 use anyhow::Result;
+use weft_rig::command::output;
 
 use crate::{
     arch::Arch,
     build,
-    debian::{self, Apt, output},
+    debian::{self, Apt},
     ebpf::{DEBIAN_COMPILER, DebianCompiler},
     host,
 };

@@ -3,10 +3,11 @@
 use std::{
     env, fs,
     path::{Path, PathBuf},
-    process::{Command, Stdio},
+    process::Command,
 };
 
 use anyhow::{Context, Result, ensure};
+use weft_rig::command::output;
 
 use crate::arch::Arch;
 
@@ -36,17 +37,6 @@ pub(crate) fn lock(folder: &Path) -> Result<fs::File> {
         Ok(file)
     });
     locked.with_context(|| format!("failed to lock {}", folder.display()))
-}
-
-/// Runs a command and returns its trimmed output.
-pub(crate) fn output(command: &mut Command) -> Result<String> {
-    let name = command.get_program().to_string_lossy().into_owned();
-    let output = command
-        .stderr(Stdio::inherit())
-        .output()
-        .with_context(|| format!("failed to start {name}"))?;
-    ensure!(output.status.success(), "{name}: {}", output.status);
-    Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned())
 }
 
 /// apt, and the sources that it asks.
@@ -136,16 +126,10 @@ impl Apt {
         fs::create_dir_all(&work).with_context(|| format!("failed to make {}", work.display()))?;
         let line = format!("apt-get download {}", packages.join(" "));
         eprintln!("$ {line}");
-        let downloaded = self
-            .command("apt-get")
-            .arg("download")
-            .args(packages)
-            .current_dir(&work)
-            .stdout(Stdio::null())
-            .status()
-            .context("failed to start apt-get");
-        let result = downloaded.and_then(|status| {
-            ensure!(status.success(), "{line}: {status} (apt-get update first?)");
+        let mut apt = self.command("apt-get");
+        apt.arg("download").args(packages).current_dir(&work);
+        let result = output(&mut apt).with_context(|| format!("{line} (apt-get update first?)"));
+        let result = result.and_then(|_| {
             unpack_all(&work)?;
             match fs::rename(&work, folder) {
                 Err(error) if !folder.join(proof).exists() => Err(error)

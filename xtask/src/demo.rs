@@ -15,7 +15,6 @@ mod memory;
 pub(crate) mod mesh;
 pub(crate) mod moves;
 mod node_lost;
-pub(crate) mod outcome;
 mod paths;
 mod placing;
 mod reaching;

@@ -15,13 +15,13 @@ use std::{fs, path::Path, process::Command};
 
 use anyhow::{Context, Result, bail, ensure};
 use serde::{Deserialize, Serialize};
+use weft_rig::command::{output, run};
 
 use self::toolchain::Toolchain;
 pub(crate) use self::toolchain::{DEBIAN_COMPILER, DebianCompiler};
 use crate::{
     build::{root, target},
     check,
-    debian::output,
 };
 
 const OBJECT: &str = "weft.bpf.o";
@@ -145,11 +145,7 @@ fn compile(toolchain: &Toolchain) -> Result<std::path::PathBuf> {
         cargo.env_remove(name);
     }
     eprintln!("$ cargo build --release --target {TARGET} (in ebpf/)");
-    let status = cargo.status().context("failed to start cargo")?;
-    ensure!(
-        status.success(),
-        "the kernel programs do not build: {status}"
-    );
+    run(&mut cargo).context("the kernel programs do not build")?;
     Ok(target_dir.join(TARGET).join("release/weft"))
 }
 

@@ -7,8 +7,9 @@ use std::{
 };
 
 use anyhow::{Result, bail, ensure};
+use weft_rig::command::output;
 
-use crate::{arch::Arch, build::PLUGIN, debian::output};
+use crate::{arch::Arch, build::PLUGIN};
 
 #[derive(Debug)]
 pub(crate) struct Elf {

@@ -6,7 +6,7 @@ use std::{
     time::{SystemTime, UNIX_EPOCH},
 };
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result};
 use clap::Args;
 
 use crate::{build, check, host};
@@ -50,10 +50,9 @@ pub(crate) fn run(args: &FaultsArgs) -> Result<()> {
         .args(["--rtt", &args.rtt.to_string()]);
     let run = move || {
         check::own_mounts().context("failed to make a mount namespace")?;
-        command.status().context("failed to start weft-faults")
+        weft_rig::command::run(&mut command)
     };
-    let status = thread::spawn(run).join();
-    let status = status.expect("the thread returns its errors")?;
-    ensure!(status.success(), "weft-faults: {status}");
-    Ok(())
+    thread::spawn(run)
+        .join()
+        .expect("the thread returns its errors")
 }

@@ -14,8 +14,9 @@ use std::{
 
 use anyhow::{Context, Result, bail, ensure};
 use clap::Args;
+use weft_rig::command::{self, output};
 
-use crate::{build, debian::output, host};
+use crate::{build, host};
 
 /// rustc flags: libFuzzer's coverage counters (`-fsanitize=fuzzer`, see clang's SanitizerCoverage page), and checks
 /// that a release build omits.
@@ -137,12 +138,9 @@ fn engine(folder: &Path) -> Result<PathBuf> {
         triple,
     ];
     eprintln!("$ cargo {}", args.join(" "));
-    let status = build::cargo(&args)
-        .env("CARGO_TARGET_DIR", folder)
-        .env("CARGO_ENCODED_RUSTFLAGS", FLAGS.join("\x1f"))
-        .status()
-        .context("failed to start cargo build")?;
-    ensure!(status.success(), "the engine does not build: {status}");
+    let mut cargo = build::cargo(&args);
+    cargo.env("CARGO_TARGET_DIR", folder);
+    command::run(cargo.env("CARGO_ENCODED_RUSTFLAGS", FLAGS.join("\x1f")))?;
     Ok(folder.join(triple).join("fuzz/weft-fuzz"))
 }
 

@@ -10,6 +10,7 @@ use std::{
 };
 
 use anyhow::{Context, Result, ensure};
+use weft_rig::command::run;
 
 pub(crate) use self::privileges::{add_sbin_to_path, check as check_privileges, is_root, sudo};
 
@@ -290,16 +291,10 @@ pub(crate) fn provide(needs: Needs) -> Result<()> {
     eprintln!("installing: {line}");
     let quiet =
         services::ServiceStartBlocker::hold().context("failed to keep services from starting")?;
-    let installed = Command::new("sh")
-        .args(["-c", &line])
-        .env("DEBIAN_FRONTEND", "noninteractive")
-        .stdout(Stdio::null())
-        .status()
-        .is_ok_and(|status| status.success());
-    ensure!(
-        installed,
-        "packages are missing and could not be installed: {line}"
-    );
+    let mut shell = Command::new("sh");
+    shell.env("DEBIAN_FRONTEND", "noninteractive");
+    run(shell.args(["-c", &line]).stdout(Stdio::null()))
+        .with_context(|| format!("packages are missing and could not be installed: {line}"))?;
     quiet.disable(&packages);
     Ok(())
 }

@@ -6,18 +6,17 @@ use std::{
     env, fs,
     net::TcpListener,
     path::{Path, PathBuf},
-    process::{self, Child, Command, Output, Stdio},
-    thread,
-    time::{Duration, Instant},
+    process::{self, Command, Output},
+    time::Duration,
 };
 
 use anyhow::{Context, Result, ensure};
 use clap::Args;
+use weft_rig::{leads::LeadGroup, wait::wait};
 
 use crate::build;
 
 const START_TIMEOUT: Duration = Duration::from_secs(60);
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const MOST_DROPPED: usize = 15;
 /// A lead accepts it once the mesh has reached the feature level of converted files.
 const PROBE: &str = "services: { a: { image: a, expose: [1] } }";
@@ -37,7 +36,7 @@ pub(crate) fn run(args: &ImportsArgs) -> Result<()> {
         "{} holds no application",
         dir.display()
     );
-    let lead = Lead::start(build::debug()?.join("weft"))?;
+    let lead = Lead::start(&build::debug()?.join("weft"))?;
     let (mut refused, mut failed, mut dropped) = (0, 0, BTreeMap::<String, usize>::new());
     println!("{:44} SERVICES CHANGED DROPPED RESULT", "APPLICATION");
     for path in &applications {
@@ -132,67 +131,42 @@ fn applications(dir: &Path) -> Result<Vec<PathBuf>> {
 }
 
 /// A mesh of one lead on the loopback, removed on drop.
-struct Lead {
-    program: PathBuf,
-    dir: PathBuf,
-    address: String,
-    process: Option<Child>,
-}
+struct Lead(LeadGroup<PathBuf>);
 
 impl Lead {
-    fn start(program: PathBuf) -> Result<Self> {
+    fn start(program: &Path) -> Result<Self> {
         let dir = env::temp_dir().join(format!("weft-imports-{}", process::id()));
         fs::create_dir(&dir)?;
-        let address = TcpListener::bind("127.0.0.1:0")?.local_addr()?.to_string();
-        let serve = format!(
-            "lead --name a --data data --credentials a --mesh ca/mesh.json --no-relay --listen {address} --peer a={address}"
-        );
-        let mut lead = Self {
+        let address = TcpListener::bind("127.0.0.1:0")?.local_addr()?;
+        let mut lead = Self(LeadGroup::init(
             program,
             dir,
-            address,
-            process: None,
-        };
-        let command = |line: &str| lead.weft(&line.split(' ').collect::<Vec<_>>());
-        for line in [
-            "init --dir ca --mesh imports",
-            "cert --ca ca --role lead --name a --out a",
-            "cert --ca ca --role user --name admin --out admin",
-        ] {
-            succeeded(&command(line).output()?)?;
-        }
-        lead.process = Some(command(&serve).stderr(Stdio::null()).spawn()?);
-        fs::write(lead.dir.join("probe.yaml"), PROBE)?;
-        let deadline = Instant::now() + START_TIMEOUT;
-        while let Err(error) = lead.ask(&["apply", "--dry-run", "-f", "probe.yaml"]) {
-            ensure!(
-                Instant::now() < deadline,
-                "the lead does not serve: {error:#}"
-            );
-            thread::sleep(POLL_INTERVAL);
-        }
+            vec![address],
+            &["--mesh", "imports"],
+        )?);
+        let options = [lead.0.founding(), vec!["--no-relay".to_owned()]].concat();
+        lead.0.start_lead(0, &options)?;
+        fs::write(lead.0.path("probe.yaml"), PROBE)?;
+        wait("the lead serves", START_TIMEOUT, || {
+            lead.ask(&["apply", "--dry-run", "-f", "probe.yaml"])
+        })?;
         Ok(lead)
     }
 
     /// Without this shell's variables, which Compose files would read.
     fn weft(&self, args: &[&str]) -> Command {
-        let mut command = Command::new(&self.program);
-        command.current_dir(&self.dir).env_clear().args(args);
+        let mut command = self.0.weft(args);
+        command.env_clear();
         command
     }
 
     fn ask(&self, args: &[&str]) -> Result<()> {
-        succeeded(
-            &self
-                .weft(args)
-                .args(["--lead", &self.address, "--credentials", "admin"])
-                .output()?,
-        )
+        succeeded(&self.0.command(args).env_clear().output()?)
     }
 
     fn check(&self, file: &str, converted: &Output) -> Result<()> {
         succeeded(converted)?;
-        fs::write(self.dir.join("goal.yaml"), &converted.stdout)?;
+        fs::write(self.0.path("goal.yaml"), &converted.stdout)?;
         for source in [file, "goal.yaml"] {
             let again = self.weft(&["convert", "-f", source]).output()?;
             ensure!(
@@ -213,12 +187,8 @@ impl Lead {
 
 impl Drop for Lead {
     fn drop(&mut self) {
-        if let Some(process) = &mut self.process {
-            // It may have ended by itself.
-            let _ = process.kill();
-            let _ = process.wait();
-        }
-        let _ = fs::remove_dir_all(&self.dir);
+        self.0.kill(0);
+        let _ = fs::remove_dir_all(&self.0.dir);
     }
 }
 

@@ -9,20 +9,22 @@ use std::{
     net::{TcpListener, UdpSocket},
     os::unix::process::CommandExt,
     path::{Path, PathBuf},
-    process::{self, Child, Command},
+    process::{self, Command},
     thread,
     time::Duration,
 };
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, ensure};
 use nix::sched::{CloneFlags, unshare};
-use serde_json::Value;
+use weft_rig::{
+    command::{Process, output},
+    outcome::Outcome,
+    wait::wait,
+};
 
 use crate::{
-    debian::output,
     demo::{
-        mesh::{text, wait},
-        outcome::Outcome,
+        mesh::{Mesh, at_home},
         report::Report,
     },
     host,
@@ -67,12 +69,11 @@ spec:
       minReadySeconds: 0
 ";
 
-/// Removes its servers, labs and folder when it is dropped.
+/// Removes its servers and folder when it is dropped.
 struct Host {
     dir: PathBuf,
     binaries: PathBuf,
-    servers: Vec<Child>,
-    labs: Vec<String>,
+    servers: Vec<Process>,
 }
 
 pub(crate) fn run(args: &Binaries) -> Result<()> {
@@ -90,21 +91,21 @@ fn on_own_host(binaries: PathBuf) -> Result<()> {
         dir: env::temp_dir().join(format!("weft-lab-host-{}", process::id())),
         binaries,
         servers: Vec::new(),
-        labs: Vec::new(),
     };
     unshare(CloneFlags::CLONE_NEWNET | CloneFlags::CLONE_NEWNS)?;
     let report = Report::new(false);
     host.prepare()?;
-    steps(&mut host, &report)?;
+    steps(&host, &report)?;
     report.print();
     let failed = report.failed();
     ensure!(failed.is_empty(), "failed: {}", failed.join("; "));
     Ok(())
 }
 
-fn steps(host: &mut Host, report: &Report) -> Result<()> {
+fn steps(host: &Host, report: &Report) -> Result<()> {
     host.weft(USER, "get nodes")?.exited(2)?;
-    let id = host.up("-f two.yaml --internet")?;
+    let first = host.up(&["-f", "two.yaml", "--internet"])?;
+    let id = first.id().to_owned();
     report.check("the user's commands use the only lab, and say so", || {
         let nodes = host.weft(USER, "get nodes")?.succeeded()?.says("edge-1")?;
         ensure!(nodes.stderr.contains(&id), "{nodes}");
@@ -164,9 +165,10 @@ fn steps(host: &mut Host, report: &Report) -> Result<()> {
     let data = Path::new("/var/lib/weft-lab");
     let orphan = data.join("z9z9");
     fs::create_dir_all(&orphan)?;
-    let second = host.up("-f one.yaml")?;
+    let other = host.up(&["-f", "one.yaml"])?;
+    let second = other.id();
     report.check("of two labs, commands need one's name", || {
-        host.weft(USER, "get nodes")?.exited(2)?.says(&second)?;
+        host.weft(USER, "get nodes")?.exited(2)?.says(second)?;
         let named = host.weft(USER, &format!("get nodes --context lab-{second}"))?;
         named.succeeded()?.says("alone-1").map(|_| "")
     });
@@ -178,7 +180,7 @@ fn steps(host: &mut Host, report: &Report) -> Result<()> {
         "data is on the disk, and goes with its lab or after a reboot",
         || {
             ensure!(data.join(&id).join("images").exists() && !orphan.exists());
-            host.weft(0, &format!("lab down --lab {id}"))?.succeeded()?;
+            first.down()?;
             ensure!(!data.join(&id).exists());
             Ok("")
         },
@@ -210,7 +212,7 @@ impl Host {
                 .args(&words[1..])
                 .stdout(log.try_clone()?)
                 .stderr(log);
-            self.servers.push(server.spawn()?);
+            self.servers.push(Process::spawn(&mut server)?);
         }
         for address in ["127.0.0.53", OUTSIDE] {
             let socket = UdpSocket::bind((address, 53))?;
@@ -219,14 +221,9 @@ impl Host {
         Ok(())
     }
 
-    /// A command without the caller's contexts and proxies.
     fn command(&self, program: impl AsRef<Path>) -> Command {
-        let mut command = Command::new(program.as_ref());
-        command.current_dir(&self.dir).env_clear();
-        command.env("PATH", env::var_os("PATH").unwrap_or_default());
-        command
-            .env("HOME", &self.dir)
-            .env("SSL_CERT_FILE", self.dir.join("ca.crt"));
+        let mut command = at_home(program.as_ref(), &self.dir);
+        command.env("SSL_CERT_FILE", self.dir.join("ca.crt"));
         command
     }
 
@@ -236,21 +233,13 @@ impl Host {
             self.command(if user == 0 { &self.binaries } else { &self.dir }.join("weft"));
         command.args(&words).uid(user).gid(user);
         command.envs((user == 0).then(|| ("SUDO_UID", USER.to_string())));
-        Ok(Outcome::new(
-            &words,
-            &command.output().context("failed to start weft")?,
-        ))
+        Outcome::of(&words, &mut command)
     }
 
-    /// Returns the new lab's ID.
-    fn up(&mut self, options: &str) -> Result<String> {
-        let line = format!(
-            "lab up -o json --lease 1m --owner {} {options}",
-            process::id()
-        );
-        let said: Value = serde_json::from_str(&self.weft(0, &line)?.succeeded()?.stdout)?;
-        self.labs.push(text(&said, "lab").to_owned());
-        Ok(text(&said, "lab").to_owned())
+    fn up(&self, options: &[&str]) -> Result<Mesh> {
+        let mut weft = self.command(self.binaries.join("weft"));
+        weft.env("SUDO_UID", USER.to_string());
+        Mesh::up_by(weft, &[&["--lease", "1m"], options].concat(), false)
     }
 
     fn serves(&self, url: &str, page: &str) -> Result<String> {
@@ -262,12 +251,7 @@ impl Host {
 
 impl Drop for Host {
     fn drop(&mut self) {
-        for id in &self.labs {
-            let _ = self.weft(0, &format!("lab down --lab {id}"));
-        }
-        for server in &mut self.servers {
-            let _ = server.kill().and_then(|()| server.wait());
-        }
+        self.servers.clear();
         let _ = fs::remove_dir_all(&self.dir);
     }
 }

@@ -5,11 +5,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Context, Result};
+use weft_rig::command::output;
 
 use crate::{
     arch::Arch,
     build::{self, DAEMONS, PLUGIN},
-    debian::output,
     lint::EBPF,
 };
 

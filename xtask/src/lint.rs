@@ -6,13 +6,14 @@ use std::{
     process::{Child, Command, Stdio},
 };
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result};
 use nix::{
     sys::signal::{Signal, killpg},
     unistd::Pid,
 };
+use weft_rig::command::output;
 
-use crate::{build, conda, debian::output};
+use crate::{build, conda};
 
 /// The selection that lints and rustdoc share, so that they share the checked dependencies too.
 pub(crate) const CHECKED: [&str; 2] = ["--workspace", "--quiet"];
@@ -39,10 +40,7 @@ fn workflows() -> Result<()> {
         command.arg(entry?.path());
     }
     eprintln!("$ actionlint");
-    let status = command.current_dir(build::root()).status();
-    let status = status.context("failed to start actionlint")?;
-    ensure!(status.success(), "actionlint: {status}");
-    Ok(())
+    weft_rig::command::run(command.current_dir(build::root()))
 }
 
 /// Lints the code with this target directory.

@@ -7,8 +7,9 @@ use std::{
     time::{SystemTime, UNIX_EPOCH},
 };
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result};
 use clap::Args;
+use weft_rig::command;
 
 use crate::{
     build,
@@ -74,17 +75,15 @@ pub(crate) fn run(args: &MixedArgs) -> Result<()> {
     let now = SystemTime::now().duration_since(UNIX_EPOCH)?;
     let seed = args.seed.unwrap_or(now.as_secs());
     eprintln!("seed {seed}");
-    let status = Command::new(newer.join("weft-mixed"))
-        .arg("--older")
-        .arg(older)
-        .arg("--newer")
-        .arg(newer)
-        .arg("--data")
-        .arg(build::target())
-        .args(["--seed", &seed.to_string()])
-        .args(["--seconds", &args.seconds.to_string()])
-        .status()
-        .context("failed to start weft-mixed")?;
-    ensure!(status.success(), "weft-mixed: {status}");
-    Ok(())
+    command::run(
+        Command::new(newer.join("weft-mixed"))
+            .arg("--older")
+            .arg(older)
+            .arg("--newer")
+            .arg(newer)
+            .arg("--data")
+            .arg(build::target())
+            .args(["--seed", &seed.to_string()])
+            .args(["--seconds", &args.seconds.to_string()]),
+    )
 }

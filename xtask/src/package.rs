@@ -11,6 +11,7 @@ use std::{
 
 use anyhow::{Context, Result, ensure};
 use clap::Args;
+use weft_rig::command::output;
 
 pub(crate) use self::{
     install::{Page, on, script},
@@ -19,9 +20,7 @@ pub(crate) use self::{
 use crate::{
     arch::Arch,
     build::{self, Profile},
-    cross,
-    debian::output,
-    elf,
+    cross, elf,
 };
 
 pub(crate) const VERSION: &str = env!("CARGO_PKG_VERSION");

@@ -14,9 +14,9 @@ use std::{
 
 use anyhow::{Context, Result};
 use serde_json::{Value, json};
+use weft_rig::command::output;
 
 use self::{images::Image, layer::sha256};
-use crate::debian::output;
 
 /// The host behind image names that name none.
 pub(crate) const DOCKER_HUB: &str = "registry-1.docker.io";

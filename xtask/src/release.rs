@@ -14,13 +14,14 @@ use std::{
 
 use anyhow::{Context, Result, ensure};
 use clap::Args;
+use weft_rig::command::output;
 
 use self::versions::Versions;
 use crate::{
     arch::Arch,
     build::{self, Profile},
     checkout::git,
-    debian::{self, output},
+    debian,
     elf::{self, Elf},
     host, kubernetes,
     package::{self, PROGRAMS, VERSION},

@@ -8,7 +8,7 @@ use std::{
     process::Command,
 };
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result};
 use clap::Args;
 
 use crate::build;
@@ -80,7 +80,5 @@ pub(crate) fn run(args: &SimArgs) -> Result<()> {
             .env("WEFT_SIM_SEED", "0")
             .env("WEFT_SIM_STORY", story);
     }
-    let status = command.status().context("failed to start cargo test")?;
-    ensure!(status.success(), "the simulation: {status}");
-    Ok(())
+    weft_rig::command::run(&mut command).context("the simulation failed")
 }

@@ -14,10 +14,10 @@ use nix::{
     unistd::Pid,
 };
 use serde_json::Value;
+use weft_rig::command::output;
 
 use crate::{
     build,
-    debian::output,
     demo::mesh::text,
     host,
     package::{self, on, script},

@@ -7,6 +7,7 @@ use std::{collections::BTreeMap, fs, path::Path, time::Duration};
 
 use anyhow::{Context, Result, ensure};
 use clap::Args;
+use weft_rig::wait::wait;
 
 use self::volumes::Store;
 use crate::{
@@ -15,7 +16,7 @@ use crate::{
     demo::{
         self, DemoArgs,
         load::Load,
-        mesh::{LEADS, Mesh, VISITOR, find, text, wait},
+        mesh::{LEADS, Mesh, VISITOR, find, text},
         moves,
         report::{Report, seconds},
     },

@@ -28,6 +28,7 @@ use std::{
 
 use anyhow::{Context, Result, ensure};
 use clap::Args;
+use weft_rig::command::output;
 
 use self::{
     kernel::{Kernel, Series},
@@ -36,8 +37,7 @@ use self::{
 use crate::{
     arch::Arch,
     build::{self, Profile, TestProgram},
-    debian::{self, output},
-    host, package,
+    debian, host, package,
     runner::side_by_side,
     tally::Tally,
 };

@@ -7,6 +7,7 @@ use std::{
 };
 
 use serde_json::Value;
+use weft_rig::command::said;
 
 pub(crate) struct Netns {
     name: String,
@@ -77,18 +78,10 @@ impl Netns {
 
 impl Drop for Netns {
     fn drop(&mut self) {
-        let _ = Command::new("ip")
-            .args(["netns", "del", &self.name])
-            .output();
+        let _ = said(Command::new("ip").args(["netns", "del", &self.name]));
     }
 }
 
 fn ok(command: &mut Command) -> String {
-    let output = command.output().unwrap();
-    assert!(
-        output.status.success(),
-        "{command:?}: {}",
-        String::from_utf8_lossy(&output.stderr)
-    );
-    String::from_utf8(output.stdout).unwrap()
+    said(command).unwrap_or_else(|error| panic!("{command:?}: {error}"))
 }

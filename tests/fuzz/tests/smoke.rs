@@ -3,6 +3,7 @@
 use std::{fs, path::Path, thread};
 
 use weft_fuzz::{TARGETS, Target, target};
+use weft_rig::random::Random;
 
 /// Inputs per decoder; together a second.
 const DECODED: u64 = 10_000;
@@ -11,17 +12,11 @@ const APPLIED: u64 = 500;
 /// Sequences of packets; together some seconds.
 const SEQUENCES: u64 = 2_000;
 
-/// Bytes that look random and are the same everywhere (splitmix64, S. Vigna).
+/// Bytes that look random and are the same everywhere.
 fn bytes(seed: u64, length: usize) -> Vec<u8> {
-    let mut state = seed;
-    let mut next = || {
-        state = state.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mixed = (state ^ (state >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        mixed ^ (mixed >> 31)
-    };
+    let mut random = Random::new(seed);
     (0..length.div_ceil(8))
-        .flat_map(|_| next().to_le_bytes())
+        .flat_map(|_| random.next().to_le_bytes())
         .take(length)
         .collect()
 }

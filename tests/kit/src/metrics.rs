@@ -12,6 +12,19 @@ use netmanager_api::metrics::Family;
 /// The samples by family, each series with its labels.
 pub type Families = BTreeMap<String, Vec<(String, f64)>>;
 
+/// The value of each series in a scrape's HTTP response; `None` unless that is a success.
+#[must_use]
+pub fn samples(response: &str) -> Option<BTreeMap<String, f64>> {
+    let (_, body) = response
+        .strip_prefix("HTTP/1.1 200 OK")?
+        .split_once("\r\n\r\n")?;
+    let lines = body.lines().filter(|line| !line.starts_with('#'));
+    let pairs = lines.map(|line| line.rsplit_once(' '));
+    pairs
+        .map(|pair| Some((pair?.0.to_owned(), pair?.1.parse().ok()?)))
+        .collect()
+}
+
 /// Parses Prometheus exposition format 0.0.4. The error names the offending line.
 pub fn parse(text: &str) -> Result<Families, String> {
     let is_name = |name: &str| {

@@ -6,6 +6,8 @@ use std::{
     time::{Duration, Instant},
 };
 
+use weft_rig::wait::poll;
+
 use crate::{steal::CpuTime, still::stood_still};
 
 const REST: Duration = Duration::from_millis(5);
@@ -53,21 +55,29 @@ pub fn wait_for<T>(what: &str, within: Duration, mut condition: impl FnMut() -> 
     }
 }
 
-/// Polls `condition` until it holds. Fails after `within`, not counting steal time and stalls.
+/// Repeats `attempt` until it succeeds. After `within`, not counting steal time and stalls, it returns the last error.
+pub async fn try_for<T, E>(
+    within: Duration,
+    mut attempt: impl AsyncFnMut() -> Result<T, E>,
+) -> Result<T, E> {
+    let watch = Stopwatch::start();
+    loop {
+        match attempt().await {
+            Err(_) if watch.had() < within => {}
+            ended => return ended,
+        }
+        tokio::time::sleep(ASYNC_REST).await;
+    }
+}
+
+/// Polls `condition` until it holds, as [`try_for`] does.
 pub async fn try_until(
     what: &str,
     within: Duration,
     mut condition: impl AsyncFnMut() -> bool,
 ) -> Result<(), String> {
-    let watch = Stopwatch::start();
-    while !condition().await {
-        ensure(
-            watch.had() < within,
-            format!("waited {within:?} for {what}"),
-        )?;
-        tokio::time::sleep(ASYNC_REST).await;
-    }
-    Ok(())
+    let why = format!("waited {within:?} for {what}");
+    try_for(within, async || ensure(condition().await, &why)).await
 }
 
 /// As [`try_until`], but panics.
@@ -82,15 +92,11 @@ pub async fn wait_until(what: &str, within: Duration, condition: impl AsyncFnMut
 pub fn retry<T, E: Display>(
     within: Duration,
     interval: Duration,
-    mut attempt: impl FnMut() -> Result<T, E>,
+    attempt: impl FnMut() -> Result<T, E>,
 ) -> T {
-    let end = Instant::now() + within;
-    loop {
-        match attempt() {
-            Ok(value) => return value,
-            Err(last) => assert!(Instant::now() < end, "after {within:?}: {last}"),
-        }
-        thread::sleep(interval);
+    match poll(within, interval, attempt) {
+        Ok((value, _)) => value,
+        Err(last) => panic!("after {within:?}: {last}"),
     }
 }
 

@@ -8,18 +8,16 @@ mod mounts;
 use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
+use weft_rig::random::Random;
 
-use super::{
-    case::{Action, Case, Edit, Layout, Project, Service, Step},
-    dice::Dice,
-};
+use super::case::{Action, Case, Edit, Layout, Project, Service, Step};
 
 /// An alias that several services may have.
 pub(super) const SHARED_ALIAS: &str = "pool";
 
 /// A service while it is drawn.
 struct Draft<'a> {
-    dice: &'a mut Dice,
+    dice: &'a mut Random,
     seed: u64,
     project: &'a mut Project,
     name: &'a str,
@@ -27,16 +25,16 @@ struct Draft<'a> {
 }
 
 pub(super) fn case(seed: u64) -> Case {
-    let dice = &mut Dice(seed);
+    let dice = &mut Random::new(seed);
     let layouts = [Layout::Override, Layout::Flag, Layout::Variable];
     let layout = dice.maybe(40, &layouts).unwrap_or(Layout::Plain);
-    let has_neighbour = dice.chance(25);
+    let has_neighbour = dice.percent(25);
     let mut names = vec!["db", "api", "my_task", "web"];
-    for _ in 0..dice.pick(&[0, 1, 1, 2, 2]) {
-        names.remove(dice.below(names.len() - 1));
+    for _ in 0..dice.choose(&[0, 1, 1, 2, 2]) {
+        names.remove(dice.index(names.len() - 1));
     }
     let mut projects = vec![project(dice, format!("p{seed}"), layout)];
-    let is_joined = has_neighbour && dice.chance(75);
+    let is_joined = has_neighbour && dice.percent(75);
     if has_neighbour {
         projects.push(project(dice, format!("p{seed}n"), layout));
     }
@@ -46,7 +44,7 @@ pub(super) fn case(seed: u64) -> Case {
             project.top["networks"]["edge"] = network;
         }
         if index > 0 {
-            names = dice.pick(&[vec!["proxy"], vec!["proxy"], vec!["db", "proxy"]]);
+            names = dice.choose(&[vec!["proxy"], vec!["proxy"], vec!["db", "proxy"]]);
         }
         for name in &names {
             add_service(dice, seed, project, name);
@@ -58,8 +56,8 @@ pub(super) fn case(seed: u64) -> Case {
     }
 }
 
-fn project(dice: &mut Dice, name: String, layout: Layout) -> Project {
-    let (folder, top) = match dice.below(8) {
+fn project(dice: &mut Random, name: String, layout: Layout) -> Project {
+    let (folder, top) = match dice.index(8) {
         0 => (format!("{name}-folder"), json!({ "name": name })),
         1 => (name.to_uppercase(), json!({})),
         _ => (name.clone(), json!({})),
@@ -68,14 +66,14 @@ fn project(dice: &mut Dice, name: String, layout: Layout) -> Project {
         name,
         folder,
         layout,
-        has_profile: dice.chance(70),
+        has_profile: dice.percent(70),
         services: BTreeMap::new(),
         top,
         files: BTreeMap::new(),
     }
 }
 
-fn add_service(dice: &mut Dice, seed: u64, project: &mut Project, name: &str) {
+fn add_service(dice: &mut Random, seed: u64, project: &mut Project, name: &str) {
     // Each project has a server that is always there, to look at the rest.
     let is_optional = !matches!(name, "web" | "proxy");
     let percent = if name == "my_task" { 75 } else { 10 };
@@ -107,7 +105,7 @@ fn add_service(dice: &mut Dice, seed: u64, project: &mut Project, name: &str) {
     project.services.insert(name.to_owned(), service);
 }
 
-fn steps(dice: &mut Dice, seed: u64, mut projects: Vec<Project>) -> Vec<Step> {
+fn steps(dice: &mut Random, seed: u64, mut projects: Vec<Project>) -> Vec<Step> {
     let mut steps = Vec::new();
     let mut push = |action, target, projects: &[Project]| {
         steps.push(Step {
@@ -128,14 +126,14 @@ fn steps(dice: &mut Dice, seed: u64, mut projects: Vec<Project>) -> Vec<Step> {
         let active: Vec<_> = active.map(|(name, _)| name.clone()).collect();
         let mut servers = active.clone();
         servers.retain(|it| project.services[it].ends.is_none());
-        let action = match kinds.remove(dice.below(kinds.len())) {
-            "crash" => Action::Crash(dice.pick(&servers), dice.pick(&[0, 1, 1])),
-            "restart" => Action::Restart(dice.pick(&active)),
+        let action = match kinds.remove(dice.index(kinds.len())) {
+            "crash" => Action::Crash(dice.choose(&servers), dice.choose(&[0, 1, 1])),
+            "restart" => Action::Restart(dice.choose(&active)),
             "edit" => Action::Up(Some(edit(dice, seed, project, &active, number))),
             _ => Action::Up(None),
         };
         push(action, 0, &projects);
-        if dice.chance(25) {
+        if dice.percent(25) {
             push(Action::Write, 0, &projects);
         }
     }
@@ -144,8 +142,14 @@ fn steps(dice: &mut Dice, seed: u64, mut projects: Vec<Project>) -> Vec<Step> {
     steps
 }
 
-fn edit(dice: &mut Dice, seed: u64, project: &mut Project, active: &[String], number: u8) -> Edit {
-    let name = dice.pick(active);
+fn edit(
+    dice: &mut Random,
+    seed: u64,
+    project: &mut Project,
+    active: &[String],
+    number: u8,
+) -> Edit {
+    let name = dice.choose(active);
     let service = &project.services[&name];
     let mut edits = vec![Edit::Variable(name.clone()); 2];
     let files = project.files.keys();
@@ -167,7 +171,7 @@ fn edit(dice: &mut Dice, seed: u64, project: &mut Project, active: &[String], nu
     if project.services.values().any(|it| it.has("profiles")) {
         edits.extend([Edit::Profile, Edit::Profile]);
     }
-    let edit = dice.pick(&edits);
+    let edit = dice.choose(&edits);
     let mark = format!("edit{number}");
     match &edit {
         Edit::Variable(name) => project.fields(name)["environment"]["EDITED"] = json!(mark),

@@ -14,6 +14,7 @@ use std::{
 
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
+use weft_rig::{command::output, wait::wait};
 
 use super::{
     case::{Action, Project},
@@ -23,8 +24,7 @@ use super::{
 use crate::{
     arch::Arch,
     conda,
-    debian::{Apt, cache, lock, output},
-    demo::mesh::wait,
+    debian::{Apt, cache, lock},
 };
 
 const PACKAGES: [&str; 4] = ["docker.io", "containerd", "runc", "tini"];

@@ -2,9 +2,9 @@
 
 use std::{
     collections::BTreeMap,
-    env, fs,
+    fs,
     path::{Path, PathBuf},
-    process::{self, Command, Output},
+    process::{Command, Output},
     sync::{
         Arc, Mutex, PoisonError,
         atomic::{AtomicUsize, Ordering},
@@ -15,13 +15,14 @@ use std::{
 
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
+use weft_rig::command::capture;
 
 use super::{
     case::{Action, Project},
     play::{Platform, logged},
     puppets::Puppets,
 };
-use crate::{debian::output, demo::mesh::text};
+use crate::demo::mesh::{Mesh, at_home, text};
 
 /// The exit code of a change that is accepted and does not complete, as with a job that fails.
 const INCOMPLETE: i32 = 3;
@@ -31,9 +32,8 @@ const REPEAT_TIMEOUT: Duration = Duration::from_secs(120);
 /// Goes down when it is dropped.
 #[derive(Debug)]
 pub(super) struct Lab {
-    weft: PathBuf,
+    mesh: Mesh,
     home: PathBuf,
-    id: String,
     puppets: Arc<Puppets>,
     /// `NAMESPACE/APPLICATION`, by the project's name.
     applications: Mutex<BTreeMap<String, String>>,
@@ -43,35 +43,28 @@ pub(super) struct Lab {
 
 impl Lab {
     pub(super) fn up(binaries: &Path, home: &Path, puppets: Arc<Puppets>) -> Result<Self> {
-        let mut lab = Self {
-            weft: binaries.join("weft"),
+        fs::write(home.join("lab.yaml"), "clusters: [{ name: main }]")?;
+        let weft = at_home(&binaries.join("weft"), home);
+        let lab = Self {
+            mesh: Mesh::up_by(weft, &["-f", "lab.yaml", "--lease", "2m"], false)?,
             home: home.to_owned(),
-            id: String::new(),
             puppets,
             applications: Mutex::default(),
             commands: AtomicUsize::default(),
         };
-        fs::write(home.join("lab.yaml"), "clusters: [{ name: main }]")?;
-        let owner = process::id();
-        let said = lab.say(&format!(
-            "lab up -f lab.yaml -o json --lease 2m --owner {owner}"
-        ))?;
-        text(&serde_json::from_str(&said)?, "lab").clone_into(&mut lab.id);
         for archive in lab.puppets.images()? {
             fs::write(home.join("image.tar"), archive)?;
-            lab.say(&format!("image load --lab {} image.tar", lab.id))?;
+            lab.say(&format!("image load --lab {} image.tar", lab.mesh.id()))?;
         }
         lab.say("privileges allow default")?;
         Ok(lab)
     }
 
-    /// `weft` without the caller's contexts and variables.
     fn command(&self, line: &str) -> Command {
-        let mut command = Command::new(&self.weft);
-        command.args(line.split(' ')).current_dir(&self.home);
-        command.env_clear().env("WEFT_LAB", &self.id);
-        command.env("PATH", env::var_os("PATH").unwrap_or_default());
-        command.env("HOME", &self.home);
+        let mut command = at_home(self.mesh.program(), &self.home);
+        command
+            .args(line.split(' '))
+            .env("WEFT_LAB", self.mesh.id());
         command
     }
 
@@ -153,16 +146,6 @@ impl Platform for Lab {
     }
 }
 
-impl Drop for Lab {
-    fn drop(&mut self) {
-        if !self.id.is_empty()
-            && let Err(error) = output(&mut self.command(&format!("lab down --lab {}", self.id)))
-        {
-            eprintln!("{error:#}");
-        }
-    }
-}
-
 /// Whether a command has lost the lead, which a busy machine can starve for longer than a handshake may take.
 fn has_timed_out(output: &Output) -> bool {
     let said = String::from_utf8_lossy(&output.stderr);
@@ -200,7 +183,7 @@ fn until_served(mut run: impl FnMut() -> Result<Output>) -> Result<Output> {
 
 /// The output of a command that must succeed. Its notes are not shown.
 fn answer(command: &mut Command) -> Result<String> {
-    let output = until_served(|| command.output().context("failed to start weft"))?;
+    let output = until_served(|| capture(command))?;
     let said = String::from_utf8_lossy(&output.stderr);
     ensure!(output.status.success(), "{}", said.trim());
     Ok(String::from_utf8(output.stdout)?)

@@ -5,12 +5,13 @@ use std::{
     fs::{self, File},
     io::Write,
     path::Path,
-    process::{Command, Output, Stdio},
+    process::{Command, Output},
     thread,
     time::{Duration, Instant},
 };
 
 use anyhow::{Context, Result, ensure};
+use weft_rig::{command::capture, wait::wait_every};
 
 use super::{
     answers::{Answers, Facts, OR},
@@ -19,7 +20,6 @@ use super::{
     draw::SHARED_ALIAS,
     puppets::{Event, Puppets},
 };
-use crate::demo::mesh::wait_every;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -108,8 +108,7 @@ pub(super) fn compare(
 /// Runs a command, and adds it and its output to the case's log.
 pub(super) fn logged(command: &mut Command, root: &Path) -> Result<Output> {
     let words = Vec::from_iter(command.get_args().map(|it| it.to_string_lossy())).join(" ");
-    let output = command.stdin(Stdio::null()).output();
-    let output = output.with_context(|| format!("failed to start {words}"))?;
+    let output = capture(command)?;
     let [stdout, stderr] = [&output.stdout, &output.stderr].map(|it| String::from_utf8_lossy(it));
     log(
         root,

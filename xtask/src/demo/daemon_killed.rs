@@ -2,11 +2,12 @@
 
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
+use weft_rig::wait::wait;
 
 use super::{
     TIMEOUT,
     load::Load,
-    mesh::{Mesh, text, wait},
+    mesh::{Mesh, text},
     report::{Report, seconds},
 };
 

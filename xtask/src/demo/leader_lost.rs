@@ -1,11 +1,12 @@
 //! Step e: the leader is lost, another one leads, traffic does not notice.
 
 use anyhow::{Result, ensure};
+use weft_rig::wait::wait;
 
 use super::{
     TIMEOUT,
     load::Load,
-    mesh::{Mesh, text, wait},
+    mesh::{Mesh, text},
     moves::apply,
     report::{Report, seconds},
 };

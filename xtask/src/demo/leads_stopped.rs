@@ -4,11 +4,12 @@ use std::collections::BTreeMap;
 
 use anyhow::{Result, ensure};
 use serde_json::Value;
+use weft_rig::wait::wait;
 
 use super::{
     LEASE_S, TIMEOUT,
     load::Load,
-    mesh::{LEADS, Mesh, text, wait},
+    mesh::{LEADS, Mesh, text},
     report::{Report, seconds},
 };
 

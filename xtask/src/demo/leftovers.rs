@@ -9,8 +9,9 @@ use std::{
 };
 
 use anyhow::{Result, ensure};
+use weft_rig::wait::wait;
 
-use super::mesh::{Mesh, wait};
+use super::mesh::Mesh;
 
 /// The kernel removes links asynchronously, and systemd its scopes.
 const TEARDOWN_TIMEOUT: Duration = Duration::from_secs(60);

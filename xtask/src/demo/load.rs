@@ -5,7 +5,7 @@ use std::{
     fmt,
     fs::{self, File},
     path::PathBuf,
-    process::{Child, Stdio},
+    process::Stdio,
     time::Duration,
 };
 
@@ -14,11 +14,13 @@ use nix::{
     sys::signal::{Signal, kill},
     unistd::Pid,
 };
+use serde::Deserialize;
 use serde_json::Value;
+use weft_rig::{command::Process, wait::wait};
 
 use super::{
     TIMEOUT,
-    mesh::{Mesh, VISITOR, wait},
+    mesh::{Mesh, VISITOR},
     report::Report,
 };
 
@@ -38,20 +40,25 @@ const AFTERMATH: usize = 3;
 /// A running load.
 #[derive(Debug)]
 pub(crate) struct Load {
-    child: Child,
+    child: Process,
     file: PathBuf,
 }
 
-/// Statistics of a load over some seconds.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+/// The counts that `bookinfo load` and `bookinfo client` print.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 pub(crate) struct LoadStats {
     pub(crate) ok: u64,
     pub(crate) failed: u64,
-    /// The longest time without a success, milliseconds.
+    /// The longest time without a success, milliseconds. A client reports neither this nor `slowest_ms`.
+    #[serde(default)]
     pub(crate) gap_ms: u64,
+    #[serde(default)]
     pub(crate) slowest_ms: u64,
     pub(crate) served: BTreeMap<String, u64>,
     pub(crate) failures: BTreeMap<String, u64>,
+    /// Only a load's sum has them.
+    #[serde(default)]
+    first_failures: Vec<Value>,
 }
 
 /// A moment of a load.
@@ -101,6 +108,7 @@ impl Load {
             .stdin(Stdio::null())
             .stdout(out)
             .spawn()
+            .map(Process)
             .context("failed to start the load")?;
         let load = Self { child, file };
         wait("the load runs", TIMEOUT, || {
@@ -181,17 +189,13 @@ impl Load {
         let sum = self
             .lines()
             .into_iter()
-            .find_map(|line| Some(LoadStats::of(line.get("sum")?)));
+            .find_map(|line| LoadStats::deserialize(line.get("sum")?).ok());
         sum.context("the load gave no sum")
     }
 
     fn seconds(&self) -> Vec<LoadStats> {
-        let lines = self.lines();
-        lines
-            .iter()
-            .filter_map(|line| line.get("second"))
-            .map(LoadStats::of)
-            .collect()
+        let second = |line: &Value| LoadStats::deserialize(line.get("second")?).ok();
+        self.lines().iter().filter_map(second).collect()
     }
 
     fn lines(&self) -> Vec<Value> {
@@ -204,25 +208,22 @@ impl Load {
 
 impl Drop for Load {
     fn drop(&mut self) {
-        // Both fail harmlessly if it has already ended.
-        let _ = self.child.kill();
-        let _ = self.child.wait();
         let _ = fs::remove_file(&self.file);
     }
 }
 
 impl LoadStats {
-    fn of(value: &Value) -> Self {
-        let number = |name: &str| value[name].as_u64().unwrap_or(0);
-        let counts = |name: &str| serde_json::from_value(value[name].clone()).unwrap_or_default();
-        Self {
-            ok: number("ok"),
-            failed: number("failed"),
-            gap_ms: number("gap_ms"),
-            slowest_ms: number("slowest_ms"),
-            served: counts("served"),
-            failures: counts("failures"),
-        }
+    /// The counts of a line, which a load wraps in `sum`.
+    pub(crate) fn parse(line: &str) -> Result<Self> {
+        let json: Value = serde_json::from_str(line)?;
+        Ok(Self::deserialize(json.get("sum").unwrap_or(&json))?)
+    }
+
+    /// The counts of a line, if pages were served and none failed.
+    pub(crate) fn all_answered(line: &str) -> Result<Self> {
+        let stats = Self::parse(line)?;
+        stats.flawless().map_err(anyhow::Error::msg)?;
+        Ok(stats)
     }
 
     fn plus(mut self, other: &Self) -> Self {
@@ -263,23 +264,22 @@ impl fmt::Display for LoadStats {
         for (reason, count) in &self.failures {
             write!(f, "; {count} x {reason}")?;
         }
-        Ok(())
+        let first = self.first_failures.first();
+        first.map_or(Ok(()), |it| write!(f, "; first {it}"))
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
-
     use super::*;
 
     #[test]
     fn seconds_add_up_and_gaps_do_not() {
-        let first = LoadStats::of(&json!({ "ok": 2, "gap_ms": 5, "served": { "a": 2 } }));
-        let second = LoadStats::of(
-            &json!({ "ok": 1, "failed": 1, "gap_ms": 3, "served": { "a": 1 },
-            "failures": { "refused": 1 } }),
-        );
+        let first =
+            r#"{ "ok": 2, "failed": 0, "gap_ms": 5, "served": { "a": 2 }, "failures": {} }"#;
+        let second = r#"{ "sum": { "ok": 1, "failed": 1, "gap_ms": 3, "served": { "a": 1 }, "failures": { "refused": 1 } } }"#;
+        assert!(LoadStats::all_answered(second).is_err() && LoadStats::parse("{}").is_err());
+        let [first, second] = [first, second].map(|it| LoadStats::parse(it).unwrap());
         let sum = first.clone().plus(&second);
         assert_eq!((sum.ok, sum.failed, sum.gap_ms), (3, 1, 5));
         assert_eq!(sum.served["a"], 3);

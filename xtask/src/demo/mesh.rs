@@ -4,22 +4,18 @@ use std::{
     env,
     net::{IpAddr, SocketAddr},
     path::{Path, PathBuf},
-    process::{Command, Stdio},
-    thread,
+    process::Command,
     time::{Duration, Instant},
 };
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use serde_json::Value;
-
-use super::outcome::Outcome;
+use weft_rig::{command::said, outcome::Outcome, wait::wait};
 
 /// The CLI's machine, which keeps its network whatever is killed.
 const DESK: &str = "lead-a";
 /// The machines of the leads.
 pub(crate) const LEADS: [&str; 3] = ["lead-a", "lead-b", "lead-c"];
-/// Polling interval.
-const REST: Duration = Duration::from_millis(100);
 /// Time without change after which the mesh counts as settled: several passes of the leader's control loop.
 const AT_REST: Duration = Duration::from_millis(1500);
 /// The slot of the demo's visitor.
@@ -39,15 +35,17 @@ pub(crate) struct Mesh {
 impl Mesh {
     /// Makes a lab; it is given up with this process unless it stays.
     pub(crate) fn up(binaries: &Path, options: &[&str], stays: bool) -> Result<Self> {
-        let weft = binaries.join("weft");
-        let own = std::process::id().to_string();
-        let mut command = Command::new(&weft);
+        let mut command = Command::new(binaries.join("weft"));
+        // No test takes the host's ports or pulls through it. Earlier releases would refuse the flag.
+        command.envs((!stays).then_some(("WEFT_LAB_ISOLATED", "true")));
+        Self::up_by(command, options, stays)
+    }
+
+    /// The same by a `weft` with the caller's own folder and environment.
+    pub(crate) fn up_by(mut command: Command, options: &[&str], stays: bool) -> Result<Self> {
+        let weft = PathBuf::from(command.get_program());
         command.args(["lab", "up", "--json"]).args(options);
-        if !stays {
-            command.args(["--owner", &own]);
-            // No test takes the host's ports or pulls through it. Earlier releases would refuse the flag.
-            command.env("WEFT_LAB_ISOLATED", "true");
-        }
+        command.args((!stays).then(|| format!("--owner={}", std::process::id())));
         let said: Value = serde_json::from_str(&output(&mut command)?)?;
         let named = |field: &str| {
             let name = said[field].as_str();
@@ -144,9 +142,7 @@ Lab {id} stays up. Try next:
 
     /// Runs `weft ARGS`, which may fail.
     pub(crate) fn attempt(&self, args: &[&str]) -> Result<Outcome> {
-        let mut command = self.command(DESK, &[&["weft"], args].concat());
-        let output = command.stdin(Stdio::null()).output();
-        Ok(Outcome::new(args, &output.context("failed to start weft")?))
+        Outcome::of(args, &mut self.command(DESK, &[&["weft"], args].concat()))
     }
 
     /// The lab's processes, as `weft lab status` lists them.
@@ -280,6 +276,14 @@ impl Drop for Mesh {
     }
 }
 
+/// A program in the folder `home`, without the caller's contexts, proxies and other variables.
+pub(crate) fn at_home(program: &Path, home: &Path) -> Command {
+    let mut command = Command::new(program);
+    command.current_dir(home).env_clear().env("HOME", home);
+    command.env("PATH", env::var_os("PATH").unwrap_or_default());
+    command
+}
+
 /// The path of an example topology. `["-f", PATH]` are the options of [`Mesh::up`] for it.
 pub(crate) fn topology(name: &str) -> String {
     let file = format!("examples/topologies/{name}.yaml");
@@ -292,34 +296,6 @@ pub(super) fn as_typed(program: &Path) -> (&'static str, String) {
     let here = env::current_dir().unwrap_or_default();
     let path = Path::new(".").join(program.strip_prefix(here).unwrap_or(program));
     (sudo, path.display().to_string())
-}
-
-/// Polls until success; returns the time taken.
-pub(crate) fn wait(
-    what: &str,
-    within: Duration,
-    ask: impl FnMut() -> Result<()>,
-) -> Result<Duration> {
-    wait_every(REST, what, within, ask)
-}
-
-/// The same with a polling interval of the caller's.
-pub(crate) fn wait_every(
-    interval: Duration,
-    what: &str,
-    within: Duration,
-    mut ask: impl FnMut() -> Result<()>,
-) -> Result<Duration> {
-    let start = Instant::now();
-    loop {
-        match ask() {
-            Ok(()) => return Ok(start.elapsed()),
-            Err(error) if start.elapsed() > within => {
-                return Err(error.context(format!("not within {within:?}: {what}")));
-            }
-            Err(_) => thread::sleep(interval),
-        }
-    }
 }
 
 /// A service's VIP of a policy, `family` 4 or 6.
@@ -350,17 +326,8 @@ pub(crate) fn text<'a>(thing: &'a Value, field: &str) -> &'a str {
 }
 
 fn output(command: &mut Command) -> Result<String> {
-    let output = command
-        .stdin(Stdio::null())
-        .output()
-        .with_context(|| format!("failed to start {}", command.get_program().display()))?;
-    if output.status.success() {
-        return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
-    }
-    let args: Vec<_> = command
-        .get_args()
-        .map(|word| word.to_string_lossy())
-        .collect();
-    let said = String::from_utf8_lossy(&output.stderr);
-    Err(anyhow!("weft {}: {}", args.join(" "), said.trim()))
+    said(command).map_err(|error| {
+        let args = Vec::from_iter(command.get_args().map(|it| it.to_string_lossy()));
+        anyhow!("weft {}: {error:#}", args.join(" "))
+    })
 }

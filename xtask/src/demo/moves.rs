@@ -3,11 +3,12 @@
 use std::fs;
 
 use anyhow::{Context, Result, ensure};
+use weft_rig::wait::wait;
 
 use super::{
     TIMEOUT, footprint, goal_file,
     load::Load,
-    mesh::{Mesh, text, wait},
+    mesh::{Mesh, text},
     report::{Report, seconds},
 };
 

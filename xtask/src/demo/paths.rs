@@ -2,10 +2,11 @@
 
 use anyhow::{Result, ensure};
 use serde_json::Value;
+use weft_rig::wait::wait;
 
 use super::{
     TIMEOUT,
-    mesh::{Mesh, text, wait},
+    mesh::{Mesh, text},
     report::Report,
 };
 

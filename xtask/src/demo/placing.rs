@@ -2,12 +2,13 @@
 
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
+use weft_rig::wait::wait;
 
 use super::{
     TIMEOUT,
     footprint::{self, Footprint},
     goal_file,
-    mesh::{Mesh, text, wait},
+    mesh::{Mesh, text},
     report::{Report, seconds},
 };
 

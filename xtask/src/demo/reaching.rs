@@ -4,11 +4,12 @@ use std::collections::BTreeMap;
 
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
+use weft_rig::wait::wait;
 
 use super::{
     TIMEOUT,
     load::PAGE_TIMEOUT_S,
-    mesh::{Mesh, VISITOR, text, wait},
+    mesh::{Mesh, VISITOR, text},
     report::Report,
 };
 

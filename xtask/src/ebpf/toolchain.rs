@@ -7,8 +7,9 @@ use std::{
 };
 
 use anyhow::{Context, Result, bail, ensure};
+use weft_rig::command::{output, run};
 
-use crate::debian::{Apt, cache, output};
+use crate::debian::{Apt, cache};
 
 /// Debian's packages of a compiler, its libraries for this machine, and its LLVM.
 pub(crate) const DEBIAN_COMPILER: [&str; 4] = [
@@ -128,31 +129,28 @@ impl Toolchain {
             .with_context(|| format!("failed to link {}", link.display()))?;
         let feature = format!("llvm-{major}");
         eprintln!("$ cargo install bpf-linker --version {LINKER_VERSION} --features {feature}");
-        let status = Command::new(env::var_os("CARGO").unwrap_or_else(|| "cargo".into()))
-            .args([
-                "install",
-                "bpf-linker",
-                "--version",
-                LINKER_VERSION,
-                "--locked",
-                "--force",
-            ])
-            .args(["--no-default-features", "--features", &feature, "--root"])
-            .arg(self.folder.join("linker"))
-            .current_dir(&self.folder)
-            .env("CARGO_TARGET_DIR", self.folder.join("linker/target"))
-            .env("LLVM_PREFIX", &prefix)
-            .env(
-                "RUSTFLAGS",
-                format!("-Clink-arg=-Wl,-rpath,{}", self.libraries.display()),
-            )
-            .env_remove("CARGO_ENCODED_RUSTFLAGS")
-            .status()
-            .context("failed to start cargo install")?;
-        ensure!(
-            status.success(),
-            "bpf-linker {LINKER_VERSION} does not build: {status}"
-        );
+        run(
+            Command::new(env::var_os("CARGO").unwrap_or_else(|| "cargo".into()))
+                .args([
+                    "install",
+                    "bpf-linker",
+                    "--version",
+                    LINKER_VERSION,
+                    "--locked",
+                    "--force",
+                ])
+                .args(["--no-default-features", "--features", &feature, "--root"])
+                .arg(self.folder.join("linker"))
+                .current_dir(&self.folder)
+                .env("CARGO_TARGET_DIR", self.folder.join("linker/target"))
+                .env("LLVM_PREFIX", &prefix)
+                .env(
+                    "RUSTFLAGS",
+                    format!("-Clink-arg=-Wl,-rpath,{}", self.libraries.display()),
+                )
+                .env_remove("CARGO_ENCODED_RUSTFLAGS"),
+        )
+        .with_context(|| format!("bpf-linker {LINKER_VERSION} does not build"))?;
         let _ = fs::remove_dir_all(self.folder.join("linker/target"));
         Ok(())
     }
@@ -220,17 +218,8 @@ fn install_libraries() -> Result<()> {
     let packages = DEBIAN_LIBRARIES.join(" ");
     let line = format!("apt-get install -y --no-install-recommends {packages}");
     eprintln!("$ {line}");
-    let status = Command::new("apt-get")
-        .args(["install", "-y", "--no-install-recommends"])
-        .args(DEBIAN_LIBRARIES)
-        .stdout(Stdio::null())
-        .status()
-        .with_context(|| format!("failed to start {line}"))?;
-    ensure!(
-        status.success(),
-        "Debian's LLVM lacks libraries; as root: {line}"
-    );
-    Ok(())
+    run(Command::new("sh").args(["-c", &line]).stdout(Stdio::null()))
+        .with_context(|| format!("Debian's LLVM lacks libraries; as root: {line}"))
 }
 
 /// rustup's nightly with its own `rust-src`.
@@ -254,11 +243,7 @@ fn nightly() -> Result<Toolchain> {
     let (rustc, sysroot) = find().or_else(|_| {
         eprintln!("$ {INSTALL}");
         let mut words = INSTALL.split(' ');
-        let status = Command::new(words.next().unwrap_or("rustup"))
-            .args(words)
-            .status()
-            .with_context(|| format!("rustup is not there; it would be: {INSTALL}"))?;
-        ensure!(status.success(), "{INSTALL}: {status}");
+        run(Command::new(words.next().unwrap_or("rustup")).args(words)).context(INSTALL)?;
         find()
     })?;
     let mut toolchain = Toolchain {

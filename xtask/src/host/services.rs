@@ -4,8 +4,10 @@ use std::{
     fs::{self, OpenOptions},
     io::{self, ErrorKind, Write},
     os::unix::fs::OpenOptionsExt,
-    process::{self, Command, Stdio},
+    process::{self, Command},
 };
+
+use weft_rig::command::said;
 
 /// Packages consult this script before starting a service; exit code 101 forbids it (Debian Policy, section 9.3.3.1).
 const POLICY: &str = "/usr/sbin/policy-rc.d";
@@ -51,11 +53,7 @@ impl ServiceStartBlocker {
                 ["systemctl", "disable", package],
                 ["update-rc.d", package, "disable"],
             ] {
-                let _ = Command::new(command[0])
-                    .args(&command[1..])
-                    .stdout(Stdio::null())
-                    .stderr(Stdio::null())
-                    .status();
+                let _ = said(Command::new(command[0]).args(&command[1..]));
             }
         }
     }

@@ -2,15 +2,17 @@
 
 use std::{
     fs,
-    io::Write,
     path::{Path, PathBuf},
-    process::{Command, Stdio},
-    thread,
-    time::{Duration, Instant},
+    process::Command,
+    time::Duration,
 };
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, anyhow};
 use serde_json::Value;
+use weft_rig::{
+    command::{filter, said, text},
+    wait::poll,
+};
 
 use crate::build;
 
@@ -113,27 +115,21 @@ impl Cluster {
         let mut command = Command::new("ip");
         let router = format!("k8s-{}-router", self.name);
         command.args(["-n", &router, "link", "set", "dev", "wan", state]);
-        said(command, "").map(drop)
+        said(&mut command).map(drop)
     }
 
     fn script(&self, script: &str, args: &[&str]) -> Result<()> {
         let path = build::root().join("tests/kubernetes").join(script);
-        let output = Command::new(&path)
+        let mut command = Command::new(path);
+        command
             .arg(&self.name)
             .args(args)
             .env("K8S_BIN", &self.programs)
             .env("K8S_NETWORK", self.network.script)
-            .env("K8S_NETWORK_BIN", &self.network.programs)
-            .output()
-            .with_context(|| format!("failed to start {}", path.display()))?;
-        ensure!(
-            output.status.success(),
-            "{script} {}: {}{}",
-            self.name,
-            String::from_utf8_lossy(&output.stdout),
-            String::from_utf8_lossy(&output.stderr)
-        );
-        Ok(())
+            .env("K8S_NETWORK_BIN", &self.network.programs);
+        said(&mut command)
+            .map(drop)
+            .with_context(|| format!("{script} {}", self.name))
     }
 
     fn program(&self, program: &str, line: &str) -> Command {
@@ -151,7 +147,8 @@ impl Cluster {
 
     /// The same, with standard input.
     pub(super) fn kubectl_with(&self, line: &str, input: &str) -> Result<String> {
-        said(self.program("kubectl", line), input)
+        filter(&mut self.program("kubectl", line), input.as_bytes())
+            .map(|it| text(&it))
             .with_context(|| format!("{}: kubectl {line}", self.name))
     }
 
@@ -178,13 +175,13 @@ impl Cluster {
     pub(super) fn exec(&self, pod: &str, script: &str) -> Result<String> {
         let mut command = self.program("kubectl", &format!("-n shop exec {pod} -- sh -c"));
         command.arg(script);
-        said(command, "").with_context(|| format!("{script} in {pod}"))
+        said(&mut command).with_context(|| format!("{script} in {pod}"))
     }
 
     pub(super) fn helm(&self, line: &str) -> Result<String> {
         let mut command = self.program("helm", line);
         command.current_dir(work_dir());
-        said(command, "").with_context(|| format!("helm {line}"))
+        said(&mut command).with_context(|| format!("helm {line}"))
     }
 
     /// Runs `weft` beside a lead, with `input` on its standard input.
@@ -213,7 +210,7 @@ impl Cluster {
         command
             .args([&self.name, machine, "bash", "-ec", script])
             .env("K8S_BIN", &self.programs);
-        said(command, "").with_context(|| format!("{script} on {machine}"))
+        said(&mut command).with_context(|| format!("{script} on {machine}"))
     }
 }
 
@@ -229,41 +226,7 @@ impl Drop for Cluster {
 }
 
 /// Polls until a condition holds and returns the time taken. A timeout reports the last error.
-pub(super) fn wait<T>(
-    within: Duration,
-    mut look: impl FnMut() -> Result<T>,
-) -> Result<(T, Duration)> {
-    let start = Instant::now();
-    loop {
-        match look() {
-            Ok(value) => return Ok((value, start.elapsed())),
-            Err(error) if start.elapsed() >= within => {
-                bail!("not within {} s: {error:#}", within.as_secs())
-            }
-            Err(_) => thread::sleep(LOOK),
-        }
-    }
-}
-
-/// A command's output; an error with all of it where it fails.
-pub(super) fn said(mut command: Command, input: impl AsRef<[u8]>) -> Result<String> {
-    let mut child = command
-        .stdin(Stdio::piped())
-        .stdout(Stdio::piped())
-        .stderr(Stdio::piped())
-        .spawn()
-        .context("failed to start a program")?;
-    let mut stdin = child.stdin.take().expect("standard input is piped");
-    // If it exits without reading, its output has the reason.
-    let _ = stdin.write_all(input.as_ref());
-    drop(stdin);
-    let output = child.wait_with_output()?;
-    let text = String::from_utf8_lossy(&output.stdout).into_owned();
-    ensure!(
-        output.status.success(),
-        "{}{}",
-        text,
-        String::from_utf8_lossy(&output.stderr).trim()
-    );
-    Ok(text)
+pub(super) fn wait<T>(within: Duration, look: impl FnMut() -> Result<T>) -> Result<(T, Duration)> {
+    poll(within, LOOK, look)
+        .map_err(|error| anyhow!("not within {} s: {error:#}", within.as_secs()))
 }

@@ -15,13 +15,13 @@ use std::{
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 use tar::{Builder, EntryType, Header};
+use weft_rig::command::{filter, output, text};
 
 use self::licences::Files;
-use super::{cluster::said, programs::busybox};
+use super::programs::busybox;
 use crate::{
     arch::Arch,
-    build, cross,
-    debian::{self, output},
+    build, cross, debian,
     elf::{self, Elf},
 };
 
@@ -228,7 +228,7 @@ struct Blobs(BTreeMap<String, Vec<u8>>);
 impl Blobs {
     fn add(&mut self, kind: &str, content: Vec<u8>) -> Result<Value> {
         // A crate for it would be built before every command, the demo too.
-        let mut digest = said(Command::new("sha256sum"), &content)?;
+        let mut digest = text(&filter(&mut Command::new("sha256sum"), &content)?);
         digest.truncate(64);
         let descriptor = json!({
             "mediaType": format!("application/vnd.oci.image.{kind}"),

@@ -4,13 +4,10 @@ use std::{fs, os::unix::fs::symlink, process::Command};
 
 use anyhow::Result;
 use clap::ValueEnum;
+use weft_rig::command::output;
 
 use super::{cluster::PodNetwork, conformance::module::go};
-use crate::{
-    build,
-    debian::{cache, output},
-    host,
-};
+use crate::{build, debian::cache, host};
 
 /// The networks of berlin and paris.
 #[derive(Clone, Copy, Debug, ValueEnum)]

@@ -7,8 +7,9 @@ use std::{
 };
 
 use anyhow::{Result, ensure};
+use weft_rig::command::output;
 
-use crate::{build, debian::output};
+use crate::build;
 
 const HEAD: &str = "# Made by cargo xtask kubernetes render.\n";
 const NAMESPACE: &str = "apiVersion: v1\nkind: Namespace\nmetadata:\n  name: weft-system\n  labels: { pod-security.kubernetes.io/enforce: privileged }\n";

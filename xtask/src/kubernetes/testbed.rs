@@ -12,9 +12,10 @@ use std::{
 
 use anyhow::{Result, ensure};
 use serde_json::{Value, json};
+use weft_rig::command::said;
 
 use super::{
-    cluster::{Cluster, NODES, PodNetwork, run_dir, said, wait, work_dir},
+    cluster::{Cluster, NODES, PodNetwork, run_dir, wait, work_dir},
     image::{self, WEFT},
     programs::{is_possible, programs},
 };
@@ -184,7 +185,7 @@ impl Testbed {
             .env("WEFT_CONFIG", self.folder.join("config.yaml"))
             .env("LEADS", leads)
             .envs([("IMAGE", WEFT.0), ("NEXT_IMAGE", NEXT_IMAGE)]);
-        said(command, "")
+        said(&mut command)
     }
 
     /// Runs the manual's next block under a heading.

@@ -3,6 +3,7 @@
 use std::{fs, path::PathBuf, process::Command};
 
 use anyhow::{Result, ensure};
+use weft_rig::command::output;
 
 use super::{
     cluster::{Cluster, wait, work_dir},
@@ -10,10 +11,7 @@ use super::{
     image,
     testbed::PATIENCE,
 };
-use crate::{
-    build,
-    debian::{cache, output},
-};
+use crate::{build, debian::cache};
 
 const MANIFEST: &str = include_str!("../../../tests/kubernetes/tools/metrics-server.yaml");
 

@@ -10,6 +10,7 @@ use std::{
 
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
+use weft_rig::wait::wait;
 
 use super::{
     DEADLINE, in_netns, on_machine,
@@ -17,7 +18,7 @@ use super::{
 };
 use crate::{
     demo::{
-        mesh::{Mesh, PORT, find, text, wait},
+        mesh::{Mesh, PORT, find, text},
         report::seconds,
     },
     software::app::App,

@@ -8,6 +8,7 @@ use std::{
 
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
+use weft_rig::wait::{wait, wait_every};
 
 use super::{
     DEADLINE, LEASE, Lab,
@@ -16,7 +17,7 @@ use super::{
 };
 use crate::demo::{
     self,
-    mesh::{Mesh, text, topology, wait, wait_every},
+    mesh::{Mesh, text, topology},
     report::{Report, seconds},
 };
 

@@ -3,12 +3,13 @@
 use std::{fs, path::Path};
 
 use anyhow::{Context, Result, ensure};
+use weft_rig::wait::wait;
 
 use super::{DEADLINE, LEASE, Lab, calls::Servers, paths::Paths};
 use crate::{
     build,
     demo::{
-        mesh::{Mesh, text, wait},
+        mesh::{Mesh, text},
         report::{Report, seconds},
     },
     mixed,

@@ -4,9 +4,10 @@ use std::{collections::BTreeMap, time::Duration};
 
 use anyhow::{Result, ensure};
 use serde_json::Value;
+use weft_rig::wait::wait_every;
 
 use super::DEADLINE;
-use crate::demo::mesh::{Mesh, text, wait_every};
+use crate::demo::mesh::{Mesh, text};
 
 /// Polling interval; each question starts two processes.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(300);

@@ -11,14 +11,12 @@ use std::{
 };
 
 use anyhow::{Context, Result, ensure};
+use weft_rig::{command::output, wait::wait};
 
 use super::{DEADLINE, LEASE, Lab, calls::Servers, on_machine, paths::Paths};
-use crate::{
-    debian,
-    demo::{
-        mesh::{Mesh, find, wait},
-        report::{Report, seconds},
-    },
+use crate::demo::{
+    mesh::{Mesh, find},
+    report::{Report, seconds},
 };
 
 const TOPOLOGY: &str = "
@@ -68,7 +66,7 @@ fn steps(mesh: &Mesh, report: &Report, binaries: &Path) -> Result<()> {
     start
         .args(["lab", "start", "--lab", mesh.id()])
         .args(machines);
-    debian::output(start.env("WEFT_LAB_PROXY", format!("http://{PROXY}")))?;
+    output(start.env("WEFT_LAB_PROXY", format!("http://{PROXY}")))?;
     report.check("the agent reaches the lead", || {
         is_office("ready").map(seconds)
     });

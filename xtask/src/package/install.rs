@@ -12,10 +12,11 @@ use std::{
     thread,
 };
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, anyhow, bail, ensure};
 use clap::ValueEnum;
+use weft_rig::command::{output, said};
 
-use crate::{build, debian::output, demo::report::Report, host, manual::Manual};
+use crate::{build, demo::report::Report, host, manual::Manual};
 
 const A: &str = "host-a";
 const B: &str = "host-b";
@@ -152,11 +153,7 @@ impl Drop for Hosts {
 /// Runs shell commands on a host and returns their output; each must succeed.
 pub(crate) fn on(host: &str, commands: &str) -> Result<String> {
     let shell = ["timeout", "120", "bash", "-exc", commands];
-    let ran = script().args(["on", host]).args(shell).output()?;
-    let [printed, trace] = [&ran.stdout, &ran.stderr].map(|it| String::from_utf8_lossy(it));
-    let status = ran.status;
-    ensure!(status.success(), "{host}: {status}\n{printed}{trace}");
-    Ok(printed.into_owned())
+    said(script().args(["on", host]).args(shell)).map_err(|error| anyhow!("{host}: {error:#}"))
 }
 
 pub(crate) fn script() -> Command {

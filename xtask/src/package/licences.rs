@@ -9,9 +9,10 @@ use std::{
 
 use anyhow::{Context, Result};
 use serde::Deserialize;
+use weft_rig::command::output;
 
 use super::read;
-use crate::{arch::Arch, build, debian::output, linked::Linked};
+use crate::{arch::Arch, build, linked::Linked};
 
 /// Taken from Debian's base-files: wireguard-control, gotatun and others are published without their licence's text.
 const STANDARD_TEXTS: [&str; 4] = ["Apache-2.0", "GPL-2", "LGPL-2.1", "MPL-2.0"];

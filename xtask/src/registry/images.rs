@@ -7,9 +7,9 @@ use std::{fs, process::Command};
 
 use anyhow::{Context, Result};
 use serde_json::{Value, json};
+use weft_rig::command::output;
 
 use super::layer::{Layer, LayerBuilder, MERGED};
-use crate::debian::output;
 
 const PATH: &str = "PATH=/usr/local/bin:/usr/sbin:/usr/bin";
 const ENTRYPOINT: &str = "usr/local/bin/docker-entrypoint.sh";

@@ -3,17 +3,14 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     fs,
-    io::Write,
     os::unix::fs::PermissionsExt,
     path::{Path, PathBuf},
-    process::{Command, Stdio},
-    thread,
+    process::Command,
 };
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result};
 use tar::{Builder, EntryType, Header};
-
-use crate::debian::output;
+use weft_rig::command::{filter, output};
 
 /// Parts of packages that slim images leave out. PostgreSQL's JIT would bring 130 MB of LLVM.
 const LEFT_OUT: [&str; 6] = [
@@ -151,17 +148,4 @@ pub(super) fn sha256(content: &[u8]) -> Result<String> {
     let sum = filter(&mut Command::new("sha256sum"), content)?;
     let hex = sum.get(..64).context("sha256sum printed no sum")?;
     Ok(format!("sha256:{}", String::from_utf8_lossy(hex)))
-}
-
-fn filter(command: &mut Command, input: &[u8]) -> Result<Vec<u8>> {
-    let name = command.get_program().display().to_string();
-    let child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn();
-    let mut child = child.with_context(|| format!("failed to start {name}"))?;
-    let mut stdin = child.stdin.take().expect("it is piped");
-    let output = thread::scope(|scope| {
-        scope.spawn(move || stdin.write_all(input));
-        child.wait_with_output()
-    })?;
-    ensure!(output.status.success(), "{name}: {}", output.status);
-    Ok(output.stdout)
 }

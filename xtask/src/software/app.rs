@@ -8,12 +8,10 @@ use std::{
 
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
+use weft_rig::outcome::Outcome;
 
 use super::catalog::{example, replace_once};
-use crate::demo::{
-    mesh::{Mesh, find, text},
-    outcome::Outcome,
-};
+use crate::demo::mesh::{Mesh, find, text};
 
 /// The timeout of `--wait`.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(120);

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
+use weft_rig::wait::wait;
 
 use super::{
     catalog::{Goal, Software},
@@ -11,7 +12,7 @@ use super::{
     users::Users,
 };
 use crate::demo::{
-    mesh::{Mesh, find, text, wait},
+    mesh::{Mesh, find, text},
     report::{Report, seconds},
 };
 

@@ -3,21 +3,22 @@
 use std::{
     fs::{self, File},
     path::PathBuf,
-    process::{Child, Stdio},
+    process::Stdio,
     time::Duration,
 };
 
 use anyhow::{Context, Result, ensure};
+use weft_rig::{command::Process, wait::wait};
 
 use super::users::USER;
-use crate::demo::mesh::{Mesh, wait};
+use crate::demo::mesh::Mesh;
 
 /// Timeout for a client to exit: its last run plus a connect timeout.
 const LAST_RUN: Duration = Duration::from_secs(60);
 
 #[derive(Debug)]
 pub(super) struct Client {
-    process: Child,
+    process: Process,
     /// The script runs while this file exists.
     going: PathBuf,
     log: PathBuf,
@@ -38,6 +39,7 @@ impl Client {
             .stdout(out)
             .stderr(errors)
             .spawn()
+            .map(Process)
             .with_context(|| format!("failed to start the client of {name}"))?;
         Ok(Self {
             process,
@@ -64,9 +66,7 @@ impl Client {
 
 impl Drop for Client {
     fn drop(&mut self) {
-        // These fail harmlessly if it has already ended.
+        // It fails harmlessly if the client has already ended.
         let _ = fs::remove_file(&self.going);
-        let _ = self.process.kill();
-        let _ = self.process.wait();
     }
 }

@@ -2,7 +2,8 @@
 
 use std::process::Stdio;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result};
+use weft_rig::command::run;
 
 use super::{
     image_lab::{OPEN_REGISTRY, serve_openly},
@@ -26,9 +27,8 @@ pub(super) fn show(
     report.check("every claim about the console holds", || {
         let mut command = mesh.command(MACHINE, &[]);
         command.args(&script).args(["--", mesh.id(), OPEN_REGISTRY]);
-        let status = command.arg(&screenshots).stdin(Stdio::null()).status();
-        let status = status.context("failed to start the browser test")?;
-        ensure!(status.success(), "{status}; see {}", screenshots.display());
+        run(command.arg(&screenshots).stdin(Stdio::null()))
+            .with_context(|| format!("see {}", screenshots.display()))?;
         Ok("")
     });
     Ok(())

@@ -6,6 +6,7 @@ use std::{
 };
 
 use anyhow::{Context, Result, ensure};
+use weft_rig::wait::wait;
 
 use super::{
     START,
@@ -13,7 +14,7 @@ use super::{
     users::USER,
 };
 use crate::demo::{
-    mesh::{Mesh, text, vip, wait},
+    mesh::{Mesh, text, vip},
     report::Report,
 };
 

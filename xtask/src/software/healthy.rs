@@ -13,6 +13,7 @@ use std::{
 
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
+use weft_rig::command::output;
 
 use super::{
     LAB, START,
@@ -21,7 +22,6 @@ use super::{
     stress::never_ejected,
 };
 use crate::{
-    debian::output,
     demo::{
         self, DemoArgs,
         mesh::{Mesh, text, vip},

@@ -7,6 +7,7 @@ mod pulls;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use weft_rig::wait::wait;
 
 use super::{
     START,
@@ -20,7 +21,7 @@ use super::{
 use crate::{
     demo::{
         load::Load,
-        mesh::{LEADS, Mesh, find, text, wait},
+        mesh::{LEADS, Mesh, find, text},
         report::seconds,
     },
     registry::Registry,

@@ -6,14 +6,15 @@ use std::{
     process::Stdio,
 };
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result};
+use weft_rig::{command, wait::wait};
 
 use super::{LAB, START, catalog::replace_once, stage::Stage};
 use crate::{
     build,
     demo::{
         self, DemoArgs,
-        mesh::{Mesh, topology, wait},
+        mesh::{Mesh, topology},
     },
     host,
     registry::{Access, LOGIN, Registry, images},
@@ -96,8 +97,5 @@ pub(super) fn start(mesh: &Mesh, name: &str, command: &[&str]) -> Result<()> {
     let log = File::create(mesh.dir().join(format!("log/{name}.out")))?;
     let mut start = mesh.command(MACHINE, &[&["setsid", "--fork"], command].concat());
     let start = start.stdin(Stdio::null()).stdout(log.try_clone()?);
-    let status = start.stderr(log).status();
-    let status = status.with_context(|| format!("failed to start {name}"))?;
-    ensure!(status.success(), "the start of {name}: {status}");
-    Ok(())
+    command::run(start.stderr(log)).with_context(|| format!("failed to start {name}"))
 }

@@ -12,10 +12,11 @@ use nix::{
     unistd::Pid,
 };
 use serde_json::Value;
+use weft_rig::wait::wait;
 
 use super::{catalog::Software, users::Users};
 use crate::demo::{
-    mesh::{Mesh, find, text, wait},
+    mesh::{Mesh, find, text},
     report::{Report, seconds},
 };
 

@@ -4,6 +4,7 @@ use std::{collections::BTreeMap, fs, time::Duration};
 
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
+use weft_rig::wait::wait_every;
 
 use super::{
     app::App,
@@ -13,7 +14,7 @@ use super::{
 };
 use crate::demo::{
     load::Load,
-    mesh::{PORT, VISITOR, find, socket, text, vip, wait_every},
+    mesh::{PORT, VISITOR, find, socket, text, vip},
     report::seconds,
 };
 

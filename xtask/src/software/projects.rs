@@ -17,6 +17,7 @@ use std::{
 
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
+use weft_rig::{command::output, outcome::Outcome};
 
 use super::{
     START,
@@ -27,10 +28,8 @@ use super::{
 };
 use crate::{
     build,
-    debian::output,
     demo::{
         mesh::{Mesh, find, text},
-        outcome::Outcome,
         report::seconds,
     },
     host,
@@ -168,11 +167,8 @@ impl<'a> Project<'a> {
             self.dir.to_string_lossy(),
             format!("cd \"$0\"; [ ! -e profile ] || . ./profile; {script}"),
         );
-        let output = self
-            .mesh
-            .command(MACHINE, &["sh", "-ec", &script, &dir])
-            .output()?;
-        Ok(Outcome::new(&[&script], &output))
+        let mut command = self.mesh.command(MACHINE, &["sh", "-ec", &script, &dir]);
+        Outcome::of(&[&script], &mut command)
     }
 
     fn script(&self, script: &str) -> Result<String> {

@@ -3,14 +3,15 @@
 use std::{collections::BTreeSet, net::IpAddr, time::Duration};
 
 use anyhow::{Result, ensure};
-use serde_json::Value;
+use weft_rig::wait::wait;
 
 use super::{
     catalog::{NGINX, POSTGRES, Packaging, REDIS, Software, TOMCAT},
     users::{USER, WITHIN},
 };
 use crate::demo::{
-    mesh::{Mesh, socket, text, vip, wait},
+    load::LoadStats,
+    mesh::{Mesh, socket, text, vip},
     report::Report,
 };
 
@@ -71,11 +72,9 @@ fn servers(mesh: &Mesh, of: &Software, at: IpAddr) -> Result<BTreeSet<String>> {
     let (count, within) = (COUNT.to_string(), WITHIN.to_string());
     let mut client = vec!["bookinfo", "client", &url, "--answers", "text"];
     client.extend(["--within", &within, "--count", &count]);
-    let answer: Value = mesh.exec(USER, &client)?;
-    ensure!(answer["failed"] == 0, "{}", answer["failures"]);
-    let served = answer["served"].as_object().into_iter().flatten();
+    let served = LoadStats::all_answered(&mesh.say(USER, &client)?)?.served;
     let server = |line: &String| line.split(' ').next().unwrap_or_default().to_owned();
-    Ok(served.map(|(line, _)| server(line)).collect())
+    Ok(served.keys().map(server).collect())
 }
 
 /// Claims of a stateless service with several instances that each policy picks as it says.

@@ -6,12 +6,10 @@ use std::{
 };
 
 use anyhow::{Context, Result};
+use weft_rig::wait::wait_every;
 
 use super::START;
-use crate::demo::{
-    mesh::{Mesh, wait_every},
-    report::Report,
-};
+use crate::demo::{mesh::Mesh, report::Report};
 
 /// Polling interval; a dozen cases poll at once, and each question starts two processes.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(500);

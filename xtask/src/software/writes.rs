@@ -4,13 +4,14 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use serde_json::Value;
+use weft_rig::wait::wait;
 
 use super::{
     catalog::{POSTGRES, REDIS, Software},
     client::Client,
     users::USER,
 };
-use crate::demo::mesh::{Mesh, vip, wait};
+use crate::demo::mesh::{Mesh, vip};
 
 /// Writes as long as the file $1 is there. redis-cli connects again when its connection ends.
 const REDIS_WRITES: &str = r#"

@@ -3,10 +3,11 @@
 use std::{fs, time::Duration};
 
 use anyhow::{Context, Result, ensure};
+use weft_rig::wait::wait;
 
 use crate::{
     demo::{
-        mesh::{Mesh, find, text, wait},
+        mesh::{Mesh, find, text},
         report::Report,
     },
     software::app::App,

@@ -6,6 +6,7 @@
 use std::{collections::BTreeSet, fs, path::Path, process::Command};
 
 use anyhow::{Context, Result, ensure};
+use weft_rig::command::filter;
 
 use super::kernel::Kernel;
 use crate::debian;
@@ -50,13 +51,7 @@ fn module(path: &Path) -> Result<Vec<u8>> {
     if path.extension().is_none_or(|extension| extension != "xz") {
         return read(path);
     }
-    let output = Command::new("xz")
-        .arg("-dc")
-        .arg(path)
-        .output()
-        .context("failed to start xz")?;
-    ensure!(output.status.success(), "xz -dc {}", path.display());
-    Ok(output.stdout)
+    filter(Command::new("xz").arg("-dc").arg(path), b"")
 }
 
 /// Paths of the needed modules and their dependencies, in load order.

@@ -6,17 +6,14 @@ use std::{
 };
 
 use anyhow::Result;
+use weft_rig::command::output;
 
 use super::{
     cached_root,
     kernel::Kernel,
     machine::{Clock, HARNESS, Machine},
 };
-use crate::{
-    arch::Arch,
-    debian::{Apt, output},
-    tally::Tally,
-};
+use crate::{arch::Arch, debian::Apt, tally::Tally};
 
 /// Debian's essential packages that the guest uses, and systemd. The .deb's own dependencies are added.
 const BASE: &str = "base-files, base-passwd, bash, coreutils, dash, diffutils, dpkg, findutils, grep, \

@@ -8,6 +8,7 @@ use std::{
 
 use anyhow::{Context, Result, ensure};
 use clap::ValueEnum;
+use weft_rig::command::output;
 
 use crate::{
     arch::Arch,
@@ -98,7 +99,7 @@ impl Kernel {
             arch,
         };
         if !kernel.modules().join("modules.dep").exists() {
-            debian::output(
+            output(
                 Command::new("depmod")
                     .arg("-b")
                     .arg(&kernel.folder)

@@ -9,14 +9,10 @@ use std::{
 };
 
 use anyhow::{Context, Result};
+use weft_rig::command::output;
 
 use super::{initramfs, kernel::Kernel};
-use crate::{
-    arch::Arch,
-    debian::{self, output},
-    host,
-    tally::Tally,
-};
+use crate::{arch::Arch, debian, host, tally::Tally};
 
 /// Ends a guest that hangs. One guest with all tests of a kernel takes about a third of it.
 const TIMEOUT: &str = "6h";

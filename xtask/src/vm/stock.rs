@@ -11,6 +11,7 @@ use std::{
 
 use anyhow::{Context, Result, ensure};
 use clap::ValueEnum;
+use weft_rig::command::output;
 
 use super::{
     cached_root,
@@ -19,9 +20,7 @@ use super::{
 };
 use crate::{
     arch::Arch,
-    build,
-    debian::output,
-    host,
+    build, host,
     manual::Manual,
     package,
     registry::{Access, DOCKER_HUB, Registry, images},

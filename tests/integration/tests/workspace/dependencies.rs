@@ -6,10 +6,12 @@ use cargo_metadata::{DependencyKind, Metadata, MetadataCommand};
 
 /// Any crate but the pure core may name it.
 const ATOMIC_FILE: &str = "weft-atomic-file";
-/// Each crate of the product and the crates below it. It may name those, and all that they may name.
+/// Each crate outside [`TESTS`] and the crates below it. It may name those, and all that they may name.
 const LAYERS: &[(&str, &[&str])] = &[
     (ATOMIC_FILE, &[]),
-    (TESTKIT, &["netmanager-api"]),
+    ("weft-rig", &[]),
+    ("weft-testkit", &["netmanager-api", "weft-rig"]),
+    ("xtask", &["weft-rig"]),
     ("ebpf-common", &[]),
     ("weft-identity", &[]),
     ("netmanager-table", &["ebpf-common"]),
@@ -55,9 +57,9 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("weft-agent", &["weft-agent-host", "weft-agent-kubernetes"]),
     ("weft", &["weft-agent", "weft-lab", "weft-lead"]),
 ];
-/// The one crate under `tests/` that the product may name, as a dev-dependency.
-const TESTKIT: &str = "weft-testkit";
-/// The other crates under `tests/`, and `xtask`. They may depend on anything; the product may not depend on them.
+/// The crates under `tests/` that the product may name, as dev-dependencies.
+const SUPPORT: [&str; 2] = ["weft-rig", "weft-testkit"];
+/// The other crates under `tests/`. They may depend on anything; the product may not depend on them.
 const TESTS: &[&str] = &[
     "weft-tests",
     "weft-fuzz",
@@ -66,7 +68,6 @@ const TESTS: &[&str] = &[
     "weft-sim",
     "weft-bench-placement",
     "weft-bench-volumes",
-    "xtask",
 ];
 /// Crates that the pure core must not depend on, even transitively.
 const IMPURE: &[&str] = &[
@@ -190,17 +191,18 @@ fn every_crate_knows_only_those_it_may() {
 }
 
 #[test]
-fn nothing_outside_tests_names_a_crate_of_tests_for_any_purpose() {
+fn no_crate_of_the_product_names_a_crate_of_tests_for_any_purpose() {
     let (metadata, _) = workspace();
+    let tests = metadata.workspace_root.join("tests");
     for package in metadata.workspace_packages() {
-        if TESTS.contains(&package.name.as_str()) {
+        if package.manifest_path.starts_with(&tests) || package.name == "xtask" {
             continue;
         }
         for dependency in &package.dependencies {
-            let ships_kit =
-                dependency.name == TESTKIT && dependency.kind != DependencyKind::Development;
+            let name = dependency.name.as_str();
+            let ships = SUPPORT.contains(&name) && dependency.kind != DependencyKind::Development;
             assert!(
-                !ships_kit && !TESTS.contains(&dependency.name.as_str()),
+                !ships && !TESTS.contains(&name),
                 "{} names {}",
                 package.name,
                 dependency.name

@@ -7,7 +7,7 @@ use crate::compose::puppets::HOME;
 
 impl Draft<'_> {
     pub(super) fn process(&mut self) {
-        let is_plain = self.dice.chance(80);
+        let is_plain = self.dice.percent(80);
         self.set("image", json!(if is_plain { "box" } else { "app" }));
         let entrypoints = [json!(["puppet", "own"]), json!("puppet")];
         let commands = match self.maybe(12, "entrypoint", &entrypoints) || !is_plain {
@@ -36,8 +36,8 @@ impl Draft<'_> {
             ("MODE", json!("${UNSET:-fallback}-${FROM_SHELL}-$$x")),
             ("HOME", json!("/tmp")),
         ];
-        for _ in 0..self.dice.below(3) {
-            let (name, value) = self.dice.pick(&variables);
+        for _ in 0..self.dice.index(3) {
+            let (name, value) = self.dice.choose(&variables);
             self.service.fields["environment"][name] = value;
         }
         let optional = json!([{ "path": "absent.env", "required": false }, "app.env"]);
@@ -88,7 +88,7 @@ impl Draft<'_> {
         };
         let policy = self.dice.maybe(70, policies);
         match policy {
-            Some("on-failure:1") if self.dice.chance(30) => {
+            Some("on-failure:1") if self.dice.percent(30) => {
                 let policy = json!({ "condition": "on-failure", "max_attempts": 1 });
                 self.set("deploy", json!({ "restart_policy": policy }));
             }
@@ -105,7 +105,7 @@ impl Draft<'_> {
             json!(format!("test -e {healthy}")),
         ];
         if let Some(mut test) = self.dice.maybe(25, &tests) {
-            self.service.is_sick = self.dice.chance(12);
+            self.service.is_sick = self.dice.percent(12);
             if self.service.is_sick {
                 test = json!("exit 1");
             }
@@ -132,10 +132,10 @@ impl Draft<'_> {
             .maybe(35, &[vec!["back"], vec!["default", "back"]])
             .unwrap_or_else(|| vec!["default"]);
         if joined.contains(&"back") && self.project.top["networks"].get("back").is_none() {
-            self.project.top["networks"]["back"] = json!({ "internal": self.dice.chance(30) });
+            self.project.top["networks"]["back"] = json!({ "internal": self.dice.percent(30) });
         }
         if self.project.top["networks"].get("edge").is_some()
-            && (name == "proxy" || self.dice.chance(60))
+            && (name == "proxy" || self.dice.percent(60))
         {
             joined.push("edge");
         }
@@ -188,8 +188,8 @@ impl Draft<'_> {
         let long = json!([{ "target": 80, "published": port.to_string() }]);
         self.maybe(20, "ports", &[json!([format!("{port}:80")]), long]);
         self.maybe(10, "expose", &[json!(["80"])]);
-        if self.service.can_scale() && self.dice.chance(15) {
-            match self.dice.chance(50) {
+        if self.service.can_scale() && self.dice.percent(15) {
+            match self.dice.percent(50) {
                 true => self.set("scale", json!(2)),
                 false => self.service.fields["deploy"]["replicas"] = json!(2),
             }
@@ -200,11 +200,11 @@ impl Draft<'_> {
     pub(super) fn dependencies(&mut self) {
         let mut needs = Vec::new();
         for (name, other) in &self.project.services {
-            if other.has("profiles") || !self.dice.chance(45) {
+            if other.has("profiles") || !self.dice.percent(45) {
                 continue;
             }
             let condition = match other.ends {
-                Some(0) if self.dice.chance(75) => "service_completed_successfully",
+                Some(0) if self.dice.percent(75) => "service_completed_successfully",
                 None if other.has("healthcheck") && !other.is_sick => "service_healthy",
                 _ => "service_started",
             };

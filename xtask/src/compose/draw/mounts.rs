@@ -33,7 +33,7 @@ impl Draft<'_> {
             (15, Self::config),
         ];
         for (percent, draw) in kinds {
-            if self.dice.chance(percent) {
+            if self.dice.percent(percent) {
                 draw(self);
             }
         }
@@ -48,8 +48,8 @@ impl Draft<'_> {
             let names = names.map(|it| json!({ "name": format!("{it}-kept") }));
             self.project.top["volumes"]["data"] = self.dice.maybe(25, &names).unwrap_or(json!({}));
         }
-        let target = self.dice.pick(&["/data", "/data", "/seeded"]);
-        if self.dice.chance(10) {
+        let target = self.dice.choose(&["/data", "/data", "/seeded"]);
+        if self.dice.percent(10) {
             let options = json!({ "nocopy": true });
             let mount =
                 json!({ "type": "volume", "source": "data", "target": target, "volume": options });
@@ -60,7 +60,7 @@ impl Draft<'_> {
     }
 
     fn anonymous_volume(&mut self) {
-        let target = self.dice.pick(&["/cache", "/seeded"]);
+        let target = self.dice.choose(&["/cache", "/seeded"]);
         if self.is_free(target) {
             self.append("volumes", json!(target));
             self.place(target, Storage::Anonymous);
@@ -69,7 +69,7 @@ impl Draft<'_> {
 
     fn folder(&mut self) {
         if !self.project.files.contains_key("site") {
-            let (mode, owner) = (self.dice).pick(&[(0o755, 0), (0o755, 1000), (0o777, 0)]);
+            let (mode, owner) = (self.dice).choose(&[(0o755, 0), (0o755, 1000), (0o777, 0)]);
             self.file("site", (mode, owner), None);
             self.file("site/page.txt", (0o644, owner), Some("page\n"));
             for (path, mode, content) in [
@@ -78,7 +78,7 @@ impl Draft<'_> {
                 ("site/logo.bin", 0o644, Some("\0\u{1}\u{2}")),
                 ("site/empty", 0o750, None),
             ] {
-                if self.dice.chance(40) {
+                if self.dice.percent(40) {
                     self.file(path, (mode, owner), content);
                 }
             }
@@ -89,8 +89,8 @@ impl Draft<'_> {
     fn single_file(&mut self) {
         let modes = [(0o644, 0), (0o666, 0), (0o644, 1000), (0o600, 1000)];
         let (mode, content) = (
-            self.dice.pick(&modes),
-            self.dice.pick(&["a=1\n", "b\n", ""]),
+            self.dice.choose(&modes),
+            self.dice.choose(&["a=1\n", "b\n", ""]),
         );
         self.file("settings.ini", mode, Some(content));
         let storage = Storage::Bind("settings.ini".to_owned());
@@ -106,7 +106,7 @@ impl Draft<'_> {
     }
 
     fn tmpfs(&mut self) {
-        let target = self.dice.pick(&["/tmp", "/fast", "/seeded"]);
+        let target = self.dice.choose(&["/tmp", "/fast", "/seeded"]);
         if !self.is_free(target) {
             return;
         }
@@ -124,7 +124,7 @@ impl Draft<'_> {
 
     fn secret(&mut self) {
         // Compose copies the other kinds into the container, and fails if that is read-only.
-        let (name, source, file) = match self.service.has("read_only") || self.dice.chance(70) {
+        let (name, source, file) = match self.service.has("read_only") || self.dice.percent(70) {
             true => ("token", json!({ "file": "./token.txt" }), Some("token.txt")),
             false => ("key", json!({ "environment": "FROM_SHELL" }), None),
         };
@@ -134,7 +134,7 @@ impl Draft<'_> {
     }
 
     fn config(&mut self) {
-        let (name, source, file) = match self.service.has("read_only") || self.dice.chance(60) {
+        let (name, source, file) = match self.service.has("read_only") || self.dice.percent(60) {
             true => ("conf", json!({ "file": "./app.conf" }), Some("app.conf")),
             false => ("inline", json!({ "content": "${FROM_FILE}\n" }), None),
         };
@@ -148,7 +148,7 @@ impl Draft<'_> {
         if let Some(file) = file {
             self.file(file, (0o644, 0), Some(&format!("{name}\n")));
         }
-        if self.dice.chance(60) {
+        if self.dice.percent(60) {
             self.append(field, json!(name));
             return default;
         }
@@ -159,12 +159,12 @@ impl Draft<'_> {
 
     /// Mounts in the short or the long syntax, read-only or not.
     fn mount(&mut self, source: &str, target: &str, storage: Storage) {
-        let is_read_only = self.dice.chance(35);
+        let is_read_only = self.dice.percent(35);
         let kind = match storage {
             Storage::Named => "volume",
             _ => "bind",
         };
-        let mount = match (self.dice.chance(20), is_read_only) {
+        let mount = match (self.dice.percent(20), is_read_only) {
             (true, _) => {
                 json!({ "type": kind, "source": source, "target": target, "read_only": is_read_only })
             }

@@ -7,11 +7,9 @@ use std::{
 };
 
 use anyhow::{Context, Result};
+use weft_rig::command::output;
 
-use crate::{
-    build, conda,
-    debian::{cache, output},
-};
+use crate::{build, conda, debian::cache};
 
 const SOURCE: &str = "tests/kubernetes/conformance";
 const FILES: [&str; 4] = ["go.mod", "go.sum", "suite_test.go", "coredns/main.go"];

@@ -64,7 +64,7 @@ fn scale(bed: &Testbed) -> Result<()> {
         Ok(seconds(took))
     });
     base.stop()?;
-    bed.check("no request failed", || load::none_failed(&base.sum()?));
+    bed.check("no request failed", || base.none_failed());
     Ok(())
 }
 

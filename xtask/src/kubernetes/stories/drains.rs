@@ -12,7 +12,7 @@ use super::{
     slow_requests::in_paris,
 };
 use crate::{
-    demo::mesh::text,
+    demo::{load::LoadStats, mesh::text},
     kubernetes::{
         cluster::{Cluster, NODES},
         testbed::{BOOKINFO, Testbed},
@@ -163,7 +163,7 @@ fn start_client(cluster: &Cluster, mut pod: Value) -> Result<()> {
 
 fn compare(bed: &Testbed, Sides { drained, calling }: Sides<'_>) -> Result<()> {
     // Per target, the sums of the loads on its VIP and on its ClusterIP.
-    let mut sums: [[Vec<Value>; 2]; 2] = Default::default();
+    let mut sums: [[Vec<LoadStats>; 2]; 2] = Default::default();
     for (node, other) in NODES.into_iter().zip(NODES.into_iter().rev()) {
         start_client(drained, pods::idle(CLIENT, other))?;
         bed.soon("VIPs and ClusterIPs answer", || {
@@ -222,20 +222,16 @@ fn drain_and_reboot(bed: &Testbed, drained: &Cluster, node: &str) -> Result<()> 
 }
 
 /// Both counts; an error unless the VIP lost at most as many.
-fn verdict(vip: &[Value], cluster_ip: &[Value]) -> Result<String> {
-    let count =
-        |sums: &[Value], key: &str| -> u64 { sums.iter().filter_map(|it| it[key].as_u64()).sum() };
+fn verdict(vip: &[LoadStats], cluster_ip: &[LoadStats]) -> Result<String> {
+    let add = |(lost, ok), it: &LoadStats| (lost + it.failed, ok + it.ok);
     let [(lost, ok), (lost_beside, ok_beside)] =
-        [vip, cluster_ip].map(|sums| (count(sums, "failed"), count(sums, "ok")));
+        [vip, cluster_ip].map(|sums| sums.iter().fold((0, 0), add));
     let counts = format!(
         "VIP {lost} of {}, ClusterIP {lost_beside} of {}",
         lost + ok,
         lost_beside + ok_beside
     );
-    let failures: Vec<String> = vip
-        .iter()
-        .map(|it| format!("{}, first {}", it["failures"], it["first_failures"][0]))
-        .collect();
+    let failures = Vec::from_iter(vip.iter().map(ToString::to_string));
     ensure!(
         lost <= lost_beside && ok > 0 && ok_beside > 0,
         "{counts}; by node: {}",

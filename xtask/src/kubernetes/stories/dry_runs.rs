@@ -6,12 +6,10 @@ use std::{fs, process::Command};
 
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
+use weft_rig::command::said;
 
 use super::refuses;
-use crate::{
-    build,
-    kubernetes::{cluster::said, testbed::Testbed},
-};
+use crate::{build, kubernetes::testbed::Testbed};
 
 const PROGRAM: &str = "weft_agent_kubernetes";
 const TEST: &str = "every_valid_goal_file_gives_a_valid_deployment";
@@ -59,7 +57,7 @@ fn generate(bed: &Testbed) -> Result<Vec<Value>> {
         .current_dir(&agent.package_dir)
         .env("PROPTEST_CASES", GOALS.to_string())
         .env("WEFT_TEST_OBJECTS", &path);
-    said(command, "")?;
+    said(&mut command)?;
     let lines = fs::read_to_string(&path)?;
     let objects = lines.lines().map(serde_json::from_str);
     Ok(objects.collect::<Result<_, _>>()?)

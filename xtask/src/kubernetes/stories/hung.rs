@@ -9,7 +9,10 @@ use super::{
     slow_requests::in_paris,
 };
 use crate::{
-    demo::mesh::{find, text},
+    demo::{
+        load::LoadStats,
+        mesh::{find, text},
+    },
     kubernetes::testbed::Testbed,
 };
 
@@ -59,9 +62,7 @@ fn hang(bed: &Testbed) -> Result<()> {
             CLIENT,
             &format!("bookinfo client --count 30 --within 3 {url}"),
         )?;
-        let summary: Value = serde_json::from_str(&said)?;
-        ensure!(summary["failed"] == 0, "{}", summary["failures"]);
-        Ok("")
+        LoadStats::all_answered(&said).map(|_| "")
     });
     Ok(())
 }

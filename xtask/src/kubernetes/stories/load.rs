@@ -1,10 +1,9 @@
 //! Requests at a fixed rate from a pod, each on a connection of its own.
 
-use anyhow::{Context, Result, ensure};
-use serde_json::Value;
+use anyhow::{Context, Result};
 
 use crate::{
-    demo::mesh::vip,
+    demo::{load::LoadStats, mesh::vip},
     kubernetes::{
         cluster::{Cluster, wait},
         testbed::{PATIENCE, Testbed},
@@ -31,9 +30,9 @@ pub(super) fn address(bed: &Testbed, service: &str) -> Result<String> {
 /// Fails unless one request from a pod to a service of the sample application is answered.
 pub(super) fn once(cluster: &Cluster, pod: &str, url: &str) -> Result<()> {
     let said = cluster.exec(pod, &format!("bookinfo client --count 1 --within 10 {url}"))?;
-    let summary: Value = serde_json::from_str(&said)?;
-    ensure!(summary["failed"] == 0, "{url}: {}", summary["failures"]);
-    Ok(())
+    LoadStats::all_answered(&said)
+        .map(drop)
+        .context(url.to_owned())
 }
 
 /// `bookinfo load` in a pod, in the background: it outlives the API server and containerd.
@@ -70,27 +69,16 @@ impl<'a> Load<'a> {
     }
 
     /// Waits for the requests that were under way at the stop, and returns the counts of all.
-    pub(super) fn sum(&self) -> Result<Value> {
+    pub(super) fn sum(&self) -> Result<LoadStats> {
         let script = format!("grep '\"sum\"' {}", self.file);
         let (line, _) = wait(PATIENCE, || self.cluster.exec(self.pod, &script))?;
-        let mut line: Value = serde_json::from_str(&line).context("the load's sum")?;
-        Ok(line["sum"].take())
+        LoadStats::parse(&line).context("the load's sum")
     }
-}
 
-/// Describes a load's sum; an error if a request failed or none was answered.
-pub(super) fn none_failed(sum: &Value) -> Result<String> {
-    ensure!(
-        sum["failed"] == 0 && sum["ok"] != 0,
-        "{} of them: {}, first {}",
-        sum["failed"],
-        sum["failures"],
-        sum["first_failures"][0]
-    );
-    Ok(format!(
-        "{} answered, the slowest in {} ms",
-        sum["ok"], sum["slowest_ms"]
-    ))
+    /// Describes the sum; an error if a request failed or none was answered.
+    pub(super) fn none_failed(&self) -> Result<String> {
+        self.sum()?.flawless().map_err(anyhow::Error::msg)
+    }
 }
 
 /// Runs `story` while each service gets so many requests a second from the pod `client` in berlin, and claims that none
@@ -119,7 +107,7 @@ pub(super) fn under(
     for ((service, rate), load) in loads.iter().zip(&running) {
         bed.check(
             &format!("no request to {service} failed, at {rate} a second"),
-            || none_failed(&load.sum()?),
+            || load.none_failed(),
         );
     }
     Ok(())

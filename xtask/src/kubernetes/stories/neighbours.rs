@@ -86,7 +86,7 @@ pub(in crate::kubernetes) fn show(bed: &Testbed) -> Result<()> {
                 cluster
                     .kubectl("-n shop wait pod -l app=nginx --for=condition=Ready --timeout=2m")?;
                 load.stop()?;
-                load::none_failed(&load.sum()?)
+                load.none_failed()
             },
         );
     }

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use super::says;
 use crate::{
-    demo::mesh::text,
+    demo::{load::LoadStats, mesh::text},
     kubernetes::{cluster::Cluster, testbed::BOOKINFO},
 };
 
@@ -136,13 +136,8 @@ pub(super) fn answers(cluster: &Cluster, pod: &str, host: &str) -> Result<BTreeS
         ask(1),
         ask(30)
     );
-    let summary: Value = serde_json::from_str(&cluster.exec(pod, &script)?)?;
-    ensure!(summary["failed"] == 0, "{}", summary["failures"]);
-    Ok(summary["served"]
-        .as_object()
-        .into_iter()
-        .flat_map(|it| it.keys().cloned())
-        .collect())
+    let stats = LoadStats::all_answered(&cluster.exec(pod, &script)?)?;
+    Ok(stats.served.into_keys().collect())
 }
 
 /// Fails unless an event about the object of this name says `wanted`.

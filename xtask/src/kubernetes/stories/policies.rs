@@ -174,7 +174,7 @@ fn tell(bed: &Testbed) -> Result<()> {
     paris.helm("rollback weft -n weft-system --wait")?;
     load.stop()?;
     bed.check("an admitted caller noticed none of this", || {
-        load::none_failed(&load.sum()?)
+        load.none_failed()
     });
     seen
 }

@@ -4,11 +4,12 @@ use std::process::Command;
 
 use anyhow::{Result, ensure};
 use serde_json::Value;
+use weft_rig::command::output;
 
 use super::{is_in_mesh, refuses, says};
 use crate::{
     build,
-    debian::{cache, output},
+    debian::cache,
     host,
     kubernetes::{
         cluster::{NODES, wait},

@@ -70,8 +70,6 @@ fn replace_pods(bed: &Testbed) -> Result<()> {
     bed.soon("an evicted pod has a successor", || are_gone(&evicted))?;
 
     load.stop()?;
-    bed.check("every slow request was answered", || {
-        load::none_failed(&load.sum()?)
-    });
+    bed.check("every slow request was answered", || load.none_failed());
     Ok(())
 }

@@ -3,17 +3,16 @@
 use std::{
     fs,
     process::{self, Child, Stdio},
-    thread::sleep,
-    time::{Duration, Instant},
+    time::Duration,
 };
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, anyhow, ensure};
 use serde_json::Value;
+use weft_rig::{command::output, wait::poll};
 
 use super::{A, B, C, Hosts, Story, check_clean, on, script};
 use crate::{
     build,
-    debian::output,
     registry::{Access, DOCKER_HUB, Registry, images},
 };
 
@@ -239,13 +238,15 @@ fn ready_instances() -> Result<Vec<String>> {
 
 /// Waits until all replicas are ready on other hosts.
 fn wait_until_empty(host: &str) -> Result<()> {
-    let started = Instant::now();
-    loop {
-        let nodes = ready_instances()?;
-        if nodes.len() == REPLICAS && nodes.iter().all(|it| it != host) {
-            return Ok(());
-        }
-        ensure!(started.elapsed() < TIMEOUT, "the replicas run on {nodes:?}");
-        sleep(Duration::from_millis(250));
-    }
+    let moved = poll(
+        TIMEOUT,
+        Duration::from_millis(250),
+        || match ready_instances() {
+            Ok(nodes) if nodes.len() != REPLICAS || nodes.iter().any(|it| it == host) => Err(nodes),
+            ended => Ok(ended.map(drop)),
+        },
+    );
+    moved
+        .map_err(|nodes| anyhow!("the replicas run on {nodes:?}"))?
+        .0
 }

@@ -7,10 +7,10 @@ use nix::{
     sys::signal::{Signal, kill},
     unistd::Pid,
 };
+use weft_rig::command::output;
 
 use crate::{
     build,
-    debian::output,
     demo::mesh::{Mesh, find, text},
     software::{
         START,

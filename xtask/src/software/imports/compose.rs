@@ -4,11 +4,9 @@ use std::{collections::BTreeSet, process::Command};
 
 use anyhow::{Result, ensure};
 use serde_json::Value;
+use weft_rig::command::output;
 
-use crate::{
-    debian::output,
-    demo::mesh::{Mesh, text},
-};
+use crate::demo::mesh::{Mesh, text};
 
 /// Checks that both have the same services, images, host names, variables and published ports.
 pub(super) fn compare(mesh: &Mesh, file: &str) -> Result<String> {

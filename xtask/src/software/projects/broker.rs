@@ -12,9 +12,10 @@ use nix::{
     pty::{OpenptyResult, openpty},
     unistd::ttyname,
 };
+use weft_rig::command::output;
 
 use super::{Case, Project};
-use crate::{debian::output, software::stage::Stage};
+use crate::software::stage::Stage;
 
 /// The host with the stick.
 const HOST: &str = "fog-2";

@@ -1,5 +1,7 @@
 //! A corrupted file is either refused or yields exactly its original contents.
 
+use weft_rig::random::Random;
+
 use super::*;
 
 /// The disk's unit of writing, in bytes.
@@ -7,13 +9,9 @@ const PAGE: usize = 4096;
 /// Size of redb's header: two commit slots and the bit that selects one.
 const HEADER: usize = 320;
 
-/// The next pseudo-random number (splitmix64).
-pub(crate) fn random(state: &mut u64) -> usize {
-    *state = state.wrapping_add(0x9e37_79b9_7f4a_7c15);
-    let mut it = *state;
-    it = (it ^ (it >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-    it = (it ^ (it >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-    (it >> 33) as usize
+/// The upper 31 bits of the next number.
+pub(crate) fn random(seed: &mut Random) -> usize {
+    (seed.next() >> 33) as usize
 }
 
 fn bytes(disk: &InMemoryBackend) -> Vec<u8> {
@@ -77,7 +75,7 @@ fn a_flipped_bit_is_refused_or_changes_nothing() {
     let (want, images) = written();
     for (image, ended) in images.iter().zip(["killed", "stopped"]) {
         let mut refused = 0;
-        let mut seed = 1;
+        let mut seed = Random::new(1);
         let pages = image.chunks(PAGE).enumerate();
         let used = pages.filter(|(_, page)| page.iter().any(|byte| *byte != 0));
         let used: Vec<_> = used.map(|(number, _)| number * PAGE).collect();

@@ -2,6 +2,7 @@
 
 use openraft::EntryPayload;
 use redb::TableDefinition;
+use weft_rig::random::Random;
 
 use super::*;
 use crate::{
@@ -90,7 +91,7 @@ fn found(disk: &Disk) -> String {
 }
 
 /// Corrupted variants of a record.
-fn damages(sealed: &[u8], seed: &mut u64) -> Vec<Vec<u8>> {
+fn damages(sealed: &[u8], seed: &mut Random) -> Vec<Vec<u8>> {
     let mut all = vec![Vec::new(), vec![0; sealed.len()], sealed[1..].to_vec()];
     for _ in 0..20 {
         let mut damaged = sealed.to_vec();
@@ -103,7 +104,7 @@ fn damages(sealed: &[u8], seed: &mut u64) -> Vec<Vec<u8>> {
 
 #[test]
 fn every_record_that_changed_is_found_and_named() {
-    let mut seed = 7;
+    let mut seed = Random::new(7);
     let disk = sound();
     let (mut entries, mut others) = (Vec::new(), Vec::new());
     change(&disk, |log, values| {

@@ -1,58 +1,34 @@
 //! Calls from a pod that stays and from new ones. One script calls all routes of a cluster at once, so that the twins
 //! meet the same load on the machine.
 
-use std::{collections::BTreeMap, fmt, thread};
+use std::{collections::BTreeMap, thread};
 
 use anyhow::{Context, Result, ensure};
-use serde::Deserialize;
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::{
     manifests::CALLER,
     model::Site,
     snapshot::{Route, Via},
 };
-use crate::kubernetes::{
-    cluster::{Cluster, wait},
-    stories::pods,
-    testbed::{PATIENCE, Testbed},
+use crate::{
+    demo::load::LoadStats,
+    kubernetes::{
+        cluster::{Cluster, wait},
+        stories::pods,
+        testbed::{PATIENCE, Testbed},
+    },
 };
 
 const NEW_POD: &str = "churn-new";
 /// Calls for each route of a snapshot: twice the largest number of backends.
 const PROBES: u32 = 8;
 
-/// The counts of `bookinfo client` and `bookinfo load`.
-#[derive(Debug, Deserialize)]
-pub(super) struct Tally {
-    pub(super) ok: u64,
-    pub(super) failed: u64,
-    pub(super) served: BTreeMap<String, u64>,
-    failures: BTreeMap<String, u64>,
-    #[serde(default)]
-    first_failures: Vec<Value>,
-}
-
-impl fmt::Display for Tally {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let details = if self.failed == 0 {
-            &self.served
-        } else {
-            &self.failures
-        };
-        write!(f, "{} of {} {details:?}", self.ok, self.ok + self.failed)?;
-        match self.first_failures.first() {
-            Some(first) => write!(f, " from {} ms on", first["sent_ms"]),
-            None => Ok(()),
-        }
-    }
-}
-
 #[derive(Debug, Default)]
-pub(super) struct Calls(BTreeMap<(Site, String), Tally>);
+pub(super) struct Calls(BTreeMap<(Site, String), LoadStats>);
 
 impl Calls {
-    pub(super) fn get(&self, route: &Route) -> Option<&Tally> {
+    pub(super) fn get(&self, route: &Route) -> Option<&LoadStats> {
         self.0.get(&(route.from, route.authority()))
     }
 }
@@ -152,11 +128,7 @@ fn in_both(bed: &Testbed, call: impl Fn(Site, &Cluster) -> Result<String> + Sync
     Ok(calls)
 }
 
-fn parse(line: &str) -> Option<(&str, Tally)> {
+fn parse(line: &str) -> Option<(&str, LoadStats)> {
     let (authority, json) = line.split_once(' ')?;
-    let json: Value = serde_json::from_str(json).ok()?;
-    Some((
-        authority,
-        Tally::deserialize(json.get("sum").unwrap_or(&json)).ok()?,
-    ))
+    Some((authority, LoadStats::parse(json).ok()?))
 }

@@ -3,6 +3,8 @@
 
 use std::{collections::BTreeMap, mem::discriminant};
 
+use weft_rig::random::Random;
+
 use super::{
     limits::Limit,
     model::{FIELDS, Field, Model, Rollout, Site, Step, Workload},
@@ -13,14 +15,14 @@ const NOVELTY: usize = 3;
 const FIELDS_PER_EDIT: usize = 4;
 
 pub(super) struct Generator {
-    state: u64,
+    random: Random,
     drawn: Vec<Step>,
 }
 
 impl Generator {
     pub(super) fn new(seed: u64) -> Self {
         Self {
-            state: seed,
+            random: Random::new(seed),
             drawn: Vec::new(),
         }
     }
@@ -28,15 +30,15 @@ impl Generator {
     pub(super) fn first_model(&mut self) -> Model {
         let replicas = [
             (Workload::Web(Site::Berlin), 1),
-            (Workload::Web(Site::Paris), self.below(2)),
-            (Workload::Goal, 1 + self.below(2)),
+            (Workload::Web(Site::Paris), self.random.index(2)),
+            (Workload::Goal, 1 + self.random.index(2)),
         ];
         let rollout = |replicas| Rollout {
             replicas,
             ..Rollout::default()
         };
         Model {
-            goal_site: Site::ALL[self.below(2)],
+            goal_site: Site::ALL[self.random.index(2)],
             rollouts: replicas.map(|(it, count)| (it, rollout(count))).into(),
             fields: FIELDS.map(|(field, values)| (field, values[0])).into(),
             secret: 0,
@@ -76,7 +78,7 @@ impl Generator {
     fn choices(&mut self, model: &Model) -> Vec<(usize, Step)> {
         let mut choices = vec![
             (24, self.edit(model)),
-            (4, Step::RestartLead(self.below(3))),
+            (4, Step::RestartLead(self.random.index(3))),
         ];
         let age = self.drawn.iter().rev().position(|it| *it == Step::Cut);
         choices.push(match age {
@@ -115,7 +117,7 @@ impl Generator {
             let weight = 30 * usize::from(is_calm && model.rollouts[&Workload::Goal].replicas > 0);
             return vec![(
                 weight,
-                Step::Impose(Limit::ALL[self.below(Limit::ALL.len())]),
+                Step::Impose(Limit::ALL[self.random.index(Limit::ALL.len())]),
             )];
         };
         let age = self
@@ -140,7 +142,7 @@ impl Generator {
             // A standby waits for the cut.
             let is_standby = workload == Workload::Web(Site::Paris) && !model.is_cut;
             let weight = if is_standby { 3 } else { 25 };
-            return vec![(weight, Step::Scale(workload, 1 + self.below(2)))];
+            return vec![(weight, Step::Scale(workload, 1 + self.random.index(2)))];
         }
         let loss = if rollout.is_stuck { 6 } else { 1 };
         let mut choices = vec![
@@ -197,22 +199,15 @@ impl Generator {
     }
 
     fn weighted<T>(&mut self, choices: Vec<(usize, T)>) -> T {
-        let point = self.below(choices.iter().map(|(weight, _)| weight).sum());
+        let point = self
+            .random
+            .index(choices.iter().map(|(weight, _)| weight).sum());
         let mut sum = 0;
         let chosen = choices.into_iter().find(|(weight, _)| {
             sum += weight;
             point < sum
         });
         chosen.expect("the point is below the sum").1
-    }
-
-    /// SplitMix64, so that a seed means the same with every toolchain.
-    fn below(&mut self, bound: usize) -> usize {
-        self.state = self.state.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut bits = self.state;
-        bits = (bits ^ (bits >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        bits = (bits ^ (bits >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        ((bits ^ (bits >> 31)) % bound as u64) as usize
     }
 }
 

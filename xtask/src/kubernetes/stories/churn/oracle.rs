@@ -4,12 +4,15 @@ use anyhow::{Result, ensure};
 use serde_json::Value;
 
 use super::{
-    callers::{Calls, Tally},
+    callers::Calls,
     manifests::{self, GOAL, PLAIN, STUCK, WEB},
     model::{Field, Kind, Model, Site, Workload},
     snapshot::{Route, Snapshot, Via},
 };
-use crate::kubernetes::stories::{pods, standby::name};
+use crate::{
+    demo::load::LoadStats,
+    kubernetes::stories::{pods, standby::name},
+};
 
 pub(super) struct Comparison {
     /// Stays the same from round to round.
@@ -113,7 +116,7 @@ fn failures(claim: &str, model: &Model, routes: &[Route], calls: &Calls) -> Vec<
         .collect()
 }
 
-fn by_failures(claim: &str, route: &Route, weft: &Tally, twin: &Tally) -> Comparison {
+fn by_failures(claim: &str, route: &Route, weft: &LoadStats, twin: &LoadStats) -> Comparison {
     let Route {
         kind, from, via, ..
     } = route;
@@ -123,7 +126,7 @@ fn by_failures(claim: &str, route: &Route, weft: &Tally, twin: &Tally) -> Compar
             route.authority()
         ),
         holds: weft.failed <= twin.failed,
-        figures: format!("Weft answers {weft}, its twin {twin}"),
+        figures: format!("Weft: {weft}; its twin: {twin}"),
     }
 }
 

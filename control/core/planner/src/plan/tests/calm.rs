@@ -1,8 +1,9 @@
 //! Moves that pay, moves that wait, and their explanations.
 
 use control_model::placement::{Quantity, TippingPoint, WaitCause};
+use weft_rig::random::Random;
 
-use super::{seeded::Random, *};
+use super::*;
 
 const HOUR_MS: u64 = 3_600_000;
 const ONE_CPU: &str = "command: [a], requests: { cpu: 1 }";
@@ -40,7 +41,7 @@ fn a_small_service_with_equal_weights_follows_carbon_almost_as_well_as_foresight
     let clusters = ["a", "b", "c", "d"];
     let mut world = alike(&clusters);
     world.apply(&small()).unwrap();
-    let mut random = Random(1);
+    let mut random = Random::new(1);
     let (mut emitted, mut least, mut moves) = (0, 0, 0);
     for hour in 0..36_u64 {
         // Each grid is cleanest at another time of the day.
@@ -176,7 +177,7 @@ fn an_instance_backs_off_after_a_failed_move_and_says_until_when() {
 fn an_instance_moves_exactly_when_its_explanation_says_that_it_is_due() {
     let mut causes = Vec::new();
     for seed in 0..3 {
-        let (mut world, mut random) = (running(ONE_CPU), Random(seed));
+        let (mut world, mut random) = (running(ONE_CPU), Random::new(seed));
         for round in 0..12 {
             for cluster in ["cloud", "fog", "edge"] {
                 set_price(&mut world, cluster, 10_000 + random.below(15_000));

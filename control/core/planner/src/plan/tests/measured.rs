@@ -9,8 +9,9 @@ use control_model::{
     usage::Rate,
 };
 use ebpf_common::addr::Policy;
+use weft_rig::random::Random;
 
-use super::{seeded::Random, *};
+use super::*;
 use crate::placement;
 
 pub(super) const HOUR_MS: u64 = 3_600_000;
@@ -103,7 +104,7 @@ fn noise_of_thirty_percent_moves_a_service_once_a_day() {
     let (low, high) = (23_400, 43_200);
     for seed in 0..2 {
         let mut world = serving(&pair("requests: { cpu: 1 }", "", "cost: 1, latency: 1"));
-        let mut random = Random(seed);
+        let mut random = Random::new(seed);
         let noise = (0..20).map(|_| low + random.below(high - low));
         let mut moves = 0;
         for rate in [high].into_iter().chain(noise).chain([low]) {

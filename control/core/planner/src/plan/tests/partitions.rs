@@ -20,8 +20,8 @@ use control_state::{
     eligibility::{Interrupt, View},
     fixture::{apply, facts, founded, name, slot},
 };
+use weft_rig::random::Random;
 
-use super::seeded::Random;
 use crate::{
     partition::{Partition, Source, Survey},
     placement::{self, Task},
@@ -158,7 +158,7 @@ fn survey(kb: &KnowledgeBase, app: &AppName) -> Partition {
 fn derived_partitions_place_all_and_cost_within_two_percent_of_searching_every_cluster() {
     let mut sums = [0, 0];
     for seed in 1..=3 {
-        let mut random = Random(seed);
+        let mut random = Random::new(seed);
         let mut kb = mesh(80, &mut random);
         for number in 0..10 {
             deploy(&mut kb, &format!("a{number}"), &chain(80, &mut random));
@@ -178,7 +178,7 @@ fn derived_partitions_place_all_and_cost_within_two_percent_of_searching_every_c
 
 #[test]
 fn a_small_mesh_is_planned_as_a_whole() {
-    let (mut random, clusters) = (Random(1), SMALL_MESH as u64);
+    let (mut random, clusters) = (Random::new(1), SMALL_MESH as u64);
     let mut kb = mesh(clusters, &mut random);
     let app = deploy(&mut kb, "app", &chain(clusters, &mut random));
     let partition = survey(&kb, &app);
@@ -192,7 +192,7 @@ fn a_small_mesh_is_planned_as_a_whole() {
 
 #[test]
 fn the_grounds_of_a_large_mesh_hold_only_the_partition_and_reproduce_the_decision() {
-    let mut random = Random(2);
+    let mut random = Random::new(2);
     let mut kb = mesh(80, &mut random);
     let app = deploy(&mut kb, "app", &chain(80, &mut random));
     let state = (&kb, &Inputs::default(), NOW_MS);
@@ -221,7 +221,7 @@ fn the_grounds_of_a_large_mesh_hold_only_the_partition_and_reproduce_the_decisio
 
 #[test]
 fn a_derived_partition_is_widened_until_all_fit() {
-    let mut kb = mesh(36, &mut Random(3));
+    let mut kb = mesh(36, &mut Random::new(3));
     let services: Vec<_> = (0..22)
         .map(|i| service(&format!("s{i}"), 3_000, ""))
         .collect();
@@ -237,7 +237,7 @@ fn a_derived_partition_is_widened_until_all_fit() {
 #[test]
 fn a_named_partition_is_filled_first_and_only_the_rest_goes_beyond_it() {
     for clusters in [6, 40] {
-        let mut kb = mesh(clusters, &mut Random(4));
+        let mut kb = mesh(clusters, &mut Random::new(4));
         let replicas = service("a", 3_000, ", replicas: 3");
         let spec = format!("partition: {{ zone: north }}, services: [{replicas}]");
         let app = deploy(&mut kb, "app", &spec);
@@ -276,7 +276,7 @@ fn running_instances_move_into_a_partition_that_is_named_later() {
 
 #[test]
 fn a_cluster_that_is_lost_during_a_pass_comes_first_and_the_pass_then_goes_on() {
-    let mut kb = mesh(40, &mut Random(5));
+    let mut kb = mesh(40, &mut Random::new(5));
     let on = |tier: &str| {
         let fields = format!(", constraints: {{ tier: [{tier}] }}");
         format!("services: [{}]", service("a", 500, &fields))

@@ -10,8 +10,9 @@ use control_state::{
     eligibility::capture,
     paths::{LASTING_MS, PathCensus, link_paths, unknown_links},
 };
+use weft_rig::random::Random;
 
-use super::{seeded::Random, *};
+use super::*;
 
 const CLIENT: &str = "default/app/client";
 const WEB: &str = "default/app/web";
@@ -541,7 +542,7 @@ fn no_binding_creates_a_link_across_an_unreachable_pair() {
     let clusters = ["cloud", "fog", "edge", "edge2"];
     let (mut moves, mut bound_beside_breaks) = (0, 0);
     for seed in 0..6 {
-        let mut random = Random(seed);
+        let mut random = Random::new(seed);
         let mut world = measuring();
         world.join("edge2", facts(Tier::Edge, 70_000));
         world.step_ms = 5_000;

@@ -8,8 +8,8 @@ use control_state::{
     eligibility::capture,
     fixture::{facts, name, slot},
 };
+use weft_rig::random::Random;
 
-use super::seeded::Random;
 use crate::{
     plan::{Planner, claim},
     world::World,
@@ -262,7 +262,7 @@ fn equal_priorities_data_and_stops_that_would_not_suffice_are_left_alone() {
 fn at_high_load_no_instance_stays_stranded_that_one_move_would_help() {
     for seed in 1..=4 {
         let mut world = mesh(&["e1", "e2", "e3", "c1", "c2", "c3"]);
-        let (mut random, mut apps, mut load) = (Random(seed), Vec::new(), 0);
+        let (mut random, mut apps, mut load) = (Random::new(seed), Vec::new(), 0);
         // The first need an edge, and take the cheapest. The load ends near 0.85.
         while load < 19_800 {
             let (app, cpu_milli) = (format!("a{:02}", apps.len()), 500 * (1 + random.below(3)));

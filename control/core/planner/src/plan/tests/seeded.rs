@@ -18,6 +18,7 @@ use control_state::{
     fixture::founded,
     table,
 };
+use weft_rig::random::Random;
 
 use super::*;
 
@@ -28,32 +29,6 @@ const NODE: Load = Load {
     memory: 32 << 30,
     gpus: 0,
 };
-
-/// SplitMix64.
-pub(super) struct Random(pub(super) u64);
-
-impl Random {
-    fn next(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut z = self.0;
-        z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        z ^ (z >> 31)
-    }
-
-    pub(super) fn below(&mut self, end: u64) -> u64 {
-        self.next() % end
-    }
-
-    pub(super) fn one_in(&mut self, count: u64) -> bool {
-        self.below(count) == 0
-    }
-
-    pub(super) fn pick<'a, T>(&mut self, all: &'a [T]) -> &'a T {
-        let at = self.below(all.len() as u64);
-        &all[usize::try_from(at).unwrap()]
-    }
-}
 
 #[derive(Clone)]
 struct Site {
@@ -91,7 +66,7 @@ fn distance_us(a: &Site, b: &Site) -> u32 {
 impl Mesh {
     /// A mesh in which applications ask for so much of the clusters' processing power, percent.
     fn new(seed: u64, load_percent: u64) -> Self {
-        let mut random = Random(seed);
+        let mut random = Random::new(seed);
         let mut mesh = Self {
             kb: founded(),
             now_ms: 10_000,

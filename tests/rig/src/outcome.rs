@@ -2,47 +2,51 @@
 
 use std::{
     fmt,
-    process::{ExitStatus, Output},
+    process::{Command, ExitStatus},
 };
 
 use anyhow::{Result, ensure};
 
+use crate::command::{capture, text};
+
 /// A command that has ended. Each check returns the outcome, so that checks chain.
 #[derive(Debug)]
-pub(crate) struct Outcome {
+pub struct Outcome {
     command: String,
     status: ExitStatus,
-    pub(crate) stdout: String,
-    pub(crate) stderr: String,
+    pub stdout: String,
+    pub stderr: String,
 }
 
 impl Outcome {
-    pub(crate) fn new(args: &[&str], output: &Output) -> Self {
-        Self {
+    /// Runs `command`, which stands for `weft ARGS` in messages.
+    pub fn of(args: &[&str], command: &mut Command) -> Result<Self> {
+        let output = capture(command)?;
+        Ok(Self {
             command: args.join(" "),
             status: output.status,
-            stdout: String::from_utf8_lossy(&output.stdout).into_owned(),
-            stderr: String::from_utf8_lossy(&output.stderr).into_owned(),
-        }
+            stdout: text(&output.stdout),
+            stderr: text(&output.stderr),
+        })
     }
 
-    pub(crate) fn succeeded(self) -> Result<Self> {
+    pub fn succeeded(self) -> Result<Self> {
         ensure!(self.status.success(), "{self}");
         Ok(self)
     }
 
-    pub(crate) fn failed(self) -> Result<Self> {
+    pub fn failed(self) -> Result<Self> {
         ensure!(!self.status.success(), "it succeeded: {self}");
         Ok(self)
     }
 
-    pub(crate) fn exited(self, code: i32) -> Result<Self> {
+    pub fn exited(self, code: i32) -> Result<Self> {
         ensure!(self.status.code() == Some(code), "not {code}: {self}");
         Ok(self)
     }
 
     /// Checks that either stream has `words`.
-    pub(crate) fn says(self, words: &str) -> Result<Self> {
+    pub fn says(self, words: &str) -> Result<Self> {
         let is_said = self.stdout.contains(words) || self.stderr.contains(words);
         ensure!(is_said, "it does not say {words:?}: {self}");
         Ok(self)
