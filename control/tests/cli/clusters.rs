@@ -17,13 +17,11 @@ fn remove_and_revoke(verb: &str) {
         nodes["items"].get(1).map(drop).ok_or(nodes.to_string())
     });
     drop(agent);
-    let warning = eventually(|| {
-        let output = leads.ask(&["cluster", verb, "edge", "--abandon"]);
-        match output.status.success() {
-            true => Ok(text(&output.stderr)),
-            false => Err(text(&output.stderr)),
-        }
-    });
+    let warning = text(
+        &leads
+            .succeed(&["cluster", verb, "edge", "--abandon"])
+            .stderr,
+    );
     let command = warning.lines().find(|it| it.contains("weft cert revoke"));
     assert_eq!(command.is_some(), verb == "forget", "{warning}");
 

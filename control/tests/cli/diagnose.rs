@@ -25,9 +25,7 @@ pub(super) fn eventually<T>(attempt: impl FnMut() -> Result<T, String>) -> T {
 
 impl Leads {
     fn with_viewer() -> Self {
-        let mut leads = Self::new();
-        leads.lease = "60s";
-        leads.start(true);
+        let leads = Self::with_lease("60s");
         let viewer = ["--name", "vic", "--access", "viewer", "--out", "viewer"];
         let issue = ["cert", "--ca", "ca", "--role", "user"];
         done(leads.dir.path(), &[&issue[..], &viewer].concat());
@@ -45,12 +43,6 @@ impl Leads {
                 false => Err(format!("{parts:?}: {shown}{}", text(&output.stderr))),
             }
         })
-    }
-
-    fn kill_last(&mut self) {
-        let mut child = self.running.pop().unwrap();
-        child.kill().unwrap();
-        child.wait().unwrap();
     }
 
     /// The files of a bundle, by name.
@@ -82,7 +74,7 @@ fn a_viewer_sees_a_sound_group_then_a_dead_lead_then_the_lost_quorum() {
     ];
     leads.diagnose(viewer, 0, &sound);
 
-    leads.kill_last();
+    leads.group.kill(2);
     let dead = format!("lead c at {} does not answer", leads.addresses[2]);
     let parts = [
         &dead,
@@ -92,7 +84,7 @@ fn a_viewer_sees_a_sound_group_then_a_dead_lead_then_the_lost_quorum() {
     ];
     leads.diagnose(viewer, 1, &parts);
 
-    leads.kill_last();
+    leads.group.kill(1);
     let options = format!("{viewer} --bundle b.tar");
     leads.diagnose(&options, 1, &["no quorum", "in the stale view of lead a"]);
     let bundle = leads.bundle("b.tar");
@@ -103,7 +95,7 @@ fn a_viewer_sees_a_sound_group_then_a_dead_lead_then_the_lost_quorum() {
 #[test]
 fn each_address_without_a_lead_has_its_own_reason() {
     let mut leads = Leads::with_viewer();
-    leads.kill_last();
+    leads.group.kill(2);
     let dir = leads.dir.path();
     // The kernel completes the TCP handshake, and nothing follows.
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();

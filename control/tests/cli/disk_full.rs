@@ -4,13 +4,14 @@
 use std::{
     fs::{self, File},
     io::{BufRead, BufReader, Write},
-    net::SocketAddr,
     path::{Path, PathBuf},
-    process::{Child, Command, ExitStatus, Output, Stdio},
+    process::{Command, ExitStatus, Output, Stdio},
     time::Duration,
 };
 
 use serde_json::Value;
+use tempfile::TempDir;
+use weft_rig::{command::Process, leads::LeadGroup};
 use weft_testkit::wait::retry;
 
 const LIMIT: Duration = Duration::from_secs(60);
@@ -21,26 +22,9 @@ const MANY: u32 = 1_000;
 /// Bytes.
 const LARGE: usize = 200_000;
 
-fn weft(dir: &Path, arguments: &[&str]) -> Output {
-    Command::new(env!("CARGO_BIN_EXE_weft"))
-        .current_dir(dir)
-        .args(arguments)
-        .env_remove("WEFT_LEAD")
-        .env_remove("WEFT_CREDENTIALS")
-        .output()
-        .unwrap()
-}
-
-fn done(dir: &Path, arguments: &[&str]) -> String {
-    let output = weft(dir, arguments);
-    let error = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success(), "{arguments:?}: {error}");
-    String::from_utf8(output.stdout).unwrap()
-}
-
 /// A file system in a mount namespace of its own; both are gone with it.
 struct Disk {
-    holder: Child,
+    holder: Process,
     place: PathBuf,
 }
 
@@ -54,6 +38,7 @@ impl Disk {
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .spawn()
+            .map(Process)
             .unwrap();
         let mut line = String::new();
         let mut said = BufReader::new(holder.stdout.take().unwrap());
@@ -61,14 +46,6 @@ impl Disk {
         assert_eq!(line, "ready\n", "it takes root to mount");
         let place = place.to_owned();
         Self { holder, place }
-    }
-
-    /// A program that sees it.
-    fn command(&self, program: &str) -> Command {
-        let mut command = Command::new("nsenter");
-        let mount = format!("--mount=/proc/{}/ns/mnt", self.holder.id());
-        command.args([&mount, "--", program]);
-        command
     }
 
     /// A file of it, as it is seen from outside.
@@ -101,86 +78,37 @@ impl Disk {
     }
 }
 
-impl Drop for Disk {
-    fn drop(&mut self) {
-        // It may be gone already.
-        let _ = self.holder.kill();
-        let _ = self.holder.wait();
-    }
-}
-
 /// A lead of its own, with its data on a [`Disk`].
 struct Lead {
-    running: Option<Child>,
     disk: Disk,
-    address: SocketAddr,
-    dir: tempfile::TempDir,
+    group: LeadGroup<TempDir>,
 }
 
 impl Lead {
     fn new(size: u64) -> Self {
-        let dir = tempfile::tempdir().unwrap();
-        done(dir.path(), &["init", "--dir", "ca", "--mesh", "demo"]);
-        for (role, name) in [("lead", "a"), ("user", "ann")] {
-            let cert = ["cert", "--ca", "ca", "--role", role, "--name", name];
-            done(dir.path(), &[&cert[..], &["--out", name]].concat());
-        }
-        let place = dir.path().join("disk");
+        let mut group = crate::founded(1);
+        let place = group.path("disk");
         fs::create_dir(&place).unwrap();
-        Self {
-            running: None,
-            disk: Disk::new(&place, size),
-            address: crate::reserved_address(),
-            dir,
-        }
+        let (disk, lead) = (Disk::new(&place, size), &mut group.members[0]);
+        let mount = format!("--mount=/proc/{}/ns/mnt", disk.holder.id());
+        lead.launcher
+            .splice(..0, ["nsenter", &mount, "--"].map(str::to_owned));
+        lead.data = place.join("data");
+        Self { disk, group }
     }
 
-    fn data(&self) -> PathBuf {
-        self.disk.place.join("data")
-    }
-
-    /// Starts it, logging to `a.log`.
     fn start(&mut self, reserve: &str) {
-        let dir = self.dir.path();
-        let address = self.address.to_string();
-        let log = File::create(dir.join("a.log")).unwrap();
-        let lead = self
-            .disk
-            .command(env!("CARGO_BIN_EXE_weft"))
-            .args(["lead", "--name", "a", "--disk-reserve", reserve])
-            .args(["--listen", &address, "--peer", &format!("a={address}")])
-            .arg("--data")
-            .arg(self.data())
-            .arg("--credentials")
-            .arg(dir.join("a"))
-            .arg("--mesh")
-            .arg(dir.join("ca/mesh.json"))
-            .stderr(log)
-            .spawn();
-        self.running = Some(lead.unwrap());
+        let mut options = self.group.founding();
+        options.push(format!("--disk-reserve={reserve}"));
+        self.group.start_lead(0, &options).unwrap();
     }
 
-    fn log(&self) -> String {
-        fs::read_to_string(self.dir.path().join("a.log")).unwrap()
-    }
-
-    fn end(&mut self) {
-        if let Some(mut lead) = self.running.take() {
-            // It may be gone already.
-            let _ = lead.kill();
-            let _ = lead.wait();
-        }
-    }
-
-    /// Its exit status, if it has exited.
     fn ended(&mut self) -> Option<ExitStatus> {
-        self.running.as_mut().unwrap().try_wait().unwrap()
+        self.group.ended(0).unwrap()
     }
 
     fn ask(&self, arguments: &[&str]) -> Output {
-        let address = self.address.to_string();
-        let to = ["--lead", &address, "--credentials", "ann"];
-        weft(self.dir.path(), &[arguments, &to].concat())
+        self.group.command(arguments).output().unwrap()
     }
 
     fn apply(&self, name: &str, size: usize) -> Result<(), String> {
@@ -189,7 +117,7 @@ impl Lead {
             "apiVersion: weft.dev/v1alpha1\nkind: MeshApplication\nmetadata: {{ name: {name} }}\n\
              spec: {{ services: [{{ name: web, command: [/bin/true, {half}x, {half}x] }}] }}\n"
         );
-        fs::write(self.dir.path().join("goal.yaml"), goal).unwrap();
+        fs::write(self.group.path("goal.yaml"), goal).unwrap();
         let output = self.ask(&["apply", "-f", "goal.yaml"]);
         match output.status.success() {
             true => Ok(()),
@@ -215,12 +143,6 @@ impl Lead {
         let list: Value = serde_json::from_slice(&output.stdout).ok()?;
         let disk = &list["items"][0]["disk"];
         Some((disk["free_bytes"].as_u64()?, disk["is_short"].as_bool()?))
-    }
-}
-
-impl Drop for Lead {
-    fn drop(&mut self) {
-        self.end();
     }
 }
 
@@ -275,10 +197,10 @@ fn a_lead_whose_disk_is_full_ends_and_goes_on_where_it_stopped_once_there_is_roo
         }
     }
     let status = wait_for("it to end", || lead.ended());
-    let log = lead.log();
+    let log = lead.group.log(0);
     println!("{} acknowledged\n{log}", acknowledged.len());
     assert_eq!(status.code(), Some(1), "{log}");
-    let data = lead.data().display().to_string();
+    let data = lead.group.members[0].data.display().to_string();
     for part in ["the disk is full", &data, "--data", "restart the lead"] {
         assert!(log.contains(part), "{part} is not in {log}");
     }
@@ -287,7 +209,7 @@ fn a_lead_whose_disk_is_full_ends_and_goes_on_where_it_stopped_once_there_is_roo
     // A lead started meanwhile must not need repeated restarts.
     lead.start("8Mi");
     wait_for("it to say so", || {
-        lead.log()
+        lead.group.log(0)[log.len()..]
             .contains("not enough disk space to start")
             .then_some(())
     });

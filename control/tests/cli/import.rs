@@ -158,11 +158,7 @@ fn an_empty_dir_becomes_a_volume_only_with_a_word_for_its_data() {
     assert_eq!(leads.ask(&apply).status.code(), Some(1));
     fs::create_dir(leads.dir.path().join("store")).unwrap();
     fs::write(leads.dir.path().join("store/db.conf"), "sync").unwrap();
-    let converted = std::process::Command::new(env!("CARGO_BIN_EXE_weft"))
-        .args(["convert", "-f", "compose.yaml"])
-        .current_dir(leads.dir.path())
-        .output()
-        .unwrap();
+    let converted = weft(leads.dir.path(), &["convert", "-f", "compose.yaml"]);
     fs::write(leads.dir.path().join("goal.yaml"), converted.stdout).unwrap();
     assert!(text(&leads.ask(&["apply", "-f", "goal.yaml"]).stderr).contains("--abandon-data"));
     leads.answer(&[&apply[..], &["--abandon-data"]].concat());

@@ -1,6 +1,6 @@
 //! `weft setup`, `weft join` and `weft node join`, writing below `--root`.
 
-use std::{fs, net::TcpListener, path::Path, process::Command};
+use std::{fs, net::TcpListener, path::Path};
 
 use weft_agent::config::{Config, WorkerConfig};
 use weft_identity::{CertificateInfo, Credentials};
@@ -29,27 +29,15 @@ fn signing_leads() -> Leads {
 }
 
 pub(crate) fn join_string(leads: &Leads, arguments: &[&str]) -> String {
-    eventually(|| {
-        let output = leads.ask(arguments);
-        let string = text(&output.stdout).trim().to_owned();
-        output
-            .status
-            .success()
-            .then_some(string)
-            .ok_or(text(&output.stderr))
-    })
+    text(&leads.succeed(arguments).stdout).trim().to_owned()
 }
 
 #[test]
 fn setup_writes_a_whole_mesh_once_and_refuses_another() {
     let dir = tempfile::tempdir().unwrap();
     let setup = |more: &[&str]| {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_weft"));
-        command
-            .current_dir(&dir)
-            .env("WEFT_LAB", "")
-            .env("WEFT_CONFIG", dir.path().join("config.yaml"));
-        let output = command
+        let output = crate::command(dir.path(), &[])
+            .env("WEFT_CONFIG", dir.path().join("config.yaml"))
             .args("setup --root . --address 192.0.2.1 --name no".split(' '))
             .args(more)
             .output()

@@ -16,16 +16,21 @@ mod spellings;
 mod ui;
 
 use std::{
-    fs::File,
     io::{BufRead, BufReader},
     net::SocketAddr,
-    path::{Path, PathBuf},
+    ops::Deref,
+    path::Path,
     process::{Child, Command, Output, Stdio},
     sync::mpsc,
     time::{Duration, Instant},
 };
 
 use serde_json::Value;
+use tempfile::TempDir;
+use weft_rig::{
+    command::{Process, said, text},
+    leads::{self, LeadGroup, NAMES},
+};
 use weft_testkit::wait::{ensure, retry};
 
 const GOAL: &str = "
@@ -39,7 +44,6 @@ spec:
       requests: { cpu: 100m, memory: 32Mi }
 ";
 const LIMIT: Duration = Duration::from_secs(60);
-const NAMES: [&str; 3] = ["a", "b", "c"];
 
 /// An address for a lead. A socket that never listens keeps the kernel from giving its port to another test meanwhile.
 fn reserved_address() -> SocketAddr {
@@ -49,34 +53,25 @@ fn reserved_address() -> SocketAddr {
     socket.local_addr().unwrap()
 }
 
+fn program() -> &'static Path {
+    Path::new(env!("CARGO_BIN_EXE_weft"))
+}
+
+fn command(dir: &Path, arguments: &[&str]) -> Command {
+    leads::weft(program(), dir, arguments)
+}
+
 fn weft(dir: &Path, arguments: &[&str]) -> Output {
-    Command::new(env!("CARGO_BIN_EXE_weft"))
-        .current_dir(dir)
-        .args(arguments)
-        .env("WEFT_LAB", "")
-        .env_remove("WEFT_LEAD")
-        .env_remove("WEFT_CREDENTIALS")
-        .output()
-        .unwrap()
+    command(dir, arguments).output().unwrap()
 }
 
 fn words(line: &str) -> Vec<&str> {
     line.split(' ').collect()
 }
 
-fn text(bytes: &[u8]) -> String {
-    String::from_utf8_lossy(bytes).into_owned()
-}
-
 /// Runs a command that must succeed; returns its standard output.
 fn done(dir: &Path, arguments: &[&str]) -> String {
-    let output = weft(dir, arguments);
-    assert!(
-        output.status.success(),
-        "{arguments:?}: {}",
-        text(&output.stderr)
-    );
-    text(&output.stdout)
+    said(&mut command(dir, arguments)).unwrap_or_else(|error| panic!("{arguments:?}: {error}"))
 }
 
 /// Runs a command that must fail; returns its exit code and standard error.
@@ -90,89 +85,81 @@ fn cert(dir: &Path, role: &str, name: &str) {
     done(dir, &words(&line));
 }
 
+/// The authority of the mesh `demo`, with `count` leads that have not started.
+fn founded(count: usize) -> LeadGroup<TempDir> {
+    let addresses = (0..count).map(|_| reserved_address()).collect();
+    let dir = tempfile::tempdir().unwrap();
+    LeadGroup::init(program(), dir, addresses, &["--mesh", "demo"]).unwrap()
+}
+
 /// Three leads as processes, killed with the test.
 struct Leads {
-    dir: tempfile::TempDir,
-    addresses: Vec<SocketAddr>,
-    running: Vec<Child>,
+    group: LeadGroup<TempDir>,
     lease: &'static str,
+}
+
+impl Deref for Leads {
+    type Target = LeadGroup<TempDir>;
+
+    fn deref(&self) -> &Self::Target {
+        &self.group
+    }
 }
 
 impl Leads {
     fn new() -> Self {
-        let dir = tempfile::tempdir().unwrap();
-        done(dir.path(), &["init", "--dir", "ca", "--mesh", "demo"]);
-        for name in NAMES {
-            cert(dir.path(), "lead", name);
+        let mut group = founded(NAMES.len());
+        for lead in &mut group.members {
+            let filter = "WEFT_LOG=info,weft=debug,weft_lead=debug,control_raft=debug";
+            lead.launcher
+                .splice(..0, ["env", filter].map(str::to_owned));
         }
-        cert(dir.path(), "user", "ann");
-        let addresses = NAMES.map(|_| reserved_address()).into();
-        Self {
-            dir,
-            addresses,
-            running: Vec::new(),
-            lease: "2s",
-        }
+        Self { group, lease: "2s" }
     }
 
     fn started() -> Self {
-        let mut leads = Self::new();
+        Self::with_lease("2s")
+    }
+
+    fn with_lease(lease: &'static str) -> Self {
+        let mut leads = Self {
+            lease,
+            ..Self::new()
+        };
         leads.start(true);
         leads
     }
 
     fn start(&mut self, first: bool) {
-        for (name, address) in NAMES.iter().zip(&self.addresses) {
-            let mut log = File::options();
-            let log = log.create(true).append(true).open(self.log(name)).unwrap();
-            let mut command = Command::new(env!("CARGO_BIN_EXE_weft"));
-            command
-                .current_dir(self.dir.path())
-                .args(["lead", "--name", name, "--lease", self.lease])
-                .args(["--data", &format!("data-{name}")])
-                .args(["--credentials", &format!("lead-{name}")])
-                .args(["--listen", &address.to_string()])
-                .env(
-                    "WEFT_LOG",
-                    "info,weft=debug,weft_lead=debug,control_raft=debug",
-                )
-                .stderr(log);
-            if first {
-                command.args(["--mesh", "ca/mesh.json"]);
-                for (peer, address) in NAMES.iter().zip(&self.addresses) {
-                    command.args(["--peer", &format!("{peer}={address}")]);
-                }
-            }
-            self.running.push(command.spawn().unwrap());
+        let mut options = vec![format!("--lease={}", self.lease)];
+        options.extend(self.founding().into_iter().filter(|_| first));
+        for number in 0..NAMES.len() {
+            self.group.start_lead(number, &options).unwrap();
         }
-    }
-
-    fn log(&self, name: &str) -> PathBuf {
-        self.dir.path().join(format!("{name}.log"))
     }
 
     fn kill(&mut self) {
-        for mut child in self.running.drain(..) {
-            child.kill().unwrap();
-            child.wait().unwrap();
-        }
+        (0..NAMES.len()).for_each(|number| self.group.kill(number));
     }
 
     fn ask(&self, arguments: &[&str]) -> Output {
-        let leads: Vec<_> = self.addresses.iter().map(ToString::to_string).collect();
-        let leads = leads.join(",");
-        let rest = ["--lead", &leads, "--credentials", "user-ann", "-o", "json"];
-        weft(self.dir.path(), &[arguments, &rest].concat())
+        self.command(arguments)
+            .args(["-o", "json"])
+            .output()
+            .unwrap()
     }
 
     /// Retries until it succeeds.
-    fn answer(&self, arguments: &[&str]) -> Value {
+    fn succeed(&self, arguments: &[&str]) -> Output {
         retry(LIMIT, Duration::from_millis(50), || {
             let output = self.ask(arguments);
             let error = format!("{arguments:?}: {}", text(&output.stderr));
-            ensure(output.status.success(), error)
-                .map(|()| serde_json::from_slice(&output.stdout).unwrap())
+            ensure(output.status.success(), error).map(|()| output)
         })
+    }
+
+    fn answer(&self, arguments: &[&str]) -> Value {
+        serde_json::from_slice(&self.succeed(arguments).stdout).unwrap()
     }
 
     /// Applies with an idempotency key, so that a retry after a lost response returns the original result.
@@ -182,12 +169,6 @@ impl Leads {
         let file = file.to_str().unwrap();
         let mut answer = self.answer(&["apply", "-f", file, "--idempotency-key", key]);
         answer["applications"][0]["result"].take()
-    }
-}
-
-impl Drop for Leads {
-    fn drop(&mut self) {
-        self.kill();
     }
 }
 
@@ -324,13 +305,11 @@ fn a_context_says_what_no_flag_and_no_variable_does() {
     let config = dir.join("config.yaml");
     let addresses: Vec<_> = leads.addresses.iter().map(ToString::to_string).collect();
     let weft = |arguments: &[&str]| {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_weft"));
-        let command = command.current_dir(&dir).args(arguments);
-        let command = command.env("WEFT_CONFIG", &config).env("WEFT_LAB", "");
-        let output = command
-            .env_remove("WEFT_LEAD")
-            .env_remove("WEFT_CREDENTIALS");
-        let output = output.output().unwrap();
+        let output = leads
+            .weft(arguments)
+            .env("WEFT_CONFIG", &config)
+            .output()
+            .unwrap();
         (
             output.status.code(),
             text(&output.stdout) + &text(&output.stderr),
@@ -383,8 +362,8 @@ fn no_secret_is_in_a_lead_s_log() {
     leads.kill();
     let token = std::fs::read_to_string(dir.join("ci.token")).unwrap();
     let (_, token) = token.trim().split_once('.').unwrap();
-    for name in NAMES {
-        let log = std::fs::read_to_string(leads.log(name)).unwrap();
+    for (number, name) in NAMES.iter().enumerate() {
+        let log = leads.log(number);
         assert!(log.contains("a leader is elected"), "{log}");
         for secret in ["swordfish", token] {
             let mut lines = log.lines();
@@ -395,40 +374,29 @@ fn no_secret_is_in_a_lead_s_log() {
 
 /// A command that goes on, and the lines that it writes; it is killed with the test.
 struct RunningCommand {
-    child: Child,
+    _process: Process,
     lines: mpsc::Receiver<String>,
 }
 
 impl RunningCommand {
     fn start(leads: &Leads, arguments: &[&str]) -> Self {
-        let addresses: Vec<_> = leads.addresses.iter().map(ToString::to_string).collect();
-        let mut child = Command::new(env!("CARGO_BIN_EXE_weft"))
-            .current_dir(leads.dir.path())
-            .args(arguments)
-            .args(["--lead", &addresses.join(","), "--credentials", "user-ann"])
-            .stdout(Stdio::piped())
-            .spawn()
-            .unwrap();
+        let mut child = Process::spawn(leads.command(arguments).stdout(Stdio::piped())).unwrap();
         let stdout = BufReader::new(child.stdout.take().unwrap());
         let (said, lines) = mpsc::channel();
         std::thread::spawn(move || {
             let lines = stdout.lines().map_while(Result::ok);
             lines.for_each(|line| said.send(line).unwrap_or_default());
         });
-        Self { child, lines }
+        Self {
+            _process: child,
+            lines,
+        }
     }
 
     /// The next line, by its words.
     fn line(&self) -> Vec<String> {
         let line = self.lines.recv_timeout(LIMIT).unwrap();
         line.split_whitespace().map(ToOwned::to_owned).collect()
-    }
-}
-
-impl Drop for RunningCommand {
-    fn drop(&mut self) {
-        self.child.kill().unwrap();
-        self.child.wait().unwrap();
     }
 }
 
@@ -444,9 +412,7 @@ fn a_watch_shows_every_change_once_whichever_leads_are_killed() {
     assert_eq!(watch.line(), ["new", "shop/two", "0/1", "1", "1"]);
 
     // The watch is connected to the first lead.
-    let mut first = leads.running.remove(0);
-    first.kill().unwrap();
-    first.wait().unwrap();
+    leads.group.kill(0);
     assert_eq!(leads.apply("three", "third"), "created");
     assert_eq!(watch.line(), ["new", "shop/three", "0/1", "1", "1"]);
 
@@ -503,10 +469,8 @@ fn wrong_use_is_2_and_what_does_not_work_is_1_with_the_way_out() {
 
 #[test]
 fn the_only_copy_of_a_token_stays_where_no_lead_refused_it() {
-    let dir = tempfile::tempdir().unwrap();
-    let dir = dir.path();
-    done(dir, &["init", "--dir", "ca", "--mesh", "demo"]);
-    cert(dir, "user", "ann");
+    let group = founded(1);
+    let dir = group.dir.path();
     let create = ["token", "create", "ci", "--access", "viewer"];
     let rest = ["--lead", "127.0.0.1:1", "--credentials", "user-ann"];
     let (code, error) = refused(dir, &[&create[..], &["--out", "ci.token"], &rest].concat());
@@ -523,10 +487,8 @@ fn the_only_copy_of_a_token_stays_where_no_lead_refused_it() {
 
 #[test]
 fn a_token_that_has_no_room_leaves_no_file_in_the_way_of_the_next() {
-    let dir = tempfile::tempdir().unwrap();
-    let dir = dir.path();
-    done(dir, &["init", "--dir", "ca", "--mesh", "demo"]);
-    cert(dir, "user", "ann");
+    let group = founded(1);
+    let dir = group.dir.path();
     // No file may grow, as on a full disk.
     let full = r#"trap '' XFSZ; ulimit -f 0; exec "$0" "$@""#;
     let output = Command::new("sh")
@@ -544,11 +506,8 @@ fn a_token_that_has_no_room_leaves_no_file_in_the_way_of_the_next() {
 
 #[test]
 fn a_lead_says_what_its_first_start_lacks() {
-    let dir = tempfile::tempdir().unwrap();
-    let dir = dir.path();
-    done(dir, &["init", "--dir", "ca", "--mesh", "demo"]);
-    cert(dir, "lead", "a");
-    cert(dir, "user", "ann");
+    let group = founded(1);
+    let dir = group.dir.path();
     let start = |name: &str, credentials: &str, rest: &[&str]| {
         let own = words("lead --data data --listen 127.0.0.1:0");
         let identity = ["--name", name, "--credentials", credentials];
@@ -599,10 +558,8 @@ fn open_files(pid: u32) -> Option<(u64, u64)> {
 
 #[test]
 fn a_lead_raises_its_limit_of_descriptors_and_says_where_it_does_not_serve() {
-    let dir = tempfile::tempdir().unwrap();
-    let dir = dir.path();
-    done(dir, &["init", "--dir", "ca", "--mesh", "demo"]);
-    cert(dir, "lead", "a");
+    let group = founded(1);
+    let dir = group.dir.path();
 
     let mut lead = lead_within(dir, "ulimit -Sn 256");
     retry(LIMIT, Duration::from_millis(20), || {
@@ -645,9 +602,7 @@ fn an_error_names_the_variable_that_has_outranked_the_context() {
     let dir = tempfile::tempdir().unwrap();
     let token = format!("old.{}", "0".repeat(32));
     for (variable, value) in [("WEFT_TOKEN", &*token), ("WEFT_CREDENTIALS", "gone")] {
-        let output = Command::new(env!("CARGO_BIN_EXE_weft"))
-            .current_dir(dir.path())
-            .args(words("get nodes --lead 127.0.0.1:1"))
+        let output = command(dir.path(), &words("get nodes --lead 127.0.0.1:1"))
             .env_clear()
             .env("WEFT_CONFIG", "config.yaml")
             .env(variable, value)
@@ -661,9 +616,7 @@ fn an_error_names_the_variable_that_has_outranked_the_context() {
 #[test]
 fn a_missing_or_closed_lead_address_has_its_way_out_and_no_usage() {
     let leads = Leads::new();
-    let output = Command::new(env!("CARGO_BIN_EXE_weft"))
-        .current_dir(leads.dir.path())
-        .args(words("status --credentials user-ann"))
+    let output = command(leads.dir.path(), &words("status --credentials user-ann"))
         .env_clear()
         .env("WEFT_CONFIG", "config.yaml")
         .output()
@@ -673,8 +626,8 @@ fn a_missing_or_closed_lead_address_has_its_way_out_and_no_usage() {
     assert!(error.starts_with("error: no lead address given"), "{error}");
     assert_eq!(error.lines().count(), 1, "{error}");
 
-    for command in ["status", "get clusters --watch"] {
-        let output = leads.ask(&words(command));
+    for line in ["status", "get clusters --watch"] {
+        let output = leads.ask(&words(line));
         let error = text(&output.stderr);
         assert_eq!(output.status.code(), Some(1));
         assert!(error.contains("; start the lead, or correct"), "{error}");

@@ -3,24 +3,9 @@
 use std::{
     fs::{self, File},
     process::Command,
-    time::{Duration, Instant},
 };
 
-use crate::{LIMIT, Leads, done, refused, text};
-
-impl Leads {
-    fn start_named(&mut self, name: &str, listen: usize, arguments: &str) {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_weft"));
-        command
-            .current_dir(self.dir.path())
-            .args(["lead", "--name", name, "--data", &format!("data-{name}")])
-            .args(["--credentials", &format!("lead-{name}")])
-            .args(["--listen", &self.addresses[listen].to_string()])
-            .args(arguments.split(' '))
-            .stderr(File::create(self.log(name)).unwrap());
-        self.running.push(command.spawn().unwrap());
-    }
-}
+use crate::{Leads, done, refused, text};
 
 #[test]
 fn a_lead_is_founded_added_asked_and_joined_by_its_name() {
@@ -29,8 +14,10 @@ fn a_lead_is_founded_added_asked_and_joined_by_its_name() {
     let words = |line: &str| done(&dir, &line.split(' ').collect::<Vec<_>>());
     words("cert --ca ca --role lead --name a --issuer --out lead-a");
     let [a, b] = [0, 1].map(|it| format!("localhost:{}", leads.addresses[it].port()));
-    leads.start_named("a", 0, &format!("--mesh ca/mesh.json --peer a={a}"));
-    leads.start_named("b", 1, &format!("--advertise {b} --join a={a}"));
+    let first = ["--mesh=ca/mesh.json", &format!("--peer=a={a}")];
+    leads.group.start_lead(0, &first).unwrap();
+    let second = ["--advertise", &b, &format!("--join=a={a}")];
+    leads.group.start_lead(1, &second).unwrap();
 
     let added = leads.answer(&["lead", "add", "b", "--address", &b, "--wait", "60s"]);
     assert_eq!(added["address"], leads.addresses[1].to_string());
@@ -38,22 +25,13 @@ fn a_lead_is_founded_added_asked_and_joined_by_its_name() {
     let listed = leads.answer(&["lead", "list"]);
     assert_eq!(listed["items"][1]["advertised"], b);
 
-    let end = Instant::now() + LIMIT;
     // The feature level may not allow invitations yet.
-    let string = loop {
-        let output = leads.ask(&["cluster", "join-string", "edge"]);
-        if output.status.success() {
-            break text(&output.stdout);
-        }
-        assert!(Instant::now() < end, "{}", text(&output.stderr));
-        std::thread::sleep(Duration::from_millis(50));
-    };
+    let string = text(&leads.succeed(&["cluster", "join-string", "edge"]).stdout);
     fs::write(dir.join("edge.join"), &string).unwrap();
     let want = format!("@{a},{}/", leads.addresses[0]);
     assert!(string.contains(&want), "{string}");
-    let joined = Command::new(env!("CARGO_BIN_EXE_weft"))
-        .current_dir(&dir)
-        .args(["agent", "join", "--out", "edge"])
+    let joined = leads
+        .weft(&["agent", "join", "--out", "edge"])
         .stdin(File::open(dir.join("edge.join")).unwrap())
         .output()
         .unwrap();

@@ -43,9 +43,7 @@ fn two_hosts() -> impl FnMut(&Assignments) -> Value + Send + 'static {
 
 #[test]
 fn a_drain_says_what_stays_and_a_removal_needs_a_word_for_the_data() {
-    let mut leads = Leads::new();
-    leads.lease = "60s";
-    leads.start(true);
+    let leads = Leads::with_lease("60s");
     let _agent = scripted_agent(&leads, two_hosts());
     let goal = GOAL.replace("NAME", "one")
         + "    - { name: db, command: [db], volumes: [{ name: data, mountPath: /data }] }\n";
@@ -109,9 +107,7 @@ fn a_drain_says_what_stays_and_a_removal_needs_a_word_for_the_data() {
 
 #[test]
 fn a_first_version_without_a_probe_must_stay_up() {
-    let mut leads = Leads::new();
-    leads.lease = "60s";
-    leads.start(true);
+    let leads = Leads::with_lease("60s");
     let mut ready = two_hosts();
     let _agent = scripted_agent(&leads, move |assignments| {
         let mut report = ready(assignments);

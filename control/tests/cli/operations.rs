@@ -16,9 +16,14 @@
 use std::{
     collections::BTreeMap,
     path::Path,
-    process::{Child, Command, Output, Stdio},
-    time::{Duration, Instant},
+    process::{Command, Output, Stdio},
+    time::Duration,
 };
+
+use weft_rig::{command::Process, wait::poll};
+use weft_testkit::wait::ensure;
+
+use crate::diagnose::eventually;
 
 const PAGES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/operations");
 const LIMIT: Duration = Duration::from_secs(60);
@@ -133,7 +138,7 @@ struct Stage {
     /// Substitutes for the document's addresses.
     addresses: BTreeMap<String, String>,
     environment: BTreeMap<String, String>,
-    running: BTreeMap<String, Child>,
+    running: BTreeMap<String, Process>,
     /// Each lead's last command line.
     started: BTreeMap<String, String>,
     must_fail: bool,
@@ -177,23 +182,12 @@ impl Stage {
                 }
                 self.run(&line);
             }
-            Step::Until(line) => {
-                let end = Instant::now() + LIMIT;
-                loop {
-                    let output = self.shell(&line);
-                    if output.status.success() {
-                        return;
-                    }
-                    assert!(Instant::now() < end, "{line}: {output:?}");
-                    std::thread::sleep(Duration::from_millis(100));
-                }
-            }
+            Step::Until(line) => eventually(|| {
+                let output = self.shell(&line);
+                ensure(output.status.success(), format!("{line}: {output:?}"))
+            }),
             Step::Fails => self.must_fail = true,
-            Step::Kill(name) => {
-                let mut child = self.running.remove(&name).unwrap();
-                child.kill().unwrap();
-                child.wait().unwrap();
-            }
+            Step::Kill(name) => drop(self.running.remove(&name).unwrap()),
             Step::Start(name) => {
                 let line = self.started[&name].clone();
                 self.start(&name, &line);
@@ -212,12 +206,12 @@ impl Stage {
             Step::Said(name, count) => self.said_by = Some((name, count)),
             Step::Ended(name, code) => {
                 let mut child = self.running.remove(&name).unwrap();
-                let end = Instant::now() + LIMIT;
-                while child.try_wait().unwrap().is_none() {
-                    assert!(Instant::now() < end, "lead {name} still runs");
-                    std::thread::sleep(Duration::from_millis(50));
-                }
-                let status = child.wait().unwrap();
+                let status = eventually(|| {
+                    child
+                        .try_wait()
+                        .unwrap()
+                        .ok_or(format!("lead {name} still runs"))
+                });
                 assert!(!status.success());
                 assert!(
                     code.is_none_or(|code| status.code() == Some(code)),
@@ -238,16 +232,16 @@ impl Stage {
             self.start(name, line);
         } else {
             let must_fail = std::mem::take(&mut self.must_fail);
-            let end = Instant::now() + LIMIT;
-            loop {
+            let served = poll(LIMIT, Duration::from_millis(100), || {
                 let output = self.shell(line);
-                if must_fail || !is_early(&output) || Instant::now() >= end {
-                    assert_eq!(output.status.success(), !must_fail, "{line}: {output:?}");
-                    break;
+                if must_fail || !is_early(&output) {
+                    return Ok(output);
                 }
                 println!("{output:?}");
-                std::thread::sleep(Duration::from_millis(100));
-            }
+                Err(output)
+            });
+            let output = served.map_or_else(|last| last, |(output, _)| output);
+            assert_eq!(output.status.success(), !must_fail, "{line}: {output:?}");
         }
     }
 
@@ -284,16 +278,15 @@ impl Stage {
             .stdout(Stdio::null())
             .stderr(log.unwrap())
             .spawn();
-        self.running.insert(name.to_owned(), child.unwrap());
+        self.running
+            .insert(name.to_owned(), Process(child.unwrap()));
     }
 }
 
 impl Drop for Stage {
     fn drop(&mut self) {
-        for (name, mut child) in std::mem::take(&mut self.running) {
-            // It may have ended by itself.
-            let _ = child.kill();
-            let _ = child.wait();
+        for (name, process) in std::mem::take(&mut self.running) {
+            drop(process);
             if std::thread::panicking() {
                 let log = self.dir.path().join(format!("log-{name}"));
                 println!("--- {name}\n{}", std::fs::read_to_string(log).unwrap());

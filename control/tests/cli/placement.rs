@@ -20,9 +20,7 @@ struct Mesh {
 
 impl Mesh {
     fn start() -> Self {
-        let mut leads = Leads::new();
-        leads.lease = "60s";
-        leads.start(true);
+        let leads = Leads::with_lease("60s");
         let clusters = [("edge", "A", 50_000, 20), ("cloud", "B", 40_000, 400)];
         let agents = clusters.map(|(name, key, price, carbon)| {
             let facts = json!({

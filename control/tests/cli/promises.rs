@@ -2,16 +2,14 @@
 
 use std::{fs, os::unix::fs::PermissionsExt};
 
-use crate::{cert, done, refused, reserved_address, words};
+use crate::{founded, refused, words};
 
 #[test]
 fn a_token_has_256_bits_and_only_its_owner_reads_its_file() {
-    let dir = tempfile::tempdir().unwrap();
-    let dir = dir.path();
-    done(dir, &words("init --dir ca --mesh demo"));
-    cert(dir, "user", "ann");
+    let group = founded(1);
+    let dir = group.dir.path();
     // The file is written first, and stays if no lead answers.
-    let lead = reserved_address();
+    let lead = group.addresses[0];
     let create = format!(
         "token create ci --access viewer --out ci.token --lead {lead} --credentials user-ann"
     );

@@ -3,27 +3,21 @@
 use std::{
     io::{BufRead, BufReader, Lines, Read, Write},
     net::TcpStream,
-    process::{Child, ChildStdout, Command, Stdio},
+    process::{ChildStdout, Command, Stdio},
     time::Instant,
 };
 
 use serde_json::{Value, json};
+use weft_rig::command::{Process, run};
 
 use crate::{GOAL, LIMIT, Leads, NAMES, refused};
 
 const PAGE: &str = "X-Weft-Console: 1\r\n";
 
 struct Ui {
-    process: Child,
+    _process: Process,
     links: Lines<BufReader<ChildStdout>>,
     address: String,
-}
-
-impl Drop for Ui {
-    fn drop(&mut self) {
-        self.process.kill().unwrap();
-        self.process.wait().unwrap();
-    }
 }
 
 impl Ui {
@@ -31,23 +25,15 @@ impl Ui {
     fn start() -> (Leads, Self) {
         let leads = Leads::started();
         leads.apply("one", "first");
-        let mut process = Command::new(env!("CARGO_BIN_EXE_weft"))
-            .current_dir(leads.dir.path())
-            .args(["ui", "--no-open", "--credentials", "user-ann", "--lead"])
-            .arg(leads.addresses[0].to_string())
-            .stdout(Stdio::piped())
-            .spawn()
-            .unwrap();
-        let links = BufReader::new(process.stdout.take().unwrap()).lines();
-        let address = String::new();
-        (
-            leads,
-            Self {
-                process,
-                links,
-                address,
-            },
-        )
+        let mut ui = leads.weft(&["ui", "--no-open", "--credentials", "user-ann"]);
+        ui.arg(format!("--lead={}", leads.addresses[0]));
+        let mut process = Process::spawn(ui.stdout(Stdio::piped())).unwrap();
+        let ui = Self {
+            links: BufReader::new(process.stdout.take().unwrap()).lines(),
+            address: String::new(),
+            _process: process,
+        };
+        (leads, ui)
     }
 
     /// The body that logs in with the next printed link.
@@ -140,14 +126,8 @@ fn the_console_leaves_a_silent_and_a_dead_lead_for_members_that_it_was_not_given
     let index = |name: &str| NAMES.iter().position(|it| *it == name).unwrap();
 
     let first = serving();
-    let stop = format!("kill -STOP {}", leads.running[index(&first)].id());
-    assert!(
-        Command::new("sh")
-            .args(["-c", &stop])
-            .status()
-            .unwrap()
-            .success()
-    );
+    let stop = format!("kill -STOP {}", leads.pids()[index(&first)]);
+    run(Command::new("sh").args(["-c", &stop])).unwrap();
     let stopped = Instant::now();
     let change = format!("{session}Idempotency-Key: second\r\n");
     let (_, _, body) = ui.send(
@@ -162,8 +142,7 @@ fn the_console_leaves_a_silent_and_a_dead_lead_for_members_that_it_was_not_given
     );
 
     let second = serving();
-    leads.running[index(&second)].kill().unwrap();
-    leads.running[index(&second)].wait().unwrap();
+    leads.group.kill(index(&second));
     assert!(![first, second].contains(&serving()));
 
     leads.kill();

@@ -26,6 +26,7 @@ use tokio::{
 use tower::ServiceExt;
 use weft_identity::{Access, Identity, Role};
 use weft_lead_leader::join::Join;
+use weft_testkit::wait::{ensure, try_for, wait_until};
 
 use super::*;
 
@@ -203,6 +204,11 @@ struct Group {
     running: Vec<Running>,
 }
 
+/// Repeats `attempt` until it succeeds.
+async fn eventually<T>(attempt: impl AsyncFnMut() -> Result<T, String>) -> T {
+    try_for(LIMIT, attempt).await.unwrap()
+}
+
 impl Group {
     async fn start(rule: Rule) -> Self {
         Self::of(NAMES, rule).await
@@ -295,17 +301,29 @@ impl Group {
 
     /// Asks until the group does it: while there is no leader, and where nobody could take over, it is refused.
     async fn done(&self, lead: &str, method: Method, path: &str) -> Value {
-        let end = Instant::now() + LIMIT;
-        loop {
+        eventually(async || {
             let (status, answer) = self.ask(lead, method.clone(), path).await;
-            if status == StatusCode::OK {
-                return answer;
-            }
-            let may = [StatusCode::SERVICE_UNAVAILABLE, StatusCode::CONFLICT];
+            let may = [
+                StatusCode::OK,
+                StatusCode::SERVICE_UNAVAILABLE,
+                StatusCode::CONFLICT,
+            ];
             assert!(may.contains(&status), "{status}: {answer}");
-            assert!(Instant::now() < end, "{status}: {answer}");
-            sleep(LOOK).await;
-        }
+            ensure(status == StatusCode::OK, format!("{status}: {answer}")).map(|()| answer)
+        })
+        .await
+    }
+
+    /// Applies a goal until it is acknowledged.
+    async fn apply(&self, lead: &str, goal: &str) {
+        eventually(async || {
+            let asked = self.ask_for(lead, Method::POST, "/v1/applications", goal.to_owned());
+            let (status, answer) = asked.await;
+            let may = [StatusCode::OK, StatusCode::SERVICE_UNAVAILABLE];
+            assert!(may.contains(&status), "{status}: {answer}");
+            ensure(status == StatusCode::OK, format!("{lead}: {answer}"))
+        })
+        .await;
     }
 
     async fn end(self) {
@@ -374,17 +392,7 @@ async fn a_leader_whose_drain_nobody_waits_for_goes_on_leading_where_no_other_do
         // The asker goes away here.
         giver = gives_way.wait_for(Option::is_some) => giver.unwrap().clone().unwrap(),
     };
-    let end = Instant::now() + LIMIT;
-    loop {
-        let goal = GOAL.replace("NAME", "one");
-        let path = "/v1/applications";
-        let (status, answer) = group.ask_for(&leader, Method::POST, path, goal).await;
-        if status == StatusCode::OK {
-            break;
-        }
-        assert_eq!(status, StatusCode::SERVICE_UNAVAILABLE, "{answer}");
-        assert!(Instant::now() < end, "{leader} leads no more: {answer}");
-    }
+    group.apply(&leader, &GOAL.replace("NAME", "one")).await;
     let leads = group.done(&leader, Method::GET, "/v1/leads").await;
     let leads = leads["items"].as_array().unwrap();
     let leads: Vec<_> = leads.iter().filter(|it| it["role"] == "leader").collect();
@@ -661,11 +669,8 @@ async fn remove_unheard() -> StatusCode {
     if status == StatusCode::OK {
         // Once this lead has heard of it, a second wish names a stranger.
         let again = async || group.ask(asked, Method::DELETE, &path).await.0;
-        let end = Instant::now() + LIMIT;
-        while again().await != StatusCode::NOT_FOUND {
-            assert!(Instant::now() < end, "{removed} is removed again and again");
-            sleep(LOOK).await;
-        }
+        let is_stranger = async || again().await == StatusCode::NOT_FOUND;
+        wait_until("it to be a stranger", LIMIT, is_stranger).await;
     }
     group.end().await;
     status

@@ -1,6 +1,6 @@
 //! Placement decisions, their grounds, and replanning after a refusal.
 
-use std::{fs, time::Duration};
+use std::fs;
 
 use control_api::http::Explained;
 use control_model::{
@@ -9,8 +9,7 @@ use control_model::{
     report::{InstanceReport, Phase},
 };
 use http::StatusCode;
-use tokio::time::sleep;
-use weft_testkit::wait::{Stopwatch, ensure, try_until, undisturbed};
+use weft_testkit::wait::{ensure, try_for, try_until, undisturbed};
 
 use crate::{
     agents::{is_ready, running},
@@ -25,22 +24,16 @@ const REASON: &str = "its operator takes no instances of shop (accepts.namespace
 
 /// The grounds of the decision about the one slot, once the lead has them.
 async fn grounds(mesh: &TestMesh, lead: &str) -> Result<(Explained, Grounds), String> {
-    let watch = Stopwatch::start();
-    loop {
+    try_for(LIMIT, async || {
         let (status, explained): (_, Explained) = mesh.get(lead, WEB).await;
         assert_eq!(status, StatusCode::OK);
         let decision = explained.slots[0].decision.clone();
         let hash = decision.and_then(|decision| decision.grounds);
         let known = hash.and_then(|hash| explained.grounds.get(&*hash).cloned()?);
-        if let Some(known) = known {
-            return Ok((explained, known));
-        }
-        ensure(
-            watch.had() < LIMIT,
-            format!("{lead} has none: {explained:?}"),
-        )?;
-        sleep(Duration::from_millis(20)).await;
-    }
+        let known = known.ok_or(format!("{lead} has none: {explained:?}"))?;
+        Ok((explained, known))
+    })
+    .await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

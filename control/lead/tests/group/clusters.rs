@@ -1,7 +1,5 @@
 //! Emptying a cluster, using it again, and taking it out of the mesh.
 
-use std::time::Duration;
-
 use control_api::{
     http::{Changed, Cluster, List},
     stream::FromAgent,
@@ -12,8 +10,7 @@ use control_model::{
     report::{InstanceReport, Phase},
 };
 use http::StatusCode;
-use tokio::time::sleep;
-use weft_testkit::wait::{Stopwatch, ensure, try_until, undisturbed};
+use weft_testkit::wait::{ensure, try_for, try_until, undisturbed};
 
 use crate::{
     agents::{TestAgent, report, report_of, running},
@@ -21,8 +18,6 @@ use crate::{
     backup::status,
     mesh::{LIMIT, TestMesh},
 };
-
-const LOOK: Duration = Duration::from_millis(20);
 
 /// A report with a node key and address unique to the cluster.
 pub(crate) fn say(cluster: &str, instances: Vec<InstanceReport>) -> FromAgent {
@@ -69,15 +64,11 @@ pub(crate) async fn until(
     what: &str,
     so: impl Fn(&[Cluster]) -> bool,
 ) -> Result<(), String> {
-    let watch = Stopwatch::start();
-    loop {
+    try_for(LIMIT, async || {
         let clusters = clusters(mesh).await;
-        if so(&clusters) {
-            return Ok(());
-        }
-        ensure(watch.had() < LIMIT, format!("not {what}: {clusters:?}"))?;
-        sleep(LOOK).await;
-    }
+        ensure(so(&clusters), format!("not {what}: {clusters:?}"))
+    })
+    .await
 }
 
 /// The agents of edge and fog, which are ready, and an application that is to run.

@@ -4,8 +4,7 @@ use std::time::Duration;
 
 use control_api::http::{List, Node};
 use http::StatusCode;
-use tokio::time::sleep;
-use weft_testkit::wait::{Stopwatch, ensure, undisturbed};
+use weft_testkit::wait::{Stopwatch, ensure, try_until, undisturbed};
 
 use crate::{
     agents::{TestAgent, report},
@@ -32,17 +31,12 @@ async fn an_agent_stays_connected_while_its_reports_find_no_room() {
         let (mut agent, again) = TestAgent::open(&mesh, "a", "edge", session).await;
         ensure(again.session == welcome.session, "it was lost meanwhile")?;
         agent.stay_alive();
-        let watch = Stopwatch::start();
-        loop {
+        try_until("changes to be refused", LIMIT, async || {
             let ask = ("POST", "/v1/applications");
             let (status, text) = mesh.ask_now("a", ask, &goal("one"), None).await;
-            if status == StatusCode::SERVICE_UNAVAILABLE && text.contains("have enough disk space")
-            {
-                break;
-            }
-            ensure(watch.had() < LIMIT, "changes are taken")?;
-            sleep(Duration::from_millis(20)).await;
-        }
+            status == StatusCode::SERVICE_UNAVAILABLE && text.contains("have enough disk space")
+        })
+        .await?;
         agent.say(report(Vec::new())).await?;
         let watch = Stopwatch::start();
         while watch.had() < LEASES {

@@ -316,13 +316,7 @@ impl TestMesh {
         stream.write_all(ask).await.unwrap();
         let mut text = String::new();
         stream.read_to_string(&mut text).await.unwrap();
-        let (head, body) = text.split_once("\r\n\r\n").unwrap();
-        assert!(head.starts_with("HTTP/1.1 200 OK"), "{head}");
-        let series = body.lines().filter(|line| !line.starts_with('#'));
-        let series = series.map(|line| line.rsplit_once(' ').unwrap());
-        series
-            .map(|(series, value)| (series.to_owned(), value.parse().unwrap()))
-            .collect()
+        weft_testkit::metrics::samples(&text).expect(&text)
     }
 
     /// Asks by a connection, with headers.

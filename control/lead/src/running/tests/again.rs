@@ -25,16 +25,13 @@ async fn join(group: &Group, rule: &Rule) -> Running {
 
 /// Lead `d` as the group sees it, once it is so.
 async fn seen(group: &Group, is_so: impl Fn(&Value) -> bool) -> Value {
-    let end = Instant::now() + LIMIT;
-    loop {
+    eventually(async || {
         let leads = group.done("a", Method::GET, "/v1/leads").await;
-        let leads = leads["items"].as_array().unwrap().clone();
-        if let Some(lead) = leads.iter().find(|it| it["name"] == "d" && is_so(it)) {
-            return lead.clone();
-        }
-        assert!(Instant::now() < end, "{leads:?}");
-        sleep(LOOK).await;
-    }
+        let mut items = leads["items"].as_array().unwrap().iter();
+        let lead = items.find(|it| it["name"] == "d" && is_so(it));
+        lead.cloned().ok_or(leads.to_string())
+    })
+    .await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -36,10 +36,9 @@ async fn the_time_of_the_log_goes_on_after_a_clock_that_was_ahead_is_set_back() 
     };
     let before = tick().await;
     ahead_ms.store(0, Ordering::Relaxed);
-    let end = Instant::now() + LIMIT;
-    while tick().await <= before + 100 {
-        assert!(Instant::now() < end, "the log's time stands still");
-        sleep(LOOK).await;
-    }
+    wait_until("the log's time to go on", LIMIT, async || {
+        tick().await > before + 100
+    })
+    .await;
     group.end().await;
 }

@@ -50,24 +50,6 @@ fn large(name: &str) -> String {
     goal.replace("/bin/true", &format!("/bin/true, {words}"))
 }
 
-impl Group {
-    /// Applies a goal until it is acknowledged.
-    async fn apply(&self, lead: &str, goal: &str) {
-        let end = Instant::now() + LIMIT;
-        loop {
-            let path = "/v1/applications";
-            let asked = self.ask_for(lead, Method::POST, path, goal.to_owned());
-            let (status, answer) = asked.await;
-            if status == StatusCode::OK {
-                return;
-            }
-            assert_eq!(status, StatusCode::SERVICE_UNAVAILABLE, "{answer}");
-            assert!(Instant::now() < end, "{answer}");
-            sleep(LOOK).await;
-        }
-    }
-}
-
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_entry_that_takes_longer_than_a_heartbeat_to_send_is_committed() {
     let group = Group::start(Arc::new(takes)).await;
@@ -115,10 +97,9 @@ async fn a_lead_that_was_away_gets_what_takes_longer_than_a_heartbeat_to_send() 
         group.apply("a", &large(name)).await;
     }
     is_away.store(false, Ordering::Relaxed);
-    let end = Instant::now() + LIMIT;
-    while group.running[2].read(|base| base.applications.len()) < 4 {
-        assert!(Instant::now() < end, "c does not catch up");
-        sleep(LOOK).await;
-    }
+    wait_until("c to catch up", LIMIT, async || {
+        group.running[2].read(|base| base.applications.len()) >= 4
+    })
+    .await;
     group.end().await;
 }

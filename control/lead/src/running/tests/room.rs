@@ -56,34 +56,29 @@ impl Storage for FilledDisk {
 
 /// Waits for a leader that is not in `others`.
 async fn leader_beside(group: &Group, others: &[&str]) -> String {
-    let end = Instant::now() + LIMIT;
-    loop {
+    eventually(async || {
         let leads = group.done("a", Method::GET, "/v1/leads").await;
         let leads = leads["items"].as_array().unwrap();
         let leader = leads.iter().find(|it| it["role"] == "leader");
-        if let Some(name) = leader.and_then(|it| it["name"].as_str())
-            && !others.contains(&name)
-        {
-            return name.to_owned();
-        }
-        assert!(Instant::now() < end, "one of {others:?} leads: {leads:?}");
-        sleep(LOOK).await;
-    }
+        let name = leader
+            .and_then(|it| it["name"].as_str())
+            .filter(|it| !others.contains(it));
+        name.map(str::to_owned)
+            .ok_or(format!("one of {others:?} leads: {leads:?}"))
+    })
+    .await
 }
 
 /// Applies a goal until the answer is this one.
 async fn apply_until(group: &Group, status: StatusCode, error: &str) -> Value {
-    let end = Instant::now() + LIMIT;
-    loop {
+    eventually(async || {
         let goal = GOAL.replace("NAME", "one");
         let asked = group.ask_for("a", Method::POST, "/v1/applications", goal);
         let (answered, answer) = asked.await;
-        if answered == status && answer.to_string().contains(error) {
-            return answer;
-        }
-        assert!(Instant::now() < end, "{answered}: {answer}");
-        sleep(LOOK).await;
-    }
+        let is_it = answered == status && answer.to_string().contains(error);
+        ensure(is_it, format!("{answered}: {answer}")).map(|()| answer)
+    })
+    .await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
