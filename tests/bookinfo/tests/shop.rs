@@ -13,7 +13,8 @@ use std::{
 };
 
 use serde_json::Value;
-use weft_tests::{Netns, Process, topology, wait_for};
+use weft_rig::command::Process;
+use weft_tests::{Netns, topology, wait_for};
 
 /// Each service, its arguments, and its host number on the bridge.
 const SERVICES: [(&str, &[&str], u8); 6] = [

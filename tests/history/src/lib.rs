@@ -5,7 +5,6 @@
 #![forbid(unsafe_code)]
 
 mod linear;
-pub mod random;
 
 use std::sync::{Arc, Mutex, PoisonError};
 

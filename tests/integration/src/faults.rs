@@ -23,13 +23,13 @@ use std::{
 
 use anyhow::{Context, Result, ensure};
 use tokio::{runtime::Builder, time::sleep};
-use weft_history::random::Random;
+use weft_rig::{leads::NAMES, random::Random};
 
 use self::{
     nemesis::{Machines, Nemesis},
     pool::{CLIENTS, ClientPool, ClientStats, Record},
 };
-use crate::leads::{LeadHosts, Leads, NAMES, apart::LeadNetwork};
+use crate::leads::{LeadHosts, Leads, apart::LeadNetwork};
 
 /// The lead whose file system is small.
 const SMALL: usize = 2;

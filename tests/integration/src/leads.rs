@@ -1,4 +1,4 @@
-//! Three leads as an operator starts them: `weft init`, `weft cert`, `weft lead`.
+//! Three leads as processes, and a client of their API.
 
 pub mod apart;
 pub mod client;
@@ -9,11 +9,9 @@ use std::{
     fs,
     net::SocketAddr,
     path::{Path, PathBuf},
-    process::{Command, ExitStatus},
     time::Duration,
 };
 
-use crate::Process;
 use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
 use http::Request;
@@ -25,13 +23,16 @@ use nix::{
 use serde_json::Value;
 use tokio::time::Instant;
 use weft_identity::{Credentials, Role};
+use weft_rig::{
+    command::said,
+    leads::{ADMIN, LeadGroup, NAMES},
+};
 
 use self::{
     apart::LeadNetwork,
     client::{Answer, Connection, MemberEndpoint, request},
 };
 
-pub const NAMES: [&str; 3] = ["a", "b", "c"];
 /// API path of the application list.
 const APPLICATIONS: &str = "/v1/applications";
 /// The namespace of everything that is applied.
@@ -43,13 +44,7 @@ const AGAIN: Duration = Duration::from_millis(50);
 /// The leads; killed on drop.
 #[derive(Debug)]
 pub struct Leads {
-    /// Each lead's binary.
-    programs: Vec<PathBuf>,
-    dir: PathBuf,
-    addresses: Vec<SocketAddr>,
-    /// Each lead's command prefix.
-    within: Vec<Vec<String>>,
-    running: Vec<Process>,
+    pub group: LeadGroup<PathBuf>,
     doors: Vec<MemberEndpoint>,
 }
 
@@ -96,80 +91,41 @@ impl Leads {
         let program = program(binaries)?;
         let dir = data.join("weft");
         fs::create_dir_all(&dir)?;
-        let weft = |arguments: &[&str]| {
-            member::run(Command::new(&program).current_dir(&dir).args(arguments))
-        };
-        weft(&[&["init", "--dir", "ca", "--mesh", "bench"], init].concat())?;
-        for (role, name) in [("lead", "a"), ("lead", "b"), ("lead", "c"), ("user", "ann")] {
-            let out = format!("{role}-{name}");
-            weft(&[
-                "cert", "--ca", "ca", "--role", role, "--name", name, "--out", &out,
-            ])?;
-        }
-        let credentials = Credentials::load(&dir.join("user-ann"))?;
-        let tls = credentials.client(&[b"h2"], |role| matches!(role, Role::Lead { .. }))?;
         let LeadHosts { addresses, within } = place;
+        let (dir, init) = (
+            fs::canonicalize(dir)?,
+            [&["--mesh", "bench"], init].concat(),
+        );
+        let mut group = LeadGroup::init(&program, dir, addresses, &init)?;
+        for (lead, within) in group.members.iter_mut().zip(within) {
+            let prefix = member::WITH_PARENT.map(str::to_owned).into_iter();
+            lead.launcher.splice(..0, prefix.chain(within));
+        }
+        let credentials = Credentials::load(&group.path(ADMIN))?;
+        let tls = credentials.client(&[b"h2"], |role| matches!(role, Role::Lead { .. }))?;
         let door = |address| MemberEndpoint {
             address,
             tls: tls.clone(),
         };
-        let mut leads = Self {
-            doors: addresses.iter().copied().map(door).collect(),
-            programs: vec![program; NAMES.len()],
-            dir,
-            addresses,
-            within,
-            running: Vec::new(),
-        };
-        for number in 0..NAMES.len() {
-            let process = leads.launch(number)?;
-            leads.running.push(process);
-        }
+        let doors = group.addresses.iter().copied().map(door).collect();
+        let mut leads = Self { group, doors };
+        (0..NAMES.len()).try_for_each(|number| leads.start_again(number))?;
         for number in 0..NAMES.len() {
             leads.await_service(number, APPLICATIONS).await?;
         }
         Ok(leads)
     }
 
-    /// The credentials of an admin.
-    #[must_use]
-    pub fn admin(&self) -> PathBuf {
-        self.dir.join("user-ann")
-    }
-
     /// The credentials of a cluster's agent.
     pub fn agent(&self, cluster: &str) -> Result<PathBuf> {
         let out = format!("agent-{cluster}");
-        let mut weft = Command::new(&self.programs[0]);
-        weft.current_dir(&self.dir)
-            .args(["cert", "--ca", "ca", "--role", "agent", "--name", "agent"])
-            .args(["--cluster", cluster, "--out", &out]);
-        member::run(&mut weft)?;
-        Ok(self.dir.join(out))
-    }
-
-    fn launch(&self, number: usize) -> Result<Process> {
-        let name = NAMES[number];
-        let path = |name: &str| self.dir.join(name).display().to_string();
-        let mut arguments = self.within[number].clone();
-        arguments.extend([
-            self.programs[number].display().to_string(),
-            "lead".to_owned(),
-            format!("--name={name}"),
-            format!("--data={}", path(&format!("data-{name}"))),
-            format!("--credentials={}", path(&format!("lead-{name}"))),
-            format!("--listen={}", self.addresses[number]),
-            format!("--mesh={}", path("ca/mesh.json")),
-        ]);
-        for (name, address) in NAMES.iter().zip(&self.addresses) {
-            arguments.push(format!("--peer={name}={address}"));
-        }
-        let (program, arguments) = arguments.split_first().expect("it is a command");
-        member::start(Path::new(program), arguments, &self.log(number))
-    }
-
-    fn log(&self, number: usize) -> PathBuf {
-        self.dir.join(format!("{}.log", NAMES[number]))
+        let cert = ["cert", "--ca", "ca", "--role", "agent", "--name", "agent"];
+        said(
+            self.group
+                .weft(&cert)
+                .args(["--cluster", cluster, "--out", &out]),
+        )?;
+        Ok(self.group.path(&out))
     }
 
     /// Waits until a lead serves an up-to-date read of `path`.
@@ -177,7 +133,7 @@ impl Leads {
         let end = Instant::now() + START;
         while let Err(error) = self.get(number, path).await {
             if Instant::now() >= end {
-                let log = member::tail(&self.log(number));
+                let log = member::tail(self.group.log(number).as_bytes());
                 bail!("lead {} does not serve: {error:#}\n{log}", NAMES[number]);
             }
             tokio::time::sleep(AGAIN).await;
@@ -191,14 +147,9 @@ impl Leads {
     }
 
     #[must_use]
-    pub fn pids(&self) -> Vec<u32> {
-        self.running.iter().map(|it| it.0.id()).collect()
-    }
-
-    #[must_use]
     pub fn databases(&self) -> Vec<PathBuf> {
-        let file = |name| self.dir.join(format!("data-{name}/lead.redb"));
-        NAMES.iter().map(file).collect()
+        let members = self.group.members.iter();
+        members.map(|it| it.data.join("lead.redb")).collect()
     }
 
     /// The names of all applications, as lead `number` knows them once it has caught up.
@@ -242,33 +193,22 @@ impl Leads {
         ask(&connection, "GET", path).await
     }
 
-    /// Kills a lead and waits for its end (SIGKILL).
-    pub fn kill(&mut self, number: usize) -> Result<()> {
-        let child = &mut self.running[number].0;
-        child.kill()?;
-        child.wait()?;
-        Ok(())
-    }
-
-    /// A lead's exit status, if it has exited.
-    pub fn ended(&mut self, number: usize) -> Result<Option<ExitStatus>> {
-        Ok(self.running[number].0.try_wait()?)
-    }
-
     /// Ends a lead as an operator does (SIGTERM), and starts the `weft` of `binaries` on its data; does not wait for that.
     pub async fn exchange(&mut self, number: usize, binaries: &Path) -> Result<()> {
-        let pid = i32::try_from(self.running[number].0.id())?;
+        let pid = i32::try_from(self.group.pids()[number])?;
         kill(Pid::from_raw(pid), Signal::SIGTERM).context("failed to send a signal")?;
         let end = Instant::now() + START;
         let status = loop {
-            if let Some(status) = self.ended(number)? {
+            if let Some(status) = self.group.ended(number)? {
                 break status;
             }
             ensure!(Instant::now() < end, "lead {} does not end", NAMES[number]);
             tokio::time::sleep(AGAIN).await;
         };
         ensure!(status.success(), "lead {} ended: {status}", NAMES[number]);
-        self.programs[number] = program(binaries)?;
+        let launcher = &mut self.group.members[number].launcher;
+        launcher.pop();
+        launcher.push(program(binaries)?.display().to_string());
         self.start_again(number)
     }
 
@@ -279,8 +219,7 @@ impl Leads {
 
     /// Starts a lead that has ended, and does not wait for it.
     pub fn start_again(&mut self, number: usize) -> Result<()> {
-        self.running[number] = self.launch(number)?;
-        Ok(())
+        self.group.start_lead(number, &self.group.founding())
     }
 
     /// Starts a lead that was killed and waits until it serves.

@@ -21,7 +21,7 @@ pub mod topology;
 pub mod traffic;
 
 pub use binary::binary;
-pub use netns::{Netns, Process};
+pub use netns::Netns;
 pub use weft_testkit::wait::{Stopwatch, wait_for};
 
 /// Prints a test program's summary or error and returns its exit code.

@@ -23,12 +23,11 @@ use std::{net::Ipv4Addr, thread, time::Duration};
 
 use netmanager_api::{
     stream::InstanceRef,
-    table::{Mesh as TableMesh, Node as TableNode, Peer, Revision, Service, Table},
+    table::{Service, Table},
 };
 
-use crate::{Netns, wait_for};
+use crate::{topology, wait_for};
 
-mod daemon;
 mod node;
 mod plugin;
 mod pod;
@@ -36,9 +35,9 @@ pub mod service;
 mod underlay;
 pub mod watch;
 
-pub use daemon::Daemon;
-pub use node::{Node, reasons};
-pub use pod::{PlainPod, Pod};
+pub use node::Node;
+pub use plugin::{Attachment, cni_args};
+pub use pod::{BarePod, PlainPod, Pod, Sandbox};
 pub use underlay::Underlay;
 
 /// A daemon that starts loads programs; a debug build on a busy machine takes a second.
@@ -122,15 +121,15 @@ impl Mesh {
         let underlay = Underlay::new(label, options.mtu);
         let nodes = (1..=options.nodes)
             .map(|number| {
-                let netns = Netns::new(&format!("{label}{number}")).unwrap();
-                let pods = match options.clusters {
-                    Clusters::One => number,
-                    Clusters::OnePerNode => 1,
-                };
+                let netns = topology::router(&format!("{label}{number}")).unwrap();
                 underlay.connect(number, &netns);
                 let address = underlay::address(number).to_string();
                 let args = [&["--underlay".to_owned(), address], &options.args[..]].concat();
-                Node::prepare(netns, number, pods, &args)
+                let mut node = Node::prepare(netns, number, &args);
+                if options.clusters == Clusters::OnePerNode {
+                    node.pods = 1;
+                }
+                node
             })
             .collect();
         let mut mesh = Self {
@@ -155,7 +154,7 @@ impl Mesh {
     /// A pod on node `node`, a mere client.
     #[must_use]
     pub fn pod(&self, node: u32, name: &str) -> Pod {
-        Pod::attach(self.node(node), name, None)
+        self.node(node).pod(name, "")
     }
 
     /// A pod on node `node` that answers with its name.
@@ -169,7 +168,7 @@ impl Mesh {
     /// A pod on node `node` that is an instance.
     #[must_use]
     pub fn instance(&self, node: u32, name: &str, instance: &InstanceRef) -> Pod {
-        Pod::attach(self.node(node), name, Some(instance))
+        self.node(node).pod(name, &cni_args(instance))
     }
 
     /// A pod on node `node` that has a primary interface only.
@@ -181,49 +180,21 @@ impl Mesh {
     /// The next table of a node: these services, every other node as a peer. It is not handed out.
     #[must_use]
     pub fn table(&self, node: u32, services: &[Service]) -> Table {
-        let own = self.node(node);
-        let peers = self.nodes.iter().filter(|other| other.number != node);
-        Table {
-            revision: Revision {
-                incarnation: 1,
-                index: self.index,
-            },
-            mesh: TableMesh {
-                prefix6: service::prefix6(),
-                prefix4: Some(service::prefix4()),
-                seed: 7,
-            },
-            node: TableNode {
-                number: own.number,
-                blocks4: vec![own.block4()],
-                carbon_g_kwh: None,
-            },
-            peers: peers.map(|peer| self.peer(peer)).collect(),
-            services: services.to_vec(),
-        }
-    }
-
-    fn peer(&self, node: &Node) -> Peer {
-        let cluster = match self.options.clusters {
-            Clusters::One => "c1".to_owned(),
-            Clusters::OnePerNode => format!("c{}", node.number),
-        };
-        Peer {
-            number: node.number,
-            name: format!("{cluster}/n{}", node.number),
-            public_key: node.public_key(),
-            endpoint: Some((underlay::address(node.number), TUNNEL_PORT).into()),
-            blocks4: vec![node.block4()],
-            carbon_g_kwh: None,
-        }
+        let others = self.nodes.iter().filter(|other| other.number != node);
+        let peers = others.map(|other| {
+            let cluster = match self.options.clusters {
+                Clusters::One => 1,
+                Clusters::OnePerNode => other.number,
+            };
+            other.peer(&format!("c{cluster}"), underlay::address(other.number))
+        });
+        service::table(node, self.index, peers.collect(), services.to_vec())
     }
 
     /// Gives every node a table with these services and waits until all have applied it.
     pub fn follow(&mut self, services: &[Service]) {
         self.write(services);
-        for node in &self.nodes {
-            node.wait_applied(self.index);
-        }
+        self.wait_applied();
     }
 
     /// The same without waiting.

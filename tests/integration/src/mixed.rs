@@ -19,11 +19,11 @@ use std::{
 use anyhow::{Context, Result, ensure};
 use control_model::feature::LEVEL;
 use tokio::{runtime::Builder, time::sleep};
-use weft_history::random::Random;
+use weft_rig::{leads::NAMES, random::Random};
 
 use crate::{
     faults::pool::{ClientPool, ClientStats, Record},
-    leads::{LeadHosts, Leads, NAMES},
+    leads::{LeadHosts, Leads},
 };
 
 /// Upgrade order. A leader hands over to the first of the others, so with this order both versions get to lead in both
@@ -195,7 +195,7 @@ impl Upgrade<'_> {
     /// Fails if a lead has exited.
     fn all_run(&mut self) -> Result<()> {
         for (lead, name) in NAMES.iter().enumerate() {
-            let ended = self.leads.ended(lead)?;
+            let ended = self.leads.group.ended(lead)?;
             ensure!(ended.is_none(), "lead {name} ended by itself: {ended:?}");
         }
         Ok(())

@@ -6,49 +6,21 @@
 use std::{
     any::Any,
     fs::File,
-    io::{self, Write},
     panic::resume_unwind,
     path::{Path, PathBuf},
-    process::{Child, Command, ExitStatus, Output, Stdio},
+    process::{Command, Output},
     sync::atomic::{AtomicU32, Ordering},
     thread,
 };
 
+use anyhow::{Context, Result, anyhow};
 use nix::sched::{CloneFlags, setns};
+use tokio::runtime::Builder;
+use weft_rig::command::{Process, capture, filter, text};
 
 /// iproute2's directory of named namespaces.
 const NAMES: &str = "/run/netns";
 static NEXT: AtomicU32 = AtomicU32::new(0);
-
-#[derive(Debug, thiserror::Error)]
-pub enum NetnsError {
-    /// A program could not be started at all.
-    #[error("failed to start {program}")]
-    Start {
-        program: String,
-        #[source]
-        source: io::Error,
-    },
-    /// The kernel refuses a value.
-    #[error("failed to set {name} to {value:?} in {netns}")]
-    Sysctl {
-        /// The value's name below `/proc/sys/net`.
-        name: String,
-        value: String,
-        netns: String,
-        #[source]
-        source: io::Error,
-    },
-    /// A program ended with an error.
-    #[error("{command} in {netns}: {status}: {stderr}")]
-    Failed {
-        /// The whole command line.
-        command: String,
-        netns: String,
-        status: ExitStatus,
-        stderr: String,
-    },
-}
 
 /// A network namespace with loopback up; removed, with all its links, on drop.
 #[derive(Debug)]
@@ -61,12 +33,16 @@ impl Netns {
     ///
     /// # Errors
     /// When iproute2 is missing or the capability to make namespaces is.
-    pub fn new(label: &str) -> Result<Self, NetnsError> {
+    pub fn new(label: &str) -> Result<Self> {
         // Start its threads outside: they never exit and would keep the namespace and its links alive.
         let _ = weft_testkit::still::stood_still();
         let number = NEXT.fetch_add(1, Ordering::Relaxed);
         let name = format!("weft-t-{label}-{}-{number}", std::process::id());
-        succeed(Command::new("ip").args(["netns", "add", &name]), "the host")?;
+        succeed(
+            Command::new("ip").args(["netns", "add", &name]),
+            "",
+            "the host",
+        )?;
         let netns = Self { name };
         netns.ip("link set lo up")?;
         Ok(netns)
@@ -101,20 +77,28 @@ impl Netns {
         })
     }
 
+    /// Runs a future inside to its end.
+    pub fn block_on<T: Send>(&self, work: impl Future<Output = T> + Send) -> T {
+        self.run(|| {
+            let runtime = Builder::new_current_thread().enable_all().build();
+            runtime
+                .expect("a runtime of one thread needs only memory")
+                .block_on(work)
+        })
+    }
+
     /// Runs `command` inside to its end and returns its output, whatever its status.
-    pub fn output(&self, command: &mut Command) -> Result<Output, NetnsError> {
-        let program = command.get_program().to_string_lossy().into_owned();
-        self.run(|| command.stdin(Stdio::null()).output())
-            .map_err(|source| NetnsError::Start { program, source })
+    pub fn output(&self, command: &mut Command) -> Result<Output> {
+        self.run(|| capture(command))
     }
 
     /// Runs a program inside to its successful end and returns its standard output.
-    pub fn succeed(&self, program: &str, args: &[&str]) -> Result<String, NetnsError> {
-        self.run(|| succeed(Command::new(program).args(args), &self.name))
+    pub fn succeed(&self, program: &str, args: &[&str]) -> Result<String> {
+        self.run(|| succeed(Command::new(program).args(args), "", &self.name))
     }
 
     /// Runs `ip` with the words of `args` inside.
-    pub fn ip(&self, args: &str) -> Result<String, NetnsError> {
+    pub fn ip(&self, args: &str) -> Result<String> {
         self.succeed("ip", &args.split_whitespace().collect::<Vec<_>>())
     }
 
@@ -122,59 +106,32 @@ impl Netns {
     ///
     /// # Errors
     /// When one of them ends with an error; those before it stay done.
-    pub fn ip_batch(&self, lines: &[String]) -> Result<(), NetnsError> {
+    pub fn ip_batch(&self, lines: &[String]) -> Result<()> {
         let batch = format!("{}\n", lines.join("\n"));
         // One process instead of one per line: a mesh is hundreds of lines.
-        let run = || {
-            let (reader, mut writer) = io::pipe()?;
-            // A batch is smaller than what a pipe holds.
-            writer.write_all(batch.as_bytes())?;
-            drop(writer);
-            let mut ip = Command::new("ip");
-            ip.args(["-batch", "-"]).stdin(reader).output()
-        };
-        let output = self.run(run).map_err(|source| NetnsError::Start {
-            program: "ip".to_owned(),
-            source,
-        })?;
-        if output.status.success() {
-            return Ok(());
-        }
-        Err(NetnsError::Failed {
-            command: batch,
-            netns: self.name.clone(),
-            status: output.status,
-            stderr: String::from_utf8_lossy(&output.stderr).trim().to_owned(),
-        })
+        let ip = || succeed(Command::new("ip").args(["-batch", "-"]), &batch, &self.name);
+        self.run(ip).map(drop)
     }
 
     /// Starts `command` inside and leaves it running; it is killed when the guard is dropped.
-    pub fn spawn(&self, command: &mut Command) -> Result<Process, NetnsError> {
-        let program = command.get_program().to_string_lossy().into_owned();
-        self.run(|| command.spawn())
-            .map(Process)
-            .map_err(|source| NetnsError::Start { program, source })
+    pub fn spawn(&self, command: &mut Command) -> Result<Process> {
+        self.run(|| Process::spawn(command))
     }
 
     /// Sets a value below `/proc/sys/net`, for instance `ipv4.ip_forward`.
     ///
     /// # Errors
     /// When the kernel does not know the name or refuses the value.
-    pub fn sysctl(&self, name: &str, value: &str) -> Result<(), NetnsError> {
+    pub fn sysctl(&self, name: &str, value: &str) -> Result<()> {
         let path = Path::new("/proc/sys/net").join(name.replace('.', "/"));
         self.run(|| std::fs::write(&path, value))
-            .map_err(|source| NetnsError::Sysctl {
-                name: name.to_owned(),
-                value: value.to_owned(),
-                netns: self.name.clone(),
-                source,
-            })
+            .with_context(|| format!("failed to set {name} to {value:?} in {}", self.name))
     }
 
     /// Sends bridged frames through netfilter. Loads `br_netfilter` if the host has not, as Docker and Kubernetes do.
-    pub fn filter_bridges(&self) -> Result<(), NetnsError> {
+    pub fn filter_bridges(&self) -> Result<()> {
         if !self.run(|| Path::new("/proc/sys/net/bridge").exists()) {
-            succeed(Command::new("modprobe").arg("br_netfilter"), "the host")?;
+            succeed(Command::new("modprobe").arg("br_netfilter"), "", "the host")?;
         }
         self.sysctl("bridge.bridge-nf-call-iptables", "1")?;
         self.sysctl("bridge.bridge-nf-call-ip6tables", "1")
@@ -185,6 +142,7 @@ impl Drop for Netns {
     fn drop(&mut self) {
         if let Err(error) = succeed(
             Command::new("ip").args(["netns", "delete", &self.name]),
+            "",
             "the host",
         ) {
             eprintln!("{error}");
@@ -192,19 +150,8 @@ impl Drop for Netns {
     }
 }
 
-/// A process inside a namespace, killed on drop.
-#[derive(Debug)]
-pub struct Process(pub Child);
-
-impl Drop for Process {
-    fn drop(&mut self) {
-        // Both fail only if the process is already reaped.
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
-
-fn enter(path: &Path) {
+/// Moves the calling thread into a namespace.
+pub fn enter(path: &Path) {
     let file = File::open(path).unwrap_or_else(|error| panic!("{}: {error}", path.display()));
     setns(file, CloneFlags::CLONE_NEWNET).unwrap_or_else(|error| {
         panic!(
@@ -214,19 +161,9 @@ fn enter(path: &Path) {
     });
 }
 
-fn succeed(command: &mut Command, netns: &str) -> Result<String, NetnsError> {
-    let program = command.get_program().to_string_lossy().into_owned();
-    let output = command
-        .stdin(Stdio::null())
-        .output()
-        .map_err(|source| NetnsError::Start { program, source })?;
-    if output.status.success() {
-        return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
-    }
-    Err(NetnsError::Failed {
-        command: format!("{command:?}").replace('"', ""),
-        netns: netns.to_owned(),
-        status: output.status,
-        stderr: String::from_utf8_lossy(&output.stderr).trim().to_owned(),
-    })
+/// A command's output for `input`; its error names the command and where it ran.
+fn succeed(command: &mut Command, input: &str, place: &str) -> Result<String> {
+    let output = filter(command, input.as_bytes());
+    let output = output.map_err(|error| anyhow!("{command:?} {input} in {place}: {error:#}"));
+    Ok(text(&output?))
 }

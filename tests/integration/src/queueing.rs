@@ -8,6 +8,7 @@ use std::{
     time::Duration,
 };
 
+use anyhow::Result;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::TcpStream,
@@ -17,7 +18,7 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 pub use self::{caller::Caller, protocol::Protocol};
-use crate::{Netns, netns::NetnsError};
+use crate::Netns;
 
 mod caller;
 mod protocol;
@@ -221,7 +222,7 @@ pub fn call(
 ///
 /// # Errors
 /// When nft fails.
-pub fn lose(netns: &Netns, port: u16, percent: u8) -> Result<(), NetnsError> {
+pub fn lose(netns: &Netns, port: u16, percent: u8) -> Result<()> {
     let mut script = "add table inet loss; flush table inet loss;".to_owned();
     for (hook, end) in [("input", "dport"), ("postrouting", "sport")] {
         script += &format!(

@@ -1,12 +1,22 @@
 //! Links between the namespaces of a test.
 
-use crate::netns::{Netns, NetnsError};
+use anyhow::Result;
+
+use crate::netns::Netns;
+
+/// A new namespace that forwards both families.
+pub fn router(label: &str) -> Result<Netns> {
+    let netns = Netns::new(label)?;
+    netns.sysctl("ipv4.ip_forward", "1")?;
+    netns.sysctl("ipv6.conf.all.forwarding", "1")?;
+    Ok(netns)
+}
 
 /// Makes a veth pair: `a_name` in `a`, `b_name` in `b`, both up.
 ///
 /// # Errors
 /// When a name is taken or the capability is missing.
-pub fn veth(a: &Netns, a_name: &str, b: &Netns, b_name: &str) -> Result<(), NetnsError> {
+pub fn veth(a: &Netns, a_name: &str, b: &Netns, b_name: &str) -> Result<()> {
     a.ip(&format!(
         "link add {a_name} type veth peer name {b_name} netns {}",
         b.name()
@@ -20,7 +30,7 @@ pub fn veth(a: &Netns, a_name: &str, b: &Netns, b_name: &str) -> Result<(), Netn
 ///
 /// # Errors
 /// When the address is not one, or is there already.
-pub fn address(netns: &Netns, device: &str, address: &str) -> Result<(), NetnsError> {
+pub fn address(netns: &Netns, device: &str, address: &str) -> Result<()> {
     let nodad = if address.contains(':') { "nodad" } else { "" };
     netns.ip(&format!("address add {address} dev {device} {nodad}"))?;
     Ok(())
@@ -30,7 +40,7 @@ pub fn address(netns: &Netns, device: &str, address: &str) -> Result<(), NetnsEr
 ///
 /// # Errors
 /// When the capability to make namespaces is missing.
-pub fn pair(label: &str) -> Result<(Netns, Netns), NetnsError> {
+pub fn pair(label: &str) -> Result<(Netns, Netns)> {
     let (here, there) = (Netns::new(label)?, Netns::new(label)?);
     veth(&here, "eth0", &there, "eth0")?;
     for (netns, host) in [(&here, 1), (&there, 2)] {

@@ -15,7 +15,8 @@ use http::{Request, StatusCode};
 use http_body_util::Full;
 use serde_json::Value;
 use tokio::time::{Instant, sleep, timeout};
-use weft_history::{RegisterOp, RegisterState, random::Random};
+use weft_history::{RegisterOp, RegisterState};
+use weft_rig::random::Random;
 
 use super::registers::{AT_A_TIME, Registers};
 use crate::leads::{

@@ -15,9 +15,9 @@ use nix::{
     unistd::Pid,
 };
 use tokio::time::sleep;
-use weft_history::random::Random;
+use weft_rig::{leads::NAMES, random::Random};
 
-use crate::leads::{Leads, NAMES, apart::LeadNetwork};
+use crate::leads::{Leads, apart::LeadNetwork};
 
 /// Range of a fault's duration, milliseconds.
 const LASTS: (u64, u64) = (300, 6_000);
@@ -136,7 +136,7 @@ impl<'a> Nemesis<'a> {
         match fault {
             Fault::Killed(lead, times) => {
                 for _ in 0..times {
-                    self.machines.leads.kill(lead)?;
+                    self.machines.leads.group.kill(lead);
                     sleep(lasts / u32::try_from(2 * times).unwrap_or(1)).await;
                     self.machines.leads.start_again(lead)?;
                     sleep(lasts / u32::try_from(2 * times).unwrap_or(1)).await;
@@ -185,13 +185,13 @@ impl<'a> Nemesis<'a> {
         }
         self.machines.disk.empty()?;
         let small = self.machines.small;
-        if let Some(status) = self.machines.leads.ended(small)? {
+        if let Some(status) = self.machines.leads.group.ended(small)? {
             // A lead is meant to exit when its disk is full.
             ensure!(status.code() == Some(1), "lead {}: {status}", NAMES[small]);
             self.machines.leads.start_again(small)?;
         }
         for (lead, name) in NAMES.iter().enumerate() {
-            let ended = self.machines.leads.ended(lead)?;
+            let ended = self.machines.leads.group.ended(lead)?;
             ensure!(ended.is_none(), "lead {name} ended by itself: {ended:?}");
         }
         Ok(())
@@ -211,7 +211,7 @@ impl<'a> Nemesis<'a> {
     }
 
     fn signal(&self, lead: usize, signal: Signal) -> Result<()> {
-        let pid = i32::try_from(self.machines.leads.pids()[lead])?;
+        let pid = i32::try_from(self.machines.leads.group.pids()[lead])?;
         kill(Pid::from_raw(pid), signal).context("failed to send a signal")
     }
 

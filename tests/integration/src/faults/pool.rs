@@ -12,10 +12,10 @@ use std::{
 
 use anyhow::{Context, Result, bail};
 use tokio::task::JoinSet;
-use weft_history::random::Random;
+use weft_rig::{leads::NAMES, random::Random};
 
 use super::{client::Client, registers::Registers};
-use crate::leads::{Leads, NAMES};
+use crate::leads::Leads;
 
 pub(crate) const CLIENTS: usize = 50;
 

@@ -16,8 +16,8 @@ use std::{
 };
 
 use anyhow::{Context, Result};
+use weft_rig::leads::NAMES;
 
-use super::NAMES;
 use crate::Netns;
 
 /// Every lead's listen port.

@@ -8,13 +8,16 @@ use std::{
     time::Duration,
 };
 
-use crate::Process;
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result};
+use weft_rig::command::{Process, text};
 
 /// Ticks of proc_pid_stat(5) in a second: `USER_HZ`.
 const TICKS: u64 = 100;
 /// Length of the log tail to show.
 const TAIL: usize = 2_000;
+
+/// Runs the words after it as a process that dies with its parent.
+pub(super) const WITH_PARENT: [&str; 4] = ["setpriv", "--pdeathsig", "KILL", "--"];
 
 /// Starts `program` with its output in the file `log`.
 pub fn start(program: &Path, arguments: &[String], log: &Path) -> Result<Process> {
@@ -23,8 +26,8 @@ pub fn start(program: &Path, arguments: &[String], log: &Path) -> Result<Process
         .append(true)
         .open(log)
         .with_context(|| format!("failed to make {}", log.display()))?;
-    let child = Command::new("setpriv")
-        .args(["--pdeathsig", "KILL", "--"])
+    let child = Command::new(WITH_PARENT[0])
+        .args(&WITH_PARENT[1..])
         .arg(program)
         .args(arguments)
         .stdin(Stdio::null())
@@ -37,10 +40,8 @@ pub fn start(program: &Path, arguments: &[String], log: &Path) -> Result<Process
 
 /// The end of a member's log.
 #[must_use]
-pub fn tail(log: &Path) -> String {
-    let text = fs::read(log).unwrap_or_default();
-    let end = &text[text.len().saturating_sub(TAIL)..];
-    String::from_utf8_lossy(end).into_owned()
+pub fn tail(log: &[u8]) -> String {
+    text(&log[log.len().saturating_sub(TAIL)..])
 }
 
 /// Returns `count` distinct free local addresses.
@@ -51,16 +52,6 @@ pub fn addresses(count: usize) -> Result<Vec<SocketAddr>> {
         .collect();
     let held = held.context("failed to find a free port")?;
     held.iter().map(|it| Ok(it.local_addr()?)).collect()
-}
-
-/// Runs a command to its successful end.
-pub fn run(command: &mut Command) -> Result<()> {
-    let name = command.get_program().to_string_lossy().into_owned();
-    let output = command.output();
-    let output = output.with_context(|| format!("failed to start {name}"))?;
-    let said = String::from_utf8_lossy(&output.stderr).into_owned();
-    ensure!(output.status.success(), "{name}: {}: {said}", output.status);
-    Ok(())
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -80,8 +71,8 @@ impl CpuTime {
     }
 
     fn at(path: &str) -> Result<Self> {
-        let text = fs::read_to_string(path).with_context(|| format!("failed to read {path}"))?;
-        let ticks = ticks(&text).with_context(|| format!("{path} has no times"))?;
+        let stat = fs::read_to_string(path).with_context(|| format!("failed to read {path}"))?;
+        let ticks = ticks(&stat).with_context(|| format!("{path} has no times"))?;
         Ok(Self(ticks))
     }
 

@@ -1,13 +1,16 @@
-//! One node: a namespace with the daemon, its state, its pins and its tunnel.
+//! One node: a namespace with the daemon, its state, its pins and its tunnel. Every test and benchmark starts its
+//! NetManagers by it.
 
 use std::{
     collections::BTreeMap,
     fs,
-    net::{Ipv4Addr, Ipv6Addr},
-    ops::Deref,
-    path::{Path, PathBuf},
-    process::Command,
+    io::{self, BufRead, BufReader, Read, Write},
+    net::{IpAddr, Ipv6Addr, TcpStream},
+    os::unix::net::UnixStream,
+    path::PathBuf,
+    process::{Command, Stdio},
     sync::atomic::{AtomicU32, Ordering},
+    time::Duration,
 };
 
 use aya::maps::{Map, MapData, PerCpuArray};
@@ -16,67 +19,101 @@ use ebpf_common::{
     layout::{Flow, FlowKey, LAYOUT_VERSION},
     reason::Reason,
 };
-use ipnet::Ipv4Net;
+use netmanager_api::{
+    cni::{Refused, Reply, Request},
+    table::{Peer, Table},
+};
 use nix::{
     mount::{MntFlags, umount2},
     sys::signal::{Signal, kill},
     unistd::Pid,
 };
+use tempfile::TempDir;
+use weft_atomic_file::{AtomicFile, Fsync};
 use weft_netmanager::{
-    tunnel::{key_path, pid_path},
-    wireguard::key::PrivateKey,
+    datapath::FlowTable,
+    janitor::FlowSource,
+    tunnel::{key_path, pid_path, socket_path},
+    wireguard::{generation::Generations, key::PrivateKey},
 };
+use weft_rig::command::{Process, said};
+use wireguard_control::{Backend, Device};
 
-use super::{Daemon, SOON, TUNNEL_PORT, nth, service};
-use weft_netmanager::{datapath::FlowTable, janitor::FlowSource};
+use super::{TUNNEL_PORT, service};
+use crate::{Netns, binary, wait_for};
 
-use crate::{Netns, binary};
+/// Limits each wait and request. A daemon that starts loads programs; a debug build on a busy machine takes a second.
+const TIMEOUT: Duration = Duration::from_secs(60);
+/// Small maps are quick to create.
+const SMALL_MAPS: [[&str; 2]; 4] = [
+    ["--flows", "4096"],
+    ["--backends", "256"],
+    ["--slots", "65536"],
+    ["--vips", "2048"],
+];
 
 #[derive(Debug)]
 pub struct Node {
-    daemon: Daemon,
+    process: Option<Process>,
+    directory: TempDir,
     pub netns: Netns,
     pub number: u32,
     /// The number of its primary pod CIDR.
     pub(super) pods: u32,
-    /// Further arguments of `weft-netmanager run`, from its next start on.
+    /// Further arguments of `weft-netmanager run`, from its next start on. Without `--agent`, it follows a file.
     pub args: Vec<String>,
+    /// Another version's daemon, from its next start on.
+    pub program: Option<PathBuf>,
+    /// The folder of a release build, which runs with the product's own sizes of maps.
+    pub release: Option<PathBuf>,
     given: AtomicU32,
-}
-
-impl Deref for Node {
-    type Target = Daemon;
-
-    fn deref(&self) -> &Daemon {
-        &self.daemon
-    }
 }
 
 impl Drop for Node {
     fn drop(&mut self) {
-        self.daemon.process = None;
+        self.kill();
         // Userspace tunnels and the path manager outlive their daemon, on purpose.
         self.kill_processes();
+        // These fail only where the daemon never made them.
+        let _ = fs::remove_file(socket_path(&self.tunnel_device()));
+        let _ = umount2(&self.path("bpf"), MntFlags::MNT_DETACH);
     }
 }
 
 impl Node {
-    /// A node in `netns` whose daemon has not started yet; `pods` is the number of its primary pod CIDR.
+    /// A node in `netns` whose daemon has not started yet.
     #[must_use]
-    pub fn prepare(netns: Netns, number: u32, pods: u32, args: &[String]) -> Self {
-        for (name, value) in [("ipv4.ip_forward", "1"), ("ipv6.conf.all.forwarding", "1")] {
-            netns.sysctl(name, value).unwrap();
-        }
-        let daemon = Daemon::new(SOON);
-        fs::create_dir(daemon.path("state")).unwrap();
+    pub fn prepare(netns: Netns, number: u32, args: &[impl ToString]) -> Self {
+        let directory = tempfile::tempdir().unwrap();
+        fs::create_dir(directory.path().join("state")).unwrap();
         Self {
-            daemon,
+            process: None,
+            directory,
             netns,
             number,
-            pods,
-            args: args.to_vec(),
+            pods: number,
+            args: args.iter().map(ToString::to_string).collect(),
+            program: None,
+            release: None,
             given: AtomicU32::new(0),
         }
+    }
+
+    /// A file of the node's own: `state`, `bpf`, `cni.sock`, `table.json`, `log`.
+    #[must_use]
+    pub fn path(&self, name: &str) -> PathBuf {
+        self.directory.path().join(name)
+    }
+
+    /// The daemons' output so far.
+    #[must_use]
+    pub fn log(&self) -> String {
+        fs::read_to_string(self.path("log")).unwrap_or_default()
+    }
+
+    pub(super) fn binary(&self, name: &str) -> PathBuf {
+        let release = self.release.as_ref().map(|folder| folder.join(name));
+        release.unwrap_or_else(|| binary(name))
     }
 
     /// The name of its tunnel device, which no other node on this machine has.
@@ -87,59 +124,188 @@ impl Node {
         format!("wm{}-{}", parts[1], parts[0])
     }
 
-    /// The daemon's command line.
+    /// The daemon's command line, with these names for its state directory and its socket.
     #[must_use]
-    pub fn command(&self) -> Command {
-        let mut command = Command::new(binary("weft-netmanager"));
+    pub fn command(&self, state: &str, socket: &str) -> Command {
+        let own = || self.binary("weft-netmanager");
+        let mut command = Command::new(self.program.clone().unwrap_or_else(own));
+        command.args(["run", "--node", &format!("n{}", self.number)]);
+        command.args(["--tunnel-device", &self.tunnel_device()]);
+        command.args(["--tunnel-port", &TUNNEL_PORT.to_string()]);
+        for (option, name) in [("--state", state), ("--socket", socket), ("--bpffs", "bpf")] {
+            command.arg(option).arg(self.path(name));
+        }
+        let is_given = |option: &str| self.args.iter().any(|arg| arg == option);
+        if !is_given("--agent") {
+            command.arg("--table").arg(self.path("table.json"));
+        }
+        let small = SMALL_MAPS
+            .iter()
+            .filter(|[it, _]| self.release.is_none() && !is_given(it));
+        command.args(small.flatten()).args(&self.args);
         command
-            .args(["run", "--node", &format!("n{}", self.number)])
-            .args(["--tunnel-device", &self.tunnel_device()])
-            .args(["--tunnel-port", &TUNNEL_PORT.to_string()])
-            .arg("--table")
-            .arg(self.path("table.json"))
-            .arg("--state")
-            .arg(self.path("state"))
-            .arg("--socket")
-            .arg(self.path("cni.sock"))
-            .arg("--bpffs")
-            .arg(self.path("bpf"))
-            // Small maps are quick to create.
-            .args(["--flows", "4096", "--backends", "256"])
-            .args(["--slots", "65536", "--vips", "2048"])
-            .args(&self.args);
+    }
+
+    /// `weft-netmanager guard`, `downgrade` or `remove` for this node.
+    #[must_use]
+    pub fn subcommand(&self, verb: &str) -> Command {
+        let mut command = Command::new(self.binary("weft-netmanager"));
+        command.args([verb, "--state"]).arg(self.path("state"));
+        if verb != "guard" {
+            command.arg("--bpffs").arg(self.path("bpf"));
+        }
+        if verb == "remove" {
+            command.args(["--tunnel-device", &self.tunnel_device()]);
+        }
         command
+    }
+
+    /// Runs a [`Node::subcommand`], which must succeed.
+    pub fn succeed(&self, verb: &str) {
+        self.netns.run(|| said(&mut self.subcommand(verb))).unwrap();
     }
 
     /// Starts the daemon.
     pub fn run(&mut self) {
-        let command = self.command();
-        self.daemon.spawn(&self.netns, command);
+        let mut command = self.command("state", "cni.sock");
+        let mut options = fs::OpenOptions::new();
+        let log = options.create(true).append(true).open(self.path("log"));
+        command.stdin(Stdio::null()).stdout(Stdio::null());
+        self.process = Some(self.netns.spawn(command.stderr(log.unwrap())).unwrap());
+    }
+
+    /// Starts the daemon and waits until it is ready.
+    pub fn run_ready(&mut self) {
+        self.run();
+        self.wait_ready();
+    }
+
+    #[must_use]
+    pub fn pid(&self) -> u32 {
+        self.process.as_ref().unwrap().id()
     }
 
     /// Ends the daemon as `kill -9` does.
     pub fn kill(&mut self) {
-        self.daemon.process = None;
+        self.process = None;
+    }
+
+    /// Waits until somebody answers at the socket, whatever the answer.
+    #[track_caller]
+    pub fn wait_open(&self) {
+        wait_for("the socket is open", TIMEOUT, || {
+            self.try_ask(&Request::Status).ok()
+        });
+    }
+
+    /// Waits until the daemon says that it is ready.
+    #[track_caller]
+    pub fn wait_ready(&self) {
+        wait_for("the daemon is ready", TIMEOUT, || {
+            (self.try_ask(&Request::Status).ok()? == Reply::Done).then_some(())
+        });
+    }
+
+    /// Puts a table where the daemon looks for it.
+    pub fn write_table(&self, table: &Table) {
+        let file = AtomicFile::new(self.path("table.json"), Fsync::Nothing);
+        file.write(&serde_json::to_vec(table).unwrap()).unwrap();
+    }
+
+    /// The table in one of its files.
+    #[must_use]
+    pub fn read_table(&self, name: &str) -> Option<Table> {
+        serde_json::from_slice(&fs::read(self.path(name)).ok()?).ok()
+    }
+
+    /// Writes the table and waits until the daemon has applied it.
+    #[track_caller]
+    pub fn follow(&self, table: &Table) {
+        self.write_table(table);
+        self.wait_applied(table.revision.index);
+    }
+
+    /// Waits until the daemon has taken the table of this log index and applied it.
+    ///
+    /// # Panics
+    /// When it does not, or the kernel does not match it.
+    #[track_caller]
+    pub fn wait_applied(&self, index: u64) {
+        let revision = format!("index: {index} ");
+        wait_for("the table is taken", TIMEOUT, || {
+            let log = self.log();
+            log.lines()
+                .any(|line| {
+                    (line.contains("accepted a new table") || line.contains("took a table"))
+                        && line.contains(&revision)
+                })
+                .then_some(())
+        });
+        // The table is applied before the next request is answered.
+        assert_eq!(self.ask(&Request::Status), Reply::Done, "{}", self.log());
+    }
+
+    /// Waits until the table of this index is on disk.
+    pub fn wait_saved(&self, index: u64) {
+        wait_for("the table is on disk", TIMEOUT, || {
+            (self.read_table("state/table.json")?.revision.index == index).then_some(())
+        });
+    }
+
+    /// Sends a request to the daemon's CNI socket.
+    fn try_ask(&self, request: &Request) -> io::Result<Reply> {
+        let mut stream = UnixStream::connect(self.path("cni.sock"))?;
+        stream.set_read_timeout(Some(TIMEOUT))?;
+        let mut line = serde_json::to_vec(request)?;
+        line.push(b'\n');
+        stream.write_all(&line)?;
+        let mut answer = String::new();
+        BufReader::new(stream).read_line(&mut answer)?;
+        Ok(serde_json::from_str(&answer)?)
+    }
+
+    pub fn ask(&self, request: &Request) -> Reply {
+        self.try_ask(request)
+            .unwrap_or_else(|error| panic!("{error}\n{}", self.log()))
+    }
+
+    pub fn refusal(&self, request: &Request) -> Refused {
+        match self.ask(request) {
+            Reply::Refused(refused) => refused,
+            reply => panic!("{reply:?} is no refusal"),
+        }
+    }
+
+    /// The samples that the daemon exports at `address`, by series.
+    #[must_use]
+    pub fn scrape(&self, address: &str) -> Option<BTreeMap<String, f64>> {
+        let mut stream = self.netns.run(|| TcpStream::connect(address)).ok()?;
+        stream.write_all(b"GET /metrics HTTP/1.1\r\n\r\n").ok()?;
+        let mut response = String::new();
+        stream.read_to_string(&mut response).ok()?;
+        weft_testkit::metrics::samples(&response)
+    }
+
+    /// The process of its userspace tunnel; `None` with the kernel's.
+    #[must_use]
+    pub fn tunnel_pid(&self) -> Option<u32> {
+        let path = pid_path(&self.path("state"), &self.tunnel_device());
+        fs::read_to_string(path).ok()?.trim().parse().ok()
     }
 
     /// Ends the tunnel: the userspace one as `kill -9` does, and the kernel's by deleting its device.
     pub fn kill_tunnel(&self) {
         let device = self.tunnel_device();
-        match fs::read_to_string(pid_path(&self.path("state"), &device)) {
-            Ok(pid) => kill(Pid::from_raw(pid.trim().parse().unwrap()), Signal::SIGKILL).unwrap(),
-            Err(_) => drop(self.netns.ip(&format!("link delete {device}")).unwrap()),
+        match self.tunnel_pid() {
+            Some(pid) => kill(Pid::from_raw(pid.cast_signed()), Signal::SIGKILL).unwrap(),
+            None => drop(self.netns.ip(&format!("link delete {device}")).unwrap()),
         }
     }
 
     /// Ends every process in the node's namespace as `kill -9` does.
     fn kill_processes(&self) {
-        let listed = Command::new("ip")
-            .args(["netns", "pids", self.netns.name()])
-            .output();
-        let listed = listed.map(|output| output.stdout).unwrap_or_default();
-        for number in String::from_utf8_lossy(&listed)
-            .lines()
-            .flat_map(str::parse)
-        {
+        let listed = said(Command::new("ip").args(["netns", "pids", self.netns.name()]));
+        for number in listed.unwrap_or_default().lines().flat_map(str::parse) {
             // It may have ended by itself.
             let _ = kill(Pid::from_raw(number), Signal::SIGKILL);
         }
@@ -163,19 +329,18 @@ impl Node {
         }
     }
 
-    /// Runs `weft-netmanager guard`, as a unit of an early boot does.
-    pub fn guard(&self) {
-        let mut command = Command::new(binary("weft-netmanager"));
-        command.arg("guard").arg("--state").arg(self.path("state"));
-        let output = self.netns.output(&mut command).unwrap();
-        let said = String::from_utf8_lossy(&output.stderr);
-        assert!(output.status.success(), "{said}");
-    }
-
     /// Packets that were dropped or answered, by reason; also while no daemon runs.
     #[must_use]
     pub fn reasons(&self) -> BTreeMap<&'static str, u64> {
-        reasons(&self.pin("REASONS"))
+        let map = Map::PerCpuArray(MapData::from_pin(self.pin("REASONS")).unwrap());
+        let counters: PerCpuArray<MapData, u64> = map.try_into().unwrap();
+        Reason::ALL
+            .iter()
+            .map(|reason| {
+                let counts = counters.get(&(*reason as u32), 0).unwrap();
+                (reason.name(), counts.iter().sum())
+            })
+            .collect()
     }
 
     /// The entries of connections, wherever they are.
@@ -232,35 +397,49 @@ impl Node {
         }))
     }
 
-    /// Its block of IPv4 addresses.
     #[must_use]
-    pub fn block4(&self) -> Ipv4Net {
-        let first: Ipv4Addr = nth(service::prefix4().network(), (self.number - 1) * 32);
-        Ipv4Net::new(first, 27).unwrap()
+    pub fn generations(&self) -> Generations {
+        let text = fs::read(self.path("state/tunnel.json")).unwrap_or_default();
+        serde_json::from_slice(&text).unwrap_or_default()
     }
 
-    /// Its tunnel's public key, base64.
+    /// Tells whether the newest tunnel is the second of the two that alternate.
+    fn is_on_second(&self) -> bool {
+        let now = self.generations();
+        (now.current + u32::from(now.is_moving)) % 2 == 1
+    }
+
+    /// The newest tunnel, the userspace one or the kernel's.
+    #[must_use]
+    pub fn tunnel(&self) -> Option<Device> {
+        let suffix = if self.is_on_second() { "b" } else { "" };
+        let name = (self.tunnel_device() + suffix).parse().unwrap();
+        let get = |backend| self.netns.run(|| Device::get(&name, backend)).ok();
+        get(Backend::Userspace).or_else(|| get(Backend::Kernel))
+    }
+
+    /// The newest tunnel's public key, base64.
     #[must_use]
     pub fn public_key(&self) -> String {
-        let key = PrivateKey::load_or_create(&key_path(&self.path("state"))).unwrap();
-        key.public().to_string()
+        let folder = ["state", "state/second"][usize::from(self.is_on_second())];
+        let key = PrivateKey::load_or_create(&key_path(&self.path(folder)));
+        key.unwrap().public().to_string()
+    }
+
+    /// This node's newest tunnel, as the leads would hand it to others.
+    #[must_use]
+    pub fn peer(&self, cluster: &str, address: IpAddr) -> Peer {
+        Peer {
+            number: self.number,
+            name: format!("{cluster}/n{}", self.number),
+            public_key: self.public_key(),
+            endpoint: Some((address, TUNNEL_PORT + u16::from(self.is_on_second())).into()),
+            blocks4: vec![service::block4(self.number)],
+            carbon_g_kwh: None,
+        }
     }
 
     pub(super) fn next_pod(&self) -> u32 {
         self.given.fetch_add(1, Ordering::Relaxed) + 1
     }
-}
-
-/// The counters of a pinned `REASONS`.
-#[must_use]
-pub fn reasons(pin: &Path) -> BTreeMap<&'static str, u64> {
-    let map = Map::PerCpuArray(MapData::from_pin(pin).unwrap());
-    let counters: PerCpuArray<MapData, u64> = map.try_into().unwrap();
-    Reason::ALL
-        .iter()
-        .map(|reason| {
-            let counts = counters.get(&(*reason as u32), 0).unwrap();
-            (reason.name(), counts.iter().sum())
-        })
-        .collect()
 }

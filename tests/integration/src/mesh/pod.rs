@@ -1,4 +1,4 @@
-//! Pods: with a primary interface as every Kubernetes pod has one, and attached by the CNI plugin or not.
+//! Pods: attached by the CNI plugin or not, and most with a primary interface as every Kubernetes pod has one.
 //!
 //! ```text
 //!  pod  eth0  10.244.C.K/32, 2001:db8:f4:C::K/128 ── pK  10.244.C.1, 2001:db8:f4:C::1  node
@@ -7,69 +7,31 @@
 
 use std::{
     net::{IpAddr, Ipv4Addr, Ipv6Addr},
+    ops::Deref,
     sync::Mutex,
 };
 
-use netmanager_api::{
-    stream::InstanceRef,
-    table::{Backend, BackendState, Service},
-};
-use serde_json::Value;
+use netmanager_api::table::{Backend, BackendState, Service};
 
 use super::{
-    Node, nth,
-    plugin::{Call, IFNAME},
+    Attachment, Node, nth,
     service::{TARGET_DNS, TARGET_HTTP, service},
 };
 use crate::{Netns, topology, traffic::Server};
 
-/// A namespace with a default route through its node, and nothing of Weft's.
+/// A pod's namespace, and the servers in it.
 #[derive(Debug)]
-pub struct PlainPod {
+pub struct Sandbox {
     servers: Mutex<Vec<Server>>,
     pub netns: Netns,
-    /// The primary interface's addresses.
-    pub primary: [IpAddr; 2],
-    /// The node's end of the primary interface.
-    pub primary_link: String,
 }
 
-impl PlainPod {
-    pub(super) fn new(node: &Node, name: &str) -> Self {
-        let netns = Netns::new(name).unwrap();
-        let (cluster, number) = (node.pods, node.next_pod());
-        let link = format!("p{number}");
-        topology::veth(&netns, "eth0", &node.netns, &link).unwrap();
-        let gateway4 = Ipv4Addr::new(10, 244, cluster as u8, 1);
-        let own4 = nth(gateway4, number);
-        let host6 = |host| Ipv6Addr::new(0x2001, 0xdb8, 0xf4, cluster as u16, 0, 0, 0, host);
-        let (gateway6, own6) = (host6(1), host6(number as u16 + 1));
-        node.netns
-            .ip_batch(&[
-                format!("address add {gateway4}/32 dev {link}"),
-                format!("address add {gateway6}/128 dev {link} nodad"),
-                format!("route add {own4}/32 dev {link}"),
-                format!("route add {own6}/128 dev {link}"),
-                // As under Calico: a late reply to a deleted pod does not take the default route.
-                format!("route add blackhole {own4}/32 metric 4096"),
-                format!("route add blackhole {own6}/128 metric 4096"),
-            ])
-            .unwrap();
-        netns
-            .ip_batch(&[
-                format!("address add {own4}/32 dev eth0"),
-                format!("address add {own6}/128 dev eth0 nodad"),
-                format!("route add {gateway4}/32 dev eth0"),
-                format!("route add {gateway6}/128 dev eth0"),
-                format!("route add default via {gateway4} dev eth0"),
-                format!("route add default via {gateway6} dev eth0"),
-            ])
-            .unwrap();
+impl Sandbox {
+    #[must_use]
+    pub fn new(name: &str) -> Self {
         Self {
             servers: Mutex::default(),
-            netns,
-            primary: [own4.into(), own6.into()],
-            primary_link: link,
+            netns: Netns::new(name).unwrap(),
         }
     }
 
@@ -96,12 +58,72 @@ impl PlainPod {
     }
 }
 
+/// A namespace with a default route through its node, and nothing of Weft's.
+#[derive(Debug)]
+pub struct PlainPod {
+    sandbox: Sandbox,
+    /// The primary interface's addresses.
+    pub primary: [IpAddr; 2],
+    /// The node's end of the primary interface.
+    pub primary_link: String,
+}
+
+impl Deref for PlainPod {
+    type Target = Sandbox;
+
+    fn deref(&self) -> &Sandbox {
+        &self.sandbox
+    }
+}
+
+impl PlainPod {
+    pub(super) fn new(node: &Node, name: &str) -> Self {
+        let sandbox = Sandbox::new(name);
+        let netns = &sandbox.netns;
+        let (cluster, number) = (node.pods, node.next_pod());
+        let link = format!("p{number}");
+        topology::veth(netns, "eth0", &node.netns, &link).unwrap();
+        let gateway4 = Ipv4Addr::new(10, 244, cluster as u8, 1);
+        let own4 = nth(gateway4, number);
+        let host6 = |host| Ipv6Addr::new(0x2001, 0xdb8, 0xf4, cluster as u16, 0, 0, 0, host);
+        let (gateway6, own6) = (host6(1), host6(number as u16 + 1));
+        node.netns
+            .ip_batch(&[
+                format!("address add {gateway4}/32 dev {link}"),
+                format!("address add {gateway6}/128 dev {link} nodad"),
+                format!("route add {own4}/32 dev {link}"),
+                format!("route add {own6}/128 dev {link}"),
+                // As under Calico: a late reply to a deleted pod does not take the default route.
+                format!("route add blackhole {own4}/32 metric 4096"),
+                format!("route add blackhole {own6}/128 metric 4096"),
+            ])
+            .unwrap();
+        netns
+            .ip_batch(&[
+                format!("address add {own4}/32 dev eth0"),
+                format!("address add {own6}/128 dev eth0 nodad"),
+                format!("route add {gateway4}/32 dev eth0"),
+                format!("route add {gateway6}/128 dev eth0"),
+                format!("route add default via {gateway4} dev eth0"),
+                format!("route add default via {gateway6} dev eth0"),
+            ])
+            .unwrap();
+        Self {
+            sandbox,
+            primary: [own4.into(), own6.into()],
+            primary_link: link,
+        }
+    }
+}
+
+/// A pod whose only interface is in the mesh, so that its node needs neither forwarding nor addresses of its own.
+pub type BarePod = Pod<Sandbox>;
+
 /// A pod that is attached to the mesh.
 #[derive(Debug)]
-pub struct Pod {
-    pub plain: PlainPod,
-    /// Its node's number.
-    pub node: u32,
+pub struct Pod<P = PlainPod> {
+    pub plain: P,
+    pub attachment: Attachment,
     /// Its IPv4 address in the mesh.
     pub addr4: Ipv4Addr,
     /// Its IPv6 address in the mesh.
@@ -114,70 +136,50 @@ pub struct Pod {
     pub host_mac: [u8; 6],
 }
 
-impl std::ops::Deref for Pod {
-    type Target = PlainPod;
+impl<P> Deref for Pod<P> {
+    type Target = P;
 
-    fn deref(&self) -> &PlainPod {
+    fn deref(&self) -> &P {
         &self.plain
     }
 }
 
-impl Pod {
-    /// Attaches a new pod to a node whose daemon runs.
+impl Node {
+    /// Attaches a new pod with a primary interface and these `CNI_ARGS`.
     #[must_use]
-    pub fn attach(node: &Node, name: &str, instance: Option<&InstanceRef>) -> Self {
-        let plain = PlainPod::new(node, name);
-        let result = Self::call(node, &plain.netns, instance, |call| call.add());
-        let addresses: Vec<IpAddr> = result["ips"]
-            .as_array()
-            .into_iter()
-            .flatten()
-            .map(|ip| ip["address"].as_str().unwrap())
-            .map(|net| net.parse::<ipnet::IpNet>().unwrap().addr())
-            .collect();
-        let mac = |interface: &Value| parse_mac(interface["mac"].as_str().unwrap());
-        let interfaces = &result["interfaces"];
-        assert_eq!(interfaces[1]["name"], IFNAME);
+    pub fn pod(&self, name: &str, args: &str) -> Pod {
+        let plain = PlainPod::new(self, name);
+        Pod::new(self.add(&plain.netns, args), plain)
+    }
+
+    /// Attaches a new pod without a primary interface.
+    pub fn attach(&self, name: &str) -> BarePod {
+        let sandbox = Sandbox::new(name);
+        Pod::new(self.add(&sandbox.netns, ""), sandbox)
+    }
+
+    /// The same, and it answers with its name.
+    #[must_use]
+    pub fn server(&self, name: &str) -> BarePod {
+        let pod = self.attach(name);
+        pod.serve(name);
+        pod
+    }
+}
+
+impl<P> Pod<P> {
+    fn new(attachment: Attachment, plain: P) -> Self {
+        let interfaces = &attachment.result["interfaces"];
+        let mac = |index: usize| parse_mac(interfaces[index]["mac"].as_str().unwrap());
         Self {
-            node: node.number,
-            addr4: addresses
-                .iter()
-                .find_map(|address| match address {
-                    IpAddr::V4(address) => Some(*address),
-                    IpAddr::V6(_) => None,
-                })
-                .unwrap(),
-            addr6: addresses
-                .iter()
-                .find_map(|address| match address {
-                    IpAddr::V6(address) => Some(*address),
-                    IpAddr::V4(_) => None,
-                })
-                .unwrap(),
-            mac: mac(&interfaces[1]),
+            addr4: attachment.addr4.unwrap(),
+            addr6: attachment.addr6,
+            mac: mac(1),
             host_link: interfaces[0]["name"].as_str().unwrap().to_owned(),
-            host_mac: mac(&interfaces[0]),
+            host_mac: mac(0),
+            attachment,
             plain,
         }
-    }
-
-    /// Detaches the pod as a runtime does.
-    pub fn detach(&self, node: &Node) {
-        Self::call(node, &self.netns, None, |call| call.del());
-    }
-
-    fn call<T>(
-        node: &Node,
-        pod: &Netns,
-        instance: Option<&InstanceRef>,
-        work: impl FnOnce(Call<'_>) -> T,
-    ) -> T {
-        work(Call {
-            node: &node.netns,
-            pod,
-            socket: &node.path("cni.sock"),
-            instance,
-        })
     }
 
     /// Both addresses in the mesh.
@@ -195,16 +197,7 @@ impl Pod {
     /// This pod as a backend of a table.
     #[must_use]
     pub fn backend(&self, instance: u32, state: BackendState) -> Backend {
-        Backend {
-            instance,
-            epoch: 1,
-            node: self.node,
-            addr6: self.addr6,
-            addr4: Some(self.addr4),
-            state,
-            unready: false,
-            ports: None,
-        }
+        self.attachment.backend(instance, state)
     }
 }
 

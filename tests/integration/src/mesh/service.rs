@@ -6,7 +6,7 @@ use ebpf_common::addr::{Mesh4, Mesh6, Name4, Name6, Policy};
 use ipnet::{Ipv4Net, Ipv6Net};
 use netmanager_api::{
     stream::InstanceRef,
-    table::{Backend, PolicyName, Port, Protocol, Service, Vip},
+    table::{Backend, Mesh, Node, Peer, PolicyName, Port, Protocol, Revision, Service, Table, Vip},
 };
 
 use crate::traffic::{DNS, HTTP};
@@ -28,6 +28,35 @@ pub fn prefix6() -> Ipv6Net {
 #[must_use]
 pub fn prefix4() -> Ipv4Net {
     "10.16.0.0/12".parse().unwrap()
+}
+
+/// The block of a node's IPv4 addresses.
+#[must_use]
+pub fn block4(node: u32) -> Ipv4Net {
+    Ipv4Net::new(super::nth(prefix4().network(), (node - 1) * 32), 27).unwrap()
+}
+
+/// A node's table at a log index.
+#[must_use]
+pub fn table(node: u32, index: u64, peers: Vec<Peer>, services: Vec<Service>) -> Table {
+    Table {
+        revision: Revision {
+            incarnation: 1,
+            index,
+        },
+        mesh: Mesh {
+            prefix6: prefix6(),
+            prefix4: Some(prefix4()),
+            seed: 7,
+        },
+        node: Node {
+            number: node,
+            blocks4: vec![block4(node)],
+            carbon_g_kwh: None,
+        },
+        peers,
+        services,
+    }
 }
 
 /// A service with TCP [`HTTP`] and UDP [`DNS`], VIPs of the weighted policies, and one per instance. A sticky VIP takes

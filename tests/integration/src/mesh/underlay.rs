@@ -31,9 +31,7 @@ fn address6(node: u32, host: u16) -> Ipv6Addr {
 
 impl Underlay {
     pub(super) fn new(label: &str, mtu: u32) -> Self {
-        let router = Netns::new(&format!("{label}r")).unwrap();
-        router.sysctl("ipv4.ip_forward", "1").unwrap();
-        router.sysctl("ipv6.conf.all.forwarding", "1").unwrap();
+        let router = topology::router(&format!("{label}r")).unwrap();
         Self {
             watch: Watch::start(&router),
             router,

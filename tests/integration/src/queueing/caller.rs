@@ -14,7 +14,7 @@ use tokio::{
     task::JoinSet,
     time::{Instant, sleep_until, timeout_at},
 };
-use weft_history::random::Random;
+use weft_rig::random::Random;
 
 use super::{Calls, Protocol, TIMEOUT, lock, protocol::Stream, runtime};
 use crate::{Netns, wait_for};

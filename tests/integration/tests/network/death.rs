@@ -15,10 +15,11 @@ use netmanager_api::{
 };
 use weft_tests::{
     Stopwatch,
+    mesh::AT_ONCE,
     traffic::{DNS, any_of, call, datagram_over, datagram_socket, echo, failure},
 };
 
-use crate::node::machine::{AT_ONCE, Node, VIP4, table, vip6};
+use crate::node::machine::{self, VIP4, table, vip6};
 
 fn vips() -> [IpAddr; 2] {
     [VIP4.into(), vip6().into()]
@@ -27,7 +28,7 @@ fn vips() -> [IpAddr; 2] {
 #[test]
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
 fn a_client_that_only_waits_is_reset_when_its_backend_dies() {
-    let node = Node::start("idle", &[]);
+    let node = machine::start("idle", &[]);
     let (client, old, new) = (node.attach("c"), node.server("old"), node.server("new"));
     node.follow(&table(2, vec![old.backend(0, Ready)]));
     // Pods of both families, and the host's own processes.
@@ -56,7 +57,7 @@ fn a_client_that_only_waits_is_reset_when_its_backend_dies() {
 #[test]
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
 fn a_client_that_waits_is_reset_by_a_daemon_that_was_away_when_its_backend_died() {
-    let mut node = Node::start("away", &[]);
+    let mut node = machine::start("away", &[]);
     let (client, old) = (node.attach("c"), node.server("old"));
     node.follow(&table(2, vec![old.backend(0, Ready)]));
     let (mut stream, _) = call(&client.netns, VIP4).unwrap();
@@ -73,13 +74,13 @@ fn a_client_that_waits_is_reset_by_a_daemon_that_was_away_when_its_backend_died(
 #[test]
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
 fn a_released_pod_gets_no_flow_although_the_table_still_lists_it() {
-    let mut node = Node::start("left", &[]);
+    let mut node = machine::start("left", &[]);
     let (client, old, new) = (node.attach("c"), node.server("old"), node.server("new"));
     node.follow(&table(2, vec![old.backend(0, Ready)]));
     let (mut stream, _) = call(&client.netns, VIP4).unwrap();
     let both = vec![old.backend(0, Ready), new.backend(1, Ready)];
     node.follow(&table(3, both));
-    let key = old.key.clone();
+    let key = old.attachment.key.clone();
     assert_eq!(node.ask(&Request::Release { key }), Reply::Done);
     let only_the_other_answers = || {
         for to in vips().repeat(16) {
@@ -100,7 +101,7 @@ fn a_released_pod_gets_no_flow_although_the_table_still_lists_it() {
 #[test]
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
 fn a_connection_to_a_backend_that_lives_on_is_left_alone_when_another_dies() {
-    let node = Node::start("other", &[]);
+    let node = machine::start("other", &[]);
     let (client, a, b) = (node.attach("c"), node.server("a"), node.server("b"));
     node.follow(&table(2, vec![a.backend(0, Ready), b.backend(1, Ready)]));
     let (mut kept, mut ended) = (Vec::new(), Vec::new());
@@ -121,7 +122,7 @@ fn a_connection_to_a_backend_that_lives_on_is_left_alone_when_another_dies() {
 #[test]
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
 fn a_datagram_client_hears_that_its_backend_died_and_then_finds_another() {
-    let node = Node::start("udp", &[]);
+    let node = machine::start("udp", &[]);
     let (client, old, new) = (node.attach("c"), node.server("old"), node.server("new"));
     for (index, to) in [2, 4].into_iter().zip(vips()) {
         let to = SocketAddr::new(to, DNS);
@@ -141,7 +142,7 @@ fn a_datagram_client_hears_that_its_backend_died_and_then_finds_another() {
 #[test]
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
 fn a_datagram_client_that_only_waits_is_told_when_its_backend_dies() {
-    let node = Node::start("told", &[]);
+    let node = machine::start("told", &[]);
     let (client, old, new) = (node.attach("c"), node.server("old"), node.server("new"));
     node.follow(&table(2, vec![old.backend(0, Ready)]));
     let mut waiting = Vec::new();
@@ -167,7 +168,7 @@ fn a_datagram_client_that_only_waits_is_told_when_its_backend_dies() {
 #[test]
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
 fn a_datagram_client_is_told_of_a_death_right_after_another() {
-    let node = Node::start("second", &[]);
+    let node = machine::start("second", &[]);
     let (client, a, b) = (node.attach("c"), node.server("a"), node.server("b"));
     node.follow(&table(2, vec![a.backend(0, Ready)]));
     let (mut stream, _) = call(&client.netns, VIP4).unwrap();
@@ -200,7 +201,7 @@ fn following(mut table: Table) -> Table {
 #[test]
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
 fn a_datagram_flow_follows_at_once_and_a_connection_is_drained() {
-    let node = Node::start("follow", &[]);
+    let node = machine::start("follow", &[]);
     let (client, old, new) = (node.attach("c"), node.server("old"), node.server("new"));
     node.follow(&following(table(2, vec![old.backend(0, Ready)])));
     let (mut stream, _) = call(&client.netns, VIP4).unwrap();

@@ -14,7 +14,7 @@ use std::{
 use netmanager_api::{
     conditions::{BackendLoad, Conditions},
     stream::{FromNode, Hello, ToNode},
-    table::{Mesh, Node, Revision, Table},
+    table::Table,
 };
 use tokio::{
     sync::{mpsc, watch},
@@ -35,24 +35,7 @@ const SILENCE: Duration = Duration::from_secs(3);
 const ANYWHERE: &str = "127.0.0.1:0";
 
 fn table(index: u64) -> Table {
-    Table {
-        revision: Revision {
-            incarnation: 1,
-            index,
-        },
-        mesh: Mesh {
-            prefix6: "fd12:3456:789a::/48".parse().unwrap(),
-            prefix4: None,
-            seed: 1,
-        },
-        node: Node {
-            number: 4,
-            blocks4: Vec::new(),
-            carbon_g_kwh: None,
-        },
-        peers: Vec::new(),
-        services: Vec::new(),
-    }
+    weft_tests::mesh::service::table(4, index, Vec::new(), Vec::new())
 }
 
 /// A node's stream client: its input, its output and its task.

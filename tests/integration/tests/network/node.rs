@@ -18,11 +18,10 @@ use netmanager_api::{
 };
 use weft_tests::{
     Stopwatch,
+    mesh::{AT_ONCE, Node, Sandbox},
     traffic::{call, datagram, echo, failure, ping},
     wait_for,
 };
-
-use crate::follow::agent;
 
 mod limits;
 pub(crate) mod machine;
@@ -31,13 +30,15 @@ mod policy;
 mod stream;
 mod takeover;
 
-use machine::{AT_ONCE, Node, SOON, UNLINKED4, VIP4, table, unlinked6, vip6};
+use machine::{SOON, UNLINKED4, VIP4, table, unlinked6, vip6};
+
+use crate::follow::agent;
 
 /// A slower exchange indicates loss: TCP retransmits after 200 ms, then after 400 ms.
 const NOTICED: Duration = Duration::from_millis(500);
 
 fn a_vip_is_served(label: &str, args: &[&str]) {
-    let node = Node::start(label, args);
+    let node = machine::start(label, args);
     let (client, server) = (node.attach("c"), node.server("server"));
     node.follow(&table(2, vec![server.backend(0, Ready)]));
     for from in [&client.netns, &node.netns] {
@@ -56,7 +57,7 @@ fn a_vip_is_served(label: &str, args: &[&str]) {
     }
     assert_eq!(
         node.ask(&Request::Check {
-            key: client.key.clone()
+            key: client.attachment.key.clone()
         }),
         Reply::Done
     );
@@ -77,7 +78,7 @@ fn a_kernel_without_tcx_serves_the_same_by_classifiers() {
 #[test]
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
 fn a_daemon_killed_and_started_again_is_not_noticed_by_a_stream() {
-    let mut node = Node::start("kill", &[]);
+    let mut node = machine::start("kill", &[]);
     let (client, server) = (node.attach("c"), node.server("server"));
     node.follow(&table(2, vec![server.backend(0, Ready)]));
 
@@ -101,8 +102,7 @@ fn a_daemon_killed_and_started_again_is_not_noticed_by_a_stream() {
                 "server",
                 "nobody runs"
             );
-            node.run();
-            node.wait_ready();
+            node.run_ready();
         }
         stop.store(true, Ordering::Relaxed);
         let (exchanges, late) = exchange.join().unwrap();
@@ -113,19 +113,19 @@ fn a_daemon_killed_and_started_again_is_not_noticed_by_a_stream() {
 
     assert_eq!(
         node.ask(&Request::Check {
-            key: server.key.clone()
+            key: server.attachment.key.clone()
         }),
         Reply::Done
     );
     let late = node.attach("late");
-    assert!(late.reserved.endpoint > server.reserved.endpoint);
+    assert!(late.attachment.endpoint() > server.attachment.endpoint());
     assert_eq!(call(&late.netns, VIP4).unwrap().1, "server");
 }
 
 #[test]
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
 fn a_draining_backend_keeps_its_flows_and_a_withdrawn_one_loses_them_at_once() {
-    let node = Node::start("drain", &[]);
+    let node = machine::start("drain", &[]);
     let (client, old, new) = (node.attach("c"), node.server("old"), node.server("new"));
     node.follow(&table(2, vec![old.backend(0, Ready)]));
     let (mut stream, who) = call(&client.netns, VIP4).unwrap();
@@ -154,9 +154,8 @@ fn a_draining_backend_keeps_its_flows_and_a_withdrawn_one_loses_them_at_once() {
 #[test]
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
 fn the_node_endpoint_comes_back_and_without_it_nothing_leaves_by_the_default_route() {
-    let mut node = Node::start("guard", &[]);
-    let server = node.attach("s");
-    server.serve("server");
+    let mut node = machine::start("guard", &[]);
+    let server = node.server("server");
     node.follow(&table(2, vec![server.backend(0, Ready)]));
     node.netns.ip("link set weft-node down").unwrap();
     node.netns.ip("link set weft-node up").unwrap();
@@ -193,10 +192,10 @@ fn the_node_endpoint_comes_back_and_without_it_nothing_leaves_by_the_default_rou
 #[test]
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
 fn a_pod_that_vanished_is_forgotten_and_a_release_that_waited_is_carried_out() {
-    let mut node = Node::start("gone", &[]);
+    let mut node = machine::start("gone", &[]);
     let (vanishing, released) = (node.attach("v"), node.attach("r"));
     let check = |node: &Node, key| node.ask(&Request::Check { key });
-    let key = vanishing.key.clone();
+    let key = vanishing.attachment.key.clone();
     drop(vanishing);
     wait_for("the vanished pod is forgotten", SOON, || {
         matches!(check(&node, key.clone()), Reply::Refused(_)).then_some(())
@@ -206,14 +205,13 @@ fn a_pod_that_vanished_is_forgotten_and_a_release_that_waited_is_carried_out() {
     let queue = netmanager_api::cni::pending_dir(&node.path("cni.sock"));
     std::fs::create_dir_all(&queue).unwrap();
     let release = Request::Release {
-        key: released.key.clone(),
+        key: released.attachment.key.clone(),
     };
-    let queued = queue.join(released.key.file_name());
+    let queued = queue.join(released.attachment.key.file_name());
     std::fs::write(&queued, serde_json::to_vec(&release).unwrap()).unwrap();
-    node.run();
-    node.wait_ready();
+    node.run_ready();
     assert!(matches!(
-        check(&node, released.key.clone()),
+        check(&node, released.attachment.key.clone()),
         Reply::Refused(_)
     ));
     assert!(!queued.exists());
@@ -222,7 +220,7 @@ fn a_pod_that_vanished_is_forgotten_and_a_release_that_waited_is_carried_out() {
 #[test]
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
 fn what_cannot_be_is_refused_by_name() {
-    let mut node = Node::prepare("bad", &[]);
+    let mut node = machine::prepare("bad", &[]);
     node.run();
     node.wait_open();
     let refused = node.refusal(&Request::Status);
@@ -250,7 +248,7 @@ fn what_cannot_be_is_refused_by_name() {
         .unwrap();
     node.wait_ready();
 
-    let mut second = node.command(&node.path("state"), &node.path("other.sock"));
+    let mut second = node.command("state", "other.sock");
     let output = node.netns.output(&mut second).unwrap();
     assert!(!output.status.success());
     let said = String::from_utf8_lossy(&output.stderr).into_owned();
@@ -263,7 +261,7 @@ fn what_cannot_be_is_refused_by_name() {
 #[test]
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
 fn a_node_whose_ipv4_prefix_is_taken_goes_on_by_ipv6() {
-    let mut node = Node::prepare("only6", &[]);
+    let mut node = machine::prepare("only6", &[]);
     node.netns
         .ip("link add taken type veth peer name taken1")
         .unwrap();
@@ -271,11 +269,13 @@ fn a_node_whose_ipv4_prefix_is_taken_goes_on_by_ipv6() {
         node.netns.ip(&format!("link set {device} up")).unwrap();
     }
     node.netns.ip("route add 10.20.0.0/16 dev taken").unwrap();
-    node.run_ready();
-    let (client, server) = (node.attach("c"), node.attach("s"));
-    assert_eq!((client.reserved.addr4, client.reserved.mesh4), (None, None));
+    machine::run_first(&mut node);
+    let [client, server] = ["c", "s"].map(Sandbox::new);
+    let [caller, backend] = [&client, &server].map(|it| node.add(&it.netns, ""));
+    assert_eq!(caller.addr4, None);
+    assert_eq!(client.netns.ip("-4 route").unwrap(), "");
     server.serve("server");
-    node.follow(&table(2, vec![server.backend(0, Ready)]));
+    node.follow(&table(2, vec![backend.backend(0, Ready)]));
     assert_eq!(call(&client.netns, vip6()).unwrap().1, "server");
     let log = node.log();
     assert!(
@@ -287,14 +287,9 @@ fn a_node_whose_ipv4_prefix_is_taken_goes_on_by_ipv6() {
 #[test]
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
 fn a_node_that_is_removed_leaves_nothing_in_the_kernel() {
-    let mut node = Node::start("leave", &[]);
+    let mut node = machine::start("leave", &[]);
     node.kill();
-    let output = node.netns.output(&mut node.removal()).unwrap();
-    assert!(
-        output.status.success(),
-        "{}",
-        String::from_utf8_lossy(&output.stderr)
-    );
+    node.succeed("remove");
     let left = [
         node.netns.ip("-o link").unwrap(),
         node.netns.ip("rule").unwrap(),
@@ -322,9 +317,8 @@ fn a_node_that_is_removed_leaves_nothing_in_the_kernel() {
 #[test]
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
 fn on_kubernetes_the_node_endpoint_gets_a_name_that_calico_skips_and_keeps_its_connections() {
-    let mut node = Node::start("calico", &[]);
-    let server = node.attach("s");
-    server.serve("server");
+    let mut node = machine::start("calico", &[]);
+    let server = node.server("server");
     node.follow(&table(2, vec![server.backend(0, Ready)]));
     let vips: [std::net::IpAddr; 2] = [VIP4.into(), vip6().into()];
     let mut streams = vips.map(|to| call(&node.netns, to).unwrap().0);

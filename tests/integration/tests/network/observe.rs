@@ -6,9 +6,8 @@
 )]
 
 use std::{
-    collections::BTreeMap,
-    io::{BufRead, BufReader, Read, Write},
-    net::{IpAddr, SocketAddr, TcpStream, UdpSocket},
+    io::{BufRead, BufReader, Write},
+    net::{IpAddr, SocketAddr, UdpSocket},
     os::unix::net::UnixStream,
     sync::atomic::{AtomicU64, Ordering},
     thread,
@@ -125,21 +124,6 @@ impl Observer {
     }
 }
 
-/// The samples of a scrape, by series.
-fn scrape(node: &Node) -> BTreeMap<String, f64> {
-    let address: SocketAddr = METRICS.parse().unwrap();
-    let mut stream = node.netns.run(|| TcpStream::connect(address)).unwrap();
-    stream.write_all(b"GET /metrics HTTP/1.1\r\n\r\n").unwrap();
-    let mut text = String::new();
-    stream.read_to_string(&mut text).unwrap();
-    let (_, body) = text.split_once("\r\n\r\n").unwrap();
-    body.lines()
-        .filter(|line| !line.starts_with('#'))
-        .map(|line| line.rsplit_once(' ').unwrap())
-        .map(|(series, value)| (series.to_owned(), value.parse().unwrap()))
-        .collect()
-}
-
 fn traced(from: &str, to: IpAddr, probe: bool) -> TraceRequest {
     TraceRequest {
         from: from.to_owned(),
@@ -173,7 +157,7 @@ fn metrics_move_as_packets_do_and_go_on_over_a_restart() {
     let undeclared = format!("weft_vip_refused_packets_total{{{vip},reason=\"undeclared_port\"}}");
     let unlinked = "weft_refused_packets_total{node=\"n1\",reason=\"not_linked\"}";
 
-    let before = scrape(mesh.node(1));
+    let before = mesh.node(1).scrape(METRICS).unwrap();
     assert_eq!((before[&requests], before[&flows]), (0.0, 0.0));
     for to in addresses(Policy::Balanced, 5) {
         let (mut stream, _) = call(&client.netns, to).unwrap();
@@ -185,7 +169,7 @@ fn metrics_move_as_packets_do_and_go_on_over_a_restart() {
     }
     let vip4 = addresses(Policy::Balanced, 5)[0];
     call_at(&client.netns, SocketAddr::new(vip4, 81)).unwrap_err();
-    let after = scrape(mesh.node(1));
+    let after = mesh.node(1).scrape(METRICS).unwrap();
     assert_eq!(after[&flows], 4.0, "two families, two protocols");
     assert!(after[&requests] > 8.0, "{}", after[&requests]);
     assert!(after[&answers] > 100_000.0, "{}", after[&answers]);
@@ -201,7 +185,7 @@ fn metrics_move_as_packets_do_and_go_on_over_a_restart() {
     node.run();
     node.wait_ready();
     let later = wait_for("the metrics are back", SOON, || {
-        let later = scrape(mesh.node(1));
+        let later = mesh.node(1).scrape(METRICS).unwrap();
         later.contains_key(&flows).then_some(later)
     });
     assert_eq!(later[&flows], 5.0, "what passed meanwhile is counted too");
@@ -217,7 +201,7 @@ fn metrics_move_as_packets_do_and_go_on_over_a_restart() {
 
     // Series of services that left the table disappear.
     mesh.follow(&[]);
-    assert!(!scrape(mesh.node(1)).contains_key(&flows));
+    assert!(!mesh.node(1).scrape(METRICS).unwrap().contains_key(&flows));
 }
 
 #[test]

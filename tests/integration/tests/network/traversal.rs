@@ -223,14 +223,14 @@ fn punched_and_relayed_pairs_lose_nothing_without_a_netmanager_or_in_a_renewal()
     home.run();
     for names in [&["home"][..], &["shop", "office"]] {
         wait_for("a next generation begins", DEADLINE, || {
-            let begun = |name: &&str| mesh.member(name).generations().is_moving;
+            let begun = |name: &&str| mesh.node(name).generations().is_moving;
             names.iter().all(begun).then_some(())
         });
         mesh.write_tables();
     }
     for name in ["home", "shop", "office"] {
         wait_for("the old tunnel is removed", DEADLINE, || {
-            let now = mesh.member(name).generations();
+            let now = mesh.node(name).generations();
             (now.current == 1 && !now.is_moving).then_some(())
         });
     }

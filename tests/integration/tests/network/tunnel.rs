@@ -22,13 +22,14 @@ use weft_netmanager::{
 use weft_tests::{
     capture::{self, Capture},
     topology::pair,
+    traffic::echo,
     wait_for,
 };
 
 mod machine;
 mod workers;
 
-use machine::{Machine, connected, connected_by, exchange, listen, stream};
+use machine::{Machine, bulk, connect, connected, connected_by, exchange};
 
 /// Handshake and first bytes take some ms on an idle machine, a change of the MTU some seconds anywhere.
 const SOON: Duration = Duration::from_secs(30);
@@ -88,16 +89,15 @@ fn a_tunnel_outlives_its_daemon_and_the_next_daemon_finds_it() {
     let (mut a, b) = connected("outlive");
     let device = a.ensure().unwrap();
     let pid = a.pid();
-    let listener = listen(&b, b.addr4());
-    let mut connection = stream(&a, a.addr4(), listener.address).unwrap();
-    connection.round(b"before").unwrap();
+    let (mut stream, _server) = connect((&a, a.addr4()), (&b, b.addr4())).unwrap();
+    echo(&mut stream, b"before").unwrap();
 
     a.restart_daemon();
-    connection.round(b"while the daemon is away").unwrap();
+    echo(&mut stream, b"while the daemon is away").unwrap();
     assert_eq!(a.ensure().unwrap(), device);
     assert_eq!(a.pid(), pid);
     assert_eq!(a.apply_peer(&b).unwrap(), []);
-    connection.round(b"after").unwrap();
+    echo(&mut stream, b"after").unwrap();
 }
 
 #[test]
@@ -177,14 +177,13 @@ fn a_live_peer_is_given_another_block_without_a_new_handshake() {
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
 fn a_tunnel_that_moves_to_another_port_keeps_its_sessions() {
     let (mut a, b) = connected("moves");
-    let listener = listen(&b, b.addr4());
-    let mut connection = stream(&a, a.addr4(), listener.address).unwrap();
-    connection.round(b"at the first port").unwrap();
+    let (mut stream, _server) = connect((&a, a.addr4()), (&b, b.addr4())).unwrap();
+    echo(&mut stream, b"at the first port").unwrap();
     // In a namespace of its own, any port is free; the first one was of those that the kernel chooses from.
     let port = 27_461;
     a.set_port(port);
     assert_eq!(a.ensure().unwrap().port, port);
-    connection.round(b"at the second").unwrap();
+    echo(&mut stream, b"at the second").unwrap();
     assert_eq!(a.report().unwrap().device.port, port);
 }
 
@@ -197,10 +196,8 @@ fn a_tunnel_follows_its_devices_mtu_to_jumbo_packets() {
         machine.set_mtu(8920);
         assert_eq!(machine.ensure().unwrap().mtu, 8920);
     }
-    let listener = listen(&b, b.addr4());
     wait_for("packets of the new size pass", SOON, || {
-        let mut connection = stream(&a, a.addr4(), listener.address).ok()?;
-        connection.round(&[7; 100_000]).ok()
+        exchange((&a, a.addr4()), (&b, b.addr4()), &[7; 100_000]).ok()
     });
 }
 
@@ -331,12 +328,10 @@ fn probes_measure_the_peer_reach_its_backends_and_see_it_go() {
 fn bulk_traffic_passes_whole_and_the_process_stays_small() {
     let (a, b) = connected("bulk");
     for (from, to) in [(a.addr4(), b.addr4()), (a.addr6(), b.addr6())] {
-        let listener = listen(&b, to);
-        let mut connection = stream(&a, from, listener.address).unwrap();
         let begin = Instant::now();
-        let bytes = connection.bulk(Duration::from_secs(2)).unwrap();
+        let bytes = bulk((&a, from), (&b, to), Duration::from_secs(2));
         let rate = 8.0 * bytes as f64 / begin.elapsed().as_secs_f64() / 1e9;
-        println!("{from}: {rate:.2} Gbit/s one way, {bytes} bytes and their checksum arrived");
+        println!("{from}: {rate:.2} Gbit/s each way, {bytes} bytes came back");
     }
     for machine in [&a, &b] {
         let own = own_kib(machine.pid());

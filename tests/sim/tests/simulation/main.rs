@@ -51,7 +51,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use weft_history::random;
+use weft_rig::random;
 
 use crate::{
     run::{Profile, Report, run},

@@ -172,7 +172,7 @@ impl Agents {
         fleet: &mut Fleet,
         figures: &mut Figures,
     ) -> Result<()> {
-        let leader = leads.pids()[leads.leader().await?];
+        let leader = leads.group.pids()[leads.leader().await?];
         let mut times = Vec::new();
         for turn in 0..self.changes {
             let told = fleet.changes.one((shape, turn), &fleet.agents).await?;
@@ -282,7 +282,7 @@ async fn fall(leads: &mut Leads, number: usize, agents: &[Agent]) -> Result<(Dur
     let number = number % leads.doors().len();
     let before: Vec<usize> = agents.iter().map(|it| it.welcomes().parted).collect();
     let killed = Instant::now();
-    leads.kill(number)?;
+    leads.group.kill(number);
     let started = Instant::now();
     leads.restart_by(number, "/v1/clusters").await?;
     let serves = started.elapsed();

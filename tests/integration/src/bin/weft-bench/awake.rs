@@ -9,7 +9,7 @@
 use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result};
-use weft_tests::Process;
+use weft_rig::command::Process;
 
 use crate::load::CPUS;
 

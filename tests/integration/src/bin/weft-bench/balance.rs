@@ -17,7 +17,7 @@ use std::{
 use anyhow::{Context, Result};
 use clap::Args;
 use rustix::process::{Resource, getrlimit, setrlimit};
-use weft_tests::Netns;
+use weft_tests::{Netns, mesh::Attachment, topology};
 
 pub(crate) use self::scenario::Scenario;
 use self::{
@@ -29,7 +29,7 @@ use crate::{
     control::WEFT,
     figures::{Figures, Series},
     load::{Family, Metric},
-    mesh::{self, Addresses, Machine},
+    mesh::{self, Machine},
     rounds::Rounds,
 };
 
@@ -129,16 +129,16 @@ fn run_batch(targets: &[Target<'_>], round: usize, figures: &mut Figures) -> Res
 struct Vips {
     machine: Mutex<Machine>,
     client: Netns,
-    servers: Vec<(Netns, Addresses)>,
+    servers: Vec<(Netns, Attachment)>,
 }
 
 impl Vips {
     fn start(binaries: &Path) -> Result<Self> {
-        let (node, client) = (case::node("balance")?, case::pod("balance")?);
+        let (node, client) = (topology::router("balance")?, case::pod("balance")?);
         node.ip("link add up0 type veth peer name up1")?;
         node.ip("link set up1 up")?;
         let machine = Machine::start_far_from(node, binaries, (2, DISTANCE))?;
-        machine.attach(&client, &mesh::caller())?;
+        machine.node.add(&client, &mesh::caller());
         Ok(Self {
             machine: Mutex::new(machine),
             client,
@@ -151,8 +151,8 @@ impl Vips {
         let machine = self.machine.get_mut().expect("no run has panicked");
         while self.servers.len() < 3 * scenarios.len() {
             let pod = case::pod("balance")?;
-            let addresses = machine.attach(&pod, "")?;
-            self.servers.push((pod, addresses));
+            let attachment = machine.node.add(&pod, "");
+            self.servers.push((pod, attachment));
         }
         let (mut services, mut targets) = (Vec::new(), Vec::new());
         for (&scenario, servers) in scenarios.iter().zip(self.servers.as_chunks::<3>().0) {
@@ -161,7 +161,8 @@ impl Vips {
             } else {
                 1
             };
-            let backends = [1, far, far].into_iter().zip(servers.iter().map(|it| it.1));
+            let backends = servers.iter().zip([1, far, far]);
+            let backends = backends.map(|((_, it), node)| Attachment { node, ..it.clone() });
             let number = 1 + scenario.serial(round) as u32;
             let service = mesh::service(
                 number,
@@ -185,7 +186,7 @@ impl Vips {
         self.machine
             .lock()
             .expect("no run has panicked")
-            .declare(services, &[])?;
+            .declare(services, &[]);
         Ok(targets)
     }
 }

@@ -8,7 +8,10 @@ use std::{
 };
 
 use anyhow::{Context, Result};
-use weft_tests::{Netns, netns::NetnsError, topology};
+use weft_tests::{
+    Netns,
+    topology::{self, router},
+};
 
 use crate::{
     load::{self, Family, Metric, Path},
@@ -62,9 +65,9 @@ impl Case {
         node.ip("link add up0 type veth peer name up1")?;
         node.ip("link set up1 up")?;
         let mut machine = Machine::start(node, 1, binaries, &[])?;
-        machine.attach(&client, &mesh::caller())?;
-        let backend = machine.attach(&server, &mesh::identity())?;
-        machine.follow(&[(1, backend)], &[])?;
+        machine.node.add(&client, &mesh::caller());
+        let backend = machine.node.add(&server, &mesh::identity());
+        machine.follow(&[backend], &[]);
         machine.wait_reached(&client, &server)?;
         Ok(Self {
             name: VIP,
@@ -191,22 +194,13 @@ pub(crate) fn wire(node: &Netns, pod: &Netns, number: u8) -> Result<()> {
 
 /// A node that forwards, and two pods whose clients do not run out of ports.
 pub(crate) fn machines(label: &str) -> Result<(Netns, [Netns; 2])> {
-    let make = || -> Result<(Netns, [Netns; 2]), NetnsError> {
-        Ok((node(label)?, [pod(label)?, pod(label)?]))
-    };
+    let make =
+        || -> Result<(Netns, [Netns; 2])> { Ok((router(label)?, [pod(label)?, pod(label)?])) };
     make().with_context(|| format!("failed to make the machines of {label}"))
 }
 
-/// A namespace that forwards.
-pub(crate) fn node(label: &str) -> Result<Netns, NetnsError> {
-    let node = Netns::new(label)?;
-    node.sysctl("ipv4.ip_forward", "1")?;
-    node.sysctl("ipv6.conf.all.forwarding", "1")?;
-    Ok(node)
-}
-
 /// A namespace whose clients do not run out of ports.
-pub(crate) fn pod(label: &str) -> Result<Netns, NetnsError> {
+pub(crate) fn pod(label: &str) -> Result<Netns> {
     let pod = Netns::new(label)?;
     pod.sysctl("ipv4.ip_local_port_range", "1024 65535")?;
     pod.sysctl("ipv4.tcp_tw_reuse", "1")?;

@@ -192,7 +192,7 @@ impl Store {
         Ok(Self {
             name,
             writers: runtime.block_on(Writers::of_weft(leads))?,
-            members: leads.pids(),
+            members: leads.group.pids(),
         })
     }
 }

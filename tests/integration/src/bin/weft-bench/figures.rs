@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use serde::Serialize;
+use weft_rig::random::Random;
 
 use crate::load::Family;
 
@@ -131,11 +132,11 @@ fn median(values: &[f64]) -> f64 {
 
 /// The 2.5th and 97.5th percentile of the medians of resamples; the same for the same values.
 fn interval(values: &[f64]) -> Interval {
-    let mut random = Random(0x5eed);
+    let mut random = Random::new(0x5eed);
     let medians: Vec<f64> = (0..RESAMPLES)
         .map(|_| {
             let resample: Vec<f64> = (0..values.len())
-                .map(|_| values[random.below(values.len())])
+                .map(|_| values[random.index(values.len())])
                 .collect();
             median(&resample)
         })
@@ -145,20 +146,6 @@ fn interval(values: &[f64]) -> Interval {
         median: median(values),
         low: medians[RESAMPLES / 40],
         high: medians[RESAMPLES - 1 - RESAMPLES / 40],
-    }
-}
-
-/// `SplitMix64` (Steele, Lea, Flood 2014).
-struct Random(u64);
-
-impl Random {
-    fn below(&mut self, limit: usize) -> usize {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut mixed = self.0;
-        mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        mixed ^= mixed >> 31;
-        usize::try_from(mixed % limit as u64).expect("the remainder is below a usize")
     }
 }
 

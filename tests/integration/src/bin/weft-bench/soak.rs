@@ -22,8 +22,9 @@ use tokio::{
     task::JoinSet,
     time::{MissedTickBehavior, interval, sleep_until},
 };
+use weft_rig::leads::NAMES;
 use weft_tests::leads::{
-    self as weft, LeadHosts, Leads, NAMES, NAMESPACE,
+    self as weft, LeadHosts, Leads, NAMESPACE,
     client::{MemberEndpoint, request},
 };
 
@@ -192,7 +193,7 @@ fn held(leads: &Leads) -> Result<ResourceSample> {
         descriptors: 0.0,
         database: 0.0,
     };
-    for (pid, database) in leads.pids().into_iter().zip(leads.databases()) {
+    for (pid, database) in leads.group.pids().into_iter().zip(leads.databases()) {
         let size = fs::metadata(&database)
             .with_context(|| format!("failed to look at {}", database.display()))?;
         most = ResourceSample {

@@ -17,7 +17,6 @@ use std::{
 };
 
 use anyhow::{Context, Result};
-use tokio::runtime::Builder;
 use weft_netmanager::{
     tunnel::mtu_over,
     wireguard::{Config, Device, Kind, Tunnels, WireGuard, key::PublicKey, peers::WantedPeer},
@@ -27,7 +26,7 @@ use wireguard_control::{DeviceUpdate, PeerConfigBuilder};
 
 use self::process::TunnelProcess;
 use crate::{
-    case::{Case, node, pod, pod_addresses, wire},
+    case::{Case, pod, pod_addresses, wire},
     load::{Family, Metric},
     mesh::{self, Machine, underlay},
 };
@@ -56,15 +55,15 @@ pub(crate) fn vip(binaries: &Path) -> Result<Case> {
 
 fn vip_between([mut a, mut b]: [Machine; 2]) -> Result<Case> {
     let (client, server) = (pod("tunnel-vip")?, pod("tunnel-vip")?);
-    a.attach(&client, &mesh::caller())?;
-    let backend = b.attach(&server, &mesh::identity())?;
-    let peers = [a.peer()?, b.peer()?];
-    a.follow(&[(2, backend)], &peers[1..])?;
-    b.follow(&[(2, backend)], &peers[..1])?;
+    a.node.add(&client, &mesh::caller());
+    let backend = [b.node.add(&server, &mesh::identity())];
+    let peers = [a.peer(), b.peer()];
+    a.follow(&backend, &peers[1..]);
+    b.follow(&backend, &peers[..1]);
     a.wait_reached(&client, &server)?;
     let tunnels: Vec<_> = [&a, &b]
         .into_iter()
-        .filter_map(Machine::tunnel_pid)
+        .filter_map(|it| it.node.tunnel_pid())
         .collect();
     Ok(Case {
         name: if tunnels.is_empty() {
@@ -163,7 +162,7 @@ fn reached(case: Case) -> Result<Case> {
 
 /// Two nodes joined by their underlay links.
 fn joined(label: &str) -> Result<[Netns; 2]> {
-    let nodes = [node(label)?, node(label)?];
+    let nodes = [topology::router(label)?, topology::router(label)?];
     topology::veth(&nodes[0], "up0", &nodes[1], "up0")?;
     Ok(nodes)
 }
@@ -204,7 +203,7 @@ impl PlainTunnel {
         };
         // Open it in the namespace: probing for kernel support creates a link.
         let mut wireguard = netns.run(|| WireGuard::open(config))?;
-        let device = inside(&netns, wireguard.ensure())?;
+        let device = netns.block_on(wireguard.ensure())?;
         Ok(Self {
             wireguard,
             device,
@@ -231,29 +230,18 @@ impl PlainTunnel {
                 .ip(&format!("route add {net} dev {}", self.device.name))?;
         }
         let want = BTreeMap::from([(key, peer)]);
-        inside(&self.netns, self.wireguard.apply(&want))?;
+        self.netns.block_on(self.wireguard.apply(&want))?;
         Ok(())
     }
 }
 
 impl Drop for PlainTunnel {
     fn drop(&mut self) {
-        if let Err(error) = inside(&self.netns, self.wireguard.remove()) {
+        if let Err(error) = self.netns.block_on(self.wireguard.remove()) {
             eprintln!("failed to end the tunnel {}: {error}", self.device.name);
         }
         if let Err(error) = fs::remove_dir_all(&self.state) {
             eprintln!("failed to remove {}: {error}", self.state.display());
         }
     }
-}
-
-/// Runs `work` on a thread inside the namespace to its end.
-fn inside<T: Send>(netns: &Netns, work: impl Future<Output = T> + Send) -> T {
-    netns.run(|| {
-        Builder::new_current_thread()
-            .enable_all()
-            .build()
-            .expect("a runtime of one thread needs only memory")
-            .block_on(work)
-    })
 }

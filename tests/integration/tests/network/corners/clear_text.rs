@@ -172,11 +172,11 @@ fn nothing_is_in_clear_between_a_reboot_and_the_first_start_of_the_daemon() {
     stage.client.netns.ip("link delete net1").unwrap();
     let node = stage.mesh.node_mut(1);
     node.reboot();
-    node.guard();
+    node.succeed("guard");
     stage.press("guarded, no daemon yet");
     stage.mesh.node_mut(1).run();
     stage.press("the daemon starts");
-    stage.mesh.node(1).guard();
+    stage.mesh.node(1).succeed("guard");
     stage.mesh.node(1).wait_ready();
     for to in balanced(5) {
         wait_for("the host's call is answered", SOON, || {

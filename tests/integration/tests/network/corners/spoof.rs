@@ -13,7 +13,7 @@ use weft_tests::{
     capture::Capture,
     mesh::{
         Mesh, Node, SOON, TUNNEL_PORT,
-        service::{TARGET_DNS, balanced},
+        service::{TARGET_DNS, balanced, block4},
     },
     program::packet::{Packet, SYN, Transport},
     raw::{self, ETH_P_ARP, Tunnel, ethernet, kind_of},
@@ -90,7 +90,7 @@ fn heard_nothing(ear: &UdpSocket) {
 }
 
 fn node_addresses(node: &Node) -> DualAddress {
-    let first = node.block4().hosts().next().unwrap();
+    let first = block4(node.number).hosts().next().unwrap();
     [first.into(), node.address6().into()]
 }
 

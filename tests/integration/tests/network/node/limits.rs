@@ -9,11 +9,12 @@ use std::{
 
 use netmanager_api::table::BackendState::{Draining, Ready};
 use weft_tests::{
+    mesh::AT_ONCE,
     traffic::{DNS, any_of, call, datagram_over, datagram_socket, echo},
     wait_for,
 };
 
-use super::machine::{AT_ONCE, Node, SOON, VIP4, table, vip6};
+use super::machine::{self, SOON, VIP4, table, vip6};
 
 #[test]
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
@@ -26,7 +27,7 @@ fn a_full_table_refuses_new_connections_at_once_and_keeps_every_old_one() {
         .args(["--nofile=4096:", "--pid", &process::id().to_string()])
         .status();
     assert!(limit.unwrap().success());
-    let node = Node::start("full", &["--flows", "1024"]);
+    let node = machine::start("full", &["--flows", "1024"]);
     let (client, server) = (node.attach("c"), node.server("server"));
     node.follow(&table(2, vec![server.backend(0, Ready)]));
     let vips: [IpAddr; 2] = [VIP4.into(), vip6().into()];
@@ -62,11 +63,9 @@ fn a_pod_that_sprays_ports_ends_nobody_elses_idle_datagram_flows() {
     const FLOWS: usize = 20;
     const SPRAYED: usize = 5_000;
     let sizes = ["--flows", "4096", "--flows-per-endpoint", "512"];
-    let node = Node::start("spray", &sizes);
+    let node = machine::start("spray", &sizes);
     let (idle, sprays) = (node.attach("i"), node.attach("p"));
-    let (old, new) = (node.attach("o"), node.attach("n"));
-    old.serve("old");
-    new.serve("new");
+    let (old, new) = (node.server("old"), node.server("new"));
     node.follow(&table(2, vec![old.backend(0, Ready)]));
     let to = SocketAddr::from((VIP4, DNS));
     let sockets: Vec<_> = (0..FLOWS)

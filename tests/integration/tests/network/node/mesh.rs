@@ -2,9 +2,8 @@
 
 use std::{
     collections::BTreeSet,
-    fs, io,
+    io,
     net::{IpAddr, SocketAddr, UdpSocket},
-    path::PathBuf,
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering},
@@ -17,16 +16,12 @@ use ebpf_common::addr::Policy;
 use netmanager_api::table::{
     Backend,
     BackendState::{Draining, Ready},
-    Peer,
 };
-use weft_netmanager::{
-    probe::rtt::SILENT,
-    tunnel::key_path,
-    wireguard::{Kind, generation::Generations, key::PrivateKey},
-};
+use weft_netmanager::{probe::rtt::SILENT, wireguard::Kind};
 use weft_testkit::wait::slowed;
 use weft_tests::{
     Netns, Stopwatch,
+    mesh::{BarePod, Node},
     topology::pair,
     traffic::{call, datagram, echo, ping},
     wait_for,
@@ -34,36 +29,15 @@ use weft_tests::{
 
 use super::{
     NOTICED,
-    machine::{Node, Pod, SOON, block4, table_of, vip},
+    machine::{SOON, run_first, table_of, vip},
 };
-
-/// In a namespace of its own, any port is free.
-pub(crate) const PORT: u16 = 27_460;
-
-/// The generations of a node's tunnel devices.
-fn generations(node: &Node) -> Generations {
-    let text = fs::read(node.path("state/tunnel.json")).unwrap_or_default();
-    serde_json::from_slice(&text).unwrap_or_default()
-}
-
-/// The tunnel that a node tells the leads: the folder of its key, and its port.
-fn announced(node: &Node) -> (PathBuf, u16) {
-    let Generations {
-        current, is_moving, ..
-    } = generations(node);
-    if (current + u32::from(is_moving)) % 2 == 1 {
-        (node.path("state/second"), PORT + 1)
-    } else {
-        (node.path("state"), PORT)
-    }
-}
 
 pub(crate) struct Mesh {
     pub(crate) a: Node,
     pub(crate) b: Node,
-    pub(crate) client: Pod,
-    pub(crate) here: Pod,
-    pub(crate) there: Pod,
+    pub(crate) client: BarePod,
+    pub(crate) here: BarePod,
+    pub(crate) there: BarePod,
     index: u64,
     /// Direct by default.
     way: TunnelPath,
@@ -93,34 +67,22 @@ impl Mesh {
     ) -> Self {
         let (netns_a, netns_b) = pair(label).unwrap();
         let way = lay(&netns_a);
-        let mut nodes = [(netns_a, 1), (netns_b, 2)].map(|(netns, number)| {
-            Node::prepare_in(
-                netns,
-                number,
-                &[
-                    "--underlay",
-                    &format!("192.0.2.{number}"),
-                    "--tunnel-port",
-                    &PORT.to_string(),
-                ],
-            )
+        let [a, b] = [(netns_a, 1), (netns_b, 2)].map(|(netns, number)| {
+            let mut node =
+                Node::prepare(netns, number, &["--underlay", &format!("192.0.2.{number}")]);
+            run_first(&mut node);
+            node
         });
-        for node in &mut nodes {
-            node.run_ready();
-        }
-        let [a, b] = nodes;
         let mut mesh = Self {
             client: a.attach("client"),
-            here: a.attach("here"),
-            there: b.attach("there"),
+            here: a.server("here"),
+            there: b.server("there"),
             a,
             b,
             index: 1,
             way,
             carbon,
         };
-        mesh.here.serve("here");
-        mesh.there.serve("there");
         mesh.follow(vec![
             mesh.here.backend(0, Ready),
             mesh.there.backend(1, Ready),
@@ -133,28 +95,16 @@ impl Mesh {
         self.index += 1;
         for (node, other) in [(&self.a, &self.b), (&self.b, &self.a)] {
             let mut table = table_of(node.number, self.index, backends.clone());
-            let (state, port) = announced(other);
-            let key = PrivateKey::load_or_create(&key_path(&state)).unwrap();
-            table.peers.push(Peer {
-                number: other.number,
-                name: format!("lab/n{}", other.number),
-                public_key: key.public().to_string(),
-                endpoint: Some(self.endpoint(other.number, port)),
-                blocks4: vec![block4(other.number)],
-                carbon_g_kwh: Some(self.carbon[other.number as usize - 1]),
-            });
+            let mut peer = other.peer("lab", [192, 0, 2, other.number as u8].into());
+            if let TunnelPath::Relay(port) = self.way {
+                peer.endpoint = Some(([192, 0, 2, 1], port).into());
+            }
+            peer.carbon_g_kwh = Some(self.carbon[other.number as usize - 1]);
+            table.peers.push(peer);
             table.node.carbon_g_kwh = Some(self.carbon[node.number as usize - 1]);
             table.services[0].vips.push(vip(Policy::Greenest, None));
             node.follow(&table);
         }
-    }
-
-    fn endpoint(&self, number: u32, direct: u16) -> SocketAddr {
-        let (host, port) = match self.way {
-            TunnelPath::Direct => (number as u8, direct),
-            TunnelPath::Relay(relay) => (1, relay),
-        };
-        SocketAddr::from(([192, 0, 2, host], port))
     }
 
     /// Names of the backends that answer `policy`, over both families. Every call must succeed.
@@ -367,20 +317,17 @@ fn a_restart_with_the_other_wireguard_loses_no_datagram_or_is_refused() {
         mesh.a.kill();
     } else {
         mesh.a.kill();
-        let mut run = mesh
-            .a
-            .command(&mesh.a.path("state"), &mesh.a.path("cni.sock"));
+        let mut run = mesh.a.command("state", "cni.sock");
         let refused = mesh.a.netns.output(run.arg("--wireguard=kernel")).unwrap();
         assert_eq!(refused.status.code(), Some(1));
         assert!(String::from_utf8_lossy(&refused.stderr).contains("--wireguard"));
     }
-    let removed = mesh.a.netns.output(&mut mesh.a.removal()).unwrap();
-    assert!(removed.status.success(), "{removed:?}");
+    mesh.a.succeed("remove");
 }
 
 /// Restarts a node with an option that renews its tunnel, under a stream that must lose nothing.
 fn renew(mesh: &mut Mesh, option: &str) {
-    let next = generations(&mesh.a).current + 1;
+    let next = mesh.a.generations().current + 1;
     mesh.wait_connected();
     let backends = vec![mesh.here.backend(0, Ready), mesh.there.backend(1, Ready)];
     let far = vip(Policy::Instance, Some(1)).addr6;
@@ -393,17 +340,17 @@ fn renew(mesh: &mut Mesh, option: &str) {
     mesh.a.args.pop();
     mesh.a.wait_ready();
     wait_for("one node begins", SOON, || {
-        generations(&mesh.a).is_moving.then_some(())
+        mesh.a.generations().is_moving.then_some(())
     });
     // The leads hand the new key on, and what the other node then answers with.
     mesh.follow(backends.clone());
     wait_for("its peer begins too", SOON, || {
-        generations(&mesh.b).is_moving.then_some(())
+        mesh.b.generations().is_moving.then_some(())
     });
     mesh.follow(backends);
     for node in [&mesh.a, &mesh.b] {
         wait_for("the old tunnel is removed", SOON, || {
-            let is_over = generations(node).current == next && !generations(node).is_moving;
+            let is_over = node.generations().current == next && !node.generations().is_moving;
             is_over.then_some(())
         });
     }
@@ -432,19 +379,17 @@ fn no_datagram_is_lost_when_a_node_renews_again_before_its_peer_has_ended() {
     let stream = Stream::start(&mesh.client.netns, SocketAddr::new(far.into(), 53));
     let reaches = |node: &Node, current, is_moving| {
         wait_for("a step of the renewal", SOON, || {
-            let now = generations(node);
+            let now = node.generations();
             ((now.current, now.is_moving) == (current, is_moving)).then_some(())
         });
     };
     mesh.a.args.push("--renew-tunnel".into());
     for current in [0, 1] {
         mesh.a.kill();
-        mesh.a.run();
-        mesh.a.wait_ready();
+        mesh.a.run_ready();
         reaches(&mesh.a, current, true);
         if current == 1 {
-            mesh.b.run();
-            mesh.b.wait_ready();
+            mesh.b.run_ready();
         }
         mesh.follow(backends.clone());
         reaches(&mesh.b, current, true);
@@ -452,7 +397,7 @@ fn no_datagram_is_lost_when_a_node_renews_again_before_its_peer_has_ended() {
         if current == 0 {
             // Without its daemon, the peer sends on its next device and cannot remove the old one.
             wait_for("the peer sends on the next device", SOON, || {
-                generations(&mesh.b).is_switched.then_some(())
+                mesh.b.generations().is_switched.then_some(())
             });
             // The maps have switched too once a later table is applied.
             mesh.follow(backends.clone());

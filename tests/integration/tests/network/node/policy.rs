@@ -15,13 +15,14 @@ use netmanager_api::{
 };
 use weft_tests::{
     Netns,
+    mesh::{AT_ONCE, BarePod, TUNNEL_PORT},
     traffic::{HTTP, call, failure, who_answers},
     wait_for,
 };
 
 use super::{
-    machine::{AT_ONCE, Node, Pod, SOON, table, vip},
-    mesh::{Mesh, PORT, TunnelPath},
+    machine::{SOON, table, vip},
+    mesh::{Mesh, TunnelPath},
     stream::NodeWithAgent,
 };
 
@@ -73,8 +74,8 @@ const NAMES: [&str; 4] = ["s0", "s1", "s2", "s3"];
 /// One node with a client and four backends, as an agent's table shows them.
 struct Lab {
     followed: NodeWithAgent,
-    client: Pod,
-    servers: Vec<Pod>,
+    client: BarePod,
+    servers: Vec<BarePod>,
     index: u64,
 }
 
@@ -82,7 +83,6 @@ impl Lab {
     /// The backends stand on `nodes`; the node starts with these round-trip times, microseconds.
     fn start(label: &str, nodes: [u32; 4], rtt_us: &str) -> Self {
         let followed = NodeWithAgent::start_with(label, |node| {
-            std::fs::create_dir_all(node.path("state")).unwrap();
             let sight = format!(r#"{{"rtt_us":{{{rtt_us}}},"unreachable":[]}}"#);
             std::fs::write(node.path("state").join("sight.json"), sight).unwrap();
         });
@@ -90,7 +90,7 @@ impl Lab {
         let mut followed = followed;
         followed.apply(table_of(1, Vec::new()));
         let client = followed.node.attach("client");
-        let servers: Vec<Pod> = NAMES.map(|name| served(&followed.node, name)).into();
+        let servers: Vec<BarePod> = NAMES.map(|name| followed.node.server(name)).into();
         let mut lab = Self {
             followed,
             client,
@@ -125,7 +125,7 @@ impl Lab {
         self.followed.say(ToNode::Conditions(Conditions {
             loads: loads
                 .map(|(server, percent)| BackendLoad {
-                    addr6: server.reserved.addr6,
+                    addr6: server.addr6,
                     percent,
                 })
                 .collect(),
@@ -140,12 +140,6 @@ impl Lab {
             wanted(&shares_of(&self.client.netns, to, CALLS / 2)).then_some(())
         });
     }
-}
-
-fn served(node: &Node, name: &'static str) -> Pod {
-    let pod = node.attach(name);
-    pod.serve(name);
-    pod
 }
 
 /// The table with a VIP of every policy.
@@ -221,15 +215,15 @@ fn least_loaded_follows_the_load_and_forgets_it_when_reports_stop() {
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
 fn sticky_keeps_a_client_at_its_backend_when_another_is_lost_and_returns() {
     let mut lab = Lab::start("sticky", [1; 4], "");
-    let mut clients: Vec<Pod> = ["a", "b", "c", "d", "e", "f", "g", "h", "i", "j"]
+    let mut clients: Vec<BarePod> = ["a", "b", "c", "d", "e", "f", "g", "h", "i", "j"]
         .map(|name| lab.followed.node.attach(name))
         .into();
-    let only = |pod: &Pod, to: IpAddr| {
+    let only = |pod: &BarePod, to: IpAddr| {
         let shares = shares_of(&pod.netns, to, 10);
         assert_eq!(shares.len(), 1, "one client, one backend: {shares:?}");
         shares.into_keys().next().unwrap()
     };
-    let look = |clients: &[Pod]| -> Vec<String> {
+    let look = |clients: &[BarePod]| -> Vec<String> {
         let clients = clients.iter();
         clients
             .flat_map(|pod| addresses(Policy::Sticky, None).map(|to| only(pod, to)))
@@ -312,7 +306,7 @@ fn relay(netns: &Netns, late: Duration) -> TunnelPath {
     let socket = netns.run(|| UdpSocket::bind("192.0.2.1:0").unwrap());
     let port = socket.local_addr().unwrap().port();
     thread::spawn(move || {
-        let ends = [1, 2].map(|host| SocketAddr::from(([192, 0, 2, host], PORT)));
+        let ends = [1, 2].map(|host| SocketAddr::from(([192, 0, 2, host], TUNNEL_PORT)));
         let mut datagram = [0; 65_536];
         while let Ok((length, from)) = socket.recv_from(&mut datagram) {
             let to = if from == ends[0] { ends[1] } else { ends[0] };

@@ -19,19 +19,18 @@ use netmanager_api::{
         Revision, Table,
     },
 };
-use tokio::{
-    runtime::{Builder, Runtime},
-    time::timeout,
-};
+use tokio::{runtime::Runtime, time::timeout};
 use weft_testkit::authority::Authority;
 use weft_tests::{
     Netns,
+    mesh::Node,
+    relay::runtime_in,
     traffic::{call, echo},
 };
 
 use super::{
     agent::Agent,
-    machine::{Node, SOON, VIP4, table},
+    machine::{SOON, VIP4, table},
 };
 
 /// A node that follows an agent, which is the test.
@@ -51,18 +50,14 @@ impl NodeWithAgent {
     pub(crate) fn start_with(label: &str, prepare: impl FnOnce(&Node)) -> Self {
         let authority = Authority::new();
         let netns = Netns::new(label).unwrap();
-        let runtime = Builder::new_multi_thread()
-            .worker_threads(1)
-            .enable_all()
-            .build()
-            .unwrap();
+        let runtime = runtime_in(&netns);
         let folder = authority.issue_files("agent/edge");
         let anywhere = "127.0.0.1:0".parse().unwrap();
         let agent = netns.run(|| runtime.block_on(Agent::open(&folder, anywhere)));
         let credentials = authority.issue_files("node/edge/n1").display().to_string();
         let address = agent.address.to_string();
         let args = ["--agent", &address, "--credentials", &credentials];
-        let mut node = Node::prepare_in(netns, 1, &args);
+        let mut node = Node::prepare(netns, 1, &args);
         prepare(&node);
         node.run();
         Self {
@@ -132,8 +127,7 @@ fn the_calls_on_one_kept_connection_reach_the_agent_as_a_rate() {
     const LEN: u64 = 500;
     let mut lab = NodeWithAgent::start("rates");
     lab.apply(table(1, Vec::new()));
-    let (client, server) = (lab.node.attach("c"), lab.node.attach("s"));
-    server.serve("server");
+    let (client, server) = (lab.node.attach("c"), lab.node.server("server"));
     lab.apply(table(2, vec![server.backend(0, Ready)]));
     let (mut stream, _) = call(&client.netns, VIP4).unwrap();
 
@@ -152,7 +146,7 @@ fn the_calls_on_one_kept_connection_reach_the_agent_as_a_rate() {
         is_heard.store(true, Ordering::Relaxed);
         rates.unwrap()
     });
-    let caller = client.reserved.addr6.to_bits() as u32;
+    let caller = client.attachment.endpoint();
     assert_eq!((rates.endpoint, rates.service), (caller, 5));
     assert_eq!(rates.policy.0, Policy::Balanced);
     assert!(rates.milli_calls_s <= 120_000, "{rates:?}");
@@ -203,8 +197,7 @@ fn a_node_says_who_it_is_what_it_holds_and_what_it_measured() {
     );
 
     lab.apply(table(1, Vec::new()));
-    let (client, server) = (lab.node.attach("c"), lab.node.attach("s"));
-    server.serve("server");
+    let (client, server) = (lab.node.attach("c"), lab.node.server("server"));
     lab.hear(|word| match word {
         FromNode::Endpoints { endpoints } if endpoints.len() == 2 => Some(()),
         _ => None,
@@ -270,8 +263,7 @@ fn a_pod_starts_with_its_table_or_after_a_bounded_wait() {
         })
     };
     lab.apply(table(1, Vec::new()));
-    let server = lab.node.attach("s");
-    server.serve("server");
+    let server = lab.node.server("server");
     lab.say(pods("other"));
     lab.hear(|word| (word == FromNode::Table(Box::new(table(1, Vec::new())))).then_some(()));
     let NodeWithAgent {
@@ -282,8 +274,9 @@ fn a_pod_starts_with_its_table_or_after_a_bounded_wait() {
     } = &mut lab;
     thread::scope(|scope| {
         let client = scope.spawn(|| {
-            let pod = node.attach_with_uid("c", "new");
-            call(&pod.netns, VIP4).map(drop)
+            let pod = Netns::new("c").unwrap();
+            node.add(&pod, "K8S_POD_UID=new");
+            call(&pod, VIP4).map(drop)
         });
         // The table comes only a heartbeat after the node has attached the pod.
         let told = async {
@@ -302,6 +295,6 @@ fn a_pod_starts_with_its_table_or_after_a_bounded_wait() {
         client.join().unwrap().unwrap();
     });
     assert!(!node.log().contains(LATE));
-    node.attach_with_uid("u", "unknown");
+    node.add(&Netns::new("u").unwrap(), "K8S_POD_UID=unknown");
     assert!(node.log().contains(LATE));
 }

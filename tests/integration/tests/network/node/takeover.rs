@@ -6,7 +6,7 @@ use std::{
     net::{Ipv6Addr, TcpStream},
     os::unix::fs::symlink,
     path::PathBuf,
-    process::{Command, Output},
+    process::Command,
     thread,
     time::Duration,
 };
@@ -22,6 +22,7 @@ use nix::{
     unistd::Pid,
 };
 use weft_tests::{
+    mesh::{BarePod, Node},
     topology,
     traffic::{call, echo},
     wait_for,
@@ -30,19 +31,12 @@ use weft_tests::{
 mod load;
 
 use self::load::{Load, Report};
-use super::machine::{Node, Pod, SOON, VIP4, table, vip6};
+use super::machine::{self, SOON, VIP4, table, vip6};
 
 /// Duration of load before and after the event under test.
 const CALM: Duration = Duration::from_millis(500);
 /// Long enough for a call on one machine, short enough to wait for one that is dropped.
 const A_MOMENT: Duration = Duration::from_millis(300);
-
-fn succeed(node: &Node, command: &mut Command) -> Output {
-    let output = node.netns.output(command).unwrap();
-    let said = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success(), "{command:?}: {said}");
-    output
-}
 
 /// The error output of a failed start.
 fn refusal(node: &Node, command: &mut Command) -> String {
@@ -66,9 +60,9 @@ fn unharmed(report: &Report) {
 /// daemon of the previous release, which then runs before each move.
 fn maps_change_under_load(label: &str, args: &[&str], calls: usize) {
     let previous = std::env::var_os("WEFT_TEST_PREVIOUS").map(PathBuf::from);
-    let mut node = Node::prepare(label, &[&["--flows", "1024"], args].concat());
+    let mut node = machine::prepare(label, &[&["--flows", "1024"], args].concat());
     node.program.clone_from(&previous);
-    node.run_ready();
+    machine::run_first(&mut node);
     let (client, server) = (node.attach("c"), node.server("server"));
     node.follow(&table(2, vec![server.backend(0, Ready)]));
     for _ in 0..calls {
@@ -86,7 +80,7 @@ fn maps_change_under_load(label: &str, args: &[&str], calls: usize) {
         assert!(!node.path("bpf/v2/next").exists());
         thread::sleep(CALM);
         node.kill();
-        succeed(&node, &mut node.downgrade());
+        node.succeed("downgrade");
         node.program.clone_from(&previous);
         node.run_ready();
     }
@@ -117,7 +111,7 @@ fn a_node_with_classifiers_changes_maps_and_no_request_fails() {
 #[test]
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
 fn a_node_that_spliced_keeps_its_flag_and_its_connections_and_loses_the_pins() {
-    let mut node = Node::start("retired", &[]);
+    let mut node = machine::start("retired", &[]);
     let (client, server) = (node.attach("c"), node.server("server"));
     node.follow(&table(2, vec![server.backend(0, Ready)]));
     let (mut open, _) = call(&client.netns, vip6()).unwrap();
@@ -158,7 +152,7 @@ fn a_node_that_spliced_keeps_its_flag_and_its_connections_and_loses_the_pins() {
 #[test]
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
 fn a_daemon_that_is_killed_or_restarted_costs_no_request_and_no_retransmission() {
-    let mut node = Node::start("restart", &[]);
+    let mut node = machine::start("restart", &[]);
     let (client, server) = (node.attach("c"), node.server("server"));
     node.follow(&table(2, vec![server.backend(0, Ready)]));
     let load = Load::start(&client, &server);
@@ -175,7 +169,7 @@ fn a_daemon_that_is_killed_or_restarted_costs_no_request_and_no_retransmission()
 #[test]
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
 fn sizes_that_change_across_a_restart_lose_no_flow_and_one_too_small_is_refused_by_its_option() {
-    let mut node = Node::start("sizes", &[]);
+    let mut node = machine::start("sizes", &[]);
     let (client, server) = (node.attach("c"), node.server("server"));
     node.follow(&table(2, vec![server.backend(0, Ready)]));
     let load = Load::start(&client, &server);
@@ -205,9 +199,7 @@ fn sizes_that_change_across_a_restart_lose_no_flow_and_one_too_small_is_refused_
 
     let backends: Vec<Backend> = (0..100)
         .map(|instance| Backend {
-            addr6: Ipv6Addr::from_bits(
-                server.reserved.addr6.to_bits() + 1_000 + u128::from(instance),
-            ),
+            addr6: Ipv6Addr::from_bits(server.addr6.to_bits() + 1_000 + u128::from(instance)),
             addr4: None,
             ..server.backend(instance, Ready)
         })
@@ -218,10 +210,7 @@ fn sizes_that_change_across_a_restart_lose_no_flow_and_one_too_small_is_refused_
     node.follow(&table(3, backends));
     node.kill();
     node.args = vec!["--backends".into(), "64".into()];
-    let said = refusal(
-        &node,
-        &mut node.command(&node.path("state"), &node.path("cni.sock")),
-    );
+    let said = refusal(&node, &mut node.command("state", "cni.sock"));
     assert!(said.contains("--backends 64 is too small"), "{said}");
     assert!(said.contains("102 are in use"), "{said}");
     node.args = Vec::new();
@@ -231,17 +220,17 @@ fn sizes_that_change_across_a_restart_lose_no_flow_and_one_too_small_is_refused_
 #[test]
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
 fn a_second_daemon_is_refused_and_told_which_process_is_the_first() {
-    let node = Node::start("second", &[]);
+    let node = machine::start("second", &[]);
     let first = format!("(process {})", node.pid());
     for state in ["state", "state2"] {
-        let mut second = node.command(&node.path(state), &node.path("other.sock"));
+        let mut second = node.command(state, "other.sock");
         let said = refusal(&node, &mut second);
         assert!(
             said.contains("another NetManager") && said.contains(&first),
             "{state}: {said}"
         );
     }
-    let said = refusal(&node, &mut node.downgrade());
+    let said = refusal(&node, &mut node.subcommand("downgrade"));
     assert!(said.contains(&first), "{said}");
     assert_eq!(node.ask(&Request::Status), Reply::Done);
 }
@@ -249,12 +238,11 @@ fn a_second_daemon_is_refused_and_told_which_process_is_the_first() {
 #[test]
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
 fn one_update_switches_every_link_of_a_node() {
-    let mut node = Node::start("switch", &[]);
-    let server = node.attach("s");
-    server.serve("server");
+    let mut node = machine::start("switch", &[]);
+    let server = node.server("server");
     node.follow(&table(2, vec![server.backend(0, Ready)]));
     let clients = ["a", "b", "c"].map(|name| node.attach(name));
-    let connects = |pod: &Pod| {
+    let connects = |pod: &BarePod| {
         let connect = || TcpStream::connect_timeout(&(VIP4, 80).into(), A_MOMENT).map(drop);
         pod.netns.run(connect).map_err(|error| error.kind())
     };
@@ -278,11 +266,11 @@ fn one_update_switches_every_link_of_a_node() {
 #[test]
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
 fn a_node_that_rebooted_without_its_agent_is_back_on_its_last_table() {
-    let mut node = Node::start("reboot", &[]);
+    let mut node = machine::start("reboot", &[]);
     let before = node.attach("b");
     // The leads know the endpoint that this node will make next.
-    let number = before.reserved.endpoint + 1;
-    let addr6 = Ipv6Addr::from_bits(before.reserved.addr6.to_bits() + 1);
+    let number = before.attachment.endpoint() + 1;
+    let addr6 = Ipv6Addr::from_bits(before.addr6.to_bits() + 1);
     let next = Backend {
         addr6,
         addr4: None,
@@ -298,14 +286,10 @@ fn a_node_that_rebooted_without_its_agent_is_back_on_its_last_table() {
     fs::remove_file(node.path("table.json")).unwrap();
     // A power cut leaves a file empty that was not synced.
     fs::write(node.path("state/applied.json"), "").unwrap();
-    node.run();
-    node.wait_ready();
-    let (client, server) = {
-        let server = node.attach("s");
-        (node.attach("c"), server)
-    };
+    node.run_ready();
+    let (server, client) = (node.attach("s"), node.attach("c"));
     assert_eq!(
-        (server.reserved.endpoint, server.reserved.addr6),
+        (server.attachment.endpoint(), server.addr6),
         (number, addr6)
     );
     server.serve("server");
@@ -315,18 +299,18 @@ fn a_node_that_rebooted_without_its_agent_is_back_on_its_last_table() {
 #[test]
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
 fn endpoint_numbers_go_on_after_all_that_were_given_when_state_or_pins_are_lost() {
-    let mut node = Node::start("numbers", &[]);
+    let mut node = machine::start("numbers", &[]);
     let kept = node.attach("k");
     let released = node.attach("r");
-    let key = released.key.clone();
+    let key = released.attachment.key.clone();
     assert_eq!(node.ask(&Request::Release { key }), Reply::Done);
-    let highest = released.reserved.endpoint;
-    assert!(highest > kept.reserved.endpoint);
+    let highest = released.attachment.endpoint();
+    assert!(highest > kept.attachment.endpoint());
     node.wait_saved(1);
     node.kill();
     fs::remove_file(node.path("state/attachments.json")).unwrap();
     node.run_ready();
-    let next = node.attach("n").reserved.endpoint;
+    let next = node.attach("n").attachment.endpoint();
     assert!(next > highest, "{next}");
 
     // All is lost but what the leads know.
@@ -335,20 +319,20 @@ fn endpoint_numbers_go_on_after_all_that_were_given_when_state_or_pins_are_lost(
     umount2(&node.path("bpf"), MntFlags::MNT_DETACH).unwrap();
     fs::remove_dir_all(node.path("state")).unwrap();
     let own = Backend {
-        addr6: Ipv6Addr::from_bits(kept.reserved.addr6.to_bits() + 70),
+        addr6: Ipv6Addr::from_bits(kept.addr6.to_bits() + 70),
         addr4: None,
         ..kept.backend(0, Ready)
     };
     node.write_table(&table(2, vec![own]));
     node.run_ready();
-    let next = node.attach("z").reserved.endpoint;
-    assert_eq!(next, kept.reserved.endpoint + 71);
+    let next = node.attach("z").attachment.endpoint();
+    assert_eq!(next, kept.attachment.endpoint() + 71);
 }
 
 #[test]
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
 fn the_mtu_of_the_underlay_is_followed() {
-    let mut node = Node::prepare("mtu", &["--underlay", "192.0.2.1"]);
+    let mut node = machine::prepare("mtu", &["--underlay", "192.0.2.1"]);
     node.netns
         .ip("link add up0 mtu 1500 type veth peer name up1")
         .unwrap();
@@ -356,8 +340,11 @@ fn the_mtu_of_the_underlay_is_followed() {
         node.netns.ip(&format!("link set {device} up")).unwrap();
     }
     topology::address(&node.netns, "up0", "192.0.2.1/24").unwrap();
-    node.run_ready();
-    assert_eq!(node.attach("a").reserved.mtu, 1_420);
+    machine::run_first(&mut node);
+    assert_eq!(
+        node.attach("a").attachment.result["interfaces"][1]["mtu"],
+        1_420
+    );
     for (underlay, own) in [(1_400, 1_320), (9_000, 8_920)] {
         node.netns
             .ip(&format!("link set up0 mtu {underlay}"))
@@ -367,6 +354,6 @@ fn the_mtu_of_the_underlay_is_followed() {
             link.contains(&format!("mtu {own} ")).then_some(())
         });
         let pod = node.attach(&format!("p{own}"));
-        assert_eq!(pod.reserved.mtu, own);
+        assert_eq!(pod.attachment.result["interfaces"][1]["mtu"], own);
     }
 }

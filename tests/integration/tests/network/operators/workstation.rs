@@ -3,7 +3,8 @@
 use std::{collections::BTreeMap, env, fs, process::Command, thread, time::Duration};
 
 use tempfile::TempDir;
-use weft_tests::{Netns, Process, binary, wait_for};
+use weft_rig::command::Process;
+use weft_tests::{Netns, binary, wait_for};
 
 const LIMIT: Duration = Duration::from_secs(90);
 

@@ -193,10 +193,7 @@ pub(crate) struct Internet {
 }
 
 fn router(label: &str) -> Netns {
-    let netns = Netns::new(label).unwrap();
-    for name in ["ipv4.ip_forward", "ipv6.conf.all.forwarding"] {
-        netns.sysctl(name, "1").unwrap();
-    }
+    let netns = topology::router(label).unwrap();
     // A router solicits its neighbours from a link-local address, which it could not use for the first seconds.
     netns.sysctl("ipv6.conf.default.accept_dad", "0").unwrap();
     netns

@@ -5,26 +5,19 @@
 
 use std::{
     fs,
-    io::{Read, Write},
-    net::{IpAddr, SocketAddr, TcpStream},
+    net::{IpAddr, SocketAddr},
     path::PathBuf,
     thread,
     time::{Duration, Instant},
 };
 
-use netmanager_api::table::{
-    self, BackendState, PathCause, PathState, Peer, Revision, Service, Table,
-};
-use weft_netmanager::{
-    tunnel::key_path,
-    wireguard::{generation::Generations, key::PrivateKey},
-};
+use netmanager_api::table::{BackendState, PathCause, PathState, Service};
 use weft_testkit::authority::Authority;
 use weft_tests::{
     Netns,
-    mesh::{Node, Pod, TUNNEL_PORT, service, watch::Watch},
+    mesh::{Node, service, watch::Watch},
     relay::Relay,
-    wait_for,
+    topology, wait_for,
 };
 use wireguard_control::{Backend, Device};
 
@@ -55,53 +48,20 @@ pub(crate) struct Member {
 }
 
 impl Member {
-    pub(crate) fn generations(&self) -> Generations {
-        let text = fs::read(self.node.path("state/tunnel.json")).unwrap_or_default();
-        serde_json::from_slice(&text).unwrap_or_default()
-    }
-
-    /// Tells whether the newest tunnel is the second of the two that alternate.
-    fn is_on_second(&self) -> bool {
-        let now = self.generations();
-        (now.current + u32::from(now.is_moving)) % 2 == 1
-    }
-
-    fn public_key(&self) -> String {
-        let folder = ["state", "state/second"][usize::from(self.is_on_second())];
-        let key = PrivateKey::load_or_create(&key_path(&self.node.path(folder)));
-        key.unwrap().public().to_string()
-    }
-
-    fn as_peer(&self) -> Peer {
-        let port = TUNNEL_PORT + u16::from(self.is_on_second());
-        Peer {
-            number: self.node.number,
-            name: self.full_name(),
-            public_key: self.public_key(),
-            endpoint: Some((self.address, port).into()),
-            blocks4: vec![self.node.block4()],
-            carbon_g_kwh: None,
-        }
-    }
-
-    fn full_name(&self) -> String {
-        format!("{}/n{}", self.name, self.node.number)
-    }
-
     /// The newest tunnel, which must be the kernel's where `cargo xtask vm` says so.
     fn device(&self) -> Option<Device> {
-        let suffix = if self.is_on_second() { "b" } else { "" };
-        let name = (self.node.tunnel_device() + suffix).parse().unwrap();
-        let get = |backend| self.node.netns.run(|| Device::get(&name, backend)).ok();
-        let userspace = get(Backend::Userspace);
+        let device = self.node.tunnel()?;
         let needs_kernel = std::env::var_os("WEFT_TEST_KERNEL_WIREGUARD").is_some();
-        assert!(!needs_kernel || userspace.is_none(), "a userspace tunnel");
-        userspace.or_else(|| get(Backend::Kernel))
+        assert!(
+            !needs_kernel || device.backend == Backend::Kernel,
+            "a userspace tunnel"
+        );
+        Some(device)
     }
 
     /// The address to which the tunnel sends a peer's datagrams.
     pub(crate) fn endpoint_of(&self, peer: &Self) -> Option<SocketAddr> {
-        let (key, peers) = (peer.public_key(), self.device()?.peers);
+        let (key, peers) = (peer.node.public_key(), self.device()?.peers);
         let mut configs = peers.into_iter().map(|peer| peer.config);
         configs
             .find(|it| it.public_key.to_base64() == key)?
@@ -114,14 +74,10 @@ impl Member {
 
     /// The sample of `weft_peer_path` for a peer.
     fn path_metric(&self, peer: &Self) -> Option<String> {
-        let mut stream = self.node.netns.run(|| TcpStream::connect(METRICS)).ok()?;
-        stream.write_all(b"GET /metrics HTTP/1.1\r\n\r\n").ok()?;
-        let mut text = String::new();
-        stream.read_to_string(&mut text).ok()?;
-        let label = format!("peer=\"{}\"", peer.full_name());
-        let mut samples = text.lines().filter(|it| it.starts_with("weft_peer_path{"));
-        let sample = samples.find(|it| it.contains(&label) && it.ends_with(" 1"));
-        sample.map(str::to_owned)
+        let label = format!("peer=\"{}/n{}\"", peer.name, peer.node.number);
+        let mut samples = self.node.scrape(METRICS)?;
+        samples.retain(|series, value| series.starts_with("weft_peer_path{") && *value == 1.0);
+        samples.into_keys().find(|series| series.contains(&label))
     }
 
     /// Tells whether the metric and the tunnel's endpoint both show a direct path, or one relayed for `cause`.
@@ -205,7 +161,7 @@ impl Mesh {
         for (network, names) in sites {
             mesh.sites.push(mesh.internet.site(*network));
             for name in *names {
-                mesh.add_member(Netns::new(label).unwrap(), name);
+                mesh.add_member(topology::router(label).unwrap(), name);
             }
         }
         mesh.write_tables();
@@ -244,7 +200,7 @@ impl Mesh {
             args.extend(["--relay".to_owned(), relay.to_string()]);
         }
         self.members.push(Member {
-            node: Node::prepare(netns, number.into(), number.into(), &args),
+            node: Node::prepare(netns, number.into(), &args),
             name,
             site,
             address,
@@ -261,24 +217,9 @@ impl Mesh {
                 both.iter().any(|pair| self.pairs.contains(pair))
             };
             let peers = self.members.iter().filter(is_peer);
-            own.node.write_table(&Table {
-                revision: Revision {
-                    incarnation: 1,
-                    index: self.index,
-                },
-                mesh: table::Mesh {
-                    prefix6: service::prefix6(),
-                    prefix4: Some(service::prefix4()),
-                    seed: 7,
-                },
-                node: table::Node {
-                    number: own.node.number,
-                    blocks4: vec![own.node.block4()],
-                    carbon_g_kwh: None,
-                },
-                peers: peers.map(Member::as_peer).collect(),
-                services: self.services.clone(),
-            });
+            let peers = peers.map(|it| it.node.peer(it.name, it.address)).collect();
+            let table = service::table(own.node.number, self.index, peers, self.services.clone());
+            own.node.write_table(&table);
         }
     }
 
@@ -306,7 +247,7 @@ impl Mesh {
 
     /// Starts a transfer from a pod of the first node to the VIP of a pod of the second.
     pub(crate) fn bulk(&mut self, pair: Pair) -> Bulk {
-        let [client, server] = pair.map(|name| Pod::attach(self.node(name), name, None));
+        let [client, server] = pair.map(|name| self.node(name).pod(name, ""));
         let backend = server.backend(0, BackendState::Ready);
         self.services = vec![service::service(1, vec![backend])];
         self.write_tables();

@@ -4,19 +4,17 @@ use std::{
     collections::BTreeMap,
     fs,
     future::Future,
-    io::{self, Read, Write},
-    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, TcpStream},
+    io,
+    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpStream},
     process::Command,
     sync::atomic::{AtomicU32, Ordering},
-    thread,
     time::{Duration, Instant},
 };
 
 use ebpf_common::addr::{Mesh6, NODE_ENDPOINT, Name6};
 use netmanager_api::stream::InstanceRef;
-use nix::sys::socket::{self, AddressFamily, SockFlag, SockType, SockaddrStorage};
 use tempfile::TempDir;
-use tokio::runtime::{Builder, Runtime};
+use tokio::runtime::Runtime;
 use weft_netmanager::{
     tunnel::{pid_path, socket_path},
     wireguard::{
@@ -25,14 +23,20 @@ use weft_netmanager::{
         peers::{PeerOp, WantedPeer},
     },
 };
-use weft_tests::{Netns, Process, binary, topology::pair, wait_for};
+use weft_rig::command::Process;
+use weft_tests::{
+    Netns, binary,
+    mesh::service::prefix6,
+    relay::runtime_in,
+    topology::pair,
+    traffic::{HTTP, Server, call_from, echo},
+    wait_for,
+};
 
-/// A peer that does not answer within this is gone.
-const PATIENCE: Duration = Duration::from_secs(3);
 static NEXT: AtomicU32 = AtomicU32::new(0);
 
 pub(crate) fn mesh() -> Mesh6 {
-    Mesh6::new(0xfd12_3456_789a << 80).unwrap()
+    Mesh6::new(prefix6().network().to_bits()).unwrap()
 }
 
 pub(crate) fn instance(number: u32) -> InstanceRef {
@@ -222,30 +226,19 @@ impl Machine {
         fs::read_to_string(path).unwrap().trim().parse().unwrap()
     }
 
-    /// Runs `work` on a thread inside the namespace to its end.
-    fn inside<T: Send>(netns: &Netns, work: impl Future<Output = T> + Send) -> T {
-        netns.run(|| runtime().block_on(work))
-    }
-
     /// Runs `work` inside the namespace; what it spawned runs on until the machine goes.
     pub(crate) fn keep_running<T: Send, F: Future<Output = T> + Send>(
         &mut self,
         work: impl FnOnce() -> F + Send,
     ) -> T {
-        let runtime = self.netns.run(|| {
-            Builder::new_multi_thread()
-                .worker_threads(1)
-                .enable_all()
-                .build()
-                .unwrap()
-        });
+        let runtime = runtime_in(&self.netns);
         let result = self.netns.run(|| runtime.block_on(work()));
         self.runtimes.push(runtime);
         result
     }
 
     pub(crate) fn ensure(&mut self) -> Result<Device, TunnelsError> {
-        Self::inside(&self.netns, self.wireguard.ensure())
+        self.netns.block_on(self.wireguard.ensure())
     }
 
     pub(crate) fn apply(
@@ -253,7 +246,7 @@ impl Machine {
         peers: &[(PublicKey, WantedPeer)],
     ) -> Result<Vec<PeerOp>, TunnelsError> {
         let want: BTreeMap<_, _> = peers.iter().cloned().collect();
-        Self::inside(&self.netns, self.wireguard.apply(&want))
+        self.netns.block_on(self.wireguard.apply(&want))
     }
 
     pub(crate) fn apply_peer(&mut self, peer: &Self) -> Result<Vec<PeerOp>, TunnelsError> {
@@ -261,11 +254,11 @@ impl Machine {
     }
 
     pub(crate) fn report(&mut self) -> Result<Report, TunnelsError> {
-        Self::inside(&self.netns, self.wireguard.report())
+        self.netns.block_on(self.wireguard.report())
     }
 
     pub(crate) fn remove(&mut self) -> Result<(), TunnelsError> {
-        Self::inside(&self.netns, self.wireguard.remove())
+        self.netns.block_on(self.wireguard.remove())
     }
 }
 
@@ -280,136 +273,14 @@ impl Drop for Machine {
     }
 }
 
-fn runtime() -> Runtime {
-    Builder::new_current_thread().enable_all().build().unwrap()
-}
-
-/// A server that echoes, or counts a bulk transfer.
-pub(crate) struct Listener {
-    pub(crate) address: SocketAddr,
-}
-
-/// A byte that asks the listener to give everything back, or to count until the end.
-const ROUND: u8 = 1;
-const BULK: u8 = 2;
-
-/// Listens on `machine`; the thread ends with its connections, at the latest with the test.
-pub(crate) fn listen(machine: &Machine, address: IpAddr) -> Listener {
-    let listener = machine
-        .netns
-        .run(|| TcpListener::bind((address, 0)))
-        .unwrap();
-    let address = listener.local_addr().unwrap();
-    thread::spawn(move || {
-        while let Ok((stream, _)) = listener.accept() {
-            thread::spawn(move || serve(stream));
-        }
-    });
-    Listener { address }
-}
-
-fn serve(mut stream: TcpStream) -> io::Result<()> {
-    let mut mode = [0];
-    stream.read_exact(&mut mode)?;
-    let mut buffer = vec![0; 1 << 18];
-    let (mut count, mut sum) = (0u64, Sum::default());
-    loop {
-        let len = stream.read(&mut buffer)?;
-        if len == 0 {
-            break;
-        }
-        match mode[0] {
-            ROUND => stream.write_all(&buffer[..len])?,
-            _ => {
-                count += len as u64;
-                sum.add(&buffer[..len]);
-            }
-        }
-    }
-    if mode[0] == BULK {
-        stream.write_all(&count.to_be_bytes())?;
-        stream.write_all(&sum.0.to_be_bytes())?;
-    }
-    Ok(())
-}
-
-/// A sum over bytes that depends on their order.
-#[derive(Default)]
-struct Sum(u64);
-
-impl Sum {
-    fn add(&mut self, bytes: &[u8]) {
-        for byte in bytes {
-            self.0 = self.0.rotate_left(5) ^ u64::from(*byte);
-        }
-    }
-}
-
-/// A connection through the tunnel.
-pub(crate) struct Connection {
-    stream: TcpStream,
-    mode: Option<u8>,
-}
-
-/// Connects from `from` on `machine` to `to`.
-pub(crate) fn stream(machine: &Machine, from: IpAddr, to: SocketAddr) -> io::Result<Connection> {
-    let stream = machine.netns.run(|| -> io::Result<TcpStream> {
-        let family = if from.is_ipv4() {
-            AddressFamily::Inet
-        } else {
-            AddressFamily::Inet6
-        };
-        let fd = socket::socket(family, SockType::Stream, SockFlag::SOCK_CLOEXEC, None)?;
-        let raw = std::os::fd::AsRawFd::as_raw_fd(&fd);
-        socket::bind(raw, &SockaddrStorage::from(SocketAddr::new(from, 0)))?;
-        let patience = nix::sys::time::TimeVal::new(PATIENCE.as_secs().cast_signed(), 0);
-        socket::setsockopt(&fd, socket::sockopt::SendTimeout, &patience)?;
-        socket::setsockopt(&fd, socket::sockopt::ReceiveTimeout, &patience)?;
-        socket::connect(raw, &SockaddrStorage::from(to))?;
-        Ok(fd.into())
-    })?;
-    Ok(Connection { stream, mode: None })
-}
-
-impl Connection {
-    /// Sends `bytes` and expects them back.
-    pub(crate) fn round(&mut self, bytes: &[u8]) -> io::Result<()> {
-        if self.mode.replace(ROUND).is_none() {
-            self.stream.write_all(&[ROUND])?;
-        }
-        self.stream.write_all(bytes)?;
-        let mut back = vec![0; bytes.len()];
-        self.stream.read_exact(&mut back)?;
-        if back == bytes {
-            Ok(())
-        } else {
-            Err(io::Error::other("other bytes came back"))
-        }
-    }
-
-    /// Sends for `time` and returns how many bytes arrived unchanged.
-    pub(crate) fn bulk(&mut self, time: Duration) -> io::Result<u64> {
-        self.stream.write_all(&[BULK])?;
-        let chunk: Vec<u8> = (0u32..1 << 18)
-            .map(|n| (n.wrapping_mul(2_654_435_761) >> 24) as u8)
-            .collect();
-        let (mut count, mut sum) = (0u64, Sum::default());
-        let deadline = Instant::now() + time;
-        while Instant::now() < deadline {
-            self.stream.write_all(&chunk)?;
-            count += chunk.len() as u64;
-            sum.add(&chunk);
-        }
-        self.stream.shutdown(std::net::Shutdown::Write)?;
-        let mut answer = [0; 16];
-        self.stream.read_exact(&mut answer)?;
-        let want = [count.to_be_bytes(), sum.0.to_be_bytes()].concat();
-        if answer[..] == want[..] {
-            Ok(count)
-        } else {
-            Err(io::Error::other("other bytes arrived"))
-        }
-    }
+/// Starts an echo server on a machine, and connects to it from an address of another.
+pub(crate) fn connect(
+    from: (&Machine, IpAddr),
+    to: (&Machine, IpAddr),
+) -> io::Result<(TcpStream, Server)> {
+    let server = Server::start(&to.0.netns, "far", &[HTTP], &[]).unwrap();
+    let (stream, _) = call_from(&from.0.netns, (from.1, 0).into(), (to.1, HTTP).into())?;
+    Ok((stream, server))
 }
 
 /// One connection from `from` to `to` that gives `bytes` back.
@@ -418,6 +289,19 @@ pub(crate) fn exchange(
     to: (&Machine, IpAddr),
     bytes: &[u8],
 ) -> io::Result<()> {
-    let listener = listen(to.0, to.1);
-    stream(from.0, from.1, listener.address)?.round(bytes)
+    let (mut stream, _server) = connect(from, to)?;
+    echo(&mut stream, bytes)
+}
+
+/// Sends as fast as it goes for `time`, and returns how many bytes came back unchanged.
+pub(crate) fn bulk(from: (&Machine, IpAddr), to: (&Machine, IpAddr), time: Duration) -> usize {
+    let (mut stream, _server) = connect(from, to).unwrap();
+    let chunk =
+        Vec::from_iter((0u32..1 << 20).map(|n| (n.wrapping_mul(2_654_435_761) >> 24) as u8));
+    let (start, mut bytes) = (Instant::now(), 0);
+    while start.elapsed() < time {
+        echo(&mut stream, &chunk).unwrap();
+        bytes += chunk.len();
+    }
+    bytes
 }

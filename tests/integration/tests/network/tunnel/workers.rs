@@ -14,11 +14,12 @@ use nix::{
     },
     unistd::Pid,
 };
-use weft_tests::{Process, topology::pair, wait_for};
+use weft_rig::command::Process;
+use weft_tests::{topology::pair, wait_for};
 
 use super::{
     SOON,
-    machine::{self, Machine, connected, exchange, listen, stream},
+    machine::{self, Machine, bulk, connected, exchange},
 };
 
 /// Two machines whose tunnels have three workers each, and those processes.
@@ -127,8 +128,6 @@ fn loopback_endpoints_carry_bulk_although_every_datagram_comes_twice_with_garbag
     a.apply(&[]).unwrap();
     a.apply(&[peer]).unwrap();
 
-    let listener = listen(&b, b.addr6());
-    let mut connection = stream(&a, a.addr6(), listener.address).unwrap();
-    assert!(connection.bulk(Duration::from_millis(200)).unwrap() > 0);
+    assert!(bulk((&a, a.addr6()), (&b, b.addr6()), Duration::from_millis(200)) > 0);
     assert_eq!(b.report().unwrap().peers[&a.key()].endpoint, endpoints[1]);
 }

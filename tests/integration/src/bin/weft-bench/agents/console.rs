@@ -72,7 +72,7 @@ impl Console {
         let status = Command::new(&self.command[0])
             .args(&self.command[1..])
             .env("WEFT_LEAD", addresses.join(","))
-            .env("WEFT_CREDENTIALS", leads.admin())
+            .env("WEFT_CREDENTIALS", leads.group.path(weft_rig::leads::ADMIN))
             .status()
             .with_context(|| format!("failed to run {}", self.command[0].display()))?;
         let code = status.code().and_then(|it| u8::try_from(it).ok());

@@ -10,7 +10,8 @@ use std::{
 
 use anyhow::Result;
 use tempfile::NamedTempFile;
-use weft_tests::{Netns, Process, queueing::Protocol, wait_for};
+use weft_rig::command::Process;
+use weft_tests::{Netns, queueing::Protocol, wait_for};
 
 use super::Scenario;
 use crate::load::CPUS;

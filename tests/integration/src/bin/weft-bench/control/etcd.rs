@@ -11,13 +11,11 @@ use rustls::{ClientConfig, RootCertStore, crypto::ring};
 use rustls_pki_types::PrivateKeyDer;
 use tokio::time::Instant;
 use weft_identity::SERVER_NAME;
-use weft_tests::{
-    Process,
-    leads::{
-        self as weft,
-        client::{Answer, MemberEndpoint, request},
-        member,
-    },
+use weft_rig::command::Process;
+use weft_tests::leads::{
+    self as weft,
+    client::{Answer, MemberEndpoint, request},
+    member,
 };
 
 const NAMES: [&str; 3] = ["etcd-1", "etcd-2", "etcd-3"];
@@ -84,7 +82,7 @@ impl Etcd {
         for (door, name) in etcd.doors.iter().zip(NAMES) {
             while let Err(error) = attempt(door).await {
                 if Instant::now() >= end {
-                    let log = member::tail(&dir.join(format!("{name}.log")));
+                    let log = member::tail(&fs::read(dir.join(format!("{name}.log")))?);
                     bail!("{name} takes no put: {error:#}\n{log}");
                 }
                 tokio::time::sleep(AGAIN).await;

@@ -36,7 +36,7 @@ pub(super) async fn kill(leads: &mut Leads, number: u32) -> Result<FailoverResul
     traffic.until(|done| done.len() >= STEADY).await?;
     let leader = leads.leader().await?;
     let killed = Instant::now();
-    leads.kill(leader)?;
+    leads.group.kill(leader);
     let dead = Instant::now();
     traffic.until(|done| next(done, dead).is_some()).await?;
     let (before, at) = traffic.count_and(|done| next(done, dead));

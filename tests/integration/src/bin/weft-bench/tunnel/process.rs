@@ -11,7 +11,8 @@ use std::{
 use anyhow::{Context, Result};
 use tempfile::TempDir;
 use weft_netmanager::tunnel::{mtu_over, socket_path};
-use weft_tests::{Netns, Process, wait_for};
+use weft_rig::command::Process;
+use weft_tests::{Netns, wait_for};
 use wireguard_control::{Backend, Device, DeviceUpdate, Key};
 
 use super::{PATIENCE, UNDERLAY_MTU};

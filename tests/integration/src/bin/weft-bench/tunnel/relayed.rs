@@ -1,6 +1,6 @@
 //! A VIP on a node that only a relay reaches: the underlay carries nothing between the two.
 
-use std::{ffi::OsString, path::Path};
+use std::path::Path;
 
 use anyhow::Result;
 use weft_testkit::authority::Authority;
@@ -8,7 +8,7 @@ use weft_tests::{Netns, relay::Relay, topology};
 
 use super::{VIP_RELAYED, vip_between};
 use crate::{
-    case::{Case, node},
+    case::Case,
     mesh::{Machine, underlay},
 };
 
@@ -22,22 +22,17 @@ pub(crate) fn vip(binaries: &Path) -> Result<Case> {
     topology::address(&hub, "br0", &format!("{}/24", underlay(RELAY_HOST)))?;
     let relay = Relay::start(&hub, RELAY_PORT, &authority.issue_files("relay/bench"));
     let start = |number: u8| -> Result<Machine> {
-        let netns = node("tunnel-relayed")?;
+        let netns = topology::router("tunnel-relayed")?;
         topology::veth(&netns, "up0", &hub, &format!("node{number}"))?;
         // Isolated ports reach the bridge itself, but not each other.
         hub.ip(&format!("link set node{number} master br0"))?;
         hub.ip(&format!(
             "link set node{number} type bridge_slave isolated on"
         ))?;
-        let flags: [OsString; 4] = [
-            "--credentials".into(),
-            authority
-                .issue_files(&format!("node/bench/n{number}"))
-                .into(),
-            "--relay".into(),
-            format!("{}:{RELAY_PORT}", underlay(RELAY_HOST)).into(),
-        ];
-        Machine::start(netns, number, binaries, &flags)
+        let credentials = authority.issue_files(&format!("node/bench/n{number}"));
+        let credentials = format!("--credentials={}", credentials.display());
+        let relay = format!("--relay={}:{RELAY_PORT}", underlay(RELAY_HOST));
+        Machine::start(netns, number, binaries, &[&credentials, &relay])
     };
     let mut case = vip_between([start(1)?, start(2)?])?;
     case.name = VIP_RELAYED;

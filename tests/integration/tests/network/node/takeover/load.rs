@@ -13,9 +13,9 @@ use std::{
     time::{Duration, Instant},
 };
 
-use weft_tests::traffic::MARKER;
+use weft_tests::{mesh::BarePod, netns::enter, traffic::MARKER};
 
-use super::super::machine::{Pod, VIP4, vip6};
+use super::super::machine::{VIP4, vip6};
 
 /// Request timeout.
 const PATIENCE: Duration = Duration::from_secs(3);
@@ -59,7 +59,7 @@ pub(crate) struct Report {
 
 impl Load {
     /// Begins: over IPv4 and IPv6, connections of their own and two that last.
-    pub(crate) fn start(client: &Pod, server: &Pod) -> Self {
+    pub(crate) fn start(client: &BarePod, server: &BarePod) -> Self {
         let stop = Arc::new(AtomicBool::new(false));
         let rate = std::env::var("WEFT_TEST_REQUESTS")
             .ok()
@@ -114,14 +114,6 @@ impl Load {
             retransmitted: sent.saturating_sub(received),
         }
     }
-}
-
-fn enter(netns: &Path) {
-    nix::sched::setns(
-        fs::File::open(netns).unwrap(),
-        nix::sched::CloneFlags::CLONE_NEWNET,
-    )
-    .unwrap();
 }
 
 /// TCP's retransmission counters.
