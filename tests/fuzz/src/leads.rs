@@ -23,7 +23,7 @@ use control_state::{
     meta::Mesh,
     table::project,
 };
-use netmanager_api::identity::{Access, Identity};
+use weft_identity::{Access, Identity};
 
 /// Planning rounds after each command.
 const ROUNDS: usize = 4;

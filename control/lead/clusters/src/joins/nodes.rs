@@ -11,8 +11,8 @@ use control_model::{feature::Feature, name::Name};
 use control_state::{
     access::NodeRenewal, base::KnowledgeBase, clusters::ClusterState, command::Command,
 };
-use netmanager_api::identity::{CertificateInfo, Role};
 use tonic::{Request, Response, Status};
+use weft_identity::{CertificateInfo, Role};
 
 use super::{
     Renewals, check_level, commit, parse_name, reissue, shown_ends_ms, shown_in, takeover,

@@ -113,7 +113,12 @@ async fn explained(
     let copy = read(lead, query, |base, fresh| {
         let now_ms = clock_ms.max(base.meta().log_time_ms());
         let outlook = |choice| (choice, Outlook::of(base, app, now_ms, &measurements));
-        (choose(base).map(outlook), base.meta().index(), now_ms, fresh)
+        (
+            choose(base).map(outlook),
+            base.meta().index(),
+            now_ms,
+            fresh,
+        )
     });
     let Json((chosen, index, now_ms, fresh)) = copy.await?;
     let ((services, unlisted), outlook) = chosen?;

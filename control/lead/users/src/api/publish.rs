@@ -2,7 +2,10 @@
 
 use control_api::publish::PublishedPort;
 use control_model::name::ServiceName;
-use control_state::{base::KnowledgeBase, publish::{PortState, port_states}};
+use control_state::{
+    base::KnowledgeBase,
+    publish::{PortState, port_states},
+};
 
 use super::show::word;
 

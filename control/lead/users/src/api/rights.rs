@@ -44,7 +44,8 @@ pub(super) async fn publishers(
                 .map(ToString::to_string)
                 .collect(),
         };
-        base.access().publishers()
+        base.access()
+            .publishers()
             .0
             .iter()
             .filter(|it| scope.lists(it.as_str()))
@@ -87,7 +88,8 @@ pub(super) async fn privileged_namespaces(
                     .map(ToString::to_string),
             ),
         };
-        base.access().privileged()
+        base.access()
+            .privileged()
             .iter()
             .filter(|it| scope.lists(it.as_str()))
             .map(shown)

@@ -10,7 +10,7 @@ use control_api::http::{
 };
 use control_model::{feature::Feature, name::Name};
 use control_state::{access::check_hash, base::KnowledgeBase, command::Command};
-use netmanager_api::identity::{Access, Identity, Role};
+use weft_identity::{Access, Identity, Role};
 use weft_lead_access::problem::Refusal;
 
 use super::{

@@ -1,0 +1,206 @@
+//! Tests in emulated machines: QEMU without KVM, Debian's own kernels, and a root folder mounted over 9p.
+//!
+//! ```text
+//!  host                                    guest
+//!    a root folder     -- 9p, read-only -->  overlay, changes stay in memory
+//!    initramfs: a static shell, 9p           init.sh, then run.sh or systemd.sh
+//!    standard output  <-- serial line 2 --   the tests' output, and how many failed
+//!    a file           <-- serial line 1 --   the kernel's log; a warning in it fails the run
+//! ```
+//!
+//! The root tests run in the host's own root, with its libraries and tools. The package runs in a minimal Debian.
+//! The stock guest boots from a disk of its own instead.
+//! An emulated processor is some 20 times slower: nothing is measured here.
+
+mod initramfs;
+mod installed;
+mod kernel;
+mod machine;
+mod stock;
+
+use std::{
+    env, fs,
+    hash::{DefaultHasher, Hash, Hasher},
+    path::{self, Path, PathBuf},
+    process::{self, Command},
+    thread,
+};
+
+use anyhow::{Context, Result, ensure};
+use clap::Args;
+use weft_rig::command::output;
+
+use self::{
+    kernel::{Kernel, Series},
+    machine::{Clock, Machine},
+};
+use crate::{
+    arch::Arch,
+    build::{self, Profile, TestProgram},
+    debian, host, package,
+    runner::side_by_side,
+    tally::Tally,
+};
+
+/// The folders of the packages whose tests run there; the rest of the workspace does not speak to the kernel.
+const PACKAGES: [&str; 6] = [
+    "tests/integration",
+    "netmanager",
+    "cni",
+    "control/agent",
+    "control/agent/driver",
+    "control/agent/host",
+];
+
+/// Tests that need root only to give leads their namespaces. They cover nothing of the kernel, and take long here.
+const LEADS_ONLY: [&str; 2] = ["leads_under_faults::", "operators::"];
+/// The most guests that run side by side. Each may take 3 GB.
+const GUESTS: usize = 4;
+
+#[derive(Debug, Args)]
+pub(crate) struct VmArgs {
+    /// Only this kernel; else each in turn.
+    #[arg(long)]
+    kernel: Option<Series>,
+    /// Only the tests whose names contain one of these, separated by commas.
+    #[arg(long, value_delimiter = ',')]
+    test: Vec<String>,
+    /// Only the test programs whose names start with this, for instance `programs`.
+    #[arg(long)]
+    program: Option<String>,
+    /// Instead of the root tests, installs the .deb of this architecture under systemd and fetches a page by VIP.
+    #[arg(long, conflicts_with_all = ["test", "program"])]
+    arch: Option<Arch>,
+    /// Installs this .deb instead of an unoptimised build.
+    #[arg(long, value_name = "FILE", requires = "arch")]
+    package: Option<PathBuf>,
+    /// Instead of the root tests, runs the demo, the README and a host's life on an unprepared Debian 13.
+    #[arg(long, conflicts_with_all = ["kernel", "test", "program", "arch"])]
+    stock: bool,
+    /// Only these parts, separated by commas.
+    #[arg(long, value_name = "PART", value_delimiter = ',', requires = "stock")]
+    only: Vec<stock::Part>,
+    /// Packages the binaries in this folder instead of building a release. The demo needs `bookinfo` there too.
+    #[arg(long, value_name = "DIR", requires = "stock")]
+    binaries: Option<PathBuf>,
+}
+
+pub(crate) fn run(args: &VmArgs) -> Result<Tally> {
+    host::check(host::Needs::GUESTS)?;
+    let arch = args.arch.unwrap_or(Arch::HOST);
+    host::provide(match arch {
+        Arch::Amd64 => host::Needs::QEMU_AMD64,
+        Arch::Arm64 => host::Needs::QEMU_ARM64,
+    })?;
+    if args.stock {
+        return stock::run(args.binaries.clone(), &args.only);
+    }
+    let on_each_kernel = |tests: &dyn Fn(&Kernel) -> Result<Tally>| {
+        let mut tally = Tally::default();
+        for series in [Series::V6_1, Series::V6_12] {
+            if args.kernel.is_none_or(|only| only == series) {
+                tally += tests(&Kernel::provide(series, arch)?)?;
+            }
+        }
+        Ok(tally)
+    };
+    if args.arch.is_some() {
+        let deb = match &args.package {
+            Some(deb) => path::absolute(deb)?,
+            None => package::deb(arch, Profile::Demo)?,
+        };
+        return on_each_kernel(&|kernel| installed::run(kernel, &deb));
+    }
+    host::provide(host::Needs::RUNTIME)?;
+    let tests = root_tests(&programs(args.program.as_deref())?, &args.test)?;
+    on_each_kernel(&|kernel| run_in_guests(kernel, &tests))
+}
+
+/// Deals the tests out to guests that run side by side.
+fn run_in_guests(kernel: &Kernel, tests: &[String]) -> Result<Tally> {
+    let guests = thread::available_parallelism()?.get().min(GUESTS);
+    let shares = Vec::from_iter(0..guests.min(tests.len()));
+    let root = Path::new("/");
+    Ok(side_by_side(&shares, guests, |&first| {
+        let share = tests.iter().skip(first).step_by(guests).cloned().collect();
+        let machine = Machine { kernel, root };
+        let result = machine.run(
+            Clock::Counted1Ns,
+            &variables(share),
+            include_str!("vm/run.sh"),
+        );
+        result.unwrap_or_else(|error| {
+            println!("FAILED  guest {first}: {error:#}");
+            Tally::FAILED
+        })
+    }))
+}
+
+/// A line for each test that needs root: its folder, program and name, separated by tabs.
+fn root_tests(programs: &[TestProgram], filters: &[String]) -> Result<Vec<String>> {
+    let mut lines = Vec::new();
+    for program in programs {
+        let mut list = Command::new(&program.path);
+        list.args(["--list", "--ignored"]).args(filters);
+        let list = output(list.args(LEADS_ONLY.iter().flat_map(|it| ["--skip", it])))?;
+        let (folder, path) = (program.package_dir.display(), program.path.display());
+        let names = list.lines().filter_map(|line| line.strip_suffix(": test"));
+        lines.extend(names.map(|name| format!("{folder}\t{path}\t{name}\n")));
+    }
+    ensure!(
+        !lines.is_empty(),
+        "no root test's name contains one of {filters:?}"
+    );
+    Ok(lines)
+}
+
+/// Builds the tests, those that only another kernel can run among them, and the binaries that they start.
+fn programs(prefix: Option<&str>) -> Result<Vec<TestProgram>> {
+    let root = build::root().canonicalize()?;
+    let folders = PACKAGES.map(|package| root.join(package));
+    let mut programs = build::test_programs()?;
+    let prefix = prefix.unwrap_or_default();
+    programs.retain(|it| folders.contains(&it.package_dir) && it.name.starts_with(prefix));
+    ensure!(
+        !programs.is_empty(),
+        "no test program's name starts with {prefix}"
+    );
+    Ok(programs)
+}
+
+/// A root file system in the cache. `make` fills an empty folder, once for each `recipe`.
+fn cached_root(
+    arch: Arch,
+    recipe: &[&str],
+    make: impl FnOnce(&Path) -> Result<()>,
+) -> Result<PathBuf> {
+    let mut hasher = DefaultHasher::new();
+    recipe.hash(&mut hasher);
+    let name = format!("root-{arch}-{:016x}", hasher.finish());
+    let root = debian::cache("vm")?.join(&name);
+    if !root.exists() {
+        let work = debian::cache(&format!("vm/{name}.{}", process::id()))?;
+        make(&work)?;
+        fs::rename(&work, &root).with_context(|| format!("failed to make {}", root.display()))?;
+    }
+    Ok(root)
+}
+
+/// The environment of `run.sh` and the tests.
+fn variables(tests: String) -> Vec<(&'static str, String)> {
+    let path = env::var("PATH").unwrap_or_default();
+    let mut variables = vec![
+        ("PATH", format!("/usr/sbin:/usr/bin:/sbin:/bin:{path}")),
+        ("HOME", "/root".to_owned()),
+        ("TMPDIR", "/tmp/disk".to_owned()),
+        ("TESTS", tests),
+        ("INSTA_UPDATE", "no".to_owned()),
+        ("WEFT_TEST_SLOWNESS", "6".to_owned()),
+        // Tests that work with either tunnel then insist on the kernel's.
+        ("WEFT_TEST_KERNEL_WIREGUARD", "1".to_owned()),
+    ];
+    for name in ["RUST_BACKTRACE", "RUST_LOG", "WEFT_BPF_OBJECT"] {
+        variables.extend(env::var(name).ok().map(|value| (name, value)));
+    }
+    variables
+}
