@@ -7,7 +7,7 @@ use control_api::{
     publish::{PrivilegedNamespace, Publisher, RestrictedNamespace},
 };
 use control_model::name::Name;
-use netmanager_api::identity::Access;
+use weft_identity::Access;
 
 use crate::{
     client::ApiRequest,

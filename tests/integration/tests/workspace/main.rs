@@ -1,5 +1,6 @@
-//! Rules for the dependencies between crates and between modules.
+//! Rules for the dependencies between crates and between modules, and for the size of types.
 
+mod core_types;
 mod dependencies;
 mod licences;
 mod module_cycles;

@@ -103,7 +103,7 @@ fn cycles(mut graph: Graph) -> Graph {
     }
 }
 
-fn krate(folder: &str) -> BTreeMap<Vec<String>, String> {
+pub(crate) fn krate(folder: &str) -> BTreeMap<Vec<String>, String> {
     let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../control");
     let mut found = BTreeMap::new();
     sources(&dir.join(folder).join("src"), &[], &mut found);
