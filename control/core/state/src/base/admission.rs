@@ -45,10 +45,18 @@ impl KnowledgeBase {
         cluster: &Name,
         origin: Origin<'_>,
     ) -> Result<Admission, Refusal> {
+        // A cluster that has the slot already gains nothing by another instance, whose secrets are withheld too.
+        let is_kept = |kb: &Self| {
+            kb.supports(Feature::Relearning)
+                && kb.is_expelled(&slot.service, cluster)
+                && kb.live(slot).is_some_and(|it| it.1.cluster == *cluster)
+        };
         let reasons = match origin {
             Origin::Placement(held) => self.placement_objections(slot, cluster, held),
             // Any agent can claim to run an instance.
-            Origin::Running(_) if self.rules_out(cluster, &slot.service) => vec![Unfit::Unknown],
+            Origin::Running(_) if self.rules_out(cluster, &slot.service) && !is_kept(self) => {
+                vec![Unfit::Unknown]
+            }
             Origin::Transfer | Origin::Running(_) if !self.supports(Feature::Generations) => {
                 Vec::new()
             }
