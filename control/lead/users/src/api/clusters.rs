@@ -49,6 +49,7 @@ pub(super) async fn list_all(
     .await?;
     for cluster in all.items.iter_mut().filter(|_| scope.is_confined) {
         cluster.overdue_backups.retain(|slot, _| scope.lists(slot));
+        cluster.orphans.retain(|it| scope.lists(it));
         (cluster.notices, cluster.stated, cluster.unguarded) = Default::default();
     }
     Ok(all)
