@@ -64,7 +64,7 @@ pub fn rollout(base: &KnowledgeBase, judge: &Judge<'_>, name: &AppName) -> Optio
     })
 }
 
-/// The slots beyond a service's replicas whose instances still have their volumes.
+/// The slots beyond a service's replicas whose instances still have their volumes, or take calls because the leads send no tables yet.
 fn leaving_slots<'a>(
     base: &'a KnowledgeBase,
     name: &ServiceName,
@@ -73,13 +73,21 @@ fn leaving_slots<'a>(
     let slots = base.slots.range(name.slots());
     slots.filter_map(move |(slot, bindings)| {
         let mut bindings = bindings.values().filter(|_| slot.instance >= replicas);
-        let holder =
-            bindings.find(|it| base.is_in_touch(it) && !base.volumes_of(slot).is_empty())?;
+        let (holder, reason) = match base.is_relearning() {
+            true => (
+                bindings.next()?,
+                "it is stopped once the leads have heard from the clusters",
+            ),
+            false => (
+                bindings.find(|it| base.is_in_touch(it) && !base.volumes_of(slot).is_empty())?,
+                "it is being stopped, and has its volumes until then",
+            ),
+        };
         Some(WaitingSlot {
             slot: slot.to_string(),
             state: SlotState::NotReady,
             cluster: Some(holder.cluster.to_string()),
-            reason: "it is being stopped, and has its volumes until then".to_owned(),
+            reason: reason.to_owned(),
             is_stuck: false,
         })
     })
