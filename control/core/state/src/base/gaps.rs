@@ -8,9 +8,10 @@ use std::sync::Arc;
 use control_model::{
     feature::Feature,
     name::{ServiceName, Slot},
+    report::Phase,
 };
 
-use super::KnowledgeBase;
+use super::{Binding, KnowledgeBase};
 use crate::index::Touch;
 
 impl KnowledgeBase {
@@ -32,6 +33,19 @@ impl KnowledgeBase {
             service
                 .gap_clusters
                 .extend(cluster.map(|it| (slot.instance, it)));
+        }
+    }
+
+    /// Begins a gap for each slot whose instance has ended in a history that the leads have lost. That may have been for a successor.
+    pub(super) fn assume_gaps(&mut self) {
+        for slot in Vec::from_iter(self.slots.keys().cloned()) {
+            let live = self.live(&slot).map(|it| it.1);
+            let has_ended = |it: &Binding| it.node.is_empty() || it.phase == Phase::Stopped;
+            if live.is_some_and(|it| has_ended(it) && !self.is_unheard(&it.cluster))
+                && let Some(service) = self.services.get_mut(&slot.service)
+            {
+                Arc::make_mut(service).gaps.insert(slot.instance);
+            }
         }
     }
 

@@ -195,6 +195,7 @@ impl KnowledgeBase {
         self.adopt_until_ms = self.log_time_ms + REST_MS;
         self.balance_all_blocks();
         self.adopt_at_resume();
+        self.assume_gaps();
         // A later epoch may have written since, so a single writer that its cluster has ended gets a new one.
         let is_gone = |it: &Arc<Binding>| {
             it.template.writers == Writers::One
