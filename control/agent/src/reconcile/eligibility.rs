@@ -5,9 +5,8 @@ use std::time::Duration;
 use control_model::{
     assignment::{Assignment, Run, Want},
     goal::{Bytes, Writers, runtime::Restart},
-    host::{HostFacts, NodeNeeds},
+    host::{HostFacts, NO_RUNTIME, NodeNeeds},
     name::InstanceId,
-    report::NO_RUNTIME,
 };
 
 use super::View;

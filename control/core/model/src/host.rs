@@ -15,6 +15,10 @@ use crate::{
     publish::PortStatus,
 };
 
+/// Is part of the reason of a slot that waits for a node that runs containers. The log and older agents have no other sign
+/// of that, so it never changes.
+pub const NO_RUNTIME: &str = "container runtime";
+
 /// A node's machine. An agent of 0.1.0 reports none of it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]

@@ -8,7 +8,7 @@ use std::{
     time::{Duration, Instant, SystemTime},
 };
 
-use control_model::report::NO_RUNTIME;
+use control_model::host::NO_RUNTIME;
 use tokio::sync::watch;
 use weft_agent_driver::Hosts;
 use weft_image::{Settings, Store};

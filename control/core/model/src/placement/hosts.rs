@@ -9,8 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::inputs::{Load, Site};
 use crate::{
     goal::Spread,
-    host::{HostFacts, NodeNeeds},
-    report::NO_RUNTIME,
+    host::{HostFacts, NO_RUNTIME, NodeNeeds},
 };
 
 /// Ready and undrained nodes that are alike. The fields are in the order of their names, as in [`Site`].

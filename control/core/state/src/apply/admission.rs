@@ -16,7 +16,7 @@ use crate::{
     bindings::{Arrival, Binding},
     eligibility::{Unfit, View},
     outcome::Refusal,
-    query::{data, fencing},
+    query::{data, exposure, fencing},
     template::Template,
     volumes::Host,
 };
@@ -47,13 +47,20 @@ pub(super) fn admit(
     cluster: &Name,
     origin: Origin<'_>,
 ) -> Result<Admission, Refusal> {
+    // A cluster that has the slot already gains nothing by another instance, whose secrets are withheld too.
+    let is_kept = |kb: &KnowledgeBase| {
+        kb.meta.supports(Feature::Relearning)
+            && exposure::is_expelled(kb, &slot.service, cluster)
+            && (kb.bindings.live(slot)).is_some_and(|it| it.1.cluster == *cluster)
+    };
     let reasons = match origin {
         Origin::Placement(held) => placement_objections(kb, slot, cluster, held),
         // Any agent can claim to run an instance.
         Origin::Running(_)
             if kb
                 .clusters
-                .rules_out(&kb.applications, cluster, &slot.service) =>
+                .rules_out(&kb.applications, cluster, &slot.service)
+                && !is_kept(kb) =>
         {
             vec![Unfit::Unknown]
         }

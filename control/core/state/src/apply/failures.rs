@@ -1,10 +1,11 @@
 //! Records since when an instance keeps failing.
 
+use control_model::{feature::Feature, name::Slot, report::Phase};
+
 use crate::{
     base::KnowledgeBase,
     bindings::{Binding, FailureStreak},
 };
-use control_model::{feature::Feature, name::Slot, report::Phase};
 
 /// Follows a change of phase. `before` is the binding before it.
 pub(super) fn note_failure(kb: &mut KnowledgeBase, slot: &Slot, epoch: u64, before: &Binding) {

@@ -1,12 +1,13 @@
 //! Records the moves that end, for the [history](crate::applications::MoveRecord).
 
+use control_model::{name::Slot, report::Phase, text::shortened};
+
 use crate::{
     applications::{MoveCause, MoveRecord},
     base::KnowledgeBase,
     bindings::migration::{Migration, Reason, State},
     command::Bind,
 };
-use control_model::{name::Slot, report::Phase, text::shortened};
 
 /// Bytes kept of a failure, which may quote an agent.
 const FAILURE_BYTES: usize = 200;

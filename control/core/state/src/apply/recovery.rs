@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use control_model::{feature::Feature, goal::Writers, name::Name};
 
-use super::{restore, slots};
+use super::{gaps, restore, slots};
 use crate::{
     base::KnowledgeBase,
     bindings::Binding,
@@ -80,6 +80,7 @@ pub(super) fn resume(kb: &mut KnowledgeBase) -> Outcome {
     kb.meta.begin_adoption();
     kb.clusters.balance_all_blocks(&kb.meta, &mut kb.numbers);
     orphans::adopt_at_resume(kb);
+    gaps::assume_gaps(kb);
     // A later epoch may have written since, so a single writer that its cluster has ended gets a new one.
     let is_gone = |it: &Arc<Binding>| {
         it.template.writers == Writers::One

@@ -3,6 +3,8 @@
 //! The restart count is part of the template but not of the specification. Instances with an older count are replaced
 //! one by one as in an update, and reapplying the same goal file changes nothing.
 
+use control_model::name::ServiceName;
+
 use super::updates::begin_version;
 use crate::{
     base::KnowledgeBase,
@@ -10,7 +12,6 @@ use crate::{
     outcome::{Applied, Outcome},
     query::slots,
 };
-use control_model::name::ServiceName;
 
 /// Replaces all running instances. Clusters that refused the service are tried again.
 pub(super) fn restart(kb: &mut KnowledgeBase, name: &ServiceName) -> Outcome {

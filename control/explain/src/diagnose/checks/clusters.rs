@@ -4,7 +4,11 @@
 use std::collections::BTreeMap;
 
 use control_api::http::{Node, ObjectKind};
-use control_model::{declared::Severity, feature::Feature, host::ManagedBy, report::NO_RUNTIME};
+use control_model::{
+    declared::Severity,
+    feature::Feature,
+    host::{ManagedBy, NO_RUNTIME},
+};
 
 use super::{Findings, Inventory, is_lost, names, node_name};
 use crate::{
