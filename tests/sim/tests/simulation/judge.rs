@@ -318,7 +318,7 @@ impl ClusterChecker {
                     .bindings()
                     .live(slot)
                     .is_some_and(|(live, _)| live == *epoch);
-                let is_wanted = base.applications().is_wanted(&slot);
+                let is_wanted = base.applications().is_wanted(slot);
                 if still && is_wanted && service.refused_by.is_empty() {
                     return Err(format!(
                         "{slot} is still bound to {name}, which is gone since {}",

@@ -91,7 +91,7 @@ pub(super) fn entitled(
             }
         };
         is_entitled
-            && kb.applications().is_wanted(&slot)
+            && kb.applications().is_wanted(slot)
             && kb.bindings().migrating(slot).is_none()
             && kb.applications().completion(slot).is_none()
             && fencing::fence_wait(kb, slot, now_ms) == 0

@@ -259,7 +259,7 @@ impl Comparison<'_> {
     fn change(&self, slot: &Slot) -> Option<InstanceChange> {
         let (before, after) = (self.before.0, self.after.0);
         let (old, new) = (placed(before, slot), running(after, slot));
-        let is_wanted = after.applications().is_wanted(&slot);
+        let is_wanted = after.applications().is_wanted(slot);
         let (action, reason) = match (old, new) {
             _ if !is_wanted => (
                 Action::Stop,

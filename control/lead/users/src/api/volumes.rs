@@ -78,7 +78,7 @@ fn volume(base: &KnowledgeBase, slot: &Slot, record: &VolumeRecord) -> Volume {
         }
         _ => "unused",
     };
-    let is_wanted = base.applications().is_wanted(&slot);
+    let is_wanted = base.applications().is_wanted(slot);
     let backup = record.backup.clone().unwrap_or_default();
     Volume {
         slot: slot.to_string(),
