@@ -64,6 +64,10 @@ impl LogTimes for Clusters {
 
 /// Edits for simulations, which stand in for the agents on a copy of the Knowledge Base. The index does not follow them.
 impl Clusters {
+    pub fn simulated_report(&mut self, cluster: &Name, node: &str) -> Option<&mut NodeReport> {
+        Some(&mut self.clusters.get_mut(cluster)?.nodes.get_mut(node)?.report)
+    }
+
     /// The last reports of a cluster's nodes.
     pub fn simulated_reports(
         &mut self,

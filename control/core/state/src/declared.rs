@@ -323,7 +323,7 @@ impl Declarations {
         self.marks.reindex();
     }
 
-    /// Gives a backup's exports the `present` pods, and takes all else that clusters declare from the present.
+    /// Gives a backup's exports the `present` pods, and takes the present's clients, NetworkPolicies and owners.
     pub(crate) fn face_declarations(
         &mut self,
         meta: &Meta,

@@ -182,9 +182,14 @@ impl Marks {
         self.reindex();
     }
 
+    /// Marks an application dirty, without advancing the revision of the tables.
+    pub(crate) fn reindex_application(&mut self, application: &AppName) {
+        self.add(Change::Application(application.clone()));
+    }
+
     pub(crate) fn touch_application(&mut self, application: &AppName) {
         self.touch_tables();
-        self.add(Change::Application(application.clone()));
+        self.reindex_application(application);
     }
 
     pub(crate) fn touch_service(&mut self, service: &ServiceName, touch: Touch) {

@@ -151,8 +151,8 @@ fn observe(
     epoch: u64,
 ) -> bool {
     let state = binding(kb, slot, epoch).map(|it| (it.state, it.phase));
-    let mut reports = kb.simulated_clusters().simulated_reports(cluster);
-    let Some((_, report)) = reports.find(|it| it.0 == node && it.1.ready) else {
+    let report = kb.simulated_clusters().simulated_report(cluster, node);
+    let Some(report) = report.filter(|it| it.ready) else {
         return false;
     };
     let id = slot.at(epoch);

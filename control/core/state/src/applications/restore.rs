@@ -126,7 +126,7 @@ impl Applications {
         let space4 = meta.mesh().and_then(Mesh::space4);
         let size4 = space4.map_or(0, |it| 1 << it.number_bits());
         for name in Vec::from_iter(holders.map(|it| it.0.clone())) {
-            self.marks.touch_application(&name.app());
+            self.marks.reindex_application(&name.app());
             if let Some(holder) = self.services.get_mut(&name).map(Arc::make_mut) {
                 let pools = &mut *numbers;
                 pools
@@ -153,7 +153,7 @@ impl Applications {
         replaces: bool,
     ) {
         let until_ms = meta.log_time_ms() + REST_MS;
-        self.marks.touch_application(&name.app());
+        self.marks.reindex_application(&name.app());
         if replaces {
             self.free_numbers(meta, numbers, bindings, name, theirs, until_ms);
         }

@@ -18,7 +18,7 @@ impl Bindings {
         self.marks.reindex();
     }
 
-    /// With no present state, trusts the backup until the agents report. Ends their sessions.
+    /// With no present state, trusts the backup until the agents report.
     pub(crate) fn believe(&mut self) {
         self.marks.reindex();
         self.migrations.clear();

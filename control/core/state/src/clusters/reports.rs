@@ -367,7 +367,7 @@ impl Clusters {
         }
     }
 
-    /// Does so if a report changed what their states show.
+    /// Tells watches about the services that publish in a cluster, if a report has changed the state of their ports.
     fn mark_changed_ports(&mut self, cluster: &Name, before: &BTreeMap<Atom, Node>) {
         fn shown(node: &Node) -> impl PartialEq {
             let (report, host) = (&node.report, &node.report.host);
