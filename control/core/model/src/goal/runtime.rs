@@ -208,7 +208,7 @@ impl Runtime {
         arch.or((!self.node_selector.is_empty()).then_some("nodeSelector"))
     }
 
-    /// The first field that is set of [`Feature::Supervision`](crate::feature::Feature::Supervision), likewise.
+    /// The first field that is set of [`Feature::Supervision`], likewise.
     #[must_use]
     pub fn supervision_field(&self) -> Option<&'static str> {
         let mut probes = self.readiness.iter().chain(&self.liveness);
