@@ -257,7 +257,7 @@ impl Applications {
         })
     }
 
-    /// Whether `spec` leaves the service's own placement goals unchanged.
+    /// True if `spec` leaves the service's own placement goals unchanged.
     fn is_placed_by_the_same(&self, name: &ServiceName, spec: &Application) -> bool {
         let known = self.applications.get(&spec.name);
         known.is_some_and(|known| goals_of(&known.spec, name) == goals_of(spec, name))

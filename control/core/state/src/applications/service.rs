@@ -116,7 +116,7 @@ pub struct RefusedBy {
 }
 
 impl RefusedBy {
-    /// Whether the back-off still applies.
+    /// True if the back-off still applies.
     #[must_use]
     pub fn counts(&self, now_ms: u64) -> bool {
         self.until_ms.is_none_or(|until| now_ms < until)

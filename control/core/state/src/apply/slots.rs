@@ -443,7 +443,7 @@ pub(super) fn set_state(kb: &mut KnowledgeBase, slot: &Slot, epoch: u64, state: 
     }
 }
 
-/// Whether a binding's cluster cannot be asked to stop it.
+/// True if a binding's cluster cannot be asked to stop it.
 pub(super) fn unreachable(kb: &KnowledgeBase, slot: &Slot, epoch: u64) -> bool {
     kb.bindings
         .binding(slot, epoch)

@@ -125,7 +125,7 @@ pub(super) fn judge_version(
     undo_update(kb, name, failure.trim_end_matches(": "));
 }
 
-/// Whether a migration's target runs a version on trial and is not ready through its own fault.
+/// True if a migration's target runs a version on trial and is not ready through its own fault.
 pub(super) fn is_failed_trial(kb: &KnowledgeBase, slot: &Slot, target: u64) -> bool {
     let target = kb.bindings.binding(slot, target);
     kb.applications.is_on_trial(&slot.service)

@@ -416,7 +416,7 @@ pub(super) fn put_volumes(kb: &mut KnowledgeBase, slot: &Slot, records: Vec<Volu
     }
 }
 
-/// Whether [`Command::ReportVolumes`](crate::command::Command::ReportVolumes) is understood and worth a log entry.
+/// True if [`Command::ReportVolumes`](crate::command::Command::ReportVolumes) is understood and worth a log entry.
 #[must_use]
 pub fn would_change_volumes(kb: &KnowledgeBase, cluster: &Name, reports: &[VolumeReport]) -> bool {
     kb.meta.supports(Feature::Volumes)

@@ -18,7 +18,7 @@ use crate::{
 };
 
 impl KnowledgeBase {
-    /// Whether the index has absorbed every change that concerns its answers.
+    /// True if the index has absorbed every change that concerns its answers.
     pub(super) fn is_settled(&self) -> bool {
         let marks = [
             self.meta.marks(),
