@@ -9,7 +9,7 @@ use serde_json::Value;
 use crate::{
     call::Call,
     client::NetManagerClient,
-    config::Config,
+    config::{Config, SPARE_IFNAME},
     detach,
     error::Error,
     mac::Mac,
@@ -25,8 +25,7 @@ pub(crate) async fn add(
     config: Config,
     door: &NetManagerClient,
 ) -> Result<Value, Error> {
-    let ifname = config.interface(call)?;
-    let key = config.key(call, &ifname);
+    let mut ifname = config.interface(call)?;
     let mac = config.mac(call)?;
     let instance = config.instance(call)?;
     let path = call
@@ -34,7 +33,14 @@ pub(crate) async fn add(
         .as_deref()
         .expect("the call was checked to have CNI_NETNS");
     let netns = open(path)?;
+    if config.is_by_annotation
+        && config.prev_result.is_some()
+        && free(&netns, call, &ifname).is_err()
+    {
+        SPARE_IFNAME.clone_into(&mut ifname);
+    }
     free(&netns, call, &ifname)?;
+    let key = config.key(call, &ifname);
     let sandbox = path.to_string_lossy().into_owned();
     let reserve = Reserve {
         key: key.clone(),
@@ -171,6 +177,8 @@ fn free(netns: &Netns, call: &Call, ifname: &str) -> Result<(), Error> {
 }
 
 /// CHECK: the pod is wired as its result says, and the NetManager publishes it.
+///
+/// The kernel forwards without a NetManager, so its absence is no failure: CRI-O would have the pod replaced.
 pub(crate) async fn check(
     call: &Call,
     config: &Config,
@@ -181,12 +189,11 @@ pub(crate) async fn check(
             "prevResult is missing: CHECK compares the pod with the result of its ADD".to_owned(),
         ));
     };
-    let chained = call.ifname != config.ifname && result::has_interface(prev, &config.ifname);
-    let ifname = if chained {
-        &config.ifname
-    } else {
-        &call.ifname
-    };
+    let chained = config
+        .ifnames()
+        .filter(|it| result::has_interface(prev, it))
+        .last();
+    let ifname = chained.unwrap_or(&call.ifname);
     let Some(expected) = result::expected(prev, ifname) else {
         return Err(Error::Differs(vec![format!(
             "prevResult has no interface {ifname} inside the pod"
@@ -201,6 +208,7 @@ pub(crate) async fn check(
     let mut differences =
         netns.inside(async |pod: &Handle| wiring::differences(pod, &key, &expected).await)?;
     match door.request(&Request::Check { key }).await {
+        Err(error) if error.code() == 11 => {}
         Err(Error::Refused(refused)) => differences.push(refused.message),
         answered => answered?,
     }

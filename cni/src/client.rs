@@ -2,7 +2,7 @@
 
 use std::{io, path::PathBuf};
 
-use netmanager_api::cni::{MAX_LINE, Reply, Request, Reserve, Reserved};
+use netmanager_api::cni::{MAX_LINE, PodRef, Reply, Request, Reserve, Reserved, Resident};
 use tokio::{
     io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader},
     net::UnixStream,
@@ -23,6 +23,14 @@ impl NetManagerClient {
         match self.ask(&Request::Reserve(reserve)).await? {
             Reply::Reserved(reserved) => Ok(reserved),
             other => Err(self.strange(&other)),
+        }
+    }
+
+    /// `None` also after any failure: a pod that has not asked for the mesh starts without a NetManager.
+    pub(crate) async fn lookup(&self, pod: PodRef) -> Option<Resident> {
+        match self.ask(&Request::Lookup { pod }).await {
+            Ok(Reply::Found { pod }) => pod,
+            _ => None,
         }
     }
 

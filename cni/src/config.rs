@@ -5,7 +5,7 @@
 use std::{collections::BTreeMap, path::PathBuf};
 
 use netmanager_api::{
-    cni::{AttachmentKey, DEFAULT_SOCKET},
+    cni::{AttachmentKey, DEFAULT_SOCKET, Resident},
     stream::InstanceRef,
 };
 use serde::{Deserialize, Deserializer};
@@ -22,6 +22,8 @@ use crate::{
 const ANNOTATIONS: &str = "io.kubernetes.cri.pod-annotations";
 /// The annotation with which a pod opts in to an interface.
 const ATTACH: &str = "weft.dev/attach";
+/// With `attach: annotated`, the interface's name in a pod in which Multus uses the configured one.
+pub(crate) const SPARE_IFNAME: &str = "weft0";
 /// The keys of an instance's identity, in `CNI_ARGS` and in pod annotations.
 const IDENTITY: [(&str, &str); 3] = [
     ("WEFT_SERVICE", "weft.dev/service"),
@@ -172,6 +174,33 @@ impl Config {
         })
     }
 
+    /// True if the decision about a pod depends on annotations that the runtime has not passed. A kubelet gives each pod some.
+    pub(crate) fn lacks_annotations(&self, call: &Call) -> bool {
+        self.is_by_annotation
+            && self.prev_result.is_some()
+            && self.annotations.is_empty()
+            && !call.pod().name.is_empty()
+    }
+
+    /// Takes the API server's word in their place.
+    pub(crate) fn describe(&mut self, call: &Call, pod: &Resident) {
+        // Multus, which passes the UID, attaches that network by itself.
+        let is_left_to_multus = pod.names_weft && !call.pod().uid.is_empty();
+        self.annotations.insert(
+            ATTACH.to_owned(),
+            (pod.is_attached && !is_left_to_multus).to_string(),
+        );
+        if pod.has_networks {
+            SPARE_IFNAME.clone_into(&mut self.ifname);
+        }
+    }
+
+    /// The names that an ADD may have given the interface, the preferred one first.
+    pub(crate) fn ifnames(&self) -> impl Iterator<Item = &str> {
+        let spare = (self.is_by_annotation && self.ifname != SPARE_IFNAME).then_some(SPARE_IFNAME);
+        [self.ifname.as_str()].into_iter().chain(spare)
+    }
+
     /// True if this plugin must handle the call. In a chain that all pods pass through, it never blocks pods that did
     /// not opt in, even on a node without a NetManager.
     pub(crate) fn concerns(&self, call: &Call, command: Command) -> bool {
@@ -185,7 +214,8 @@ impl Config {
                 None => is_listed(&self.namespaces, &call.pod().namespace),
             },
             (Command::Check, Some(before)) => {
-                call.ifname == self.ifname || result::has_interface(before, &self.ifname)
+                call.ifname == self.ifname
+                    || self.ifnames().any(|it| result::has_interface(before, it))
             }
             _ => true,
         }

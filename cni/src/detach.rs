@@ -15,16 +15,15 @@ use crate::{
 /// Detaches a pod.
 ///
 /// A DEL does not say whether its ADD was chained (`prevResult` may be there or not in both cases), so it
-/// forgets both attachments that it can mean; a mark names exactly one, so nobody else's interface is hit.
+/// forgets all attachments that it can mean; a mark names exactly one, so nobody else's interface is hit.
 pub(crate) async fn del(
     call: &Call,
     config: &Config,
     door: &NetManagerClient,
 ) -> Result<(), Error> {
     let mut keys = vec![config.key(call, &call.ifname)];
-    if config.ifname != call.ifname {
-        keys.push(config.key(call, &config.ifname));
-    }
+    let others = config.ifnames().filter(|it| *it != call.ifname);
+    keys.extend(others.map(|it| config.key(call, it)));
     let marks: Vec<_> = keys.iter().map(AttachmentKey::mark).collect();
     let mut failures = Vec::new();
     failures.extend(remove_pairs(&marks).await.err());
@@ -49,11 +48,14 @@ pub(crate) async fn gc(config: &Config, door: &NetManagerClient) -> Result<(), E
     let keep = valid
         .iter()
         .flat_map(|valid| {
-            [&valid.ifname, &config.ifname].map(|ifname| AttachmentKey {
-                network: config.name.clone(),
-                container_id: valid.container_id.clone(),
-                ifname: ifname.clone(),
-            })
+            [valid.ifname.as_str()]
+                .into_iter()
+                .chain(config.ifnames())
+                .map(|ifname| AttachmentKey {
+                    network: config.name.clone(),
+                    container_id: valid.container_id.clone(),
+                    ifname: ifname.to_owned(),
+                })
         })
         .collect();
     let mut failures = pending::replay(door).await;

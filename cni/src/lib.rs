@@ -26,7 +26,7 @@ mod result;
 mod version;
 mod wiring;
 
-use std::{env::split_paths, ffi::OsStr};
+use std::{env::split_paths, ffi::OsStr, time::Duration};
 
 pub use call::Env;
 pub use error::Error;
@@ -39,6 +39,9 @@ use crate::{
     config::Config,
     version::CniVersion,
 };
+
+/// Above the time for which a NetManager waits for its agent to name a pod.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// The process's output and exit code.
 #[derive(Debug, PartialEq, Eq)]
@@ -116,20 +119,28 @@ fn understand(env: &Env, stdin: &[u8]) -> Result<Option<(Command, Call, Config)>
 }
 
 fn carry_out(env: &Env, stdin: &[u8]) -> Result<Option<Value>, Error> {
-    let Some((command, call, config)) = understand(env, stdin)? else {
+    let Some((command, call, mut config)) = understand(env, stdin)? else {
         return Ok(Some(version::answer(stdin)));
     };
-    if !config.concerns(&call, command) || is_disabled(env) {
+    let (is_disabled, socket) = (is_disabled(env), config.socket.clone());
+    let client = |timeout| NetManagerClient {
+        socket: socket.clone(),
+        deadline: tokio::time::Instant::now() + timeout,
+    };
+    if command == Command::Add && !is_disabled && config.lacks_annotations(&call) {
+        let lookup = async { client(LOOKUP_TIMEOUT).lookup(call.pod()).await };
+        if let Some(pod) = netns::runtime()?.block_on(lookup) {
+            config.describe(&call, &pod);
+        }
+    }
+    if !config.concerns(&call, command) || is_disabled {
         // Pass the previous plugins' result through.
         let empty = || json!({ "cniVersion": config.version.name() });
         let result = config.prev_result.map_or_else(empty, Value::Object);
         return Ok((command == Command::Add).then_some(result));
     }
     netns::runtime()?.block_on(async {
-        let door = NetManagerClient {
-            socket: config.socket.clone(),
-            deadline: tokio::time::Instant::now() + command.patience(),
-        };
+        let door = client(command.patience());
         match command {
             Command::Add => attach::add(&call, config, &door).await.map(Some),
             Command::Del => detach::del(&call, &config, &door).await.map(|()| None),
@@ -141,7 +152,7 @@ fn carry_out(env: &Env, stdin: &[u8]) -> Result<Option<Value>, Error> {
     })
 }
 
-/// An uninstall under Multus leaves the plugin with this file, because pods still name its network.
+/// An uninstall leaves the plugin with this file, because cached lists and pods still name it.
 fn is_disabled(env: &Env) -> bool {
     let mut folders = env
         .get(OsStr::new("CNI_PATH"))

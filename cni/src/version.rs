@@ -25,13 +25,7 @@ impl CniVersion {
     pub(crate) const NEWEST: Self = Self::V1_1_0;
 
     pub(crate) const fn name(self) -> &'static str {
-        match self {
-            Self::V0_3_0 => "0.3.0",
-            Self::V0_3_1 => "0.3.1",
-            Self::V0_4_0 => "0.4.0",
-            Self::V1_0_0 => "1.0.0",
-            Self::V1_1_0 => "1.1.0",
-        }
+        netmanager_api::cni::VERSIONS[self as usize]
     }
 
     /// The version that a configuration requests. A missing `cniVersion` means 0.1.0, which is unsupported.

@@ -14,7 +14,7 @@ use std::{
 use ebpf_common::addr::{Mesh6, NODE_ENDPOINT, Name6};
 use ipnet::Ipv4Net;
 use netmanager_api::{
-    cni::{AttachmentKey, PodRef, Reserve},
+    cni::{AttachmentKey, PodRef, Reserve, Resident},
     stream::{Endpoint, InstanceRef},
     table::Table,
 };
@@ -225,6 +225,15 @@ impl Attachments {
             .ok_or_else(|| unknown(key))?;
         attachment.host_ifindex = Some(ifindex);
         Ok(())
+    }
+
+    /// Gives the pods whose runtime has passed no UID the one that their name has.
+    pub fn add_uids(&mut self, residents: &BTreeMap<String, Resident>) {
+        for attachment in self.attached.iter_mut().filter(|it| it.pod.uid.is_empty()) {
+            if let Some(resident) = residents.get(&attachment.pod.key()) {
+                attachment.pod.uid.clone_from(&resident.uid);
+            }
+        }
     }
 
     /// Assigns instances to pods by UID. An unlisted pod is only a client. Attachments without a pod are unchanged.

@@ -260,9 +260,9 @@ struct Remove {
     tunnels: Option<PathBuf>,
     #[command(flatten)]
     install: CniFolders,
-    /// Leave the plugin in --cni-bin, where it then does nothing, so that Multus still starts the pods that name its network.
-    #[arg(long, requires = "cni_bin", conflicts_with = "cni_conf")]
-    keep_plugin: bool,
+    /// Has no effect: the plugin always stays in --cni-bin, where it then does nothing.
+    #[arg(long = "keep-plugin")]
+    _keep_plugin: bool,
 }
 
 #[derive(Debug, Args)]
@@ -368,7 +368,6 @@ impl Remove {
             tunnel = tunnel.and(removed);
         }
         let (installed, forgotten) = match self.install.install() {
-            Some(install) if self.keep_plugin => (install.disable(), Chainer::forget(&store)),
             Some(install) => (install.remove(), Chainer::forget(&store)),
             None => (Ok(()), Ok(())),
         };

@@ -154,6 +154,14 @@ pub async fn run(settings: Settings) -> Result<(), DaemonError> {
     guard::raise(&store, &links).await?;
     if let Some(agent) = &settings.agent {
         if let Some(enrolment) = &settings.enrolment {
+            if enrolment.replaces_mesh(agent) {
+                tracing::warn!(
+                    "this node's certificate is of an earlier installation: discarding it, and that mesh's table"
+                );
+                node::MESH_FILES
+                    .iter()
+                    .try_for_each(|it| store.discard(it))?;
+            }
             enrolment.enrol(agent).await;
         }
         follow::way_to(agent)?;

@@ -3,14 +3,18 @@
 //! `netmanager_api::enrol` defines the protocol. The key never leaves the node. While the agent is down, the node keeps
 //! its certificate and keeps forwarding.
 
-use std::{fs, io, path::PathBuf, time::Duration};
+use std::{
+    fs, io,
+    path::{Path, PathBuf},
+    time::Duration,
+};
 
 use hyper_util::rt::TokioIo;
 use netmanager_api::{
     causes::chain,
     enrol::{EnrolDoorClient, EnrolRequest},
 };
-use rustls_pki_types::ServerName;
+use rustls_pki_types::{CertificateDer, ServerName, pem::PemObject};
 use tokio::{
     net::TcpStream,
     time::{sleep, timeout},
@@ -62,10 +66,27 @@ enum EnrolError {
 }
 
 impl Enrolment {
+    /// True if the node's credentials and this installation have no CA in common. During a rotation they have one.
+    pub(crate) fn replaces_mesh(&self, agent: &Agent) -> bool {
+        let read = |path: &Path| {
+            Vec::from_iter(
+                CertificateDer::pem_file_iter(path)
+                    .into_iter()
+                    .flatten()
+                    .map_while(Result::ok),
+            )
+        };
+        let (own, given) = (
+            read(&agent.credentials.join("ca.crt")),
+            read(&self.authority),
+        );
+        !own.is_empty() && !given.is_empty() && !own.iter().any(|it| given.contains(it))
+    }
+
     /// Waits until the node has a valid certificate of its own.
     pub async fn enrol(&self, agent: &Agent) {
         let mut said = String::new();
-        while !serves(agent) {
+        while !serves(agent) || self.replaces_mesh(agent) {
             match self.ask(agent).await {
                 Ok(()) => tracing::info!(
                     node = agent.node,

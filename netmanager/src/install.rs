@@ -8,6 +8,9 @@
 //! Runtimes read only the first `*.conf`, `*.conflist` or `*.json` of the folder. An entry whose binary the runtime does not find
 //! fails every pod of the node, so it is added only if BIN holds the list's other plugins. [`Chainer`] restores it when the
 //! primary CNI rewrites its file. Uninstalling removes only that entry.
+//!
+//! If Multus' own file is a list, the entry follows Multus there. Otherwise it goes into the list that Multus delegates to, and
+//! into the copy that the thin plugin makes of that list at its start.
 
 use std::{
     collections::BTreeSet,
@@ -16,6 +19,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use netmanager_api::cni::VERSIONS;
 use serde_json::{Value, json};
 use weft_atomic_file::{AtomicFile, Fsync, Mode};
 
@@ -57,6 +61,12 @@ pub enum InstallError {
         "the container runtime uses {0}, a single plugin's configuration, to which weft-cni cannot be added: make it a *.conflist"
     )]
     SinglePlugin(PathBuf),
+    /// The runtime would pass the list's version to the plugin, whose refusal would fail every pod.
+    #[error(
+        "{list} has cniVersion {version}, which weft-cni does not speak, so it is left alone: set it to one of {}",
+        VERSIONS.join(", ")
+    )]
+    Version { list: PathBuf, version: String },
     /// Nothing shows that the runtime looks for binaries in `bin`.
     #[error(
         "{bin} lacks the plugin {plugin:?} of {list}, so the runtime would not find weft-cni there: name the runtime's folder in --cni-bin (chart value node.cniBin); if it searches several, link that plugin into this one"
@@ -130,8 +140,18 @@ impl Install {
         if !is_list(&list) {
             return Err(InstallError::SinglePlugin(list));
         }
-        let text = fs::read_to_string(&list).map_err(failed("read", &list))?;
-        if let Some(plugin) = self.missing_plugin(&text) {
+        let config = read(&list)?;
+        if !config["plugins"].is_array() {
+            let why = "it has no plugins".to_owned();
+            return Err(InstallError::Form { path: list, why });
+        }
+        if !has_known_version(&config) {
+            // Weft 0.4.0 chained such a list too.
+            unchain(conf)?;
+            let version = config["cniVersion"].to_string();
+            return Err(InstallError::Version { list, version });
+        }
+        if let Some(plugin) = self.missing_plugin(&config) {
             return Err(InstallError::WrongBin {
                 bin: self.bin.clone(),
                 plugin,
@@ -141,39 +161,50 @@ impl Install {
         if !self.bin.join(PLUGIN).exists() {
             self.copy()?;
         }
-        rewrite(&list, with_plugin(&text, socket, namespaces))
+        let add = |list: &mut Value| add_entry(list, socket, namespaces);
+        let (mut is_changed, is_multus_list) = (false, is_multus(&config["plugins"][0]));
+        for path in configurations(conf) {
+            if path < list {
+                is_changed |= edit(&path, |multus| {
+                    multus.pointer_mut("/delegates/0").into_iter().for_each(add)
+                })?;
+            } else if path == list {
+                is_changed |= edit(&path, |list| {
+                    add(list);
+                    list.pointer_mut("/plugins/0")
+                        .into_iter()
+                        .for_each(remove_entries);
+                })?;
+            } else if is_multus_list {
+                // Multus would call it a second time.
+                is_changed |= edit(&path, remove_entries)?;
+            }
+        }
+        Ok(is_changed)
     }
 
     /// True if the runtime's first configuration has the plugin.
     fn is_chained(&self) -> bool {
         let list = self.conf.as_deref().and_then(primary);
-        let text = list.and_then(|it| fs::read_to_string(it).ok());
-        text.is_some_and(|it| matches!(without_plugin(&it), Ok(Some(_))))
+        let config = list.and_then(|it| read(&it).ok()).unwrap_or_default();
+        config["plugins"]
+            .as_array()
+            .is_some_and(|it| it.iter().any(is_own))
     }
 
-    /// Takes the plugin out of every configuration, then its binary.
+    /// Takes the plugin out of every configuration. Its binary stays, and succeeds without attaching anything until the next
+    /// [`Install::copy`]: CRI-O and Multus delete and check a pod with the list that they cached at its start.
     ///
     /// # Errors
     /// The first failure; the remaining steps still run.
     pub fn remove(&self) -> Result<(), InstallError> {
-        let result = self.conf.as_deref().map_or(Ok(()), unchain);
-        [PLUGIN, DISABLED].iter().fold(result, |result, name| {
-            result.and(remove_file(&self.bin.join(name)))
-        })
-    }
-
-    /// Makes the plugin succeed without attaching anything, until the next [`Install::copy`].
-    ///
-    /// # Errors
-    /// When a file cannot be written.
-    pub fn disable(&self) -> Result<(), InstallError> {
-        self.copy()?;
-        put(&self.bin.join(DISABLED), b"Weft was uninstalled.\n", 0o644)
+        let disable = |()| put(&self.bin.join(DISABLED), b"Weft was uninstalled.\n", 0o644);
+        let disabled = self.copy().and_then(disable);
+        disabled.and(self.conf.as_deref().map_or(Ok(()), unchain))
     }
 
     /// The first of a list's other plugins that is not in the folder of binaries.
-    fn missing_plugin(&self, text: &str) -> Option<String> {
-        let list: Value = serde_json::from_str(text).ok()?;
+    fn missing_plugin(&self, list: &Value) -> Option<String> {
         let others = list["plugins"].as_array()?.iter().filter(|it| !is_own(it));
         // A link counts: k3s' links lead to paths that only the host has.
         others
@@ -188,24 +219,30 @@ impl Install {
 /// # Errors
 /// The first failure; the remaining files are still changed.
 pub fn unchain(conf: &Path) -> Result<(), InstallError> {
-    let mut result = Ok(());
-    for path in configurations(conf).iter().filter(|path| is_list(path)) {
-        let text = fs::read_to_string(path).map_err(failed("read", path));
-        let changed = text.and_then(|text| rewrite(path, without_plugin(&text)));
-        result = result.and(changed.map(drop));
-    }
-    result
+    let results = configurations(conf)
+        .into_iter()
+        .map(|path| edit(&path, remove_entries));
+    Vec::from_iter(results)
+        .into_iter()
+        .try_for_each(|it| it.map(drop))
 }
 
+/// The first configuration, but for Multus' own if that is no list: it delegates to the one after it.
 fn primary(conf: &Path) -> Option<PathBuf> {
-    configurations(conf).into_iter().find(|it| !is_multus(it))
+    let mut all = configurations(conf).into_iter();
+    all.find(|path| is_list(path) || !read(path).is_ok_and(|it| is_multus(&it)))
 }
 
-/// Multus' own file, which delegates to the one after it.
-fn is_multus(path: &Path) -> bool {
-    let config = || serde_json::from_slice::<Value>(&fs::read(path).ok()?).ok();
-    !is_list(path)
-        && config().is_some_and(|it| it["type"] == "multus" || it["type"] == "multus-shim")
+fn is_multus(plugin: &Value) -> bool {
+    plugin["type"] == "multus" || plugin["type"] == "multus-shim"
+}
+
+fn has_known_version(list: &Value) -> bool {
+    let others = list["cniVersions"].as_array().into_iter().flatten();
+    let mut versions = others
+        .chain([&list["cniVersion"]])
+        .filter_map(Value::as_str);
+    versions.any(|it| VERSIONS.contains(&it))
 }
 
 fn is_list(path: &Path) -> bool {
@@ -227,76 +264,66 @@ fn configurations(conf: &Path) -> Vec<PathBuf> {
     paths
 }
 
-/// Writes the result of an edit to its file. Returns whether it changed.
-fn rewrite(path: &Path, edited: Result<Option<String>, String>) -> Result<bool, InstallError> {
-    let edited = edited.map_err(|why| InstallError::Form {
+fn read(path: &Path) -> Result<Value, InstallError> {
+    let bytes = fs::read(path).map_err(failed("read", path))?;
+    serde_json::from_slice(&bytes).map_err(|error| InstallError::Form {
         path: path.to_owned(),
-        why,
-    })?;
-    match edited {
-        None => Ok(false),
-        Some(text) => {
-            let mode = fs::metadata(path).map_or(0o644, |it| it.permissions().mode() & 0o777);
-            put(path, text.as_bytes(), mode).map(|()| true)
-        }
+        why: error.to_string(),
+    })
+}
+
+/// Returns whether the file has changed. One that is no JSON is left alone, since no runtime uses it.
+fn edit(path: &Path, change: impl FnOnce(&mut Value)) -> Result<bool, InstallError> {
+    let before = match read(path) {
+        Err(InstallError::Form { .. }) => return Ok(false),
+        read => read?,
+    };
+    let mut config = before.clone();
+    change(&mut config);
+    if config == before {
+        return Ok(false);
     }
+    let mode = fs::metadata(path).map_or(0o644, |it| it.permissions().mode() & 0o777);
+    put(path, format!("{config:#}\n").as_bytes(), mode).map(|()| true)
 }
 
 fn is_own(plugin: &Value) -> bool {
-    plugin.get("type").is_some_and(|it| it == PLUGIN)
+    plugin["type"] == PLUGIN
 }
 
-/// A list with the plugin in it; `None` where nothing changes.
-fn with_plugin(
-    text: &str,
-    socket: &Path,
-    namespaces: Option<&BTreeSet<String>>,
-) -> Result<Option<String>, String> {
-    edit(text, |plugins| {
-        let before = plugins.clone();
-        if !plugins.iter().any(is_own) {
-            plugins.push(json!({
-                "type": PLUGIN,
-                "attach": "annotated",
-                "ifname": "net1",
-                "socket": socket,
-            }));
-        }
-        for own in plugins.iter_mut().filter(|it| is_own(it)) {
-            // Also in an entry that was written by hand: without it, the runtime passes no pod's annotation.
-            if !own["capabilities"].is_object() {
-                own["capabilities"] = json!({});
-            }
-            own["capabilities"]["io.kubernetes.cri.pod-annotations"] = json!(true);
-            if let Some(namespaces) = namespaces {
-                own["namespaces"] = json!(namespaces);
-            }
-        }
-        *plugins != before
-    })
-}
-
-/// A list without the plugin; `None` where it is not in it.
-fn without_plugin(text: &str) -> Result<Option<String>, String> {
-    edit(text, |plugins| {
-        let before = plugins.len();
-        plugins.retain(|plugin| !is_own(plugin));
-        plugins.len() != before
-    })
-}
-
-fn edit(
-    text: &str,
-    change: impl FnOnce(&mut Vec<Value>) -> bool,
-) -> Result<Option<String>, String> {
-    let mut list: Value = serde_json::from_str(text).map_err(|error| error.to_string())?;
-    let plugins = list.get_mut("plugins").and_then(Value::as_array_mut);
-    let plugins = plugins.ok_or("it has no plugins")?;
-    if !change(plugins) {
-        return Ok(None);
+fn add_entry(list: &mut Value, socket: &Path, namespaces: Option<&BTreeSet<String>>) {
+    let is_usable = has_known_version(list);
+    let Some(Value::Array(plugins)) = list.get_mut("plugins").filter(|_| is_usable) else {
+        return;
+    };
+    if !plugins.iter().any(is_own) {
+        plugins.push(json!({
+            "type": PLUGIN,
+            "attach": "annotated",
+            "ifname": "net1",
+            "socket": socket,
+        }));
     }
-    let text = serde_json::to_string_pretty(&list).map_err(|error| error.to_string())?;
-    Ok(Some(text + "\n"))
+    for own in plugins.iter_mut().filter(|it| is_own(it)) {
+        // Also in an entry that was written by hand: without it, the runtime passes no pod's annotation.
+        if !own["capabilities"].is_object() {
+            own["capabilities"] = json!({});
+        }
+        own["capabilities"]["io.kubernetes.cri.pod-annotations"] = json!(true);
+        if let Some(namespaces) = namespaces {
+            own["namespaces"] = json!(namespaces);
+        }
+    }
+}
+
+/// Takes the plugin out of a list, and out of the lists that Multus has copied into a configuration.
+fn remove_entries(config: &mut Value) {
+    for key in ["plugins", "delegates"] {
+        if let Some(Value::Array(items)) = config.get_mut(key) {
+            items.retain(|it| !is_own(it));
+            items.iter_mut().for_each(remove_entries);
+        }
+    }
 }
 
 #[cfg(test)]

@@ -131,6 +131,22 @@ impl Store {
         self.write(name, value, Fsync::All)
     }
 
+    /// Deletes the value of `name`, if there is one.
+    ///
+    /// # Errors
+    /// When the disk refuses.
+    pub fn discard(&self, name: &str) -> Result<(), StoreError> {
+        let path = self.directory.join(name);
+        match fs::remove_file(&path) {
+            Err(source) if source.kind() != io::ErrorKind::NotFound => Err(StoreError::File {
+                what: "delete",
+                path,
+                source,
+            }),
+            _ => Ok(()),
+        }
+    }
+
     fn write<T: Serialize>(&self, name: &str, value: &T, fsync: Fsync) -> Result<(), StoreError> {
         let path = self.directory.join(name);
         let written = AtomicFile::new(&path, fsync).write(&to_bytes(value, &path)?);

@@ -1,5 +1,6 @@
 //! CHECK.
 
+use netmanager_api::cni::Resident;
 use serde_json::{Value, json};
 
 use crate::{
@@ -56,7 +57,7 @@ fn check_names_what_is_gone() {
 
 #[test]
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
-fn check_fails_without_registration_result_or_netmanager() {
+fn check_fails_without_registration_or_result_but_not_without_a_netmanager() {
     let (host, pod) = host_and_pod();
     let door = FakeCniServer::open();
     let add = Plugin::new("ADD", &door).on(&host, &pod);
@@ -71,11 +72,10 @@ fn check_fails_without_registration_result_or_netmanager() {
         .set("prevResult", json!({"interfaces": []}))
         .fail();
     assert_eq!(code, 101, "{message}");
-    let (code, _) = check
+    check
         .clone()
         .set("socket", "/run/weft-cni-nowhere/cni.sock")
-        .fail();
-    assert_eq!(code, 11);
+        .succeed();
     door.mood("check", InjectedFault::Refuse(100, "not published"));
     let (code, message) = check.fail();
     assert_eq!((code, &*message), (101, "not published"));
@@ -110,4 +110,51 @@ fn the_clusters_chain_keeps_its_addresses_and_routes_and_passes_check() {
     let (code, message) = check.fail();
     assert_eq!(code, 101, "{message}");
     assert!(message.contains("routes to the mesh"), "{message}");
+}
+
+#[test]
+#[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
+fn a_runtime_that_passes_only_the_pods_name_attaches_those_that_ask() {
+    for (listed, wanted) in [
+        (Some((true, false)), json!("net1")),
+        (Some((true, true)), json!("weft0")),
+        (Some((false, false)), Value::Null),
+        (None, Value::Null),
+    ] {
+        let ((host, pod), door) = (host_and_pod(), FakeCniServer::open());
+        if let Some((is_attached, has_networks)) = listed {
+            let uid = "u".to_owned();
+            door.list(
+                "shop/web",
+                Resident {
+                    uid,
+                    is_attached,
+                    names_weft: !has_networks,
+                    has_networks,
+                },
+            );
+        }
+        let prev = json!({ "interfaces": [{ "name": "eth0", "sandbox": pod.path() }] });
+        // As cri-dockerd passes them.
+        let args =
+            "IgnoreUnknown=1;K8S_POD_NAMESPACE=shop;K8S_POD_NAME=web;K8S_POD_INFRA_CONTAINER_ID=c";
+        let add = Plugin::new("ADD", &door)
+            .on(&host, &pod)
+            .env("CNI_IFNAME", "eth0")
+            .env("CNI_ARGS", args)
+            .set("attach", "annotated")
+            .set("ifname", "net1")
+            .set("prevResult", prev);
+        add.clone()
+            .set("socket", "/run/weft-cni-nowhere/cni.sock")
+            .succeed();
+        let result = add.succeed();
+        assert_eq!(result["interfaces"][2]["name"], wanted);
+        add.clone()
+            .command("CHECK")
+            .set("prevResult", result)
+            .succeed();
+        add.command("DEL").succeed();
+        assert_eq!(door.reservations(), []);
+    }
 }

@@ -10,7 +10,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use netmanager_api::cni::{AttachmentKey, Refused, Reply, Request, Reserved};
+use netmanager_api::cni::{AttachmentKey, Refused, Reply, Request, Reserved, Resident};
 
 /// The fault to inject for one kind of request.
 #[derive(Clone, Debug)]
@@ -28,6 +28,7 @@ struct State {
     moods: BTreeMap<&'static str, InjectedFault>,
     reserved: BTreeMap<AttachmentKey, Reserved>,
     active: BTreeMap<AttachmentKey, u32>,
+    residents: BTreeMap<String, Resident>,
     /// Hung connections, kept open.
     held: Vec<UnixStream>,
 }
@@ -72,6 +73,15 @@ impl FakeCniServer {
 
     pub(crate) fn mood(&self, op: &'static str, mood: InjectedFault) {
         self.state.0.lock().unwrap().moods.insert(op, mood);
+    }
+
+    pub(crate) fn list(&self, key: &str, pod: Resident) {
+        self.state
+            .0
+            .lock()
+            .unwrap()
+            .residents
+            .insert(key.to_owned(), pod);
     }
 
     pub(crate) fn good_mood(&self) {
@@ -122,6 +132,7 @@ fn op(request: &Request) -> &'static str {
         Request::Check { .. } => "check",
         Request::Gc { .. } => "gc",
         Request::Status => "status",
+        Request::Lookup { .. } => "lookup",
     }
 }
 
@@ -196,6 +207,9 @@ impl State {
                 Reply::Done
             }
             Request::Check { .. } | Request::Status => Reply::Done,
+            Request::Lookup { pod } => Reply::Found {
+                pod: self.residents.get(&pod.key()).cloned(),
+            },
         }
     }
 }

@@ -28,6 +28,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::stream::InstanceRef;
 
+/// The versions of the CNI specification that the plugin speaks.
+pub const VERSIONS: [&str; 5] = ["0.3.0", "0.3.1", "0.4.0", "1.0.0", "1.1.0"];
 pub const DEFAULT_SOCKET: &str = "/run/weft/cni.sock";
 /// The longest line either side accepts, bytes.
 pub const MAX_LINE: usize = 1 << 20;
@@ -87,6 +89,26 @@ pub struct PodRef {
     pub uid: String,
 }
 
+impl PodRef {
+    /// `NAMESPACE/NAME`.
+    #[must_use]
+    pub fn key(&self) -> String {
+        format!("{}/{}", self.namespace, self.name)
+    }
+}
+
+/// A pod according to the API server. Multus passes no annotations to its delegates, and cri-dockerd not even the UID.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Resident {
+    pub uid: String,
+    /// True if it or its namespace asks for the mesh.
+    pub is_attached: bool,
+    /// Its annotation for Multus names the network `weft`.
+    pub names_weft: bool,
+    /// It names only others, the first of which gets the interface `net1`.
+    pub has_networks: bool,
+}
+
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "op", rename_all = "snake_case")]
 pub enum Request {
@@ -111,6 +133,8 @@ pub enum Request {
     },
     /// Checks that ADD would succeed now.
     Status,
+    /// Asks for a pod whose annotations the runtime has not passed. The reply waits a moment for the agent to name it.
+    Lookup { pod: PodRef },
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -160,6 +184,8 @@ pub struct Reserved {
 pub enum Reply {
     /// Answers [`Request::Reserve`].
     Reserved(Reserved),
+    /// Answers [`Request::Lookup`]; `None` if the pod is not known.
+    Found { pod: Option<Resident> },
     /// Any other request succeeded.
     Done,
     /// The request failed.

@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 use weft_identity::Revoked;
 
 use crate::{
+    cni::Resident,
     conditions::{Conditions, Coordinate},
     table::{Ejection, PeerPath, PolicyName, Responses, Revision, Spill, Table},
 };
@@ -229,6 +230,9 @@ pub struct Pods {
     /// True if the agent has no table for the node, and no lead to ask.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub wants_table: bool,
+    /// By [`PodRef::key`](crate::cni::PodRef::key). `None` from an agent of 0.4.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub residents: Option<BTreeMap<String, Resident>>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -4,7 +4,7 @@ use std::{error::Error, fs, path::Path};
 
 use netmanager_api::{
     causes::chain,
-    cni::{AttachmentKey, Refused, Reply, Request, Reserve, Reserved},
+    cni::{AttachmentKey, PodRef, Refused, Reply, Request, Reserve, Reserved, Resident},
     stream::Pods,
 };
 
@@ -44,8 +44,21 @@ impl Node {
                 self.release(&garbage).await.map(|()| Reply::Done)
             }
             Request::Status => self.status().map(|()| Reply::Done),
+            Request::Lookup { pod } => Ok(Reply::Found {
+                pod: self.resident(&pod).cloned(),
+            }),
         };
         result.unwrap_or_else(Reply::Refused)
+    }
+
+    pub(super) fn is_on_kubernetes(&self) -> bool {
+        self.pods.is_some() || self.parts.settings.enrolment.is_some()
+    }
+
+    /// The pod as the agent has listed it.
+    pub(super) fn resident(&self, pod: &PodRef) -> Option<&Resident> {
+        let resident = self.pods.as_ref()?.residents.as_ref()?.get(&pod.key());
+        resident.filter(|it| pod.uid.is_empty() || it.uid == pod.uid)
     }
 
     fn reserve(&mut self, wish: &Reserve) -> Result<Reserved, Refused> {
@@ -58,8 +71,10 @@ impl Node {
             .map_err(|error| refuse(&error))?;
         let mut wish = wish.clone();
         // A Kubernetes pod's own claim is not trusted: the agent identifies it through the API server.
-        let is_told = self.pods.is_some() || self.parts.settings.enrolment.is_some();
-        if is_told && !wish.pod.uid.is_empty() {
+        if let Some(resident) = self.resident(&wish.pod) {
+            wish.pod.uid.clone_from(&resident.uid);
+        }
+        if self.is_on_kubernetes() && !wish.pod.uid.is_empty() {
             let pods = self.pods.as_ref();
             wish.instance = pods
                 .and_then(|pods| pods.instances.get(&wish.pod.uid))
@@ -99,6 +114,7 @@ impl Node {
     pub(super) async fn take_pods(&mut self, pods: Option<Pods>) {
         let mut next = self.attachments.clone();
         if let Some(pods) = &pods {
+            pods.residents.iter().for_each(|it| next.add_uids(it));
             next.identify(&pods.instances);
             if let Some(chainer) = &self.parts.chainer {
                 chainer.set_namespaces(pods.namespaces.clone());
@@ -182,16 +198,12 @@ impl Node {
             return Err(refused(CODE_NOT_ATTACHED, message));
         };
         match self.parts.datapath.is_attached(ifindex, Hook::Pod) {
-            Ok(true) => {}
+            Ok(true) => Ok(()),
             Ok(false) => {
                 let message = format!("{name} has lost its eBPF program: attach it again");
-                return Err(refused(CODE_NOT_ATTACHED, message));
+                Err(refused(CODE_NOT_ATTACHED, message))
             }
-            Err(error) => return Err(refused(CODE_NOT_ATTACHED, chain(&error))),
-        }
-        match &self.trouble {
-            None => Ok(()),
-            Some(trouble) => Err(refused(CODE_NOT_ATTACHED, trouble.clone())),
+            Err(error) => Err(refused(CODE_TRY_AGAIN, chain(&error))),
         }
     }
 

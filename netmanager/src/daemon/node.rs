@@ -52,6 +52,8 @@ const TABLE_FILE: &str = "table.json";
 const SIGHT_FILE: &str = "sight.json";
 /// The revision of the table that the kernel was made to match last.
 const APPLIED_FILE: &str = "applied.json";
+/// The files that hold what one mesh has told the node.
+pub(super) const MESH_FILES: [&str; 3] = [TABLE_FILE, SIGHT_FILE, APPLIED_FILE];
 pub(super) const ATTACHMENTS_FILE: &str = "attachments.json";
 /// Ticks between full resyncs.
 const RESYNC_TICKS: u64 = 30;

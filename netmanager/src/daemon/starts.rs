@@ -1,8 +1,9 @@
 //! Delays the end of a Kubernetes pod's ADD until the table has its callees, so that its first call is not refused.
+//! A lookup waits in the same way, because the kubelet may hear of a pod before the agent does.
 
 use std::time::Duration;
 
-use netmanager_api::cni::{Reply, Request};
+use netmanager_api::cni::{PodRef, Reply, Request};
 use tokio::{sync::oneshot, time::Instant};
 
 use super::node::Node;
@@ -10,9 +11,15 @@ use crate::socket::CniCall;
 
 /// A pod also starts without an agent or a lead. The plugin gives an ADD 10 s in all.
 const MAX_WAIT: Duration = Duration::from_secs(5);
+/// The same for a lookup, which delays every pod of the node while its agent is away.
+const MAX_LOOKUP_WAIT: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Default)]
-pub(super) struct PendingStarts(Vec<Start>);
+pub(super) struct PendingStarts {
+    starts: Vec<Start>,
+    /// Each with its deadline.
+    lookups: Vec<(PodRef, Instant, oneshot::Sender<Reply>)>,
+}
 
 #[derive(Debug)]
 struct Start {
@@ -29,10 +36,15 @@ impl PendingStarts {
             Request::Activate { key, .. } => {
                 node.attachments.get(key).ok().map(|it| it.pod.uid.clone())
             }
+            Request::Lookup { pod } if node.is_on_kubernetes() => {
+                return self
+                    .lookups
+                    .push((pod.clone(), Instant::now() + MAX_LOOKUP_WAIT, reply));
+            }
             _ => None,
         };
         match (node.answer(request).await, uid) {
-            (Reply::Done, Some(uid)) if !uid.is_empty() => self.0.push(Start {
+            (Reply::Done, Some(uid)) if !uid.is_empty() => self.starts.push(Start {
                 uid,
                 deadline,
                 reply,
@@ -44,6 +56,13 @@ impl PendingStarts {
     /// Lets the pods go on that the agent has admitted, or whose time is up. Admissions count only once the tables that came
     /// before them are applied.
     pub(super) fn release(&mut self, node: &Node, queued_tables: usize) {
+        let has_older_agent = node.pods.as_ref().is_some_and(|it| it.residents.is_none());
+        for (pod, _, reply) in self.lookups.extract_if(.., |(pod, deadline, _)| {
+            has_older_agent || node.resident(pod).is_some() || Instant::now() >= *deadline
+        }) {
+            let pod = node.resident(&pod).cloned();
+            let _ = reply.send(Reply::Found { pod });
+        }
         let is_admitted = |start: &Start| match &node.pods {
             Some(pods) => pods
                 .admitted
@@ -52,7 +71,7 @@ impl PendingStarts {
             None => node.parts.settings.enrolment.is_none(),
         };
         for start in self
-            .0
+            .starts
             .extract_if(.., |it| is_admitted(it) || Instant::now() >= it.deadline)
         {
             if !is_admitted(&start) {

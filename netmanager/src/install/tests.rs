@@ -67,7 +67,7 @@ fn an_entry_written_by_hand_keeps_its_keys_and_gets_the_pods_annotations() {
         json!({ "type": PLUGIN, "attach": "annotated", "ifname": "mesh0" }),
         json!({ "type": PLUGIN, "attach": "annotated", "capabilities": { "mac": true } }),
     ] {
-        let list = json!({ "plugins": [{ "type": "bridge" }, entry] });
+        let list = json!({ "cniVersions": ["1.1.0"], "plugins": [{ "type": "bridge" }, entry] });
         host.write("10-b.conflist", &list.to_string());
         assert!(host.chain().unwrap());
         assert!(!host.chain().unwrap());
@@ -97,7 +97,6 @@ fn the_plugin_stands_behind_the_first_list_once_and_is_taken_out_alone() {
     host.install.remove().unwrap();
     host.install.remove().unwrap();
     assert_eq!(host.read("10-b.conflist"), untouched);
-    assert!(!host.install.bin.join(PLUGIN).exists());
 }
 
 #[test]
@@ -220,20 +219,55 @@ fn a_reverted_entry_is_written_rarely_until_it_lasts() {
     assert!(!reverts.is_fought());
 }
 
+/// The number of the plugin's entries in each file.
+fn entries<const N: usize>(host: &Host, files: [&str; N]) -> [usize; N] {
+    files.map(|it| host.read(it).to_string().matches(PLUGIN).count())
+}
+
 #[test]
-fn the_list_that_multus_delegates_to_is_chained() {
-    let host = Host::new();
-    host.write("00-multus.conf", r#"{"type":"multus-shim"}"#);
-    host.write("10-b.conflist", LIST);
-    assert!(host.chain().unwrap());
-    assert_eq!(host.entry()["type"], PLUGIN);
+fn multus_calls_the_plugin_once_whichever_has_started_first() {
+    let thick = |_| json!({ "type": "multus-shim" });
+    let thin = |list| json!({ "type": "multus", "delegates": [list] });
+    let thin_list = |list| json!({ "cniVersion": "1.0.0", "plugins": [{ "type": "multus", "delegates": [list] }] });
+    let cases = [
+        ("00-multus.conf", thick as fn(Value) -> Value, [0, 1]),
+        ("00-multus.conf", thin, [1, 1]),
+        ("00-multus.conflist", thin_list, [1, 0]),
+    ];
+    for (file, of_list, wanted) in cases {
+        for is_weft_first in [true, false] {
+            let (host, files) = (Host::new(), [file, "10-b.conflist"]);
+            fs::write(host.install.bin.join("multus"), "").unwrap();
+            host.reset();
+            assert!(!is_weft_first || host.chain().unwrap());
+            host.write(file, &of_list(host.read("10-b.conflist")).to_string());
+            host.chain().unwrap();
+            assert!(!host.chain().unwrap());
+            assert_eq!(entries(&host, files), wanted, "{}", host.read(file));
+            host.install.remove().unwrap();
+            assert_eq!(entries(&host, files), [0, 0]);
+        }
+    }
+}
+
+#[test]
+fn a_list_of_a_version_that_the_plugin_refuses_has_no_entry() {
+    for version in [json!("0.2.0"), json!("2.0.0"), Value::Null] {
+        let host = Host::new();
+        let list =
+            json!({ "cniVersion": version, "plugins": [{ "type": "bridge" }, { "type": PLUGIN }] });
+        host.write("10-b.conflist", &list.to_string());
+        let error = host.chain().unwrap_err().to_string();
+        assert!(error.contains(&format!("cniVersion {version}")), "{error}");
+        assert_eq!(entries(&host, ["10-b.conflist"]), [0]);
+    }
 }
 
 #[test]
 fn an_install_enables_the_plugin_that_an_uninstall_has_left() {
     let Host { install, dir: _dir } = Host::new();
     let files = || [PLUGIN, DISABLED].map(|it| install.bin.join(it).exists());
-    install.disable().unwrap();
+    install.remove().unwrap();
     assert_eq!(files(), [true, true]);
     install.copy().unwrap();
     assert_eq!(files(), [true, false]);

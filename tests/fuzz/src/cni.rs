@@ -39,7 +39,7 @@ pub(crate) fn door(data: &[u8]) {
             }
             Request::Reserve(wish) => check_key(&wish.key),
             Request::Gc { keep, .. } => keep.iter().for_each(check_key),
-            Request::Status => {}
+            Request::Status | Request::Lookup { .. } => {}
         }
     }
     crate::survives::<Reply>(data);
