@@ -55,12 +55,14 @@ impl FromStr for Target {
 
     fn from_str(text: &str) -> Result<Self, NameError> {
         let form = || {
-            let form = "namespace/application/service, with #INSTANCE or #INSTANCE@EPOCH for one";
+            let form = "namespace/application/service, with /INSTANCE or /INSTANCE@EPOCH for one";
             NameError::Form(text.to_owned(), form)
         };
-        let (service, rest) = match text.split_once('#') {
-            Some((service, rest)) => (service, Some(rest)),
-            None => (text, None),
+        let (service, rest) = match text.rsplit_once(['#', '/']) {
+            Some((service, rest)) if text.contains('#') || service.matches('/').count() == 2 => {
+                (service, Some(rest))
+            }
+            _ => (text, None),
         };
         let (instance, epoch) = match rest.map(|rest| rest.split_once('@').ok_or(rest)) {
             None => (None, None),
@@ -152,8 +154,8 @@ impl CallRoute {
 /// Shows what the instances of a service write to standard output and standard error.
 #[derive(Debug, Args)]
 pub(crate) struct Logs {
-    /// namespace/application/service, with #INSTANCE or #INSTANCE@EPOCH to select one instance; see weft get bindings.
-    #[arg(value_name = "SERVICE[#INSTANCE]")]
+    /// namespace/application/service, with /INSTANCE or /INSTANCE@EPOCH to select one instance; see weft get bindings.
+    #[arg(value_name = "SERVICE[/INSTANCE]")]
     target: Target,
     /// Stream new output until the instances end.
     #[arg(short, long)]
@@ -301,8 +303,8 @@ impl Reader {
 /// Runs a command inside an instance, as its user and with its environment; ends with the command's exit code.
 #[derive(Debug, Args)]
 pub(crate) struct Exec {
-    /// namespace/application/service, with #INSTANCE to select one instance.
-    #[arg(value_name = "SERVICE[#INSTANCE]")]
+    /// namespace/application/service, with /INSTANCE to select one instance.
+    #[arg(value_name = "SERVICE[/INSTANCE]")]
     target: Target,
     /// Give the command a terminal.
     #[arg(short, long)]
@@ -471,6 +473,7 @@ mod tests {
         let of = |text: &str| text.parse::<Target>().map(|it| (it.instance, it.epoch));
         assert_eq!(of("shop/front/web"), Ok((None, None)));
         assert_eq!(of("shop/front/web#2"), Ok((Some(2), None)));
+        assert_eq!(of("shop/front/web/2"), Ok((Some(2), None)));
         assert_eq!(of("shop/front/web#2@41"), Ok((Some(2), Some(41))));
         for bad in [
             "web",

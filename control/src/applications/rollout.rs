@@ -397,9 +397,9 @@ impl Move<'_> {
                 print_notes(&rollout);
                 return Ok(());
             }
-            let state = format!("moved, and still waiting for {}", blocked.join("; "));
+            let state = format!("waiting for {}", blocked.join("; "));
             if state != self.state {
-                eprintln!("replica {} moves to {}: {state}", self.slot, self.to);
+                eprintln!("replica {} has moved to {}: {state}", self.slot, self.to);
                 self.state = state;
             }
             sleep(POLL_INTERVAL).await;

@@ -27,32 +27,40 @@ pub(super) fn cell(paths: &[NodePath]) -> Option<String> {
     counts(states.map(|state| (state, paths.iter().filter(|it| it.state == state).count())))
 }
 
-/// The relayed and unreachable pairs, grouped by their clusters and their cause.
+/// The unreachable pairs, grouped by their clusters and their cause, and one line for all that are relayed.
 pub(super) fn faults(nodes: &[Node]) -> Vec<String> {
     let mut groups: BTreeMap<_, BTreeSet<String>> = BTreeMap::new();
     for node in nodes {
         let name = format!("{}/{}", node.cluster, node.name);
-        for path in node.paths.iter().filter(|it| it.state != PathState::Direct) {
+        for path in node
+            .paths
+            .iter()
+            .filter(|it| it.state == PathState::Unreachable)
+        {
             let (own, other) = (&*node.cluster, path.peer.split('/').next().unwrap_or(""));
             let clusters = (own.min(other), own.max(other));
             let words = [&path.reason, &path.remedy].map(|it| it.as_deref().unwrap_or("not known"));
-            let is_relayed = path.state == PathState::Relayed;
-            let pair = match &path.relay {
-                Some(relay) => format!("{name} -> {} through {relay}", path.peer),
-                None => format!("{name} -> {}", path.peer),
-            };
-            let group = (is_relayed, clusters, path.state, words);
-            groups.entry(group).or_default().insert(pair);
+            groups
+                .entry((clusters, words))
+                .or_default()
+                .insert(format!("{name} -> {}", path.peer));
         }
     }
     let mut lines = Vec::new();
-    for ((_, (a, b), state, [reason, remedy]), pairs) in groups {
-        lines.push(format!("{} {state}: {reason}", between(a, b)));
+    for (((a, b), [reason, remedy]), pairs) in groups {
+        lines.push(format!("{} unreachable: {reason}", between(a, b)));
         lines.extend(pairs.iter().take(PAIRS_LISTED).map(|it| format!("  {it}")));
         if let more @ 1.. = pairs.len().saturating_sub(PAIRS_LISTED) {
             lines.push(format!("  and {more} more"));
         }
         lines.push(format!("  remedy: {remedy}"));
+    }
+    if nodes
+        .iter()
+        .flat_map(|it| &it.paths)
+        .any(|it| it.state == PathState::Relayed)
+    {
+        lines.push("Relayed paths work, but are slower than direct ones: weft diagnose says how to open those.".to_owned());
     }
     lines
 }
@@ -149,10 +157,7 @@ mod tests {
                 "edge - fog unreachable: no relay",
                 "  edge/n1 -> fog/n1",
                 "  remedy: run one",
-                "cloud - edge relayed: no UDP",
-                "  cloud/n1 -> edge/n1 through lead/a",
-                "  edge/n1 -> cloud/n1 through lead/a",
-                "  remedy: open it",
+                "Relayed paths work, but are slower than direct ones: weft diagnose says how to open those.",
             ]
         );
     }

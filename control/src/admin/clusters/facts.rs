@@ -188,7 +188,7 @@ impl InviteCluster {
             Ok(())
         };
         let string = invite.new_string()?;
-        let usage = "on the new cluster's host, run weft join STRING, or pipe it into weft agent join --out DIR; on Kubernetes, pass it as the chart's value join";
+        let usage = "on Kubernetes, pass it as the chart's value join; on a plain host, run weft join STRING, or pipe it into weft agent join --out DIR";
         invite.hand_out(
             &path,
             (string.hash(), None),
