@@ -1394,6 +1394,8 @@ kind: ClusterRole
 metadata: { name: weft-agent }
 rules:
   - { apiGroups: [""], resources: [namespaces, nodes, pods, services], verbs: [list, watch] }
+  # For the label weft.dev/unattachable, to which the policy weft-node-label limits it.
+  - { apiGroups: [""], resources: [nodes], verbs: [patch] }
   - { apiGroups: [discovery.k8s.io], resources: [endpointslices], verbs: [list, watch] }
   - { apiGroups: [""], resources: [endpoints], verbs: [list, watch] }
   - { apiGroups: [networking.k8s.io], resources: [servicecidrs], verbs: [list] }
@@ -1406,7 +1408,7 @@ rules:
   - { apiGroups: [multicluster.x-k8s.io], resources: [serviceexports/status], verbs: [patch] }
   - { apiGroups: [multicluster.x-k8s.io], resources: [serviceimports], verbs: [list, watch, delete] }
   - { apiGroups: [events.k8s.io], resources: [events], verbs: [create] }
-  # The kubelets' pulls, which do not count against an instance's start.
+  # Pulls, failed sandboxes and the decisions of node autoscalers.
   - { apiGroups: [""], resources: [events], verbs: [list, watch] }
   - { apiGroups: [apps], resources: [deployments, replicasets, statefulsets], verbs: [list, watch] }
   - { apiGroups: [batch], resources: [jobs], verbs: [list, watch] }
@@ -1416,11 +1418,12 @@ rules:
   # weft kubernetes check, which the agent repeats.
   - { apiGroups: [apps], resources: [daemonsets], verbs: [list] }
   - { apiGroups: [storage.k8s.io], resources: [storageclasses], verbs: [list] }
-  - { apiGroups: [crd.projectcalico.org], resources: [ippools], verbs: [list] }
+  - { apiGroups: [crd.projectcalico.org, projectcalico.org], resources: [ippools], verbs: [list] }
   - { apiGroups: [""], resources: [configmaps], resourceNames: [cilium-config], verbs: [list] }
   # Policies that do not apply to net1, to warn of them.
   - { apiGroups: [cilium.io], resources: [ciliumnetworkpolicies, ciliumclusterwidenetworkpolicies], verbs: [list] }
-  - { apiGroups: [crd.projectcalico.org], resources: [networkpolicies, globalnetworkpolicies], verbs: [list] }
+  - { apiGroups: [crd.projectcalico.org, projectcalico.org], resources: [networkpolicies, globalnetworkpolicies], verbs: [list] }
+  - { apiGroups: [networking.k8s.aws], resources: [applicationnetworkpolicies, clusternetworkpolicies], verbs: [list] }
   - { apiGroups: [crd.antrea.io], resources: [networkpolicies, clusternetworkpolicies], verbs: [list] }
   - { apiGroups: [policy.networking.k8s.io], resources: [adminnetworkpolicies, baselineadminnetworkpolicies, clusternetworkpolicies], verbs: [list] }
 ---
@@ -1446,6 +1449,8 @@ rules:
   - { apiGroups: [multicluster.x-k8s.io], resources: [serviceimports/status], verbs: [patch] }
   # For kube-dns, which reads no slices.
   - { apiGroups: [""], resources: [endpoints], verbs: [create, patch] }
+  # The warnings that a passed check of an image leaves.
+  - { apiGroups: [""], resources: [events], verbs: [delete] }
   - { apiGroups: [""], resources: [pods/log], verbs: [get] }
   # weft exec. A WebSocket begins as a GET, and newer API servers ask for create too.
   - { apiGroups: [""], resources: [pods/exec], verbs: [get, create] }
@@ -1454,12 +1459,12 @@ rules:
   - { apiGroups: [metrics.k8s.io], resources: [pods], verbs: [list] }
 ---
 # Source: weft/templates/leave.yaml
-# Nodes that are not ready are not waited for.
+# Nodes that are not ready are not waited for, and all lose the label weft.dev/unattachable.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata: { name: weft-leave }
 rules:
-  - { apiGroups: [""], resources: [nodes], verbs: [list] }
+  - { apiGroups: [""], resources: [nodes], verbs: [list, patch] }
 ---
 # Source: weft/templates/leave.yaml
 apiVersion: rbac.authorization.k8s.io/v1
@@ -1502,7 +1507,8 @@ rules:
   # The election, and the endpoint of the winner.
   - { apiGroups: [coordination.k8s.io], resources: [leases], verbs: [create] }
   - { apiGroups: [coordination.k8s.io], resources: [leases], resourceNames: [weft-agent, weft-agent-standby], verbs: [get, list, watch, update, patch] }
-  - { apiGroups: [discovery.k8s.io], resources: [endpointslices], verbs: [create] }
+  # OpenShift demands the second for a slice with a pod's address.
+  - { apiGroups: [discovery.k8s.io], resources: [endpointslices, endpointslices/restricted], verbs: [create] }
   - { apiGroups: [discovery.k8s.io], resources: [endpointslices], resourceNames: [weft-agent-active], verbs: [patch, delete] }
 ---
 # Source: weft/templates/init.yaml
@@ -1754,7 +1760,10 @@ spec:
   template:
     metadata:
       labels: { app.kubernetes.io/name: weft-agent }
-      annotations: { checksum/configuration: "5c6ff17d56" }
+      annotations:
+        checksum/configuration: "5c6ff17d56"
+        # Its emptyDirs would keep the Cluster Autoscaler from removing the node.
+        cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes: state,run
     spec:
       serviceAccountName: weft-agent
       nodeSelector: {"kubernetes.io/os":"linux"}
@@ -1972,3 +1981,33 @@ spec:
               command: [weft, kubernetes, renew, "--namespace=weft-system", "--cluster=first"]
               resources: {}
               securityContext: { allowPrivilegeEscalation: false, capabilities: { drop: [ALL] }, seccompProfile: { type: RuntimeDefault } }
+
+---
+# Source: weft/templates/node-label.yaml
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata: { name: weft-node-label }
+spec:
+  matchConstraints:
+    resourceRules: [{ apiGroups: [""], apiVersions: [v1], operations: [UPDATE], resources: [nodes] }]
+  matchConditions:
+    - name: by-weft
+      expression: "['weft-agent', 'weft-leave'].exists(it, request.userInfo.username == 'system:serviceaccount:weft-system:' + it)"
+  variables:
+    - { name: before, expression: "oldObject.metadata.?labels.orValue({})" }
+    - { name: after, expression: "object.metadata.?labels.orValue({})" }
+  validations:
+    - message: Weft may change only the label weft.dev/unattachable of a node
+      expression: >-
+        object.?spec == oldObject.?spec
+        && object.metadata.?annotations == oldObject.metadata.?annotations
+        && object.metadata.?finalizers == oldObject.metadata.?finalizers
+        && object.metadata.?ownerReferences == oldObject.metadata.?ownerReferences
+        && [variables.before, variables.after].all(labels, labels.all(key,
+        key == 'weft.dev/unattachable' || variables.before[?key] == variables.after[?key]))
+---
+# Source: weft/templates/node-label.yaml
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata: { name: weft-node-label }
+spec: { policyName: weft-node-label, validationActions: [Deny] }

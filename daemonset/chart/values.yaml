@@ -48,6 +48,8 @@ facts:
   # uplink: 1Gbps
   # Degrees north and east, for constraints.location of goal files.
   # location: { latitude: 48.137, longitude: 11.575 }
+  # The nodes that a node autoscaler can add, each pool with what one node has free (docs/kubernetes/nodes.md).
+  # node_pools: [{ labels: { pool: gpu }, cpu: 7500m, memory: 28Gi, gpus: 1, max_nodes: 4 }]
 
 # Live figures that replace those of facts (docs/telemetry.md), such as
 #   cpu_power_mw: { kepler: { url: "http://kepler.kepler.svc:28282/metrics", cpus: 16 } }
@@ -142,7 +144,7 @@ node:
   relays: []
   # Pods on each node relay published ports, for clusters without kube-proxy: true, false, or auto if Helm finds that Cilium replaces it.
   portForwarder: auto
-  # Mounts the node's /sys/fs/bpf where it lacks one, by a privileged init container.
+  # Mounts the node's /sys/fs/bpf where it lacks one, by a privileged init container. On minikube Helm always does.
   mountBpffs: false
   # The NetManager's profile. Set Unconfined where the runtime's own allows bpf() only with SYS_ADMIN, as that of CRI-O 1.30 does.
   seccompProfile: RuntimeDefault
@@ -166,6 +168,6 @@ proxy:
   # Names, domains, addresses and prefixes to dial directly. The chart adds the API server and its own Services.
   noProxy: []
 
-# With Multus: the name of a NetworkAttachmentDefinition, which the chart makes in each of the namespaces. The cluster's own
-# chain of plugins stays as it is.
+# For Multus as on OpenShift, and optional with others: the name of a NetworkAttachmentDefinition, which the chart makes in each
+# of the namespaces. The cluster's own chain of plugins stays as it is.
 multusNetwork: ""

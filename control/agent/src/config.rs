@@ -20,7 +20,7 @@ use std::{
 };
 
 use control_model::{
-    facts::{ClusterFacts, uplink_problem},
+    facts::{ClusterFacts, pools_problem, uplink_problem},
     goal::{ErrorList, GoalErrors, Requests, yaml},
     name::NameError,
 };
@@ -224,7 +224,7 @@ impl Config {
             report("cluster", label_problem(&self.cluster));
             check_facts(Some(&self.facts), &self.sources, report);
             if let DriverConfig::Local(local) = &self.driver {
-                check_local(local, report);
+                check_local(local, Some(&self.facts), report);
             }
         })
     }
@@ -239,7 +239,7 @@ impl WorkerConfig {
         let config = yaml::document::<WorkerFile>(text).and_then(|file| {
             let (local, facts) = (file.driver.local, file.facts.map(|it| it.0));
             collect_problems(text, |report| {
-                check_local(&local, report);
+                check_local(&local, facts.as_ref(), report);
                 check_facts(facts.as_ref(), &file.sources, report);
                 let count = local.nodes.len();
                 let problem = format!("there are {count}: a worker has exactly one node");
@@ -269,12 +269,21 @@ fn check_facts(
         "facts.uplink",
         facts.and_then(|it| it.uplink_bps).and_then(uplink_problem),
     );
+    report(
+        "facts.node_pools",
+        facts.and_then(|it| pools_problem(&it.node_pools)),
+    );
     for (field, problem) in sources.problems() {
         report(&field, Some(problem));
     }
 }
 
-fn check_local(local: &LocalConfig, report: &mut ProblemSink<'_>) {
+fn check_local(local: &LocalConfig, facts: Option<&ClusterFacts>, report: &mut ProblemSink<'_>) {
+    let pooled = facts.filter(|it| !it.node_pools.is_empty());
+    report(
+        "facts.node_pools",
+        pooled.map(|_| "only a Kubernetes cluster has a node autoscaler: remove it".to_owned()),
+    );
     let mut names = BTreeSet::new();
     for (index, LocalNode { name, .. }) in local.nodes.iter().enumerate() {
         let problem = match names.insert(name) {
@@ -507,7 +516,7 @@ driver:
     fn fields(example: &Value, pointer: &str, path: &str, found: &mut BTreeSet<String>) {
         let mut probe = example.clone();
         let known = match probe.pointer_mut(pointer) {
-            Some(Value::Array(_)) => {
+            Some(Value::Array(_)) if !path.ends_with("node_pools") => {
                 return fields(
                     example,
                     &format!("{pointer}/0"),
@@ -515,7 +524,7 @@ driver:
                     found,
                 );
             }
-            // Images and sources have pages of their own, and a selector is Kubernetes' type.
+            // Pools, images and sources have pages of their own, and a selector is Kubernetes' type.
             Some(Value::Object(mapping))
                 if !path.ends_with("labels")
                     && !path.ends_with("images")

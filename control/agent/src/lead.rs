@@ -394,6 +394,9 @@ impl LeadClient {
                     if !stream.welcome.takes_location {
                         facts.location = None;
                     }
+                    if !stream.welcome.takes_node_pools {
+                        facts.node_pools.clear();
+                    }
                     permit.send(FromAgent::Facts(facts));
                     has_new_facts = false;
                 }
@@ -577,6 +580,7 @@ mod tests {
                 takes_volumes: false,
                 takes_usage: false,
                 takes_location: false,
+                takes_node_pools: false,
                 takes_policies: false,
                 wants_records: false,
                 goes_on: false,

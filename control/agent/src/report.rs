@@ -12,7 +12,7 @@ use control_model::{
     name::InstanceId,
     report::{EndpointFact, InstanceReport, NodeReport, Phase, Report},
 };
-use weft_agent_driver::{Families, POD_UNREADY, State, Status};
+use weft_agent_driver::{Families, NODE_NOT_READY, POD_UNREADY, State, Status};
 
 use crate::{
     node_allocator::NodeStrategy,
@@ -85,6 +85,7 @@ pub fn report(view: &View<'_>) -> Report {
 fn fails_probe(status: &Status) -> bool {
     status.state == State::Silent
         && status.reason != POD_UNREADY
+        && !status.reason.starts_with(NODE_NOT_READY)
         && !status.reason.starts_with(HOST_AWAITED)
 }
 
@@ -177,6 +178,7 @@ fn running(view: &View<'_>, id: &InstanceId, status: Option<&Status>) -> Instanc
         // With its endpoint the leads know that it runs, and give it the time to get ready.
         State::Starting => InstanceReport {
             endpoint: endpoint(view, id, status).filter(|_| status.life > 0),
+            node_wait: status.node_wait,
             ..told(id, node, Phase::Starting, reason)
         },
         State::Stopping | State::Gone if is_asked(view, id) => told(
@@ -239,19 +241,7 @@ fn endpoint(view: &View<'_>, id: &InstanceId, status: &Status) -> Option<Endpoin
 }
 
 fn told(id: &InstanceId, node: String, phase: Phase, reason: &str) -> InstanceReport {
-    InstanceReport {
-        id: id.clone(),
-        node,
-        phase,
-        endpoint: None,
-        reason: reason.to_owned(),
-        exit_code: None,
-        image: Default::default(),
-        terminating: Vec::new(),
-        is_listening: false,
-        has_other_template: false,
-        closes_connections: false,
-    }
+    InstanceReport::new(id.clone(), &node, phase, reason)
 }
 
 #[cfg(test)]

@@ -243,6 +243,9 @@ pub struct Welcome {
     /// True if the lead takes [`FromAgent::Facts`] with a location.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub takes_location: bool,
+    /// True if the lead also knows the facts' `node_pools`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub takes_node_pools: bool,
     /// True if the lead reads the NetworkPolicies of exports.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub takes_policies: bool,

@@ -98,6 +98,7 @@ fn what_an_agent_says_has_a_golden_file() {
                 uplink_bps: None,
                 location: None,
                 namespaces: None,
+                node_pools: Vec::new(),
                 sources: BTreeMap::new(),
             },
             details: Default::default(),
@@ -161,6 +162,7 @@ fn a_report_has_a_golden_file() {
         image: Default::default(),
         terminating: Vec::new(),
         is_listening: false,
+        node_wait: None,
         has_other_template: false,
         closes_connections: false,
     };
@@ -174,6 +176,7 @@ fn a_report_has_a_golden_file() {
         image: Default::default(),
         terminating: Vec::new(),
         is_listening: false,
+        node_wait: None,
         has_other_template: false,
         closes_connections: false,
     };
@@ -204,6 +207,7 @@ fn what_a_lead_says_has_a_golden_file() {
         takes_volumes: true,
         takes_usage: false,
         takes_location: false,
+        takes_node_pools: false,
         takes_policies: false,
         wants_records: false,
         spread_ms: 15,

@@ -16,7 +16,7 @@ use kube::{
 };
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
-use weft_agent_kubernetes::{multus::network_users, withdraw};
+use weft_agent_kubernetes::{manifest::UNATTACHABLE, multus::network_users, withdraw};
 
 const AGENT: &str = "weft-agent";
 const NETMANAGER: &str = "weft-netmanager";
@@ -94,6 +94,7 @@ impl Leave {
                 );
             }
         }
+        unlabel_nodes(client).await?;
         self.remove_nodes(client).await?;
         if let Some(network) = &self.network {
             name_users(client, &open, network).await;
@@ -168,6 +169,25 @@ impl Leave {
             sleep(POLL_INTERVAL).await;
         }
     }
+}
+
+/// The Deployments of goals stay, and would avoid those nodes for ever.
+async fn unlabel_nodes(client: &Client) -> anyhow::Result<()> {
+    let nodes: Api<Node> = Api::all(client.clone());
+    let patch = Patch::Merge(json!({ "metadata": { "labels": { UNATTACHABLE: null } } }));
+    for node in nodes
+        .list_metadata(&ListParams::default().labels(UNATTACHABLE))
+        .await?
+    {
+        let name = node.name_any();
+        if let Err(error) = nodes
+            .patch_metadata(&name, &PatchParams::default(), &patch)
+            .await
+        {
+            eprintln!("node {name} may keep the label {UNATTACHABLE}: {error}");
+        }
+    }
+    Ok(())
 }
 
 /// Multus starts no pod whose network or plugin is missing. So both stay, but a new node has no plugin.
@@ -254,12 +274,8 @@ fn leaving(set: &DaemonSet) -> anyhow::Result<Option<Value>> {
         "--cni-conf=",
     ];
     let words = runs.command.iter().flatten().map(String::as_str);
-    let has_multus = words.clone().any(|it| it.starts_with("--cni-unchain="));
     let kept = words.filter(|word| options.iter().any(|option| word.starts_with(option)));
-    let command = ["weft-netmanager", "remove"]
-        .into_iter()
-        .chain(kept)
-        .chain(has_multus.then_some("--keep-plugin"));
+    let command = ["weft-netmanager", "remove"].into_iter().chain(kept);
     let cleaner = Container {
         name: CLEANER.to_owned(),
         command: Some(command.map(str::to_owned).collect()),

@@ -3,6 +3,13 @@
 {{- if lookup "v1" "Service" "default" "kubernetes" }}true{{ end }}
 {{- end }}
 
+{{- /* Not empty if Helm sees a node with the label that is the argument. */}}
+{{- define "weft.hasNodeLabel" }}
+{{- range (lookup "v1" "Node" "" "").items }}
+{{- if hasKey (.metadata.labels | default dict) $ }}true{{ end }}
+{{- end }}
+{{- end }}
+
 {{- /* As JSON: the address to listen on (any), and the printf format that makes an address of the cluster a host (host). */}}
 {{- define "weft.family" }}
 {{- $family := .Values.ipFamily }}

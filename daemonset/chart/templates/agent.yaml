@@ -11,6 +11,8 @@ kind: ClusterRole
 metadata: { name: weft-agent }
 rules:
   - { apiGroups: [""], resources: [namespaces, nodes, pods, services], verbs: [list, watch] }
+  # For the label weft.dev/unattachable, to which the policy weft-node-label limits it.
+  - { apiGroups: [""], resources: [nodes], verbs: [patch] }
   - { apiGroups: [discovery.k8s.io], resources: [endpointslices], verbs: [list, watch] }
   - { apiGroups: [""], resources: [endpoints], verbs: [list, watch] }
   - { apiGroups: [networking.k8s.io], resources: [servicecidrs], verbs: [list] }
@@ -23,7 +25,7 @@ rules:
   - { apiGroups: [multicluster.x-k8s.io], resources: [serviceexports/status], verbs: [patch] }
   - { apiGroups: [multicluster.x-k8s.io], resources: [serviceimports], verbs: [list, watch, delete] }
   - { apiGroups: [events.k8s.io], resources: [events], verbs: [create] }
-  # The kubelets' pulls, which do not count against an instance's start.
+  # Pulls, failed sandboxes and the decisions of node autoscalers.
   - { apiGroups: [""], resources: [events], verbs: [list, watch] }
   - { apiGroups: [apps], resources: [deployments, replicasets, statefulsets], verbs: [list, watch] }
   - { apiGroups: [batch], resources: [jobs], verbs: [list, watch] }
@@ -33,11 +35,12 @@ rules:
   # weft kubernetes check, which the agent repeats.
   - { apiGroups: [apps], resources: [daemonsets], verbs: [list] }
   - { apiGroups: [storage.k8s.io], resources: [storageclasses], verbs: [list] }
-  - { apiGroups: [crd.projectcalico.org], resources: [ippools], verbs: [list] }
+  - { apiGroups: [crd.projectcalico.org, projectcalico.org], resources: [ippools], verbs: [list] }
   - { apiGroups: [""], resources: [configmaps], resourceNames: [cilium-config], verbs: [list] }
   # Policies that do not apply to net1, to warn of them.
   - { apiGroups: [cilium.io], resources: [ciliumnetworkpolicies, ciliumclusterwidenetworkpolicies], verbs: [list] }
-  - { apiGroups: [crd.projectcalico.org], resources: [networkpolicies, globalnetworkpolicies], verbs: [list] }
+  - { apiGroups: [crd.projectcalico.org, projectcalico.org], resources: [networkpolicies, globalnetworkpolicies], verbs: [list] }
+  - { apiGroups: [networking.k8s.aws], resources: [applicationnetworkpolicies, clusternetworkpolicies], verbs: [list] }
   - { apiGroups: [crd.antrea.io], resources: [networkpolicies, clusternetworkpolicies], verbs: [list] }
   - { apiGroups: [policy.networking.k8s.io], resources: [adminnetworkpolicies, baselineadminnetworkpolicies, clusternetworkpolicies], verbs: [list] }
 ---
@@ -58,7 +61,8 @@ rules:
   # The election, and the endpoint of the winner.
   - { apiGroups: [coordination.k8s.io], resources: [leases], verbs: [create] }
   - { apiGroups: [coordination.k8s.io], resources: [leases], resourceNames: [weft-agent, weft-agent-standby], verbs: [get, list, watch, update, patch] }
-  - { apiGroups: [discovery.k8s.io], resources: [endpointslices], verbs: [create] }
+  # OpenShift demands the second for a slice with a pod's address.
+  - { apiGroups: [discovery.k8s.io], resources: [endpointslices, endpointslices/restricted], verbs: [create] }
   - { apiGroups: [discovery.k8s.io], resources: [endpointslices], resourceNames: [weft-agent-active], verbs: [patch, delete] }
 ---
 apiVersion: rbac.authorization.k8s.io/v1
@@ -88,6 +92,8 @@ rules:
   - { apiGroups: [multicluster.x-k8s.io], resources: [serviceimports/status], verbs: [patch] }
   # For kube-dns, which reads no slices.
   - { apiGroups: [""], resources: [endpoints], verbs: [create, patch] }
+  # The warnings that a passed check of an image leaves.
+  - { apiGroups: [""], resources: [events], verbs: [delete] }
   - { apiGroups: [""], resources: [pods/log], verbs: [get] }
   # weft exec. A WebSocket begins as a GET, and newer API servers ask for create too.
   - { apiGroups: [""], resources: [pods/exec], verbs: [get, create] }
@@ -169,6 +175,9 @@ data:
         {{- with .Values.networkPolicies }}
         network_policies: {{ . }}
         {{- end }}
+        {{- with .Values.node.nodeSelector }}
+        node_selector: {{ toJson . }}
+        {{- end }}
         credentials_secret: weft-agent
         election: { listen: "{{ $family.any }}:7102" }
         {{- with .Values.multusNetwork }}
@@ -187,7 +196,10 @@ spec:
   template:
     metadata:
       labels: { app.kubernetes.io/name: weft-agent }
-      annotations: { checksum/configuration: {{ .Values | toJson | sha256sum | trunc 10 | quote }} }
+      annotations:
+        checksum/configuration: {{ .Values | toJson | sha256sum | trunc 10 | quote }}
+        # Its emptyDirs would keep the Cluster Autoscaler from removing the node.
+        cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes: state,run
     spec:
       serviceAccountName: weft-agent
       {{- include "weft.agentPlacement" . | nindent 6 }}

@@ -8,6 +8,16 @@
 {{- fail (printf "Pod Security enforces %q in namespace %s, which forbids Weft's DaemonSets. Create the namespace, then: kubectl label --overwrite namespace %s %s=privileged" $level $namespace $namespace $label) }}
 {{- end }}
 
+{{- if .Release.IsInstall }}
+{{- $cilium := lookup "v1" "ConfigMap" "kube-system" "cilium-config" | dig "data" dict }}
+{{- if and (eq (get $cilium "cni-exclusive") "true") (ne (get $cilium "custom-cni-conf") "true") }}
+{{- fail "Cilium removes other plugins from the CNI configuration. Set cni.exclusive=false in Cilium's chart, and restart its pods" }}
+{{- end }}
+{{- if and (not .Values.multusNetwork) (include "weft.hasNodeLabel" "node.openshift.io/os_id") }}
+{{- fail "OpenShift has no list of CNI plugins to which Weft could be added. Install with the values that weft kubernetes check prints, multusNetwork among them" }}
+{{- end }}
+{{- end }}
+
 {{- /* The init Job makes weft-authority last. Until then any value may be corrected. */}}
 {{- if lookup "v1" "ConfigMap" $namespace "weft-authority" }}
 {{- $before := lookup "v1" "ConfigMap" $namespace "weft-agent" | dig "metadata" "annotations" "weft.dev/fixed-values" "{}" | fromJson }}

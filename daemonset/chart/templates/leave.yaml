@@ -17,12 +17,12 @@ metadata: { name: weft-leave, namespace: {{ .Release.Namespace }} }
 roleRef: { apiGroup: rbac.authorization.k8s.io, kind: Role, name: weft-leave }
 subjects: [{ kind: ServiceAccount, name: weft-leave, namespace: {{ .Release.Namespace }} }]
 ---
-# Nodes that are not ready are not waited for.
+# Nodes that are not ready are not waited for, and all lose the label weft.dev/unattachable.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata: { name: weft-leave }
 rules:
-  - { apiGroups: [""], resources: [nodes], verbs: [list] }
+  - { apiGroups: [""], resources: [nodes], verbs: [list, patch] }
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRoleBinding

@@ -26,7 +26,7 @@ spec:
       hostNetwork: true
       terminationGracePeriodSeconds: 5
       {{- include "weft.nodePlacement" . | nindent 6 }}
-      {{- if .Values.node.mountBpffs }}
+      {{- if or .Values.node.mountBpffs (include "weft.hasNodeLabel" "minikube.k8s.io/name") }}
       initContainers:
         - name: mount-bpffs
           image: {{ .Values.image }}

@@ -1,6 +1,10 @@
 //! The Kubernetes driver's part of the agent's file. A build without that driver reads it too.
 
-use std::{collections::BTreeSet, net::SocketAddr, path::PathBuf};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::SocketAddr,
+    path::PathBuf,
+};
 
 pub use netmanager_api::table::LabelSelector;
 use serde::Deserialize;
@@ -15,6 +19,9 @@ pub struct KubernetesConfig {
     /// cluster's plugin chain.
     #[serde(default)]
     pub network: Option<String>,
+    /// The labels of the nodes that get a NetManager. Pods prefer them, so that a node autoscaler makes such nodes.
+    #[serde(default)]
+    pub node_selector: BTreeMap<String, String>,
     /// Automatic node certificates. Without it, the operator issues them (`weft cert issue`).
     #[serde(default)]
     pub enrolment: Option<EnrolmentConfig>,

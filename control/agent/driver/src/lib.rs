@@ -48,6 +48,8 @@ use crate::declared::Declarations;
 
 /// The reason of a pod that is unready although its probes pass, as when its kubelet is silent.
 pub const POD_UNREADY: &str = "its containers are ready, but its pod is not";
+/// Begins the reason of a pod whose node Kubernetes takes for dead.
+pub const NODE_NOT_READY: &str = "its node is not ready";
 
 /// Every instance that the driver knows, until it is told to forget it.
 pub type Statuses = BTreeMap<InstanceId, Status>;

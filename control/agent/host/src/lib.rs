@@ -141,6 +141,7 @@ impl LocalDriver {
             families: record.families,
             image: record.image_status(),
             is_listening: false,
+            node_wait: None,
         };
         let failed = |error| {
             let reason = format!("failed to start the instance's supervisor: {error}");
@@ -205,6 +206,7 @@ impl LocalDriver {
             families: Families::BOTH,
             image: Default::default(),
             is_listening: false,
+            node_wait: None,
         };
         self.shared.publish(id, status);
     }
@@ -270,6 +272,7 @@ impl Driver for LocalDriver {
                 families: Families::BOTH,
                 image: Default::default(),
                 is_listening: false,
+                node_wait: None,
             };
             return self.shared.publish(id, gone);
         };

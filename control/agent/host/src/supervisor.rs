@@ -309,6 +309,7 @@ impl Supervisor {
             families: self.record.families,
             image: self.image_status(),
             is_listening: self.is_listening,
+            node_wait: None,
         };
         if is_serving
             && status.reason.is_empty()

@@ -9,5 +9,7 @@ pub(crate) mod instance_pods;
 pub(crate) mod namespace_rules;
 pub(crate) mod namespaces;
 pub(crate) mod observed;
+pub(crate) mod pod_events;
 pub(crate) mod prefixes;
+pub(crate) mod room;
 pub(crate) mod usage;

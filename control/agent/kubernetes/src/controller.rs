@@ -63,7 +63,7 @@ pub(crate) enum Change {
     Goal(Box<Event<DynamicObject>>),
     Endpoints(Box<Event<Endpoints>>),
     Policy(Box<Event<NetworkPolicy>>),
-    ForeignPolicies(ForeignPolicies),
+    ForeignPolicies(Box<ForeignPolicies>),
     Multicluster(multicluster::Change),
 }
 
@@ -87,7 +87,7 @@ pub(crate) fn changes(client: &Client) -> BoxStream<'static, Result<Change, watc
             .map(|it| Ok(Change::Policy(Box::new(it))))
             .boxed(),
         ForeignPolicies::changes(client.clone())
-            .map(|it| Ok(Change::ForeignPolicies(it)))
+            .map(|it| Ok(Change::ForeignPolicies(Box::new(it))))
             .boxed(),
         multicluster.map(|it| Ok(Change::Multicluster(it))).boxed(),
     ])
@@ -179,7 +179,7 @@ impl Controller {
             Change::Goal(event) => self.applications.take(*event, goals::goal),
             Change::Endpoints(event) => self.services.endpoints.take(*event),
             Change::Policy(event) => self.services.policies.take(*event),
-            Change::ForeignPolicies(all) => self.foreign_policies = all,
+            Change::ForeignPolicies(all) => self.foreign_policies = *all,
             Change::Multicluster(change) => self.multicluster.take(change),
         }
     }
@@ -200,6 +200,7 @@ impl Controller {
             && self.multicluster.is_settled()
         {
             self.services.requests = self.multicluster.requests(&self.services, &residents);
+            residents.label_nodes(attached, self.client.default_namespace(), &mut writes);
             residents.review(attached, self.client.default_namespace(), &mut writes);
             let services = self
                 .services

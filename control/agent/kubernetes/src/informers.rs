@@ -12,7 +12,7 @@ use weft_agent_driver::{declared::Answers, kubernetes_config::KubernetesConfig};
 
 use super::{
     controller::{self, Controller},
-    manifest::Attach,
+    manifest::{Additions, Attach},
 };
 use crate::{
     cluster::namespace_rules::NamespaceRules,
@@ -42,6 +42,7 @@ impl Informers {
                 Some(network) => Attach::Multus(network.clone()),
                 None => Attach::Chained,
             },
+            additions: Additions(Arc::new(config.node_selector.clone())),
             orders: Mutex::default(),
             ordered: Notify::new(),
             open: watch::Sender::default(),

@@ -22,6 +22,8 @@ use serde_json::{Map, Value, json};
 use weft_identity::fingerprint;
 
 pub(super) use self::{
+    additions::{ADDITIONS, Additions},
+    check::MISSING_PROGRAM,
     image::login_name,
     older::{OLDER_VERSION_OF, TEMPLATE_HASH, older_name},
     security::{ImageUser, Profile},
@@ -31,6 +33,7 @@ pub(super) use self::{
 };
 use self::{security::Security, slot::slot_labels};
 
+mod additions;
 mod check;
 pub(crate) mod host_aliases;
 mod image;
@@ -55,6 +58,8 @@ pub(crate) const INSTANCES: &str = "weft.dev/instances";
 const SPREAD_GROUP: &str = "weft.dev/spread-group";
 /// Labels the pods that a NetworkPolicy keeps from the cluster's own network.
 pub(crate) const EGRESS: &str = "weft.dev/egress";
+/// Labels the nodes that cannot attach a pod. An autoscaler's model of a new node lacks it.
+pub const UNATTACHABLE: &str = "weft.dev/unattachable";
 /// The `app.kubernetes.io/managed-by` value of Weft's objects.
 pub const MANAGER: &str = "weft";
 /// The labels that select a service's pods.
@@ -81,9 +86,13 @@ pub(crate) enum Attach {
 /// A service's objects, all but the number of replicas.
 #[derive(Clone, PartialEq)]
 pub(crate) struct Manifest {
-    /// Changes with the pod template, and with nothing else.
+    /// Changes with `template`, and with nothing else.
     pub(crate) version: String,
-    template: Value,
+    template: Arc<Value>,
+    /// `None` for a version that Weft 0.4 has started.
+    additions: Option<Additions>,
+    /// For each of [`additions::PROBES`]: true unless a `podTemplate` has replaced its command.
+    own_probes: [bool; 3],
     /// Contents of the Secret, base64; none is made for an empty one.
     secret: BTreeMap<String, String>,
     /// The `.dockerconfigjson` of its pull secrets, base64.
@@ -309,8 +318,12 @@ impl Manifest {
         if let Some(affinity) = image::node_affinity(run) {
             template["spec"]["affinity"]["nodeAffinity"] = affinity;
         }
+        let mut own_probes = [true; 3];
         if let Some(patch) = &runtime.pod_template {
+            let own = template["spec"]["containers"][0].clone();
             pod_template::apply(&mut template, patch, &names)?;
+            own_probes = additions::PROBES
+                .map(|it| template["spec"]["containers"][0][it]["exec"] == own[it]["exec"]);
         }
         if !runtime.restart.is_always() && !template["spec"]["containers"][1].is_null() {
             return Err("podTemplate: a second container would keep the Job from ending: list it under initContainers, with restartPolicy: Always".to_owned());
@@ -326,7 +339,9 @@ impl Manifest {
         template["metadata"]["annotations"][VERSION] = json!(version);
         Ok(Self {
             version,
-            template,
+            template: Arc::new(template),
+            additions: None,
+            own_probes,
             secret: secret.data,
             login,
             slot,
@@ -359,9 +374,11 @@ impl Manifest {
     pub(crate) fn slot_workload(&self, service: &ServiceName, slot: &Slot, replicas: u8) -> Value {
         let labels = slot_labels(service, slot.instance);
         let instance = format!("{}@{}", slot.instance, slot.epoch);
-        let mut template = self.template.clone();
+        let mut template = self.pod_template(service);
         template["metadata"]["labels"][SLOT] = labels[SLOT].clone();
         template["metadata"]["annotations"][INSTANCE] = json!(instance);
+        let mut annotations = self.annotations();
+        annotations[INSTANCE] = json!(instance);
         let spec = match slot.restart {
             Restart::Always => json!({
                 "replicas": replicas,
@@ -389,7 +406,7 @@ impl Manifest {
                 "name": slot.workload_name(service),
                 "namespace": service.namespace,
                 "labels": labels,
-                "annotations": { VERSION: self.version, INSTANCE: instance },
+                "annotations": annotations,
             },
             "spec": spec,
         })
@@ -406,7 +423,7 @@ impl Manifest {
                 "name": object_name(service),
                 "namespace": service.namespace,
                 "labels": labels(service),
-                "annotations": { VERSION: self.version },
+                "annotations": self.annotations(),
             },
             "spec": {
                 "paused": false,
@@ -414,7 +431,7 @@ impl Manifest {
                 "selector": { "matchLabels": selector },
                 // New pods first: an old one takes traffic until one is ready.
                 "strategy": { "rollingUpdate": { "maxSurge": "100%", "maxUnavailable": 0 } },
-                "template": self.template,
+                "template": self.pod_template(service),
             },
         })
     }

@@ -13,6 +13,7 @@ pub use self::rules::Report;
 
 mod rules;
 
+const CALICO: &str = "/crd.projectcalico.org/v1/";
 const INTERVAL: Duration = Duration::from_secs(300);
 /// A parsed Node takes some 100 KiB, and a page is in memory whole.
 const PAGE: u32 = 50;
@@ -69,11 +70,17 @@ impl Survey {
 /// Lists objects without their bulky fields. A kind that is not served has none.
 pub(crate) async fn list(client: &Client, path: &str, fields: &str) -> Result<Vec<Value>, Error> {
     let (mut items, mut params) = (Vec::new(), ListParams::default().fields(fields).limit(PAGE));
+    let mut path = path.to_owned();
     loop {
-        let request = Request::new(path)
+        let request = Request::new(&path)
             .list(&params)
             .map_err(Error::BuildRequest)?;
         let page: Value = match client.request(request).await {
+            // Where both of Calico's groups are served, the second only mirrors the first.
+            Err(Error::Api(status)) if status.code == 404 && path.contains(CALICO) => {
+                path = path.replace(CALICO, "/projectcalico.org/v3/");
+                continue;
+            }
             Err(Error::Api(status)) if status.code == 404 => return Ok(items),
             page => page?,
         };

@@ -1,15 +1,20 @@
 //! The `facts` of the agent's file as people write them. Placement decides on integers, so decimals are rounded here.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+    str::FromStr,
+};
 
 use control_model::{
-    facts::{ClusterFacts, Figure, SourceStatus},
+    facts::{ClusterFacts, Figure, NodePool, SourceStatus},
     goal::{
-        Bandwidth, Tier,
+        Bandwidth, Requests, Tier,
         location::{Location, WrittenLocation},
         yaml::Numeral,
     },
     name::Name,
+    placement::Load,
 };
 use serde::{Deserialize, Deserializer, de};
 
@@ -41,6 +46,47 @@ pub(super) struct WrittenFacts {
     location: Option<Location>,
     #[serde(skip)]
     namespaces: Option<BTreeSet<Name>>,
+    #[serde(default, deserialize_with = "node_pools")]
+    node_pools: Vec<NodePool>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct WrittenPool {
+    labels: BTreeMap<String, String>,
+    arch: Option<String>,
+    cpu: Numeral,
+    memory: Numeral,
+    #[serde(default)]
+    gpus: u32,
+    max_nodes: u32,
+}
+
+fn node_pools<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<NodePool>, D::Error> {
+    fn quantity<Q: FromStr<Err: fmt::Display>, E: de::Error>(
+        field: &str,
+        Numeral(text): &Numeral,
+    ) -> Result<Q, E> {
+        text.parse()
+            .map_err(|error| E::custom(format!("{field}: {error}")))
+    }
+    let pool = |it: WrittenPool| {
+        let (cpu, memory) = (quantity("cpu", &it.cpu)?, quantity("memory", &it.memory)?);
+        Ok(NodePool {
+            labels: it.labels,
+            arch: it.arch.unwrap_or_else(|| "amd64".to_owned()),
+            allocatable: Load::of(&Requests {
+                cpu,
+                memory,
+                gpus: it.gpus,
+            }),
+            max_nodes: it.max_nodes,
+        })
+    };
+    Vec::deserialize(deserializer)?
+        .into_iter()
+        .map(pool)
+        .collect()
 }
 
 fn uplink<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<u64>, D::Error> {

@@ -77,22 +77,17 @@ mod tests {
     use super::*;
 
     fn report(phases: &[Phase]) -> Arc<Report> {
-        let instance = |(instance, phase): (u32, &Phase)| InstanceReport {
-            id: InstanceId {
-                service: "default/shop/front".to_owned(),
-                instance,
-                epoch: 1,
-            },
-            node: String::new(),
-            phase: *phase,
-            endpoint: None,
-            reason: String::new(),
-            exit_code: None,
-            image: Default::default(),
-            terminating: Vec::new(),
-            is_listening: false,
-            has_other_template: false,
-            closes_connections: false,
+        let instance = |(instance, phase): (u32, &Phase)| {
+            InstanceReport::new(
+                InstanceId {
+                    service: "default/shop/front".to_owned(),
+                    instance,
+                    epoch: 1,
+                },
+                "",
+                *phase,
+                "",
+            )
         };
         Arc::new(Report {
             instances: (0..).zip(phases).map(instance).collect(),

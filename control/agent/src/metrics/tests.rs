@@ -4,23 +4,16 @@ use weft_testkit::metrics::{check_page, parse};
 use super::*;
 
 fn instance(phase: Phase) -> InstanceReport {
-    InstanceReport {
-        id: InstanceId {
+    InstanceReport::new(
+        InstanceId {
             service: "shop/app/web".to_owned(),
             instance: 0,
             epoch: 1,
         },
-        node: "n1".to_owned(),
+        "n1",
         phase,
-        endpoint: None,
-        reason: String::new(),
-        exit_code: None,
-        image: Default::default(),
-        terminating: Vec::new(),
-        is_listening: false,
-        has_other_template: false,
-        closes_connections: false,
-    }
+        "",
+    )
 }
 
 #[test]

@@ -100,6 +100,7 @@ impl Scene {
             families: Families::BOTH,
             image: Default::default(),
             is_listening: false,
+            node_wait: None,
         };
         self.statuses.insert(id.clone(), status);
     }

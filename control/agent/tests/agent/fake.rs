@@ -89,6 +89,7 @@ pub(crate) fn welcome(session: u64, lease: Duration) -> Welcome {
         takes_volumes: true,
         takes_usage: true,
         takes_location: true,
+        takes_node_pools: true,
         takes_policies: true,
         wants_records: false,
         spread_ms: 0,
@@ -531,6 +532,7 @@ impl FakeDriver {
                     families: weft_agent_driver::Families::BOTH,
                     image: Default::default(),
                     is_listening: false,
+                    node_wait: None,
                 });
             status.state = state;
             if let Some(node) = node {

@@ -2,7 +2,7 @@
 
 use std::ops::BitOr;
 
-use control_model::image::ImageStatus;
+use control_model::{image::ImageStatus, report::NodeWait};
 use serde::{Deserialize, Serialize};
 
 /// The driver's view of one instance.
@@ -21,6 +21,8 @@ pub struct Status {
     /// True if it lacks probes, and listens on one of its ports.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_listening: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub node_wait: Option<NodeWait>,
 }
 
 impl Status {
@@ -35,6 +37,7 @@ impl Status {
             families: Families::BOTH,
             image: ImageStatus::default(),
             is_listening: false,
+            node_wait: None,
         }
     }
 

@@ -9,12 +9,14 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
+pub use self::pools::{NodePool, pools_problem};
 use crate::{
     feature::Feature,
     goal::{Bandwidth, Tier, location::Location},
     name::Name,
 };
 
+mod pools;
 pub mod stated;
 
 /// The fastest Ethernet port (IEEE 802.3df). More is a wrong unit, or a way to write "no limit".
@@ -105,6 +107,8 @@ pub struct FactDetails {
     pub location: Option<Location>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub namespaces: Option<BTreeSet<Name>>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub node_pools: Vec<NodePool>,
 }
 
 impl FactDetails {
@@ -157,6 +161,7 @@ impl ClusterFacts {
             sources: std::mem::take(&mut self.sources),
             location: self.location.take(),
             namespaces: self.namespaces.take(),
+            node_pools: std::mem::take(&mut self.node_pools),
         }
     }
 
@@ -164,12 +169,14 @@ impl ClusterFacts {
     pub fn set_details(&mut self, details: FactDetails) {
         (self.uplink_bps, self.sources) = (details.uplink_bps, details.sources);
         (self.location, self.namespaces) = (details.location, details.namespaces);
+        self.node_pools = details.node_pools;
     }
 
     /// The feature level that every lead must have to read them.
     #[must_use]
     pub fn level(&self) -> u32 {
         match self.location {
+            _ if !self.node_pools.is_empty() => Feature::PendingPods.level(),
             _ if self.namespaces.is_some() => Feature::StatedFacts.level(),
             Some(_) => Feature::Locations.level(),
             None if self.uplink_bps.is_some() || !self.sources.is_empty() => {
@@ -186,6 +193,9 @@ impl ClusterFacts {
         } else if level < Feature::Locations.level() {
             self.location = None;
         }
+        if level < Feature::PendingPods.level() {
+            self.node_pools.clear();
+        }
         // The agent still refuses the namespaces that a longer list leaves out.
         self.namespaces
             .take_if(|it| level < Feature::StatedFacts.level() || it.len() > stated::MAX_ENTRIES);
@@ -196,6 +206,9 @@ impl ClusterFacts {
     pub fn details_problem(&self) -> Option<String> {
         if let Some(problem) = self.uplink_bps.and_then(uplink_problem) {
             return Some(format!("facts.uplink: {problem}"));
+        }
+        if let Some(problem) = pools_problem(&self.node_pools) {
+            return Some(format!("facts.node_pools: {problem}"));
         }
         self.sources.iter().find_map(|(figure, status)| {
             let problem = status.problem.as_ref().map_or(0, String::len);
@@ -263,6 +276,9 @@ pub struct ClusterFacts {
     /// The agent's `accepts.namespaces`. Only its hello has them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub namespaces: Option<BTreeSet<Name>>,
+    /// On Kubernetes: the nodes that its autoscaler can add.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub node_pools: Vec<NodePool>,
 }
 
 impl ClusterFacts {
@@ -283,6 +299,7 @@ impl ClusterFacts {
             sources: BTreeMap::new(),
             location: None,
             namespaces: None,
+            node_pools: Vec::new(),
         }
     }
 }

@@ -191,17 +191,8 @@ impl Cluster {
 
     pub fn report(&self) -> Report {
         let instance = |id: &InstanceId, node: &str, phase, addr6: Option<_>| InstanceReport {
-            id: id.clone(),
-            node: node.to_owned(),
-            phase,
             endpoint: addr6.map(|addr6| EndpointFact { addr6, addr4: None }),
-            reason: String::new(),
-            exit_code: None,
-            image: Default::default(),
-            terminating: Vec::new(),
-            is_listening: false,
-            has_other_template: false,
-            closes_connections: false,
+            ..InstanceReport::new(id.clone(), node, phase, "")
         };
         let running = self.running.iter().map(|(id, (name, _))| {
             let node = &self.nodes[name];

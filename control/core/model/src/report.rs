@@ -177,6 +177,38 @@ pub struct InstanceReport {
     /// True if it fails its own readiness probe, and its order has `closeConnectionsOnUnready`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub closes_connections: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub node_wait: Option<NodeWait>,
+}
+
+impl InstanceReport {
+    /// A report without an endpoint or any other detail.
+    #[must_use]
+    pub fn new(id: InstanceId, node: &str, phase: Phase, reason: &str) -> Self {
+        Self {
+            id,
+            node: node.to_owned(),
+            phase,
+            endpoint: None,
+            reason: reason.to_owned(),
+            exit_code: None,
+            image: ImageStatus::default(),
+            terminating: Vec::new(),
+            is_listening: false,
+            has_other_template: false,
+            closes_connections: false,
+            node_wait: None,
+        }
+    }
+}
+
+/// The state of a pod for which Kubernetes' scheduler has found no node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum NodeWait {
+    Unschedulable,
+    /// A node autoscaler has announced a node for it.
+    Provisioning,
 }
 
 /// Begins the reason of a ready instance whose objects the API server does not let its agent write.

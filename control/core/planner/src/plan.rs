@@ -52,6 +52,7 @@ mod evictions;
 mod faults;
 mod lookahead;
 mod moves;
+mod pending_pods;
 mod piles;
 mod planner;
 mod preview;
@@ -128,6 +129,9 @@ const COOL_DOWN_MS: u64 = 600_000;
 /// over elsewhere.
 pub const STARTING_MS: u64 = 600_000;
 
+/// The time for a node that an autoscaler has announced. Cloud providers take one to five minutes.
+const PROVISIONING_MS: u64 = 600_000;
+
 /// The commands to propose at `now_ms` (the proposer's time, as in [`control_state::command::Batch`]).
 #[must_use]
 pub fn plan(kb: &KnowledgeBase, inputs: &Inputs, now_ms: u64) -> Vec<Command> {
@@ -156,6 +160,7 @@ pub fn follow_up(kb: &KnowledgeBase, inputs: &Inputs, now_ms: u64) -> Vec<Comman
     let mut commands = advance(kb, inputs, now_ms);
     commands.extend(updates::verdicts(kb, inputs, now_ms));
     commands.extend(end_drains(kb, now_ms));
+    commands.extend(pending_pods::withdraw(kb));
     commands.extend(reservations::advance(kb, now_ms));
     commands
 }

@@ -19,7 +19,7 @@ use control_model::{
     goal::{self, Tier},
     name::{Atom, InstanceId, Name, ServiceName, Slot},
     placement::{Load, Measurements, Reservation},
-    report::{Phase, Report},
+    report::{NodeWait, Phase, Report},
     table::BindingState,
 };
 use control_state::{
@@ -61,6 +61,8 @@ pub struct Agent {
     pub loaded: BTreeSet<(String, u64)>,
     /// The epochs of instances that have exited with 1 for good.
     pub exits: BTreeSet<u64>,
+    /// If set, an instance waits for a node with room, and reports this meanwhile.
+    pub node_wait: Option<NodeWait>,
 }
 
 pub struct World {
@@ -273,6 +275,7 @@ impl World {
             by4: BTreeSet::new(),
             loaded: BTreeSet::new(),
             exits: BTreeSet::new(),
+            node_wait: None,
         };
         self.agents.insert(name(cluster), agent);
         self.register(cluster);
@@ -526,12 +529,16 @@ impl World {
         assignments.retain(|it| it.want != Want::Stop || !agent.lingers.contains(&it.id.service));
         let (kb, orders) = (&self.kb, self.kb.clusters().node_orders(cluster));
         agent.cluster.obey(&orders);
-        agent.cluster.follow(&assignments, |cluster, id, _| {
+        agent.cluster.follow(&assignments, |cluster, id, needs| {
             if agent.refuses.contains(&id.service) || programs::is_missing(kb, id) {
                 return Schedule::Refuse;
             }
             let alive = cluster.nodes.iter().filter(|(name, node)| {
-                node.alive && hosts::may_run((&assignments, &orders), id, (name, node))
+                let taken = cluster.running.values().filter(|it| it.0 == **name);
+                let free = taken.fold(node.report.capacity(), |free, it| free.minus(it.1));
+                node.alive
+                    && (agent.node_wait.is_none() || free.covers(needs))
+                    && hosts::may_run((&assignments, &orders), id, (name, node))
             });
             let emptiest = alive.min_by_key(|(_, node)| node.endpoints.len());
             emptiest.map_or(Schedule::Later, |(name, _)| Schedule::On(name.clone()))
@@ -560,6 +567,9 @@ impl World {
                 .measure(&self.kb, (cluster.as_str(), name), report);
         }
         let mut report = agent.cluster.report();
+        if let Some(wait) = agent.node_wait {
+            hosts::add_waiting(&assignment::project(&self.kb, cluster), wait, &mut report);
+        }
         for it in &mut report.instances {
             let service = &it.id.service;
             let bindings = Slot::of(&it.id)

@@ -2,6 +2,7 @@
 //!
 //! It has no command of its own: those are in [`crate::apply`], and questions that span parts are in [`crate::query`].
 
+pub(crate) use self::index::NO_NODE;
 pub use self::index::{DirtyTables, Index, RoundTrips};
 #[cfg(any(test, feature = "testing"))]
 pub use self::raw::Raw;

@@ -131,7 +131,7 @@ pub enum Command {
         target: u64,
         event: Event,
     },
-    /// A draining binding outside a migration (scaled down) is stopped.
+    /// A binding outside a migration is stopped: one that drains (scaled down), or one whose pod is unschedulable.
     Unbind {
         slot: Slot,
         epoch: u64,

@@ -8,7 +8,7 @@ pub use self::{
     breaks::{Call, LinkEnd, Origin, Role, Users},
     distances::{Distances, Route},
     filter::Unfit,
-    inputs::capture,
+    inputs::{Growth, capture},
     reach::{Reach, plain_policy},
     uplinks::{Bookings, book, has_uplinks, pair_bps},
     view::{Interrupt, NodeRooms, PlacementState, View, place_of},

@@ -13,6 +13,7 @@ use control_model::{
     goal::{PolicyName, Portion},
     name::{ServiceName, Slot},
     report::Phase,
+    table::BindingState,
 };
 use ebpf_common::addr::Policy;
 
@@ -131,7 +132,9 @@ impl<'a> Pace<'a> {
                 migration.is_some_and(|it| it.state == State::Stopping) && live.is_none();
             // It counts as stopped already, or all replicas would stop as soon as their checks have passed.
             let is_stopped = is_stopped || migration.is_some_and(|it| it.state == State::Checking);
-            is_replacing |= is_stopped;
+            is_replacing |= is_stopped
+                || live.is_some_and(|it| it.node_wait.is_some())
+                    && slots::successor(kb, &slot).is_some();
             pace.surging += u32::from(migration.is_some() && !is_stopped);
             // The source of a surge stands by until its target is available.
             let stands_by = migration.is_some() && live.is_some_and(|it| kb.clusters.is_ready(it));
@@ -143,7 +146,11 @@ impl<'a> Pace<'a> {
         }
         if versions::awaits_canary(kb, name, now_ms) {
             let mut running = versions::current_bindings(kb, name);
-            pace.has_canary = Some(is_replacing || running.any(|it| !it.has_ended()));
+            // A pod that waits for a node, and for which nothing has stopped, may never try the version.
+            let is_trying = |it: &Binding| {
+                !it.has_ended() && (it.node_wait.is_none() || it.state != BindingState::Active)
+            };
+            pace.has_canary = Some(is_replacing || running.any(is_trying));
         }
         pace
     }

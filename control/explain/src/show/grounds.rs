@@ -87,6 +87,9 @@ mod tests {
             gpus: 0,
         };
         Site {
+            has_scheduler: false,
+            takes_pending_pods: false,
+            pending_jobs: Vec::new(),
             is_lost: false,
             is_drained: false,
             report: ReportAge::Lately,

@@ -374,6 +374,7 @@ async fn register(
         takes_volumes: true,
         takes_usage: true,
         takes_location: true,
+        takes_node_pools: true,
         takes_policies: true,
         goes_on: sent.reached().is_some(),
         // The cluster must go on by itself until then.

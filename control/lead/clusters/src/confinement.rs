@@ -240,24 +240,20 @@ mod tests {
 
     fn instance(addr6: &str, epoch: u64) -> InstanceReport {
         InstanceReport {
-            id: InstanceId {
-                service: "shop/one/web".to_owned(),
-                instance: 0,
-                epoch,
-            },
-            node: "m1".to_owned(),
-            phase: Phase::Ready,
             endpoint: Some(EndpointFact {
                 addr6: addr6.parse().unwrap(),
                 addr4: None,
             }),
-            reason: String::new(),
-            exit_code: None,
-            image: Default::default(),
-            terminating: Vec::new(),
-            is_listening: false,
-            has_other_template: false,
-            closes_connections: false,
+            ..InstanceReport::new(
+                InstanceId {
+                    service: "shop/one/web".to_owned(),
+                    instance: 0,
+                    epoch,
+                },
+                "m1",
+                Phase::Ready,
+                "",
+            )
         }
     }
 

@@ -387,22 +387,18 @@ spec:
             let node = nodes[at % nodes.len()];
             let number = base.clusters()[&edge()].nodes[node].number;
             InstanceReport {
-                id: slot.at(*bindings.keys().next().unwrap()),
-                node: node.to_owned(),
-                phase: Phase::Ready,
                 endpoint: Some(EndpointFact {
                     addr6: format!("fd00:1:2:0:0:{number:x}:0:{endpoint:x}")
                         .parse()
                         .unwrap(),
                     addr4: None,
                 }),
-                reason: String::new(),
-                exit_code: None,
-                image: Default::default(),
-                terminating: Vec::new(),
-                is_listening: false,
-                has_other_template: false,
-                closes_connections: false,
+                ..InstanceReport::new(
+                    slot.at(*bindings.keys().next().unwrap()),
+                    node,
+                    Phase::Ready,
+                    "",
+                )
             }
         };
         let report = Report {
@@ -640,19 +636,7 @@ spec:
         let newest =
             |(slot, lives): (&Slot, &SlotBindings)| (*lives.keys().max().unwrap(), slot.clone());
         let (epoch, slot) = base.bindings().iter().map(newest).max().unwrap();
-        let copy = InstanceReport {
-            id: slot.at(epoch - 1),
-            node: "n10".to_owned(),
-            phase: Phase::Ready,
-            endpoint: None,
-            reason: String::new(),
-            exit_code: None,
-            image: Default::default(),
-            terminating: Vec::new(),
-            is_listening: false,
-            has_other_template: false,
-            closes_connections: false,
-        };
+        let copy = InstanceReport::new(slot.at(epoch - 1), "n10", Phase::Ready, "");
         let command = Command::Report {
             cluster: edge(),
             session: 1,

@@ -86,20 +86,11 @@ pub(crate) fn report_of(nodes: &[&str], instances: Vec<InstanceReport>) -> FromA
 
 pub(crate) fn running(id: &InstanceId) -> InstanceReport {
     InstanceReport {
-        id: id.clone(),
-        node: "n1".to_owned(),
-        phase: Phase::Ready,
         endpoint: Some(EndpointFact {
             addr6: Ipv6Addr::LOCALHOST,
             addr4: None,
         }),
-        reason: String::new(),
-        exit_code: None,
-        image: Default::default(),
-        terminating: Vec::new(),
-        is_listening: false,
-        has_other_template: false,
-        closes_connections: false,
+        ..InstanceReport::new(id.clone(), "n1", Phase::Ready, "")
     }
 }
 

@@ -49,19 +49,7 @@ async fn a_cluster_refuses_another_is_chosen_and_every_lead_says_why_and_by_what
         assert_eq!(apply(&mesh, "a", "one").await.0, StatusCode::OK);
         // A tie goes to the smaller name.
         edge.hear("a run", |it| it.to_run().len() == 1).await?;
-        let refused = InstanceReport {
-            id: edge.to_run().remove(0),
-            node: String::new(),
-            phase: Phase::Refused,
-            endpoint: None,
-            reason: REASON.to_owned(),
-            exit_code: None,
-            image: Default::default(),
-            terminating: Vec::new(),
-            is_listening: false,
-            has_other_template: false,
-            closes_connections: false,
-        };
+        let refused = InstanceReport::new(edge.to_run().remove(0), "", Phase::Refused, REASON);
         edge.say(say("edge", vec![refused])).await?;
         fog.hear("a run", |it| it.to_run().len() == 1).await?;
         let web = fog.to_run().remove(0);

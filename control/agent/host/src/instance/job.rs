@@ -151,6 +151,7 @@ impl Job {
             families: Families::BOTH,
             image: Default::default(),
             is_listening: false,
+            node_wait: None,
         };
         Ok(Some((start.id, status)))
     }

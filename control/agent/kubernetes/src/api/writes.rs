@@ -157,11 +157,11 @@ impl Writer {
     }
 
     pub(crate) async fn write(&self, Write { object, op, .. }: &Write) -> Result<(), Error> {
-        let api: Api<DynamicObject> = Api::namespaced_with(
-            self.client.clone(),
-            &object.namespace,
-            &object.kind.resource(),
-        );
+        let (client, resource) = (self.client.clone(), object.kind.resource());
+        let api: Api<DynamicObject> = match object.kind {
+            Kind::Node => Api::all_with(client, &resource),
+            _ => Api::namespaced_with(client, &object.namespace, &resource),
+        };
         let name = &object.name;
         let params = PatchParams {
             field_manager: Some(MANAGER.to_owned()),

@@ -13,7 +13,7 @@ use k8s_openapi::{api::core::v1::Namespace, apimachinery::pkg::apis::meta::v1::O
 use crate::{
     api::writes::{Kind, Object},
     fleet::INSTANCE,
-    manifest::{ATTACH, VERSION},
+    manifest::{ADDITIONS, ATTACH, VERSION},
     metadata::annotation,
 };
 
@@ -171,7 +171,8 @@ fn flag(metadata: &ObjectMeta, key: &str) -> Result<bool, String> {
 
 /// Refuses keys of Weft's domain that mean nothing on this object.
 fn check_keys(metadata: &ObjectMeta, known: &[&str]) -> Result<(), String> {
-    let is_written = |key: &str| key.starts_with(VIP) || [INSTANCE, VERSION].contains(&key);
+    let is_written =
+        |key: &str| key.starts_with(VIP) || [ADDITIONS, INSTANCE, VERSION].contains(&key);
     let mut keys = metadata
         .annotations
         .iter()

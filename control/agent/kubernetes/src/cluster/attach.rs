@@ -17,21 +17,23 @@ use control_model::{
     table::amend::PodLabels,
 };
 use k8s_openapi::api::core::v1::Pod;
+use netmanager_api::cni::Resident;
 use weft_agent_driver::AttachedPods;
 
-pub(crate) use self::request::names_network;
 use self::{lifecycle::Lifecycle, request::Request};
+pub(crate) use self::{nodes::NodeFacts, request::names_network};
 use super::{
     annotations::{self, NamespaceFacts},
     namespaces::OpenNamespaces,
 };
 use crate::{
     api::writes::{Kind, Object, Op, Write},
-    manifest::{ATTACH, Attach, NAME, NETWORKS},
+    manifest::{ATTACH, Additions, Attach, NAME, NETWORKS},
     metadata,
 };
 
 mod lifecycle;
+mod nodes;
 mod request;
 #[cfg(test)]
 mod tests;
@@ -57,6 +59,10 @@ pub(crate) struct PodFacts {
     pub(crate) service: Option<ServiceName>,
     /// It runs in a network namespace of its own, and is not being deleted.
     has_sandbox: bool,
+    /// None of its containers has started, and it is not being deleted.
+    is_pending: bool,
+    /// Its affinity excludes the nodes that cannot attach it.
+    avoids_label: bool,
     /// True if it requests an interface; `None` defers to its namespace.
     asks: Option<bool>,
     /// Its annotation for Multus.
@@ -74,6 +80,8 @@ impl PodFacts {
         let (asks, mistake) = annotations::attach(&pod.metadata);
         let name = pod.metadata.labels.as_ref().and_then(|it| it.get(NAME));
         let has_host_network = spec.and_then(|it| it.host_network) == Some(true);
+        let phase = status.and_then(|it| it.phase.as_deref());
+        let phase = phase.filter(|_| pod.metadata.deletion_timestamp.is_none());
         let containers = spec.iter().flat_map(|it| {
             it.containers
                 .iter()
@@ -92,9 +100,10 @@ impl PodFacts {
             object: Object::of(Kind::Pod, &pod.metadata),
             node: spec.and_then(|it| it.node_name.clone()).unwrap_or_default(),
             service: metadata::service(&pod.metadata),
-            has_sandbox: status.and_then(|it| it.phase.as_deref()) == Some("Running")
-                && !has_host_network
-                && pod.metadata.deletion_timestamp.is_none(),
+            has_sandbox: phase == Some("Running") && !has_host_network,
+            is_pending: phase == Some("Pending"),
+            avoids_label: Additions::of(&pod.metadata).is_some()
+                && metadata::service(&pod.metadata).is_some(),
             asks,
             networks: metadata::annotation(&pod.metadata, NETWORKS)
                 .unwrap_or_default()
@@ -119,6 +128,7 @@ pub(crate) struct PodInventory {
     pub(crate) namespaces: BTreeMap<String, NamespaceFacts>,
     pub(crate) open: OpenNamespaces,
     pub(crate) attach: Attach,
+    pub(crate) nodes: Vec<NodeFacts>,
     /// The Nodes with a mistake in their annotations.
     pub(crate) node_mistakes: Vec<(Object, String)>,
 }
@@ -175,6 +185,29 @@ impl PodInventory {
                 .insert(uid.clone(), pod.labels.clone());
         }
         all
+    }
+
+    /// The pods of each node by `NAMESPACE/NAME`, for runtimes that pass no annotations to the CNI plugin.
+    pub(crate) fn residents(&self) -> BTreeMap<&str, BTreeMap<String, Resident>> {
+        let mut nodes: BTreeMap<_, BTreeMap<_, _>> = BTreeMap::new();
+        for pod in self
+            .pods
+            .values()
+            .filter(|it| !it.has_host_network && !it.lifecycle.is_finished)
+        {
+            let names_weft = names_network(&pod.networks, "weft");
+            let resident = Resident {
+                uid: pod.object.uid.clone(),
+                is_attached: self.request(pod) == Request::Asks,
+                names_weft,
+                has_networks: !names_weft && !pod.networks.trim().is_empty(),
+            };
+            nodes
+                .entry(pod.node.as_str())
+                .or_default()
+                .insert(pod.object.key(), resident);
+        }
+        nodes
     }
 
     /// The time since which each node's NetManager is ready; `None` where it is not.

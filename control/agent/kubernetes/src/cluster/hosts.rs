@@ -5,6 +5,8 @@ use std::{collections::BTreeMap, net::IpAddr};
 use control_model::host::HostFacts;
 use k8s_openapi::api::core::v1::Node;
 
+use crate::manifest::UNATTACHABLE;
+
 /// The limits that the leads put on a node's labels.
 const MAX_LABELS: usize = 256;
 const MAX_LABEL_BYTES: usize = 16 << 10;
@@ -53,6 +55,7 @@ impl Machine {
 
 fn labels(node: &Node) -> BTreeMap<String, String> {
     let mut all: Vec<_> = node.metadata.labels.iter().flatten().collect();
+    all.retain(|(key, _)| *key != UNATTACHABLE);
     all.sort_by_key(|(key, _)| key.starts_with(FEATURE_PREFIX));
     let mut bytes = 0;
     let fitting = all.into_iter().take_while(|(key, value)| {

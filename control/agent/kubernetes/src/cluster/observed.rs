@@ -2,19 +2,15 @@
 
 use std::{collections::BTreeMap, fmt::Debug, net::IpAddr, str::FromStr, sync::Arc};
 
-use control_model::{
-    goal::{Bytes, Cpu, Requests},
-    name::ServiceName,
-    usage::LastExit,
-};
+use control_model::{goal::Bytes, name::ServiceName, usage::LastExit};
 use futures::{StreamExt, stream::BoxStream};
 use ipnet::IpNet;
 use k8s_openapi::{
     api::{
         apps::v1::{Deployment, ReplicaSet},
-        core::v1::{ContainerState, Event as PodEvent, Namespace, Node, Pod},
+        core::v1::{ContainerState, Namespace, Node, Pod, PodCondition},
     },
-    apimachinery::pkg::{api::resource::Quantity, apis::meta::v1::ObjectMeta},
+    apimachinery::pkg::apis::meta::v1::ObjectMeta,
 };
 use kube::{
     Api, Resource, ResourceExt,
@@ -24,12 +20,18 @@ use kube::{
     },
 };
 use serde::de::DeserializeOwned;
-use weft_agent_driver::{Capacity, ExternalIps, POD_UNREADY, State};
+use weft_agent_driver::{ExternalIps, POD_UNREADY, State};
 
-use super::{attach::PodFacts, containers, external_ips::PublicAddresses, hosts::Machine};
+use super::{
+    attach::{NodeFacts, PodFacts},
+    containers,
+    external_ips::PublicAddresses,
+    hosts::Machine,
+    room::{NodeRoom, PodUsage},
+};
 use crate::{
     fleet::{self, INSTANCE, InstanceKey},
-    manifest::{INSTANCES, OLDER_VERSION_OF, TEMPLATE_HASH, VERSION},
+    manifest::{Additions, INSTANCES, OLDER_VERSION_OF, TEMPLATE_HASH, VERSION},
     metadata::{annotation, service},
 };
 
@@ -37,11 +39,8 @@ use crate::{
 pub(crate) const DELETION_COST: &str = "controller.kubernetes.io/pod-deletion-cost";
 /// The exit code of SIGKILL, as hosts report it for a job that left none.
 pub(crate) const KILLED: i32 = 137;
-const GPU: &str = "nvidia.com/gpu";
 /// A webhook's message has no limit of its own, and each waiting instance reports it.
 pub(crate) const MAX_REFUSAL_BYTES: usize = 1_024;
-/// Taints for which admission plugins give pods a toleration: those with a GPU, and those with any request.
-const TOLERATED: [&str; 2] = [GPU, "node.kubernetes.io/memory-pressure"];
 
 /// Objects in one page of a list. A parsed pod takes some 30 KiB, and a page is in memory whole.
 const PAGE: u32 = 100;
@@ -114,8 +113,10 @@ pub(crate) struct CachedPod {
     pub(crate) exits: Option<(u64, LastExit)>,
     pub(crate) facts: Arc<PodFacts>,
     pub(crate) node: String,
-    /// Its resource requests; zero once it has terminated.
-    pub(crate) requests: Requests,
+    /// `None` once it has terminated.
+    pub(crate) usage: Option<PodUsage>,
+    pub(crate) additions: Option<Additions>,
+    pub(crate) is_unschedulable: bool,
     /// Set if it belongs to a Weft service.
     pub(crate) own: Option<(ServiceName, fleet::Pod)>,
     /// Its container's restart count.
@@ -130,6 +131,7 @@ pub(crate) struct CachedPod {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct CachedDeployment {
     pub(crate) version: String,
+    pub(crate) additions: Option<Additions>,
     pub(crate) replicas: usize,
     pub(crate) service: Option<ServiceName>,
     pub(crate) generation: i64,
@@ -145,10 +147,8 @@ pub(crate) struct CachedNode {
     pub(crate) pod_cidrs: Vec<IpNet>,
     pub(crate) public: PublicAddresses,
     pub(crate) machine: Machine,
-    allocatable: Requests,
-    is_cordoned: bool,
-    /// The node has a taint that Weft's pods do not tolerate.
-    is_tainted: bool,
+    pub(crate) room: NodeRoom,
+    pub(crate) facts: NodeFacts,
 }
 
 /// A pod by its UID.
@@ -161,11 +161,6 @@ pub(crate) fn pod(pod: &Pod) -> (String, CachedPod) {
     let is_over = matches!(phase, "Succeeded" | "Failed");
     let node = spec.and_then(|it| it.node_name.clone()).unwrap_or_default();
     let uid = pod.metadata.uid.clone().unwrap_or_default();
-    let asked = spec
-        .iter()
-        .flat_map(|it| &it.containers)
-        .filter_map(|it| it.resources.as_ref()?.requests.as_ref());
-    let requests = asked.map(amounts).fold(Requests::default(), sum);
     let restarts = containers::own(pod).map_or(0, |it| it.restart_count);
     let own = service(&pod.metadata).map(|service| {
         let (state, reason) = standing(pod);
@@ -197,11 +192,10 @@ pub(crate) fn pod(pod: &Pod) -> (String, CachedPod) {
         is_being_created: containers::is_being_created(pod),
         facts: Arc::new(PodFacts::of(pod)),
         node,
-        requests: if is_over {
-            Requests::default()
-        } else {
-            requests
-        },
+        usage: (!is_over).then(|| PodUsage::of(pod)),
+        additions: Additions::of(&pod.metadata),
+        is_unschedulable: unscheduled(pod)
+            .is_some_and(|it| it.reason.as_deref() == Some("Unschedulable")),
         own: own.filter(|(_, it)| {
             !is_over
                 || matches!(it.state, State::Completed(_))
@@ -210,12 +204,6 @@ pub(crate) fn pod(pod: &Pod) -> (String, CachedPod) {
         restarts: u64::try_from(restarts).unwrap_or(0),
     };
     (uid, seen)
-}
-
-/// A `Pulling` event by its UID, as the UID of its pod.
-pub(crate) fn pull(event: &PodEvent) -> (String, String) {
-    let uid = |uid: &Option<String>| uid.clone().unwrap_or_default();
-    (uid(&event.metadata.uid), uid(&event.involved_object.uid))
 }
 
 /// A Deployment by `NAMESPACE/NAME`.
@@ -236,6 +224,7 @@ pub(crate) fn deployment(deployment: &Deployment) -> (String, CachedDeployment) 
     });
     let seen = CachedDeployment {
         instances: instances.collect(),
+        additions: Additions::of(metadata),
         version: annotation(metadata, VERSION).unwrap_or_default().to_owned(),
         replicas: usize::try_from(replicas).unwrap_or(0),
         service: service(metadata),
@@ -287,15 +276,6 @@ pub(crate) fn is_restricted(namespace: &Namespace) -> (String, bool) {
 
 /// A node by its name.
 pub(crate) fn node(node: &Node) -> (String, CachedNode) {
-    let allocatable = node.status.as_ref().and_then(|it| it.allocatable.as_ref());
-    let cordoned = node
-        .spec
-        .as_ref()
-        .and_then(|it| it.unschedulable)
-        .unwrap_or(false);
-    let mut taints = node.spec.iter().flat_map(|it| it.taints.iter().flatten());
-    let repels =
-        taints.any(|it| it.effect != "PreferNoSchedule" && !TOLERATED.contains(&it.key.as_str()));
     let cidrs = node
         .spec
         .iter()
@@ -304,42 +284,10 @@ pub(crate) fn node(node: &Node) -> (String, CachedNode) {
         pod_cidrs: cidrs.filter_map(|it| it.parse().ok()).collect(),
         public: PublicAddresses::of(node),
         machine: Machine::of(node),
-        allocatable: allocatable.map(amounts).unwrap_or_default(),
-        is_cordoned: cordoned,
-        is_tainted: repels,
+        room: NodeRoom::of(node),
+        facts: NodeFacts::of(node),
     };
     (node.metadata.name.clone().unwrap_or_default(), seen)
-}
-
-/// Each node's capacity for instances: allocatable minus other pods' requests. A cordoned or tainted node offers only
-/// its current use.
-pub(crate) fn capacity(nodes: &Mirror<CachedNode>, pods: &Mirror<CachedPod>) -> Capacity {
-    // Pods of such a cluster get their tolerations elsewhere, or the scheduler names the taint.
-    let are_all_tainted = nodes.known.values().all(|it| it.is_tainted);
-    let is_open = |node: &CachedNode| !node.is_cordoned && (are_all_tainted || !node.is_tainted);
-    let mut capacity: Capacity = nodes
-        .known
-        .iter()
-        .map(|(name, node)| {
-            let open = if is_open(node) {
-                node.allocatable
-            } else {
-                Requests::default()
-            };
-            (name.clone(), open)
-        })
-        .collect();
-    for pod in pods.known.values() {
-        let Some(left) = capacity.get_mut(&pod.node) else {
-            continue;
-        };
-        match (&pod.own, is_open(&nodes.known[&pod.node])) {
-            (None, true) => *left = less(*left, pod.requests),
-            (Some(_), false) => *left = sum(*left, pod.requests),
-            _ => {}
-        }
-    }
-    capacity
 }
 
 /// The public addresses of each node that has any.
@@ -362,6 +310,11 @@ pub(crate) fn life(text: &str) -> Option<InstanceKey> {
     Some((number.parse().ok()?, epoch.parse().ok()?))
 }
 
+fn unscheduled(pod: &Pod) -> Option<&PodCondition> {
+    let mut conditions = pod.status.as_ref()?.conditions.iter().flatten();
+    conditions.find(|it| it.type_ == "PodScheduled" && it.status == "False")
+}
+
 /// A pod's state, and the reason if it does not serve.
 fn standing(pod: &Pod) -> (State, String) {
     if let Some(end) = job_end(pod) {
@@ -374,8 +327,7 @@ fn standing(pod: &Pod) -> (State, String) {
         return (State::Serving, String::new());
     }
     let Some(container) = containers::blocking(pod) else {
-        let unscheduled = condition("PodScheduled").filter(|it| it.status == "False");
-        let why = unscheduled.and_then(|it| it.message.clone());
+        let why = unscheduled(pod).and_then(|it| it.message.clone());
         return (State::Starting, why.unwrap_or_default());
     };
     let state = container.state.clone().unwrap_or_default();
@@ -456,15 +408,6 @@ fn ended(state: &ContainerState) -> Option<String> {
     })
 }
 
-fn amounts(quantities: &BTreeMap<String, Quantity>) -> Requests {
-    let text = |key: &str| quantities.get(key).map_or("0", |it| it.0.as_str());
-    Requests {
-        cpu: text("cpu").parse().unwrap_or_default(),
-        memory: bytes(text("memory")),
-        gpus: text(GPU).parse().unwrap_or(0),
-    }
-}
-
 /// Parses a memory quantity, including rare notations.
 pub(crate) fn bytes(text: &str) -> Bytes {
     let plain = || u64::from_str(text).ok().map(Bytes::new);
@@ -479,22 +422,6 @@ pub(crate) fn bytes(text: &str) -> Bytes {
         .or_else(plain)
         .or_else(milli)
         .unwrap_or_default()
-}
-
-fn sum(a: Requests, b: Requests) -> Requests {
-    Requests {
-        cpu: Cpu::milli(a.cpu.as_milli().saturating_add(b.cpu.as_milli())),
-        memory: Bytes::new(a.memory.get().saturating_add(b.memory.get())),
-        gpus: a.gpus.saturating_add(b.gpus),
-    }
-}
-
-fn less(a: Requests, b: Requests) -> Requests {
-    Requests {
-        cpu: Cpu::milli(a.cpu.as_milli().saturating_sub(b.cpu.as_milli())),
-        memory: Bytes::new(a.memory.get().saturating_sub(b.memory.get())),
-        gpus: a.gpus.saturating_sub(b.gpus),
-    }
 }
 
 #[cfg(test)]

@@ -18,7 +18,7 @@ use crate::{
 
 /// They are polled, because most clusters serve none of these kinds.
 const POLL_INTERVAL: Duration = Duration::from_secs(30);
-const KINDS: [(&str, &str); 9] = [
+const KINDS: [(&str, &str); 11] = [
     ("CiliumNetworkPolicy", "cilium.io/v2/ciliumnetworkpolicies"),
     (
         "CiliumClusterwideNetworkPolicy",
@@ -39,6 +39,14 @@ const KINDS: [(&str, &str); 9] = [
     (
         "Antrea's ClusterNetworkPolicy",
         "crd.antrea.io/v1beta1/clusternetworkpolicies",
+    ),
+    (
+        "EKS' ApplicationNetworkPolicy",
+        "networking.k8s.aws/v1alpha1/applicationnetworkpolicies",
+    ),
+    (
+        "EKS' ClusterNetworkPolicy",
+        "networking.k8s.aws/v1alpha1/clusternetworkpolicies",
     ),
     (
         "AdminNetworkPolicy",
@@ -163,7 +171,7 @@ mod tests {
                 200,
                 json!({ "items": [named(Some("shop")), named(Some("bank"))] }).to_string(),
             ),
-            _ if uri.contains("/globalnetworkpolicies") => {
+            _ if uri.contains("/projectcalico.org/v3/globalnetworkpolicies") => {
                 (200, json!({ "items": [named(None)] }).to_string())
             }
             _ => (404, String::new()),

@@ -1,5 +1,7 @@
 //! A check as a Job whose pod pulls the images of a manifest, and runs none of them.
 
+use std::sync::Arc;
+
 use control_model::{
     goal::runtime::Restart,
     name::{InstanceId, ServiceName},
@@ -12,7 +14,7 @@ use super::{
 };
 
 /// No image has this program. The kubelet pulls first, and then fails to start the container.
-const MISSING_PROGRAM: &str = "/weft-check-pulls-the-image-only";
+pub(crate) const MISSING_PROGRAM: &str = "/weft-check-pulls-the-image-only";
 
 impl Manifest {
     /// `node` is the one that the instance is likely to run on.
@@ -24,7 +26,7 @@ impl Manifest {
     ) -> Self {
         let (old_login, spec) = (
             login_name(&self.secret_name(service)),
-            &mut self.template["spec"],
+            &mut Arc::make_mut(&mut self.template)["spec"],
         );
         let mut take = |key| {
             spec.as_object_mut()
@@ -73,14 +75,14 @@ impl Manifest {
         }
     }
 
-    /// A check whose containers get the defaults of the namespace's LimitRange.
-    pub(crate) fn without_resources(&self) -> Self {
-        let mut check = self.clone();
-        let containers = check.template["spec"]["containers"].as_array_mut();
+    /// The same version with other resources for all its containers.
+    pub(crate) fn with_resources(&self, resources: &Value) -> Self {
+        let mut other = self.clone();
+        let containers = Arc::make_mut(&mut other.template)["spec"]["containers"].as_array_mut();
         for container in containers.into_iter().flatten() {
-            container["resources"] = json!({});
+            container["resources"] = resources.clone();
         }
-        check
+        other
     }
 }
 

@@ -29,7 +29,7 @@ impl Manifest {
         owner: &str,
     ) -> Value {
         let (mut template, mut selector, name) = (
-            self.template.clone(),
+            self.pod_template(service),
             super::labels(service),
             object_name(service),
         );

@@ -35,7 +35,7 @@ fn items<'a>(value: &'a mut Value, pointer: &str) -> impl Iterator<Item = &'a mu
     list.into_iter().flatten()
 }
 
-fn merge(path: &str, ours: &mut Value, theirs: Value) -> Result<(), String> {
+pub(super) fn merge(path: &str, ours: &mut Value, theirs: Value) -> Result<(), String> {
     match (ours, theirs) {
         (Value::Object(ours), Value::Object(theirs)) => {
             let is_handler = |key: &str| HANDLERS.contains(&key);
@@ -63,7 +63,10 @@ fn merge_lists(path: &str, ours: &mut Vec<Value>, theirs: Vec<Value>) -> Result<
         "hostAliases" => "ip",
         "ports" => "containerPort",
         "volumeMounts" => "mountPath",
-        "hostnames" | "matchExpressions" | "requiredDuringSchedulingIgnoredDuringExecution" => {
+        "hostnames"
+        | "matchExpressions"
+        | "preferredDuringSchedulingIgnoredDuringExecution"
+        | "requiredDuringSchedulingIgnoredDuringExecution" => {
             ours.extend(theirs);
             return Ok(());
         }

@@ -137,6 +137,13 @@ impl Survey {
                     .flatten()
                     .all(|(key, value)| node["labels"][key] == *value)
         });
+        if nodes.clone().next().is_none() {
+            report.add(
+                Severity::Fault,
+                "no Linux node matches node.nodeSelector, so none attaches pods",
+                "add one, or label one to match",
+            );
+        }
         let older = |field: &str, least| {
             names(
                 nodes
@@ -152,11 +159,15 @@ impl Survey {
             ),
             None => report.add(Severity::Ok, "the nodes run Kubernetes 1.30 or later", ""),
         }
+        let remedy = "a NetManager that cannot load its eBPF programs logs what is missing; upgrade such a node, or leave it out with node.nodeSelector";
         match older("kernelVersion", (6, 1)) {
-    Some(old) => report.add(Severity::Warning, format!("Weft is untested before Linux 6.1, which these nodes lack: {old}"),
-        "a NetManager that cannot load its eBPF programs logs what is missing; upgrade such a node, or leave it out with node.nodeSelector"),
-    None => report.add(Severity::Ok, "the nodes run Linux 6.1 or later", ""),
-}
+            Some(old) => report.add(
+                Severity::Warning,
+                format!("Weft is untested before Linux 6.1, which these nodes lack: {old}"),
+                remedy,
+            ),
+            None => report.add(Severity::Ok, "the nodes run Linux 6.1 or later", ""),
+        }
     }
 
     fn check_platform(&self, report: &mut Report) {
@@ -171,7 +182,10 @@ impl Survey {
             report.set(CNI_BIN, "/var/lib/rancher/k3s/data/cni");
             report.set(CNI_CONF, "/var/lib/rancher/k3s/agent/etc/cni/net.d");
         }
-        if has("/spec/providerID", "kind://") || has("/spec/providerID", "k3s://k3d-") {
+        if has("/spec/providerID", "kind://")
+            || has("/spec/providerID", "k3s://k3d-")
+            || has("/labels/minikube.k8s.io~1name", "")
+        {
             report.set("node.mountBpffs", "true");
         }
         if has("/info/kubeletVersion", "-gke") {
@@ -190,6 +204,7 @@ impl Survey {
         }
         if has("/labels/node.openshift.io~1os_id", "") {
             report.set(CNI_BIN, "/var/lib/cni/bin");
+            report.set(MULTUS, "weft");
             let remedy = format!(
                 "oc adm policy add-scc-to-group privileged system:serviceaccounts:{}",
                 self.namespace
@@ -340,7 +355,6 @@ impl Survey {
             let is_missing = match name.as_str() {
                 CNI_BIN => host_path(installed, &["cni-bin"]) != Some(&value),
                 CNI_CONF => is_chained && host_path(installed, &["cni-conf"]) != Some(&value),
-                MULTUS => is_chained,
                 FORWARDER => self.pod_of("weft-ports").is_none(),
                 _ => false,
             };

@@ -3,7 +3,7 @@
 use std::{
     collections::BTreeMap,
     fmt,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
 
@@ -36,7 +36,7 @@ use crate::{
         writes::{Kind, Object, Writer},
     },
     cluster::{namespaces::OpenNamespaces, observed::DELETION_COST},
-    fleet::{INSTANCE, Plan, Rollout, Step},
+    fleet::{INSTANCE, Rollout, Step},
     manifest::{INSTANCES, MANAGER, Manifest, VERSION, object_name},
     metadata,
 };
@@ -115,18 +115,12 @@ impl Actions {
         until.is_some_and(|until| Instant::now() < until)
     }
 
-    /// Runs a service's plan and returns it with any failure.
-    pub(crate) async fn follow(
-        self: Arc<Self>,
-        service: ServiceName,
-        plan: Plan,
-    ) -> (ServiceName, Plan, Option<Failure>) {
-        let failure = self.carry_out(&service, &plan.steps).await.err();
-        (service, plan, failure)
-    }
-
     /// Carries out steps in their order, up to the first failure that later ones cannot do without.
-    async fn carry_out(&self, service: &ServiceName, steps: &[Step]) -> Result<(), Failure> {
+    pub(crate) async fn carry_out(
+        &self,
+        service: &ServiceName,
+        steps: &[Step],
+    ) -> Result<(), Failure> {
         let mut result = Ok(());
         for step in steps {
             tracing::debug!(%service, ?step, "applying a change to Kubernetes");
@@ -355,7 +349,10 @@ impl Actions {
             .iter()
             .map(|((number, epoch), version)| format!("{number}@{epoch}={version}"));
         wanted["metadata"]["annotations"][INSTANCES] = json!(Vec::from_iter(instances).join(","));
-        let metadata = put_changed(&deployments, &name, &wanted).await?.metadata;
+        let metadata = match found {
+            Some(_) => put_changed(&deployments, &name, &wanted).await?.metadata,
+            None => put(&deployments, &name, &wanted).await?.metadata,
+        };
         let object = Object::of(Kind::Deployment, &metadata);
         if !secrets.has_all_versions {
             let note = "the files and secrets of its old and new version exceed a Secret's 1 MiB together, so no old pod can start again during this update: move large files into the image";

@@ -3,10 +3,10 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
+    time::Duration,
 };
 
 use control_model::{
-    image::ImageStatus,
     name::{InstanceId, ServiceName},
     report::WRITE_DENIED,
     table::amend::PodLabels,
@@ -26,15 +26,18 @@ use kube::{
 use netmanager_api::stream::{InstanceRef, Pods};
 use tokio::{
     sync::watch,
-    time::{Instant, sleep_until},
+    time::{Instant, sleep_until, timeout_at},
 };
-use weft_agent_driver::{Capacity, ExternalIps, Families, State, Status, update};
+use weft_agent_driver::{Capacity, ExternalIps, State, Status, update};
 
-use self::claimed::{Claimed, ClaimedCache, ClaimedChange};
+use self::{
+    claimed::{Claimed, ClaimedCache, ClaimedChange},
+    recent::RecentWrite,
+};
 use super::{
     actions::{Actions, Failure},
     image_user,
-    shared::{Shared, is_over},
+    shared::{self, Shared, is_over},
     slot_actions::SlotActions,
     variants,
 };
@@ -47,14 +50,21 @@ use crate::{
         instance_pods::{InstancePods, instance_pods},
         namespace_rules::NamespaceRules,
         observed::{self, CachedDeployment, CachedNode, CachedPod, Mirror, follow, follow_by},
+        pod_events::{self, PodEvents},
+        room,
     },
     fleet::{self, InstanceKey, Order, Plan, PodInstanceStatus, Step, plan},
     manifest::{MANAGED_BY, MANAGER, OLDER_VERSION_OF, object_name},
 };
 
+mod causes;
 mod claimed;
+mod recent;
 #[cfg(test)]
 mod tests;
+
+/// The time between two rounds, in which the watches catch up with the first one's writes.
+const PACE: Duration = Duration::from_millis(50);
 
 /// A watch event for one object.
 pub(crate) enum Change {
@@ -63,7 +73,7 @@ pub(crate) enum Change {
     Deployment(Event<Deployment>),
     Older(Event<ReplicaSet>),
     Node(Event<Node>),
-    Pull(Event<PodEvent>),
+    PodEvent(Event<PodEvent>),
     Claimed(ClaimedChange),
 }
 
@@ -72,8 +82,6 @@ pub(crate) fn changes(
     client: &Client,
 ) -> impl Stream<Item = Result<Change, watcher::Error>> + Send + use<> {
     let own = format!("{MANAGED_BY}={MANAGER}");
-    // A pod's status does not show a pull; only the kubelet's event does.
-    let pulls = watcher::Config::default().fields("reason=Pulling,involvedObject.kind=Pod");
     // An older chart gives no right to them, which must not stop the agent.
     let older =
         follow(Api::all(client.clone()), OLDER_VERSION_OF, Change::Older).filter(|change| {
@@ -84,7 +92,11 @@ pub(crate) fn changes(
         });
     stream::select_all([
         older.boxed(),
-        follow_by(Api::all(client.clone()), pulls, Change::Pull),
+        follow_by(
+            Api::all(client.clone()),
+            pod_events::selection(),
+            Change::PodEvent,
+        ),
         follow(Api::all(client.clone()), "", Change::Pod),
         follow(Api::all(client.clone()), &own, Change::Deployment),
         follow(Api::all(client.clone()), "", Change::Node),
@@ -104,8 +116,8 @@ pub(crate) struct ObjectCache {
     deployments: Mirror<CachedDeployment>,
     older: Mirror<Option<usize>>,
     pub(crate) nodes: Mirror<CachedNode>,
-    /// The UIDs of pods for which a pull began. Nothing waits for this list.
-    pulls: Mirror<String>,
+    /// Nothing waits for this list.
+    pod_events: PodEvents,
     claimed: ClaimedCache,
 }
 
@@ -144,6 +156,8 @@ pub(crate) struct Worker {
     lives: BTreeMap<InstanceId, ((String, u64), u64)>,
     /// The steps that failed last. The same ones wait for their back-off, whatever else changes.
     failed: BTreeMap<ServiceName, (Vec<Step>, Failure, Backoff)>,
+    /// The steps that succeeded in the last round, or that it has left out.
+    written: BTreeMap<ServiceName, RecentWrite<Vec<Step>>>,
 }
 
 impl Worker {
@@ -173,6 +187,7 @@ impl Worker {
             established: BTreeSet::new(),
             lives: BTreeMap::new(),
             failed: BTreeMap::new(),
+            written: BTreeMap::new(),
         }
     }
 
@@ -183,18 +198,22 @@ impl Worker {
         let shared = self.shared.clone();
         loop {
             let retry = self.failed.values().map(|(_, _, it)| it.due);
-            let retry = retry.chain(self.claimed.retries()).min();
+            let retry = retry.chain(self.written.values().map(|it| it.expiry));
+            let (retry, earliest) = (
+                retry.chain(self.claimed.retries()).min(),
+                Instant::now() + PACE,
+            );
             tokio::select! {
                 change = changes.next() => {
                     let Some(change) = change else { return };
                     self.note(change);
-                    // Batch the changes that are already queued.
-                    while let Some(Some(change)) = futures::FutureExt::now_or_never(changes.next()) {
-                        self.note(change);
-                    }
                 }
                 () = shared.ordered.notified() => {}
                 () = sleep_until(retry.unwrap_or_else(Instant::now)), if retry.is_some() => {}
+            }
+            // After that time, it still takes the changes that are queued.
+            while let Ok(Some(change)) = timeout_at(earliest, changes.next()).await {
+                self.note(change);
             }
             self.work().await;
         }
@@ -221,7 +240,7 @@ impl Worker {
             Change::Deployment(event) => self.seen.deployments.take(event, observed::deployment),
             Change::Older(event) => self.seen.older.take(event, observed::older_version),
             Change::Node(event) => self.seen.nodes.take(event, observed::node),
-            Change::Pull(event) => self.seen.pulls.take(event, observed::pull),
+            Change::PodEvent(event) => self.seen.pod_events.take(event, pod_events::cached),
             Change::Claimed(change) => self.seen.claimed.take(change),
         }
         Ok(())
@@ -233,9 +252,17 @@ impl Worker {
         self.tell();
         let mut pods = self.own_pods();
         let restricted = self.shared.restricted.borrow().clone();
-        variants::follow_pod_security(&mut self.shared.orders(), &pods, &restricted);
-        image_user::settle(&mut self.shared.orders(), &pods);
-        let orders = self.work_on_claimed(&mut pods).await;
+        // Under one lock, so that no order is carried out before it is adapted.
+        let orders = {
+            let shared = self.shared.clone();
+            let mut orders = shared.orders();
+            variants::follow_pod_security(&mut orders, &pods, &restricted);
+            image_user::settle(&mut orders, &pods);
+            self.keep_additions(&mut orders);
+            self.adopt_sets(&mut orders);
+            orders.clone()
+        };
+        let orders = self.work_on_claimed(orders, &mut pods).await;
         let mut services: BTreeMap<ServiceName, BTreeMap<InstanceKey, Order>> = BTreeMap::new();
         for (id, order) in &orders {
             if let Ok(service) = id.service.parse() {
@@ -244,7 +271,7 @@ impl Worker {
             }
         }
         let mut failed = std::mem::take(&mut self.failed);
-        let mut acting = Vec::new();
+        let (mut written, mut acting) = (std::mem::take(&mut self.written), Vec::new());
         for (service, lives) in services {
             let plan = self.plan(&service, &lives, &pods.remove(&service).unwrap_or_default());
             match failed.get(&service) {
@@ -254,19 +281,55 @@ impl Worker {
                     self.publish(&service, &orders, plan, Some(failure));
                     self.failed.insert(service, last.clone());
                 }
-                _ => acting.push(self.actions.clone().follow(service, plan)),
+                _ => {
+                    let last = written.remove(&service).filter(RecentWrite::is_fresh);
+                    let steps = recent::unwritten(&plan.steps, last.as_ref());
+                    let (actions, last) = (self.actions.clone(), last.filter(|_| steps.is_empty()));
+                    acting.push(async move {
+                        let failure = actions.carry_out(&service, &steps).await.err();
+                        (service, plan, last, failure)
+                    });
+                }
             }
         }
         let mut done = stream::iter(acting).buffer_unordered(AT_ONCE);
-        while let Some((service, plan, failure)) = done.next().await {
+        while let Some((service, plan, last, failure)) = done.next().await {
             if let Some(failure) = &failure {
                 tracing::warn!(%service, %failure, "failed to reconcile a service's Kubernetes objects");
                 let now = Instant::now();
                 let backoff = failed.remove(&service).map_or(Backoff::new(now), |it| it.2);
                 let last = (plan.steps.clone(), failure.clone(), backoff.next(now));
                 self.failed.insert(service.clone(), last);
+            } else if !plan.steps.is_empty() {
+                let write = last.unwrap_or_else(|| RecentWrite::new(plan.steps.clone()));
+                self.written.insert(service.clone(), write);
             }
             self.publish(&service, &orders, plan, failure.as_ref());
+        }
+    }
+
+    /// Gives each manifest the additions that its version runs with, or else the present ones.
+    fn keep_additions(&self, orders: &mut BTreeMap<InstanceId, Order>) {
+        let pods = self.seen.pods.known.values().filter_map(|it| {
+            let (service, own) = it.own.as_ref().filter(|(_, own)| !own.leaves)?;
+            Some(((service, &own.version), &it.additions))
+        });
+        let deployments = self.seen.deployments.known.values();
+        let deployments =
+            deployments.filter_map(|it| Some(((it.service.as_ref()?, &it.version), &it.additions)));
+        let sets = self
+            .seen
+            .claimed
+            .workloads()
+            .map(|it| ((&it.service, &it.state.version), &it.additions));
+        let mut running = BTreeMap::new();
+        running.extend(pods.chain(deployments).chain(sets));
+        let present = Some(self.shared.additions.clone());
+        for (id, order) in orders {
+            if let (Order::Run(manifest), Ok(service)) = (order, id.service.parse()) {
+                let kept = running.get(&(&service, &manifest.version)).copied();
+                manifest.set_additions(kept.unwrap_or(&present).clone());
+            }
         }
     }
 
@@ -438,12 +501,7 @@ impl Worker {
     }
 
     fn status(&mut self, id: &InstanceId, standing: PodInstanceStatus) -> Status {
-        let is_pulling = standing.pod.as_ref().is_some_and(|uid| {
-            let pod = self.seen.pods.known.get(uid);
-            pod.is_some_and(|it| it.is_being_created)
-                && self.seen.pulls.known.values().any(|it| it == uid)
-        });
-        let life = standing.pod.map_or(0, |uid| {
+        let life = standing.pod.clone().map_or(0, |uid| {
             let restarts = self.seen.pods.known.get(&uid).map_or(0, |it| it.restarts);
             let now = (uid, restarts);
             let (seen, life) = self.lives.entry(id.clone()).or_insert((now.clone(), 1));
@@ -456,21 +514,20 @@ impl Worker {
         if is_over(standing.state) {
             self.lives.remove(id);
         }
-        Status {
+        let mut status = Status {
             node: standing.node,
-            state: standing.state,
             life,
-            reason: match is_pulling {
-                true => "the kubelet pulls its image".to_owned(),
-                false => standing.reason,
-            },
-            families: Families::BOTH,
-            image: ImageStatus {
-                resolved: None,
-                is_pulling,
-            },
-            is_listening: false,
+            ..shared::status(standing.state, standing.reason)
+        };
+        if let Some((uid, pod)) = standing
+            .pod
+            .and_then(|it| self.seen.pods.known.get_key_value(&it))
+        {
+            self.seen.add_cause((uid, pod), &mut status);
         }
+        // A check has a timeout of its own.
+        status.node_wait.take_if(|_| self.claimed.is_check(id));
+        status
     }
 
     /// The instance of a pod whose annotation could not be written. Its node must know it all the same.
@@ -483,7 +540,7 @@ impl Worker {
 
     /// Publishes the nodes and the pod-to-instance mapping.
     fn tell(&mut self) {
-        let capacity = observed::capacity(&self.seen.nodes, &self.seen.pods);
+        let capacity = room::capacity(&self.seen.nodes, &self.seen.pods);
         let (known, now) = (&self.seen.namespaces.known, Timestamp::now());
         let namespaces = self.namespace_rules.apply(known, now.as_second());
         update(&self.shared.open, namespaces.open.clone());
@@ -509,7 +566,6 @@ impl Worker {
                 on_node.instances.insert(uid.clone(), instance);
             }
         }
-        update(&self.pods, instances);
         let own = self.seen.pods.known.values().flat_map(|it| &it.own);
         let leaving = own.filter(|(_, pod)| pod.leaves);
         let leaving = leaving.map(|(_, pod)| (pod.uid.clone(), pod.state == State::Serving));
@@ -532,8 +588,14 @@ impl Worker {
             namespaces: namespaces.facts,
             open: namespaces.open,
             attach: self.shared.attach.clone(),
+            nodes: nodes.clone().map(|it| it.facts.clone()).collect(),
             node_mistakes: nodes.filter_map(|it| it.public.mistake.clone()).collect(),
         };
+        let mut by_node = residents.residents();
+        for (node, pods) in &mut instances {
+            pods.residents = Some(by_node.remove(node.as_str()).unwrap_or_default());
+        }
+        update(&self.pods, instances);
         update(&self.labels, residents.labels());
         update(&self.residents, residents);
     }

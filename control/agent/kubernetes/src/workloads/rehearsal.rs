@@ -107,7 +107,7 @@ impl<'a> Rehearsal<'a> {
         let namespace = self.service.namespace.as_str();
         let mut refusal = None;
         // A LimitRange that refuses its small amounts has defaults.
-        for manifest in [check.clone(), check.without_resources()] {
+        for manifest in [check.clone(), check.with_resources(&json!({}))] {
             let pod = pod_of(&manifest);
             if self.has_images(&pod) {
                 return Ok(None);
@@ -137,6 +137,31 @@ impl<'a> Rehearsal<'a> {
             })
         })
     }
+}
+
+/// The manifest of a mover with as few amounts as its namespace's quota demands: a limit would slow it down.
+pub(super) async fn admitted_mover(
+    client: &Client,
+    service: &ServiceName,
+    mover: &Manifest,
+) -> Result<Manifest, Error> {
+    let requests = json!({ "cpu": "10m", "memory": "32Mi" });
+    let limits = json!({ "cpu": "500m", "memory": "256Mi" });
+    let slot = mover.slot().expect("a mover has a slot");
+    for manifest in [
+        mover.clone(),
+        mover.with_resources(&json!({ "requests": requests })),
+        mover.with_resources(&json!({ "requests": requests, "limits": limits })),
+    ] {
+        let pod = pod(&manifest.slot_workload(service, slot, 1));
+        match dry_run::create(client, service.namespace.as_str(), &pod).await {
+            // Its own pod may have taken the quota's room.
+            Err(error) if dry_run::exceeds_quota(&error) => return Ok(manifest),
+            Err(Error::Api(status)) if status.code < 500 => {}
+            result => return result.map(|()| manifest),
+        }
+    }
+    Ok(mover.clone())
 }
 
 fn containers(pod: &Value) -> impl Iterator<Item = &Value> {

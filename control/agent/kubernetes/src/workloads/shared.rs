@@ -19,12 +19,13 @@ use super::variants::Variants;
 use crate::{
     cluster::namespaces::OpenNamespaces,
     fleet::Order,
-    manifest::{Attach, Manifest, Profile, mover},
+    manifest::{Additions, Attach, Manifest, Profile, mover},
 };
 
 #[derive(Debug)]
 pub(crate) struct Shared {
     pub(crate) attach: Attach,
+    pub(crate) additions: Additions,
     pub(crate) orders: Mutex<BTreeMap<InstanceId, Order>>,
     pub(crate) ordered: Notify,
     pub(crate) open: watch::Sender<OpenNamespaces>,
@@ -53,6 +54,7 @@ pub(crate) fn status(state: State, reason: String) -> Status {
         families: Families::BOTH,
         image: Default::default(),
         is_listening: false,
+        node_wait: None,
     }
 }
 
@@ -160,6 +162,7 @@ mod tests {
     fn a_pod_template_is_admitted_only_in_the_listed_namespaces() {
         let shared = Shared {
             attach: Attach::Chained,
+            additions: Additions::default(),
             orders: Mutex::default(),
             ordered: Notify::new(),
             open: watch::Sender::default(),

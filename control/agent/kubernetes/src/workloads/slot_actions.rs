@@ -2,18 +2,21 @@
 
 use std::fmt;
 
-use control_model::{copy::CopyFacts, name::ServiceName};
-use k8s_openapi::{api::core::v1::Pod, apimachinery::pkg::apis::meta::v1::ObjectMeta};
+use control_model::{copy::CopyFacts, mover::is_reserved, name::ServiceName};
+use k8s_openapi::{
+    api::core::v1::{Event, Pod},
+    apimachinery::pkg::apis::meta::v1::ObjectMeta,
+};
 use kube::{
     Api, Client, Error,
-    api::{DynamicObject, ListParams, PatchParams},
+    api::{DeleteParams, DynamicObject, ListParams, PatchParams},
 };
 use tokio::{sync::watch, time::timeout};
 
 use super::{
     actions::{Failure, judge},
     egress,
-    rehearsal::Rehearsal,
+    rehearsal::{self, Rehearsal},
     secrets::Secrets,
     slots::{SetState, SlotStep, Written},
     volume_claims::{self, CachedClaim},
@@ -54,11 +57,27 @@ impl SlotActions {
                 SlotStep::Apply(manifest) if manifest.slot().is_some_and(|it| it.is_check) => {
                     self.check(service, key, manifest).await
                 }
+                SlotStep::Apply(manifest) if is_reserved(service) => {
+                    let mover = rehearsal::admitted_mover(&self.client, service, manifest).await;
+                    self.apply(
+                        service,
+                        key,
+                        &mover.map_err(|error| judge(service, &error))?,
+                    )
+                    .await
+                }
                 SlotStep::Apply(manifest) => self.apply(service, key, manifest).await,
-                SlotStep::Delete => match self.delete(service, key).await {
-                    Ok(()) => Ok(Written::Nothing),
-                    Err(error) => Err(judge(service, &error)),
-                },
+                SlotStep::Delete | SlotStep::DeleteWithWarnings => {
+                    self.delete(service, key)
+                        .await
+                        .map_err(|error| judge(service, &error))?;
+                    if *step == SlotStep::DeleteWithWarnings
+                        && let Err(error) = self.delete_warnings(service, key).await
+                    {
+                        tracing::debug!(%service, %error, "failed to delete the events of a check");
+                    }
+                    Ok(Written::Nothing)
+                }
             }
         };
         timeout(ANSWER, acted).await.unwrap_or(Err(no_answer()))
@@ -199,6 +218,30 @@ impl SlotActions {
             ListParams::default().labels(&format!("{NAME}={},{SLOT}={}", service.service, key.0));
         for pod in pods.list(&of_slot).await? {
             delete_own(&pods, &pod.metadata.name.unwrap_or_default(), is_own).await?;
+        }
+        Ok(())
+    }
+
+    async fn delete_warnings(&self, service: &ServiceName, key: InstanceKey) -> Result<(), Error> {
+        let events = Api::<Event>::namespaced(self.client.clone(), service.namespace.as_str());
+        for reason in ["Failed", "BackoffLimitExceeded"] {
+            for event in events
+                .list(&ListParams::default().fields(&format!("reason={reason}")))
+                .await?
+            {
+                if event
+                    .involved_object
+                    .name
+                    .is_some_and(|it| it.starts_with(&check_name(key.1)))
+                {
+                    events
+                        .delete(
+                            &event.metadata.name.unwrap_or_default(),
+                            &DeleteParams::default(),
+                        )
+                        .await?;
+                }
+            }
         }
         Ok(())
     }

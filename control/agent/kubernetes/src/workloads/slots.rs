@@ -11,7 +11,7 @@ use super::jobs::StartedJob;
 use crate::{
     cluster::observed::life,
     fleet::{InstanceKey, Order, Pod, PodInstanceStatus},
-    manifest::{INSTANCE, Manifest, VERSION},
+    manifest::{Additions, INSTANCE, Manifest, VERSION},
     metadata::{self, annotation},
 };
 
@@ -21,6 +21,7 @@ pub(crate) struct CachedSet {
     pub(crate) service: ServiceName,
     pub(crate) instance: InstanceKey,
     pub(crate) state: SetState,
+    pub(crate) additions: Option<Additions>,
     pub(crate) job: Option<StartedJob>,
     /// True if it makes a pod. It is created without one.
     pub(crate) is_started: bool,
@@ -41,6 +42,8 @@ pub(crate) enum SlotStep {
     Apply(Manifest),
     /// Deletes the StatefulSet and its pod, and leaves the claims.
     Delete,
+    /// The same for a check that has passed, whose pod's failure is no news.
+    DeleteWithWarnings,
 }
 
 /// The objects that have the slot's names, whichever instance they are of.
@@ -77,6 +80,7 @@ pub(super) fn of_workload(
     let read = || {
         Some(CachedSet {
             job,
+            additions: Additions::of(metadata),
             is_started: job.is_some(),
             service: metadata::service(metadata)?,
             instance: life(annotation(metadata, INSTANCE)?)?,

@@ -132,7 +132,23 @@ impl HostGroup {
     }
 }
 
+/// More than any cluster gets: a million vCPUs and GPUs, and four pebibytes.
+const UNLIMITED: Load = Load {
+    cpu_milli: 1 << 30,
+    gpus: 1 << 20,
+    memory: 1 << 52,
+};
+
 impl Site {
+    /// Lifts the limits that further nodes would lift, if the cluster has a scheduler.
+    pub fn take_pending_pods(&mut self) {
+        if self.has_scheduler {
+            self.takes_pending_pods = true;
+            (self.capacity, self.freest) = (self.booked.plus(UNLIMITED), UNLIMITED);
+            self.hosts.iter_mut().for_each(|group| group.room = None);
+        }
+    }
+
     /// The whole cluster unless some of its nodes meet the needs and others do not.
     pub fn usable(&self, needs: Option<&NodeNeeds<'_>>) -> Usable {
         let [mut fit, mut unfit] = [GroupRoom::default(); 2];
@@ -160,7 +176,8 @@ impl Site {
 
     /// The first need that none of the nodes meets which meet those before it.
     pub fn unmet(&self, needs: &NodeNeeds<'_>) -> Option<String> {
-        let count = self.nodes?;
+        let may_get_node = self.takes_pending_pods && needs.host_field.is_none();
+        let count = self.nodes.filter(|_| !may_get_node)?;
         if count.ready == 0 && count.drained > 0 {
             return Some("node: each one is drained or not ready (see weft get nodes)".to_owned());
         }
@@ -248,6 +265,19 @@ pub enum Reservation {
 }
 
 impl Site {
+    /// [`Site::most_replicas`] as a constraint. A scheduler keeps pods apart by itself, and a pending one takes no node.
+    pub fn spread_limit(
+        &self,
+        spread: Spread,
+        held: Reservation,
+        usable: &Usable,
+    ) -> Option<usize> {
+        let is_schedulers =
+            self.takes_pending_pods || self.has_scheduler && held == Reservation::Already;
+        self.most_replicas(spread, held, usable)
+            .filter(|_| spread == Spread::Cluster || !is_schedulers)
+    }
+
     /// The number of a service's replicas that the cluster may hold; `None` before the feature's level. A running
     /// replica counts the nodes that are away too, since they hold the replicas that must leave.
     pub fn most_replicas(

@@ -20,7 +20,7 @@ use serde::{Deserialize, Serialize};
 use super::hosts::HostGroup;
 use crate::{
     goal::{Requests, Tier, location::Location},
-    name::{AppName, Name},
+    name::{AppName, Name, Slot},
     paths::ClusterPaths,
     placement::measurements::AppMeasurements,
 };
@@ -60,7 +60,7 @@ pub struct Site {
     /// The declared bandwidth of the links that cross its uplink, bits per second; 0 without an uplink.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub booked_bps: u64,
-    /// The total of its ready nodes that are not drained.
+    /// The total of its ready nodes that are not drained, of those that its pools may get, and of the unschedulable pods beyond those.
     pub capacity: Load,
     /// Carbon intensity of its power, grams of CO2 equivalent per kWh.
     pub carbon_g_kwh: u64,
@@ -75,6 +75,9 @@ pub struct Site {
     pub egress_price_ueur_gib: u64,
     /// The most that one node has free, in each dimension.
     pub freest: Load,
+    /// True if Kubernetes' scheduler has the last word on room, so that an instance can wait there as a pending pod.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub has_scheduler: bool,
     /// Those nodes by their kinds; empty if nothing is known of any.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub hosts: Vec<HostGroup>,
@@ -88,8 +91,14 @@ pub struct Site {
     /// Absent before `Feature::Spread`, because older leads would hash the grounds without it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub nodes: Option<NodeCount>,
+    /// The jobs with `restart: never` whose pods are unschedulable, with their requests. No recorded decision depends on them.
+    #[serde(skip)]
+    pub pending_jobs: Vec<(Slot, Load)>,
     pub region: String,
     pub report: ReportAge,
+    /// True in a search for the instances that fit nowhere: see [`Site::take_pending_pods`].
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub takes_pending_pods: bool,
     pub tier: Tier,
     /// The bandwidth to and from other clusters, bits per second; `None` is unlimited.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -156,6 +165,15 @@ impl Load {
             cpu_milli: self.cpu_milli.saturating_sub(other.cpu_milli),
             memory: self.memory.saturating_sub(other.memory),
             gpus: self.gpus.saturating_sub(other.gpus),
+        }
+    }
+
+    #[must_use]
+    pub fn times(self, count: u64) -> Self {
+        Self {
+            cpu_milli: self.cpu_milli.saturating_mul(count),
+            memory: self.memory.saturating_mul(count),
+            gpus: self.gpus.saturating_mul(count),
         }
     }
 

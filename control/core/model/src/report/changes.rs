@@ -104,22 +104,17 @@ mod tests {
                 .collect(),
             instances: instances
                 .into_iter()
-                .map(|((instance, epoch), phase)| InstanceReport {
-                    id: InstanceId {
-                        service: "default/shop/front".to_owned(),
-                        instance,
-                        epoch,
-                    },
-                    node: "a".to_owned(),
-                    phase,
-                    endpoint: None,
-                    reason: String::new(),
-                    exit_code: None,
-                    image: Default::default(),
-                    terminating: Vec::new(),
-                    is_listening: false,
-                    has_other_template: false,
-                    closes_connections: false,
+                .map(|((instance, epoch), phase)| {
+                    InstanceReport::new(
+                        InstanceId {
+                            service: "default/shop/front".to_owned(),
+                            instance,
+                            epoch,
+                        },
+                        "a",
+                        phase,
+                        "",
+                    )
                 })
                 .collect(),
         })

@@ -65,7 +65,11 @@ impl Judge<'_> {
         wait.reason = delay.to_string();
         if matches!(
             delay,
-            Delay::Unfit(_) | Delay::RoomAway(_) | Delay::Downgrade(_) | Delay::Held(Hold::NoRoom)
+            Delay::Unfit(_)
+                | Delay::RivalJob(_)
+                | Delay::RoomAway(_)
+                | Delay::Downgrade(_)
+                | Delay::Held(Hold::NoRoom)
         ) && !is_moving(self.kb, &slot.service.app())
         {
             wait.severity = Severity::Warning;

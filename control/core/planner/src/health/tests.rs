@@ -96,21 +96,17 @@ impl Mesh {
                 live.phase
             };
             InstanceReport {
-                id: slot.at(epoch),
-                node: live.node.to_string(),
-                phase,
                 endpoint: live.endpoint.clone(),
-                reason: String::from(if phase == Phase::Ready {
-                    ""
-                } else {
-                    "it exited"
-                }),
-                exit_code: None,
-                image: Default::default(),
-                terminating: Vec::new(),
-                is_listening: false,
-                has_other_template: false,
-                closes_connections: false,
+                ..InstanceReport::new(
+                    slot.at(epoch),
+                    &live.node,
+                    phase,
+                    if phase == Phase::Ready {
+                        ""
+                    } else {
+                        "it exited"
+                    },
+                )
             }
         });
         let nodes = kb.clusters()[&cluster].nodes.iter();

@@ -134,8 +134,10 @@ fn of_slot(
                 "it must stay ready for {} s",
                 pace.soak_ms() / 1_000
             )),
-            Phase::Starting => wait(Code::Starting)
-                .stuck_if(live.lacks_image() && plan::is_start_overdue(kb, live, now_ms)),
+            Phase::Starting => wait(Code::Starting).stuck_if(
+                (live.lacks_image() || live.node_wait.is_some())
+                    && plan::is_start_overdue(kb, live, now_ms),
+            ),
             Phase::NotReady => wait(Code::NotReady),
             Phase::Refused => wait(Code::Refused),
             Phase::Stopped | Phase::Completed => wait(Code::Stopped),

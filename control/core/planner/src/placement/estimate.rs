@@ -191,7 +191,8 @@ impl<'v> Estimate<'v> {
         let mut own: Vec<u64> = (0..self.sites.len()).map(cost).collect();
         let refusals = view.kb.applications().service(&name).into_iter();
         for (cluster, refused) in refusals.flat_map(|it| &it.refused_by) {
-            if let Some(cluster) = self.number(cluster).filter(|_| refused.counts(view.now_ms)) {
+            let bars = |at: &usize| refused.bars(self.sites[*at], view.now_ms);
+            if let Some(cluster) = self.number(cluster).filter(bars) {
                 own[cluster] = UNFIT;
             }
         }

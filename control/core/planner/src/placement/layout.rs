@@ -240,7 +240,7 @@ impl<'p> Layout<'p> {
     fn is_apart(&self, service: usize, cluster: usize, held: Reservation) -> bool {
         let (site, own) = (self.problem.sites[cluster], &self.problem.services[service]);
         let spread = own.goal.and_then(|it| it.spread);
-        let most = spread.and_then(|it| site.most_replicas(it, held, &own.usable[cluster]));
+        let most = spread.and_then(|it| site.spread_limit(it, held, &own.usable[cluster]));
         most.is_none_or(|most| (self.count(service, cluster) as usize) < most)
     }
 

@@ -14,7 +14,7 @@ use control_state::{
     applications::AppState,
     base::KnowledgeBase,
     clusters::ClusterState,
-    eligibility::View,
+    eligibility::{Growth, View},
     query::{
         data, fencing,
         slots::{self, Activity},
@@ -25,7 +25,7 @@ use super::{
     Inputs, Optimisation,
     batch::{Part, decision},
     cache::{InputVersions, PlanCache},
-    claim, is_given_up, tolerated_until_ms,
+    claim, is_given_up, pending_pods, tolerated_until_ms,
     wants::{PlacementNeeds, wants},
     widening::{drop_optional_moves, place_in_partition},
 };
@@ -62,6 +62,7 @@ pub(super) struct PlanBacklog {
     pub(super) tried: PlanCache,
     /// The applications that fail over. In a large mesh their optional moves wait.
     urgent: BTreeSet<AppName>,
+    pub(super) growth: Growth,
 }
 
 /// The key by which applications are planned: the highest priority first, then by name.
@@ -122,7 +123,32 @@ impl PlanBacklog {
         let all = urgent.iter();
         let all = all.filter_map(|app| Some((app, &**state.0.applications().get(app)?)));
         let backlog = Self::collect(state, known, all.collect(), limits);
-        Self { urgent, ..backlog }
+        // A new node takes minutes. The slots that are left get the pools' room in the same pass or the next.
+        let mut clusters = state.0.clusters().values();
+        let growth = match clusters.any(|it| !it.facts.node_pools.is_empty()) {
+            true => Growth::None,
+            false => Growth::Pools,
+        };
+        Self {
+            urgent,
+            growth,
+            ..backlog
+        }
+    }
+
+    /// Collects applications with slots that fit nowhere, for pending pods.
+    pub(super) fn stuck(
+        state: (&KnowledgeBase, &Inputs, u64),
+        measurements: &Measurements,
+        stuck: &BTreeSet<AppName>,
+    ) -> Self {
+        let all = stuck.iter();
+        let all = all.filter_map(|app| Some((app, &**state.0.applications().get(app)?)));
+        let known = (&PlanCache::default(), measurements);
+        Self {
+            growth: Growth::Any,
+            ..Self::collect(state, known, all.collect(), Limits::PART)
+        }
     }
 
     /// `applications` are sorted by name.
@@ -180,16 +206,23 @@ impl PlanBacklog {
         };
         let mut decided = BTreeMap::new();
         let mut wants = self.wants.into_iter();
+        let has_scheduler = view.has_scheduler();
         // A shared view prevents reserving the same capacity twice.
         for (app, when, (wanted, until_ms)) in wants.by_ref() {
             if let Some(state) = kb.applications().get(&app) {
-                let mut needs = wanted.clone();
+                let mut needs = match self.growth {
+                    Growth::Any => pending_pods::needs(&view, &wanted),
+                    Growth::None | Growth::Pools => wanted.clone(),
+                };
                 let is_urgent = view.is_large() && self.urgent.contains(&app);
                 if is_urgent || inputs.optimisation == Optimisation::Paused {
                     drop_optional_moves(&mut needs);
                 }
                 let mut placed = place_in_partition(&mut view, (kb, inputs), (&app, state), needs);
-                if placed.commands.is_empty() {
+                if placed.commands.is_empty() && self.growth == Growth::Pools {
+                    if has_scheduler && !pending_pods::needs(&view, &wanted).is_at_rest() {
+                        part.stuck.insert(app.clone());
+                    }
                     part.tried.note(app, when, (wanted, until_ms));
                 } else if placed.commands.iter_mut().any(|it| decision(it).is_some()) {
                     decided.insert(app, placed.scope);

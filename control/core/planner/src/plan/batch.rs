@@ -1,6 +1,6 @@
 //! Incremental planning: places a batch of applications at a time, on an excerpt of the state.
 
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
 use control_model::{
     name::{AppName, Atom, Slot},
@@ -31,6 +31,8 @@ pub struct Part {
     pub grounds: Option<Arc<Grounds>>,
     /// Pending slots that fit nowhere.
     pub unplaced: Vec<Slot>,
+    /// The applications with such slots, or with ones that must leave, that pending pods may help.
+    pub stuck: BTreeSet<AppName>,
 }
 
 impl Part {
@@ -108,7 +110,10 @@ impl Draft {
         let copy = || {
             let applications = || restless.wants.iter().map(|(app, ..)| app);
             let places = PlacementState::measured_around(kb, now_ms, applications(), measurements);
-            (kb.excerpt(applications()), places)
+            (
+                kb.excerpt(applications()),
+                places.with_growth(kb, now_ms, restless.growth),
+            )
         };
         Self {
             copy: (!restless.wants.is_empty()).then(copy),

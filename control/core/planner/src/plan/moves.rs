@@ -21,7 +21,7 @@ use control_state::{
 };
 
 use super::{
-    Inputs, company, evictions, updates,
+    Inputs, company, evictions, pending_pods, updates,
     wants::{PlacementNeeds, are_joined, drained_since},
 };
 use crate::placement::{self, Answer, DataMove, Task};
@@ -62,7 +62,10 @@ pub(super) fn place_application(
         .pending
         .iter()
         .filter(|slot| !bound.contains(slot));
-    if let Some(undo) = unplaced.find_map(|slot| updates::give_way(kb, slot, now_ms)) {
+    let undo = |slot| {
+        updates::give_way(kb, slot, now_ms).filter(|_| !pending_pods::is_due(orders.view, slot))
+    };
+    if let Some(undo) = unplaced.find_map(undo) {
         orders.commands.push(undo);
         return orders.commands;
     }
@@ -82,6 +85,7 @@ pub(super) fn place_application(
             reason,
             is_planned: is_group,
             way: None,
+            is_pending: false,
         })
         .collect();
     let planned = kb.bindings().planned(app);
@@ -93,6 +97,7 @@ pub(super) fn place_application(
         decision: Some(planned.decision.clone()),
         is_planned: true,
         way: None,
+        is_pending: false,
     }));
     let evicted = evicted.into_iter();
     moves.extend(evicted.map(|(slot, to)| Move::unplanned(slot, Reason::Constraint, to)));
@@ -213,6 +218,8 @@ struct Move {
     is_planned: bool,
     /// `None`: as its service's pace allows.
     way: Option<Way>,
+    /// Whether its cluster is known to lack only the room, for which its pod waits.
+    is_pending: bool,
 }
 
 impl Move {
@@ -225,6 +232,7 @@ impl Move {
             decision: None,
             is_planned: false,
             way: None,
+            is_pending: false,
         }
     }
 }
@@ -275,6 +283,7 @@ impl<'o> CommandBuilder<'o, '_> {
         if let Some(target) = target.filter(|it| !it.is_last_resort || self.going.is_empty()) {
             self.begin(vec![Move {
                 way: Some(target.way),
+                is_pending: target.is_pending,
                 ..Move::unplanned(slot, Reason::Update, target.cluster)
             }]);
         }
@@ -340,7 +349,11 @@ impl<'o> CommandBuilder<'o, '_> {
 
     fn find(&self, app: &AppName, task: &Task) -> FeasiblePlan {
         let mut answer = placement::place(self.view, app, task);
-        let is_group = self.kb.meta().supports(Feature::JointMoves) && !self.begins_alone(&answer);
+        // Planned moves would be dropped by the next pass, which sees the real room.
+        let mut sites = self.view.grounds().clusters.values();
+        let is_group = self.kb.meta().supports(Feature::JointMoves)
+            && !self.begins_alone(&answer)
+            && !sites.any(|it| it.takes_pending_pods);
         let count = |answer: &Answer| answer.binds.len() + answer.moves.len();
         let decided = count(&answer);
         if is_group {
@@ -503,10 +516,11 @@ impl<'o> CommandBuilder<'o, '_> {
                     }
                 };
                 let is_in_place = way == Way::StopFirst && slots::frees_room(kb, &it.slot, &it.to);
-                let held = match is_in_place && kb.meta().supports(Feature::Rollouts) {
-                    true => Reservation::Already,
-                    false => slots::held_by_move(kb, &it.slot, &it.to),
-                };
+                let held =
+                    match it.is_pending || is_in_place && kb.meta().supports(Feature::Rollouts) {
+                        true => Reservation::Already,
+                        false => slots::held_by_move(kb, &it.slot, &it.to),
+                    };
                 let reason = self.obstacles((&it.slot, &it.to), held, it.is_planned);
                 if !reason.is_empty() {
                     obstacle.get_or_insert((it.slot.clone(), reason));

@@ -2,7 +2,8 @@
 //!
 //! 1. failover: the applications with slots in lost clusters;
 //! 2. rescue: room for the slots that an earlier step could not place;
-//! 3. the next applications by priority and name.
+//! 3. pending pods for the slots that no rescue has helped;
+//! 4. the next applications by priority and name.
 //!
 //! So a cluster that is lost in the middle of a pass waits for one step at most, and the pass then goes on.
 
@@ -43,6 +44,8 @@ pub struct Planner {
     attempts: BTreeMap<Slot, u8>,
     /// Slots that wait for a rescue, in groups of one application.
     unplaced: VecDeque<Vec<Slot>>,
+    /// The applications that wait for pending pods.
+    stuck: BTreeSet<AppName>,
     /// The applications that get optional searches; `None` for all.
     optimised: Option<BTreeSet<AppName>>,
 }
@@ -53,7 +56,7 @@ enum Scan {
     BetweenPasses,
     /// It goes on with this application, or begins with the first.
     At(Option<AppName>),
-    /// Only rescues are left.
+    /// Only rescues and pending pods are left.
     Done,
 }
 
@@ -69,6 +72,7 @@ pub struct Step {
 enum Work {
     Failover(Box<Draft>),
     Rescue(Option<Box<Rescue>>),
+    PendingPods(Box<Draft>),
     Scan(Box<Draft>),
 }
 
@@ -92,6 +96,7 @@ impl Planner {
         self.scan = Scan::BetweenPasses;
         self.attempts.clear();
         self.unplaced.clear();
+        self.stuck.clear();
     }
 
     /// Chooses the next step. Only this reads the Knowledge Base, in time linear in its nodes and applications.
@@ -107,6 +112,10 @@ impl Planner {
         }
         let work = match (self.failover(state, measurements), &self.scan) {
             (Some(draft), _) => Work::Failover(Box::new(draft)),
+            (None, _) if self.unplaced.is_empty() && !self.stuck.is_empty() => {
+                let backlog = PlanBacklog::stuck(state, measurements, &mem::take(&mut self.stuck));
+                Work::PendingPods(Box::new(Draft::for_backlog(state, measurements, backlog)))
+            }
             (None, Scan::At(from)) if self.unplaced.is_empty() => {
                 let known = (&self.tried, measurements);
                 let mut backlog = PlanBacklog::scan(state, known, from.as_ref(), Limits::PART);
@@ -182,6 +191,10 @@ impl Planner {
                     ..Part::default()
                 }
             }
+            Work::PendingPods(draft) => Part {
+                unplaced: Vec::new(),
+                ..draft.place(|| false)
+            },
             Work::Scan(draft) => {
                 let part = draft.place_until(interrupt.cloned(), is_enough);
                 if is_void() {
@@ -195,7 +208,8 @@ impl Planner {
         };
         self.tried.extend(mem::take(&mut part.tried), step.now_ms);
         self.unplaced.extend(rescue::groups(&part.unplaced));
-        if self.scan == Scan::Done && self.unplaced.is_empty() {
+        self.stuck.append(&mut part.stuck);
+        if self.scan == Scan::Done && self.unplaced.is_empty() && self.stuck.is_empty() {
             self.abandon_pass();
         }
         part.postpone_binds(MAX_BINDS);

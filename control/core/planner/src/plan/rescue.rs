@@ -22,7 +22,7 @@ use control_model::{
 use control_state::{
     base::KnowledgeBase,
     command::{Command, PlanMoves},
-    eligibility::{Interrupt, PlacementState, View},
+    eligibility::{Interrupt, PlacementState, Unfit, View},
     query::fencing,
 };
 
@@ -31,7 +31,7 @@ use self::{
     search::Search,
     victims::{may_move, may_stop},
 };
-use super::{Inputs, fails_over, reservations::is_lack_of_room};
+use super::{Inputs, fails_over};
 
 mod capacity;
 mod search;
@@ -80,6 +80,7 @@ pub(super) fn entitled(
             Some(it) if kb.clusters().is_lost(&it.cluster) => {
                 fails_over((kb, inputs, now_ms), slot, &it.cluster)
             }
+            Some(it) if it.node_wait.is_some() => outranks,
             Some(it) if !kb.clusters().is_in_touch(it) => it.phase != Phase::Ready,
             // An instance that fails by itself would displace others in one cluster after the other.
             Some(it) => {
@@ -221,6 +222,6 @@ fn crowded_clusters<'a>(
     let names = clusters.into_iter().map(|(name, _)| name);
     names.filter(move |name| {
         let reasons = view.refusals(slot, name, Reservation::New);
-        !reasons.is_empty() && reasons.iter().all(is_lack_of_room)
+        !reasons.is_empty() && reasons.iter().all(Unfit::is_lack_of_room)
     })
 }

@@ -14,7 +14,7 @@ use control_state::{
     base::KnowledgeBase,
     bindings::{Binding, PlannedMove, migration::Reason},
     command::{Bind, Command},
-    eligibility::{Unfit, View},
+    eligibility::View,
     query::fencing,
 };
 
@@ -37,11 +37,6 @@ pub(super) fn cleared_cluster<'a>(kb: &'a KnowledgeBase, slot: &Slot) -> Option<
     let lacks_node = |it: &Binding| it.cluster == *cluster && it.node.is_empty() && !it.has_ended();
     let is_arriving = kb.bindings().live(by).is_some_and(|(_, it)| lacks_node(it));
     (is_arriving || claim(kb, by) == Some(cluster)).then_some(cluster)
-}
-
-/// True if a cluster would take the slot if it had more free capacity.
-pub(super) fn is_lack_of_room(reason: &Unfit) -> bool {
-    matches!(reason, Unfit::Room { .. } | Unfit::Node { .. })
 }
 
 /// The bindings that use capacity in a cluster, each with its slot and epoch.
@@ -128,7 +123,7 @@ fn step(
             decision: planned.decision.clone(),
         }))));
     }
-    if let Some(reason) = reasons.iter().find(|it| !is_lack_of_room(it)) {
+    if let Some(reason) = reasons.iter().find(|it| !it.is_lack_of_room()) {
         return Err(format!("cluster {to} is no longer eligible: {reason}"));
     }
     let is_emptying = occupants(kb, to).into_iter().any(|it| is_leaving(kb, it));

@@ -32,6 +32,7 @@ mod options;
 mod partitions;
 mod parts;
 mod paths;
+mod pending_pods;
 mod projects;
 mod rescue;
 mod seeded;

@@ -21,7 +21,7 @@ use control_state::{
 };
 
 use super::{
-    Inputs,
+    Inputs, pending_pods,
     reservations::is_leaving,
     wants::{not_ready_limit_ms, start_limit_ms},
 };
@@ -48,6 +48,8 @@ pub enum Delay {
         "only {0} has room for a second copy, and it is drained or away: bring it back, or set maxUnavailable: 1 to stop this instance first"
     )]
     RoomAway(String),
+    #[error("the pending pod of job {0} would take its room: add a node, or delete that job")]
+    RivalJob(Slot),
 }
 
 /// The reason why an outdated slot cannot be updated at `now_ms`, if there is one.
@@ -67,10 +69,29 @@ pub(super) struct Target {
     pub(super) way: Way,
     /// Whether it stops first only because a second copy fits nowhere.
     pub(super) is_last_resort: bool,
+    /// Whether its pod has to wait for a node.
+    pub(super) is_pending: bool,
 }
 
-/// Chooses the slot's own cluster if both copies fit, else the cheapest other with room, else stops the old one first.
 pub(super) fn target(
+    view: &View<'_>,
+    kb: &KnowledgeBase,
+    pace: &Pace<'_>,
+    slot: &Slot,
+) -> Result<Target, Delay> {
+    let target = choose(view, kb, pace, slot)?;
+    let stopping = kb.bindings().live(slot).filter(|(_, it)| {
+        target.way == Way::StopFirst && it.cluster == target.cluster && kb.clusters().is_ready(it)
+    });
+    match stopping.and_then(|(_, it)| pending_pods::rival_job(view, it)) {
+        Some(job) => Err(Delay::RivalJob(job)),
+        None => Ok(target),
+    }
+}
+
+/// Chooses the slot's own cluster if both copies fit, else the cheapest other with room, else a pending pod. It stops the
+/// old one first only after that.
+fn choose(
     view: &View<'_>,
     kb: &KnowledgeBase,
     pace: &Pace<'_>,
@@ -97,6 +118,7 @@ pub(super) fn target(
         cluster: cluster.clone(),
         way,
         is_last_resort: false,
+        is_pending: false,
     };
     let is_paced = kb.meta().supports(Feature::Rollouts);
     let held = match is_paced {
@@ -104,8 +126,7 @@ pub(super) fn target(
         false => slots::held_by_move(kb, slot, here),
     };
     let reasons = view.refusals(slot, here, held);
-    let lacks_room = |it: &Unfit| matches!(it, Unfit::Room { .. } | Unfit::Node { .. });
-    let lacks_only_room = is_paced && reasons.iter().all(lacks_room);
+    let lacks_only_room = is_paced && reasons.iter().all(Unfit::is_lack_of_room);
     let fits_alone = lacks_only_room && fits_in_its_place(view, kb, slot, binding);
     if reasons.is_empty() || fits_alone && way == Way::StopFirst {
         return Ok(to(here, way));
@@ -124,7 +145,12 @@ pub(super) fn target(
         _ => None,
     });
     let is_usable = |cluster: &Name| {
-        cluster == here || may_leave && view.refusals(slot, cluster, held).iter().all(lacks_room)
+        cluster == here
+            || may_leave
+                && view
+                    .refusals(slot, cluster, held)
+                    .iter()
+                    .all(Unfit::is_lack_of_room)
     };
     if let Some((_, other)) = others.min() {
         return Ok(to(&other, way));
@@ -133,6 +159,16 @@ pub(super) fn target(
     let should_wait = lacks_only_room && (kb.clusters().is_ready(binding) || !fits_alone);
     if should_wait && let Some(other) = stopping(kb, &slot.service, view.now_ms, is_usable) {
         return Err(Delay::Stopping(other.clone()));
+    }
+    let is_only_full = || {
+        let view = view.clone().with_pending_pods();
+        view.refusals(slot, here, held).is_empty()
+    };
+    if view.has_scheduler() && pending_pods::may_surge(view, slot, way) && is_only_full() {
+        return Ok(Target {
+            is_pending: true,
+            ..to(here, way)
+        });
     }
     if !fits_alone {
         let reasons = reasons.iter().map(ToString::to_string);
@@ -272,7 +308,10 @@ pub(super) fn verdicts(kb: &KnowledgeBase, inputs: &Inputs, now_ms: u64) -> Vec<
                 is_proven = true;
                 continue;
             }
-            let Some((epoch, binding)) = kb.bindings().live(&slot) else {
+            let live = kb.bindings().live(&slot);
+            let Some((epoch, binding)) =
+                live.filter(|(_, it)| !pending_pods::is_extra(kb, &slot, it))
+            else {
                 is_done &= kb.bindings().migrating(&slot).is_none();
                 continue;
             };
@@ -394,7 +433,10 @@ pub(super) fn give_way(kb: &KnowledgeBase, slot: &Slot, now_ms: u64) -> Option<C
             .runtime
             .secret_names()
             .any(|it| kb.access().secrets().get(&name.namespace, it).is_none());
-    let refusal = service.refused_by.values().find(|it| it.counts(now_ms));
+    let refusal = service
+        .refused_by
+        .values()
+        .find(|it| it.counts(now_ms) && !it.is_full);
     let why = match refusal {
         Some(refusal) if update.was_ready.is_empty() => &refusal.reason,
         _ if (had_instance || blocks_scaling) && needs_more => {

@@ -9,7 +9,7 @@ use control_model::{
     feature::Feature,
     goal::{Application, Writers},
     name::{AppName, Name, ServiceName, Slot},
-    report::Phase,
+    report::{NodeWait, Phase},
 };
 use control_state::{
     applications::{AppState, MoveCause},
@@ -28,8 +28,8 @@ use control_state::{
 
 pub(crate) use self::waits::Waits;
 use super::{
-    COOL_DOWN_MS, Inputs, STARTING_MS, fails_over, faults::Exposure, is_given_up, piles::piled,
-    reservations::cleared_cluster, tolerated_until_ms,
+    COOL_DOWN_MS, Inputs, PROVISIONING_MS, STARTING_MS, fails_over, faults::Exposure, is_given_up,
+    pending_pods, piles::piled, reservations::cleared_cluster, tolerated_until_ms,
 };
 use crate::placement::Task;
 
@@ -316,6 +316,9 @@ fn broken(
     {
         return Some(RebindScope::Anywhere);
     }
+    if pending_pods::is_outdated(kb, slot, binding) && !kb.clusters().is_lost(&binding.cluster) {
+        return Some(RebindScope::Anywhere);
+    }
     let is_expelled = || {
         exposure::is_expelled(kb, &slot.service, &binding.cluster)
             && must_leave()
@@ -354,7 +357,11 @@ fn broken(
             }
         }
         // The verdict on its update decides.
-        Phase::NotReady | Phase::Starting if is_on_trial(kb, slot, binding) => None,
+        Phase::NotReady | Phase::Starting
+            if is_on_trial(kb, slot, binding) && !pending_pods::is_extra(kb, slot, binding) =>
+        {
+            None
+        }
         // It may never get ready, and neither may the successor that a migration would wait for.
         Phase::NotReady | Phase::Starting if versions::runs_unready(kb, &slot.service, binding) => {
             let is_outdated = !kb.applications().is_current(&slot.service, binding)
@@ -376,7 +383,11 @@ fn broken(
 /// over elsewhere.
 pub(super) fn start_limit_ms(inputs: &Inputs, binding: &Binding) -> u64 {
     let runs = binding.phase == Phase::Starting && binding.endpoint.is_some();
+    // A pod is also unschedulable while its claims are being provisioned.
+    let has_volumes = binding.template.runtime.local_volumes().next().is_some();
     match binding.template.runtime.startup_s {
+        _ if binding.node_wait == Some(NodeWait::Provisioning) => PROVISIONING_MS,
+        _ if binding.node_wait == Some(NodeWait::Unschedulable) && !has_volumes => inputs.start_ms,
         Some(seconds) => u64::from(seconds) * 1_000,
         None if runs => STARTING_MS,
         None => inputs.start_ms,

@@ -6,12 +6,13 @@
 use std::{cmp::Reverse, collections::BTreeMap};
 
 use control_model::{
+    feature::Feature,
     host::NodeNeeds,
     mover::{MoverPhase, MoverStatus},
     name::{Atom, InstanceId, Name, ServiceName, Slot},
     placement::Load,
     publish::PortStatus,
-    report::{Changes, InstanceReport, Phase},
+    report::{Changes, InstanceReport, NodeWait, Phase},
     table::BindingState,
 };
 use control_state::{
@@ -196,18 +197,8 @@ fn open_ports(kb: &mut KnowledgeBase, cluster: &Name, service: &ServiceName) {
 
 /// The reports of a cluster that has stopped and then started what it was told to.
 fn reports(kb: &KnowledgeBase, cluster: &Name, bindings: &[(Slot, u64)]) -> Vec<InstanceReport> {
-    let report = |id: InstanceId, phase, node: &str, reason: &str| InstanceReport {
-        id,
-        node: node.to_owned(),
-        phase,
-        endpoint: None,
-        reason: reason.to_owned(),
-        exit_code: None,
-        image: Default::default(),
-        terminating: Vec::new(),
-        is_listening: false,
-        has_other_template: false,
-        closes_connections: false,
+    let report = |id: InstanceId, phase, node: &str, reason: &str| {
+        InstanceReport::new(id, node, phase, reason)
     };
     let owed = kb
         .bindings()
@@ -218,6 +209,8 @@ fn reports(kb: &KnowledgeBase, cluster: &Name, bindings: &[(Slot, u64)]) -> Vec<
         .cloned();
     let mut reports: Vec<_> = owed.map(|id| report(id, Phase::Stopped, "", "")).collect();
     let mut nodes = None;
+    let has_scheduler =
+        kb.meta().supports(Feature::PendingPods) && kb.clusters().is_kubernetes(kb.meta(), cluster);
     for (slot, epoch) in bindings {
         let (Some(binding), id) = (binding(kb, slot, *epoch), slot.at(*epoch)) else {
             continue;
@@ -230,6 +223,16 @@ fn reports(kb: &KnowledgeBase, cluster: &Name, bindings: &[(Slot, u64)]) -> Vec<
             let nodes = nodes.get_or_insert_with(|| Nodes::of(kb, cluster));
             match nodes.take(slot, binding) {
                 Some(node) => report(id, Phase::Ready, node, ""),
+                None if binding.node_wait.is_some() => continue,
+                None if has_scheduler => InstanceReport {
+                    node_wait: Some(NodeWait::Unschedulable),
+                    ..report(
+                        id,
+                        Phase::Starting,
+                        "",
+                        "no present or declared node has room for it",
+                    )
+                },
                 None => report(
                     id,
                     Phase::Refused,
@@ -255,7 +258,12 @@ impl<'a> Nodes<'a> {
         let services = index.within(cluster).into_iter();
         for (slot, bindings) in services.flat_map(|it| kb.bindings().range(it.slots())) {
             for it in bindings.values() {
-                if it.cluster == *cluster && it.state != BindingState::Stopping && !it.has_ended() {
+                let has_node = !it.node.is_empty() || it.phase == Phase::Ready;
+                if it.cluster == *cluster
+                    && it.state != BindingState::Stopping
+                    && !it.has_ended()
+                    && has_node
+                {
                     let on_node = instances.entry(it.node.as_str()).or_default();
                     on_node.push((slot, Load::of(&it.template.requests)));
                 }
@@ -265,7 +273,7 @@ impl<'a> Nodes<'a> {
     }
 
     /// Books the node that an agent chooses by default: the one with the slot's data, else one with the fewest replicas of
-    /// the service and the most free CPU.
+    /// the service and the most free CPU. The empty name stands for all nodes that its pools may get.
     fn take(&mut self, slot: &'a Slot, binding: &Binding) -> Option<&'a str> {
         let (kb, template) = (self.kb, &binding.template);
         let cluster = kb.clusters().get(&binding.cluster)?;
@@ -289,7 +297,21 @@ impl<'a> Nodes<'a> {
                 && (siblings == 0 || !template.one_per_node);
             fits.then_some((!is_home, siblings, Reverse(free.cpu_milli), name))
         });
-        let (.., name) = ranked.min()?;
+        let pooled = || {
+            let present = || cluster.nodes.values().map(|it| &it.report.host);
+            let pools = cluster
+                .facts
+                .node_pools
+                .iter()
+                .filter_map(|it| it.future(present()));
+            let fitting =
+                pools.filter(|(host, room)| needs.admits(host) && room.freest.covers(load));
+            let room = fitting.fold(Load::default(), |sum, (_, it)| sum.plus(it.capacity));
+            let taken = self.instances.get("").into_iter().flatten();
+            let free = taken.fold(room, |free, (_, it)| free.minus(*it));
+            (room != Load::default() && free.covers(load)).then_some("")
+        };
+        let name = ranked.min().map(|(.., name)| name).or_else(pooled)?;
         self.instances.entry(name).or_default().push((slot, load));
         Some(name)
     }

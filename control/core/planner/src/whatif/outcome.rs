@@ -337,7 +337,13 @@ impl Comparison<'_> {
             Some(format!("cluster {} is lost, and {why}", it.cluster))
         });
         let preempted = kb.applications().preemption(slot).map(ToString::to_string);
-        preempted.or(lost).or_else(|| data::data_wait(kb, slot))
+        let pod = placed(kb, slot).filter(|(_, it)| it.node_wait.is_some());
+        let pod =
+            pod.map(|(_, it)| format!("it waits for a node in {}: {}", it.cluster, it.reason));
+        preempted
+            .or(lost)
+            .or(pod)
+            .or_else(|| data::data_wait(kb, slot))
     }
 }
 
@@ -355,9 +361,9 @@ fn placed<'a>(kb: &'a KnowledgeBase, slot: &Slot) -> Option<(u64, &'a Binding)> 
     kb.bindings().live(slot).filter(|(_, it)| !it.has_ended())
 }
 
-/// The same, unless its cluster is lost.
+/// The same, unless its cluster is lost or its pod is unschedulable.
 fn running<'a>(kb: &'a KnowledgeBase, slot: &Slot) -> Option<(u64, &'a Binding)> {
-    placed(kb, slot).filter(|(_, it)| !kb.clusters().is_lost(&it.cluster))
+    placed(kb, slot).filter(|(_, it)| !kb.clusters().is_lost(&it.cluster) && it.node_wait.is_none())
 }
 
 fn totals(kb: &KnowledgeBase, view: &View<'_>, app: &AppName) -> Totals {

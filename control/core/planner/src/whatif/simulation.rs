@@ -19,7 +19,7 @@ use control_state::{
 };
 
 use super::{Context, agents};
-use crate::plan::{Inputs, Planner};
+use crate::plan::{Inputs, Planner, is_start_overdue};
 
 const STEP_MS: u64 = 1_000;
 /// Enough to replace the most replicas that a service may have, one at a time.
@@ -127,6 +127,8 @@ impl<'a> Simulation<'a> {
             for binding in bindings.values() {
                 if kb.clusters().is_lost(&binding.cluster) {
                     waits.push(fencing::fence_wait(kb, slot, now_ms));
+                } else if is_awaited && binding.node_wait.is_some() {
+                    waits.extend((!is_start_overdue(kb, binding, now_ms)).then_some(STEP_MS));
                 } else if is_awaited && kb.clusters().is_ready(binding) {
                     waits.push(soak_ms.saturating_sub(binding.phase_age_ms(now_ms)));
                 }

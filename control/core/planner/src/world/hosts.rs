@@ -8,7 +8,7 @@ use control_model::{
     host::{HostFacts, ManagedBy, NodeNeeds, NodeOrder, NodePath},
     image::ResolvedImage,
     name::{InstanceId, Slot},
-    report::{InstanceReport, Phase},
+    report::{InstanceReport, NodeWait, Phase, Report},
 };
 use control_state::base::KnowledgeBase;
 
@@ -102,6 +102,18 @@ pub(super) fn may_run(
             Some(home) if is_worker => home == name,
             _ => !orders.contains_key(name),
         }
+}
+
+/// Reports the assigned instances that have found no node.
+pub(super) fn add_waiting(assignments: &[Assignment], wait: NodeWait, report: &mut Report) {
+    for Assignment { id, .. } in assignments {
+        if report.instances.iter().all(|it| it.id != *id) {
+            report.instances.push(InstanceReport {
+                node_wait: Some(wait),
+                ..InstanceReport::new(id.clone(), "", Phase::Starting, "Insufficient cpu")
+            });
+        }
+    }
 }
 
 impl World {

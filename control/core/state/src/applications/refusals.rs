@@ -8,7 +8,7 @@ use control_model::{
 };
 
 use super::{Applications, service::RefusedBy};
-use crate::{marks::Touch, meta::Meta};
+use crate::{bindings::Binding, marks::Touch, meta::Meta};
 
 /// Back-off for a cluster in which a service did not become ready.
 const BARRED_MS: u64 = 600_000;
@@ -62,10 +62,11 @@ impl Applications {
             _ if level < Feature::Base.level() => RefusedBy {
                 reason,
                 until_ms: None,
+                is_full: false,
                 times,
             },
             // Several slots were sent there before the first answer.
-            Some(known) if known.counts(now) => RefusedBy {
+            Some(known) if known.counts(now) && !known.is_full => RefusedBy {
                 reason,
                 ..known.clone()
             },
@@ -73,6 +74,7 @@ impl Applications {
                 reason,
                 until_ms: Some(now + (REFUSED_MS << times.min(DOUBLED))),
                 times: times.saturating_add(1),
+                is_full: false,
             },
         };
         service.refused_by.insert(cluster.clone(), refused);
@@ -108,20 +110,32 @@ impl Applications {
         }
     }
 
-    /// Keeps the service out of a cluster in which it did not become ready, for [`BARRED_MS`].
-    pub(crate) fn bar(&mut self, meta: &Meta, name: &ServiceName, cluster: Name, reason: String) {
+    /// Keeps the service out of the cluster in which an instance did not become ready, for [`BARRED_MS`].
+    pub(crate) fn bar(&mut self, meta: &Meta, name: &ServiceName, failed: &Binding) {
+        let (cluster, is_full) = (failed.cluster.clone(), failed.node_wait.is_some());
+        let reason = match &failed.reason {
+            why if is_full => why.to_string(),
+            why if meta.supports(Feature::Containers) && failed.lacks_image() => {
+                format!("it did not become ready there: {why}")
+            }
+            _ => "it did not become ready there".to_owned(),
+        };
         let (now, level) = (meta.log_time_ms(), meta.level());
         let Some(service) = self.services.get_mut(name).map(Arc::make_mut) else {
             return;
         };
         let known = service.refused_by.get(&cluster);
-        if known.is_some_and(|known| level < Feature::Base.level() || known.counts(now)) {
+        let stands = |known: &RefusedBy| {
+            level < Feature::Base.level() || known.counts(now) && !known.is_full
+        };
+        if known.is_some_and(stands) {
             return;
         }
         let refused = RefusedBy {
             reason,
             until_ms: Some(now + BARRED_MS),
             times: known.map_or(0, |known| known.times),
+            is_full,
         };
         service.refused_by.insert(cluster, refused);
     }

@@ -10,7 +10,7 @@ use control_model::{
     goal::Application,
     image::ResolvedImage,
     name::{Name, Slot},
-    placement::Decision,
+    placement::{Decision, Site},
 };
 use serde::{Deserialize, Serialize};
 
@@ -113,6 +113,9 @@ pub struct RefusedBy {
     /// Refusals in this generation; each lengthens the back-off.
     #[serde(default)]
     pub times: u32,
+    /// True if its scheduler found no node for a pod. The cluster still takes the instances that fit nowhere else.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_full: bool,
 }
 
 impl RefusedBy {
@@ -120,6 +123,12 @@ impl RefusedBy {
     #[must_use]
     pub fn counts(&self, now_ms: u64) -> bool {
         self.until_ms.is_none_or(|until| now_ms < until)
+    }
+
+    /// The same for a search that sees the cluster as `site`.
+    #[must_use]
+    pub fn bars(&self, site: &Site, now_ms: u64) -> bool {
+        self.counts(now_ms) && !(self.is_full && site.takes_pending_pods)
     }
 }
 

@@ -26,6 +26,8 @@ use crate::{
 pub(super) enum Origin<'a> {
     /// The planner or a user has chosen the cluster. Every hard constraint must hold.
     Placement(Reservation),
+    /// The same, except for room in a cluster whose scheduler lets a pod wait for it. Nothing stops for such a binding.
+    PendingPod(Reservation),
     /// A transfer starts a mover or one of its slots. It has checked the constraints, and holds the capacity.
     Transfer,
     /// The instance already runs on this node: it fails back, or restored leads adopt it.
@@ -54,7 +56,9 @@ pub(super) fn admit(
             && (kb.bindings.live(slot)).is_some_and(|it| it.1.cluster == *cluster)
     };
     let reasons = match origin {
-        Origin::Placement(held) => placement_objections(kb, slot, cluster, held),
+        Origin::Placement(_) | Origin::PendingPod(_) => {
+            placement_objections(kb, slot, cluster, origin)
+        }
         // Any agent can claim to run an instance.
         Origin::Running(_)
             if kb
@@ -103,10 +107,10 @@ fn placement_objections(
     kb: &mut KnowledgeBase,
     slot: &Slot,
     cluster: &Name,
-    held: Reservation,
+    origin: Origin<'_>,
 ) -> Vec<Unfit> {
     let planned = kb.bindings.take_move(slot);
-    let reasons = unfit(kb, slot, cluster, held);
+    let reasons = unfit(kb, slot, cluster, origin);
     if let Some(planned) = planned.filter(|_| !reasons.is_empty()) {
         kb.bindings.put_back_move(slot, planned);
     }
@@ -117,10 +121,14 @@ pub(super) fn unfit(
     kb: &KnowledgeBase,
     slot: &Slot,
     cluster: &Name,
-    held: Reservation,
+    origin: Origin<'_>,
 ) -> Vec<Unfit> {
     let view = View::around(kb, kb.meta.log_time_ms(), slot, cluster);
-    let mut reasons = view.refusals(slot, cluster, held);
+    let mut reasons = match origin {
+        Origin::Placement(held) => view.refusals(slot, cluster, held),
+        Origin::PendingPod(held) => view.with_pending_pods().refusals(slot, cluster, held),
+        Origin::Transfer | Origin::Running(_) => Vec::new(),
+    };
     // This view lacks the application's other slots.
     reasons.retain(|it| !matches!(it, Unfit::Budget { .. }));
     reasons
@@ -157,6 +165,7 @@ pub(super) fn new_binding(
         .filter(|_| stand_in.is_none());
     Some(Binding {
         closes_connections: false,
+        node_wait: None,
         is_withheld: wait.is_some(),
         checks: None,
         failures: None,

@@ -100,9 +100,14 @@ pub(super) fn objection_to_stop(
     {
         return Some((FailureCode::Other, problem));
     }
-    let reason = admission::unfit(kb, slot, to, Reservation::Already)
-        .into_iter()
-        .next()?;
+    let reason = admission::unfit(
+        kb,
+        slot,
+        to,
+        admission::Origin::Placement(Reservation::Already),
+    )
+    .into_iter()
+    .next()?;
     // An update is planned anew at once.
     let code = match migration.reason {
         Reason::Update => FailureCode::UpdateUndone,

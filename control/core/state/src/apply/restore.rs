@@ -245,6 +245,7 @@ pub(super) fn running_binding(
 ) -> Option<Binding> {
     Some(Binding {
         closes_connections: false,
+        node_wait: None,
         is_withheld: false,
         checks: None,
         failures: None,

@@ -61,7 +61,12 @@ pub(super) fn bind(kb: &mut KnowledgeBase, bind: &Bind) -> Outcome {
         return Err(Refusal::StillServing(slot.clone()));
     }
     admission::check_fenced(kb, slot)?;
-    let admission = admission::admit(kb, slot, &bind.cluster, Origin::Placement(Reservation::New))?;
+    let admission = admission::admit(
+        kb,
+        slot,
+        &bind.cluster,
+        Origin::PendingPod(Reservation::New),
+    )?;
     let stand_in = updates::stand_in(kb, slot, &bind.cluster);
     history::record_rebinding(kb, bind);
     if let Some(epoch) = current {
@@ -100,13 +105,8 @@ fn bar_if_not_ready(kb: &mut KnowledgeBase, slot: &Slot, epoch: u64) {
             .speaks_for_service(&kb.meta, &slot.service, binding)
         && !kb.clusters.is_on_drained_node(binding)
         && !data::is_tied(kb, slot, &cluster);
-    let mut reason = "it did not become ready there".to_owned();
-    if kb.meta.supports(Feature::Containers) && binding.lacks_image() {
-        reason = format!("{reason}: {}", binding.reason);
-    }
     if failed && !kb.clusters.is_lost(&cluster) {
-        kb.applications
-            .bar(&kb.meta, &slot.service, cluster, reason);
+        kb.applications.bar(&kb.meta, &slot.service, binding);
     }
 }
 
@@ -137,7 +137,13 @@ pub(super) fn start_migration(kb: &mut KnowledgeBase, start: &StartMigration) ->
         true => Reservation::Already,
         false => slots::held_by_move(kb, slot, &start.to),
     };
-    let admission = admission::admit(kb, slot, &start.to, Origin::Placement(held))?;
+    let origin =
+        match start.reason == Reason::User || start.stops_first || slots::must_stop_first(kb, slot)
+        {
+            true => Origin::Placement(held),
+            false => Origin::PendingPod(held),
+        };
+    let admission = admission::admit(kb, slot, &start.to, origin)?;
     if start.reason == Reason::NotReady {
         bar_if_not_ready(kb, slot, source);
     }
@@ -240,6 +246,9 @@ pub(super) fn advance_migration(
     let is_versions_fault =
         event == Event::TargetFailed && updates::is_failed_trial(kb, slot, target);
     let mut migration = migration.clone();
+    if code == FailureCode::Unschedulable {
+        bar_if_not_ready(kb, slot, target);
+    }
     if is_versions_fault {
         fail(
             &kb.meta,
@@ -325,7 +334,7 @@ fn failure(
     migration: &Migration,
     event: Event,
 ) -> (FailureCode, String) {
-    use FailureCode::{ClusterLost, Other, PartnerFailed, WrongPlatform};
+    use FailureCode::{ClusterLost, Other, PartnerFailed, Unschedulable, WrongPlatform};
     let Migration { target, to, .. } = migration;
     let bindings = kb.bindings.get(slot);
     let target = bindings.and_then(|bindings| bindings.get(target));
@@ -359,6 +368,10 @@ fn failure(
                 None => (PartnerFailed, format!("{} to {to}", PartnerFailed.phrase())),
             };
         }
+        Phase::Starting if target.node_wait.is_some() => (
+            Unschedulable,
+            format!("it got no node in {to} within {seconds} s"),
+        ),
         Phase::Starting | Phase::NotReady if target.checks.is_some() => (
             Other,
             format!("{to} could not prepare it within {seconds} s"),
@@ -423,11 +436,11 @@ fn act(kb: &mut KnowledgeBase, slot: &Slot, migration: &mut Migration, action: A
 }
 
 pub(super) fn unbind(kb: &mut KnowledgeBase, slot: &Slot, epoch: u64) -> Outcome {
-    let draining = kb
-        .bindings
-        .binding(slot, epoch)
-        .is_some_and(|binding| matches!(binding.state, BindingState::Draining { .. }));
-    if !draining || kb.bindings.migrating(slot).is_some() {
+    let serves_nobody = kb.bindings.binding(slot, epoch).is_some_and(|binding| {
+        matches!(binding.state, BindingState::Draining { .. })
+            || binding.state == BindingState::Active && binding.node_wait.is_some()
+    });
+    if !serves_nobody || kb.bindings.migrating(slot).is_some() {
         return Err(Refusal::WrongEvent {
             slot: slot.clone(),
             problem: format!("epoch {epoch} is not draining outside a migration"),

@@ -131,6 +131,7 @@ pub(super) fn is_failed_trial(kb: &KnowledgeBase, slot: &Slot, target: u64) -> b
     kb.applications.is_on_trial(&slot.service)
         && target.is_some_and(|it| {
             matches!(it.phase, Phase::Starting | Phase::NotReady)
+                && it.node_wait.is_none()
                 && kb.clusters.is_in_touch(it)
                 && kb.applications.is_current(&slot.service, it)
         })

@@ -42,6 +42,9 @@ mod query;
 mod settle;
 mod trail;
 
+/// The place of the instances whose pods are unschedulable. No node has this name.
+pub(crate) const NO_NODE: &str = "(unschedulable)";
+
 #[derive(Debug)]
 pub struct Index {
     touched: PendingChanges,
@@ -589,7 +592,10 @@ impl BindingSummary {
         }
         let mut last = None;
         for binding in bindings {
-            let place = (binding.cluster.clone(), binding.node.clone());
+            let node = binding
+                .node_wait
+                .map_or_else(|| binding.node.clone(), |_| NO_NODE.into());
+            let place = (binding.cluster.clone(), node);
             let load = bound.places.entry(place).or_default();
             if binding.takes_room(&kb.meta) {
                 *load = load.plus(Load::of(&binding.template.requests));

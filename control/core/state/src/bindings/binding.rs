@@ -6,7 +6,7 @@ use control_model::{
     feature::Feature,
     goal::{Restart, runtime::ProgramSource},
     name::{Atom, Name},
-    report::{EndpointFact, Phase, TerminatingPod},
+    report::{EndpointFact, NodeWait, Phase, TerminatingPod},
     table::BindingState,
 };
 use serde::{Deserialize, Serialize};
@@ -48,6 +48,9 @@ pub struct Binding {
     /// As last reported.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub closes_connections: bool,
+    /// The furthest that was reported since it last had a node. Such an instance takes none of its cluster's present room.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub node_wait: Option<NodeWait>,
     /// True if it is kept from its agent until its service's `dependsOn` is met.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_withheld: bool,
@@ -86,7 +89,7 @@ pub struct FailureStreak {
     pub reason: Atom,
 }
 
-/// The time for which an instance has waited for its image.
+/// The time for which an instance has waited for its image, or for a node that it then got.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PullTime {
     /// Log time at which the running pull began.
@@ -127,6 +130,13 @@ impl Binding {
             && !self.node.is_empty()
             && !self.reason.is_empty()
             && !self.is_pulling()
+    }
+
+    /// Keeps the present phase so far from counting against the instance's start.
+    pub(super) fn restart_clock(&mut self, now_ms: u64) {
+        let waited_ms = self.phase_age_ms(now_ms);
+        let pull = self.pull.get_or_insert_default();
+        pull.ended_ms = pull.ended_ms.max(pull.before_phase_ms + waited_ms);
     }
 
     pub(super) fn enter(&mut self, phase: Phase, now_ms: u64) {

@@ -71,6 +71,8 @@ pub enum FailureCode {
     WrongPlatform,
     /// The cluster of both source and target was lost.
     ClusterLost,
+    /// The target's pod got no node.
+    Unschedulable,
     Other,
 }
 
@@ -81,7 +83,7 @@ impl FailureCode {
             Self::PartnerFailed => "what must be near it did not come",
             Self::UpdateUndone => "the update was undone",
             Self::WrongPlatform => "its image is for other nodes",
-            Self::ClusterLost | Self::Other => "",
+            Self::ClusterLost | Self::Unschedulable | Self::Other => "",
         }
     }
 }
@@ -195,14 +197,17 @@ pub struct EventTime {
 
 impl Migration {
     /// True if its rollback delays the slot's next move or update. One with a failed update does not, nor one for its
-    /// image's platforms, which placement knows by now, or for the loss of its own cluster. A transfer has tried no other version.
+    /// image's platforms or for want of a node, which placement knows by now, or for the loss of its own cluster. A transfer has tried no other version.
     #[must_use]
     pub fn holds_back(&self) -> bool {
         self.state == State::RolledBack
             && !self.copies_data
             && !matches!(
                 self.failure_code(),
-                FailureCode::UpdateUndone | FailureCode::WrongPlatform | FailureCode::ClusterLost
+                FailureCode::UpdateUndone
+                    | FailureCode::WrongPlatform
+                    | FailureCode::ClusterLost
+                    | FailureCode::Unschedulable
             )
     }
 

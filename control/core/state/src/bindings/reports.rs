@@ -98,6 +98,12 @@ impl Bindings {
         };
         let keeps_jobs = meta.supports(Feature::TakeOver);
         let closes = report.closes_connections && meta.supports(Feature::ClosedConnections);
+        // A pod that is made anew, or a new agent, may lack the event that has announced a node.
+        let node_wait = report.node_wait.max(binding.node_wait).filter(|_| {
+            meta.supports(Feature::PendingPods)
+                && report.phase == Phase::Starting
+                && report.node.is_empty()
+        });
         // A new agent does not know where a job has begun, and the removal of that node must end it.
         let is_begun = keeps_jobs && report.node.is_empty() && binding.runs_once();
         let node = if is_begun {
@@ -108,7 +114,8 @@ impl Bindings {
         let changed = (binding.phase, &binding.node, &binding.endpoint)
             != (report.phase, &node, &report.endpoint)
             || binding.terminating != terminating
-            || binding.closes_connections != closes;
+            || binding.closes_connections != closes
+            || binding.node_wait != node_wait;
         let is_news = binding.phase != report.phase;
         let is_shown = changed || *binding.reason != *report.reason;
         let before = is_news.then(|| binding.clone());
@@ -117,7 +124,10 @@ impl Bindings {
             if is_news {
                 binding.enter(report.phase, now);
             }
-            binding.node = node;
+            if binding.node_wait.is_some() && !report.node.is_empty() {
+                binding.restart_clock(now);
+            }
+            (binding.node, binding.node_wait) = (node, node_wait);
             binding.endpoint.clone_from(&report.endpoint);
             binding.terminating = terminating.to_vec();
             binding.closes_connections = closes;

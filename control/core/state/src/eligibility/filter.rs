@@ -41,6 +41,9 @@ pub enum Unfit {
     /// It refused to run the service, or the service did not become ready there.
     #[error("refused here: {0}")]
     Refused(String),
+    /// Its scheduler has lately found no node for a pod of the service.
+    #[error("scheduler: {0}")]
+    Unschedulable(String),
     /// The service names a missing secret, which rules out every cluster.
     #[error("secret {name}: not set, see weft secret set {namespace}/{name}")]
     Secret { namespace: Name, name: Name },
@@ -169,6 +172,17 @@ pub enum Unfit {
     },
 }
 
+impl Unfit {
+    /// True if the cluster would take the slot if it had more free capacity.
+    #[must_use]
+    pub fn is_lack_of_room(&self) -> bool {
+        matches!(
+            self,
+            Self::Room { .. } | Self::Node { .. } | Self::Unschedulable(_)
+        )
+    }
+}
+
 fn tier_name(tier: Tier) -> &'static str {
     match tier {
         Tier::Cloud => "cloud",
@@ -225,7 +239,7 @@ impl View<'_> {
         };
         let nodes =
             self.site(name)?
-                .most_replicas(spread, held, &self.usable(&slot.service, name))?;
+                .spread_limit(spread, held, &self.usable(&slot.service, name))?;
         let replicas = self.slots_of(&slot.service);
         let others = replicas.filter(|(instance, at)| *instance != slot.instance && *at == name);
         let others = others.count();
@@ -258,9 +272,12 @@ impl View<'_> {
             }
             let service = self.kb.applications.service(&slot.service);
             if let Some(refused) = service.and_then(|service| service.refused_by.get(name))
-                && refused.counts(self.now_ms)
+                && refused.bars(site, self.now_ms)
             {
-                reasons.push(Unfit::Refused(refused.reason.clone()));
+                reasons.push(match refused.is_full {
+                    true => Unfit::Unschedulable(refused.reason.clone()),
+                    false => Unfit::Refused(refused.reason.clone()),
+                });
             }
             reasons.extend(self.not_accepted(slot, name));
             reasons.extend(self.missing_secrets(slot));

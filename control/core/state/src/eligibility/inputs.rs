@@ -4,23 +4,47 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use control_model::{
     feature::Feature,
+    host::ClusterKind,
     name::{Name, Slot},
     placement::{Grounds, GroupRoom, Load, NodeCount, ReportAge, STALE_MS, Site},
 };
 
 use super::uplinks;
 use crate::{
-    base::KnowledgeBase,
+    base::{KnowledgeBase, NO_NODE},
     bindings::migration::{Reason, State},
     clusters::{Cluster, ClusterState},
+    query::slots,
 };
+
+/// The nodes that count as room beside a cluster's present ones.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Growth {
+    None,
+    /// Those that its declared pools may get.
+    #[default]
+    Pools,
+    /// Any, in a cluster with a scheduler.
+    Any,
+}
+
+impl Growth {
+    /// No pod may come to wait in a cluster while an instance is replaced in place there.
+    fn at(self, kb: &KnowledgeBase, (name, cluster): (&Name, &Cluster)) -> Self {
+        let adds_room = self == Self::Any || !cluster.facts.node_pools.is_empty();
+        match adds_room && slots::in_place(kb).any(|it| it.to == *name) {
+            true => Self::None,
+            false => self,
+        }
+    }
+}
 
 /// A cluster at `now_ms`, including reservations on its nodes and for planned moves.
 fn site<'a>(
     kb: &KnowledgeBase,
-    cluster: &Cluster,
+    (name, cluster): (&Name, &Cluster),
     (promised, planned): (impl Iterator<Item = (&'a str, Load)>, Load),
-    selected: &BTreeSet<&str>,
+    (selected, growth): (&BTreeSet<&str>, Growth),
     now_ms: u64,
 ) -> Site {
     let is_drained = |node: &str| cluster.drained_nodes.contains_key(node);
@@ -39,15 +63,29 @@ fn site<'a>(
             GroupRoom::of_node(node.report.capacity(), taken.copied().unwrap_or_default()),
         )
     });
-    let usable: Vec<_> = usable.collect();
+    let has_scheduler =
+        kb.meta.supports(Feature::PendingPods) && kb.clusters.is_kubernetes(&kb.meta, name);
+    let pools = facts
+        .node_pools
+        .iter()
+        .filter(|_| has_scheduler && growth != Growth::None);
+    let future = pools.filter_map(|it| it.future(cluster.nodes.values().map(|it| &it.report.host)));
+    let future: Vec<_> = future.collect();
+    let usable: Vec<_> = usable
+        .chain(future.iter().map(|(host, room)| (host, *room)))
+        .collect();
     let rooms = usable.iter().map(|(_, room)| *room);
-    let GroupRoom {
-        capacity, freest, ..
-    } = rooms.fold(GroupRoom::default(), GroupRoom::plus);
+    let all = rooms.fold(GroupRoom::default(), GroupRoom::plus);
+    // Unschedulable pods take the pools' room, and leave the present room to others.
+    let unschedulable = promised.get(NO_NODE).copied().unwrap_or_default();
+    let beyond_pools = future
+        .iter()
+        .fold(unschedulable, |rest, (_, it)| rest.minus(it.capacity));
+    let capacity = all.capacity.plus(beyond_pools);
     let nodes = NodeCount {
-        all: cluster.nodes.len(),
+        all: cluster.nodes.len() + future.iter().map(|(_, it)| it.nodes).sum::<usize>(),
         drained: cluster.drained_nodes.len(),
-        ready: usable.len(),
+        ready: all.nodes,
     };
     let age_ms = now_ms.saturating_sub(cluster.heard_ms(&kb.meta, now_ms));
     Site {
@@ -75,7 +113,10 @@ fn site<'a>(
             true => cluster.downtime_ppm(now_ms),
             false => 0,
         },
-        freest,
+        freest: all.freest,
+        has_scheduler,
+        takes_pending_pods: false,
+        pending_jobs: Vec::new(),
         hosts: control_model::placement::groups(usable.into_iter(), selected),
         nodes: kb.meta.supports(Feature::Spread).then_some(nodes),
     }
@@ -88,24 +129,32 @@ fn needs(kb: &KnowledgeBase, slot: &Slot) -> Load {
         .unwrap_or_default()
 }
 
-/// The slots that have stopped first to leave a drained node, each with its target. They hold no capacity there yet.
+/// The slots that have stopped first and hold no capacity in their target, each with that: those that leave a drained node, and
+/// those whose room a scheduler could give to another pod.
 fn evicted(kb: &KnowledgeBase) -> impl Iterator<Item = (&Slot, &Name)> {
-    let has_drains = kb.clusters.values().any(|it| !it.drained_nodes.is_empty());
+    let has_pending_pods = kb.meta.supports(Feature::PendingPods);
+    let has_scheduler =
+        move |it: &Cluster| has_pending_pods && it.kind == Some(ClusterKind::Kubernetes);
+    let is_needed = kb
+        .clusters
+        .values()
+        .any(|it| !it.drained_nodes.is_empty() || has_scheduler(it));
     let migrations = kb
         .bindings
         .migrations()
         .iter()
-        .take_while(move |_| has_drains);
-    let stopping = migrations.filter(|(slot, it)| {
-        let is_beside_drain = || {
-            kb.clusters
-                .get(&it.from)
-                .is_some_and(|it| !it.drained_nodes.is_empty())
+        .take_while(move |_| is_needed);
+    let stopping = migrations.filter(move |(slot, it)| {
+        let is_unbooked = |from: &Cluster| {
+            let source = kb.bindings.binding(slot, it.source);
+            it.reason == Reason::Constraint && !from.drained_nodes.is_empty()
+                || has_scheduler(from)
+                    && it.from == it.to
+                    && source.is_none_or(|it| !it.takes_room(&kb.meta))
         };
         it.state == State::Stopping
-            && it.reason == Reason::Constraint
-            && is_beside_drain()
             && kb.bindings.live(slot).is_none()
+            && kb.clusters.get(&it.from).is_some_and(is_unbooked)
     });
     stopping.map(|(slot, it)| (slot, &it.to))
 }
@@ -115,12 +164,12 @@ fn evicted(kb: &KnowledgeBase) -> impl Iterator<Item = (&Slot, &Name)> {
 pub fn capture(kb: &KnowledgeBase, now_ms: u64) -> Grounds {
     Grounds {
         rtt_us: kb.index().round_trips().all(),
-        ..capture_sites(kb, now_ms)
+        ..capture_sites(kb, now_ms, Growth::Pools)
     }
 }
 
 /// The same in time linear in the nodes.
-pub(super) fn capture_sites(kb: &KnowledgeBase, now_ms: u64) -> Grounds {
+pub(super) fn capture_sites(kb: &KnowledgeBase, now_ms: u64, growth: Growth) -> Grounds {
     let index = kb.index();
     let mut planned: BTreeMap<&Name, Load> = BTreeMap::new();
     let moves = kb.bindings.moves().iter().map(|(slot, it)| (slot, &it.to));
@@ -132,13 +181,32 @@ pub(super) fn capture_sites(kb: &KnowledgeBase, now_ms: u64) -> Grounds {
     let booked_bps = uplinks::booked_bps(kb);
     let site = |(name, cluster): (&Name, &Cluster)| {
         let planned = planned.get(name).copied().unwrap_or_default();
+        let growth = match growth {
+            // A pending pod would take the room that is being cleared for a claim, or that a new pod has yet to take.
+            Growth::Any if planned != Load::default() || slots::is_scheduling(kb, name, now_ms) => {
+                Growth::Pools
+            }
+            other => other,
+        };
+        let growth = growth.at(kb, (name, cluster));
         let mut site = site(
             kb,
-            cluster,
+            (name, cluster),
             (index.promised(name), planned),
-            &selected,
+            (&selected, growth),
             now_ms,
         );
+        if site.has_scheduler {
+            let jobs = slots::unschedulable(kb, name)
+                .into_iter()
+                .filter(|(.., it)| it.runs_once());
+            site.pending_jobs = jobs
+                .map(|(slot, _, it)| (slot.clone(), Load::of(&it.template.requests)))
+                .collect();
+        }
+        if growth == Growth::Any {
+            site.take_pending_pods();
+        }
         if cluster.facts.uplink_bps.is_some() && kb.meta.supports(Feature::Uplinks) {
             site.uplink_bps = cluster.facts.uplink_bps;
             site.booked_bps = booked_bps.get(name).copied().unwrap_or(0);
@@ -172,9 +240,12 @@ pub(super) fn capture_around(
         let planned = planned.fold(Load::default(), Load::plus);
         let site = site(
             kb,
-            known,
+            (cluster, known),
             (index.promised(cluster), planned),
-            &index.selected_labels(),
+            (
+                &index.selected_labels(),
+                Growth::Pools.at(kb, (cluster, known)),
+            ),
             now_ms,
         );
         grounds.clusters.insert(cluster.clone(), site);

@@ -32,6 +32,7 @@ pub fn reported(kb: &KnowledgeBase, name: &Name, session: u64) -> Option<(u64, R
             image: kb.applications.reported_image(&slot, binding),
             terminating: binding.terminating.clone(),
             is_listening: false,
+            node_wait: binding.node_wait,
             has_other_template: false,
             closes_connections: binding.closes_connections,
         })

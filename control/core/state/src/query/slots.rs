@@ -7,15 +7,22 @@ use control_model::{
     goal::{Grantee, Writers},
     name::{Name, ServiceName, Slot},
     placement::{Load, Reservation},
+    report::Phase,
 };
 
 use super::data;
 use crate::{
-    base::KnowledgeBase,
-    bindings::migration::{Migration, State},
+    base::{KnowledgeBase, NO_NODE},
+    bindings::{
+        Binding,
+        migration::{Migration, State},
+    },
     outcome::Refusal,
     volumes::Transfer,
 };
+
+/// The time in which a new binding's pod is made and scheduled, with a wide margin.
+const SCHEDULING_MS: u64 = 30_000;
 
 /// A slot has one at a time. Callers match all variants, so that a new one cannot be overlooked.
 #[derive(Clone, Copy, Debug)]
@@ -165,6 +172,57 @@ pub fn must_stop_first(kb: &KnowledgeBase, slot: &Slot) -> bool {
 pub fn frees_room(kb: &KnowledgeBase, slot: &Slot, cluster: &Name) -> bool {
     let live = kb.bindings.live(slot);
     live.is_some_and(|(_, it)| it.cluster == *cluster && !kb.clusters.is_on_drained_node(it))
+}
+
+/// The slot's live binding, if its last migration has made it.
+pub fn successor<'a>(kb: &'a KnowledgeBase, slot: &Slot) -> Option<&'a Binding> {
+    let (epoch, binding) = kb.bindings.live(slot)?;
+    (kb.bindings.migration(slot)?.target == epoch).then_some(binding)
+}
+
+/// The migrations that stop an instance first, and whose successor has yet to take its room. A scheduler would give that room to
+/// any pending pod.
+pub fn in_place(kb: &KnowledgeBase) -> impl Iterator<Item = &Migration> {
+    let is_open = |(slot, it): &(&Slot, &Migration)| match it.state {
+        State::Checking => true,
+        State::Stopping => kb.bindings.live(slot).is_none(),
+        State::Done if kb.meta.log_time_ms() < it.state_since_ms + SCHEDULING_MS => {
+            successor(kb, slot).is_some_and(|it| it.node.is_empty() && it.node_wait.is_none())
+        }
+        _ => false,
+    };
+    let all = kb.bindings.migrations().iter();
+    all.filter(is_open)
+        .map(|(_, it)| it)
+        .filter(|it| it.from == it.to)
+}
+
+/// True while a new binding of the cluster has had no answer from its scheduler.
+pub(crate) fn is_scheduling(kb: &KnowledgeBase, cluster: &Name, now_ms: u64) -> bool {
+    let index = kb.index();
+    let mut bindings = index
+        .on(cluster, "")
+        .flat_map(|it| kb.bindings.of_service(it));
+    bindings.any(|it| {
+        let is_new =
+            it.phase == Phase::Starting && !it.is_withheld && now_ms < it.since_ms + SCHEDULING_MS;
+        is_new && it.cluster == *cluster && it.node.is_empty() && it.node_wait.is_none()
+    })
+}
+
+/// The live bindings of a cluster whose pods are unschedulable.
+pub fn unschedulable<'a>(
+    kb: &'a KnowledgeBase,
+    cluster: &'a Name,
+) -> Vec<(&'a Slot, u64, &'a Binding)> {
+    let index = kb.index();
+    let slots = index
+        .on(cluster, NO_NODE)
+        .flat_map(|it| kb.bindings.range(it.slots()));
+    let live =
+        slots.filter_map(|(slot, _)| kb.bindings.live(slot).map(|(epoch, it)| (slot, epoch, it)));
+    live.filter(|(.., it)| it.cluster == *cluster && it.node_wait.is_some())
+        .collect()
 }
 
 /// Whether a move needs new capacity in `to`. An instance that stops there before it restarts reuses its own.

@@ -561,19 +561,7 @@ fn a_copy_that_was_ended_while_nobody_looked_is_stopped() {
         .apply(&SHOP.replace("[front]", "[front, -v]"))
         .unwrap();
     world.settle();
-    let report = InstanceReport {
-        id: slot("default/shop/front#0").at(old),
-        node: "n1".to_owned(),
-        phase: Phase::Ready,
-        endpoint: None,
-        reason: String::new(),
-        exit_code: None,
-        image: Default::default(),
-        terminating: Vec::new(),
-        is_listening: false,
-        has_other_template: false,
-        closes_connections: false,
-    };
+    let report = InstanceReport::new(slot("default/shop/front#0").at(old), "n1", Phase::Ready, "");
     let report = Report {
         nodes: BTreeMap::new(),
         instances: vec![report],

@@ -235,19 +235,12 @@ fn a_restore_keeps_statements_and_adopts_no_instance_against_them() {
     assert_eq!(world.kb.clusters()[&name("edge")].facts.region, "us");
     let (cluster, session) = (name("edge"), world.agent("edge").session);
     let (_, mut report) = reports::reported(&world.kb, &cluster, session).unwrap();
-    report.instances.push(InstanceReport {
-        id: slot(DB).at(77),
-        node: report.nodes.keys().next().unwrap().clone(),
-        phase: Phase::Ready,
-        endpoint: None,
-        reason: String::new(),
-        exit_code: None,
-        image: Default::default(),
-        terminating: Vec::new(),
-        is_listening: false,
-        has_other_template: false,
-        closes_connections: false,
-    });
+    report.instances.push(InstanceReport::new(
+        slot(DB).at(77),
+        report.nodes.keys().next().unwrap(),
+        Phase::Ready,
+        "",
+    ));
     let report = Box::new(report);
     world
         .one(Command::Report {

@@ -118,19 +118,11 @@ fn with_refusals(mut report: Arc<Report>, refusals: &Refusals) -> Arc<Report> {
     }
     let instances = &mut Arc::make_mut(&mut report).instances;
     instances.retain(|it| !refusals.contains_key(&it.id));
-    instances.extend(refusals.iter().map(|(id, reason)| InstanceReport {
-        id: id.clone(),
-        node: String::new(),
-        phase: Phase::Refused,
-        endpoint: None,
-        reason: reason.clone(),
-        exit_code: None,
-        image: Default::default(),
-        terminating: Vec::new(),
-        is_listening: false,
-        has_other_template: false,
-        closes_connections: false,
-    }));
+    instances.extend(
+        refusals
+            .iter()
+            .map(|(id, reason)| InstanceReport::new(id.clone(), "", Phase::Refused, reason)),
+    );
     instances.sort_by(|a, b| a.id.cmp(&b.id));
     report
 }

@@ -102,20 +102,11 @@ impl Mesh {
             let instance = |slot: &Slot| {
                 let (epoch, live) = self.base.bindings().live(slot)?;
                 (live.cluster == cluster).then(|| InstanceReport {
-                    id: slot.at(epoch),
-                    node: "n1".to_owned(),
-                    phase: Phase::Ready,
                     endpoint: Some(EndpointFact {
                         addr6: Ipv6Addr::LOCALHOST,
                         addr4: None,
                     }),
-                    reason: String::new(),
-                    exit_code: None,
-                    image: Default::default(),
-                    terminating: Vec::new(),
-                    is_listening: false,
-                    has_other_template: false,
-                    closes_connections: false,
+                    ..InstanceReport::new(slot.at(epoch), "n1", Phase::Ready, "")
                 })
             };
             let report = Box::new(Report {

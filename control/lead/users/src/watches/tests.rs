@@ -202,24 +202,20 @@ fn report(base: &KnowledgeBase, at: usize, ready: u8) -> Command {
         let control_state::bindings::Binding { state, .. } = binding;
         let is_ready = ready.rotate_right(i) & 1 == 1;
         InstanceReport {
-            id: slot.at(epoch),
-            node: format!("n{}", i % 2),
-            phase: match state {
-                BindingState::Stopping => Phase::Stopped,
-                _ if is_ready => Phase::Ready,
-                _ => Phase::NotReady,
-            },
             endpoint: Some(EndpointFact {
                 addr6: format!("fd00:1:2::{epoch:x}").parse().unwrap(),
                 addr4: None,
             }),
-            reason: String::new(),
-            exit_code: None,
-            image: Default::default(),
-            terminating: Vec::new(),
-            is_listening: false,
-            has_other_template: false,
-            closes_connections: false,
+            ..InstanceReport::new(
+                slot.at(epoch),
+                &format!("n{}", i % 2),
+                match state {
+                    BindingState::Stopping => Phase::Stopped,
+                    _ if is_ready => Phase::Ready,
+                    _ => Phase::NotReady,
+                },
+                "",
+            )
         }
     };
     let here = bindings.filter(|(_, _, binding)| binding.cluster == name);

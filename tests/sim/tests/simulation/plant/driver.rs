@@ -88,6 +88,7 @@ impl Driver for Plant {
                 families: Families::BOTH,
                 image: Default::default(),
                 is_listening: false,
+                node_wait: None,
             };
             inner.statuses.send_if_modified(|statuses| {
                 statuses.insert(id.clone(), gone.clone()).as_ref() != Some(&gone)

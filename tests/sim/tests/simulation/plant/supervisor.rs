@@ -158,6 +158,7 @@ impl Inner {
                     families: Families::BOTH,
                     image: instance.image.clone(),
                     is_listening: instance.is_listening,
+                    node_wait: None,
                 };
                 statuses.insert(id.clone(), status);
             }

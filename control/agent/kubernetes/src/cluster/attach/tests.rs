@@ -164,3 +164,70 @@ fn a_controller_loses_one_pod_at_a_time_and_unready_ones_first() {
     let other = with(rebooted("b"), "/metadata/ownerReferences/0/uid", json!("s"));
     assert_eq!(evicted(&[rebooted("a"), other]), ["a", "b"]);
 }
+
+#[test]
+fn a_node_that_cannot_attach_is_labelled_as_soon_as_that_harms_no_pod() {
+    use crate::manifest::{MANAGED_BY, PART_OF, UNATTACHABLE};
+    let mut running = pod("own", 0, 0);
+    running["metadata"]["labels"] = json!({ NAME: "front", PART_OF: "web", MANAGED_BY: "weft" });
+    running["metadata"]["annotations"] = json!({ "weft.dev/node-selector": "{}" });
+    let pending = with(running.clone(), "/status/phase", json!("Pending"));
+    let job = with(pending.clone(), "/spec/restartPolicy", json!("Never"));
+    for (label, is_current, ready, pod, wanted) in [
+        ("a", true, "True", netmanager(), ""),
+        ("a", true, "True", unready(netmanager()), "label 0"),
+        ("a", false, "False", pod("other", 0, 0), "label 0"),
+        ("a", false, "True", pending.clone(), "label 0"),
+        ("a", false, "True", running.clone(), "label 30"),
+        ("a", false, "Unknown", running.clone(), ""),
+        ("a", false, "True", job.clone(), "label 30"),
+        (
+            "a",
+            false,
+            "True",
+            with(job.clone(), "/status/phase", json!("Running")),
+            "",
+        ),
+        (UNATTACHABLE, false, "True", pending, "delete 15"),
+        (UNATTACHABLE, false, "True", running, ""),
+        (UNATTACHABLE, false, "True", job, ""),
+        (UNATTACHABLE, true, "True", netmanager(), "unlabel 0"),
+    ] {
+        let node = json!({ "metadata": { "name": "n1", "labels": { label: "true" } }, "status": { "conditions": [{ "type": "Ready", "status": ready }] } });
+        let inventory = PodInventory {
+            nodes: vec![NodeFacts::of(&from_value(node).unwrap())],
+            pods: [(
+                String::new(),
+                Arc::new(PodFacts::of(&from_value(pod.clone()).unwrap())),
+            )]
+            .into(),
+            ..PodInventory::default()
+        };
+        assert!(inventory.pods.values().all(|it| it.mistake.is_none()));
+        let (listed, mut writes) = (
+            NodePods {
+                is_current,
+                ..NodePods::default()
+            },
+            Vec::new(),
+        );
+        inventory.label_nodes(
+            &[("n1".to_owned(), listed)].into(),
+            "weft-system",
+            &mut writes,
+        );
+        let said = writes.iter().map(|it| {
+            let verb = match &it.op {
+                Op::Metadata(patch) if patch["labels"][UNATTACHABLE].is_null() => "unlabel",
+                Op::Metadata(_) => "label",
+                _ => "delete",
+            };
+            format!("{verb} {}", it.delay.as_secs())
+        });
+        assert_eq!(
+            String::from_iter(said),
+            wanted,
+            "{label} {is_current} {ready} {pod}"
+        );
+    }
+}

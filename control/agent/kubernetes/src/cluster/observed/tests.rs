@@ -78,68 +78,6 @@ fn a_pod_stands_as_its_container_does() {
 }
 
 #[test]
-fn a_node_has_what_the_pods_of_others_leave_and_a_cordoned_one_what_it_runs() {
-    let (mut nodes, mut pods) = (Mirror::default(), Mirror::default());
-    for (name, cordoned) in [("n1", false), ("n2", true)] {
-        let object: Node = serde_json::from_value(json!({
-            "metadata": { "name": name }, "spec": { "unschedulable": cordoned },
-            "status": { "allocatable": { "cpu": "2", "memory": "4Gi", "pods": "110" } },
-        }))
-        .unwrap();
-        nodes.take(Event::Apply(object), node);
-    }
-    for (at, name, labels) in [
-        ("n1", "a", json!({})),
-        (
-            "n1",
-            "b",
-            json!({ NAME: "front", PART_OF: "web", MANAGED_BY: "weft" }),
-        ),
-        ("n2", "c", json!({})),
-        (
-            "n2",
-            "d",
-            json!({ NAME: "front", PART_OF: "web", MANAGED_BY: "weft" }),
-        ),
-    ] {
-        let resources = json!({ "requests": { "cpu": "500m", "memory": "1Gi" } });
-        let object: Pod = serde_json::from_value(json!({
-            "metadata": { "name": name, "namespace": "shop", "uid": name, "labels": labels },
-            "spec": { "nodeName": at, "containers": [{ "name": "c", "resources": resources }] },
-        }))
-        .unwrap();
-        pods.take(Event::Apply(object), pod);
-    }
-    let capacity = capacity(&nodes, &pods);
-    let cpu = ["n1", "n2"].map(|name| capacity[name].cpu.as_milli());
-    assert_eq!(cpu, [1500, 500]);
-    assert_eq!(capacity["n1"].memory.get(), 3 << 30);
-}
-
-#[test]
-fn a_taint_that_repels_pods_leaves_no_room_beside_an_untainted_node() {
-    for (key, effect, milli) in [
-        ("node-role.kubernetes.io/control-plane", "NoSchedule", 0),
-        ("dedicated", "NoExecute", 0),
-        ("dedicated", "PreferNoSchedule", 2_000),
-        (GPU, "NoSchedule", 2_000),
-    ] {
-        let object: Node = serde_json::from_value(json!({
-            "metadata": { "name": "n1" }, "spec": { "taints": [{ "key": key, "effect": effect }] },
-            "status": { "allocatable": { "cpu": "2" } },
-        }))
-        .unwrap();
-        let mut nodes = Mirror::default();
-        nodes.take(Event::Apply(object), node);
-        let alone = capacity(&nodes, &Mirror::default())["n1"];
-        assert_eq!(alone.cpu.as_milli(), 2_000, "{key}:{effect}");
-        nodes.take(Event::Apply(Node::default()), node);
-        let room = capacity(&nodes, &Mirror::default())["n1"];
-        assert_eq!(room.cpu.as_milli(), milli, "{key}:{effect}");
-    }
-}
-
-#[test]
 fn a_refusal_of_pods_is_bounded_and_about_the_current_generation() {
     let read = |observed: i64, message: &str| {
         let object: Deployment = serde_json::from_value(json!({

@@ -6,7 +6,7 @@ use super::*;
 
 fn patched(mut run: Run, patch: Value) -> Result<Value, String> {
     run.runtime.pod_template = Some(PodTemplate(patch.to_string()));
-    of(&run).map(|it| it.template)
+    of(&run).map(|it| Arc::unwrap_or_clone(it.template))
 }
 
 #[test]

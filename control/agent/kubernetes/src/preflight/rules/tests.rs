@@ -73,6 +73,14 @@ fn each_clash_is_named_with_its_way_out_and_a_sound_cluster_has_none() {
             },
             "excludeInterfaces",
         ),
+        (
+            |it| it.nodes[0]["info"]["operatingSystem"] = json!("windows"),
+            "no Linux node",
+        ),
+        (
+            |it| it.nodes[0]["labels"]["minikube.k8s.io/name"] = json!("minikube"),
+            "mountBpffs",
+        ),
         (|it| it.storage_classes.clear(), "leads.storage.className"),
         (
             |it| {

@@ -31,12 +31,13 @@ use super::{
         slots::{self, CachedSet, SlotObjects, SlotStep, Written},
     },
     Worker,
+    recent::RecentWrite,
 };
 use crate::{
     api::{backoff::Backoff, request::AT_ONCE},
     cluster::observed::{KILLED, Mirror, follow, follow_by},
     fleet::{Order, Plan, Pod, PodInstanceStatus},
-    manifest::{MANAGED_BY, MANAGER, Slot, check_name, set_name},
+    manifest::{MANAGED_BY, MANAGER, MISSING_PROGRAM, Slot, check_name, set_name},
     workloads::volume_claims::{self, CachedClaim, ClaimEvent},
 };
 
@@ -106,6 +107,14 @@ impl ClaimedCache {
         self.sets.is_complete && self.jobs.is_complete && self.claims.is_complete
     }
 
+    pub(super) fn workloads(&self) -> impl Iterator<Item = &CachedSet> {
+        self.sets
+            .known
+            .values()
+            .chain(self.jobs.known.values())
+            .flatten()
+    }
+
     fn workload(&self, service: &ServiceName, name: &str) -> Option<&CachedSet> {
         let key = format!("{}/{name}", service.namespace);
         let mut found = [&self.sets, &self.jobs]
@@ -154,6 +163,7 @@ impl ClaimedCache {
             // A user waits for the move, and can try it again.
             if is_reserved(service) && !slot.is_check {
                 standing.state = State::Refused;
+                standing.reason += ": let the namespace admit the mover's pod, as by a larger ResourceQuota, and move again";
             }
         }
         let pending = slot.claims.iter().find_map(|claim| {
@@ -189,6 +199,7 @@ struct Record {
     pending: Option<(Instant, Instant)>,
     /// The step that failed last. The same one waits for its back-off.
     failed: Option<(SlotStep, Failure, Backoff)>,
+    done: Option<RecentWrite<SlotStep>>,
 }
 
 /// One instance in one round.
@@ -215,7 +226,15 @@ impl Claimed {
         let failed = self.records.values().filter_map(|it| it.failed.as_ref());
         let backoffs = failed.map(|it| it.2).chain(self.claims_retry);
         let waits = self.records.values().filter_map(|it| Some(it.pending?.1));
-        backoffs.map(|it| it.due).chain(waits)
+        let writes = self
+            .records
+            .values()
+            .filter_map(|it| Some(it.done.as_ref()?.expiry));
+        backoffs.map(|it| it.due).chain(waits).chain(writes)
+    }
+
+    pub(super) fn is_check(&self, id: &InstanceId) -> bool {
+        self.records.get(id).is_some_and(|it| it.is_check)
     }
 }
 
@@ -223,19 +242,21 @@ impl Worker {
     /// Runs a round for the instances with claims. Returns the other orders, and leaves only their pods in `pods`.
     pub(super) async fn work_on_claimed(
         &mut self,
+        mut orders: BTreeMap<InstanceId, Order>,
         pods: &mut BTreeMap<ServiceName, Vec<Pod>>,
     ) -> BTreeMap<InstanceId, Order> {
-        let mut orders = self.adopt_sets();
         let ids: Vec<_> = self.claimed.records.keys().cloned().collect();
         let mut acting = Vec::new();
         for id in &ids {
             let Some(task) = self.plan_slot(id, &orders[id], pods) else {
                 continue;
             };
-            let failed = &self.claimed.records[id].failed;
-            let waits = failed.as_ref().is_some_and(|(step, _, backoff)| {
-                task.step.as_ref() == Some(step) && Instant::now() < backoff.due
-            });
+            let Record { failed, done, .. } = self.claimed.records.entry(id.clone()).or_default();
+            done.take_if(|it| !it.is_fresh() || task.step.as_ref() != Some(&it.steps));
+            let waits = done.is_some()
+                || failed.as_ref().is_some_and(|(step, _, backoff)| {
+                    task.step.as_ref() == Some(step) && Instant::now() < backoff.due
+                });
             let actions = self.claimed.actions.clone();
             acting.push(async move {
                 let key = (task.id.instance, task.id.epoch);
@@ -262,12 +283,11 @@ impl Worker {
         orders
     }
 
-    /// Adopts a previous agent's StatefulSets, and returns all orders. Each record has one.
-    fn adopt_sets(&mut self) -> BTreeMap<InstanceId, Order> {
-        let (mut orders, records) = (self.shared.orders(), &mut self.claimed.records);
+    /// Adopts a previous agent's StatefulSets. Each record then has an order.
+    pub(super) fn adopt_sets(&mut self, orders: &mut BTreeMap<InstanceId, Order>) {
+        let records = &mut self.claimed.records;
         records.retain(|id, _| orders.contains_key(id));
-        let ClaimedCache { sets, jobs, .. } = &self.seen.claimed;
-        for set in sets.known.values().chain(jobs.known.values()).flatten() {
+        for set in self.seen.claimed.workloads() {
             let id = set.service.slot(set.instance.0).at(set.instance.1);
             let keep = || Order::Keep(set.state.version.clone());
             orders.entry(id.clone()).or_insert_with(keep);
@@ -278,7 +298,6 @@ impl Worker {
                 records.entry(id.clone()).or_default();
             }
         }
-        orders.clone()
     }
 
     fn plan_slot(
@@ -313,6 +332,13 @@ impl Worker {
         record.job.has_begun_once |= slot.is_some_and(|it| it.has_begun);
         let (mut step, mut standing) = slots::plan((key, order), objects, &record.written);
         seen.explain(&service, order, &mut standing);
+        // A pod on a dead node does not end, and so has no successor.
+        let left = objects
+            .pod
+            .filter(|it| it.leaves && standing.state == State::Starting);
+        if let Some(outage) = left.and_then(|it| self.seen.outage(&it.node)) {
+            standing.reason = format!("its last pod cannot end, because {outage}");
+        }
         let set = objects.set.filter(|it| it.instance == key);
         let job = set.and_then(|it| it.job);
         if *order == Order::Stop {
@@ -345,7 +371,12 @@ impl Worker {
                 && matches!(order, Order::Run(it) if !it.is_restricted);
             let has_pulled = matches!(standing.state, State::Completed(code) if code != KILLED)
                 && standing.pod.is_some();
-            record.has_passed |= has_pulled || has_other_user || record.written == Written::Checked;
+            // CRI-O looks for the program already when it creates the container.
+            let lacks_program = objects
+                .pod
+                .is_some_and(|it| it.reason.contains(MISSING_PROGRAM));
+            record.has_passed |=
+                has_pulled || lacks_program || has_other_user || record.written == Written::Checked;
             if matches!(standing.state, State::Completed(_)) {
                 standing.state = State::Refused;
             }
@@ -356,6 +387,8 @@ impl Worker {
         if record.has_passed && *order != Order::Stop {
             (step, standing.state, record.pending) = (None, State::Completed(0), None);
             standing.reason.clear();
+        } else if record.has_passed {
+            step = step.map(|_| SlotStep::DeleteWithWarnings);
         }
         Some(Task {
             service,
@@ -378,12 +411,13 @@ impl Worker {
         match (task.step, outcome) {
             (None, _) => record.failed = None,
             (Some(_), None) => {}
-            (Some(_), Some(Ok(written))) => {
+            (Some(step), Some(Ok(written))) => {
                 // No watch shows it.
                 if written == Written::Checked {
                     self.shared.ordered.notify_one();
                 }
                 (record.written, record.failed) = (written, None);
+                record.done = Some(RecentWrite::new(step));
             }
             (Some(step), Some(Err(failure))) => {
                 tracing::warn!(%service, instance = key.0, %failure, "failed to reconcile the Kubernetes objects of a replica with volumes");

@@ -116,6 +116,8 @@ impl Agent {
         for object in objects.iter().cloned() {
             let change = match dry_run::kind_of(&object).1 {
                 "Pod" => Change::Pod(Event::Apply(from_value(object).unwrap())),
+                "Node" => Change::Node(Event::Apply(from_value(object).unwrap())),
+                "Event" => Change::PodEvent(Event::Apply(from_value(object).unwrap())),
                 "Deployment" => Change::Deployment(Event::Apply(from_value(object).unwrap())),
                 "StatefulSet" => Change::Claimed(ClaimedChange::Set(Box::new(Event::Apply(
                     from_value(object).unwrap(),
@@ -294,6 +296,85 @@ async fn a_check_whose_pod_never_comes_has_not_passed() {
     let mut agent = Agent::new(&serving(&with_claim()), ("nothing", ""));
     let order = check(updated(with_claim()));
     assert_eq!(agent.run(8, &order).await.state, State::Starting);
-    tokio::time::advance(std::time::Duration::from_secs(41)).await;
+    tokio::time::advance(Duration::from_secs(41)).await;
     assert_eq!(agent.run(8, &order).await.state, State::Refused);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_write_that_no_watch_shows_is_repeated_only_after_their_lag() {
+    let mut unassigned = serving(&run());
+    unassigned[1]["metadata"]["annotations"]
+        .as_object_mut()
+        .unwrap()
+        .remove(INSTANCE);
+    for (objects, run) in [
+        (Vec::new(), run()),
+        (unassigned, run()),
+        (objects(&with_claim()), updated(with_claim())),
+    ] {
+        let mut agent = Agent::new(&objects, ("nothing", ""));
+        let mut count = async |pause_s| {
+            tokio::time::advance(Duration::from_secs(pause_s)).await;
+            agent.run(7, &run).await;
+            agent.writes.lock().unwrap().len()
+        };
+        let counts = [count(0).await, count(1).await, count(5).await];
+        assert!(
+            counts[0] > 0 && counts[1] == counts[0] && counts[2] > counts[0],
+            "{counts:?}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn a_pod_that_does_not_serve_has_the_cause_that_kubectl_describe_shows() {
+    use control_model::report::NodeWait::{Provisioning, Unschedulable};
+    let event = |kind, reason| json!({ "kind": "Event", "type": kind, "reason": reason, "message": "m", "metadata": { "name": "e" }, "involvedObject": { "uid": "pod" } });
+    let node = |ready: &str, label: &str| {
+        json!({ "kind": "Node", "metadata": { "name": "n1", "labels": { label: "true" } },
+        "status": { "conditions": [{ "type": "Ready", "status": ready, "message": "silent." }] } })
+    };
+    let unscheduled = json!({ "conditions": [{ "type": "PodScheduled", "status": "False", "reason": "Unschedulable", "message": "full." }] });
+    let creating = json!({ "containerStatuses": [{ "name": "front", "state": { "waiting": { "reason": "ContainerCreating" } } }] });
+    for (status, other, reason, wait) in [
+        (
+            &creating,
+            node("Unknown", "a"),
+            "its node is not ready (n1: silent)",
+            None,
+        ),
+        (
+            &creating,
+            event("Warning", "FailedCreatePodSandBox"),
+            "FailedCreatePodSandBox: m",
+            None,
+        ),
+        (
+            &creating,
+            event("Normal", "Pulling"),
+            "the kubelet pulls its image",
+            None,
+        ),
+        (
+            &unscheduled,
+            event("Normal", "TriggeredScaleUp"),
+            "Unschedulable: full; TriggeredScaleUp: m",
+            Some(Provisioning),
+        ),
+        (
+            &unscheduled,
+            node("True", crate::manifest::UNATTACHABLE),
+            "Unschedulable: full; no NetManager is ready on n1",
+            Some(Unschedulable),
+        ),
+    ] {
+        let mut objects = serving(&run());
+        objects[1]["status"] = status.clone();
+        objects.push(other);
+        let status = Agent::new(&objects, ("nothing", "")).run(7, &run()).await;
+        assert!(
+            status.reason.starts_with(reason) && status.node_wait == wait,
+            "{status:?}"
+        );
+    }
 }

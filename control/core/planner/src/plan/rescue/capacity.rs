@@ -120,7 +120,9 @@ impl Room {
         for occupant in occupants(kb, name) {
             if is_leaving(kb, occupant) {
                 room.is_emptying = true;
-            } else if !kb.clusters().is_on_drained_node(occupant.2) {
+            } else if !kb.clusters().is_on_drained_node(occupant.2)
+                && occupant.2.node_wait.is_none()
+            {
                 room.add(occupant);
             }
         }

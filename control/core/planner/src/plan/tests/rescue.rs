@@ -19,7 +19,7 @@ use crate::{
 const EDGE_ONLY: &str = ", constraints: { tier: [edge] }";
 
 /// Clusters of one node with four vCPU, each dearer than the one before. Those named `e...` are edges.
-fn mesh(clusters: &[&str]) -> World {
+pub(super) fn mesh(clusters: &[&str]) -> World {
     let mut world = World::empty();
     world.one(Command::RaiseLevel { level: LEVEL }).unwrap();
     for (number, cluster) in (1..).zip(clusters) {
@@ -35,7 +35,7 @@ fn mesh(clusters: &[&str]) -> World {
 }
 
 /// Applies an application with the one service `a`.
-fn apply(world: &mut World, (app, priority): (&str, i32), cpu_milli: u64, fields: &str) {
+pub(super) fn apply(world: &mut World, (app, priority): (&str, i32), cpu_milli: u64, fields: &str) {
     let goal = format!(
         "apiVersion: weft.dev/v1alpha1\nkind: MeshApplication\nmetadata: {{ name: {app} }}\nspec:\n  \
          priority: {priority}\n  weights: {{ cost: 1 }}\n  services: [{{ name: a, command: [a], \
@@ -49,12 +49,12 @@ fn deploy(world: &mut World, app: (&str, i32), cpu_milli: u64, fields: &str) {
     world.settle();
 }
 
-fn place(world: &World, app: &str) -> String {
+pub(super) fn place(world: &World, app: &str) -> String {
     world.backends(&format!("default/{app}/a")).join(" ")
 }
 
 /// For each step, a pass of a new leader and a step of the world. Returns the passes' commands.
-fn run(world: &mut World, steps: usize) -> Vec<Command> {
+pub(super) fn run(world: &mut World, steps: usize) -> Vec<Command> {
     let mut all = Vec::new();
     for _ in 0..steps {
         let mut planner = Planner::default();
@@ -79,7 +79,7 @@ fn run(world: &mut World, steps: usize) -> Vec<Command> {
     all
 }
 
-fn preempted(commands: &[Command]) -> Vec<String> {
+pub(super) fn preempted(commands: &[Command]) -> Vec<String> {
     let victims = commands.iter().filter_map(|command| match command {
         Command::Preempt { slot, .. } => Some(slot.service.application.to_string()),
         _ => None,

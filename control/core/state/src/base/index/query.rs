@@ -178,7 +178,7 @@ impl Index {
     pub fn nodes_with(&self, service: &ServiceName) -> impl Iterator<Item = &NodeKey> {
         let places = self.places.get(service).into_iter();
         let places = places.flat_map(BTreeMap::keys);
-        places.filter(|(_, node)| !node.is_empty())
+        places.filter(|(_, node)| !node.is_empty() && node.as_str() != super::NO_NODE)
     }
 
     /// The services with bindings on a node.

@@ -8,7 +8,7 @@ use std::{
 
 use control_model::{
     name::{AppName, Name, Slot},
-    placement::{Grounds, Load, SMALL_MESH, Scope},
+    placement::{Grounds, Load, SMALL_MESH, Scope, Site},
 };
 
 use super::View;
@@ -72,6 +72,21 @@ impl View<'_> {
                 .insert(cluster.clone(), site.capacity.minus(needs));
         }
         view
+    }
+
+    /// True if it knows a cluster in which an instance can wait as a pending pod.
+    pub fn has_scheduler(&self) -> bool {
+        self.grounds.clusters.values().any(|it| it.has_scheduler)
+    }
+
+    /// The same trials, with unlimited room in those clusters.
+    #[must_use]
+    pub fn with_pending_pods(mut self) -> Self {
+        if self.has_scheduler() {
+            let sites = Arc::make_mut(&mut self.grounds).clusters.values_mut();
+            sites.for_each(Site::take_pending_pods);
+        }
+        self
     }
 
     /// The capacity of a cluster that nothing has reserved, including trials.

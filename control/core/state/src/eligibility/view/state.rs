@@ -16,7 +16,7 @@ use crate::{
     base::{KnowledgeBase, RoundTrips},
     eligibility::{
         breaks::{Call, Calls},
-        inputs::{capture, capture_sites},
+        inputs::{Growth, capture, capture_sites},
     },
 };
 
@@ -104,7 +104,7 @@ impl PlacementState {
     ) -> Self {
         let is_large = kb.clusters.len() > SMALL_MESH;
         let mut grounds = match is_large {
-            true => capture_sites(kb, now_ms),
+            true => capture_sites(kb, now_ms, Growth::Pools),
             false => capture(kb, now_ms),
         };
         if kb.meta.supports(Feature::Measurements) {
@@ -116,6 +116,15 @@ impl PlacementState {
             nodes: Arc::new(NodeRooms::of(kb, now_ms)),
             ..Self::default()
         }
+    }
+
+    /// The same with other room than that of the present nodes and the declared pools.
+    #[must_use]
+    pub fn with_growth(mut self, kb: &KnowledgeBase, now_ms: u64, growth: Growth) -> Self {
+        if growth != Growth::Pools {
+            Arc::make_mut(&mut self.grounds).clusters = capture_sites(kb, now_ms, growth).clusters;
+        }
+        self
     }
 
     fn with_all_slots(mut self, kb: &KnowledgeBase) -> Self {

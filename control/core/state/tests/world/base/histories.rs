@@ -41,18 +41,8 @@ fn command() -> impl Strategy<Value = Command> {
         Event::Cancel,
     ]);
     let instances = prop::collection::vec((slots(), epoch(), phase), 0..6).prop_map(|list| {
-        let one = |(slot, epoch, phase): (Slot, u64, Phase)| InstanceReport {
-            id: slot.at(epoch),
-            node: "n1".to_owned(),
-            phase,
-            endpoint: None,
-            reason: String::new(),
-            exit_code: None,
-            image: Default::default(),
-            terminating: Vec::new(),
-            is_listening: false,
-            has_other_template: false,
-            closes_connections: false,
+        let one = |(slot, epoch, phase): (Slot, u64, Phase)| {
+            InstanceReport::new(slot.at(epoch), "n1", phase, "")
         };
         list.into_iter().map(one).collect::<Vec<_>>()
     });

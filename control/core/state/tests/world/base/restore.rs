@@ -128,19 +128,7 @@ impl RestoredMesh {
         let (old, binding) = kb.bindings().live(&moved).unwrap();
         let from = binding.cluster.clone();
         let to = kb.clusters().keys().find(|name| **name != from).unwrap();
-        let copy = InstanceReport {
-            id: moved.at(old + 5),
-            node: "n".to_owned(),
-            phase: Phase::Ready,
-            endpoint: None,
-            reason: String::new(),
-            exit_code: None,
-            image: Default::default(),
-            terminating: Vec::new(),
-            is_listening: false,
-            has_other_template: false,
-            closes_connections: false,
-        };
+        let copy = InstanceReport::new(moved.at(old + 5), "n", Phase::Ready, "");
         Self {
             to: to.clone(),
             kb,
