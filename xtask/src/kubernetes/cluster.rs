@@ -110,6 +110,15 @@ impl Cluster {
         self.script("reboot.sh", &[node])
     }
 
+    pub(super) fn power_off(&self, node: &str) -> Result<()> {
+        self.script("reboot.sh", &[node, "off"])
+    }
+
+    /// Starts a new machine in the place of one that is off.
+    pub(super) fn provision(&self, node: &str) -> Result<()> {
+        self.script("reboot.sh", &[node, "new"])
+    }
+
     /// Sets the router's public link `up` or `down`.
     pub(super) fn set_uplink(&self, state: &str) -> Result<()> {
         let mut command = Command::new("ip");

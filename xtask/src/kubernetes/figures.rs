@@ -111,7 +111,10 @@ pub(crate) fn bench(args: &BenchArgs) -> Result<()> {
         ));
         rounds.push(took);
     }
-    for (step, verb) in ["deploying", "deleting"].into_iter().enumerate() {
+    for (step, (verb, most)) in [("deploying", 1.15), ("deleting", 1.2)]
+        .into_iter()
+        .enumerate()
+    {
         let ratio = median(
             rounds
                 .iter()
@@ -119,8 +122,10 @@ pub(crate) fn bench(args: &BenchArgs) -> Result<()> {
                 .collect(),
         )?;
         gate(
-            &format!("{verb} {DEPLOYMENTS} services takes at most 1.2 times as long through Weft"),
-            ratio <= 1.2,
+            &format!(
+                "{verb} {DEPLOYMENTS} services takes at most {most} times as long through Weft"
+            ),
+            ratio <= most,
             format!("{ratio:.2}"),
         );
     }

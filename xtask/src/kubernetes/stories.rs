@@ -26,6 +26,7 @@ mod load;
 mod multicluster;
 mod namespaces;
 pub(super) mod neighbours;
+mod node_autoscaler;
 mod nodes;
 mod partition;
 mod paths;
@@ -40,6 +41,7 @@ mod refusals;
 mod release;
 mod renewal;
 mod restricted;
+mod runtimes;
 mod services;
 mod slow_requests;
 mod standby;
@@ -94,8 +96,10 @@ pub(super) const NAMED: &[(&str, Story)] = &[
     ("autoscaler", autoscaler::show),
     ("primary-address", primary_address::show),
     ("renewal", renewal::show),
-    // Last, because a node loses its pins.
+    ("node-autoscaler", node_autoscaler::show),
+    // Last, because a node loses its pins, and then paris leaves the mesh.
     ("bpffs", bpffs::show),
+    ("runtimes", runtimes::show),
 ];
 
 /// Parts of `cargo xtask kubernetes test` that also run by name. `reboots` leaves the namespace attached, and `failed-install` uninstalls paris.

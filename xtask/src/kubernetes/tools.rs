@@ -1,4 +1,4 @@
-//! The Go programs of `tests/kubernetes/tools`: the CNI project's `cnitool`, and metrics-server.
+//! Go programs of `tests/kubernetes`: the CNI project's `cnitool`, metrics-server, and a command for CRI-O's `ocicni`.
 
 use std::{fs, path::PathBuf, process::Command};
 
@@ -15,8 +15,8 @@ use crate::{build, debian::cache};
 
 const MANIFEST: &str = include_str!("../../../tests/kubernetes/tools/metrics-server.yaml");
 
-/// Builds a package, and returns the folder with its program.
-fn install(package: &str) -> Result<PathBuf> {
+/// Builds a package of a module, and returns the folder with its program.
+fn install(module: &str, package: &str) -> Result<PathBuf> {
     let folder = cache("tools")?;
     output(
         Command::new(go()?)
@@ -26,7 +26,7 @@ fn install(package: &str) -> Result<PathBuf> {
                 "-ldflags=-s",
                 package,
             ])
-            .current_dir(build::root().join("tests/kubernetes/tools"))
+            .current_dir(build::root().join("tests/kubernetes").join(module))
             .env("CGO_ENABLED", "0")
             .env("GOBIN", &folder),
     )?;
@@ -34,7 +34,11 @@ fn install(package: &str) -> Result<PathBuf> {
 }
 
 pub(super) fn cnitool() -> Result<PathBuf> {
-    Ok(install("github.com/containernetworking/cni/cnitool")?.join("cnitool"))
+    Ok(install("tools", "github.com/containernetworking/cni/cnitool")?.join("cnitool"))
+}
+
+pub(super) fn ocicni() -> Result<PathBuf> {
+    Ok(install("ocicni", ".")?.join("ocicni"))
 }
 
 /// Runs `work` while the cluster has a metrics-server.
@@ -42,7 +46,7 @@ pub(super) fn with_metrics_server<T>(
     cluster: &Cluster,
     work: impl FnOnce() -> Result<T>,
 ) -> Result<T> {
-    let built = install("sigs.k8s.io/metrics-server/cmd/metrics-server")?;
+    let built = install("tools", "sigs.k8s.io/metrics-server/cmd/metrics-server")?;
     let images = work_dir().join("tools");
     fs::create_dir_all(&images)?;
     image::write_built(

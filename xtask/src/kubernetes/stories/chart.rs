@@ -116,9 +116,9 @@ pub(super) fn upgrade(bed: &Testbed) -> Result<()> {
     Ok(())
 }
 
-/// Each node's plugins, rules, pins, and those of its links and routes that are not for pods.
+/// Each node's other plugins, its rules, pins, and those of its links and routes that are not for pods.
 pub(super) fn node_states(bed: &Testbed) -> Result<Vec<String>> {
-    let script = "ls -A /opt/cni/bin /etc/cni/net.d /sys/fs/bpf; ip rule; ip -6 rule
+    let script = "ls -A -I 'weft-cni*' /opt/cni/bin /etc/cni/net.d /sys/fs/bpf; ip rule; ip -6 rule
         { ls /sys/class/net; ip route show table all; } | grep -vE 'veth[0-9a-f]|cni0|fe80'";
     let mut states = Vec::new();
     for cluster in bed.clusters() {

@@ -27,6 +27,8 @@ use crate::{
 
 /// The releases that take a user's Secret over, and apply no NetworkPolicy.
 const BEFORE_0_3: [&str; 3] = ["999671f", "56ea8b7", "ec0d3f4"];
+/// The last release that applies none to the pods of goals.
+const V0_3: &str = "9987420f";
 const TUNNELS: &str = "app.kubernetes.io/name=weft-tunnels -n weft-system";
 const UPGRADE: &str =
     "helm upgrade weft daemonset/chart -n weft-system --reset-then-reuse-values --wait";
@@ -63,17 +65,22 @@ pub(in crate::kubernetes) fn upgrade_from(bed: &Testbed, commit: &str) -> Result
         deny["spec"]["podSelector"] =
             json!({ "matchLabels": { "app.kubernetes.io/part-of": "site" } });
     }
-    berlin.apply(&deny.to_string())?;
+    let ignores_policy = is_before_0_3 || commit.starts_with(V0_3);
+    if ignores_policy {
+        berlin.apply(&deny.to_string())?;
+    }
     bed.report.step("helm upgrade, under load");
     let loads = [(SITE, 20), (NGINX, 20), (stuck_update::SERVICE, 5)];
     load::under(bed, &loads, || {
         bed.shell(&format!("{UPGRADE} --set image={NEXT_IMAGE}"))?;
         bed.soon("the nodes are in the mesh", || is_in_mesh(bed, berlin))
     })?;
-    bed.soon(
-        "a policy that the release ignored stops no traffic, and is warned of",
-        || says(&berlin.kubectl("-n shop get events")?, "does not apply to"),
-    )?;
+    if ignores_policy {
+        bed.soon(
+            "a policy that the release ignored stops no traffic, and is warned of",
+            || says(&berlin.kubectl("-n shop get events")?, "does not apply to"),
+        )?;
+    }
     bed.check("the leads run this version", || {
         says(&berlin.weft("--version", "")?, env!("CARGO_PKG_VERSION")).map(|()| "")
     });
