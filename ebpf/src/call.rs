@@ -9,7 +9,7 @@ use aya_ebpf::{
 use ebpf_common::{
     call::{
         CALL_CELLS, COUNT_CALL, COUNT_REFUSED, COUNT_RESUMED, COUNT_TIME, COUNTS, Call, CallState,
-        HEAD_LEN, Hint, OutcomeKey, Outcomes, QUEUE_CELLS, Queue, Segment,
+        HEAD_LEN, Hint, OutcomeKey, Outcomes, Phase, QUEUE_CELLS, Queue, Segment,
     },
     histogram::{BUCKETS, bucket},
     layout::{FLOW_REVERSE, direct_port},
@@ -80,6 +80,9 @@ pub(crate) fn note(skb: &Skb, packet: &mut Packet) {
         if packet.key.direction == FLOW_REVERSE && cell.is_settled(state) && !packet.closes() {
             return;
         }
+        if state.phase() != Phase::STREAM {
+            prefetch_queue(packet.backend);
+        }
         read(skb, packet);
     } else {
         if packet.opened | packet.calls == 0 {
@@ -99,6 +102,28 @@ pub(crate) fn note(skb: &Skb, packet: &mut Packet) {
         family::note_answer(packet);
     }
     commit(cell, state, packet);
+}
+
+/// Fetches the cache line of the cell that [`note`] will need, which the other direction's CPU wrote last.
+///
+/// BPF has no instruction for that. A plain store serves, since the CPU goes on meanwhile; a load or an atomic waits.
+#[inline(never)]
+pub(crate) fn prefetch(packet: &Packet, caller: u32, port_be: u16) {
+    if (packet.kind == Kind::Udp || packet.has_payload())
+        && let Some(cell) = CALLS.get_ptr_mut(direct_port(caller, port_be) % CALL_CELLS)
+    {
+        // SAFETY: a word of map memory that is always zero.
+        unsafe { cell.cast::<u64>().add(7).write_volatile(0) }
+    }
+}
+
+/// The same for the queue that [`commit`] will add to.
+#[inline(always)]
+fn prefetch_queue(backend: u32) {
+    if let Some(queue) = QUEUES.get_ptr_mut(backend % QUEUE_CELLS) {
+        // SAFETY: a word of map memory that is always zero.
+        unsafe { (&raw mut (*queue).pad).write_volatile(0) }
+    }
 }
 
 /// The caller's port and the VIP's.

@@ -70,6 +70,7 @@ fn forward(
             send(skb, config, packet, way)
         }
         Name::Vip(policy) => {
+            call::prefetch(packet, endpoint.number, packet.key.sport_be);
             packet.visitor = skb.take_visitor();
             vip::resolve(config, endpoint, packet, policy)?;
             let way = deliver::way(config, family, &packet.to.dst)?;
@@ -108,6 +109,7 @@ fn to_endpoint(
     if let NextHop::Local(receiver) = way
         && flow::undo(config, packet, receiver.number, endpoint.number).is_some()
     {
+        call::prefetch(packet, receiver.number, packet.to.dport_be);
         translate::translate(skb, ETHERNET_LEN, packet)?;
         count::passed(skb, ETHERNET_LEN, packet);
         call::note(skb, packet);
