@@ -111,3 +111,15 @@ struct SharedQueue {
 }
 
 const _: () = assert!(size_of::<SharedQueue>() == size_of::<Queue>());
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_word_that_the_programs_prefetch_with_is_padding() {
+        // SAFETY: plain integers, of that size.
+        let call: Call = unsafe { std::mem::transmute([0, 0, 0, 0, 0, 0, 0, 1_u64]) };
+        assert!(format!("{call:?}").ends_with(" pad: 1 }"), "{call:?}");
+    }
+}
