@@ -104,11 +104,23 @@ pub(crate) fn note(skb: &Skb, packet: &mut Packet) {
     commit(cell, state, packet);
 }
 
+/// [`prefetch`] for a caller's packet, before its flow is found.
+#[inline(never)]
+pub(crate) fn prefetch_request(packet: &Packet) {
+    prefetch(packet, packet.sender, packet.key.sport_be);
+}
+
+/// [`prefetch`] for a reply whose flow is found.
+#[inline(never)]
+pub(crate) fn prefetch_reply(packet: &Packet) {
+    prefetch(packet, packet.key.endpoint, packet.to.dport_be);
+}
+
 /// Fetches the cache line of the cell that [`note`] will need, which the other direction's CPU wrote last.
 ///
 /// BPF has no instruction for that. A plain store serves, since the CPU goes on meanwhile; a load or an atomic waits.
-#[inline(never)]
-pub(crate) fn prefetch(packet: &Packet, caller: u32, port_be: u16) {
+#[inline(always)]
+fn prefetch(packet: &Packet, caller: u32, port_be: u16) {
     if (packet.kind == Kind::Udp || packet.has_payload())
         && let Some(cell) = CALLS.get_ptr_mut(direct_port(caller, port_be) % CALL_CELLS)
     {

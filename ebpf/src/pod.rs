@@ -42,6 +42,9 @@ pub(crate) fn from_endpoint(skb: &mut Skb) -> Result<i32, Reason> {
     if packet.is_later() {
         return later_fragment(skb, config, endpoint, packet);
     }
+    if matches!(name, Name::Vip(_)) {
+        call::prefetch_request(packet);
+    }
     packet.stays();
     let action = forward(skb, config, endpoint, packet, name)?;
     if packet.part == Part::First {
@@ -70,7 +73,6 @@ fn forward(
             send(skb, config, packet, way)
         }
         Name::Vip(policy) => {
-            call::prefetch(packet, endpoint.number, packet.key.sport_be);
             packet.visitor = skb.take_visitor();
             vip::resolve(config, endpoint, packet, policy)?;
             let way = deliver::way(config, family, &packet.to.dst)?;
@@ -109,7 +111,7 @@ fn to_endpoint(
     if let NextHop::Local(receiver) = way
         && flow::undo(config, packet, receiver.number, endpoint.number).is_some()
     {
-        call::prefetch(packet, receiver.number, packet.to.dport_be);
+        call::prefetch_reply(packet);
         translate::translate(skb, ETHERNET_LEN, packet)?;
         count::passed(skb, ETHERNET_LEN, packet);
         call::note(skb, packet);

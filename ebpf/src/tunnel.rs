@@ -58,7 +58,7 @@ pub(crate) fn from_tunnel(skb: &mut Skb) -> Result<i32, Reason> {
             translate::pass(skb, 0, family)?;
         }
     } else if flow::undo(config, packet, endpoint.number, 0).is_some() {
-        call::prefetch(packet, endpoint.number, packet.to.dport_be);
+        call::prefetch_reply(packet);
         translate::translate(skb, 0, packet)?;
         count::passed(skb, 0, packet);
         call::note(skb, packet);
