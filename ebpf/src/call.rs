@@ -124,7 +124,7 @@ fn prefetch(packet: &Packet, caller: u32, port_be: u16) {
     if (packet.kind == Kind::Udp || packet.has_payload())
         && let Some(cell) = CALLS.get_ptr_mut(direct_port(caller, port_be) % CALL_CELLS)
     {
-        // SAFETY: a word of map memory that is always zero.
+        // SAFETY: the last word of the cell is `Call::pad`, which is always zero. A test of the NetManager checks its place.
         unsafe { cell.cast::<u64>().add(7).write_volatile(0) }
     }
 }
