@@ -43,7 +43,7 @@ use ebpf_common::{
 };
 
 use crate::{
-    maps::{self, Entry, InsertResult, Table, Tally},
+    maps::{self, Entry, InsertResult, LockedEntry, Table, Tally},
     parse::{Family, Kind, Packet},
     traffic,
     translate::Tuple,
@@ -164,14 +164,29 @@ pub(crate) fn forget_datagrams(config: &Config, key: &FlowKey, entry: Entry) {
 #[inline(always)]
 fn forget(table: Table, config: &Config, key: &FlowKey, entry: Entry) -> bool {
     if entry.other().is_none() {
-        let reverse = reverse_key(config, key, entry.flow());
-        if let Some(other) = table.get(&reverse)
-            && belongs_to(other.flow(), key, entry.flow())
-        {
-            table.remove(&reverse);
-        }
+        forget_reverse(table, &reverse_key(config, key, entry.flow()), key, entry);
     }
     table.remove(key)
+}
+
+/// Removes the reverse entry of the flow with this forward entry, unless another flow has taken it over.
+#[inline(always)]
+fn forget_reverse(table: Table, reverse_key: &FlowKey, key: &FlowKey, forward: Entry) {
+    let is_ours = |reverse: Entry| belongs_to(reverse.flow(), key, forward.flow());
+    if table == Table::Connections {
+        if let Some(reverse) = LockedEntry::of(reverse_key, is_ours) {
+            reverse.remove(reverse_key);
+        }
+    } else if table.get(reverse_key).is_some_and(is_ours) {
+        table.remove(reverse_key);
+    }
+}
+
+/// Whether the connection with this forward entry has its reverse one. User space cannot take that entry's lock, and so
+/// may remove it just after the connection took it over.
+#[inline(never)]
+pub(crate) fn has_reverse(config: &Config, key: &FlowKey, forward: Entry) -> bool {
+    reverse_of(config, key, forward).is_some()
 }
 
 /// The reverse entry of the connection with this forward entry.

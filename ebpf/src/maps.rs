@@ -23,10 +23,14 @@ use ebpf_common::{
     reason::Reason,
 };
 
+mod lock;
 mod place;
 
 use self::place::CellLookup;
-pub(crate) use self::place::{DirectCell, LockedCell};
+pub(crate) use self::{
+    lock::LockedEntry,
+    place::{DirectCell, LockedCell},
+};
 use crate::{atomic, parse::Packet};
 
 /// `BPF_F_MMAPABLE` of `linux/bpf.h`: user space changes the map with the same atomic operations.

@@ -15,7 +15,7 @@ use ebpf_common::{
 
 use crate::{
     call, count, family, flow, hold, log,
-    maps::{self, Entry, InsertResult, Table, Tally},
+    maps::{self, Entry, InsertResult, LockedEntry, Table, Tally},
     parse::{Family, Kind, Packet},
     traffic,
 };
@@ -75,6 +75,7 @@ fn syn(
         if entry.flow().isn_be == packet.seq_be
             && flow::live_backend(entry.flow()).is_some()
             && !flow::is_over(entry.flags())
+            && flow::has_reverse(config, &packet.key, entry)
         {
             translate_to(config, packet, entry);
             if policy != Policy::Instance {
@@ -489,16 +490,25 @@ fn claim_reverse(table: Table, key: &mut FlowKey, reverse: &Flow, hash: u32) -> 
 #[inline(always)]
 fn displaces(table: Table, key: &FlowKey, reverse: &Flow) -> bool {
     match table.get(key) {
-        // An entry in `FLOWS_DIRECT` is removed only with its connection.
-        Some(owner)
-            if is_ours(owner.flow(), reverse)
-                || (owner.other().is_none() && flow::is_over(owner.flags())) =>
-        {
+        Some(owner) if table == Table::Connections && owner.other().is_none() => {
+            take_over(key, reverse)
+        }
+        // An entry in `FLOWS_DIRECT` is removed only with its connection, and a datagram's flow is never over.
+        Some(owner) if is_ours(owner.flow(), reverse) => {
             owner.replace(reverse);
             true
         }
         _ => false,
     }
+}
+
+/// The same in `FLOWS`.
+#[inline(never)]
+fn take_over(key: &FlowKey, reverse: &Flow) -> bool {
+    let is_free = |owner: Entry| is_ours(owner.flow(), reverse) || flow::is_over(owner.flags());
+    LockedEntry::of(key, is_free)
+        .map(|owner| owner.replace(reverse))
+        .is_some()
 }
 
 /// Writes a forward entry, over an old one where there is one.

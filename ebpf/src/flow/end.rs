@@ -5,7 +5,9 @@ use ebpf_common::layout::{
     Flow, FlowKey,
 };
 
-use super::{ENDED, ageing::age, find, forward_key, is_over, reverse_key, reverse_of, tell_closed};
+use super::{
+    ENDED, ageing::age, find, forget, forget_reverse, forward_key, is_over, reverse_of, tell_closed,
+};
 use crate::{
     header::TCP_RST,
     log,
@@ -34,6 +36,8 @@ pub(crate) fn close_forward(config: &Config, packet: &mut Packet, forward: Entry
 /// Notes the end of the backend's direction.
 #[inline(never)]
 pub(super) fn close_reverse(config: &Config, packet: &Packet, reverse: Entry, sender: u32) {
+    // Read before the connection is closed: its reverse entry may be another's afterwards.
+    let mut key = forward_key(&packet.key, reverse.flow(), sender);
     let fin = ending(packet, FLOW_FIN_BACKEND);
     let before = reverse.set(fin);
     let mut bits = fin;
@@ -41,7 +45,6 @@ pub(super) fn close_reverse(config: &Config, packet: &Packet, reverse: Entry, se
         reverse.await_number(packet.fin_acknowledged_be());
         bits |= FLOW_LAST_ACK;
     }
-    let mut key = forward_key(&packet.key, reverse.flow(), sender);
     if let Some(forward) = forward_of(&key, &packet.key, reverse)
         && end(config, &mut key, forward, bits)
     {
@@ -85,10 +88,7 @@ pub(crate) fn finish_forward(config: &Config, packet: &Packet, forward: Entry) {
     if let Some(reverse) = reverse_of(config, &packet.key, forward)
         && packet.acknowledges(reverse.number_be())
     {
-        if forward.other().is_none() {
-            Table::Connections.remove(&reverse_key(config, &packet.key, forward.flow()));
-        }
-        Table::Connections.remove(&packet.key);
+        forget(Table::Connections, config, &packet.key, forward);
     }
 }
 
@@ -98,12 +98,15 @@ pub(super) fn finish_reverse(packet: &Packet, reverse: Entry, sender: u32) {
     if !packet.acknowledges(reverse.number_be()) {
         return;
     }
+    // The entry may be another connection's by now, with the same reverse key. That one is not over.
     let key = forward_key(&packet.key, reverse.flow(), sender);
-    if forward_of(&key, &packet.key, reverse).is_some() {
-        Table::Connections.remove(&packet.key);
-        if reverse.other().is_none() {
-            Table::Connections.remove(&key);
+    if let Some(forward) = forward_of(&key, &packet.key, reverse)
+        && is_over(forward.flags())
+    {
+        if forward.other().is_none() {
+            forget_reverse(Table::Connections, &packet.key, &key, forward);
         }
+        Table::Connections.remove(&key);
     }
 }
 

@@ -190,6 +190,19 @@ fn a_handshake_whose_reverse_half_is_lost_is_reset() {
 
 #[test]
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
+fn a_repeated_syn_opens_a_connection_anew_whose_reverse_half_is_lost() {
+    for family in Family::BOTH {
+        let mut stage = Stage::serving(&[13]);
+        stage.deliver(CLIENT, &segment(family, 1, SYN, 100));
+        let (key, _) = reverse(&mut stage, "FLOWS", 1).expect("a flow");
+        stage.node.drop_flow("FLOWS", &key);
+        connect(&mut stage, family, 1, 100);
+        assert_eq!(stage.opened_and_closed(CLIENT), (2, 1));
+    }
+}
+
+#[test]
+#[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
 fn a_datagram_flow_whose_reverse_half_is_lost_gets_it_back() {
     for family in Family::BOTH {
         let mut stage = Stage::serving(&[13]);

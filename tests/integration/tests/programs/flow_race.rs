@@ -1,4 +1,4 @@
-//! Two CPUs race for the same direct-mapped slot.
+//! Two CPUs race for the same direct-mapped slot, and for the same reverse entry.
 
 use std::{sync::Barrier, thread};
 
@@ -19,6 +19,8 @@ use weft_tests::{
 
 /// Connections that each CPU opens and closes.
 const LIVES: u32 = 10_000;
+/// The distance between the initial sequence numbers of successive connections.
+const STRIDE: u32 = 100;
 /// The device of the client; those of the pods 3 and 4 follow.
 const CLIENT_LINK: u32 = 1;
 
@@ -60,6 +62,16 @@ impl Side {
         Packet::tcp(client, vip, flags, seq, ack)
     }
 
+    fn reply(self, port: u16, flags: u8, seq: u32, ack: u32) -> Packet {
+        let to = (client(self.family, self.port).0, port);
+        Packet::tcp(backend(self.family, self.pod), to, flags, seq, ack)
+    }
+
+    /// The backend's device.
+    const fn link(self) -> u32 {
+        CLIENT_LINK + self.pod - 2
+    }
+
     /// Sends the client's segment; the port that its backend sees it from. Panics where anybody else sees it.
     fn asks(self, node: &Node, packet: &Packet) -> Option<u16> {
         let (number, seen) = sent(node, CLIENT_LINK, packet)?;
@@ -78,9 +90,8 @@ impl Side {
     /// Sends the backend's segment; panics unless it reaches this side's socket from the service's VIP.
     fn answers(self, node: &Node, port: u16, flags: u8, seq: u32, ack: u32) {
         let client = client(self.family, self.port);
-        let to = (client.0, port);
-        let packet = Packet::tcp(backend(self.family, self.pod), to, flags, seq, ack);
-        let heard = sent(node, CLIENT_LINK + self.pod - 2, &packet);
+        let packet = self.reply(port, flags, seq, ack);
+        let heard = sent(node, self.link(), &packet);
         let (number, seen) = heard.unwrap_or_else(|| panic!("nobody hears {packet:?}"));
         assert_eq!(
             (number, (seen.src, seen.sport), (seen.dst, seen.dport)),
@@ -89,7 +100,7 @@ impl Side {
         );
     }
 
-    /// One connection, from its first SYN to its last acknowledgement.
+    /// One connection, from its first SYN to its last acknowledgement. The two ends take turns to close first.
     fn live(self, node: &Node, isn: u32, lives: &mut RaceStats) {
         let syn = self.says(SYN, isn, 0);
         let port = loop {
@@ -105,6 +116,14 @@ impl Side {
             |packet: &Packet| assert_eq!(self.asks(node, packet), Some(port), "{packet:?}");
         same_way(&self.says(ACK, isn + 1, 10));
         self.answers(node, port, ACK, 10, isn + 1);
+        if isn.is_multiple_of(2 * STRIDE) {
+            self.answers(node, port, FIN | ACK, 10, isn + 1);
+            same_way(&self.says(FIN | ACK, isn + 1, 11));
+            // The connection is closed, so this may be taken for a segment of another with the same reverse key.
+            let last = self.reply(port, ACK, 11, isn + 2);
+            sent(node, self.link(), &last);
+            return;
+        }
         same_way(&self.says(FIN | ACK, isn + 1, 10));
         self.answers(node, port, FIN | ACK, 10, isn + 2);
         // The connection is closed, so another with the same reverse key may have taken its slot.
@@ -126,7 +145,7 @@ fn race(stage: &Stage, sides: [Side; 2]) -> [RaceStats; 2] {
         let mut lives = RaceStats::default();
         start.wait();
         for life in 0..LIVES {
-            side.live(&stage.node, life * 100, &mut lives);
+            side.live(&stage.node, life * STRIDE, &mut lives);
         }
         lives
     };
@@ -178,24 +197,41 @@ fn connections_of_two_cpus_that_want_one_place_are_each_translated_as_their_own(
     });
 }
 
-#[test]
-#[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
-fn connections_of_two_cpus_from_one_port_to_one_backend_are_each_answered_by_their_own_service() {
+/// Two services with one backend are called from one port, so their connections have the same reverse key.
+fn race_for_one_reverse_key(is_cell_taken: bool) {
     netns().run(|| {
         for family in Family::BOTH {
             let mut stage = stage();
-            for service in [5, 6] {
-                stage.service(Policy::Balanced, service, &[13]);
+            for (service, backend) in [(5, 13), (6, 13), (7, 14)] {
+                stage.service(Policy::Balanced, service, &[backend]);
             }
-            let sides = [5, 6].map(|service| Side {
+            let [first, second, third] = [(5, 3), (6, 3), (7, 4)].map(|(service, pod)| Side {
                 family,
                 port: 8,
                 service,
-                pod: 3,
+                pod,
             });
-            let lives = race(&stage, sides);
+            if is_cell_taken {
+                third.asks(&stage.node, &third.says(SYN, 0, 0));
+                third.answers(&stage.node, third.port, SYN | ACK, 9, 1);
+                third.asks(&stage.node, &third.says(ACK, 1, 10));
+            }
+            let lives = race(&stage, [first, second]);
             let account = stage.node.account(CLIENT);
-            assert_eq!(account.opened, account.closed, "{lives:?}");
+            let open = account.opened[ACCOUNT_TCP] - account.closed[ACCOUNT_TCP];
+            assert_eq!(open, u64::from(is_cell_taken), "{lives:?}");
         }
     });
+}
+
+#[test]
+#[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
+fn connections_of_two_cpus_from_one_port_to_one_backend_are_each_answered_by_their_own_service() {
+    race_for_one_reverse_key(false);
+}
+
+#[test]
+#[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
+fn a_closed_connection_that_is_removed_leaves_the_reverse_entry_to_the_one_that_took_it_over() {
+    race_for_one_reverse_key(true);
 }
