@@ -72,21 +72,18 @@ fn syn(
     if let Some(entry) = found {
         // A closed entry may belong to this very SYN: a client that forgot a connection resets the backend's half and
         // resends the SYN.
-        if entry.flow().isn_be == packet.seq_be
-            && flow::live_backend(entry.flow()).is_some()
-            && !flow::is_over(entry.flags())
-            && flow::has_reverse(config, &packet.key, entry)
-        {
-            translate_to(config, packet, entry);
-            if policy != Policy::Instance {
-                retry::try_another(config, packet, entry);
+        if entry.flow().isn_be == packet.seq_be {
+            if flow::live_backend(entry.flow()).is_none() || flow::is_over(entry.flags()) {
+                if entry.flags() & (FLOW_REDISPATCH | FLOW_ESTABLISHED) == FLOW_REDISPATCH {
+                    packet.refused = entry.flow().backend.wrapping_add(1);
+                }
+            } else if flow::has_reverse(config, &packet.key, entry) {
+                translate_to(config, packet, entry);
+                if policy != Policy::Instance {
+                    retry::try_another(config, packet, entry);
+                }
+                return Ok(());
             }
-            return Ok(());
-        }
-        if entry.flow().isn_be == packet.seq_be
-            && entry.flags() & (FLOW_REDISPATCH | FLOW_ESTABLISHED) == FLOW_REDISPATCH
-        {
-            packet.refused = entry.flow().backend.wrapping_add(1);
         }
         flow::forget_connection(config, &packet.key, entry);
     }

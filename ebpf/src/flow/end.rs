@@ -18,6 +18,10 @@ use crate::{
 /// Notes the end of the client's direction.
 #[inline(never)]
 pub(crate) fn close_forward(config: &Config, packet: &mut Packet, forward: Entry) {
+    // The reverse entry of a closed connection may become another's at any moment.
+    if is_over(forward.flags()) {
+        return;
+    }
     let bits = ending(packet, FLOW_FIN_CLIENT);
     let reverse = reverse_of(config, &packet.key, forward);
     let before = reverse.map_or(bits, |reverse| reverse.set(bits));

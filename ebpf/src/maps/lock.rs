@@ -7,7 +7,7 @@ use ebpf_common::layout::{FLOW_RACING, Flow, FlowKey};
 
 use super::{Entry, FLOWS};
 
-/// Only forward entries race, so this bit is free in reverse ones.
+/// Only forward entries race, so this bit is free in reverse ones. User space never copies it.
 const LOCKED: u32 = FLOW_RACING;
 
 /// An entry that no other program removes or replaces.

@@ -148,7 +148,11 @@ impl FlowSource for FlowTable {
     ) -> Result<bool, DatapathError> {
         match &self.places {
             Some(places) if map == FLOWS_DIRECT => Ok(places.remove(key, flow)),
-            _ => self.map.remove(&Raw(*key)),
+            // A new flow may have taken the key since the page was read.
+            _ => match self.map.get(&Raw(*key))? {
+                Some(now) if now.0.born_s == flow.born_s => self.map.remove(&Raw(*key)),
+                _ => Ok(false),
+            },
         }
     }
 

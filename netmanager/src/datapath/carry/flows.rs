@@ -118,7 +118,7 @@ impl MapCopy {
 
     /// Visits the entries of both sources; a key may come twice.
     fn read(&mut self, mut visit: impl FnMut(Key, Raw<Flow>)) -> Result<(), DatapathError> {
-        self.from.each(&mut visit)?;
+        self.from.each(|key, flow| visit(key, unlocked(flow)))?;
         self.unqueued.clear();
         for (key, mut flow) in self.places.iter().flat_map(DirectFlows::all) {
             // Connections in `FLOWS_DIRECT` are never in the queue.
@@ -141,7 +141,7 @@ impl MapCopy {
             match self.to.get(key)? {
                 Some(mut copy) => {
                     copy.0.flags |= now;
-                    self.to.replace(key, &copy)?;
+                    self.to.replace(key, &unlocked(copy))?;
                 }
                 None if then.is_none() => self.to.add(key, value)?,
                 // The programs have removed it.
@@ -150,6 +150,13 @@ impl MapCopy {
         }
         Ok(())
     }
+}
+
+/// A reverse entry has `FLOW_RACING` while a program locks it, and nobody would unlock a copy. A forward entry that loses
+/// the bit only offers its next repeated SYN to another backend again.
+const fn unlocked(mut flow: Raw<Flow>) -> Raw<Flow> {
+    flow.0.flags &= !layout::FLOW_RACING;
+    flow
 }
 
 /// A flow's flags without its turn, which changes with every call and is not worth a write that races the programs.

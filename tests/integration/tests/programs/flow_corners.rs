@@ -5,7 +5,8 @@ use std::collections::BTreeSet;
 use ebpf_common::{
     addr::{NODE_ENDPOINT, Policy},
     layout::{
-        ACCOUNT_DATAGRAM, BACKEND_DRAINING, Backend, FLOW_ESTABLISHED, FLOW_REVERSE, VIP_FOLLOW,
+        ACCOUNT_DATAGRAM, BACKEND_DRAINING, Backend, FLOW_ESTABLISHED, FLOW_REDISPATCH,
+        FLOW_REVERSE, VIP_FOLLOW,
     },
     reason::Reason,
 };
@@ -192,12 +193,30 @@ fn a_handshake_whose_reverse_half_is_lost_is_reset() {
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
 fn a_repeated_syn_opens_a_connection_anew_whose_reverse_half_is_lost() {
     for family in Family::BOTH {
-        let mut stage = Stage::serving(&[13]);
+        let mut stage = Stage::serving(&[13, 14]);
         stage.deliver(CLIENT, &segment(family, 1, SYN, 100));
         let (key, _) = reverse(&mut stage, "FLOWS", 1).expect("a flow");
         stage.node.drop_flow("FLOWS", &key);
         connect(&mut stage, family, 1, 100);
         assert_eq!(stage.opened_and_closed(CLIENT), (2, 1));
+        let (_, flow) = forward(&mut stage, "FLOWS", 1).expect("a flow");
+        assert_ne!(flow.flags & FLOW_REDISPATCH, 0, "no backend has refused");
+    }
+}
+
+#[test]
+#[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
+fn a_closed_connection_does_not_write_the_reverse_entry_that_another_may_be_taking_over() {
+    for family in Family::BOTH {
+        let mut stage = Stage::serving(&[13]);
+        connect(&mut stage, family, 1, 100);
+        stage.deliver(CLIENT, &segment(family, 1, FIN | ACK, 101));
+        let fin = Packet::tcp(backend(family, 3), client(family, 1), FIN | ACK, 10, 102);
+        stage.deliver(3, &fin);
+        let flags = |stage: &mut Stage| reverse(stage, "FLOWS", 1).expect("a flow").1.flags;
+        let closed = flags(&mut stage);
+        stage.deliver(CLIENT, &segment(family, 1, RST, 102));
+        assert_eq!(flags(&mut stage), closed);
     }
 }
 

@@ -352,6 +352,8 @@ fn the_shared_table_is_spared_again_once_nothing_of_a_place_is_in_it() {
     let mut table = FlowTable::connections(&pinned.maps()).expect("it opens");
     assert_eq!(walk(&mut table).len(), 1);
     assert_eq!((spilled(&places, &key), spilled(&places, &other)), (1, 0));
+    let earlier = Flow { born_s: 7, ..flow };
+    assert!(!table.remove("FLOWS", &key, &earlier).unwrap());
     assert!(table.remove("FLOWS", &key, &flow).unwrap());
     walk(&mut table);
     assert_eq!(spilled(&places, &key), 0);
