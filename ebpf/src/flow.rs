@@ -182,7 +182,7 @@ fn forget_reverse(table: Table, reverse_key: &FlowKey, key: &FlowKey, forward: E
     }
 }
 
-/// Whether the connection with this forward entry has its reverse one. User space cannot take that entry's lock, and so
+/// True if the connection with this forward entry has its reverse one. User space cannot take that entry's lock, and so
 /// may remove it just after the connection took it over.
 #[inline(never)]
 pub(crate) fn has_reverse(config: &Config, key: &FlowKey, forward: Entry) -> bool {
