@@ -1811,7 +1811,7 @@ spec:
                   - { key: eks.amazonaws.com/compute-type, operator: NotIn, values: [fargate] }
       containers:
         - name: netmanager
-          image: localhost/weft:0.5.0
+          image: localhost/weft:0.6.0
           imagePullPolicy: IfNotPresent
           env:
             - { name: NODE, valueFrom: { fieldRef: { fieldPath: spec.nodeName } } }
@@ -1899,7 +1899,7 @@ spec:
                   - { key: eks.amazonaws.com/compute-type, operator: NotIn, values: [fargate] }
       containers:
         - name: tunnels
-          image: localhost/weft:0.5.0
+          image: localhost/weft:0.6.0
           imagePullPolicy: IfNotPresent
           command: [weft-netmanager, tunnels, --socket=/run/weft/tunnels.sock]
           resources: {"requests":{"cpu":"200m","memory":"32Mi"}}
@@ -1954,13 +1954,13 @@ spec:
       terminationGracePeriodSeconds: 7
       containers:
         - name: agent
-          image: localhost/weft:0.5.0
+          image: localhost/weft:0.6.0
           imagePullPolicy: IfNotPresent
           # The first install's default for networkPolicies.
           envFrom: [{ configMapRef: { name: weft-authority } }]
           env:
             # For the pods that move volumes.
-            - { name: WEFT_IMAGE, value: "localhost/weft:0.5.0" }
+            - { name: WEFT_IMAGE, value: "localhost/weft:0.6.0" }
           command:
             - weft
             - agent
@@ -2021,7 +2021,7 @@ spec:
                 labelSelector: { matchLabels: { app.kubernetes.io/name: weft-lead } }
       containers:
         - name: lead
-          image: localhost/weft:0.5.0
+          image: localhost/weft:0.6.0
           imagePullPolicy: IfNotPresent
           # START founds or joins the group. The init Job's ConfigMap comes last, and wins.
           envFrom:
@@ -2159,7 +2159,7 @@ spec:
       nodeSelector: {"kubernetes.io/os":"linux"}
       containers:
         - name: init
-          image: localhost/weft:0.5.0
+          image: localhost/weft:0.6.0
           imagePullPolicy: IfNotPresent
           command:
             - weft
@@ -2198,7 +2198,7 @@ spec:
           nodeSelector: {"kubernetes.io/os":"linux"}
           containers:
             - name: renew
-              image: localhost/weft:0.5.0
+              image: localhost/weft:0.6.0
               imagePullPolicy: IfNotPresent
               command: [weft, kubernetes, renew, "--namespace=weft-system", "--cluster=first"]
               resources: {}

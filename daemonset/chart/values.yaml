@@ -5,7 +5,7 @@ cluster: ""
 join: ""
 
 # cargo xtask image --push prints it. The default is the name in the archive of cargo xtask image FILE.
-image: localhost/weft:0.5.0
+image: localhost/weft:0.6.0
 imagePullPolicy: IfNotPresent
 # Secrets of the chart's namespace with logins to the image's registry: [{ name: login }]
 imagePullSecrets: []

@@ -20,7 +20,9 @@ use crate::{
 /// The programs that are built of an older version.
 const PROGRAMS: [&str; 4] = ["weft", "weft-netmanager", "weft-cni", "bookinfo"];
 /// The releases that users upgrade from, newest first.
-pub(crate) const RELEASES: [&str; 5] = ["b7fb35d6", "9987420f", "999671f", "56ea8b7", "ec0d3f4"];
+pub(crate) const RELEASES: [&str; 6] = [
+    "55fa3c47", "b7fb35d6", "9987420f", "999671f", "56ea8b7", "ec0d3f4",
+];
 
 #[derive(Debug, Args)]
 pub(crate) struct MixedArgs {
