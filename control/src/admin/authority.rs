@@ -189,7 +189,12 @@ impl IssueArgs {
                 self.role == RoleKind::Lead,
                 "--issuer is for --role lead: only leads may hold an intermediate CA"
             );
-            return Ok(authority::delegate(&self.ca, &name, &self.out)?);
+            return Ok(authority::delegate_for(
+                &self.ca,
+                &name,
+                &self.out,
+                Lifetime::Long,
+            )?);
         }
         let role = match self.role {
             RoleKind::Lead => Role::Lead { name },
@@ -208,7 +213,8 @@ impl IssueArgs {
                 node: name,
             },
         };
-        Ok(authority::issue(&self.ca, role, &self.out)?)
+        let lifetime = Lifetime::by_hand(&role);
+        Ok(authority::issue_for(&self.ca, role, &self.out, lifetime)?)
     }
 }
 
@@ -222,7 +228,7 @@ pub(crate) struct Renew {
     /// within seconds.
     #[arg(required = true, value_name = "DIR")]
     folders: Vec<PathBuf>,
-    /// Make them last ten years, like a CA, instead of one; later renewals keep that. For folders on a host that has the CA's key.
+    /// Make a user's last ten years, like a daemon's, instead of one; later renewals keep that. For folders on a host that has the CA's key.
     #[arg(long)]
     long_lived: bool,
     #[command(flatten)]
@@ -233,7 +239,8 @@ impl Renew {
     pub(crate) fn run(self) -> anyhow::Result<()> {
         let (format, mut items) = (self.output.format, Vec::new());
         let outcome = self.folders.iter().try_for_each(|folder| {
-            let identity = match self.long_lived {
+            let role = rotation::holder(&self.ca, folder)?.role;
+            let identity = match self.long_lived || Lifetime::by_hand(&role) == Lifetime::Long {
                 true => rotation::renew_for(&self.ca, folder, Lifetime::Long),
                 false => rotation::renew(&self.ca, folder),
             };

@@ -46,11 +46,20 @@ const LEAF_DAYS: i64 = 365;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Lifetime {
     Year,
-    /// As long as a CA's. It is for holders on a host that has the CA's key anyway.
+    /// As long as a CA's.
     Long,
 }
 
 impl Lifetime {
+    /// The lifetime of a certificate that nothing renews by itself. A daemon's would cause an outage when it ends.
+    #[must_use]
+    pub fn by_hand(role: &Role) -> Self {
+        match role {
+            Role::User { .. } => Self::Year,
+            _ => Self::Long,
+        }
+    }
+
     fn validity(self) -> Validity {
         Validity::days(match self {
             Self::Year => LEAF_DAYS,

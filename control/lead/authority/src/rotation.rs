@@ -181,7 +181,7 @@ fn keep_owner(dir: &Path) {
 }
 
 /// The identity of the certificate in `dir`, which must belong to this mesh.
-pub(super) fn holder(ca: &Path, dir: &Path) -> Result<Identity, AuthorityError> {
+pub fn holder(ca: &Path, dir: &Path) -> Result<Identity, AuthorityError> {
     let path = dir.join("tls.crt");
     let shown = CertificateInfo::of_file(&path).map_err(|source| AuthorityError::Holder {
         path: path.clone(),
