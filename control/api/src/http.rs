@@ -29,7 +29,7 @@ pub use self::{
     explain::{ClusterScore, ExplainQuery, Explained},
     filter::{PageQuery, SearchQuery, WorkloadQuery},
     join_strings::{JoinStringRequest, ReusableJoinString},
-    leads::{Lead, LeadAdded, LeadDisk, LeadRequest, LeadState, LeadTimers, Member},
+    leads::{Lead, LeadAdded, LeadDisk, LeadRequest, LeadState, LeadTimers, LostHistory, Member},
     load::{
         Autoscaler, CallSeries, CallStep, Cause, ClusterFigure, DeclaredLink, Ejection, Forecast,
         InstanceLoad, InstanceUsage, Link, PathLoss, Responses, ServiceLoad, Spill, Traffic,
@@ -587,6 +587,9 @@ pub struct Status {
     /// The paths between the nodes; left out below feature level 12.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub paths: Option<PathSummary>,
+    /// A loss of history that no admin has acknowledged.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lost_history: Option<LostHistory>,
 }
 
 /// A backup was restored.

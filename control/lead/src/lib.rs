@@ -47,6 +47,7 @@ use weft_lead_access::{
 };
 pub use weft_lead_authority as authority;
 use weft_lead_authority::{AuthorityError, MeshFile};
+use weft_lead_leader::founders;
 pub use weft_lead_leader::{join::Join, lifecycle::Settings};
 use weft_relay::{Relay, RelayThread};
 
@@ -183,6 +184,13 @@ pub enum LeadError {
         "lead {name} (member {id}) was removed from the group: to bring it back, start it with an empty --data directory and run weft lead add"
     )]
     Removed { name: String, id: u64 },
+    #[error(
+        "--data holds no data, but lead {witness} knows that this lead has run: --peer would let it vote without its log; correct --data, or mount its disk; if the data are lost, {replacement}"
+    )]
+    LostData {
+        witness: String,
+        replacement: Box<Replacement>,
+    },
 }
 
 impl LeadError {
@@ -200,7 +208,10 @@ impl LeadError {
     /// Whether starting it again can change nothing: another member must take its place.
     #[must_use]
     pub fn is_final(&self) -> bool {
-        matches!(self, Self::Damaged { .. } | Self::Removed { .. })
+        matches!(
+            self,
+            Self::Damaged { .. } | Self::Removed { .. } | Self::LostData { .. }
+        )
     }
 }
 
@@ -209,6 +220,11 @@ impl LeadError {
 /// # Errors
 /// When something it needs is missing or wrong (nothing runs then), or when the disk fails later.
 pub async fn run(options: Options, shutdown: CancellationToken) -> Result<(), LeadError> {
+    // Before it listens, so that leads which start together do not wait for each other's answers.
+    tokio::select! {
+        checked = check_first_start(&options) => checked?,
+        () = shutdown.cancelled() => return Ok(()),
+    }
     let door = listen(options.listen)?;
     let listeners = Listeners {
         door,
@@ -221,6 +237,29 @@ pub async fn run(options: Options, shutdown: CancellationToken) -> Result<(), Le
         ..Stop::default()
     };
     serve(options, listeners, stop).await
+}
+
+/// Refuses to found a group again in which this lead has run.
+async fn check_first_start(options: &Options) -> Result<(), LeadError> {
+    if options.peers.len() < 2 || options.data.join(control_raft::FILE).exists() {
+        return Ok(());
+    }
+    let credentials = load_credentials(options)?;
+    let wire = Arc::new(Connections::new(Arc::new(credentials)));
+    match founders::witness(&options.name, &options.peers, wire).await {
+        Some(witness) => Err(LeadError::LostData {
+            witness,
+            replacement: Box::new(Replacement::new(options, BTreeMap::new()).without_data()),
+        }),
+        None => Ok(()),
+    }
+}
+
+fn load_credentials(options: &Options) -> Result<Credentials, LeadError> {
+    Credentials::load(&options.credentials).map_err(|source| LeadError::Credentials {
+        dir: options.credentials.clone(),
+        source,
+    })
 }
 
 fn listen(address: SocketAddr) -> Result<TcpListener, LeadError> {
@@ -325,6 +364,9 @@ pub async fn serve(options: Options, listeners: Listeners, stop: Stop) -> Result
     };
     running.follow_moves(own, options.hosts, options.pod);
     running.publish_shares(&said);
+    if said.peers.len() > 1 {
+        running.announce_founder();
+    }
     running.step_down_at(stop.graceful);
     if let Some(listener) = listeners.health {
         running.serve_health(listener);

@@ -8,6 +8,7 @@ use crate::{ConsoleOptions, Options};
 pub struct Replacement {
     name: String,
     data: PathBuf,
+    has_data: bool,
     credentials: PathBuf,
     listen: SocketAddr,
     advertise: Option<SocketAddr>,
@@ -37,6 +38,7 @@ impl Replacement {
         Self {
             name: options.name.clone(),
             data: options.data.clone(),
+            has_data: true,
             credentials: options.credentials.clone(),
             listen: options.listen,
             advertise: options.advertise.filter(|it| *it != options.listen),
@@ -49,6 +51,12 @@ impl Replacement {
             shares: options.shares.clone(),
             others,
         }
+    }
+
+    /// Leaves out the command that sets the data aside.
+    pub(crate) fn without_data(mut self) -> Self {
+        self.has_data = false;
+        self
     }
 }
 
@@ -66,9 +74,11 @@ impl fmt::Display for Replacement {
         }
         writeln!(
             f,
-            "the other leads have all committed data; replace this lead with a new member (if it is the only lead, use weft restore; under systemd, set FIRST_START in /etc/weft/lead.env to the --join below and restart weft-lead, in place of the second line):"
+            "the other leads have all committed data; replace this lead with a new member (if it is the only lead, use weft restore; under systemd, set FIRST_START in /etc/weft/lead.env to the --join below and restart weft-lead, in place of the line that starts it):"
         )?;
-        writeln!(f, "mv {data} {data}.damaged")?;
+        if self.has_data {
+            writeln!(f, "mv {data} {data}.damaged")?;
+        }
         write!(
             f,
             "weft lead --name {name} --data {data} --credentials {credentials} --listen {listen}"

@@ -18,7 +18,7 @@ use weft_lead_access::{oidc::Provider, shares, tokens};
 use weft_lead_authority::issuer::Issuer;
 use weft_lead_clusters::{Clusters, revoked};
 use weft_lead_leader::{
-    Lead, addresses, backups, contact,
+    Lead, addresses, backups, contact, founders,
     lifecycle::{self, Settings, stopped, until},
     metrics::Exporter,
     peers,
@@ -206,6 +206,11 @@ impl Running {
         let is_explicit = options.pod.as_ref().map(|it| it.sets_shares);
         let publishing = shares::publish(self.lead.clone(), options.shares.clone(), is_explicit);
         self.tasks.spawn(until(self.shutdown.clone(), publishing));
+    }
+
+    pub(crate) fn announce_founder(&self) {
+        let announcing = founders::announce(self.lead.clone());
+        self.tasks.spawn(until(self.shutdown.clone(), announcing));
     }
 
     pub(crate) fn keep_backups(&self, folder: PathBuf) {

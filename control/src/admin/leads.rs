@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use ::http::Method;
 use anyhow::{Context, ensure};
 use clap::{Args, Subcommand};
 use control_api::http::{Changed, Drained, Lead as Shown, LeadAdded, LeadRequest, List};
@@ -37,6 +38,8 @@ enum Change {
     Drain(Drain),
     /// Turns one stopped lead into a single-member group after a majority of the leads is permanently lost.
     Recover(Recover),
+    /// Ends the report of lost history in weft diagnose, once you have repeated the lost changes.
+    AcknowledgeLoss(Common),
 }
 
 impl Lead {
@@ -53,10 +56,19 @@ impl Lead {
             (Some(Change::Replace(replace)), _) => replace.run(),
             (Some(Change::Drain(drain)), _) => drain.run(),
             (Some(Change::Recover(recover)), _) => recover.run(),
+            (Some(Change::AcknowledgeLoss(common)), _) => acknowledge_loss(&common),
             (None, Some(run)) => run.run(),
             (None, None) => anyhow::bail!("missing subcommand or options: see weft lead --help"),
         }
     }
+}
+
+fn acknowledge_loss(common: &Common) -> anyhow::Result<()> {
+    let request = ApiRequest::new(Method::DELETE, "/v1/lost-history");
+    common.answer(&request, |it: &Changed| match it.changed {
+        true => "acknowledged the loss of history".to_owned(),
+        false => "there is no loss of history to acknowledge".to_owned(),
+    })
 }
 
 #[derive(Debug, Args)]

@@ -506,6 +506,57 @@ fn a_token_that_has_no_room_leaves_no_file_in_the_way_of_the_next() {
 }
 
 #[test]
+fn a_founder_may_start_late_but_not_again_without_its_data() {
+    let mut leads = Leads::new();
+    let founding = leads.founding();
+    leads.group.start_lead(0, &founding).unwrap();
+    leads.group.start_lead(1, &founding).unwrap();
+    leads.succeed(&["get", "applications"]);
+    leads.group.start_lead(2, &founding).unwrap();
+    let interval = Duration::from_millis(50);
+    retry(LIMIT, interval, || {
+        let log = leads.log(2);
+        ensure(log.contains("recorded that this lead has run"), log)
+    });
+    leads.group.kill(2);
+    std::fs::remove_dir_all(&leads.members[2].data).unwrap();
+    leads.group.start_lead(2, &founding).unwrap();
+    let status = retry(LIMIT, interval, || {
+        leads.group.ended(2).unwrap().ok_or("it runs".to_owned())
+    });
+    assert_eq!(status.code(), Some(65));
+    assert!(leads.log(2).contains("weft lead replace c --with c"));
+    assert!(!leads.members[2].data.exists());
+}
+
+#[test]
+fn only_a_user_s_certificate_ends_after_a_year() {
+    let group = founded(1);
+    let dir = group.dir.path();
+    done(
+        dir,
+        &words("cert issue --ca ca --role lead --name b --issuer --out lead-b"),
+    );
+    cert(dir, "agent", "edge");
+    let years = |file: &str| {
+        let shown = weft_identity::CertificateInfo::of_file(&dir.join(file)).unwrap();
+        (shown.expires_ms - shown.issued_ms) / (365 * 86_400_000)
+    };
+    let files = [
+        "lead-a/tls.crt",
+        "lead-b/issuer.crt",
+        "agent-edge/tls.crt",
+        "user-ann/tls.crt",
+    ];
+    assert_eq!(files.map(years), [10, 10, 10, 1]);
+    done(
+        dir,
+        &words("cert renew --ca ca lead-a lead-b agent-edge user-ann"),
+    );
+    assert_eq!(files.map(years), [10, 10, 10, 1]);
+}
+
+#[test]
 fn a_lead_says_what_its_first_start_lacks() {
     let group = founded(1);
     let dir = group.dir.path();

@@ -140,3 +140,18 @@ pub struct LeadAdded {
     /// The members to join through: `NAME=HOST:PORT`.
     pub join: Vec<String>,
 }
+
+/// The leads have lost changes. They cannot know which ones.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct LostHistory {
+    /// Log time at which they noticed it.
+    pub at_ms: u64,
+    /// `rollback` if a cluster has seen more than they have, `restore` or `recovery`.
+    pub cause: String,
+    /// The tokens and join strings from before the loss that are valid, and may have been revoked. Only for admins.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub credentials: Vec<String>,
+    /// The applications that no cluster ran then, which may have been deleted. Only for admins.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub applications: Vec<String>,
+}

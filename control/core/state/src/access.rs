@@ -70,6 +70,13 @@ impl Access {
         Applied::Changed
     }
 
+    pub(crate) fn note_founder(&mut self, lead: &str) -> Applied {
+        match self.security.founders.insert(lead.to_owned()) {
+            true => Applied::Changed,
+            false => Applied::Unchanged,
+        }
+    }
+
     /// Takes the secrets, tokens and audit log of the `present`, since a backup has none, and the revocations of both.
     pub(crate) fn take_credentials(&mut self, meta: &Meta, present: &mut Self, backup: &Self) {
         self.secrets = std::mem::take(&mut present.secrets);

@@ -278,6 +278,8 @@ fn apply_one(kb: &mut KnowledgeBase, command: &Command) -> Outcome {
         Command::DenyPrivileges { namespace } => {
             namespaces::deny_privileges(&kb.bindings, &kb.applications, &mut kb.access, namespace)
         }
+        Command::AcknowledgeLoss => Ok(kb.recovery.acknowledge_loss()),
+        Command::NoteFounder { lead } => Ok(kb.access.note_founder(lead)),
         Command::Restrict { namespace } => namespaces::restrict(kb, namespace),
         Command::Unrestrict { namespace } => kb.access.unrestrict(namespace),
         Command::StateFacts(statement) => cluster::state_facts(kb, statement),

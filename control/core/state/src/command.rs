@@ -437,6 +437,12 @@ pub enum Command {
         cluster: Name,
         values: BTreeMap<String, Option<String>>,
     },
+    /// An admin has dealt with a loss of history.
+    AcknowledgeLoss,
+    /// A lead that has founded the group with others takes part in it.
+    NoteFounder {
+        lead: String,
+    },
 }
 
 impl Command {
@@ -459,6 +465,8 @@ impl Command {
             | Self::RevokeCertificate { .. }
             | Self::Invite { .. }
             | Self::Share { .. }
+            | Self::NoteFounder { .. }
+            | Self::AcknowledgeLoss
             | Self::Withdraw { .. }
             | Self::Join(_)
             | Self::InviteMany(_)

@@ -5,7 +5,11 @@ use std::collections::BTreeMap;
 use control_model::name::{AppName, Name, Slot};
 use serde::{Deserialize, Serialize};
 
-pub use self::{orphans::Orphan, records::AppRecord};
+pub use self::{
+    loss::{HistoryLoss, LossCause},
+    orphans::Orphan,
+    records::{AppRecord, DELETIONS_KEPT_MS},
+};
 use crate::{
     clusters::{Cluster, ClusterState, Clusters},
     declared::Declarations,
@@ -14,6 +18,7 @@ use crate::{
     part::part,
 };
 
+mod loss;
 mod orphans;
 mod records;
 
@@ -69,6 +74,8 @@ pub struct RecoveryState {
     /// Without empty entries.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     orphans: BTreeMap<Slot, Vec<Orphan>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    loss: Option<HistoryLoss>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -80,7 +87,7 @@ pub(crate) struct Relearning {
 }
 
 log_times! {
-    RecoveryState: relearning, leased_until_ms, orphans;
+    RecoveryState: relearning, leased_until_ms, orphans, loss;
     Relearning: since_ms;
     Orphan: since_ms;
 }
@@ -95,6 +102,7 @@ impl RecoveryState {
         Self {
             relearning: None,
             orphans: BTreeMap::new(),
+            loss: None,
             ..self.clone()
         }
     }

@@ -15,6 +15,7 @@ mod drain;
 #[cfg(test)]
 mod fixture;
 mod forwarder;
+pub mod founders;
 pub mod join;
 mod lead;
 pub mod leases;

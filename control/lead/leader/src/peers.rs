@@ -21,6 +21,7 @@ use crate::{
     Lead, addresses,
     ask::{Answer, Ask, AskError, MemberKey},
     decision_inputs::{self, Entry},
+    founders,
     join::SEAT,
     members, rendezvous, usage,
 };
@@ -36,6 +37,7 @@ pub fn routes(lead: Arc<Lead>) -> Router {
         .fold(Router::new(), |router, path| router.route(path, post(raft)))
         .route("/raft/v1/ask", post(ask))
         .route(SEAT, post(seat))
+        .route(founders::HAS_RUN, post(has_run))
         .route(members::ABOUT, post(about))
         .route(PULSE, post(pulse))
         .route(addresses::HERE, post(here))
@@ -123,6 +125,10 @@ async fn seat(
         Err(error) => Err(error),
     };
     write(&answer)
+}
+
+async fn has_run(State(lead): State<Arc<Lead>>, body: Bytes) -> Reply {
+    write(&lead.has_run(&read::<String>(&body)?))
 }
 
 async fn pulse(State(lead): State<Arc<Lead>>) -> Reply {

@@ -409,6 +409,7 @@ async fn administer(api: &Checker<'_>) {
         ("DELETE /v1/privileges/shop", ""),
         ("POST /v1/restrictions/team", ""),
         ("GET /v1/restrictions", ""),
+        ("DELETE /v1/lost-history", ""),
         ("DELETE /v1/restrictions/team", ""),
         (
             "POST /v1/clusters/fog/facts",

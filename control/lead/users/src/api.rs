@@ -16,6 +16,7 @@ mod history;
 mod join_strings;
 mod leads;
 mod lists;
+mod lost_history;
 mod measured;
 mod migrations;
 mod node_invitations;

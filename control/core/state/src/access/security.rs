@@ -11,7 +11,7 @@
 //! is stored: tokens are hashed, and the CA's key enters the log only encrypted.
 
 use std::{
-    collections::{BTreeMap, VecDeque},
+    collections::{BTreeMap, BTreeSet, VecDeque},
     sync::Arc,
 };
 
@@ -95,6 +95,9 @@ pub struct Security {
     /// Each lead's own options. They outlast its membership, so a lead that returns as it was changes nothing.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub lead_shares: BTreeMap<String, Vec<String>>,
+    /// The leads that have run with `--peer`. None of them may start that way again without its data.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub founders: BTreeSet<String>,
     /// The last changes, oldest first.
     #[serde(default)]
     pub audit: VecDeque<AuditRecord>,

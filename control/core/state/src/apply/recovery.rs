@@ -8,7 +8,7 @@
 //!
 //! Meanwhile the clusters go on as they do without leads. One that reports later gets no orders before that report.
 
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
 use control_model::{feature::Feature, goal::Writers, name::Name};
 
@@ -19,6 +19,7 @@ use crate::{
     log_time::{LogTimes, Rewind},
     outcome::{Applied, Outcome, Refusal},
     query::relearning,
+    recovery::LossCause,
 };
 
 pub(super) mod orphans;
@@ -51,7 +52,7 @@ pub(super) fn pass_member(
     for _ in 0..steps {
         restore::reincarnate(kb);
     }
-    begin_relearning(kb);
+    begin_relearning(kb, LossCause::Rollback);
     if awaits_restore {
         kb.recovery.set_awaits_restore(true);
     }
@@ -59,11 +60,12 @@ pub(super) fn pass_member(
 }
 
 /// Doubts all that the clusters have reported. It follows a new incarnation.
-pub(super) fn begin_relearning(kb: &mut KnowledgeBase) {
+pub(super) fn begin_relearning(kb: &mut KnowledgeBase, cause: LossCause) {
     if !kb.meta.supports(Feature::Relearning) {
         return;
     }
     kb.recovery.start_relearning();
+    kb.recovery.note_loss(&kb.meta, kb.access.security(), cause);
     kb.clusters.forget_reports();
     // Their targets are orphans now, which take over if they serve.
     kb.bindings.abandon_migrations();
@@ -81,6 +83,7 @@ pub(super) fn resume(kb: &mut KnowledgeBase) -> Outcome {
     kb.clusters.balance_all_blocks(&kb.meta, &mut kb.numbers);
     orphans::adopt_at_resume(kb);
     gaps::assume_gaps(kb);
+    note_unconfirmed(kb);
     // A later epoch may have written since, so a single writer that its cluster has ended gets a new one.
     let is_gone = |it: &Arc<Binding>| {
         it.template.writers == Writers::One
@@ -96,6 +99,19 @@ pub(super) fn resume(kb: &mut KnowledgeBase) -> Outcome {
     }
     kb.recovery.revise_all(&kb.meta, &kb.applications);
     Ok(Applied::Changed)
+}
+
+/// Notes the applications that run nowhere, and so may have been deleted. Clusters declare their own again.
+fn note_unconfirmed(kb: &mut KnowledgeBase) {
+    let slots = kb.bindings.iter();
+    let running = slots.filter(|(_, lives)| lives.values().any(|it| !it.node.is_empty()));
+    let running = BTreeSet::from_iter(running.map(|(slot, _)| slot.service.app()));
+    let unconfirmed = kb.applications.keys().filter(|it| {
+        !running.contains(it)
+            && !kb.declared.owners.contains_key(it)
+            && !kb.declared.is_generated(it)
+    });
+    kb.recovery.note_unconfirmed(unconfirmed.cloned());
 }
 
 pub(super) fn rewind(kb: &mut KnowledgeBase, to_ms: u64) -> Outcome {

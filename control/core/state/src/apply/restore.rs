@@ -29,6 +29,7 @@ use crate::{
     meta::{LAST, Mesh, REST_MS},
     outcome::{Applied, Outcome, Refusal},
     query::{relearning, slots},
+    recovery::LossCause,
 };
 
 /// Upper bound on the nodes that joined since a backup.
@@ -38,7 +39,7 @@ impl KnowledgeBase {
     /// Continues from this state in a new incarnation, after `lead` survived the permanent loss of a majority.
     pub fn recover(&mut self, lead: &str) {
         reincarnate(self);
-        recovery::begin_relearning(self);
+        recovery::begin_relearning(self, LossCause::Recovery);
         let what = format!("begin anew with what lead {lead} has");
         self.access
             .audit(&self.meta, "weft lead recover".to_owned(), what);
@@ -107,7 +108,7 @@ pub(super) fn restore(kb: &mut KnowledgeBase, backup: &KnowledgeBase) -> Outcome
     clear_unsupported_records(&mut new);
     volumes::record_running_volumes(&mut new);
     reincarnate(&mut new);
-    recovery::begin_relearning(&mut new);
+    recovery::begin_relearning(&mut new, LossCause::Restore);
     *kb = new;
     Ok(Applied::Changed)
 }

@@ -103,6 +103,8 @@ impl Command {
             Self::DenyPrivileges { namespace } => {
                 format!("forbid privileges in namespace {namespace}")
             }
+            Self::AcknowledgeLoss => "acknowledge the loss of history".to_owned(),
+            Self::NoteFounder { lead } => format!("note that lead {lead} has started"),
             Self::Restrict { namespace } => format!("restrict namespace {namespace}"),
             Self::Unrestrict { namespace } => format!("unrestrict namespace {namespace}"),
             Self::StateFacts(it) => {

@@ -3,7 +3,10 @@
 //! The record with the higher stamp wins. A user's change stamps it with the time, and any other adds one. So the leads' own
 //! work on an outdated goal never hides what a user has applied since.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use control_model::{
     feature::Feature,
@@ -21,8 +24,12 @@ use crate::{
     volumes::VolumeRecord,
 };
 
-/// The number of deleted applications whose stamps are kept.
-const MAX_DELETED: usize = 1_000;
+/// The time for which leads and clusters remember every deleted application.
+pub const DELETIONS_KEPT_MS: u64 = 90 * 86_400_000;
+/// The number of deleted applications whose stamps are kept however old they are.
+const MIN_DELETED: usize = 1_000;
+/// Old stamps are looked for once in this many new ones, because that reads them all.
+const PRUNE_INTERVAL: usize = 128;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AppRecord {
@@ -112,10 +119,20 @@ impl Recovery {
             return;
         }
         let (recovery, applications) = (&mut self.state, all_applications.applications());
-        recovery.stamps.insert(app.clone(), stamp);
-        if recovery.stamps.len() > applications.len() + MAX_DELETED {
-            let deleted = (recovery.stamps.iter()).filter(|it| !applications.contains_key(it.0));
-            if let Some((stamp, app)) = deleted.map(|it| (*it.1, it.0.clone())).min() {
+        let is_new = recovery.stamps.insert(app.clone(), stamp).is_none();
+        let excess = (recovery.stamps.len()).saturating_sub(applications.len() + MIN_DELETED);
+        let (count, before_ms) = match meta.supports(Feature::HistoryLosses) {
+            true if is_new && recovery.stamps.len() % PRUNE_INTERVAL == 0 => {
+                (excess, meta.log_time_ms().saturating_sub(DELETIONS_KEPT_MS))
+            }
+            true => (0, 0),
+            false => (excess.min(1), u64::MAX),
+        };
+        if count > 0 {
+            let deleted = (recovery.stamps.iter())
+                .filter(|it| *it.1 <= before_ms && !applications.contains_key(it.0));
+            let oldest = BTreeSet::from_iter(deleted.map(|it| (*it.1, it.0.clone())));
+            for (stamp, app) in oldest.into_iter().take(count) {
                 recovery.stamps.remove(&app);
                 recovery.oldest_stamp = recovery.oldest_stamp.max(stamp);
             }

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use control_api::http::{Lead, Status};
+use control_api::http::{Lead, LostHistory, Status};
 use control_model::goal::Bytes;
 
 use super::{Findings, names};
@@ -11,7 +11,7 @@ use crate::{
         report::Verdict,
         snapshot::{MeshView, Origin, Snapshot},
     },
-    show::units::counted,
+    show::units::{counted, moment},
 };
 
 /// Log entries that a lead may be behind. Under load, a few batches are always in flight.
@@ -26,6 +26,9 @@ pub(super) fn check(snapshot: &Snapshot, found: &mut Findings) {
         return;
     };
     quorum(snapshot, &mesh.status, found);
+    if let Some(loss) = &mesh.status.lost_history {
+        lost_history(loss, found);
+    }
     for (what, failure) in [
         ("leads", mesh.leads.as_ref().err()),
         ("clusters", mesh.clusters.as_ref().err()),
@@ -109,6 +112,35 @@ fn quorum(snapshot: &Snapshot, best: &Status, found: &mut Findings) {
         "lead {leader} is the leader and has a quorum, in term {}",
         best.term
     ));
+}
+
+/// An admin who restores or recovers knows of the loss, so that is no fault.
+fn lost_history(loss: &LostHistory, found: &mut Findings) {
+    let (verdict, cause) = match loss.cause.as_str() {
+        "restore" => (Verdict::Warning, "a backup was restored on new leads"),
+        "recovery" => (Verdict::Warning, "one lead was recovered from its group"),
+        _ => (Verdict::Fault, "a cluster had seen more than they had"),
+    };
+    let at = moment(loss.at_ms);
+    found.add(
+        verdict,
+        format!("the leads have lost history ({cause}, at {at}): revoked certificates and tokens, deleted applications and secrets, and earlier quotas, rights and drains may be back"),
+        "repeat the changes that weft audit lacks, revocations first; then run weft lead acknowledge-loss as an admin",
+    );
+    if !loss.credentials.is_empty() {
+        let credentials = names(&loss.credentials);
+        found.warning(
+            format!("lost history: these are valid, and may have been revoked: {credentials}"),
+            "revoke those again that you had revoked; weft status -o json lists them all",
+        );
+    }
+    if !loss.applications.is_empty() {
+        let applications = names(&loss.applications);
+        found.warning(
+            format!("lost history: no cluster ran these applications, which may have been deleted: {applications}"),
+            "delete those again that you had deleted; weft status -o json lists them all",
+        );
+    }
 }
 
 fn members(snapshot: &Snapshot, mesh: &MeshView, found: &mut Findings) {

@@ -532,3 +532,25 @@ fn a_service_whose_calls_fail_because_it_crashes_is_listed_once() {
         ["it keeps crashing, so its calls fail"]
     );
 }
+
+#[test]
+fn lost_history_is_reported_with_what_may_be_back() {
+    assert_cases(&[
+        (
+            |it| {
+                it.status.lost_history = parse(json!({
+                    "at_ms": NOW, "cause": "rollback", "credentials": ["token ci"], "applications": ["default/old"],
+                }));
+            },
+            &[
+                "leads fault: the leads have lost history (a cluster had seen more",
+                "leads warning: lost history: these are valid, and may have been revoked: token ci",
+                "leads warning: lost history: no cluster ran these applications, which may have been deleted: default/old",
+            ],
+        ),
+        (
+            |it| it.status.lost_history = parse(json!({ "at_ms": NOW, "cause": "restore" })),
+            &["leads warning: the leads have lost history (a backup was restored"],
+        ),
+    ]);
+}

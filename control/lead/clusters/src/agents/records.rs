@@ -4,10 +4,14 @@
 
 use std::{cmp::Reverse, collections::BTreeMap};
 
-use control_api::stream::{SealedRecord, ToAgent};
+use control_api::stream::{MESSAGE_LIMIT, SealedRecord, ToAgent};
 use control_model::name::{AppName, Name};
 use control_state::{
-    apply, base::KnowledgeBase, command::Command, query::relearning, recovery::AppRecord,
+    apply,
+    base::KnowledgeBase,
+    command::Command,
+    query::relearning,
+    recovery::{AppRecord, DELETIONS_KEPT_MS},
 };
 use tonic::{Code, Status};
 use weft_lead_authority::seal;
@@ -15,9 +19,12 @@ use weft_lead_leader::Lead;
 
 use super::{Sender, commit, next_round, send};
 
-/// The number of records that a cluster keeps of applications that have left it or are deleted. They tell restored leads that
-/// its old volumes and orders are outdated.
-const MAX_FORMER: usize = 32;
+/// The number of former records that a cluster keeps beyond [`DELETIONS_KEPT_MS`].
+const MIN_FORMER: usize = 32;
+/// The room for their names in an agent's hello, which must fit into one message.
+const MAX_FORMER_BYTES: usize = MESSAGE_LIMIT / 2;
+/// An upper bound on the bytes of a stamp in a hello, beside the application's name.
+const STAMP_BYTES: usize = 32;
 
 pub(super) type Stamps = BTreeMap<AppName, u64>;
 
@@ -61,13 +68,33 @@ pub(super) async fn learn(lead: &Lead, cluster: &Name, sealed: &str) -> Result<(
     }
 }
 
+/// Splits off the former records that a cluster need not keep. Those are of applications that have left it or are deleted, and tell
+/// restored leads that its old volumes and orders are outdated.
+fn split_off_outdated<'a>(
+    former: &mut Vec<(u64, &'a AppName)>,
+    now_ms: u64,
+) -> Vec<(u64, &'a AppName)> {
+    former.sort_by_key(|it| Reverse(it.0));
+    let mut bytes = 0;
+    let kept = former
+        .iter()
+        .enumerate()
+        .take_while(|(rank, (stamp, app))| {
+            bytes += app.to_string().len() + STAMP_BYTES;
+            let is_recent = now_ms.saturating_sub(*stamp) < DELETIONS_KEPT_MS;
+            (*rank < MIN_FORMER || is_recent) && bytes <= MAX_FORMER_BYTES
+        });
+    let kept = kept.count();
+    former.split_off(kept)
+}
+
 /// The records that the cluster lacks, and `None` for those that it is to drop.
 fn due(base: &KnowledgeBase, cluster: &Name, held: &Stamps) -> Vec<(AppName, Option<AppRecord>)> {
     let mut wanted = relearning::kept_by(base, cluster);
-    let mut former = Vec::from_iter(held.keys().filter(|it| !wanted.contains(it)));
-    former.sort_by_key(|it| Reverse(base.recovery().stamp(it)));
-    let dropped = former.split_off(former.len().min(MAX_FORMER));
-    wanted.extend(former.into_iter().cloned());
+    let former = held.keys().filter(|it| !wanted.contains(it));
+    let mut former = Vec::from_iter(former.map(|it| (base.recovery().stamp(it), it)));
+    let dropped = split_off_outdated(&mut former, base.meta().log_time_ms());
+    wanted.extend(former.into_iter().map(|it| it.1.clone()));
     wanted.retain(|it| held.get(it) != Some(&base.recovery().stamp(it)));
     let records = wanted
         .into_iter()
@@ -78,7 +105,7 @@ fn due(base: &KnowledgeBase, cluster: &Name, held: &Stamps) -> Vec<(AppName, Opt
             .is_some_and(|own| *own < base.recovery().stamp(it))
     };
     let records = records.filter(|(record, it)| record.is_some() || is_obsolete(it));
-    let dropped = dropped.into_iter().map(|it| (it.clone(), None));
+    let dropped = dropped.into_iter().map(|it| (it.1.clone(), None));
     (records.map(|(record, it)| (it, record)).chain(dropped)).collect()
 }
 
@@ -114,5 +141,23 @@ pub(super) async fn keep(
             }
         }
         next_round(lead, &mut applied).await?;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_cluster_keeps_every_recent_deletion_and_a_few_old_ones() {
+        let names = (0..2_000).map(|it| format!("default/app-{it}").parse().unwrap());
+        let names: Vec<AppName> = names.collect();
+        let dropped = |now_ms| {
+            let mut former = Vec::from_iter((1..).zip(&names));
+            split_off_outdated(&mut former, now_ms).len()
+        };
+        assert_eq!(dropped(DELETIONS_KEPT_MS), 0);
+        assert_eq!(dropped(DELETIONS_KEPT_MS + 500), 500);
+        assert_eq!(dropped(2 * DELETIONS_KEPT_MS), 2_000 - MIN_FORMER);
     }
 }

@@ -102,6 +102,7 @@ pub(super) fn all() -> Vec<(Permission, UtoipaMethodRouter<Users>)> {
         (Administration, routes!(leads::drain_any)),
         (Administration, routes!(backup::backup)),
         (Administration, routes!(backup::restore).layer(DefaultBodyLimit::max(BACKUP))),
+        (Administration, routes!(super::lost_history::acknowledge_loss)),
         (Administration, routes!(security::tokens)),
         (Administration, routes!(security::create_token)),
         (Administration, routes!(security::revoke_token)),

@@ -28,6 +28,10 @@ impl Scope {
         }
     }
 
+    pub(super) fn is_admin(&self) -> bool {
+        matches!(self.caller.access, Access::Admin)
+    }
+
     pub(super) fn is_operator(&self) -> bool {
         matches!(self.caller.access, Access::Operator { .. })
     }

@@ -707,6 +707,7 @@ pub(super) async fn status(lead: &Lead) -> Status {
             version: env!("CARGO_PKG_VERSION").to_owned(),
             level: base.meta().level(),
             paths: paths::summary(base),
+            lost_history: super::lost_history::summary(base),
         }
     })
 }

@@ -31,6 +31,7 @@ const EXCUSED_FIELDS: &[(&[&str], &str)] = &[
 
 #[rustfmt::skip]
 const EXCUSED_ROUTES: &[(&[&str], &str)] = &[
+    (&["DELETE /v1/lost-history"], "it only ends a finding"),
     (&["POST /v1/plan"], "the oracle `plan` calls it whenever the mesh settles"),
     (&["POST /v1/leads", "DELETE /v1/leads/{name}", "POST /v1/leads/{name}/drain"], "the profile `rot` changes the group, below the API"),
     (&[

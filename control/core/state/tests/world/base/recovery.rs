@@ -13,7 +13,7 @@ use control_state::{
     assignment,
     outcome::Outcome,
     query::{fencing, relearning, reports},
-    recovery::AppRecord,
+    recovery::{AppRecord, DELETIONS_KEPT_MS},
     table,
 };
 
@@ -438,4 +438,59 @@ fn a_restore_in_place_undoes_updates_and_keeps_what_was_added() {
             before.applications().vips(before.meta(), &slot.service)
         );
     }
+}
+
+fn create_token(name: &str, digit: &str) -> Command {
+    Command::CreateToken {
+        name: name.parse().unwrap(),
+        hash: digit.repeat(64),
+        access: "admin".to_owned(),
+        lasts_ms: 86_400_000,
+    }
+}
+
+#[test]
+fn a_loss_names_what_may_be_back_until_it_is_acknowledged() {
+    let mut world = settled(shop(), &later());
+    world.one(create_token("ci", "a")).unwrap();
+    let snapshot = world.kb.clone();
+    let application = app("default/later");
+    world.one(Command::Delete { application }).unwrap();
+    world.settle();
+    let mut leads = Behind::reverted(snapshot, &world);
+    leads.hear_all();
+    leads.resume();
+    leads.one(create_token("new", "b")).unwrap();
+    let loss = leads.kb.recovery().loss().unwrap();
+    let credentials = loss.credentials(leads.kb.access().security(), world.now_ms);
+    assert_eq!(credentials, ["token ci"]);
+    assert_eq!(loss.applications, [app("default/later")].into());
+    assert_eq!(leads.one(Command::AcknowledgeLoss), Ok(Applied::Changed));
+    assert_eq!(leads.kb.recovery().loss(), None);
+}
+
+#[test]
+fn the_leads_remember_every_recent_deletion() {
+    let mut world = World::new();
+    world.one(Command::RaiseLevel { level: LEVEL }).unwrap();
+    let mut goal = goal::parse(SHOP).unwrap().remove(0);
+    goal.links.clear();
+    goal.services.retain(|it, _| it.as_str() == "store");
+    let mut kb = world.kb;
+    let mut delete = |kb: &mut KnowledgeBase, number: u32, at_ms| {
+        goal.name = app(&format!("default/old-{number}"));
+        let application = goal.name.clone();
+        let both = vec![
+            Command::Apply(goal.clone().into()),
+            Command::Delete { application },
+        ];
+        let outcomes = kb.apply(kb.meta().index() + 1, &batch(at_ms, both));
+        assert_eq!(outcomes[1], Ok(Applied::Changed));
+    };
+    let first = app("default/old-0");
+    (0..1_100).for_each(|it| delete(&mut kb, it, world.now_ms + u64::from(it)));
+    assert!(relearning::record(&kb, &first).is_some());
+    let later_ms = world.now_ms + 2 * DELETIONS_KEPT_MS;
+    (1_100..1_200).for_each(|it| delete(&mut kb, it, later_ms));
+    assert!(relearning::record(&kb, &first).is_none());
 }
