@@ -116,7 +116,7 @@ impl Kubernetes {
                 Self::Forward => forward(client().await?).await,
                 Self::Init(init) => init.run(&client().await?).await,
                 Self::Join(join) => join.run(&client().await?).await,
-                Self::Shrink(shrink) => shrink.run().await,
+                Self::Shrink(shrink) => shrink.run(&client().await?).await,
                 Self::RollBack(back) => back.run(&client().await?).await,
                 Self::Renew(renew) => renew.run(&client().await?).await,
                 Self::Leave(leave) => leave.run(&client().await?).await,

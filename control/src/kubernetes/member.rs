@@ -34,6 +34,9 @@ use crate::{admin::leads::settled, client::ApiRequest};
 const STATEFUL_SET: &str = "weft-lead";
 const POD: &str = "weft-lead-0";
 const START: &str = "weft-lead-start";
+/// A hook that fails leaves the release pending, and Helm upgrades no such release.
+const UNBLOCK_HELM: &str =
+    "run helm rollback with the last revision that helm history does not show as pending or failed";
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// For the pod's volume and image, for the first election, and for a large snapshot.
 const START_TIMEOUT: Duration = Duration::from_secs(300);
@@ -260,6 +263,14 @@ impl Member<'_> {
     }
 }
 
+/// The number of leads that the cluster is set to run; 0 before the first install.
+async fn replicas(client: &Client, namespace: &str) -> anyhow::Result<i32> {
+    let sets: Api<StatefulSet> = Api::namespaced(client.clone(), namespace);
+    let set = sets.get_opt(STATEFUL_SET).await;
+    let set = set.with_context(|| format!("failed to read StatefulSet {STATEFUL_SET}"))?;
+    Ok(set.map_or(0, |it| it.spec.and_then(|it| it.replicas).unwrap_or(1)))
+}
+
 /// Takes this cluster's lead out of the group before the chart deletes it. The last lead stays, with its volume.
 pub(super) async fn leave(client: &Client, namespace: &str) -> anyhow::Result<()> {
     let objects = Objects::new(client, namespace);
@@ -276,9 +287,7 @@ pub(super) async fn leave(client: &Client, namespace: &str) -> anyhow::Result<()
     else {
         return Ok(());
     };
-    let sets: Api<StatefulSet> = Api::namespaced(client.clone(), namespace);
-    let set = sets.get_opt(STATEFUL_SET).await?;
-    let is_stopped = set.is_none_or(|it| it.spec.and_then(|it| it.replicas) == Some(0));
+    let is_stopped = replicas(client, namespace).await? == 0;
     let others = Vec::from_iter(
         option
             .split(',')
@@ -300,7 +309,7 @@ pub(super) async fn leave(client: &Client, namespace: &str) -> anyhow::Result<()
         result => result.with_context(|| format!(
             "nothing was deleted, because this cluster's lead cannot leave its group. Bring the other leads back, or take those that are gone out with weft lead remove. \
              To give the mesh up, first run kubectl -n {namespace} scale statefulset {STATEFUL_SET} --replicas 0. \
-             If Helm now refuses upgrades, run helm rollback with the release's current revision"
+             If Helm now refuses upgrades, {UNBLOCK_HELM}"
         )),
     }
 }
@@ -322,7 +331,8 @@ impl RollBack {
         };
         ensure!(
             !self.founder,
-            "that revision has no leads.advertise, and would cut this cluster's lead off from the others: use helm upgrade instead"
+            "that revision has no leads.advertise, and would cut this cluster's lead off from the others. Nothing was changed, but Helm now refuses upgrades: \
+             first {UNBLOCK_HELM}, and then set the values that you want with helm upgrade"
         );
         match start.id {
             Some(_) => leave(client, &self.namespace).await,
@@ -342,19 +352,21 @@ pub(crate) struct Shrink {
 }
 
 impl Shrink {
-    pub(super) async fn run(&self) -> anyhow::Result<()> {
+    pub(super) async fn run(&self, client: &Client) -> anyhow::Result<()> {
+        // Argo CD runs this before every sync, also before one that repairs the only lead.
+        if retry(REACH_TIMEOUT, async || {
+            replicas(client, &self.namespace).await
+        })
+        .await?
+            <= 1
+        {
+            println!("this cluster has no further leads");
+            return Ok(());
+        }
         let files = ["tls.crt", "tls.key", "ca.crt"]
             .map(|it| Some((it.to_owned(), fs::read(self.credentials.join(it)).ok()?)));
         let files: Option<Contents> = files.into_iter().collect();
-        let Some(files) = files.filter(|_| std::env::var_os("WEFT_LEADS_SERVICE_HOST").is_some())
-        else {
-            ensure!(
-                std::env::var_os("WEFT_LEADS_SERVICE_HOST").is_none(),
-                "Secret weft-admin is missing, so this job cannot remove the further leads: create it from your copy"
-            );
-            println!("no lead is installed yet");
-            return Ok(());
-        };
+        let files = files.context("Secret weft-admin is missing, so this job cannot remove the further leads: create it from your copy")?;
         let mut group = Group::new(vec![service(&self.namespace)?; 3], &files)?;
         let status: Status = group
             .ask(&ApiRequest::get("/v1/status?consistent=false"))
@@ -387,5 +399,56 @@ impl Shrink {
             })
             .await?;
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::convert::Infallible;
+
+    use kube::client::Body;
+
+    use super::*;
+
+    /// An API server that has this object under every name.
+    fn cluster(object: Option<serde_json::Value>) -> Client {
+        let absent =
+            json!({ "kind": "Status", "status": "Failure", "reason": "NotFound", "code": 404 });
+        let (code, body) = object.map_or((404, absent), |it| (200, it));
+        let answer = move |_| {
+            let body = Body::from(body.to_string().into_bytes());
+            let response = http::Response::builder().status(code).body(body);
+            std::future::ready(Ok::<_, Infallible>(response.unwrap()))
+        };
+        Client::new(tower::service_fn(answer), "weft")
+    }
+
+    #[tokio::test]
+    async fn only_a_cluster_with_further_leads_needs_them_before_an_upgrade() {
+        let dir = tempfile::tempdir().unwrap();
+        let shrink = Shrink {
+            namespace: "weft".to_owned(),
+            credentials: dir.path().to_owned(),
+        };
+        for (replicas, passes) in [(None, true), (Some(1), true), (Some(3), false)] {
+            let set = replicas.map(|it| json!({ "metadata": {}, "spec": { "replicas": it, "selector": {}, "template": {} } }));
+            let result = shrink.run(&cluster(set)).await;
+            assert_eq!(result.is_ok(), passes, "{replicas:?}: {result:?}");
+        }
+    }
+
+    #[tokio::test]
+    async fn a_refused_rollback_names_the_step_that_lets_helm_upgrade_again() {
+        let back = RollBack {
+            namespace: "weft".to_owned(),
+            founder: true,
+        };
+        back.run(&cluster(None)).await.unwrap();
+        let start = json!({ "metadata": {}, "data": { "START": "--join=a=b:1" } });
+        let error = back.run(&cluster(Some(start))).await.unwrap_err();
+        assert!(
+            error.to_string().contains("first run helm rollback"),
+            "{error}"
+        );
     }
 }

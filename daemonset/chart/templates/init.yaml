@@ -34,6 +34,10 @@ metadata:
   name: weft-init-{{ .Release.Revision }}-{{ print $spec .Values.join | sha256sum | trunc 10 }}
   namespace: {{ .Release.Namespace }}
   labels: { app.kubernetes.io/name: weft-init }
+  {{- if .Values.leads.advertise }}
+  # Argo CD runs it at each sync, as Helm does at each upgrade: it adds a lead that is no member.
+  annotations: { argocd.argoproj.io/sync-options: "Force=true,Replace=true" }
+  {{- end }}
 spec:
   {{- $spec | nindent 2 }}
 

@@ -85,6 +85,23 @@ data:
 ---
 {{- $running := lookup "apps/v1" "StatefulSet" $namespace "weft-lead" | dig "spec" "replicas" 0 | int }}
 {{- if and $advertise (not .Values.join) (or (gt $running 1) (not (include "weft.isConnected" .))) }}
+{{- /* A hook runs before the release's own objects exist or are repaired, so it brings its rights along. */}}
+{{- $hook := `{ helm.sh/hook: pre-upgrade, helm.sh/hook-weight: "-1", helm.sh/hook-delete-policy: "before-hook-creation,hook-succeeded" }` }}
+apiVersion: v1
+kind: ServiceAccount
+metadata: { name: weft-shrink, namespace: {{ $namespace }}, annotations: {{ $hook }} }
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata: { name: weft-shrink, namespace: {{ $namespace }}, annotations: {{ $hook }} }
+rules: [{ apiGroups: [apps], resources: [statefulsets], resourceNames: [weft-lead], verbs: [get] }]
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata: { name: weft-shrink, namespace: {{ $namespace }}, annotations: {{ $hook }} }
+roleRef: { apiGroup: rbac.authorization.k8s.io, kind: Role, name: weft-shrink }
+subjects: [{ kind: ServiceAccount, name: weft-shrink, namespace: {{ $namespace }} }]
+---
 # The further leads leave the group before their pods stop.
 apiVersion: batch/v1
 kind: Job
@@ -98,7 +115,9 @@ spec:
     metadata: { labels: { app.kubernetes.io/name: weft-shrink } }
     spec:
       restartPolicy: Never
-      automountServiceAccountToken: false
+      serviceAccountName: weft-shrink
+      # The upgrade may be the way out of a plugin that keeps other pods from starting.
+      hostNetwork: true
       {{- include "weft.jobPlacement" . | nindent 6 }}
       containers:
         - name: shrink
