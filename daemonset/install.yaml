@@ -1576,6 +1576,8 @@ rules:
   # Everywhere: an object in a closed namespace is told so, and loses its finalizer.
   - { apiGroups: [weft.dev], resources: [meshapplications], verbs: [list, watch, patch] }
   - { apiGroups: [weft.dev], resources: [meshapplications/status], verbs: [patch] }
+  # An object that is deleted with its CRD ends no application.
+  - { apiGroups: [apiextensions.k8s.io], resources: [customresourcedefinitions], resourceNames: [meshapplications.weft.dev], verbs: [get] }
   # The same for the Multi-Cluster Services API, whose CRDs are optional: a closed namespace loses Weft's imports.
   - { apiGroups: [multicluster.x-k8s.io], resources: [serviceexports], verbs: [list, watch] }
   - { apiGroups: [multicluster.x-k8s.io], resources: [serviceexports/status], verbs: [patch] }

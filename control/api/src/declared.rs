@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use control_model::{
     declared::{Export, Import, Notice, Vip},
-    goal::Port,
+    goal::{KIND, Port},
     name::{AppName, Atom, Name, ServiceName},
 };
 use netmanager_api::table::ingress::{Ingress, IngressPolicy, Selection};
@@ -64,6 +64,13 @@ pub fn limit_ingress(policies: &mut BTreeSet<IngressPolicy>, selection: &mut Sel
     // A pod has one policy at most.
     selection.retain(|_, own| own.len() <= usize::from(!is_over));
     is_over
+}
+
+/// The application of a finding that begins with `MeshApplication NAMESPACE/NAME: `, and the rest of its message.
+#[must_use]
+pub fn about_application(notice: &Notice) -> Option<(AppName, &str)> {
+    let (name, text) = notice.message.strip_prefix(KIND)?.split_once(": ")?;
+    Some((name.trim_start().parse().ok()?, text))
 }
 
 /// The VIPs of each export, or the reason for its refusal.

@@ -1,6 +1,6 @@
 //! The loop that declares the cluster's own objects to the leads and writes their answers back.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{collections::BTreeMap, fmt::Debug, time::Duration};
 
 use control_api::declared::{Addresses, Exports, Goals, POLICIES_NEED_UPGRADE};
 use control_model::declared::{Notice, Severity};
@@ -15,10 +15,11 @@ use k8s_openapi::api::{
     networking::v1::NetworkPolicy,
 };
 use kube::{
-    Api, Client,
+    Api, Client, Resource,
     api::{DynamicObject, ListParams},
-    runtime::watcher::{self, Event},
+    runtime::watcher::Event,
 };
+use serde::de::DeserializeOwned;
 use tokio::{
     sync::watch,
     time::{Instant, sleep_until},
@@ -32,10 +33,11 @@ use weft_agent_driver::{
 
 use self::{
     admission::Admission,
-    exports::{NameEndpoints, OtherNames, Policies, Services, forwarders},
+    exports::{NAME_OF, OtherNames, Services, forwarders},
     foreign_policies::ForeignPolicies,
-    goals::CachedGoal,
-    multicluster::Multicluster,
+    goals::{CachedGoal, Deletion},
+    multicluster::{IMPORT_OF, Multicluster},
+    watches::{Failure, is_not_found},
 };
 use crate::{
     api::{
@@ -43,8 +45,8 @@ use crate::{
         writes::{Kind, Op, Write, WriteQueue, Writer},
     },
     cluster::{
-        attach::PodInventory,
-        observed::{Mirror, follow},
+        attach::{PodInventory, SETTLE},
+        observed::Mirror,
     },
     workloads::egress,
 };
@@ -54,6 +56,9 @@ mod exports;
 mod foreign_policies;
 mod goals;
 mod multicluster;
+#[cfg(test)]
+mod tests;
+mod watches;
 
 /// Minimum interval between rounds; changes within it are batched.
 const PACE: Duration = Duration::from_millis(100);
@@ -61,40 +66,88 @@ const PACE: Duration = Duration::from_millis(100);
 pub(crate) enum Change {
     Service(Box<Event<Service>>),
     Slice(Box<Event<EndpointSlice>>),
-    Goal(Box<Event<DynamicObject>>),
+    Goal(Box<Event<DynamicObject>>, Deletion),
     Endpoints(Box<Event<Endpoints>>),
     Forwarder(Box<Event<Deployment>>),
     Policy(Box<Event<NetworkPolicy>>),
     ForeignPolicies(Box<ForeignPolicies>),
-    Multicluster(multicluster::Change),
+    Multicluster(Kind, Box<Event<DynamicObject>>),
+    Failed(Kind, Failure),
+    /// It follows the last event of a list.
+    Listed(Kind),
+}
+
+/// The changes of one kind.
+fn follow<K>(
+    api: Api<K>,
+    (kind, labels): (Kind, &'static str),
+    wrap: impl Fn(Box<Event<K>>) -> Change + Send + 'static,
+) -> BoxStream<'static, Change>
+where
+    K: Resource + Clone + DeserializeOwned + Debug + Send + 'static,
+{
+    let changes = watches::follow(api, kind, labels).flat_map(move |event| {
+        let listed = matches!(event, Ok(Event::InitDone)).then_some(Change::Listed(kind));
+        let change = event.map_or_else(|it| Change::Failed(kind, it), |it| wrap(Box::new(it)));
+        stream::iter([change].into_iter().chain(listed))
+    });
+    changes.boxed()
 }
 
 /// All changes that the controller follows, for ever.
-pub(crate) fn changes(client: &Client) -> BoxStream<'static, Result<Change, watcher::Error>> {
-    let goals = Api::all_with(client.clone(), &Kind::MeshApplication.resource());
-    let endpoints = NameEndpoints::changes(client.clone());
-    let multicluster = Multicluster::changes(client);
+pub(crate) fn changes(client: &Client) -> BoxStream<'static, Change> {
+    let dynamic = |kind: Kind| Api::all_with(client.clone(), &kind.resource());
+    let multicluster = |kind, labels| {
+        follow(dynamic(kind), (kind, labels), move |it| {
+            Change::Multicluster(kind, it)
+        })
+    };
+    let (kind, asker) = (Kind::MeshApplication, client.clone());
+    let goals = follow(dynamic(kind), (kind, ""), |it| {
+        Change::Goal(it, Deletion::OfObject)
+    });
+    let goals = goals.then(move |mut change| {
+        let client = asker.clone();
+        async move {
+            if let Change::Goal(event, deletion) = &mut change
+                && let Event::Apply(object) | Event::InitApply(object) = &**event
+                && object.metadata.deletion_timestamp.is_some()
+            {
+                *deletion = Deletion::find(client).await;
+            }
+            change
+        }
+    });
+    let forwarders = (Kind::Deployment, forwarders::FORWARDER_OF);
     stream::select_all([
-        follow(Api::all(client.clone()), "", |it| {
-            Change::Service(Box::new(it))
-        }),
-        follow(Api::all(client.clone()), "", |it| {
-            Change::Slice(Box::new(it))
-        }),
-        follow(Api::all(client.clone()), forwarders::FORWARDER_OF, |it| {
-            Change::Forwarder(Box::new(it))
-        }),
-        follow(goals, "", |it| Change::Goal(Box::new(it))),
-        endpoints
-            .map(|it| Ok(Change::Endpoints(Box::new(it))))
-            .boxed(),
-        Policies::changes(client.clone())
-            .map(|it| Ok(Change::Policy(Box::new(it))))
-            .boxed(),
+        follow(
+            Api::all(client.clone()),
+            (Kind::Service, ""),
+            Change::Service,
+        ),
+        follow(
+            Api::all(client.clone()),
+            (Kind::EndpointSlice, ""),
+            Change::Slice,
+        ),
+        follow(Api::all(client.clone()), forwarders, Change::Forwarder),
+        follow(
+            Api::all(client.clone()),
+            (Kind::Endpoints, NAME_OF),
+            Change::Endpoints,
+        ),
+        follow(
+            Api::all(client.clone()),
+            (Kind::NetworkPolicy, ""),
+            Change::Policy,
+        ),
+        goals.boxed(),
         ForeignPolicies::changes(client.clone())
-            .map(|it| Ok(Change::ForeignPolicies(Box::new(it))))
+            .map(|it| Change::ForeignPolicies(Box::new(it)))
             .boxed(),
-        multicluster.map(|it| Ok(Change::Multicluster(it))).boxed(),
+        multicluster(Kind::ServiceExport, ""),
+        multicluster(Kind::ServiceImport, ""),
+        multicluster(Kind::EndpointSlice, IMPORT_OF),
     ])
     .boxed()
 }
@@ -113,6 +166,9 @@ pub(crate) struct Controller {
     foreign_policies: ForeignPolicies,
     multicluster: Multicluster,
     applications: Mirror<CachedGoal>,
+    /// The kinds that the agent cannot follow.
+    failures: BTreeMap<Kind, Failure>,
+    denials: Denials,
 }
 
 impl Controller {
@@ -139,6 +195,8 @@ impl Controller {
             foreign_policies: ForeignPolicies::default(),
             multicluster: Multicluster::default(),
             applications: Mirror::default(),
+            failures: BTreeMap::new(),
+            denials: Denials::default(),
         }
     }
 
@@ -151,31 +209,21 @@ impl Controller {
     }
 
     /// Runs until it is dropped.
-    pub(crate) async fn run(
-        mut self,
-        mut changes: BoxStream<'static, Result<Change, watcher::Error>>,
-    ) {
+    pub(crate) async fn run(mut self, mut changes: BoxStream<'static, Change>) {
         let (writer, mut queue) = (Writer::new(self.client.clone()), WriteQueue::default());
         let (mut attached, mut answers) = (self.attached.subscribe(), self.answers.subscribe());
-        let (mut denials, mut checks) = (Denials::default(), self.checks.subscribe());
+        let mut checks = self.checks.subscribe();
         let (mut due, mut earliest) = (Some(Instant::now()), Instant::now());
         loop {
             tokio::select! {
-                Some(change) = changes.next() => match change {
-                    Ok(change) => self.take(change),
-                    Err(error) => tracing::warn!(
-                        %error,
-                        help = "harmless if rare; else check the Kubernetes API, and restore missing rights with helm upgrade",
-                        "an API server watch failed: keeping the cached objects"
-                    ),
-                },
+                Some(change) = changes.next() => self.take(change),
                 Ok(()) = self.residents.changed() => {}
                 _ = attached.changed() => {}
                 _ = answers.changed() => {}
                 _ = checks.changed() => {}
                 () = sleep_until(due.unwrap_or(earliest).max(earliest)), if due.is_some() => {
-                    queue.set(denials.with_warnings(self.round()), Instant::now());
-                    denials.note(&queue.flush(&writer).await);
+                    queue.set(self.round(), Instant::now());
+                    self.denials.note(&queue.flush(&writer).await);
                     (due, earliest) = (queue.next_due(), Instant::now() + PACE);
                     continue;
                 }
@@ -188,14 +236,45 @@ impl Controller {
         match change {
             Change::Service(event) => self.services.services.take(*event, exports::service),
             Change::Slice(event) => self.services.slices.take(*event, exports::slice),
-            Change::Goal(event) => self.applications.take(*event, goals::goal),
+            Change::Goal(event, deletion) => self
+                .applications
+                .take(*event, |it| goals::goal(it, deletion)),
             Change::Endpoints(event) => self.services.endpoints.take(*event),
             Change::Forwarder(event) => {
                 (self.services.forwarders.deployments).take(*event, forwarders::deployment)
             }
             Change::Policy(event) => self.services.policies.take(*event),
             Change::ForeignPolicies(all) => self.foreign_policies = *all,
-            Change::Multicluster(change) => self.multicluster.take(change),
+            Change::Multicluster(kind, event) => {
+                let event = Some(event);
+                self.multicluster.take(multicluster::Change { kind, event });
+            }
+            Change::Listed(kind) => _ = self.failures.remove(&kind),
+            Change::Failed(kind, failure) => self.go_without(kind, failure),
+        }
+    }
+
+    /// Lets everything else go on without a kind that the cluster lacks.
+    fn go_without(&mut self, kind: Kind, failure: Failure) {
+        self.failures.insert(kind, failure);
+        match (kind, failure) {
+            // The leads are not told, so they keep the applications as they are.
+            (Kind::MeshApplication, Failure::Missing) => {
+                self.applications = Mirror::default();
+                update(&self.goals, None);
+            }
+            (Kind::NetworkPolicy, Failure::Missing) if !self.services.policies.is_complete() => {
+                self.services.policies.take(Event::InitDone);
+            }
+            // After a list, a refusal is no absence: an API server that starts may refuse anything, and all exports would lose their VIPs.
+            (Kind::ServiceExport | Kind::ServiceImport, _)
+                if failure == Failure::Missing
+                    || failure == Failure::Forbidden && !self.multicluster.is_listed(kind) =>
+            {
+                self.multicluster
+                    .take(multicluster::Change { kind, event: None });
+            }
+            _ => {}
         }
     }
 
@@ -209,20 +288,30 @@ impl Controller {
                 goals::declare(&self.applications, &answers.goals, admission(), &mut writes);
             update(&self.goals, Some(goals));
         }
-        if let Some(attached) = &*self.attached.borrow()
+        let attached = self.attached.borrow();
+        if let Some(attached) = &*attached {
+            residents.label_nodes(attached, self.client.default_namespace(), &mut writes);
+            residents.review(attached, self.client.default_namespace(), &mut writes);
+        }
+        let unfollowed = self
+            .failures
+            .iter()
+            .filter_map(|(kind, it)| Some((*kind, it.notice(*kind)?)));
+        if let Some(attached) = &*attached
             && self.services.is_complete()
-            && self.applications.is_complete
             && self.multicluster.is_settled()
         {
             self.services.forwarders.mesh = answers.names.as_ref().map(|it| it.mesh.clone());
             self.services.requests = self.multicluster.requests(&self.services, &residents);
-            residents.label_nodes(attached, self.client.default_namespace(), &mut writes);
-            residents.review(attached, self.client.default_namespace(), &mut writes);
             let services = self
                 .services
                 .declare(&residents, attached, admission(), &mut writes);
             let applications = self.applications.known.values().map(|it| &it.object);
             self.services.other_names = OtherNames::of(applications, &answers, &residents.open);
+            if !self.applications.is_complete && !self.failures.contains_key(&Kind::MeshApplication)
+            {
+                self.services.other_names.keep_goals();
+            }
             if !self.multicluster.is_served() {
                 self.services.other_names.forget_imports();
             }
@@ -255,13 +344,22 @@ impl Controller {
                 (&residents, attached),
                 &mut writes,
             ));
-            notices.extend(writes.iter().filter_map(notice));
-            notices.sort();
             self.services
                 .publish(&services, &answers.addresses, &mut writes);
             let declared = (&self.services, &services);
             self.multicluster
                 .publish(declared, &residents, &answers, &mut writes);
+            writes = self.denials.with_warnings(writes);
+            notices.extend(
+                writes
+                    .iter()
+                    .filter_map(notice)
+                    .chain(unfollowed.map(|it| it.1)),
+            );
+            notices.sort();
+            // A goal without an object here has only its finding.
+            writes
+                .retain(|it| it.object.kind != Kind::MeshApplication || !it.object.uid.is_empty());
             update(
                 &self.exports,
                 Some(Exports {
@@ -276,12 +374,32 @@ impl Controller {
                     wants_imports: self.multicluster.is_served(),
                 }),
             );
+            return writes;
         }
-        writes
+        // Findings travel with the exports, so only the Services can say why nothing is declared.
+        let optional = [Kind::MeshApplication, Kind::Endpoints, Kind::Deployment];
+        for (
+            _,
+            Notice {
+                message, remedy, ..
+            },
+        ) in unfollowed.filter(|it| !optional.contains(&it.0))
+        {
+            let warning = Op::Warn(
+                "NotFollowed",
+                format!("its VIPs do not follow its pods, and {message}: {remedy}"),
+            );
+            let services = self
+                .services
+                .annotated()
+                .filter(|it| residents.open.contains(&it.namespace));
+            writes.extend(services.map(|it| it.write(warning.clone()).after(SETTLE)));
+        }
+        self.denials.with_warnings(writes)
     }
 }
 
-/// An event about a NetworkPolicy or a Service without attached pods, for `weft diagnose`.
+/// An event about a NetworkPolicy, a goal or a Service without attached pods, for `weft diagnose`.
 fn notice(Write { object, op, .. }: &Write) -> Option<Notice> {
     let (severity, reason, note) = match op {
         Op::Warn(reason, note) => (Severity::Warning, reason, note),
@@ -290,7 +408,8 @@ fn notice(Write { object, op, .. }: &Write) -> Option<Notice> {
     };
     let (message, remedy) = note.rsplit_once(": ").unwrap_or((note, ""));
     let is_unattached = *reason == "NotAttached" && object.kind == Kind::Service;
-    (is_unattached || reason.starts_with("NetworkPolicy")).then(|| Notice {
+    let is_goal = object.kind == Kind::MeshApplication;
+    (is_unattached || is_goal || reason.starts_with("NetworkPolicy")).then(|| Notice {
         severity,
         message: format!("{:?} {}: {message}", object.kind, object.key()),
         remedy: remedy.to_owned(),
@@ -315,17 +434,22 @@ pub async fn withdraw(client: &Client, namespace: &str) -> Result<(), kube::Erro
     seen.slices.known.extend(slices.iter().map(exports::slice));
     seen.publish(&BTreeMap::new(), &Addresses::new(), &mut writes);
     let resource = Kind::MeshApplication.resource();
-    let applications = Api::namespaced_with(client.clone(), namespace, &resource)
-        .list(&all)
-        .await?;
-    writes.extend(
-        applications
-            .iter()
-            .filter_map(|it| goals::goal(it).1.release()),
-    );
-    writes.extend(super::ports::removals(client, namespace).await?);
-    writes.extend(multicluster::removals(client, namespace).await?);
-    let (writer, mut result) = (Writer::new(client.clone()), Ok(()));
+    let applications = Api::namespaced_with(client.clone(), namespace, &resource);
+    let release = |it: &DynamicObject| goals::goal(it, Deletion::OfObject).1.release();
+    let applications = match applications.list(&all).await {
+        Err(error) if is_not_found(&error) => Ok(Vec::new()),
+        listed => listed.map(|it| it.iter().filter_map(release).collect()),
+    };
+    let ports = super::ports::removals(client, namespace).await;
+    let mut result = Ok(());
+    for found in [
+        applications,
+        ports,
+        multicluster::removals(client, namespace).await,
+    ] {
+        result = result.and(found.map(|it| writes.extend(it)));
+    }
+    let writer = Writer::new(client.clone());
     for write in &writes {
         result = result.and(writer.write(write).await);
     }

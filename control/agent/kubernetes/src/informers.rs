@@ -23,15 +23,13 @@ use crate::{
     },
 };
 
-type Changes<C> = BoxStream<'static, Result<C, watcher::Error>>;
-
 pub struct Informers {
     pub(crate) client: Client,
     pub(crate) shared: Arc<Shared>,
     pub(crate) worker: Worker,
-    pub(crate) worker_changes: Changes<reconciler::Change>,
+    pub(crate) worker_changes: BoxStream<'static, Result<reconciler::Change, watcher::Error>>,
     pub(crate) controller: Controller,
-    pub(crate) controller_changes: Changes<controller::Change>,
+    pub(crate) controller_changes: BoxStream<'static, controller::Change>,
 }
 
 impl Informers {
@@ -94,7 +92,10 @@ impl Informers {
     async fn take_next(&mut self) -> Result<(), watcher::Error> {
         tokio::select! {
             Some(change) = self.worker_changes.next() => self.worker.take(change),
-            Some(change) = self.controller_changes.next() => change.map(|it| self.controller.take(it)),
+            Some(change) = self.controller_changes.next() => {
+                self.controller.take(change);
+                Ok(())
+            }
         }
     }
 }

@@ -2,10 +2,7 @@
 //!
 //! A listed namespace that is deleted and made again lacks the agent's RoleBinding.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    time::Duration,
-};
+use std::{collections::BTreeMap, time::Duration};
 
 use super::{
     ownership::FOREIGN_NAME,
@@ -13,44 +10,57 @@ use super::{
     writes::{Kind, Object, Op, Outcome, Write, WriteError},
 };
 
+const FORBIDDEN: &str = "Forbidden";
 /// Helm may start the agent before it has made all RoleBindings.
 const GRACE: Duration = Duration::from_secs(5);
 /// Admission webhooks and policies choose their own status codes, so only the API server's wording marks a denial.
-const DENIALS: [&str; 3] = ["denied", "forbidden", "webhook"];
+const DENIALS: [&str; 4] = ["denied", "forbidden", "webhook", "is invalid"];
 
 /// The warning for each object that the agent may not write.
 #[derive(Debug, Default)]
-pub(crate) struct Denials(BTreeMap<Object, Op>);
+pub(crate) struct Denials(BTreeMap<Object, (&'static str, String)>);
 
 impl Denials {
     pub(crate) fn note(&mut self, outcomes: &[Outcome]) {
         for (object, outcome) in outcomes {
-            // For an import, the agent writes no existing object.
-            let takes_event = !object.uid.is_empty() || object.kind == Kind::ServiceImport;
-            let forbidden =
-                |why: &str| Op::Warn("Forbidden", format!("Weft may not write it: {why}"));
             let is_denial = |error: &str| DENIALS.iter().any(|it| error.contains(it));
             let warning = match outcome {
-                Err(WriteError::ForeignName(error)) => Op::Warn(FOREIGN_NAME, error.clone()),
-                _ if !takes_event => continue,
+                Err(WriteError::ForeignName(error)) => (FOREIGN_NAME, error.clone()),
                 Err(WriteError::Other(error)) if is_rbac_denial(error) => {
-                    forbidden(&rbac_remedy(&object.namespace))
+                    (FORBIDDEN, rbac_remedy(&object.namespace))
                 }
-                Err(WriteError::Other(error)) if is_denial(error) => forbidden(error),
+                Err(WriteError::Other(error)) if is_denial(error) => (FORBIDDEN, error.clone()),
                 _ => continue,
             };
             self.0.insert(object.clone(), warning);
         }
     }
 
-    /// Adds a warning for each such object that still needs a write, and forgets the others.
+    /// Adds a warning for each such object that still needs a write, and forgets the others. It goes to the write's owner.
     pub(crate) fn with_warnings(&mut self, mut writes: Vec<Write>) -> Vec<Write> {
         let changes = writes.iter().filter(|it| !matches!(it.op, Op::Warn(..)));
-        let pending: BTreeSet<_> = changes.map(|it| &it.object).collect();
-        self.0.retain(|it, _| pending.contains(it));
-        for (object, warning) in &self.0 {
-            writes.push(object.write(warning.clone()).after(GRACE));
-        }
+        let pending = BTreeMap::from_iter(changes.map(|it| (&it.object, it.owner.as_ref())));
+        self.0.retain(|it, _| pending.contains_key(it));
+        let warnings = Vec::from_iter(self.0.iter().filter_map(|(object, (reason, why))| {
+            let owner = pending[object];
+            let note = match (*reason, owner) {
+                (FOREIGN_NAME, _) => why.clone(),
+                (_, Some(_)) => format!(
+                    "Weft may not write its {:?} {}: {why}",
+                    object.kind, object.name
+                ),
+                // For an import, the agent writes no existing object.
+                _ if object.uid.is_empty() && object.kind != Kind::ServiceImport => return None,
+                _ => format!("Weft may not write it: {why}"),
+            };
+            Some(
+                owner
+                    .unwrap_or(object)
+                    .write(Op::Warn(reason, note))
+                    .after(GRACE),
+            )
+        }));
+        writes.extend(warnings);
         writes
     }
 }

@@ -107,6 +107,7 @@ impl Object {
             object: self.clone(),
             op,
             delay: Duration::ZERO,
+            owner: None,
         }
     }
 }
@@ -138,11 +139,20 @@ pub(crate) struct Write {
     pub(crate) op: Op,
     /// Time that the write must stay wanted before it runs, because its cause may be transient.
     pub(crate) delay: Duration,
+    /// The user's object that lacks something while the write fails, if that is another.
+    pub(crate) owner: Option<Object>,
 }
 
 impl Write {
     pub(crate) fn after(self, delay: Duration) -> Self {
         Self { delay, ..self }
+    }
+
+    pub(crate) fn on_behalf_of(self, owner: &Object) -> Self {
+        Self {
+            owner: Some(owner.clone()),
+            ..self
+        }
     }
 }
 

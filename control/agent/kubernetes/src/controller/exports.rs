@@ -23,7 +23,10 @@ pub(crate) use self::{endpoints::NameEndpoints, names::OtherNames, policies::Pol
 use self::{name_port::NamePort, policies::ServingPod, spec::Backends};
 use super::admission::Admission;
 use crate::{
-    api::writes::{Kind, Object, Op, Write},
+    api::{
+        ownership::is_ours,
+        writes::{Kind, Object, Op, Write},
+    },
     cluster::{
         annotations::{self, VIP},
         attach::{PodFacts, PodInventory, SETTLE},
@@ -42,7 +45,9 @@ mod spec;
 mod tests;
 
 /// The label of the objects behind a DNS name; its value is the exported Service, `import.NAME` or `goal.NAME`.
-const NAME_OF: &str = "weft.dev/name-of";
+pub(super) const NAME_OF: &str = "weft.dev/name-of";
+/// Their label with the namespace of that Service, import or goal. Release 0.5.0 did not write it.
+const NAME_FROM: &str = "weft.dev/name-from";
 const SERVICE_NAME: &str = "kubernetes.io/service-name";
 
 /// Any Service of the cluster.
@@ -65,6 +70,7 @@ pub(crate) struct CachedService {
     /// The annotations with its VIPs.
     vips: BTreeMap<String, String>,
     name_of: Option<String>,
+    name_from: Option<String>,
     /// The Service whose forwarders it selects, if Weft has made it.
     forwarder_of: Option<String>,
     spec_hash: String,
@@ -90,6 +96,7 @@ pub(crate) struct CachedSlice {
     addresses: Vec<String>,
     name_ports: Vec<NamePort>,
     name_of: Option<String>,
+    name_from: Option<String>,
 }
 
 fn label(metadata: &ObjectMeta, key: &str) -> Option<String> {
@@ -109,7 +116,8 @@ pub(crate) fn service(service: &Service) -> (String, CachedService) {
             .as_ref()
             .map_or(0, |it| it.0.as_second()),
         wish,
-        mistake,
+        // Weft's own Services have annotations that users may not write.
+        mistake: mistake.filter(|_| !is_ours(metadata)),
         callers: annotations::callers(metadata),
         importable: spec::importable(&spec),
         backends: Backends::of(&spec),
@@ -118,6 +126,7 @@ pub(crate) fn service(service: &Service) -> (String, CachedService) {
         has_ipv6: spec.ip_families.iter().flatten().any(|it| it == "IPv6"),
         vips,
         name_of: label(metadata, NAME_OF),
+        name_from: label(metadata, NAME_FROM),
         forwarder_of: label(metadata, forwarders::FORWARDER_OF)
             .filter(|it| metadata.name == Some(forwarders::name(it)))
             .filter(|_| {
@@ -196,6 +205,7 @@ pub(crate) fn slice(slice: &EndpointSlice) -> (String, CachedSlice) {
         addresses: own.flat_map(|it| it.addresses.clone()).collect(),
         name_ports: NamePort::of_slice(slice.ports.iter().flatten().filter(|_| name_of.is_some())),
         name_of,
+        name_from: label(&slice.metadata, NAME_FROM),
     };
     (seen.object.key(), seen)
 }
@@ -216,6 +226,12 @@ pub(crate) struct Services {
 impl Services {
     pub(crate) fn is_complete(&self) -> bool {
         self.services.is_complete && self.slices.is_complete && self.policies.is_complete()
+    }
+
+    /// The Services that ask for an export by their annotation.
+    pub(crate) fn annotated(&self) -> impl Iterator<Item = &Object> {
+        let all = self.services.known.values();
+        all.filter(|it| it.wish.is_some()).map(|it| &it.object)
     }
 
     /// The namespaces whose pods may call a VIP that this cluster exports or names.
@@ -371,7 +387,8 @@ impl Services {
                     writes.extend(
                         target
                             .into_iter()
-                            .flat_map(|it| self.forward(service, it, &slices)),
+                            .flat_map(|it| self.forward(service, it, &slices))
+                            .map(|it| it.on_behalf_of(object)),
                     );
                     exports.extend(service.name().map(|name| (name, export)));
                 }

@@ -1,7 +1,7 @@
-//! MeshApplications as goals for the leads, and the leads' answers as their status: pure functions.
+//! MeshApplications as goals for the leads, and the leads' answers as their status.
 //!
 //! An object is declared only once it has the finalizer, so that its deletion is never missed. The finalizer goes when the
-//! last instance has ended, or when the owner abandons the wait.
+//! last instance has ended, or when the owner abandons the wait. An object that goes with its CRD deletes nothing.
 
 use std::time::Duration;
 
@@ -10,13 +10,18 @@ use control_model::{
     goal::crd::{self, Condition, Status},
     name::{AppName, Name},
 };
-use kube::api::DynamicObject;
+use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
+use kube::{Api, Client, Error, api::DynamicObject};
 use serde::Deserialize;
 use serde_json::json;
+use tokio::time::{sleep, timeout};
 
 use super::admission::Admission;
 use crate::{
-    api::writes::{Kind, Object, Op, Write},
+    api::{
+        request::ANSWER,
+        writes::{Kind, Object, Op, Write},
+    },
     cluster::observed::Mirror,
     metadata::annotation,
 };
@@ -26,6 +31,34 @@ const FINALIZER: &str = "weft.dev/instances";
 const ABANDON: &str = "weft.dev/abandon";
 /// The time without an answer after which the leads count as away; longer than an election.
 pub(super) const SILENCE: Duration = Duration::from_secs(10);
+const RETRY_DELAY: Duration = Duration::from_secs(2);
+
+/// The cause of a MeshApplication's deletion.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Deletion {
+    OfObject,
+    /// Kubernetes deletes all objects of a CRD with it, but nobody has asked to end their applications.
+    OfDefinition,
+}
+
+impl Deletion {
+    /// Asks the API server, for as long as it takes: a cache could lag behind the object's event.
+    pub(super) async fn find(client: Client) -> Self {
+        let definitions = Api::<CustomResourceDefinition>::all(client);
+        let name = format!("{}.{}", crd::PLURAL, crd::GROUP);
+        loop {
+            match timeout(ANSWER, definitions.get_metadata(&name)).await {
+                Ok(Ok(it)) if it.metadata.deletion_timestamp.is_none() => return Self::OfObject,
+                Ok(Ok(_)) => return Self::OfDefinition,
+                Ok(Err(Error::Api(it))) if it.code == 404 => return Self::OfDefinition,
+                // Under an older chart's role, no deletion would ever finish.
+                Ok(Err(Error::Api(it))) if it.code == 403 => return Self::OfObject,
+                error => tracing::debug!(?error, "failed to read the CRD"),
+            }
+            sleep(RETRY_DELAY).await;
+        }
+    }
+}
 
 /// A MeshApplication.
 #[derive(Debug)]
@@ -37,13 +70,14 @@ pub(crate) struct CachedGoal {
     finalizers: Vec<String>,
     is_deleted: bool,
     is_abandoned: bool,
+    goes_with_definition: bool,
     /// An error if its name is not a valid application name.
     goal: Result<(AppName, Goal), String>,
     status: Status,
 }
 
 /// A MeshApplication by `NAMESPACE/NAME`.
-pub(crate) fn goal(said: &DynamicObject) -> (String, CachedGoal) {
+pub(crate) fn goal(said: &DynamicObject, deletion: Deletion) -> (String, CachedGoal) {
     let metadata = &said.metadata;
     let object = Object::of(Kind::MeshApplication, metadata);
     let generation = metadata.generation.unwrap_or(0);
@@ -69,6 +103,7 @@ pub(crate) fn goal(said: &DynamicObject) -> (String, CachedGoal) {
         finalizers: metadata.finalizers.clone().unwrap_or_default(),
         is_deleted,
         is_abandoned: annotation(metadata, ABANDON) == Some("true"),
+        goes_with_definition: is_deleted && deletion == Deletion::OfDefinition,
         goal: goal.map_err(|error| format!("metadata.name: {error}")),
         status: Status::deserialize(&said.data["status"]).unwrap_or_default(),
     };
@@ -91,6 +126,7 @@ pub(crate) fn declare(
             .clone()
             .and_then(|it| admission.admit(&seen.object.namespace, &it).map(|()| it));
         match admitted {
+            _ if seen.goes_with_definition => writes.extend(seen.release()),
             Err(why) => writes.extend(
                 seen.release()
                     .or_else(|| seen.report(("False", "Refused"), &why, None)),
@@ -210,6 +246,7 @@ mod tests {
         let mut seen = Mirror::default();
         seen.known.extend([goal(
             &from_value(json!({ "metadata": metadata, "spec": {} })).unwrap(),
+            Deletion::OfObject,
         )]);
         let states = json!({ "shop/web": { "version": version, "phase": phase, "message": "", "ready": 1, "wanted": 1, "clusters": [] } });
         let (open, mut writes) = (["shop".to_owned()].into(), Vec::new());

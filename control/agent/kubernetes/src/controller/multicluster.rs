@@ -14,17 +14,16 @@ use control_model::{
     declared::{Export, ServiceExport, exports_of},
     name::ServiceName,
 };
-use futures::stream::BoxStream;
 use kube::{
     Api, Client, Error,
     api::{DynamicObject, ListParams},
+    runtime::watcher::Event,
 };
 use serde_json::{Value, json};
 use weft_agent_driver::declared::Answers;
 
-pub(crate) use self::watch::Change;
-use self::{imports::IMPORT_OF, watch::is_not_found};
-use super::exports::Services;
+pub(super) use self::imports::IMPORT_OF;
+use super::{exports::Services, watches::is_not_found};
 use crate::{
     api::writes::{Kind, Object, Op, Write},
     cluster::{attach::PodInventory, observed::Mirror},
@@ -36,7 +35,12 @@ mod imports;
 mod labels;
 #[cfg(test)]
 mod tests;
-mod watch;
+
+pub(crate) struct Change {
+    pub(super) kind: Kind,
+    /// `None` if the kind is not served, or is forbidden to the agent.
+    pub(super) event: Option<Box<Event<DynamicObject>>>,
+}
 
 /// A ServiceExport, a ServiceImport or an imported EndpointSlice.
 #[derive(Debug)]
@@ -107,11 +111,6 @@ pub(crate) struct Multicluster {
 }
 
 impl Multicluster {
-    /// The changes, for ever.
-    pub(crate) fn changes(client: &Client) -> BoxStream<'static, Change> {
-        watch::changes(client, IMPORT_OF)
-    }
-
     pub(crate) fn take(&mut self, Change { kind, event }: Change) {
         let read = |it: &DynamicObject| CachedObject::read(kind, it);
         let resources = match kind {
@@ -138,6 +137,13 @@ impl Multicluster {
         [&self.exports, &self.imports]
             .iter()
             .all(|it| it.objects.is_complete || it.is_absent)
+    }
+
+    pub(crate) fn is_listed(&self, kind: Kind) -> bool {
+        match kind {
+            Kind::ServiceExport => self.exports.objects.is_complete,
+            _ => self.imports.objects.is_complete,
+        }
     }
 
     /// True if the cluster has both CRDs.

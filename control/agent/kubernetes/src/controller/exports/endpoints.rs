@@ -4,15 +4,14 @@
 
 use std::{collections::BTreeSet, net::IpAddr};
 
-use futures::{StreamExt, stream::BoxStream};
 use k8s_openapi::api::core::v1::Endpoints;
-use kube::{Api, Client, runtime::watcher::Event};
+use kube::runtime::watcher::Event;
 use serde_json::json;
 
-use super::{NAME_OF, NamePort, names::manifest};
+use super::{NAME_FROM, NamePort, label, names::manifest};
 use crate::{
     api::writes::{Kind, Object, Op, Write},
-    cluster::observed::{Mirror, follow},
+    cluster::observed::Mirror,
 };
 
 /// Without this label, Kubernetes would copy the addresses into a second set of slices.
@@ -25,20 +24,11 @@ type Subset = (BTreeSet<IpAddr>, Vec<NamePort>);
 pub(crate) struct NameEndpoints(Mirror<Subset>);
 
 impl NameEndpoints {
-    /// The changes, for ever. The API is deprecated, so a cluster that does not serve it is no fault.
-    pub(crate) fn changes(client: Client) -> BoxStream<'static, Event<Endpoints>> {
-        let events = follow(Api::<Endpoints>::all(client), NAME_OF, |it| it);
-        let events = events.filter_map(|event| {
-            let event =
-                event.inspect_err(|error| tracing::debug!(%error, "failed to watch Endpoints"));
-            std::future::ready(event.ok())
-        });
-        events.boxed()
-    }
-
     pub(crate) fn take(&mut self, event: Event<Endpoints>) {
         self.0.take(event, |endpoints| {
-            let subsets = endpoints.subsets.iter().flatten();
+            // One of release 0.5.0 is written again.
+            let is_current = label(&endpoints.metadata, NAME_FROM).is_some();
+            let subsets = endpoints.subsets.iter().flatten().filter(|_| is_current);
             let ports = subsets.clone().flat_map(|it| it.ports.iter().flatten());
             let ports = ports.map(|it| (&it.name, &it.protocol, it.port, &it.app_protocol));
             let addresses = subsets.flat_map(|it| it.addresses.iter().flatten());
@@ -63,6 +53,6 @@ impl NameEndpoints {
         let mut manifest = manifest(&object, owner);
         manifest["metadata"]["labels"][SKIP_MIRROR] = json!("true");
         manifest["subsets"] = json!([{ "addresses": addresses, "ports": subset.1 }]);
-        Some(object.write(Op::Apply(manifest)))
+        Some(object.write(Op::Apply(manifest)).on_behalf_of(owner))
     }
 }

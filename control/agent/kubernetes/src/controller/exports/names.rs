@@ -1,9 +1,12 @@
 //! The DNS names of VIPs. Each is a headless Service whose EndpointSlice holds the VIP, so the cluster's DNS answers it,
 //! and an Ingress can name it.
+//!
+//! A name stays with its holder for as long as that wants it. The objects' labels say who that is, also to the next agent.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
     net::IpAddr,
+    time::Duration,
 };
 
 use control_api::declared::{Addresses, GoalPhase, Names};
@@ -14,7 +17,7 @@ use control_model::{
 use serde_json::{Value, json};
 use weft_agent_driver::declared::Answers;
 
-use super::{NAME_OF, NamePort, SERVICE_NAME, Services};
+use super::{NAME_FROM, NAME_OF, NamePort, SERVICE_NAME, Services};
 use crate::{
     api::writes::{Kind, Object, Op, Write},
     cluster::namespaces::OpenNamespaces,
@@ -23,15 +26,39 @@ use crate::{
 
 const IMPORT: &str = "import.";
 const GOAL: &str = "goal.";
+/// The address types of slices, and the ends of their names.
+const FAMILIES: [(&str, &str); 2] = [("IPv4", "-weft-ipv4"), ("IPv6", "-weft-ipv6")];
+/// The objects of a holder that is gone are deleted within this time.
+const HAND_OVER: Duration = Duration::from_secs(2);
 
 #[derive(Debug)]
 struct DnsName {
+    /// Without a UID if it is a goal that has no object here.
     owner: Object,
+    /// The owner's, or that of a goal's callers.
+    namespace: String,
     name: String,
     /// One, or those of the ready replicas.
     vips: Vec<Vip>,
     ports: Vec<NamePort>,
     has_ipv6: bool,
+}
+
+impl DnsName {
+    fn object(&self, kind: Kind, suffix: &str) -> Object {
+        Object {
+            kind,
+            name: self.name.replace('_', "-") + suffix,
+            namespace: self.namespace.clone(),
+            uid: String::new(),
+        }
+    }
+
+    /// The lowest gets a name that nobody holds.
+    fn rank(&self) -> (bool, bool) {
+        let is_goal = self.owner.kind == Kind::MeshApplication;
+        (self.owner.namespace != self.namespace, is_goal)
+    }
 }
 
 /// The names of imports and of MeshApplications' services.
@@ -78,6 +105,7 @@ impl OtherNames {
             for (service, (ports, vips)) in state.iter().flat_map(|it| &it.granted) {
                 names.wanted.extend(vips.iter().map(|vip| DnsName {
                     owner: owner.clone(),
+                    namespace: owner.namespace.clone(),
                     name: format!("{}-{service}-{}", owner.name, vip.policy),
                     vips: vec![vip.clone()],
                     ports: NamePort::of_goal(ports),
@@ -94,6 +122,7 @@ impl OtherNames {
             if open.contains(&namespace) && !import.spec.is_headless {
                 names.wanted.push(DnsName {
                     name: format!("{name}-clusterset"),
+                    namespace: namespace.clone(),
                     owner: Object {
                         kind: Kind::ServiceImport,
                         namespace,
@@ -119,6 +148,11 @@ impl OtherNames {
                 .is_some_and(|it| !it.iter().any(is_own))
     }
 
+    /// Keeps the names of all goals, because the MeshApplications are not listed yet.
+    pub(crate) fn keep_goals(&mut self) {
+        self.only_of = Some(Vec::new());
+    }
+
     /// Lets the names of imports go in a cluster that has none.
     pub(crate) fn forget_imports(&mut self) {
         self.awaits_imports = false;
@@ -128,7 +162,7 @@ impl OtherNames {
 /// The names of granted services: in their own namespace if the cluster has opened that, and otherwise in their callers'.
 fn of_goals(all: &Names, applications: &[Object], open: &OpenNamespaces) -> Vec<DnsName> {
     let objects = BTreeMap::from_iter(applications.iter().map(|it| (it.key(), it)));
-    let mut names = BTreeMap::new();
+    let mut names = Vec::new();
     for (service, granted) in &all.services {
         let is_open = |it: &&Name| open.contains(it.as_str());
         let own = Some(&service.namespace).filter(is_open);
@@ -137,10 +171,10 @@ fn of_goals(all: &Names, applications: &[Object], open: &OpenNamespaces) -> Vec<
             .iter()
             .filter(|it| own.is_none() && is_open(it));
         for namespace in own.into_iter().chain(callers) {
-            let object = own.and(objects.get(&service.app().to_string()));
+            let object = objects.get(&service.app().to_string());
             let owner = object.map(|it| (*it).clone()).unwrap_or_else(|| Object {
                 kind: Kind::MeshApplication,
-                namespace: namespace.to_string(),
+                namespace: service.namespace.to_string(),
                 name: service.application.to_string(),
                 uid: String::new(),
             });
@@ -149,24 +183,18 @@ fn of_goals(all: &Names, applications: &[Object], open: &OpenNamespaces) -> Vec<
                     "{}-{}-{}",
                     service.application, service.service, vips[0].policy
                 );
-                let wanted = DnsName {
+                names.push(DnsName {
                     owner: owner.clone(),
-                    name: name.clone(),
+                    namespace: namespace.to_string(),
+                    name,
                     vips: vips.to_vec(),
                     ports: NamePort::of_goal(&granted.ports),
                     has_ipv6: false,
-                };
-                let claims: &mut Vec<_> = names.entry((namespace, name)).or_default();
-                claims.push((own.is_some(), wanted));
+                });
             }
         }
     }
-    // A service of the namespace itself keeps its name. Of two others neither gets it, so that none can take the other's calls.
-    let winners = names.into_values().filter_map(|claims| {
-        let is_alone = claims.len() == 1;
-        Some(claims.into_iter().find(|it| it.0 || is_alone)?.1)
-    });
-    winners.collect()
+    names
 }
 
 /// The value of [`NAME_OF`].
@@ -220,17 +248,40 @@ impl Services {
             writes.extend(service.annotate(vips));
             own.extend(vips.iter().map(|vip| DnsName {
                 owner: object.clone(),
+                namespace: object.namespace.clone(),
                 name: format!("{}-{}", object.name, vip.policy),
                 vips: vec![vip.clone()],
                 ports: service.name_ports.clone(),
                 has_ipv6: service.has_ipv6,
             }));
         }
-        let objects = own
-            .iter()
-            .chain(&others.wanted)
-            .flat_map(|it| self.name(it, writes));
-        let wanted: BTreeSet<_> = objects.map(|it| (it.kind, it.key())).collect();
+        let mut claims: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        for claim in own.iter().chain(&others.wanted) {
+            let name = claim.object(Kind::Service, "");
+            claims.entry(name).or_default().push(claim);
+        }
+        let mut wanted = BTreeSet::new();
+        for (name, claims) in &claims {
+            let holder = self.holder(name, claims);
+            for &claim in claims {
+                let why = match holder {
+                    Ok(holder) if std::ptr::eq(holder, claim) => {
+                        let objects = self.name(claim, writes);
+                        wanted.extend(objects.iter().map(|it| (it.kind, it.key())));
+                        continue;
+                    }
+                    Ok(DnsName { owner, .. }) => {
+                        &format!("belongs to {:?} {}", owner.kind, owner.key())
+                    }
+                    Err(why) => why,
+                };
+                let note = format!(
+                    "the name {} {why}: choose another name, or use the VIP",
+                    name.key()
+                );
+                writes.push(claim.owner.write(Op::Warn("NoName", note)).after(HAND_OVER));
+            }
+        }
         let services = self
             .services
             .known
@@ -253,39 +304,56 @@ impl Services {
         }
     }
 
+    /// The claim that gets the headless Service `name`, or the reason why none does.
+    fn holder<'a>(
+        &self,
+        name: &Object,
+        claims: &[&'a DnsName],
+    ) -> Result<&'a DnsName, &'static str> {
+        if name.name.parse::<Name>().is_err() {
+            return Err("is longer than 63 characters");
+        }
+        let service = self.services.known.get(&name.key());
+        // They remember the holder of a Service that was deleted by hand.
+        let mut slices = FAMILIES.iter().filter_map(|(_, suffix)| {
+            let slice = self.slices.known.get(&format!("{}{suffix}", name.key()))?;
+            slice
+                .name_of
+                .as_ref()
+                .and(Some((&slice.name_of, &slice.name_from)))
+        });
+        let labels = service
+            .map(|it| (&it.name_of, &it.name_from))
+            .or_else(|| slices.next());
+        let mut entitled = claims.to_vec();
+        entitled.retain(|DnsName { owner, .. }| {
+            labels.is_none_or(|(of, from)| {
+                *of == Some(name_of(owner)) && from.as_ref().is_none_or(|it| *it == owner.namespace)
+            })
+        });
+        entitled.sort_by_key(|it| it.rank());
+        match entitled[..] {
+            [] => Err("is another Service's"),
+            // Either choice could differ from another cluster's, and lead callers to the wrong application.
+            [first, second, ..] if first.rank() == second.rank() => {
+                Err("is claimed by several goals")
+            }
+            [first, ..] => Ok(first),
+        }
+    }
+
     /// Gives a VIP its DNS name; returns the objects behind it.
     fn name(&self, wanted: &DnsName, writes: &mut Vec<Write>) -> Vec<Object> {
         let DnsName {
             owner, vips, ports, ..
         } = wanted;
-        let name = wanted.name.replace('_', "-");
-        let object = |kind, name| Object {
-            kind,
-            name,
-            namespace: owner.namespace.clone(),
-            uid: String::new(),
-        };
-        let headless = object(Kind::Service, name.clone());
+        let headless = wanted.object(Kind::Service, "");
+        let name = headless.name.clone();
         let known = self.services.known.get(&headless.key());
-        if name.parse::<Name>().is_err()
-            || known.is_some_and(|it| it.name_of != Some(name_of(owner)))
-        {
-            let note = format!(
-                "{name} is another Service's name or longer than 63 characters: rename one, or use the VIP"
-            );
-            // A goal whose object is elsewhere has none to carry the event.
-            let is_absent = owner.kind == Kind::MeshApplication && owner.uid.is_empty();
-            let about = known
-                .map(|it| &it.object)
-                .filter(|_| is_absent)
-                .unwrap_or(owner);
-            writes.push(about.write(Op::Warn("NoName", note)));
-            return Vec::new();
-        }
-        if known.is_none_or(|it| it.name_ports != *ports) {
+        if known.is_none_or(|it| it.name_ports != *ports || it.name_from.is_none()) {
             let mut manifest = manifest(&headless, owner);
             manifest["spec"] = json!({ "clusterIP": "None", "ports": ports });
-            writes.push(headless.write(Op::Apply(manifest)));
+            writes.push(headless.write(Op::Apply(manifest)).on_behalf_of(owner));
         }
         // The pods of an IPv4 Service may listen on nothing else.
         let addresses = BTreeSet::from_iter(vips.iter().flat_map(|vip| {
@@ -303,18 +371,19 @@ impl Services {
             ));
         }
         let mut objects = vec![headless];
-        for (family, is_ipv4) in [("IPv4", true), ("IPv6", false)] {
-            let own = addresses.iter().filter(|it| it.is_ipv4() == is_ipv4);
+        for (family, suffix) in FAMILIES {
+            let own = addresses
+                .iter()
+                .filter(|it| it.is_ipv4() == (family == "IPv4"));
             let own = Vec::from_iter(own.map(ToString::to_string));
             if own.is_empty() {
                 continue;
             }
-            let slice = object(
-                Kind::EndpointSlice,
-                format!("{name}-weft-{}", family.to_lowercase()),
-            );
+            let slice = wanted.object(Kind::EndpointSlice, suffix);
             let known = self.slices.known.get(&slice.key());
-            if known.is_none_or(|it| it.addresses != own || it.name_ports != *ports) {
+            if known.is_none_or(|it| {
+                it.addresses != own || it.name_ports != *ports || it.name_from.is_none()
+            }) {
                 let mut manifest = manifest(&slice, owner);
                 manifest["metadata"]["labels"][SERVICE_NAME] = json!(name);
                 manifest["metadata"]["labels"]["endpointslice.kubernetes.io/managed-by"] =
@@ -324,7 +393,7 @@ impl Services {
                 manifest["endpoints"] = (own.iter())
                     .map(|it| json!({ "addresses": [it], "conditions": { "ready": true } }))
                     .collect();
-                writes.push(slice.write(Op::Apply(manifest)));
+                writes.push(slice.write(Op::Apply(manifest)).on_behalf_of(owner));
             }
             objects.push(slice);
         }
@@ -336,10 +405,12 @@ impl Services {
 pub(super) fn manifest(object: &Object, owner: &Object) -> Value {
     let (resource, of_owner) = (object.kind.resource(), owner.kind.resource());
     let reference = json!({ "apiVersion": of_owner.api_version, "kind": of_owner.kind, "name": owner.name, "uid": owner.uid });
+    // A goal may outlive its object, and so must its names.
+    let is_owned = owner.kind == Kind::Service;
     json!({ "apiVersion": resource.api_version, "kind": resource.kind, "metadata": {
         "name": object.name,
-        "labels": { MANAGED_BY: MANAGER, NAME_OF: name_of(owner) },
-        "ownerReferences": Vec::from_iter((!owner.uid.is_empty()).then_some(reference)),
+        "labels": { MANAGED_BY: MANAGER, NAME_OF: name_of(owner), NAME_FROM: owner.namespace },
+        "ownerReferences": Vec::from_iter(is_owned.then_some(reference)),
     }})
 }
 
@@ -356,7 +427,8 @@ mod tests {
             vip("instance", Some(2)),
         ];
         let service = json!({ "namespaces": ["shop", "closed"], "ports": [], "vips": vips });
-        let all = json!({ "mesh": [], "services": { "shop/a/web": service, "bank/b/web": service, "bank/c/web": service, "aaa/c/web": service, "aaa/a/web": service } });
+        let all =
+            json!({ "mesh": [], "services": { "shop/a/web": service, "bank/b/web": service } });
         let (mut answers, open) = (Answers::default(), ["shop".to_owned()].into());
         assert!(OtherNames::of([].into_iter(), &answers, &open).awaits_name("shop", "goal.a"));
         answers.names = serde_json::from_value(all).unwrap();
@@ -364,14 +436,14 @@ mod tests {
         let wanted = names
             .wanted
             .iter()
-            .map(|it| format!("{}/{} {}", it.owner.namespace, it.name, it.vips.len()));
+            .map(|it| format!("{}/{} {}", it.namespace, it.name, it.vips.len()));
         assert_eq!(
             Vec::from_iter(wanted),
             [
-                "shop/a-web-balanced 1",
-                "shop/a-web-instance 2",
                 "shop/b-web-balanced 1",
-                "shop/b-web-instance 2"
+                "shop/b-web-instance 2",
+                "shop/a-web-balanced 1",
+                "shop/a-web-instance 2"
             ]
         );
         assert!(!names.awaits_name("shop", "goal.gone"));

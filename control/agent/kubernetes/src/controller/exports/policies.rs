@@ -12,14 +12,13 @@ use control_model::{
     declared::Export, goal::Port, mover::is_reserved, name::ServiceName,
     table::ports::unnamed_ports, text::listed,
 };
-use futures::{StreamExt, stream::BoxStream};
 use k8s_openapi::{
     api::networking::v1::{
         NetworkPolicy, NetworkPolicyIngressRule, NetworkPolicyPeer, NetworkPolicyPort,
     },
     apimachinery::pkg::{apis::meta::v1 as meta, util::intstr::IntOrString},
 };
-use kube::{Api, Client, runtime::watcher::Event};
+use kube::runtime::watcher::Event;
 use netmanager_api::table::{
     LabelSelector, Protocol,
     ingress::{Ingress, IngressRule},
@@ -32,7 +31,7 @@ use crate::{
     api::writes::{Kind, Object, Op, Write},
     cluster::{
         attach::{PodFacts, PodInventory, SETTLE},
-        observed::{Mirror, follow},
+        observed::Mirror,
     },
     manifest::EGRESS,
 };
@@ -78,25 +77,11 @@ impl<'a> ServingPod<'a> {
 }
 
 impl Policies {
-    /// The changes, for ever. An older chart gives no right to them, which must not stop the agent.
-    pub(crate) fn changes(client: Client) -> BoxStream<'static, Event<NetworkPolicy>> {
-        let events = follow(Api::<NetworkPolicy>::all(client), "", |it| it).filter_map(|event| {
-            let event = event
-                .inspect_err(|error| tracing::warn!(
-                    %error,
-                    help = "harmless if rare; else check the Kubernetes API, and restore missing rights with helm upgrade",
-                    "failed to watch NetworkPolicies"
-                ));
-            std::future::ready(event.ok())
-        });
-        events.boxed()
-    }
-
     pub(crate) fn take(&mut self, event: Event<NetworkPolicy>) {
         self.all.take(event, cached);
     }
 
-    pub(super) fn is_complete(&self) -> bool {
+    pub(crate) fn is_complete(&self) -> bool {
         self.all.is_complete || self.mode == NetworkPolicies::Warn
     }
 

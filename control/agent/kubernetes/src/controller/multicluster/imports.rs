@@ -23,7 +23,7 @@ use crate::{
 };
 
 /// The label of imported slices; its value is the ServiceImport.
-pub(super) const IMPORT_OF: &str = "weft.dev/import-of";
+pub(crate) const IMPORT_OF: &str = "weft.dev/import-of";
 /// Lists the exported labels and annotations of a ServiceImport, so that the removal of one is noticed.
 const EXPORTED_KEYS: &str = "weft.dev/exported-keys";
 
@@ -65,7 +65,7 @@ pub(super) fn publish(
                     .get(&slice.key())
                     .is_some_and(|it| has_endpoints_of(it, &manifest))
                 {
-                    writes.push(slice.write(Op::Apply(manifest)));
+                    writes.push(slice.write(Op::Apply(manifest)).on_behalf_of(&known.object));
                 }
             }
         }

@@ -6,13 +6,14 @@ use std::{
 };
 
 use control_api::{
-    declared::{GoalPhase, GoalState, GoalStates, Goals},
+    declared::{GoalPhase, GoalState, GoalStates, Goals, about_application},
     fleet::{Fleet, FleetPhase},
     rollout::WaitingSlot,
 };
 use control_model::{
+    declared::Notice,
     goal::{self, Application, GoalError},
-    name::AppName,
+    name::{AppName, Name},
 };
 use control_planner::health::{Evidence, Judge};
 use control_state::{apply, base::KnowledgeBase, declared::Declaration, query::fleets};
@@ -70,7 +71,10 @@ impl ParsedGoals {
             }
         }
         let judge = Judge::around(base, evidence, now_ms, goals.keys().cloned().collect());
-        let mut states = GoalStates::new();
+        let (mut states, lacks) = (
+            GoalStates::new(),
+            lacks(&base.declared().declared().notices),
+        );
         for (name, goal) in &**goals {
             let is_own = base.declared().owners.get(name) == Some(round.cluster);
             let mut state = GoalState {
@@ -97,6 +101,9 @@ impl ParsedGoals {
             if let Some(step) = step.unwrap_or_else(|why| Some((GoalPhase::Refused, why))) {
                 (state.phase, state.message) = step;
             }
+            for lack in lacks.get(name).into_iter().flatten().filter(|_| is_own) {
+                state.message = format!("{}; {lack}", state.message);
+            }
             state
                 .message
                 .truncate(state.message.floor_char_boundary(MESSAGE));
@@ -104,6 +111,20 @@ impl ParsedGoals {
         }
         Some(states)
     }
+}
+
+/// The clusters' findings about each application, such as a DNS name that one of them cannot give it.
+fn lacks(notices: &BTreeMap<Name, Vec<Notice>>) -> BTreeMap<AppName, Vec<String>> {
+    let mut all: BTreeMap<_, Vec<_>> = BTreeMap::new();
+    for (cluster, notices) in notices {
+        for notice in notices {
+            if let Some((name, text)) = about_application(notice) {
+                let lack = format!("in cluster {cluster}, {text}: {}", notice.remedy);
+                all.entry(name).or_default().push(lack);
+            }
+        }
+    }
+    all
 }
 
 fn parse(name: &AppName, document: &str) -> Result<Application, String> {
@@ -276,6 +297,19 @@ mod tests {
         mesh.apply(vec![Command::Apply(spec.unwrap().remove(0).into())]);
         mesh.now_ms += 10_000;
         assert_eq!(phase(&mesh), GoalPhase::Stalled);
+    }
+
+    #[test]
+    fn a_name_that_another_cluster_lacks_shows_on_its_goal() {
+        let notice = |message| serde_json::json!({ "severity": "warning", "message": message, "remedy": "rename it" });
+        let notices = serde_json::json!({ "paris": [notice("MeshApplication shop/web: no name"), notice("Service shop/db: no pods")] });
+        assert_eq!(
+            Vec::from_iter(lacks(&serde_json::from_value(notices).unwrap())),
+            [(
+                "shop/web".parse().unwrap(),
+                vec!["in cluster paris, no name: rename it".to_owned()]
+            )]
+        );
     }
 
     #[test]
