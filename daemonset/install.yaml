@@ -285,7 +285,7 @@ spec:
                   description: One service.
                   properties:
                     addresses:
-                      description: The same by IP addresses, which are tried in this order.
+                      description: The same by IP addresses. With `balanced` they share the connections.
                       items:
                         x-kubernetes-int-or-string: true
                       type: array
@@ -1961,7 +1961,7 @@ spec:
           # The first install's default for networkPolicies.
           envFrom: [{ configMapRef: { name: weft-authority } }]
           env:
-            # For the pods that move volumes.
+            # For forwarders and movers.
             - { name: WEFT_IMAGE, value: "localhost/weft:0.6.0" }
           command:
             - weft

@@ -9,6 +9,8 @@ image: localhost/weft:0.6.0
 imagePullPolicy: IfNotPresent
 # Secrets of the chart's namespace with logins to the image's registry: [{ name: login }]
 imagePullSecrets: []
+# Copies the login for that registry into each namespace with forwarders or movers, which run the same image.
+copyImagePullSecrets: true
 
 # The cluster's first address family, IPv4 or IPv6. When it is empty, Helm asks the cluster; helm template takes IPv4.
 ipFamily: ""

@@ -261,6 +261,7 @@ fn what_a_lead_says_has_a_golden_file() {
         transfer: None,
         mover: None,
         max_processes: None,
+        sharing: Default::default(),
         backup: None,
         instance_hosts: Default::default(),
         any_port: false,

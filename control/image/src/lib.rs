@@ -29,7 +29,7 @@ pub use self::{
     error::{Error, ErrorKind},
     manifest::{Config, host_architecture},
     pull::{Pull, PullJob, PullStatus, serve_pull},
-    request::{PullSecret, Request, docker_config, login_config},
+    request::{PullSecret, Request, docker_config, login_config, logins_for},
     settings::Settings,
     store::{Image, InheritedDir, Listed, Prune, Removed, Store},
     upload::{Upload, UploadKind},

@@ -143,6 +143,17 @@ pub fn docker_config(secret: &[u8], image: &str) -> Result<String, Error> {
     Ok(json!({ "auths": auths }).to_string())
 }
 
+/// The entries of a pull secret that apply to an image; none if either is malformed.
+#[must_use]
+pub fn logins_for(secret: &[u8], image: &str) -> Map<String, Value> {
+    let Ok(reference) = Reference::parse(image) else {
+        return Map::new();
+    };
+    let mut all = auths(secret, &reference.registry).unwrap_or_default();
+    all.retain(|key, _| covers(key, &reference));
+    all
+}
+
 /// Docker's `config.json` with one login. `server` is `HOST[:PORT][/PATH]` or a URL.
 pub fn login_config(server: &str, user: &str, password: &str) -> Result<String, Error> {
     let (registry, path) = scope(server);

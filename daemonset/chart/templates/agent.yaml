@@ -2,6 +2,7 @@
 {{- $family := include "weft.family" . | fromJson }}
 {{- $replicas := (.Values.agent).replicas | default 2 | int }}
 {{- $hasMetrics := include "weft.hasMetrics" . }}
+{{- $logins := ternary list .Values.imagePullSecrets (eq (toString .Values.copyImagePullSecrets) "false") }}
 apiVersion: v1
 kind: ServiceAccount
 metadata: { name: weft-agent, namespace: {{ $namespace }} }
@@ -224,7 +225,7 @@ spec:
           # The first install's default for networkPolicies.
           envFrom: [{ configMapRef: { name: weft-authority } }]
           env:
-            # For the pods that move volumes.
+            # For forwarders and movers.
             - { name: WEFT_IMAGE, value: {{ quote .Values.image }} }
           {{- if .Values.join }}
             - { name: LEADS, valueFrom: { configMapKeyRef: { name: weft-authority, key: leads } } }
@@ -265,6 +266,9 @@ spec:
             - { name: credentials, mountPath: /etc/weft/credentials, readOnly: true }
             - { name: state, mountPath: /var/lib/weft }
             - { name: run, mountPath: /run/weft }
+            {{- if $logins }}
+            - { name: logins, mountPath: /etc/weft/logins, readOnly: true }
+            {{- end }}
             {{- if or (.Values.sourceFiles).secret (.Values.sourceFiles).configMap }}
             - { name: sources, mountPath: /etc/weft/sources, readOnly: true }
             {{- end }}
@@ -279,6 +283,15 @@ spec:
               {{- end }}
               {{- with .Values.sourceFiles.configMap }}
               - configMap: { name: {{ quote . }}, optional: true }
+              {{- end }}
+        {{- end }}
+        {{- if $logins }}
+        # Forwarders and movers run Weft's image in other namespaces, where they need a login of their own.
+        - name: logins
+          projected:
+            sources:
+              {{- range $number, $secret := $logins }}
+              - secret: { name: {{ quote $secret.name }}, optional: true, items: [{ key: .dockerconfigjson, path: "{{ $number }}.json" }] }
               {{- end }}
         {{- end }}
         - { name: configuration, configMap: { name: weft-agent } }

@@ -199,7 +199,7 @@ spec:
                   description: One service.
                   properties:
                     addresses:
-                      description: The same by IP addresses, which are tried in this order.
+                      description: The same by IP addresses. With `balanced` they share the connections.
                       items:
                         x-kubernetes-int-or-string: true
                       type: array

@@ -248,6 +248,10 @@ impl Supervisor {
         (ours.copies, ours.must_listen) = (run.copies, run.must_listen);
         ours.max_processes = run.max_processes;
         ours.keeps_layer = run.keeps_layer;
+        if ours.runtime.external.is_some() && run.runtime.external.is_some() {
+            (ours.command, ours.runtime.external) = (run.command, run.runtime.external);
+            ours.sharing = run.sharing;
+        }
         if *ours == before {
             return;
         }
@@ -270,12 +274,27 @@ impl Supervisor {
         if self.record.run.max_processes != before.max_processes && self.lifecycle.has_process() {
             self.limit_failure = self.limit_processes().err();
         }
+        if self.record.run.targets() != before.targets() && self.lifecycle.has_process() {
+            self.retarget(&before);
+        }
         self.save_record();
         // Without a process, the next start writes the file.
         if self.lifecycle.has_process()
             && let Err(error) = self.pod.write_hosts(&self.record)
         {
             tracing::error!(pod = self.pod.name(), %error, "failed to update an instance's hosts file");
+        }
+    }
+
+    /// Gives a forwarder its new targets. One that an agent of 0.5.0 has started reads no file, and must start again.
+    fn retarget(&mut self, before: &Run) {
+        let is_told = match self.pod.has_targets() {
+            true => self.pod.write_targets(&self.record.run).is_ok(),
+            false => self.record.run.runtime.external == before.runtime.external,
+        };
+        if !is_told {
+            let reason = "its target has changed".to_owned();
+            self.lifecycle.on(Event::Outdated(reason), Instant::now());
         }
     }
 

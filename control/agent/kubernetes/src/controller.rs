@@ -179,9 +179,7 @@ impl Controller {
     ) -> Self {
         let mut services = Services::default();
         services.policies.mode = config.network_policies.effective();
-        services.forwarders.image = crate::manifest::mover::own_image().ok();
-        services.forwarders.network.clone_from(&config.network);
-        services.forwarders.allowed.clone_from(&config.external);
+        services.forwarders = forwarders::Forwarders::new(config);
         Self {
             client,
             residents,

@@ -65,6 +65,8 @@ pub(crate) struct Pod {
     pub(crate) leaves: bool,
     /// `controller.kubernetes.io/pod-deletion-cost` is below that of others.
     pub(crate) goes_first: bool,
+    /// A forwarder's annotation with its targets.
+    pub(crate) targets: Option<String>,
 }
 
 /// The service's Deployment as it is.
@@ -100,6 +102,8 @@ pub(crate) struct Rollout {
 pub(crate) enum Step {
     /// Notes which instance a pod is.
     Assign { pod: String, instance: InstanceKey },
+    /// Gives a forwarder its targets.
+    Retarget { pod: String, targets: String },
     /// The ReplicaSet is to end this pod before others.
     Mark { pod: String },
     /// Pauses the Deployment, unless it has version `next` by now. A paused one makes no ReplicaSet.

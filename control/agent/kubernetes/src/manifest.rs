@@ -26,6 +26,7 @@ pub(super) use self::{
     check::MISSING_PROGRAM,
     image::login_name,
     older::{OLDER_VERSION_OF, TEMPLATE_HASH, older_name},
+    own_image::OwnImage,
     security::{ImageUser, Profile},
     slot::{
         Claim, REQUEST, SLOT, Slot, VOLUME, check_name, claim_name, set_name, slot_secret_name,
@@ -41,6 +42,7 @@ mod image;
 pub(crate) mod mover;
 mod older;
 mod options;
+mod own_image;
 mod pod_template;
 mod security;
 mod slot;
@@ -98,6 +100,8 @@ pub(crate) struct Manifest {
     secret: BTreeMap<String, String>,
     /// The `.dockerconfigjson` of its pull secrets, base64.
     login: Option<String>,
+    /// A forwarder's annotation [`forwarder::TARGETS`], which its pods get while they run.
+    pub(crate) targets: Option<String>,
     slot: Option<Slot>,
     /// The manifests for root and for a named user, if this one supposes that the image has another.
     alternatives: Option<Arc<[Manifest; 2]>>,
@@ -349,6 +353,7 @@ impl Manifest {
             own_probes,
             secret: secret.data,
             login,
+            targets: None,
             slot,
             alternatives,
             is_restricted: profile == Profile::Restricted,

@@ -12,6 +12,7 @@ use crate::{
     copy_order::CopyOrder,
     goal::{
         Port, Requests, Runtime, Writers,
+        external::{Sharing, Targets},
         runtime::{IMAGE_VOLUMES, ProgramSource},
     },
     image::ResolvedImage,
@@ -135,6 +136,9 @@ pub struct Run {
     /// Its limit on processes and threads, in a restricted namespace.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max_processes: Option<u32>,
+    /// For a forwarder.
+    #[serde(default, skip_serializing_if = "Sharing::is_default")]
+    pub sharing: Sharing,
 }
 
 /// The slots that claims tie to one node. Until that node is known, it has the needs of all of them.
@@ -167,6 +171,15 @@ impl Run {
     #[must_use]
     pub fn copy_order(&self, volume: &VolumeId) -> Option<&CopyOrder> {
         self.copies.iter().find(|it| it.volume == *volume)
+    }
+
+    /// `None` unless it is a forwarder.
+    #[must_use]
+    pub fn targets(&self) -> Option<Targets> {
+        Some(Targets {
+            target: self.runtime.external.as_deref()?.clone(),
+            sharing: self.sharing,
+        })
     }
 
     /// True if an earlier instance of the slot may still write to its data.

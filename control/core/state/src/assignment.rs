@@ -11,7 +11,7 @@ use control_model::{
     assignment::{Assignment, NodeSpread, Run, Want},
     feature::Feature,
     goal::Runtime,
-    goal::external::Forwarding,
+    goal::external::{Forwarding, Sharing},
     name::{InstanceId, Name, Slot},
     report::Phase,
     table::BindingState,
@@ -79,10 +79,11 @@ pub fn project(kb: &KnowledgeBase, cluster: &Name) -> Vec<Assignment> {
                     id,
                     grace_ms: binding.template.runtime.stop_grace_ms(),
                     is_live: binding.state == BindingState::Active,
-                    template_hash: kb
-                        .meta
-                        .supports(Feature::TemplateHashes)
-                        .then(|| hash_of(&binding.template)),
+                    template_hash: kb.meta.supports(Feature::TemplateHashes).then(|| {
+                        binding
+                            .started_hash
+                            .unwrap_or_else(|| hash_of(&binding.template))
+                    }),
                 });
             }
         }
@@ -147,6 +148,7 @@ fn run(kb: &KnowledgeBase, slot: &Slot, epoch: u64, binding: &Binding) -> Run {
         transfer: data::last_transfer(kb, slot),
         copies: copies::copy_orders(kb, slot, binding),
         mover: None,
+        sharing: Sharing::default(),
         max_processes: kb.access.max_processes(&slot.service.namespace),
         backup: kb
             .applications
@@ -162,6 +164,7 @@ fn run(kb: &KnowledgeBase, slot: &Slot, epoch: u64, binding: &Binding) -> Run {
         );
         run.command = Forwarding::new(target.clone(), &run.ports, unprobed, mesh).command();
         run.runtime.readiness = Some(Forwarding::probe());
+        run.sharing = goal.map(|it| Sharing::of(&it.policies)).unwrap_or_default();
         // With `links: all`, the target's name would lead to its own VIP.
         (run.hosts, run.instance_hosts) = Default::default();
     }

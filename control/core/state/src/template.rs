@@ -111,6 +111,16 @@ impl Template {
         ((high ^ low) >> 32) as u32
     }
 
+    /// True if both are forwarders that differ in their targets alone.
+    pub(crate) fn is_retargeted(&self, other: &Self) -> bool {
+        let (Some(own), Some(theirs)) = (&self.runtime.external, &other.runtime.external) else {
+            return false;
+        };
+        let mut same = self.clone();
+        same.runtime.external = Some(theirs.clone());
+        own != theirs && same == *other
+    }
+
     pub(crate) const fn is_forgotten(&self) -> bool {
         self.restarts == LAST
     }

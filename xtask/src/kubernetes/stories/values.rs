@@ -56,6 +56,7 @@ fn placement(bed: &Testbed) -> Result<&'static str> {
         ("join=", "\"tolerationSeconds\":10", 2),
         ("join=", "\"kubernetes.io/os\":\"linux\"", 6),
         (PULL_SECRET, "[{\"name\":\"login\"}]", 7),
+        (PULL_SECRET, "mountPath: /etc/weft/logins", 1),
         ("node.nodeSelector.pool=mesh", "\"pool\":\"mesh\"", 2),
         ("leads.tolerations[0].key=mine", "\"key\":\"mine\"", 1),
         ("agent.priorityClassName=", "system-cluster-critical", 1),

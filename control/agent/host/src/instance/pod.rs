@@ -53,6 +53,8 @@ const ENDED: &str = ".ended";
 const LOGS: &str = ".logs";
 /// Lies in `about/`, so that it can be mounted again from inside the sandbox.
 const RESOLV_CONF: &str = ".resolv.conf";
+/// A forwarder's targets, in `about/`.
+pub(crate) const TARGETS: &str = ".targets";
 /// Limit of slots whose last logs are kept.
 const MAX_ARCHIVED_SLOTS: usize = 256;
 /// Size limit of those logs, because the disk may be small.
@@ -483,6 +485,20 @@ impl Pod {
         fs::write(&file, serde_json::to_vec(&record.id)?)?;
         // For whatever user it runs as.
         fs::set_permissions(&identity_dir, fs::Permissions::from_mode(0o755))?;
+        fs::set_permissions(&file, fs::Permissions::from_mode(0o444))
+    }
+
+    pub(crate) fn has_targets(&self) -> bool {
+        self.identity_dir().join(TARGETS).exists()
+    }
+
+    /// Writes the file that a forwarder follows; does nothing for another instance.
+    pub(crate) fn write_targets(&self, run: &Run) -> io::Result<()> {
+        let Some(targets) = run.targets() else {
+            return Ok(());
+        };
+        let file = self.identity_dir().join(TARGETS);
+        AtomicFile::new(file.clone(), Fsync::Nothing).write(targets.text().as_bytes())?;
         fs::set_permissions(&file, fs::Permissions::from_mode(0o444))
     }
 

@@ -8,7 +8,7 @@ use std::{
     process::Child,
 };
 
-use control_model::goal::{Runtime, Writers, runtime::ConfigFile};
+use control_model::goal::{Runtime, Writers, external::TARGETS_FILE, runtime::ConfigFile};
 use nix::sched::{CloneFlags, unshare};
 use weft_image::Image;
 
@@ -26,7 +26,7 @@ use crate::{
     error::{SpawnError, failed_to},
     instance::{
         job::Job,
-        pod::{ContainerRecord, Pod, PodRecord, host_name},
+        pod::{ContainerRecord, Pod, PodRecord, TARGETS, host_name},
         program::{command_line, stop_signal},
         sandbox::Sandbox,
     },
@@ -79,7 +79,8 @@ pub(crate) fn start(
     let errors = errors.map_err(failed_to("open the pipe to its log"))?;
     let written = pod
         .write_hosts(record)
-        .and_then(|()| pod.write_identity(record));
+        .and_then(|()| pod.write_identity(record))
+        .and_then(|()| pod.write_targets(&record.run));
     written.map_err(failed_to("write its hosts and identity files"))?;
     let runtime = &record.run.runtime;
     let private = pod.private(&shared.data);
@@ -215,6 +216,8 @@ fn host_launch(
     };
     if run.runtime.external.is_some() {
         launch.command[0] = shared.weft.to_string_lossy().into_owned();
+        let file = shared.pods.join(TARGETS).to_string_lossy().into_owned();
+        launch.env.insert(TARGETS_FILE.to_owned(), file);
     }
     if let Some(mover) = run.own_mover() {
         let ConfigFile {

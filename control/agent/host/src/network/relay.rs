@@ -1,13 +1,18 @@
 //! A socket on the node that passes its traffic on, for the cases that NAT cannot serve: another address family, `::1`,
-//! and a server on the loopback. It also keeps other programs from binding its port.
+//! a server on the loopback, and a target outside the mesh. It also keeps other programs from binding its port.
 
 use std::{
     collections::BTreeMap,
-    hash::{BuildHasher, BuildHasherDefault, DefaultHasher},
+    hash::{BuildHasher, BuildHasherDefault, DefaultHasher, RandomState},
     io::{self, IoSlice, IoSliceMut},
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV6},
+    ops::RangeInclusive,
     os::fd::{AsFd, AsRawFd},
-    sync::{Arc, Weak},
+    pin::pin,
+    sync::{
+        Arc, Weak,
+        atomic::{AtomicU16, Ordering},
+    },
     time::{Duration, Instant},
 };
 
@@ -20,7 +25,10 @@ use nix::{
         SockaddrIn6, bind, getsockname, listen, recvmsg, sendmsg, setsockopt, socket, sockopt,
     },
 };
-use rustix::process::{Resource, getrlimit};
+use rustix::{
+    net::sockopt::{set_socket_keepalive, set_tcp_keepcnt, set_tcp_keepidle, set_tcp_keepintvl},
+    process::{Resource, getrlimit},
+};
 use tokio::{
     io::Interest,
     net::{TcpListener, TcpSocket, TcpStream, UdpSocket},
@@ -29,7 +37,10 @@ use tokio::{
     time::{sleep, timeout},
 };
 
+use self::pool::Pool;
 use super::kernel::Task;
+
+pub(crate) mod pool;
 
 const CAPACITY: Capacity = Capacity {
     connections: 1_024,
@@ -39,18 +50,52 @@ const CAPACITY: Capacity = Capacity {
 const MAX_UDP_CLIENTS: usize = 256;
 /// The limit for relays that share their slots. A connection has 16 KiB of buffers.
 const MAX_SLOTS: u64 = 2_048;
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+/// Longer than the 3 s after which Linux reports a neighbour as unreachable.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(4);
 /// The last target gets longer than a node holds a connection in a planned gap.
 const LAST_CONNECT_TIMEOUT: Duration = Duration::from_secs(40);
 const UDP_IDLE_TIMEOUT: Duration = Duration::from_secs(120);
 /// The pause after an error such as a lack of file descriptors.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 const MAX_DATAGRAM_BYTES: usize = 65_535;
+/// Three probes fit into the 60 s after which some NATs forget a connection.
+const KEEPALIVE_IDLE: Duration = Duration::from_secs(30);
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
+/// An idle connection outlasts an outage of 90 s, and a dead peer holds the other leg for two minutes at most.
+const KEEPALIVE_PROBES: u32 = 9;
+/// The source ports that take answers from any port of their target. Linux gives none of them to other sockets by default.
+pub(super) const OPEN_PORTS: RangeInclusive<u16> = 61_000..=65_535;
 
 /// Turns a datagram that its target refused into an answer for the client; false if there is none.
 pub(crate) type Refusal = fn(&mut [u8]) -> bool;
-/// The targets, and the clients that may reach them.
-type Targets = watch::Receiver<(Vec<SocketAddr>, Reach)>;
+type Routes = watch::Receiver<Route>;
+
+#[derive(Clone, Debug, Default)]
+struct Route {
+    targets: Vec<SocketAddr>,
+    /// The clients that may reach them.
+    reach: Reach,
+    /// Takes the place of `targets`.
+    pool: Option<Arc<Pool>>,
+}
+
+impl Route {
+    /// The targets for a new flow, the best first.
+    fn choose(&self, client: IpAddr) -> Vec<SocketAddr> {
+        match &self.pool {
+            Some(pool) => pool.choose(client, Instant::now()),
+            None => self.targets.clone(),
+        }
+    }
+
+    /// True if a UDP flow stays with this target.
+    fn keeps(&self, target: SocketAddr) -> bool {
+        match &self.pool {
+            Some(pool) => pool.keeps(target, Instant::now()),
+            None => self.targets.first() == Some(&target),
+        }
+    }
+}
 
 /// The limits of one relay for TCP.
 #[derive(Clone, Copy, Debug)]
@@ -84,7 +129,7 @@ fn mark(socket: &impl AsFd, targets: &[SocketAddr], visitor: IpAddr) -> io::Resu
             sockopt::Mark,
             &(VISITOR_MARK | hash as u32 & VISITOR_BITS),
         ) {
-            // A forwarder has no privileges, and its target only looks like a VIP.
+            // Without the privilege, all visitors count as one.
             Ok(()) | Err(nix::Error::EPERM) => {}
             Err(error) => return Err(error.into()),
         }
@@ -92,11 +137,26 @@ fn mark(socket: &impl AsFd, targets: &[SocketAddr], visitor: IpAddr) -> io::Resu
     Ok(())
 }
 
+/// The peers' own keepalives end at the relay, so each leg needs its own. An accepted socket inherits them.
+fn keep_alive(socket: &impl AsFd) -> io::Result<()> {
+    set_tcp_keepidle(socket, KEEPALIVE_IDLE)?;
+    set_tcp_keepintvl(socket, KEEPALIVE_INTERVAL)?;
+    set_tcp_keepcnt(socket, KEEPALIVE_PROBES)?;
+    Ok(set_socket_keepalive(socket, true)?)
+}
+
+fn tcp_socket(target: SocketAddr) -> io::Result<TcpSocket> {
+    match target {
+        SocketAddr::V4(_) => TcpSocket::new_v4(),
+        SocketAddr::V6(_) => TcpSocket::new_v6(),
+    }
+}
+
 #[derive(Debug)]
 pub(crate) struct Relay {
-    pub(super) port: u16,
+    pub(crate) port: u16,
     pub(super) address: SocketAddrV6,
-    targets: watch::Sender<(Vec<SocketAddr>, Reach)>,
+    route: watch::Sender<Route>,
     _task: Task,
 }
 
@@ -129,10 +189,10 @@ impl Relay {
         setsockopt(&socket, sockopt::ReuseAddr, &(protocol == Protocol::Tcp))?;
         bind(socket.as_raw_fd(), &SockaddrIn6::from(address))?;
         let port = getsockname::<SockaddrIn6>(socket.as_raw_fd())?.port();
-        let (targets, current) = watch::channel(Default::default());
+        let (route, current) = watch::channel(Route::default());
         let task = match protocol {
             Protocol::Tcp => {
-                setsockopt(&socket, sockopt::KeepAlive, &true)?;
+                keep_alive(&socket)?;
                 listen(&socket, Backlog::MAXCONN)?;
                 Task::spawn(serve_tcp(
                     TcpListener::from_std(socket.into())?,
@@ -149,25 +209,35 @@ impl Relay {
         Ok(Self {
             port,
             address,
-            targets,
+            route,
             _task: task,
         })
     }
 
     /// TCP tries the targets in order, and UDP uses the first.
-    pub(crate) fn set_targets(&self, targets: Vec<SocketAddr>) {
+    pub(super) fn set_targets(&self, targets: Vec<SocketAddr>) {
         self.set_route(targets, Reach::default());
     }
 
     /// The same, for only the clients that `reach` admits.
     pub(super) fn set_route(&self, targets: Vec<SocketAddr>, reach: Reach) {
-        self.targets.send_replace((targets, reach));
+        let pool = None;
+        self.route.send_replace(Route {
+            targets,
+            reach,
+            pool,
+        });
+    }
+
+    /// Lets a pool choose the targets, and tells it how they answer.
+    pub(crate) fn set_pool(&self, pool: Arc<Pool>) {
+        self.route.send_modify(|it| it.pool = Some(pool));
     }
 }
 
 async fn serve_tcp(
     listener: TcpListener,
-    targets: Targets,
+    route: Routes,
     (slots, capacity): (Arc<Semaphore>, Capacity),
 ) {
     let mut connections = JoinSet::new();
@@ -175,9 +245,9 @@ async fn serve_tcp(
         tokio::select! {
             Some(_) = connections.join_next() => {}
             accepted = listener.accept(), if connections.len() < capacity.connections => match accepted {
-                Ok((client, from)) if !targets.borrow().1.admits(from.ip()) => reset(&client),
-                Ok((client, _)) => match slots.clone().try_acquire_owned() {
-                    Ok(slot) => _ = connections.spawn(connect(client, targets.borrow().0.clone(), capacity.buffer_bytes, slot)),
+                Ok((client, from)) if !route.borrow().reach.admits(from.ip()) => reset(&client),
+                Ok((client, from)) => match slots.clone().try_acquire_owned() {
+                    Ok(slot) => _ = connections.spawn(connect((client, from.ip()), route.borrow().clone(), capacity.buffer_bytes, slot)),
                     Err(_) => reset(&client),
                 },
                 Err(_) => sleep(RETRY_DELAY).await,
@@ -187,26 +257,32 @@ async fn serve_tcp(
 }
 
 async fn connect(
-    mut client: TcpStream,
-    targets: Vec<SocketAddr>,
+    (mut client, from): (TcpStream, IpAddr),
+    route: Route,
     buffer_bytes: usize,
     _slot: OwnedSemaphorePermit,
 ) {
+    let (targets, pool) = (route.choose(from), route.pool.as_deref());
     for &target in &targets {
-        let connected = async {
-            let socket = match target {
-                SocketAddr::V4(_) => TcpSocket::new_v4(),
-                SocketAddr::V6(_) => TcpSocket::new_v6(),
-            }?;
-            mark(&socket, &targets, client.peer_addr()?.ip())?;
-            socket.set_keepalive(true)?;
+        let mut connecting = pin!(async {
+            let socket = tcp_socket(target)?;
+            mark(&socket, &route.targets, from)?;
+            keep_alive(&socket)?;
             socket.connect(target).await
-        };
-        let limit = match targets.last() == Some(&target) {
-            true => LAST_CONNECT_TIMEOUT,
-            false => CONNECT_TIMEOUT,
-        };
-        if let Ok(Ok(mut server)) = timeout(limit, connected).await {
+        });
+        let first = timeout(CONNECT_TIMEOUT, &mut connecting).await;
+        let is_pending = first.is_err();
+        let mut connected = first.unwrap_or_else(|it| Err(it.into()));
+        if let (Some(pool), Err(error)) = (pool, &connected) {
+            pool.note_failure(target, error, Instant::now());
+        }
+        if is_pending && targets.last() == Some(&target) {
+            connected = timeout(LAST_CONNECT_TIMEOUT, connecting)
+                .await
+                .unwrap_or(connected);
+        }
+        if let Ok(mut server) = connected {
+            let _open = pool.map(|it| it.note_connection(target));
             let _ = client.set_nodelay(true).and(server.set_nodelay(true));
             if tokio::io::copy_bidirectional_with_sizes(
                 &mut client,
@@ -282,9 +358,29 @@ impl Client {
     }
 }
 
+/// True for the data, acknowledgements, errors and options of TFTP (RFC 1350, RFC 2347).
+fn is_tftp_transfer(datagram: &[u8]) -> bool {
+    matches!(datagram, [0, 3..=6, ..])
+}
+
+/// Binds one of the [`OPEN_PORTS`], or any other if they are scarce.
+async fn bind_open(any: IpAddr) -> io::Result<UdpSocket> {
+    const TRIES: u8 = 16;
+    let random = RandomState::new();
+    for attempt in 0..TRIES {
+        let offset = random.hash_one(attempt) % OPEN_PORTS.len() as u64;
+        if let Ok(socket) = UdpSocket::bind((any, OPEN_PORTS.start() + offset as u16)).await {
+            return Ok(socket);
+        }
+    }
+    UdpSocket::bind((any, 0)).await
+}
+
 /// One client's socket towards the target.
 struct Upstream {
     target: SocketAddr,
+    /// The port on which the target continues a TFTP transfer. The client cannot name it, because it sees only the relay's.
+    transfer_port: Arc<AtomicU16>,
     /// The task owns it, so that it closes when the client is idle.
     socket: Weak<UdpSocket>,
     used: Instant,
@@ -293,26 +389,47 @@ struct Upstream {
 
 impl Upstream {
     async fn open(
-        (target, targets): (SocketAddr, &[SocketAddr]),
+        route: Route,
         client: Client,
         front: Arc<UdpSocket>,
         slots: Arc<Semaphore>,
     ) -> io::Result<Self> {
         let slot = slots.try_acquire_owned().map_err(io::Error::other)?;
+        let from = IpAddr::from(*client.remote.ip());
+        let target = route.choose(from).first().copied();
+        let target = target.ok_or(io::ErrorKind::NotFound)?;
         let any = match target {
             SocketAddr::V4(_) => IpAddr::from(Ipv4Addr::UNSPECIFIED),
             SocketAddr::V6(_) => IpAddr::from(Ipv6Addr::UNSPECIFIED),
         };
-        let back = Arc::new(UdpSocket::bind(SocketAddr::new(any, 0)).await?);
-        mark(&back, targets, (*client.remote.ip()).into())?;
-        back.connect(target).await?;
-        let socket = Arc::downgrade(&back);
+        let back = Arc::new(if let Some(pool) = &route.pool {
+            pool.await_answer(target, Instant::now());
+            bind_open(any).await?
+        } else {
+            let back = UdpSocket::bind((any, 0)).await?;
+            mark(&back, &route.targets, from)?;
+            back.connect(target).await?;
+            back
+        });
+        let (socket, transfer_port) = (
+            Arc::downgrade(&back),
+            Arc::new(AtomicU16::new(target.port())),
+        );
+        let port = transfer_port.clone();
         let answers = Task::spawn(async move {
             let _slot = slot;
             while let Ok(Ok(())) = timeout(UDP_IDLE_TIMEOUT, back.readable()).await {
                 // Idle clients hold no buffer.
                 let mut buffer = vec![0; MAX_DATAGRAM_BYTES];
-                if let Ok(length) = back.try_recv(&mut buffer) {
+                if let Ok((length, source)) = back.try_recv_from(&mut buffer)
+                    && (route.pool.is_none() || source.ip() == target.ip())
+                {
+                    if let Some(pool) = &route.pool {
+                        pool.note_answer(target);
+                        if is_tftp_transfer(&buffer[..length]) {
+                            port.store(source.port(), Ordering::Relaxed);
+                        }
+                    }
                     client.send(&front, &buffer[..length]);
                 }
                 tokio::task::yield_now().await;
@@ -320,19 +437,23 @@ impl Upstream {
         });
         Ok(Self {
             target,
+            transfer_port,
             socket,
             used: Instant::now(),
             answers,
         })
     }
+
+    fn destination(&self, datagram: &[u8]) -> SocketAddr {
+        let mut destination = self.target;
+        if is_tftp_transfer(datagram) {
+            destination.set_port(self.transfer_port.load(Ordering::Relaxed));
+        }
+        destination
+    }
 }
 
-async fn serve_udp(
-    socket: Arc<UdpSocket>,
-    targets: Targets,
-    refusal: Refusal,
-    slots: Arc<Semaphore>,
-) {
+async fn serve_udp(socket: Arc<UdpSocket>, route: Routes, refusal: Refusal, slots: Arc<Semaphore>) {
     let mut upstreams = BTreeMap::<Client, Upstream>::new();
     let mut buffer = vec![0; MAX_DATAGRAM_BYTES];
     loop {
@@ -341,12 +462,12 @@ async fn serve_udp(
             sleep(RETRY_DELAY).await;
             continue;
         };
-        let is_admitted = targets.borrow().1.admits((*client.remote.ip()).into());
-        let Some(target) = targets.borrow().0.first().copied().filter(|_| is_admitted) else {
+        if !route.borrow().reach.admits((*client.remote.ip()).into()) {
             continue;
-        };
-        upstreams.retain(|_, it| it.target == target && !it.answers.is_finished());
-        let upstream = match upstreams.remove(&client) {
+        }
+        upstreams.retain(|_, it| !it.answers.is_finished());
+        let known = upstreams.remove(&client);
+        let upstream = match known.filter(|it| route.borrow().keeps(it.target)) {
             Some(upstream) => Ok(upstream),
             None => {
                 if (upstreams.len() >= MAX_UDP_CLIENTS || slots.available_permits() == 0)
@@ -356,8 +477,8 @@ async fn serve_udp(
                     // Its task frees the slot when it next runs.
                     tokio::task::yield_now().await;
                 }
-                let targets = targets.borrow().0.clone();
-                Upstream::open((target, &targets), client, socket.clone(), slots.clone()).await
+                let route = route.borrow().clone();
+                Upstream::open(route, client, socket.clone(), slots.clone()).await
             }
         };
         let Ok(mut upstream) = upstream else {
@@ -367,8 +488,8 @@ async fn serve_udp(
             continue;
         };
         let datagram = &mut buffer[..length];
-        let _ = back.send(datagram).await;
-        // The loopback refuses before `send` returns.
+        let _ = back.send_to(datagram, upstream.destination(datagram)).await;
+        // The loopback refuses before `send_to` returns.
         if back.take_error().is_ok_and(|error| error.is_some()) && refusal(datagram) {
             client.send(&socket, datagram);
         }
@@ -382,6 +503,32 @@ mod tests {
     use tokio::io::AsyncReadExt;
 
     use super::*;
+
+    #[tokio::test]
+    async fn both_legs_of_a_connection_send_keepalives_within_a_minute() {
+        let server = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = SocketAddrV6::new(Ipv4Addr::LOCALHOST.to_ipv6_mapped(), 0, 0, 0);
+        let relay = Relay::bind(Protocol::Tcp, address, |_| false, slots()).unwrap();
+        relay.set_targets(vec![server.local_addr().unwrap()]);
+        let client = TcpStream::connect((Ipv4Addr::LOCALHOST, relay.port))
+            .await
+            .unwrap();
+        let _served = server.accept().await.unwrap();
+        let peers = [client.local_addr(), server.local_addr()].map(|it| it.unwrap().port());
+        let tables = ["tcp", "tcp6"]
+            .map(|it| std::fs::read_to_string(format!("/proc/thread-self/net/{it}")).unwrap());
+        let tables = tables.concat();
+        for peer in peers {
+            // The peer's address, the state, and the timer: its kind and its hundredths of a second.
+            let mut rows = tables
+                .lines()
+                .map(|it| Vec::from_iter(it.split_whitespace()));
+            let row =
+                rows.find(|it| it[2].ends_with(&format!("0100007F:{peer:04X}")) && it[3] == "01");
+            let left = row.unwrap()[5].strip_prefix("02:").unwrap();
+            assert!(u32::from_str_radix(left, 16).unwrap() <= 3_000, "{left}");
+        }
+    }
 
     #[tokio::test]
     async fn relays_that_share_their_slots_refuse_a_connection_beyond_them() {

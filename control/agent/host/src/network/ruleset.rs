@@ -15,6 +15,7 @@ use super::{
     forwarding::{Forwarding, forced_ipv6_links},
     host::{Host, LINK_PREFIX, Mesh, is_plain_name},
     program,
+    relay::OPEN_PORTS,
     veth::GATEWAY,
 };
 
@@ -177,6 +178,29 @@ pub(super) fn render(
     chains.map(chain).concat()
 }
 
+/// Lets a forwarder's target answer UDP from any of its ports, which conntrack would take for a new flow.
+/// The same for IPv6 crashes nft 1.0.6.
+fn other_ports() -> String {
+    let (own, first, last) = (
+        format!("\"{LINK_PREFIX}*\""),
+        OPEN_PORTS.start(),
+        OPEN_PORTS.end(),
+    );
+    format!(
+        "table inet {TABLE} {{
+        map asked {{ type ipv4_addr . inet_service : ipv4_addr; flags dynamic, timeout; timeout 2m; size 65535; }}
+        chain questions {{
+            type filter hook forward priority 1;
+            iifname {own} ct direction original udp sport {first}-{last} update @asked {{ ip daddr . udp sport : ip saddr }}
+        }}
+        chain answers {{
+            type nat hook prerouting priority -49;
+            iifname != {own} udp dport {first}-{last} fib daddr type local dnat ip to ip saddr . udp dport map @asked
+        }}
+        }}\n"
+    )
+}
+
 /// Drops the packets that the host would not forward without Weft.
 fn router_guard(host: &Host, forwarding: &Forwarding) -> Vec<String> {
     let mut rules = Vec::new();
@@ -244,6 +268,14 @@ impl Table {
         }
         self.written = None;
         delete_and(&format!("table inet {TABLE} {{\n{chains}}}\n")).await?;
+        // Apart from the rest, which must not depend on a recent nft.
+        if let Err(error) = program::run("nft", &["-f", "-"], &other_ports()).await {
+            tracing::warn!(
+                %error,
+                help = "upgrade nftables if a forwarder's target needs that, as TFTP does",
+                "failed to admit UDP answers from other ports"
+            );
+        }
         self.written = Some((chains, list().await?));
         Ok(true)
     }
@@ -259,7 +291,8 @@ impl Table {
 }
 
 async fn list() -> io::Result<String> {
-    program::run("nft", &["list", "table", "inet", TABLE], "").await
+    // Without the elements of maps, which come and go.
+    program::run("nft", &["--terse", "list", "table", "inet", TABLE], "").await
 }
 
 async fn delete_and(script: &str) -> io::Result<()> {

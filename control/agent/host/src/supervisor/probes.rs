@@ -130,6 +130,10 @@ impl Supervisor {
         let unprobed = &self.record.run.runtime.unprobed_ports;
         match listening::listening_families(ports, unprobed, addresses) {
             Ok(families) => Ok(families),
+            // A forwarder would pass the connection on to its target.
+            Err(PortCheckError::Unknown(_)) if self.record.run.runtime.external.is_some() => {
+                Ok(Families::BOTH)
+            }
             Err(PortCheckError::Unknown(error)) => {
                 tracing::debug!(pod = self.pod.name(), %error, "sock_diag failed: checking ports by TCP connect instead");
                 let tcp = ports.iter().filter(|port| port.protocol == Protocol::Tcp);

@@ -28,7 +28,7 @@ use super::{
 };
 use crate::{
     api::writes::{Kind, Object, Op, Write},
-    manifest::{ATTACH, Additions, Attach, NAME, NETWORKS},
+    manifest::{ATTACH, Additions, Attach, NAME, NETWORKS, forwarder},
     metadata,
 };
 
@@ -57,6 +57,8 @@ pub(crate) struct PodFacts {
     pub(crate) has_host_network: bool,
     /// Set if Weft made it.
     pub(crate) service: Option<ServiceName>,
+    /// A forwarder's annotation with its targets.
+    pub(crate) targets: Option<String>,
     /// It runs in a network namespace of its own, and is not being deleted.
     has_sandbox: bool,
     /// None of its containers has started, and it is not being deleted.
@@ -101,6 +103,7 @@ impl PodFacts {
             object: Object::of(Kind::Pod, &pod.metadata),
             node: spec.and_then(|it| it.node_name.clone()).unwrap_or_default(),
             service: metadata::service(&pod.metadata),
+            targets: metadata::annotation(&pod.metadata, forwarder::TARGETS).map(str::to_owned),
             has_sandbox: phase == Some("Running") && !has_host_network,
             is_pending: phase == Some("Pending"),
             avoids_label: Additions::of(&pod.metadata).is_some()

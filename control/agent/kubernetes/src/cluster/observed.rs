@@ -31,7 +31,9 @@ use super::{
 };
 use crate::{
     fleet::{self, INSTANCE, InstanceKey},
-    manifest::{Additions, INSTANCES, OLDER_VERSION_OF, TEMPLATE_HASH, VERSION},
+    manifest::{
+        Additions, INSTANCES, OLDER_VERSION_OF, TEMPLATE_HASH, VERSION, forwarder::TARGETS,
+    },
     metadata::{annotation, service},
 };
 
@@ -179,6 +181,7 @@ pub(crate) fn pod(pod: &Pod) -> (String, CachedPod) {
             leaves: pod.metadata.deletion_timestamp.is_some(),
             goes_first: annotation(&pod.metadata, DELETION_COST)
                 .is_some_and(|it| it.starts_with('-')),
+            targets: annotation(&pod.metadata, TARGETS).map(str::to_owned),
             uid: uid.clone(),
         };
         (service, owned)

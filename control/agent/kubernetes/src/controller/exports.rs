@@ -304,7 +304,7 @@ impl Services {
                     .unwrap_or_default()
             };
             let mut slices = slices_of(&object.name);
-            let target = service.target(&slices);
+            let target = self.target(service, &slices);
             if target.is_some() {
                 slices = slices_of(&forwarders::name(&object.name));
             }
@@ -387,7 +387,7 @@ impl Services {
                     writes.extend(
                         target
                             .into_iter()
-                            .flat_map(|it| self.forward(service, it, &slices))
+                            .flat_map(|it| self.forward(service, it, &slices, residents))
                             .map(|it| it.on_behalf_of(object)),
                     );
                     exports.extend(service.name().map(|name| (name, export)));

@@ -127,6 +127,7 @@ impl<'a> Fleet<'a> {
             pod: pod.name.clone(),
             instance: *key,
         }));
+        steps.extend(self.staying().filter_map(|it| self.retarget(it)));
         let mut changes = self.stops();
         match self.newest.filter(|it| !self.awaits_orders(it, deployment)) {
             Some(newest) => {
@@ -150,6 +151,21 @@ impl<'a> Fleet<'a> {
         }
         steps.extend(changes);
         steps
+    }
+
+    /// A pod without an instance gets targets too, because it may have to serve before it takes one over.
+    fn retarget(&self, pod: &Pod) -> Option<Step> {
+        let newest = self.manifests.get(&*pod.version)?.targets.as_ref()?;
+        let own = self.assigned.iter().find(|it| it.1.uid == pod.uid);
+        let targets = match own.map(|it| &self.orders[it.0]) {
+            Some(Order::Run(manifest)) => manifest.targets.as_ref()?,
+            Some(Order::Keep(_) | Order::Stop) => return None,
+            None => newest,
+        };
+        (pod.targets.as_ref() != Some(targets)).then(|| Step::Retarget {
+            pod: pod.name.clone(),
+            targets: targets.clone(),
+        })
     }
 
     /// True if a new agent has an older version's orders, but not yet those of the Deployment's, and nothing is urgent.

@@ -39,6 +39,7 @@ pub(crate) fn pod(number: usize) -> Pod {
         reason: String::new(),
         leaves: false,
         goes_first: false,
+        targets: None,
     }
 }
 

@@ -1,6 +1,6 @@
 //! Movers as pods of Weft's own image, on the claims of the slot that moves.
 
-use std::{env, path::Path};
+use std::path::Path;
 
 use control_model::{
     assignment::Run,
@@ -12,15 +12,7 @@ use control_model::{
 };
 use serde_json::json;
 
-use super::{Profile, security::Security};
-
-/// The chart gives the agent its own image in this variable.
-const IMAGE_VARIABLE: &str = "WEFT_IMAGE";
-
-pub(crate) fn own_image() -> Result<String, String> {
-    env::var(IMAGE_VARIABLE)
-        .map_err(|_| format!("its agent has no {IMAGE_VARIABLE}: upgrade the chart"))
-}
+use super::{OwnImage, Profile, security::Security};
 
 /// The order for a mover's pod. That of a check without a successor's is the service's own, with its claims.
 pub(crate) fn adapt(run: &Run, mover: &Mover, profile: Profile) -> Result<Run, String> {
@@ -73,8 +65,7 @@ pub(crate) fn adapt(run: &Run, mover: &Mover, profile: Profile) -> Result<Run, S
             )
         });
     }
-    run.image = Some(own_image()?);
-    (run.pinned_image, run.runtime.user, run.runtime.files) =
-        (None, Some("0".to_owned()), vec![order.order_file()]);
+    (run.runtime.user, run.runtime.files) = (Some("0".to_owned()), vec![order.order_file()]);
+    OwnImage::of_agent()?.give_to(&mut run);
     Ok(run)
 }

@@ -37,7 +37,7 @@ use crate::{
     },
     cluster::{namespaces::OpenNamespaces, observed::DELETION_COST},
     fleet::{INSTANCE, Rollout, Step},
-    manifest::{INSTANCES, MANAGER, Manifest, VERSION, object_name},
+    manifest::{INSTANCES, MANAGER, Manifest, VERSION, forwarder::TARGETS, object_name},
     metadata,
 };
 
@@ -131,7 +131,10 @@ impl Actions {
             };
             match (step, failure) {
                 // The worker remembers the pod's instance, and a stopped instance's pod must make way in any case.
-                (Step::Assign { .. }, Failure::Denied(why) | Failure::Blocked(why))
+                (
+                    Step::Assign { .. } | Step::Retarget { .. },
+                    Failure::Denied(why) | Failure::Blocked(why),
+                )
                 | (Step::Prepare(_), Failure::Denied(why)) => result = Err(Failure::Blocked(why)),
                 // An older version's trouble is no reason to refuse the newest.
                 (Step::Retain { .. } | Step::Scale { .. }, Failure::Denied(why)) => {
@@ -152,6 +155,7 @@ impl Actions {
                 pod,
                 instance: (number, epoch),
             } => annotate(&pods(), pod, INSTANCE, &format!("{number}@{epoch}")).await,
+            Step::Retarget { pod, targets } => annotate(&pods(), pod, TARGETS, targets).await,
             Step::Mark { pod } => annotate(&pods(), pod, DELETION_COST, "-1").await,
             Step::Pause { next } => self.pause(service, next).await,
             Step::Prepare(rollout) => self.write_secrets(service, rollout).await.map(drop),

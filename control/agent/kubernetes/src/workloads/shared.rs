@@ -19,7 +19,7 @@ use super::variants::Variants;
 use crate::{
     cluster::namespaces::OpenNamespaces,
     fleet::Order,
-    manifest::{Additions, Attach, Manifest, Profile, mover},
+    manifest::{Additions, Attach, Manifest, OwnImage, Profile, forwarder, mover},
 };
 
 #[derive(Debug)]
@@ -84,12 +84,18 @@ impl Shared {
             (None, Some(it)) => Some(mover::adapt(run, it, wanted)?),
             (None, None) => None,
         };
-        let adapted = match adapted.as_ref().unwrap_or(run) {
-            it if it.runtime.external.is_some() => Some(crate::manifest::forwarder::adapt(it)?),
-            _ => adapted,
+        let targets = adapted.as_ref().unwrap_or(run).targets();
+        let adapted = match targets {
+            Some(_) => Some(forwarder::adapt(
+                adapted.as_ref().unwrap_or(run),
+                &service,
+                &OwnImage::of_agent()?,
+            )?),
+            None => adapted,
         };
         let variants = Variants::of(&service, adapted.as_ref().unwrap_or(run), &self.attach)?;
-        let manifest = variants.choose(&self.orders(), id, wanted);
+        let mut manifest = variants.choose(&self.orders(), id, wanted);
+        manifest.set_targets(targets.as_ref());
         if !run.is_check() {
             return Ok(manifest);
         }

@@ -4,11 +4,12 @@
 
 use std::{collections::BTreeSet, net::IpAddr};
 
+use ebpf_common::addr::Policy;
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
 use crate::goal::{
-    Port, Protocol,
+    PolicyName, Port, Protocol,
     runtime::{Probe, ProbeCheck},
 };
 
@@ -17,18 +18,65 @@ pub const MAX_ADDRESSES: usize = 64;
 pub const TARGET: &str = "its target";
 /// The option of `weft forwarder` that names one of an operator's ranges.
 pub const ALLOW: &str = "--allow";
+/// Names the file in which a driver keeps the [`Targets`] of a running forwarder.
+pub const TARGETS_FILE: &str = "WEFT_TARGETS_FILE";
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum External {
     /// It is resolved where the forwarder runs.
     Name(String),
-    /// In the order in which they are tried.
     Addresses(Vec<IpAddr>),
+}
+
+/// The choice among the addresses that work.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Sharing {
+    First,
+    #[default]
+    InTurn,
+    ByCaller,
+}
+
+impl Sharing {
+    /// A forwarder cannot tell which VIP was called, so one rule serves all policies of its service.
+    #[must_use]
+    pub fn of<'a>(policies: impl IntoIterator<Item = &'a PolicyName>) -> Self {
+        let policies = Vec::from_iter(policies.into_iter().map(|it| it.0));
+        if policies.contains(&Policy::Sticky) {
+            Self::ByCaller
+        } else if policies.contains(&Policy::Balanced) || policies.contains(&Policy::LeastLoaded) {
+            Self::InTurn
+        } else {
+            Self::First
+        }
+    }
+
+    #[must_use]
+    pub fn is_default(&self) -> bool {
+        *self == Self::default()
+    }
+}
+
+/// The part of a forwarder's order that changes while it runs.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Targets {
+    pub target: External,
+    pub sharing: Sharing,
+}
+
+impl Targets {
+    /// The content of the [`TARGETS_FILE`].
+    #[must_use]
+    pub fn text(&self) -> String {
+        serde_json::to_string(self).expect("it has no map")
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Forwarding {
+    /// It holds only for a forwarder without a [`TARGETS_FILE`].
     pub target: External,
     /// The forwarder listens on the target's own ports.
     pub ports: BTreeSet<(Protocol, u16)>,

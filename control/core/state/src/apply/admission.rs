@@ -165,6 +165,7 @@ pub(super) fn new_binding(
         .filter(|_| stand_in.is_none());
     Some(Binding {
         closes_connections: false,
+        started_hash: None,
         node_wait: None,
         is_withheld: wait.is_some(),
         checks: None,

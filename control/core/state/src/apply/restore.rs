@@ -247,6 +247,7 @@ pub(super) fn running_binding(
 ) -> Option<Binding> {
     Some(Binding {
         closes_connections: false,
+        started_hash: None,
         node_wait: None,
         is_withheld: false,
         checks: None,

@@ -45,6 +45,44 @@ pub(super) fn begin_version(
     checks::cancel_outdated_checks(kb, name);
     kb.applications
         .push_version(&kb.meta, &kb.bindings, name, before, spec, trial.as_ref());
+    retarget_forwarders(kb, name);
+}
+
+/// Takes the forwarders over into a version that has only other targets, so that their connections stay.
+fn retarget_forwarders(kb: &mut KnowledgeBase, name: &ServiceName) {
+    /// An older agent would not pass the change on. Its forwarders are replaced.
+    const SINCE_RELEASE: (u32, u32) = (0, 6);
+    let template = kb.applications.service(name).map(|it| it.template.clone());
+    let Some(template) = template.filter(|_| kb.meta.supports(Feature::LiveTargets)) else {
+        return;
+    };
+    let release = |it: &Binding| {
+        let node = kb.clusters.get(&it.cluster)?.nodes.get(&it.node)?;
+        let mut numbers = node
+            .report
+            .version
+            .split('.')
+            .map_while(|it| it.parse().ok());
+        numbers.next().zip(numbers.next())
+    };
+    let mut kept = kb.bindings.bindings_at(name.slots());
+    kept.retain(|(slot, epoch)| {
+        kb.bindings.binding(slot, *epoch).is_some_and(|it| {
+            it.state == BindingState::Active
+                && it.template.is_retargeted(&template)
+                && release(it) >= Some(SINCE_RELEASE)
+        })
+    });
+    for (slot, epoch) in kept {
+        kb.bindings.retarget(&kb.meta, &slot, epoch, &template);
+        if kb
+            .bindings
+            .binding(&slot, epoch)
+            .is_some_and(|it| it.phase == Phase::Ready)
+        {
+            kb.applications.note_ready(name, epoch);
+        }
+    }
 }
 
 /// Puts the updates on trial that earlier feature levels left unfinished, with the serving version as the fallback.

@@ -23,6 +23,9 @@ pub struct Binding {
     /// The application's generation when it was bound.
     pub generation: u64,
     pub template: Arc<Template>,
+    /// The hash of the template that it was started from, if it is a forwarder that has got other targets since.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub started_hash: Option<u32>,
     /// Its role in the traffic.
     pub state: BindingState,
     /// Log time at which it was bound.

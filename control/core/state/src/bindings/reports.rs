@@ -193,6 +193,24 @@ impl Bindings {
         }
     }
 
+    /// Lets a running forwarder count as an instance of `template`, whose trial begins now.
+    pub(crate) fn retarget(
+        &mut self,
+        meta: &Meta,
+        slot: &Slot,
+        epoch: u64,
+        template: &Arc<Template>,
+    ) {
+        if let Some(binding) = self.slots.get_mut(slot).and_then(|it| it.get_mut(&epoch)) {
+            let binding = Arc::make_mut(binding);
+            let before = std::mem::replace(&mut binding.template, template.clone());
+            binding.started_hash.get_or_insert_with(|| before.hash());
+            binding.enter(binding.phase, meta.log_time_ms());
+            self.marks.reindex_service(&slot.service, Touch::Bindings);
+            self.marks.mark(ObjectKey::Binding(slot.clone(), epoch));
+        }
+    }
+
     /// Lets a binding of `template` that was withheld start, with its timers counting from now. Returns its cluster.
     pub(crate) fn release_binding(
         &mut self,

@@ -81,7 +81,12 @@ pub(crate) fn fallback<'a>(
 /// The time that an instance of the current version must have been ready to count as available now.
 #[must_use]
 pub fn soak_ms(kb: &KnowledgeBase, name: &ServiceName, now_ms: u64) -> u64 {
-    let by_default = || match awaits_canary(kb, name, now_ms) {
+    // A forwarder that stays is ready for a moment even if its new target is wrong.
+    let is_retargeted = || {
+        kb.applications.is_on_trial(name)
+            && (kb.bindings.of_service(name)).any(|it| it.started_hash.is_some())
+    };
+    let by_default = || match awaits_canary(kb, name, now_ms) || is_retargeted() {
         true => CANARY_MS,
         false => 0,
     };

@@ -6,6 +6,7 @@ mod backup;
 mod base;
 mod callees;
 mod declared;
+mod forwarders;
 mod guards;
 mod holds;
 mod peers;

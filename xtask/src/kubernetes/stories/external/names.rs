@@ -157,6 +157,7 @@ fn services(sites: &Sites, mesh: &Mesh, cluster: &Cluster) -> Result<()> {
             },
         )?;
     }
+    retarget(sites, cluster, address)?;
     sites.soon("a pod's condition says that its target refuses", || {
         says(
             &json!(mesh.get("bindings")?).to_string(),
@@ -178,4 +179,24 @@ fn services(sites: &Sites, mesh: &Mesh, cluster: &Cluster) -> Result<()> {
             },
         )
         .map(drop)
+}
+
+/// Adds an address to the hand-written slice.
+fn retarget(sites: &Sites, cluster: &Cluster, address: &str) -> Result<()> {
+    const PODS: &str = "-n shop get pods -l weft.dev/forwarder-of=machine -o name";
+    let before = cluster.kubectl(PODS)?;
+    let added = format!("{}.99", address.rsplit_once('.').unwrap_or_default().0);
+    let slice = json!({ "apiVersion": "discovery.k8s.io/v1", "kind": "EndpointSlice", "addressType": "IPv4",
+        "metadata": { "name": "machine-1", "namespace": "shop", "labels": { "kubernetes.io/service-name": "machine" } },
+        "ports": [{ "name": "http", "port": 8080 }], "endpoints": [{ "addresses": [address] }, { "addresses": [added] }] });
+    cluster.apply(&slice.to_string())?;
+    let followed = sites.soon("the same pods take another address", || {
+        says(
+            &cluster.kubectl("-n shop logs deployment/machine-weft-forwarder")?,
+            &added,
+        )?;
+        ensure!(cluster.kubectl(PODS)? == before, "the pods were replaced");
+        Ok(())
+    });
+    followed.map(drop)
 }

@@ -78,7 +78,9 @@ pub(super) enum Backends {
 impl Backends {
     pub(super) fn of(spec: &ServiceSpec) -> Self {
         if spec.type_.as_deref() == Some("ExternalName") {
-            Self::ExternalName(spec.external_name.clone().unwrap_or_default())
+            // It is a CNAME, to which no search list applies.
+            let name = spec.external_name.as_deref().unwrap_or_default();
+            Self::ExternalName(format!("{}.", name.trim_end_matches('.')))
         } else if spec.selector.as_ref().is_none_or(|it| it.is_empty()) {
             Self::Manual
         } else {

@@ -35,6 +35,7 @@ impl Cluster {
     pub(super) fn carry_out(&mut self, step: &Step) {
         match step {
             Step::Assign { pod, instance } => self.pod(pod).instance = Some(*instance),
+            Step::Retarget { pod, targets } => self.pod(pod).targets = Some(targets.clone()),
             Step::Mark { pod } => self.pod(pod).goes_first = true,
             Step::End { pod } => self.pod(pod).leaves = true,
             Step::Pause { .. } => self.is_paused = true,

@@ -31,7 +31,7 @@ impl<T> RecentWrite<T> {
 /// The steps that `last` has not done. An assignment stands alone, while the others depend on each other.
 pub(super) fn unwritten(planned: &[Step], last: Option<&RecentWrite<Vec<Step>>>) -> Vec<Step> {
     let done = last.map_or(&[][..], |it| &it.steps);
-    let is_change = |it: &&Step| !matches!(it, Step::Assign { .. });
+    let is_change = |it: &&Step| !matches!(it, Step::Assign { .. } | Step::Retarget { .. });
     let are_changes_done = planned
         .iter()
         .filter(is_change)

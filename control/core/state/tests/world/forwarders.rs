@@ -1,0 +1,62 @@
+//! Changes of a forwarder's targets.
+
+use control_model::{
+    assignment::{Assignment, Want},
+    feature::LEVEL,
+    goal::external::External,
+};
+use control_planner::world::World;
+use control_state::{
+    assignment::project,
+    command::Command,
+    fixture::{name, service},
+};
+
+use crate::settled;
+
+fn goal(target: &str) -> String {
+    format!(
+        "{{ apiVersion: weft.dev/v1alpha1, kind: MeshApplication, metadata: {{ name: site }}, spec: {{ services: [
+            {{ name: db, externalName: {target}, ports: [{{ name: p, port: 80 }}], constraints: {{ cluster: edge }} }}] }} }}"
+    )
+}
+
+/// The live order, and its target.
+fn order(world: &World) -> (Assignment, External) {
+    let mut orders = project(&world.kb, &name("edge")).into_iter();
+    let order = orders.find(|it| it.is_live).unwrap();
+    let Want::Run(run) = &order.want else {
+        panic!("{order:?}");
+    };
+    let target = run.targets().unwrap().target;
+    (order, target)
+}
+
+#[test]
+fn a_forwarder_takes_a_new_target_and_its_rollback_unless_its_node_or_the_leads_are_old() {
+    for (level, release, stays) in [
+        (LEVEL, "0.6.0", true),
+        (LEVEL, "0.5.0", false),
+        (15, "0.6.0", false),
+    ] {
+        let mut world = World::new();
+        world.one(Command::RaiseLevel { level }).unwrap();
+        let mut world = settled(world, &goal("a.example"));
+        for node in ["edge/n1", "edge/n2"] {
+            release.clone_into(&mut world.machine(node).report.version);
+        }
+        world.run(2);
+        let (first, old) = order(&world);
+        let mut world = settled(world, &goal("b.example"));
+        let (second, new) = order(&world);
+        assert_eq!(new, External::Name("b.example".to_owned()));
+        let is_same = (&first.id, first.template_hash) == (&second.id, second.template_hash);
+        assert_eq!(is_same, stays, "{level} {release}");
+        world.run(30);
+        let (service, version) = (service("default/site/db"), None);
+        world.one(Command::RollBack { service, version }).unwrap();
+        world.run(30);
+        let (third, back) = order(&world);
+        assert_eq!((third.id == first.id, back), (stays, old));
+    }
+}
