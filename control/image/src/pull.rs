@@ -12,6 +12,7 @@ mod helper;
 mod oauth;
 mod puller;
 mod registry;
+mod retry_after;
 
 use std::{
     fs::File,

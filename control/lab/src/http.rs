@@ -58,6 +58,22 @@ fn answer(
     stream.write_all(response.as_bytes())
 }
 
+/// Tries the addresses in turn, each with its share of the time that is left.
+fn connect(server: impl ToSocketAddrs, timeout: Duration) -> io::Result<TcpStream> {
+    let end = Instant::now() + timeout;
+    let addresses = Vec::from_iter(server.to_socket_addrs()?);
+    let mut last = Err(ErrorKind::NotFound.into());
+    for (tried, address) in addresses.iter().enumerate() {
+        let left = end.checked_duration_since(Instant::now());
+        let share = left.ok_or(ErrorKind::TimedOut)? / (addresses.len() - tried) as u32;
+        last = TcpStream::connect_timeout(address, share);
+        if last.is_ok() {
+            break;
+        }
+    }
+    last
+}
+
 /// Fetches a page from `HOST:PORT` and returns the beginning of its body.
 pub(crate) fn get(server: &str, path: &str, timeout: Duration) -> io::Result<String> {
     let start = Instant::now();
@@ -66,11 +82,7 @@ pub(crate) fn get(server: &str, path: &str, timeout: Duration) -> io::Result<Str
             .checked_sub(start.elapsed())
             .ok_or(ErrorKind::TimedOut)
     };
-    let address = server
-        .to_socket_addrs()?
-        .next()
-        .ok_or(ErrorKind::NotFound)?;
-    let mut stream = TcpStream::connect_timeout(&address, left()?)?;
+    let mut stream = connect(server, left()?)?;
     stream.write_all(format!("GET {path} HTTP/1.0\r\nHost: {server}\r\n\r\n").as_bytes())?;
     let (mut kept, mut total, mut buffer) = (Vec::new(), 0, [0; 4096]);
     loop {
@@ -129,6 +141,15 @@ mod tests {
             let found = body(response.as_bytes(), response.len()).ok();
             assert_eq!(found.as_deref(), want, "{response}");
         }
+    }
+
+    #[test]
+    fn a_names_next_address_is_tried_after_a_refusal() {
+        let server = TcpListener::bind("127.0.0.1:0").unwrap();
+        let open = server.local_addr().unwrap();
+        let closed = ([127, 0, 0, 2], open.port()).into();
+        let stream = connect(&[closed, open][..], Duration::from_secs(10)).unwrap();
+        assert_eq!(stream.peer_addr().unwrap(), open);
     }
 
     #[test]

@@ -8,6 +8,8 @@
 
 mod rate;
 mod socket;
+#[cfg(test)]
+mod tests;
 
 use std::{
     collections::BTreeMap,
@@ -68,7 +70,7 @@ impl Scavenger {
                         socket::pace(socket, rate);
                     }
                     if let Some(rate) = inward.step(read.received, elapsed) {
-                        socket::clamp(socket, rate * read.received.rtt_s);
+                        socket::clamp(socket, rate * inward.rtt_s);
                     }
                     known.insert(read.inode, [out, inward]);
                 }

@@ -24,9 +24,18 @@ const MIN_BYTES: u64 = 32 << 10;
 pub(crate) struct Sample {
     /// The bytes that have arrived so far.
     pub(crate) bytes: u64,
-    /// The smoothed round trip, or 0 if there is none; and the lowest that the kernel remembers.
-    pub(crate) rtt_s: f64,
+    pub(crate) round_trip: RoundTrip,
+    /// The lowest round trip that the kernel remembers.
     pub(crate) min_rtt_s: f64,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum RoundTrip {
+    /// The kernel's smoothed figure, or 0 if there is none.
+    Seconds(f64),
+    /// Without TCP timestamps a receiver measures none, and takes the time in which its window arrives. That is too long while the
+    /// sender leaves some of the window unused, so the window shrinks until the time is right.
+    WindowBytes(f64),
 }
 
 /// Rates are in bytes per second.
@@ -34,6 +43,8 @@ pub(crate) struct Sample {
 pub(crate) struct Rate {
     bytes: u64,
     measured: f64,
+    /// The round trip of the last step.
+    pub(crate) rtt_s: f64,
     best: f64,
     /// The kernel forgets its lowest round trip, and would then take the transfer's own queue for distance.
     base_s: Option<f64>,
@@ -50,18 +61,22 @@ impl Rate {
             elapsed.as_secs_f64(),
         );
         let base_s = self.base_s.get_or_insert(sample.min_rtt_s);
-        if sample.bytes <= before || sample.rtt_s == 0.0 {
+        if sample.bytes <= before || matches!(sample.round_trip, RoundTrip::Seconds(0.0)) {
             return None;
         }
-        *base_s = base_s.min(sample.rtt_s);
-        let (base_s, steady_s) = (*base_s, self.steady_s.take());
         self.measured = self
             .measured
             .midpoint((sample.bytes - before) as f64 / seconds);
+        self.rtt_s = match sample.round_trip {
+            RoundTrip::Seconds(rtt_s) => rtt_s,
+            RoundTrip::WindowBytes(bytes) => (bytes / self.measured).max(*base_s),
+        };
+        *base_s = base_s.min(self.rtt_s);
+        let (base_s, steady_s) = (*base_s, self.steady_s.take());
         self.best = self
             .measured
             .max(self.best * (-seconds / BEST_HALF_LIFE_S).exp2());
-        let room_s = TARGET_S - (sample.rtt_s - base_s);
+        let room_s = TARGET_S - (self.rtt_s - base_s);
         // A long round trip, or one that few packets have measured, shows the effect of a step late.
         let lag_s = base_s + SMOOTHED_BYTES / self.measured;
         // From the measured rate, which stays while a queue drains, so that late feedback does not cut twice.
@@ -70,7 +85,7 @@ impl Rate {
             let floor = (MIN_SHARE * self.best).max(MIN_BYTES_S);
             let limit = self.measured * (1.0 - cut);
             if limit <= self.best / 2.0 || steady_s.is_some() {
-                self.note_steady(steady_s, sample.rtt_s, seconds);
+                self.note_steady(steady_s, self.rtt_s, seconds);
             }
             Some(limit.max(floor))
         } else {
@@ -116,7 +131,7 @@ mod tests {
             if step % 25 == 0 {
                 let sample = Sample {
                     bytes: bytes as u64,
-                    rtt_s,
+                    round_trip: RoundTrip::Seconds(rtt_s),
                     min_rtt_s: base_s,
                 };
                 limit = rate.step(sample, INTERVAL).unwrap_or(limit);
@@ -159,7 +174,7 @@ mod tests {
         for step in 0..100 {
             let sample = Sample {
                 bytes: step << 20,
-                rtt_s: 0.65,
+                round_trip: RoundTrip::Seconds(0.65),
                 min_rtt_s: 0.6,
             };
             assert_eq!(rate.step(sample, INTERVAL), None);

@@ -9,10 +9,12 @@ use std::{
 
 use rustix::process::{Pid, PidfdFlags, PidfdGetfdFlags, pidfd_getfd, pidfd_open};
 
-use crate::rate::Sample;
+use crate::rate::{RoundTrip, Sample};
 
 /// Four segments, so that a loss is still noticed without a timeout.
 const MIN_WINDOW_BYTES: f64 = 6_000.0;
+/// `TCPI_OPT_TIMESTAMPS` of linux/tcp.h.
+const HAS_TIMESTAMPS: u8 = 1;
 
 pub(crate) struct Reading {
     pub(crate) inode: u64,
@@ -31,15 +33,21 @@ pub(crate) fn read(socket: &OwnedFd) -> Option<Reading> {
         (code == 0).then(|| info.assume_init())
     };
     let info = info.filter(|it| it.tcpi_rtt != 0)?;
-    let sample = |bytes, rtt_us: u32| Sample {
+    let measured = |rtt_us: u32| RoundTrip::Seconds(f64::from(rtt_us) / 1e6);
+    // Without timestamps, `tcpi_rcv_rtt` is a minimum (`tcp_rcv_rtt_update`).
+    let inward = match info.tcpi_options & HAS_TIMESTAMPS {
+        0 => RoundTrip::WindowBytes(info.tcpi_rcv_ssthresh.into()),
+        _ => measured(info.tcpi_rcv_rtt),
+    };
+    let sample = |bytes, round_trip| Sample {
         bytes,
-        rtt_s: f64::from(rtt_us) / 1e6,
+        round_trip,
         min_rtt_s: f64::from(info.tcpi_min_rtt) / 1e6,
     };
     Some(Reading {
         inode: rustix::fs::fstat(socket).ok()?.st_ino,
-        sent: sample(info.tcpi_bytes_acked, info.tcpi_rtt),
-        received: sample(info.tcpi_bytes_received, info.tcpi_rcv_rtt),
+        sent: sample(info.tcpi_bytes_acked, measured(info.tcpi_rtt)),
+        received: sample(info.tcpi_bytes_received, inward),
     })
 }
 

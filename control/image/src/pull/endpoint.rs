@@ -26,9 +26,10 @@ use oci_client::{
     },
     secrets::RegistryAuth,
 };
+use reqwest::header::ACCEPT;
 use rustls::pki_types::{CertificateDer, pem::PemObject};
 
-use super::oauth;
+use super::{oauth, retry_after::RetryAfter};
 use crate::{
     Error, ErrorKind, Settings,
     digest::Digest,
@@ -49,15 +50,19 @@ const CERTS_DIRS: [&str; 2] = ["/etc/docker/certs.d", "/etc/containers/certs.d"]
 /// The growth of the process during one request at which the response counts as endless.
 const MAX_GROWTH_KIB: u64 = 64 << 10;
 
+/// A client after its login, and its bearer token.
+type Session = (Client, Option<String>);
+
 pub(super) struct Endpoint<'a> {
     settings: &'a Settings,
     reference: &'a Reference,
     mirror: Option<Mirror>,
     pub(super) login: Option<Login>,
-    /// The client after its login. Each endpoint has its own, so no token reaches another.
-    session: Mutex<Option<Client>>,
+    /// Each endpoint has its own, so no token reaches another.
+    session: Mutex<Option<Session>>,
     /// True once a manifest was refused. A registry whose `/v2/` is open names its token server only then.
     is_challenged: AtomicBool,
+    pub(super) retry_after: RetryAfter,
 }
 
 impl<'a> Endpoint<'a> {
@@ -84,6 +89,7 @@ impl<'a> Endpoint<'a> {
             login,
             session: Mutex::new(None),
             is_challenged: AtomicBool::new(false),
+            retry_after: RetryAfter::default(),
         };
         Ok(mirrors.chain(own).chain(anonymous).map(endpoint).collect())
     }
@@ -134,7 +140,8 @@ impl<'a> Endpoint<'a> {
 
     /// The manifest with this digest, or else that of the tag.
     pub(super) async fn manifest(&self, digest: Option<&Digest>) -> Result<Vec<u8>, Error> {
-        let (client, target, auth) = (self.session().await?, self.target(digest), self.auth());
+        let ((client, token), target, auth) =
+            (self.session().await?, self.target(digest), self.auth());
         // The client verifies the digest.
         let response = bounded(client.pull_manifest_raw(&target, &auth, &MANIFEST_TYPES)).await;
         if matches!(response, Err(OciError::UnauthorizedError { .. }))
@@ -143,7 +150,7 @@ impl<'a> Endpoint<'a> {
             self.reset();
             return Box::pin(self.manifest(digest)).await;
         }
-        let (body, _) = response.map_err(|error| self.classify(&error))?;
+        let (body, _) = self.checked(response, token).await?;
         if body.len() as u64 > MAX_DOCUMENT_BYTES {
             return Err(oversized("the manifest"));
         }
@@ -152,7 +159,7 @@ impl<'a> Endpoint<'a> {
 
     /// Asks for a blob from `offset` on. A registry may send all of it instead.
     pub(super) async fn blob(&self, digest: &Digest, offset: u64) -> Result<BlobResponse, Error> {
-        let (client, target) = (self.session().await?, self.target(None));
+        let ((client, token), target) = (self.session().await?, self.target(None));
         let digest = digest.to_string();
         let response = match offset {
             0 => bounded(client.pull_blob_stream(&target, digest.as_str()))
@@ -170,7 +177,37 @@ impl<'a> Endpoint<'a> {
                 }
             }
         };
-        response.map_err(|error| self.classify(&error))
+        self.checked(response, token).await
+    }
+
+    /// Classifies a failure, and learns how long a rate limit lasts.
+    async fn checked<T>(
+        &self,
+        response: Result<T, OciError>,
+        token: Option<String>,
+    ) -> Result<T, Error> {
+        let cause = match response {
+            Ok(value) => return Ok(value),
+            Err(cause) => cause,
+        };
+        let error = self.classify(&cause);
+        if let OciError::RegistryError { url, .. } | OciError::ServerError { url, .. } = &cause
+            && error.kind == ErrorKind::RateLimited
+            && let Ok(client) = oauth::client(&self.config(ClientProtocol::Https)?)
+        {
+            let request = client.get(url).header(ACCEPT, MANIFEST_TYPES.join(", "));
+            // After a redirect, the URL is another server's.
+            let is_own = url.split('/').nth(2) == Some(self.host());
+            let request = match (token, self.auth()) {
+                (Some(token), _) if is_own => request.bearer_auth(token),
+                (_, RegistryAuth::Basic(user, password)) if is_own => {
+                    request.basic_auth(user, Some(password))
+                }
+                _ => request,
+            };
+            self.retry_after.learn(request).await;
+        }
+        Err(error)
     }
 
     /// Classifies a failure in the middle of a blob.
@@ -189,18 +226,21 @@ impl<'a> Endpoint<'a> {
         *self.session.lock().unwrap_or_else(PoisonError::into_inner) = None;
     }
 
-    async fn session(&self) -> Result<Client, Error> {
-        let slot = || self.session.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(client) = slot().clone() {
-            return Ok(client);
+    async fn session(&self) -> Result<Session, Error> {
+        if !self.retry_after.remaining().is_zero() {
+            return Err(self.status(429, ""));
         }
-        let client = self.connect().await?;
-        *slot() = Some(client.clone());
-        Ok(client)
+        let slot = || self.session.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(session) = slot().clone() {
+            return Ok(session);
+        }
+        let session = self.connect().await?;
+        *slot() = Some(session.clone());
+        Ok(session)
     }
 
     /// Tries HTTPS, then plain HTTP where that is allowed. A bad certificate never leads to plain HTTP.
-    async fn connect(&self) -> Result<Client, Error> {
+    async fn connect(&self) -> Result<Session, Error> {
         let (target, auth) = (self.target(None), self.auth());
         let log_in = async |protocol: ClientProtocol| {
             let config = self.config(protocol)?;
@@ -210,7 +250,7 @@ impl<'a> Endpoint<'a> {
             let client = Client::try_from(config).map_err(|it| no_client(&it))?;
             let token = bounded(client.auth(&target, &auth, RegistryOperation::Pull)).await;
             if !matches!(token, Ok(None)) || !self.is_challenged.load(Relaxed) {
-                return Ok::<_, Error>(token.map(|_| client));
+                return Ok::<_, Error>(token.map(|it| (client, it)));
             }
             Ok(bounded(self.answer_challenge(client)).await)
         };
@@ -226,7 +266,7 @@ impl<'a> Endpoint<'a> {
     }
 
     /// A client that has logged in with an identity token.
-    async fn redeem(&self, config: ClientConfig, token: &str) -> Result<Client, OciError> {
+    async fn redeem(&self, config: ClientConfig, token: &str) -> Result<Session, OciError> {
         let target = self.target(self.reference.digest.as_ref());
         let (path, name) = (target.repository(), target.digest().or(target.tag()));
         let root = match config.protocol {
@@ -238,12 +278,12 @@ impl<'a> Endpoint<'a> {
             oauth::bearer_token(&oauth::client(&config)?, &[root, manifest], path, token).await?;
         let auth = bearer.map_or(RegistryAuth::Anonymous, RegistryAuth::Bearer);
         let client = Client::try_from(config)?;
-        client.auth(&target, &auth, RegistryOperation::Pull).await?;
-        Ok(client)
+        let token = client.auth(&target, &auth, RegistryOperation::Pull).await?;
+        Ok((client, token))
     }
 
     /// Gives the client the token for the challenge of the manifest's URL.
-    async fn answer_challenge(&self, client: Client) -> Result<Client, OciError> {
+    async fn answer_challenge(&self, client: Client) -> Result<Session, OciError> {
         let target = self.target(self.reference.digest.as_ref());
         let name = target.digest().or(target.tag()).unwrap_or_default();
         // The client takes its challenge from REGISTRY/v2/ alone, so the rest of that URL becomes a query.
@@ -253,19 +293,13 @@ impl<'a> Endpoint<'a> {
             self.host(),
             target.repository()
         ));
-        if let Some(token) = client
+        let token = client
             .auth(&asked, &self.auth(), RegistryOperation::Pull)
-            .await?
-        {
-            client
-                .auth(
-                    &target,
-                    &RegistryAuth::Bearer(token),
-                    RegistryOperation::Pull,
-                )
-                .await?;
+            .await?;
+        if let Some(auth) = token.clone().map(RegistryAuth::Bearer) {
+            client.auth(&target, &auth, RegistryOperation::Pull).await?;
         }
-        Ok(client)
+        Ok((client, token))
     }
 
     /// True if the first request, not that for a token, found no TLS server.

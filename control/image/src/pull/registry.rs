@@ -2,6 +2,7 @@
 
 use std::{
     fs::{self, File},
+    hash::{BuildHasher, RandomState},
     io::Write,
     path::Path,
     sync::{
@@ -9,7 +10,7 @@ use std::{
         atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed},
     },
     thread,
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use futures::StreamExt;
@@ -26,7 +27,7 @@ use crate::{
     request::Login,
 };
 
-/// The waits between attempts under a rate limit. After the last, the driver's own back-off takes over.
+/// The shortest waits between attempts under a rate limit. After the last, the driver's own back-off takes over.
 const BACKOFF_SECONDS: [u64; 8] = [1, 2, 4, 8, 16, 32, 60, 60];
 /// The time that an endpoint gets for a tag whose last image is stored.
 const TAG_CHECK_TIMEOUT: Duration = Duration::from_secs(10);
@@ -234,15 +235,20 @@ impl<'a> Registry<'a> {
 
     fn with_backoff<T>(&self, attempt: impl Fn() -> Result<T, Error>) -> Result<T, Error> {
         for seconds in BACKOFF_SECONDS {
-            match attempt() {
-                Err(error) if error.kind == ErrorKind::RateLimited => {
-                    Event::Progress(format!("waiting {seconds} s: {error}")).send();
-                }
+            let error = match attempt() {
+                Err(error) if error.kind == ErrorKind::RateLimited => error,
                 result => return result,
-            }
-            for _ in 0..seconds {
+            };
+            let own = self.endpoints.last().map(|it| it.retry_after.remaining());
+            let shortest = Duration::from_secs(seconds).max(own.unwrap_or_default());
+            // Up to half as long again, so that the sites of a wave do not ask in step.
+            let wait =
+                shortest.mul_f64(1.0 + (RandomState::new().hash_one(0) % 512) as f64 / 1024.0);
+            Event::Progress(format!("waiting {} s: {error}", wait.as_secs())).send();
+            let end = Instant::now() + wait;
+            while let Some(left) = end.checked_duration_since(Instant::now()) {
                 self.ensure_wanted()?;
-                thread::sleep(Duration::from_secs(1));
+                thread::sleep(left.min(Duration::from_secs(1)));
             }
         }
         attempt()

@@ -9,13 +9,39 @@ use weft_testkit::image::Layer;
 use crate::{
     Host, assert_fails,
     mock::{Auth, Fault, IDENTITY_TOKEN, LOGIN, Mock},
-    pinned, request, with_secrets,
+    pinned, request, wait_for, with_secrets,
 };
 
 fn trust(host: &mut Host, authority: &str) {
     let path = host.dir.path().join("ca.pem");
     fs::write(&path, authority).unwrap();
     host.settings.ca_files.push(path);
+}
+
+#[test]
+fn a_pull_waits_for_as_long_as_the_registry_asks() {
+    for (auth, target) in [
+        (Auth::Basic, "manifests"),
+        (Auth::Token, "manifests"),
+        (Auth::Token, "blobs"),
+    ] {
+        let (host, registry) = (Host::new(), Mock::start());
+        registry.state().auth = auth;
+        let tag = with_secrets(&registry.push("1", &[]), &[LOGIN]);
+        (0..2).for_each(|_| registry.inject(target, Fault::RetryAfter(120)));
+        let mut pull = host.start("pod", &tag);
+        let seconds: u64 = wait_for(|| {
+            let progress = pull.poll().progress;
+            progress
+                .split_once("waiting ")?
+                .1
+                .split_once(' ')?
+                .0
+                .parse()
+                .ok()
+        });
+        assert!((110..=180).contains(&seconds), "{target}: {seconds}");
+    }
 }
 
 #[test]

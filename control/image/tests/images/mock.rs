@@ -32,6 +32,8 @@ pub(crate) enum Auth {
 #[derive(Clone, Copy)]
 pub(crate) enum Fault {
     Status(u16),
+    /// Refuses a request that has the right login for this many seconds.
+    RetryAfter(u32),
     /// Closes the connection after this many bytes of the body.
     Break(usize),
     /// Sends this many bytes of the body, then nothing.
@@ -178,7 +180,7 @@ impl Mock {
         let due = faults.position(|(target, _)| request.target.contains(target));
         let fault = due.map(|at| state.faults.remove(at).1);
         let (mut status, mut body) = state.answer(&request);
-        let challenge = match state.auth {
+        let mut headers = match state.auth {
             _ if status != 401 => String::new(),
             Auth::Open => String::new(),
             Auth::Basic => "WWW-Authenticate: Basic realm=\"mock\"\r\n".to_owned(),
@@ -191,6 +193,9 @@ impl Mock {
         drop(state);
         match (fault, request.offset) {
             (Some(Fault::Status(code)), _) => (status, body) = (code, Vec::new()),
+            (Some(Fault::RetryAfter(seconds)), _) if status == 200 => {
+                (status, body, headers) = (429, Vec::new(), format!("Retry-After: {seconds}\r\n"));
+            }
             (Some(Fault::Endless), _) => {
                 stream.write_all(b"HTTP/1.1 200 OK\r\n\r\n")?;
                 // Enough for any limit, and still no danger to this machine.
@@ -201,7 +206,7 @@ impl Mock {
             _ => {}
         }
         let length = body.len();
-        let head = format!("{challenge}Content-Length: {length}\r\nConnection: close");
+        let head = format!("{headers}Content-Length: {length}\r\nConnection: close");
         stream.write_all(format!("HTTP/1.1 {status} Mock\r\n{head}\r\n\r\n").as_bytes())?;
         if let Some(Fault::Break(sent) | Fault::Stall(sent)) = fault {
             body.truncate(sent);
