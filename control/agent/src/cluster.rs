@@ -579,7 +579,8 @@ impl Cluster {
         for (id, status) in statuses {
             let node = self.nodes.get(&status.node);
             let ready = node.is_some_and(|node| node.standing(now) == NodeAvailability::Ready);
-            if ready && status.state == State::Serving {
+            // A new agent has no record of the process that served when the NetManager left.
+            if status.state == State::Serving && (ready || !self.seen.contains_key(id)) {
                 self.seen.insert(id.clone(), status.life);
             }
             let order = self.orders.as_ref().and_then(|orders| orders.get(id));

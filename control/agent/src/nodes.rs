@@ -356,18 +356,18 @@ impl Node {
         self.measured.traffic.as_ref().filter(|_| is_current)
     }
 
-    /// True if its kernel may forward calls: it has a table, and has not been away for so long that its instances were
-    /// given up.
+    /// True if it has a table, and is ready or left a moment ago.
     #[must_use]
     pub fn may_have_callers(&self, now: Instant) -> bool {
         let is_recent = |since: Instant| now < since + DETACHED_GRACE;
         self.known.applied.is_some() && self.away_since(now).is_none_or(is_recent)
     }
 
-    /// True while it is away, but its kernel may still forward.
+    /// True while it is away, but its kernel may still forward: its kubelet is ready, or it left a moment ago.
     #[must_use]
     pub fn is_detached(&self, now: Instant) -> bool {
-        self.standing(now) != NodeAvailability::Ready && self.may_have_callers(now)
+        let is_alive = self.host.is_detached && !self.is_shut_out;
+        self.standing(now) != NodeAvailability::Ready && (is_alive || self.may_have_callers(now))
     }
 
     /// The start of its absence, for fencing. A node that is merely expected does not count as back.
@@ -451,8 +451,7 @@ pub fn instance_id(instance: &InstanceRef) -> InstanceId {
     }
 }
 
-/// Time that a serving instance stays on a node whose NetManager is away. The kernel forwards without the NetManager,
-/// which is usually back within a second.
+/// Time for which a node that is away is taken to work without further evidence, as while its worker restarts.
 pub const DETACHED_GRACE: Duration = Duration::from_secs(30);
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

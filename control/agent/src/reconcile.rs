@@ -175,23 +175,21 @@ pub enum Action {
 }
 
 impl View<'_> {
-    /// Whether an instance serves on as if its node were ready: the node is, or it went away a moment ago and
-    /// the very process that served then serves now.
+    /// Whether an instance takes calls. The kernel forwards without a NetManager, so the word of the instance's driver
+    /// counts for as long as that is heard. A pod keeps its interface through the restarts of its containers.
     #[must_use]
     pub fn serves(&self, id: &InstanceId, status: &Status) -> bool {
-        if status.state != State::Serving {
-            return false;
-        }
-        match self.standing(&status.node) {
-            NodeAvailability::Ready => true,
-            // Peers cannot reach a node whose key was withdrawn.
-            NodeAvailability::Away(since) => {
-                let node = self.nodes.get(&status.node);
-                node.is_some_and(|node| node.known.hello.is_some())
-                    && self.is_undisturbed(id, status)
-                    && self.now < since + DETACHED_GRACE
-            }
-        }
+        let node = self.nodes.get(&status.node);
+        status.state == State::Serving
+            && node.is_some_and(|node| match node.standing(self.now) {
+                NodeAvailability::Ready => true,
+                // Peers cannot reach a node whose key was withdrawn.
+                NodeAvailability::Away(_) => {
+                    node.known.hello.is_some()
+                        && !node.is_timed_out(self.now)
+                        && (self.has_scheduler || self.is_undisturbed(id, status))
+                }
+            })
     }
 
     /// Whether one-writer instances may run.
@@ -224,7 +222,7 @@ impl View<'_> {
         status.state == State::Serving && self.seen.get(id) == Some(&status.life)
     }
 
-    /// The time at which the instance is evicted; `None` if its node is ready.
+    /// The time at which the instance is evicted; `None` if its node is ready, or only its NetManager is away.
     #[must_use]
     pub fn patience_ends(&self, id: &InstanceId, status: &Status) -> Option<Instant> {
         if self.has_scheduler {
@@ -236,6 +234,7 @@ impl View<'_> {
         }
         match self.standing(&status.node) {
             NodeAvailability::Ready => None,
+            NodeAvailability::Away(_) if self.serves(id, status) => None,
             NodeAvailability::Away(since) if self.is_undisturbed(id, status) => {
                 Some(since + DETACHED_GRACE)
             }

@@ -1,7 +1,7 @@
 //! Builds the agent's report to the leads: a pure function.
 //!
 //! An instance is ready when its process serves, its node lists its endpoint, and the node is ready (or the process
-//! serves undisturbed through a short NetManager outage). An instance that was ordered to stop is reported stopped once
+//! serves on while the NetManager is away). An instance that was ordered to stop is reported stopped once
 //! nothing of it remains.
 
 use std::net::{Ipv4Addr, SocketAddr};
@@ -10,7 +10,7 @@ use control_model::{
     assignment::Want,
     host::HostFacts,
     name::InstanceId,
-    report::{EndpointFact, InstanceReport, NodeReport, Phase, Report},
+    report::{ENDPOINT_UNKNOWN, EndpointFact, InstanceReport, NodeReport, Phase, Report},
 };
 use weft_agent_driver::{Families, NODE_NOT_READY, POD_UNREADY, State, Status};
 
@@ -204,12 +204,7 @@ fn running(view: &View<'_>, id: &InstanceId, status: Option<&Status>) -> Instanc
             ..told(id, node, Phase::NotReady, reason)
         },
         State::Serving => match endpoint(view, id, status) {
-            None => told(
-                id,
-                node,
-                Phase::Starting,
-                "its node has not reported its endpoint yet; if that lasts, check the node's NetManager",
-            ),
+            None => told(id, node, Phase::Starting, ENDPOINT_UNKNOWN),
             endpoint if view.serves(id, status) => InstanceReport {
                 endpoint,
                 is_listening: status.is_listening,

@@ -262,15 +262,33 @@ fn a_process_that_serves_on_survives_its_netmanager_but_a_new_one_does_not() {
     scene.has(&a, "n1", State::Serving);
     scene.seen.insert(a.clone(), 1);
     scene.nodes.get_mut("n1").unwrap().broke(1, scene.now);
-    scene.after(Duration::from_secs(29));
+    scene.after(Duration::from_secs(3600));
     assert_eq!(scene.does(), []);
     assert!(scene.view().serves(&a, &scene.statuses[&a]));
     scene.seen.insert(a.clone(), 0);
     assert!(!scene.view().serves(&a, &scene.statuses[&a]));
     assert_eq!(scene.does(), [stops(&a, 0)]);
     scene.seen.insert(a.clone(), 1);
-    scene.after(Duration::from_secs(1));
+    scene.nodes.get_mut("n1").unwrap().shut_out(scene.start);
     assert_eq!(scene.does(), [stops(&a, 5000)]);
+}
+
+#[test]
+fn a_pod_serves_without_its_netmanager_while_its_kubelet_says_so() {
+    let mut scene = Scene::new();
+    let a = id("s", 1);
+    scene.has(&a, "n1", State::Serving);
+    scene.nodes.get_mut("n1").unwrap().broke(1, scene.now);
+    scene.after(Duration::from_secs(3600));
+    let view = View {
+        has_scheduler: true,
+        ..scene.view()
+    };
+    assert!(view.serves(&a, &scene.statuses[&a]));
+    let node = scene.nodes.get_mut("n1").unwrap();
+    assert!(!node.is_detached(scene.now));
+    node.host.is_detached = true;
+    assert!(node.is_detached(scene.now));
 }
 
 #[test]

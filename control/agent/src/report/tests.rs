@@ -131,8 +131,8 @@ fn an_instance_on_a_node_that_is_away_is_not_ready_unless_it_serves_on_undisturb
     assert_eq!(told_of(&scene).phase, Phase::NotReady);
     scene.seen.insert(id("s", 1), 1);
     assert_eq!(told_of(&scene).phase, Phase::Ready);
-    scene.after(Duration::from_secs(30));
-    assert_eq!(told_of(&scene).phase, Phase::NotReady);
+    scene.after(Duration::from_secs(3600));
+    assert_eq!(told_of(&scene).phase, Phase::Ready);
     assert!(!report(&scene.view()).nodes["n1"].ready);
     assert!(report(&scene.view()).nodes["n2"].ready);
 }

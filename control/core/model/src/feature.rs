@@ -137,7 +137,6 @@ features! {
     15 JoinLimits "a join is refused if the mesh has 2,000 clusters, or no IPv4 block for a node",
     16 SafeData "an image always runs in its container; a `hostPath` is its host's own; an instance that has written to its image's `VOLUME` is neither moved for a gain nor preempted",
     16 LiveTargets "a forwarder's `externalName` and `addresses` change without a restart",
-    16 ForwardingNodes "a pod stays in service while its NetManager is away",
     16 HistoryLosses "the leads learn every deletion after a loss of history, and report the loss until an admin acknowledges it",
 }
 

@@ -68,7 +68,8 @@ pub struct HostFacts {
     /// The reason why its kernel lacks its newest table; empty if it has that.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub table_failure: String,
-    /// On Kubernetes: its NetManager left a moment ago, and its kernel is taken to forward still.
+    /// On Kubernetes: its kernel is taken to forward without its NetManager. The driver sets it while the kubelet is
+    /// ready, and the agent reports it only for a node that is away.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_detached: bool,
 }

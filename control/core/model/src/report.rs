@@ -160,6 +160,10 @@ impl NodeReport {
     }
 }
 
+/// The reason of a starting instance that serves by its driver's word. Agents of every release say only this.
+pub const ENDPOINT_UNKNOWN: &str =
+    "its node has not reported its endpoint yet; if that lasts, check the node's NetManager";
+
 /// The state of a running or stopped instance.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct InstanceReport {

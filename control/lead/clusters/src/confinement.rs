@@ -132,6 +132,7 @@ pub(crate) fn confine(base: &KnowledgeBase, cluster: &Name, report: &mut Report)
     };
     let mut left_out = Vec::new();
     let listed: BTreeSet<String> = report.nodes.keys().cloned().collect();
+    unheard::complete_instances(base, cluster, report);
     for (name, node) in &mut report.nodes {
         unheard::complete(base, (cluster, name), node);
         if let Err(claim) = claims.key(name, &node.public_key, |it| listed.contains(it)) {

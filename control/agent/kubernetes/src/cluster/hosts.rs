@@ -5,6 +5,7 @@ use std::{collections::BTreeMap, net::IpAddr};
 use control_model::host::HostFacts;
 use k8s_openapi::api::core::v1::Node;
 
+use super::attach::NodeFacts;
 use crate::manifest::UNATTACHABLE;
 
 /// The limits that the leads put on a node's labels.
@@ -47,6 +48,7 @@ impl Machine {
                 labels: labels(node),
                 knows_options: true,
                 limits_egress: true,
+                is_detached: NodeFacts::of(node).outage.is_none(),
                 ..HostFacts::default()
             },
             addresses: addresses.take(MAX_ADDRESSES).collect(),

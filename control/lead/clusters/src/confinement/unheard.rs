@@ -1,8 +1,39 @@
-//! Completes the report of a node that a new agent has not heard of, so that it stays its peers' peer.
+//! Completes the report of a node that a new agent has not heard of, so that it stays its peers' peer and its instances
+//! stay in service.
 
-use control_model::{name::Name, report::NodeReport};
+use control_model::{
+    name::{Name, ServiceName},
+    report::{ENDPOINT_UNKNOWN, EndpointFact, InstanceReport, NodeReport, Phase, Report},
+};
 use control_state::base::KnowledgeBase;
 use weft_identity::{Identity, Role};
+
+/// Gives the running instances on such nodes the endpoints that they had. Call it before [`complete`].
+pub(super) fn complete_instances(base: &KnowledgeBase, cluster: &Name, report: &mut Report) {
+    for instance in &mut report.instances {
+        let node = report.nodes.get(&instance.node);
+        if node.is_some_and(|it| it.is_unheard)
+            && !may_be_revoked(base, cluster, &instance.node)
+            && let Ok(service) = instance.id.service.parse::<ServiceName>()
+            && let slot = service.slot(instance.id.instance)
+            && let Some(binding) = base.bindings().binding(&slot, instance.id.epoch)
+            && (&binding.cluster, &*binding.node) == (cluster, &*instance.node)
+            && let Some(endpoint) = &binding.endpoint
+        {
+            keep_endpoint(instance, endpoint);
+        }
+    }
+}
+
+fn keep_endpoint(instance: &mut InstanceReport, endpoint: &EndpointFact) {
+    if instance.phase == Phase::Starting && instance.reason == ENDPOINT_UNKNOWN {
+        instance.phase = Phase::Ready;
+        instance.reason.clear();
+    }
+    if matches!(instance.phase, Phase::Ready | Phase::NotReady) {
+        instance.endpoint.get_or_insert_with(|| endpoint.clone());
+    }
+}
 
 pub(super) fn complete(
     base: &KnowledgeBase,
@@ -71,6 +102,24 @@ mod tests {
         };
         complete(base, (&edge(), "n1"), &mut node);
         node
+    }
+
+    #[test]
+    fn an_instance_on_an_unheard_node_stays_as_ready_as_its_driver_says() {
+        let service: ServiceName = "shop/web/front".parse().unwrap();
+        let endpoint = EndpointFact {
+            addr6: "fd00::2".parse().unwrap(),
+            addr4: None,
+        };
+        for (phase, reason, wanted) in [
+            (Phase::Starting, ENDPOINT_UNKNOWN, (Phase::Ready, true)),
+            (Phase::NotReady, "its probe fails", (Phase::NotReady, true)),
+            (Phase::Starting, "it pulls", (Phase::Starting, false)),
+        ] {
+            let mut instance = InstanceReport::new(service.slot(0).at(1), "n1", phase, reason);
+            keep_endpoint(&mut instance, &endpoint);
+            assert_eq!((instance.phase, instance.endpoint.is_some()), wanted);
+        }
     }
 
     #[test]
