@@ -1567,7 +1567,7 @@ kind: ClusterRole
 metadata: { name: weft-agent }
 rules:
   - { apiGroups: [""], resources: [namespaces, nodes, pods, services], verbs: [list, watch] }
-  # For the label weft.dev/unattachable, to which the policy weft-node-label limits it.
+  # For Weft's label and taint, to which the policy weft-node-label limits it.
   - { apiGroups: [""], resources: [nodes], verbs: [patch] }
   - { apiGroups: [discovery.k8s.io], resources: [endpointslices], verbs: [list, watch] }
   - { apiGroups: [""], resources: [endpoints], verbs: [list, watch] }
@@ -1634,7 +1634,7 @@ rules:
   - { apiGroups: [metrics.k8s.io], resources: [pods], verbs: [list] }
 ---
 # Source: weft/templates/leave.yaml
-# Nodes that are not ready are not waited for, and all lose the label weft.dev/unattachable.
+# Nodes that are not ready are not waited for, and all lose Weft's label and taint.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata: { name: weft-leave }
@@ -1937,7 +1937,7 @@ spec:
     metadata:
       labels: { app.kubernetes.io/name: weft-agent }
       annotations:
-        checksum/configuration: "53a8983513"
+        checksum/configuration: "9db3b5a7c7"
         # Its emptyDirs would keep the Cluster Autoscaler from removing the node.
         cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes: state,run
     spec:
@@ -2148,7 +2148,7 @@ spec:
 apiVersion: batch/v1
 kind: Job
 metadata:
-  name: weft-init-1-3d66ced869
+  name: weft-init-1-c5cbb1aeec
   namespace: weft-system
   labels: { app.kubernetes.io/name: weft-init }
 spec:
@@ -2220,10 +2220,18 @@ spec:
   variables:
     - { name: before, expression: "oldObject.metadata.?labels.orValue({})" }
     - { name: after, expression: "object.metadata.?labels.orValue({})" }
-  validations:
-    - message: Weft may change only the label weft.dev/unattachable of a node
+    - name: taints
       expression: >-
-        object.?spec == oldObject.?spec
+        [oldObject, object].map(node, node.?spec.?taints.orValue([]).filter(it,
+        it.key != 'status-taint.cluster-autoscaler.kubernetes.io/weft-unattachable' || it.effect != 'PreferNoSchedule'))
+  validations:
+    - message: Weft may change only the label weft.dev/unattachable of a node, and its taint weft-unattachable
+      expression: >-
+        variables.taints[0] == variables.taints[1]
+        && object.?spec.?unschedulable == oldObject.?spec.?unschedulable
+        && object.?spec.?podCIDRs == oldObject.?spec.?podCIDRs
+        && object.?spec.?providerID == oldObject.?spec.?providerID
+        && object.?spec.?configSource == oldObject.?spec.?configSource
         && object.metadata.?annotations == oldObject.metadata.?annotations
         && object.metadata.?finalizers == oldObject.metadata.?finalizers
         && object.metadata.?ownerReferences == oldObject.metadata.?ownerReferences

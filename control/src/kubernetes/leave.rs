@@ -16,7 +16,7 @@ use kube::{
 };
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
-use weft_agent_kubernetes::{manifest::UNATTACHABLE, multus::network_users, withdraw};
+use weft_agent_kubernetes::{multus::network_users, unmark_node, withdraw};
 
 const AGENT: &str = "weft-agent";
 const NETMANAGER: &str = "weft-netmanager";
@@ -100,7 +100,7 @@ impl Leave {
                 );
             }
         }
-        unlabel_nodes(client).await?;
+        unmark_nodes(client).await?;
         self.remove_nodes(client).await?;
         if let Some(network) = &self.network {
             name_users(client, &open, network).await;
@@ -178,19 +178,12 @@ impl Leave {
 }
 
 /// The Deployments of goals stay, and would avoid those nodes for ever.
-async fn unlabel_nodes(client: &Client) -> anyhow::Result<()> {
+async fn unmark_nodes(client: &Client) -> anyhow::Result<()> {
     let nodes: Api<Node> = Api::all(client.clone());
-    let patch = Patch::Merge(json!({ "metadata": { "labels": { UNATTACHABLE: null } } }));
-    for node in nodes
-        .list_metadata(&ListParams::default().labels(UNATTACHABLE))
-        .await?
-    {
-        let name = node.name_any();
-        if let Err(error) = nodes
-            .patch_metadata(&name, &PatchParams::default(), &patch)
-            .await
-        {
-            eprintln!("node {name} may keep the label {UNATTACHABLE}: {error}");
+    for node in nodes.list(&ListParams::default()).await? {
+        if let Err(error) = unmark_node(client, &node).await {
+            let name = node.name_any();
+            eprintln!("node {name} may keep Weft's label or taint: {error}");
         }
     }
     Ok(())

@@ -12,7 +12,7 @@ kind: ClusterRole
 metadata: { name: weft-agent }
 rules:
   - { apiGroups: [""], resources: [namespaces, nodes, pods, services], verbs: [list, watch] }
-  # For the label weft.dev/unattachable, to which the policy weft-node-label limits it.
+  # For Weft's label and taint, to which the policy weft-node-label limits it.
   - { apiGroups: [""], resources: [nodes], verbs: [patch] }
   - { apiGroups: [discovery.k8s.io], resources: [endpointslices], verbs: [list, watch] }
   - { apiGroups: [""], resources: [endpoints], verbs: [list, watch] }

@@ -25,7 +25,7 @@ metadata: { name: weft-leave, namespace: {{ .Release.Namespace }} }
 roleRef: { apiGroup: rbac.authorization.k8s.io, kind: Role, name: weft-leave }
 subjects: [{ kind: ServiceAccount, name: weft-leave, namespace: {{ .Release.Namespace }} }]
 ---
-# Nodes that are not ready are not waited for, and all lose the label weft.dev/unattachable.
+# Nodes that are not ready are not waited for, and all lose Weft's label and taint.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata: { name: weft-leave }

@@ -5,6 +5,7 @@ pub(crate) mod denials;
 pub(crate) mod dry_run;
 #[cfg(test)]
 pub(crate) mod fake_api;
+pub(crate) mod node_marks;
 pub(crate) mod ownership;
 pub(crate) mod request;
 pub(crate) mod writes;

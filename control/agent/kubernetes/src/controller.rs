@@ -288,7 +288,7 @@ impl Controller {
         }
         let attached = self.attached.borrow();
         if let Some(attached) = &*attached {
-            residents.label_nodes(attached, self.client.default_namespace(), &mut writes);
+            residents.mark_nodes(attached, self.client.default_namespace(), &mut writes);
             residents.review(attached, self.client.default_namespace(), &mut writes);
         }
         let unfollowed = self

@@ -47,7 +47,9 @@ use self::{
         shared::{Shared, is_over, status},
     },
 };
-pub use self::{credentials::keep_credentials, ports::forwarded_ports};
+pub use self::{
+    api::node_marks::unmark_node, credentials::keep_credentials, ports::forwarded_ports,
+};
 
 mod access;
 mod api;

@@ -61,7 +61,7 @@ pub(crate) const INSTANCES: &str = "weft.dev/instances";
 const SPREAD_GROUP: &str = "weft.dev/spread-group";
 /// Labels the pods that a NetworkPolicy keeps from the cluster's own network.
 pub(crate) const EGRESS: &str = "weft.dev/egress";
-/// Labels the nodes that cannot attach a pod. An autoscaler's model of a new node lacks it.
+/// Labels the nodes that the pods of goals must not be scheduled to.
 pub const UNATTACHABLE: &str = "weft.dev/unattachable";
 /// The `app.kubernetes.io/managed-by` value of Weft's objects.
 pub const MANAGER: &str = "weft";

@@ -27,6 +27,7 @@ use tokio::time::{Instant, timeout};
 use super::{
     backoff::Backoff,
     dry_run,
+    node_marks::NodeMarks,
     ownership::{FOREIGN_NAME, check, put_own},
     request::{ANSWER, AT_ONCE, gone_is_done, put},
 };
@@ -124,6 +125,8 @@ pub(crate) enum Op {
     Status(crd::Status),
     /// The same for any kind: a merge patch of its status.
     StatusFields(Value),
+    /// Sets Weft's label and taint of a node.
+    Mark(NodeMarks),
     Delete,
     /// A pod's deletion within its disruption budget.
     Evict,
@@ -227,6 +230,7 @@ impl Writer {
                     .await
                     .map(drop)
             }
+            Op::Mark(marks) => marks.write(&self.client, name).await,
             Op::Evict => self.evict(object).await,
             Op::Warn(reason, note) => self.warn(object, reason, note).await,
             Op::Inform(reason, note) => self.record(object, EventType::Normal, reason, note).await,

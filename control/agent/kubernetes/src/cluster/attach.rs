@@ -121,6 +121,11 @@ impl PodFacts {
         }
     }
 
+    /// True for a goal's pod in its first run. Without `net1` it has never had a caller.
+    fn is_unused(&self) -> bool {
+        self.service.is_some() && !self.lifecycle.has_restarted
+    }
+
     /// The pod's endpoint, trusted only from the node that the API server assigns the pod to.
     pub(crate) fn endpoint<'a>(&self, attached: &'a AttachedPods) -> Option<&'a EndpointFact> {
         attached.get(&self.node)?.endpoints.get(&self.object.uid)
@@ -135,6 +140,8 @@ pub(crate) struct PodInventory {
     pub(crate) open: OpenNamespaces,
     pub(crate) attach: Attach,
     pub(crate) nodes: Vec<NodeFacts>,
+    /// The chart's `node.nodeSelector`.
+    pub(crate) node_selector: Arc<BTreeMap<String, String>>,
     /// The Nodes with a mistake in their annotations.
     pub(crate) node_mistakes: Vec<(Object, String)>,
 }
@@ -342,6 +349,9 @@ impl PodInventory {
             let op = match pod.endpoint(attached) {
                 None if netmanager == Some(None) => not_attached(
                     "the weft-netmanager pod of its node is not ready, and that pod's events say why",
+                ),
+                None if pod.lifecycle.holds_data() && !pod.is_unused() => not_attached(
+                    "Weft does not replace a ready pod that has an emptyDir on disk, so save that data and delete the pod",
                 ),
                 // A job that has not failed may not need the mesh, and would lose its work.
                 None if pod.service.is_some()

@@ -602,6 +602,7 @@ impl Worker {
             open: namespaces.open,
             attach: self.shared.attach.clone(),
             nodes: nodes.clone().map(|it| it.facts.clone()).collect(),
+            node_selector: self.shared.additions.0.clone(),
             node_mistakes: nodes.filter_map(|it| it.public.mistake.clone()).collect(),
         };
         let mut by_node = residents.residents();

@@ -19,6 +19,8 @@ pub(super) struct Lifecycle {
     pub(super) ready_since: Option<i64>,
     pub(super) is_finished: bool,
     pub(super) has_restarted: bool,
+    /// It has an `emptyDir` on disk, which outlasts a reboot but not the pod.
+    has_local_data: bool,
 }
 
 impl Lifecycle {
@@ -35,7 +37,10 @@ impl Lifecycle {
         let conditions = status.and_then(|it| it.conditions.as_ref());
         let mut conditions = conditions.into_iter().flatten();
         let ready = conditions.find(|it| it.type_ == "Ready" && it.status == "True");
+        let volumes = pod.spec.iter().flat_map(|it| it.volumes.iter().flatten());
+        let mut scratch = volumes.filter_map(|it| it.empty_dir.as_ref());
         Self {
+            has_local_data: scratch.any(|it| it.medium.as_deref().is_none_or(str::is_empty)),
             controller: controller
                 .filter(|_| matches!(policy, None | Some("Always")))
                 .map(|it| it.uid.clone()),
@@ -59,6 +64,11 @@ impl Lifecycle {
                 Some("Succeeded" | "Failed")
             ),
         }
+    }
+
+    /// True if it works, and its replacement would lose what it has written.
+    pub(super) fn holds_data(&self) -> bool {
+        self.has_local_data && self.ready_since.is_some()
     }
 }
 

@@ -3,6 +3,10 @@ use serde_json::{Value, from_value, json};
 use weft_agent_driver::NodePods;
 
 use super::*;
+use crate::{
+    api::node_marks::TAINT,
+    manifest::{MANAGED_BY, PART_OF, UNATTACHABLE},
+};
 
 /// The namespace was annotated at this time, and the NetManager became ready at that.
 const ANNOTATED: i64 = 1_000;
@@ -165,69 +169,109 @@ fn a_controller_loses_one_pod_at_a_time_and_unready_ones_first() {
     assert_eq!(evicted(&[rebooted("a"), other]), ["a", "b"]);
 }
 
+fn of_goal(mut pod: Value) -> Value {
+    pod["metadata"]["labels"] = json!({ NAME: "front", PART_OF: "web", MANAGED_BY: "weft" });
+    pod["metadata"]["annotations"] = json!({ "weft.dev/node-selector": "{}" });
+    pod
+}
+
 #[test]
-fn a_node_that_cannot_attach_is_labelled_as_soon_as_that_harms_no_pod() {
-    use crate::manifest::{MANAGED_BY, PART_OF, UNATTACHABLE};
-    let mut running = pod("own", 0, 0);
-    running["metadata"]["labels"] = json!({ NAME: "front", PART_OF: "web", MANAGED_BY: "weft" });
-    running["metadata"]["annotations"] = json!({ "weft.dev/node-selector": "{}" });
+fn a_ready_pod_keeps_its_empty_dir_on_disk() {
+    let with_scratch = |medium: &str| {
+        let mut pod = rebooted("a");
+        pod["spec"]["volumes"] = json!([{ "name": "v", "emptyDir": { "medium": medium } }]);
+        pod
+    };
+    assert!(evicted(&[with_scratch("")]).is_empty());
+    assert_eq!(evicted(&[with_scratch("Memory")]), ["a"]);
+    assert_eq!(evicted(&[unready(with_scratch(""))]), ["a"]);
+    let restarts = "/status/containerStatuses/0/restartCount";
+    for (count, deleted) in [(0, 1), (1, 0)] {
+        let own = with(of_goal(with_scratch("")), restarts, json!(count));
+        assert_eq!(get(&Op::Delete, &[own, netmanager()], &[]).len(), deleted);
+    }
+}
+
+/// The writes for n1 with their delays. `traits` names its marks and its state. It has a NetManager if that is `connected`.
+fn marked(traits: &str, pod: &Value) -> String {
+    let has = |it: &str| traits.contains(it);
+    let labels = [
+        (has("label"), UNATTACHABLE),
+        (!has("left out"), "weft"),
+        (has("karpenter"), "karpenter.sh/nodepool"),
+    ];
+    let labels = labels.into_iter().filter(|it| it.0);
+    let labels: BTreeMap<_, _> = labels.map(|it| (it.1, "true")).collect();
+    let taint = has("taint").then(|| json!({ "key": TAINT, "effect": "PreferNoSchedule" }));
+    let ready = if has("unready") { "False" } else { "True" };
+    let nodes = [
+        json!({ "metadata": { "name": "n1", "labels": labels }, "spec": { "taints": Vec::from_iter(taint) },
+            "status": { "conditions": [{ "type": "Ready", "status": ready }] } }),
+        json!({ "metadata": { "name": "n2" } }),
+    ];
+    let pod = Arc::new(PodFacts::of(&from_value(pod.clone()).unwrap()));
+    let inventory = PodInventory {
+        nodes: nodes
+            .map(|it| NodeFacts::of(&from_value(it).unwrap()))
+            .into(),
+        node_selector: Arc::new([("weft".to_owned(), "true".to_owned())].into()),
+        pods: [(String::new(), pod)].into(),
+        ..PodInventory::default()
+    };
+    let attached = [("n1", has("connected")), ("n2", true)].map(|(name, is_current)| {
+        let listed = NodePods {
+            is_current,
+            ..NodePods::default()
+        };
+        (name.to_owned(), listed)
+    });
+    let mut writes = Vec::new();
+    inventory.mark_nodes(&attached.into(), "weft-system", &mut writes);
+    let said = writes.iter().map(|it| {
+        let verb = match it.op {
+            Op::Mark(marks) => match (marks.has_label, marks.has_taint) {
+                (true, true) => "both",
+                (true, false) => "label",
+                (false, true) => "taint",
+                (false, false) => "clear",
+            },
+            _ => "delete",
+        };
+        format!("{verb} {}", it.delay.as_secs())
+    });
+    String::from_iter(said)
+}
+
+#[test]
+fn a_mark_harms_no_running_pod_and_misleads_no_autoscaler() {
+    let (other, running) = (pod("other", 0, 0), of_goal(pod("own", 0, 0)));
     let pending = with(running.clone(), "/status/phase", json!("Pending"));
     let job = with(pending.clone(), "/spec/restartPolicy", json!("Never"));
-    for (label, is_current, ready, pod, wanted) in [
-        ("a", true, "True", netmanager(), ""),
-        ("a", true, "True", unready(netmanager()), "label 0"),
-        ("a", false, "False", pod("other", 0, 0), "label 0"),
-        ("a", false, "True", pending.clone(), "label 0"),
-        ("a", false, "True", running.clone(), "label 30"),
-        ("a", false, "Unknown", running.clone(), ""),
-        ("a", false, "True", job.clone(), "label 30"),
-        (
-            "a",
-            false,
-            "True",
-            with(job.clone(), "/status/phase", json!("Running")),
-            "",
-        ),
-        (UNATTACHABLE, false, "True", pending, "delete 15"),
-        (UNATTACHABLE, false, "True", running, ""),
-        (UNATTACHABLE, false, "True", job, ""),
-        (UNATTACHABLE, true, "True", netmanager(), "unlabel 0"),
+    let waiting_job = with(job.clone(), "/spec/nodeName", json!(""));
+    for (traits, pod, wanted) in [
+        ("connected", &netmanager(), ""),
+        ("connected", &unready(netmanager()), "taint 5"),
+        ("connected, label, taint", &netmanager(), "clear 0"),
+        ("", &running, "taint 5"),
+        ("taint", &running, ""),
+        ("taint", &pending, "delete 30"),
+        ("taint", &job, ""),
+        // A new node.
+        ("unready", &other, ""),
+        ("karpenter", &other, ""),
+        ("unready", &waiting_job, "label 0"),
+        ("label", &waiting_job, "taint 45"),
+        ("taint", &waiting_job, ""),
+        // The labels of release 0.5.
+        ("label", &running, "clear 0"),
+        ("label, unready", &other, "clear 0"),
+        ("left out, unready", &other, "label 0"),
+        ("left out, taint", &other, "label 0"),
+        ("left out, label", &other, ""),
+        ("left out, label", &pending, "delete 30"),
+        ("left out, label", &running, "clear 0"),
+        ("left out", &running, "taint 5"),
     ] {
-        let node = json!({ "metadata": { "name": "n1", "labels": { label: "true" } }, "status": { "conditions": [{ "type": "Ready", "status": ready }] } });
-        let inventory = PodInventory {
-            nodes: vec![NodeFacts::of(&from_value(node).unwrap())],
-            pods: [(
-                String::new(),
-                Arc::new(PodFacts::of(&from_value(pod.clone()).unwrap())),
-            )]
-            .into(),
-            ..PodInventory::default()
-        };
-        assert!(inventory.pods.values().all(|it| it.mistake.is_none()));
-        let (listed, mut writes) = (
-            NodePods {
-                is_current,
-                ..NodePods::default()
-            },
-            Vec::new(),
-        );
-        inventory.label_nodes(
-            &[("n1".to_owned(), listed)].into(),
-            "weft-system",
-            &mut writes,
-        );
-        let said = writes.iter().map(|it| {
-            let verb = match &it.op {
-                Op::Metadata(patch) if patch["labels"][UNATTACHABLE].is_null() => "unlabel",
-                Op::Metadata(_) => "label",
-                _ => "delete",
-            };
-            format!("{verb} {}", it.delay.as_secs())
-        });
-        assert_eq!(
-            String::from_iter(said),
-            wanted,
-            "{label} {is_current} {ready} {pod}"
-        );
+        assert_eq!(marked(traits, pod), wanted, "{traits}: {pod}");
     }
 }

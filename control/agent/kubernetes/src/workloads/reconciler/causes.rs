@@ -44,7 +44,7 @@ impl ObjectCache {
                 .nodes
                 .known
                 .iter()
-                .filter(|(_, it)| it.facts.is_labelled && it.facts.outage.is_none());
+                .filter(|(_, it)| it.facts.marks.has_label && it.facts.outage.is_none());
             let closed = Vec::from_iter(closed.map(|(name, _)| name.as_str()));
             if !closed.is_empty() {
                 causes.push(format!(
