@@ -28,7 +28,7 @@ use anyhow::{Context, Result, anyhow, ensure};
 
 use self::{
     generator::Generator,
-    model::{Model, Step},
+    model::{Kind, Model, Step},
     oracle::Comparison,
     snapshot::{Addresses, Snapshot},
 };
@@ -68,6 +68,7 @@ fn run_seed(bed: &Testbed, seed: u64) -> Result<()> {
         failing: BTreeSet::new(),
         comparisons: 0,
         findings: 0,
+        failed: [0; 2],
         overtime: Duration::ZERO,
     };
     bed.check(
@@ -76,8 +77,13 @@ fn run_seed(bed: &Testbed, seed: u64) -> Result<()> {
             let ended = run.rounds(&mut generator);
             ended.with_context(|| format!("after {}", run.history.join("; ")))?;
             let rounds = run.history.len() - 1;
-            let sum = format!("{} comparisons in {rounds} rounds", run.comparisons);
+            let [goal, annotated] = run.failed;
+            let sum = format!(
+                "{} comparisons in {rounds} rounds; the goal failed {goal} calls, and the annotated Service {annotated}",
+                run.comparisons
+            );
             ensure!(run.findings == 0, "worse in {} of {sum}", run.findings);
+            ensure!(goal <= annotated, "{sum}");
             Ok(sum)
         },
     );
@@ -94,6 +100,8 @@ struct Run<'a> {
     failing: BTreeSet<String>,
     comparisons: usize,
     findings: usize,
+    /// The sums of [`oracle::failed_calls`].
+    failed: [u64; 2],
     /// Time spent on deadlines that passed. It extends the run, so that one finding does not hide the next.
     overtime: Duration,
 }
@@ -105,6 +113,9 @@ impl Run<'_> {
         let mut snapshot = self.settle(PATIENCE)?;
         ensure!(self.findings == 0, "the workloads did not start");
         let start = Instant::now();
+        for steps in self.model.opening() {
+            snapshot = self.round(&steps, &snapshot)?;
+        }
         while start.elapsed() < SEED_DURATION + self.overtime.min(SEED_DURATION) {
             snapshot = self.round(&generator.pair(&self.model), &snapshot)?;
         }
@@ -123,11 +134,9 @@ impl Run<'_> {
         let mut loaded = oracle::working_routes(&self.model, before);
         loaded.retain(|route| self.model.is_lossless(route.kind, route.from, steps));
         callers::start_loads(self.bed, &loaded)?;
-        for step in steps {
-            let previous = self.model.clone();
-            self.model.apply(step);
-            actions::take(self.bed, step, &previous, &self.model)?;
-        }
+        let is_calm =
+            steps.iter().all(Step::is_maintenance) && !self.model.waits_for_leads(Kind::Goal);
+        actions::take_all(self.bed, steps, &mut self.model)?;
         let snapshot = self.settle(GRACE)?;
         callers::stop_loads(self.bed)?;
         let working = oracle::working_routes(&self.model, &snapshot);
@@ -138,6 +147,16 @@ impl Run<'_> {
         let loads = callers::load_sums(self.bed)?;
         self.report(&oracle::first_calls(&self.model, &working, &first));
         self.report(&oracle::loads(&self.model, &loaded, &loads));
+        if is_calm {
+            self.report(&[oracle::kept_pods(&self.model, before, &snapshot)]);
+        }
+        for (sum, failed) in self
+            .failed
+            .iter_mut()
+            .zip(oracle::failed_calls(&loaded, &loads))
+        {
+            *sum += failed;
+        }
         Ok(snapshot)
     }
 

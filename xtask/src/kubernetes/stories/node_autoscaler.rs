@@ -1,6 +1,7 @@
 //! A cluster that grows and shrinks under load. Its node pool has at most one node.
 //!
-//! The Cluster Autoscaler is no Go module that can be built here, so [`StandIn`] follows the rules of its FAQ.
+//! The Cluster Autoscaler is no Go module that can be built here, so [`StandIn`] follows the rules of its FAQ. Like
+//! it, it copies its model of a new node from a ready one. Like Karpenter, it judges a starting node by its real labels.
 
 use std::time::{Duration, Instant};
 
@@ -11,7 +12,7 @@ use super::{
     chart::is_in_mesh,
     goals,
     load::{self, Load},
-    pods, refuses,
+    pods, refuses, says,
 };
 use crate::{
     demo::mesh::text,
@@ -22,6 +23,7 @@ use crate::{
 };
 
 const POOL_NODE: &str = "n2";
+const STATUS_TAINT: &str = "status-taint.cluster-autoscaler.kubernetes.io/";
 const PODS: &str = "app.kubernetes.io/part-of=elastic";
 /// `--scale-down-unneeded-time` and `--scale-down-delay-after-add`, shortened.
 const UNNEEDED: Duration = Duration::from_secs(10);
@@ -32,6 +34,31 @@ struct StandIn<'a> {
     /// The earliest removal of the pool's node; `None` while there is none.
     removable_at: Option<Instant>,
     added: usize,
+    /// The pool's node when it was last ready.
+    template: Value,
+    /// The scans in which Karpenter would have bought a second node for a pod.
+    surplus: usize,
+}
+
+fn items(list: &Value) -> impl Iterator<Item = &Value> {
+    list.as_array().into_iter().flatten()
+}
+
+/// True if the node's labels meet the pod's required affinity, and it has no taint but Kubernetes' and the `ignored`.
+fn fits(pod: &Value, node: &Value, ignored: &str) -> bool {
+    let holds = |rule: &Value| {
+        let label = &node["metadata"]["labels"][text(rule, "key")];
+        match text(rule, "operator") {
+            "DoesNotExist" => label.is_null(),
+            _ => items(&rule["values"]).any(|it| it == label),
+        }
+    };
+    let affinity = &pod["spec"]["affinity"]["nodeAffinity"];
+    let terms = &affinity["requiredDuringSchedulingIgnoredDuringExecution"]["nodeSelectorTerms"];
+    let prefixes = ["node.kubernetes.io/", "ToBeDeleted", ignored];
+    let is_ignored = |taint: &Value| prefixes.iter().any(|it| text(taint, "key").starts_with(it));
+    (terms.is_null() || items(terms).any(|it| items(&it["matchExpressions"]).all(holds)))
+        && items(&node["spec"]["taints"]).all(is_ignored)
 }
 
 fn milli(quantity: &Value) -> u64 {
@@ -75,8 +102,21 @@ impl StandIn<'_> {
             .filter(|it| it["spec"]["nodeName"] == POOL_NODE);
         let pending = movable.find(|it| it["status"]["conditions"][0]["reason"] == "Unschedulable");
         let Some(removable_at) = self.removable_at else {
-            return pending.map_or(Ok(()), |it| self.add_for(it));
+            let helped = pending.filter(|it| fits(it, &self.template, STATUS_TAINT));
+            return helped.map_or(Ok(()), |it| self.add_for(it));
         };
+        for node in self
+            .cluster
+            .list(&format!("nodes -l kubernetes.io/hostname={POOL_NODE}"))?
+        {
+            if items(&node["status"]["conditions"])
+                .any(|it| it["type"] == "Ready" && it["status"] == "True")
+            {
+                self.template = node;
+            } else if pending.is_some_and(|it| !fits(it, &node, "karpenter.sh/")) {
+                self.surplus += 1;
+            }
+        }
         let is_kept = |pod: &Value| {
             !pods::has_controller(pod)
                 || pod["metadata"]["annotations"]["cluster-autoscaler.kubernetes.io/safe-to-evict"]
@@ -120,6 +160,8 @@ pub(super) fn show(bed: &Testbed) -> Result<()> {
         cluster: paris,
         removable_at: Some(Instant::now()),
         added: 0,
+        template: Value::Null,
+        surplus: 0,
     };
     let budget = json!({ "apiVersion": "policy/v1", "kind": "PodDisruptionBudget", "metadata": { "name": "elastic", "namespace": "shop" },
         "spec": { "minAvailable": 1, "selector": { "matchLabels": { "app.kubernetes.io/part-of": "elastic" } } } });
@@ -137,7 +179,8 @@ pub(super) fn show(bed: &Testbed) -> Result<()> {
     bed.check("the agent may change nothing else of a node", || {
         // kubectl patch would first get the node, which the agent may not.
         let line = "--as system:serviceaccount:weft-system:weft-agent apply --server-side --validate=false -f -";
-        for (labels, spec) in [(json!({ "a": "b" }), json!({})), (json!({}), json!({ "unschedulable": true }))] {
+        let taint = json!({ "taints": [{ "key": format!("{STATUS_TAINT}weft-unattachable"), "effect": "NoSchedule" }] });
+        for (labels, spec) in [(json!({ "a": "b" }), json!({})), (json!({}), json!({ "unschedulable": true })), (json!({}), taint)] {
             let node = json!({ "apiVersion": "v1", "kind": "Node", "metadata": { "name": "n1", "labels": labels }, "spec": spec });
             refuses(paris.kubectl_with(line, &node.to_string()), "only the label")?;
         }
@@ -155,7 +198,16 @@ fn grow_and_shrink(bed: &Testbed, scaler: &mut StandIn<'_>) -> Result<()> {
             Ok(())
         })
     };
-    shrink(scaler)?;
+    pods::without_netmanagers(paris, "n1", || {
+        bed.soon("the node without a NetManager is marked", || {
+            says(
+                &paris.get(&format!("node {POOL_NODE}"))?.to_string(),
+                "unattachable",
+            )
+        })?;
+        shrink(scaler)
+    })?;
+    paris.kubectl("-n weft-system rollout status daemonset/weft-netmanager --timeout=2m")?;
     // Two fit on the node that stays, also beside an agent that is being replaced.
     let cpu = format!("{}m", scaler.free_milli(&scaler.pods()?)? * 2 / 5);
     let run = |scaler: &mut StandIn<'_>, claim: &str, (replicas, version, added)| {
@@ -195,9 +247,8 @@ fn grow_and_shrink(bed: &Testbed, scaler: &mut StandIn<'_>) -> Result<()> {
     )?;
     load.stop()?;
     bed.check("no call failed", || load.none_failed());
-    bed.check("no pod got to a node before its NetManager", || {
-        let warnings = paris.kubectl("-n shop get events --field-selector type=Warning,reason!=FailedScheduling,reason!=FailedMount,reason!=Unhealthy")?;
-        ensure!(!warnings.contains("elastic-web"), "{warnings}");
+    bed.check("each pod fitted the node that was starting for it", || {
+        ensure!(scaler.surplus == 0, "not in {} scans", scaler.surplus);
         Ok("")
     });
     Ok(())

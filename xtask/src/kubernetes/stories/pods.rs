@@ -149,3 +149,22 @@ pub(super) fn event(cluster: &Cluster, name: &str, wanted: &str) -> Result<()> {
         wanted,
     )
 }
+
+/// Runs `work` while no node but `except` has a NetManager.
+pub(super) fn without_netmanagers<T>(
+    cluster: &Cluster,
+    except: &str,
+    work: impl FnOnce() -> Result<T>,
+) -> Result<T> {
+    let select = |node: Option<&str>| {
+        let spec = json!({ "nodeSelector": { "kubernetes.io/hostname": node } });
+        let patch = json!({ "spec": { "template": { "spec": spec } } });
+        cluster.kubectl(&format!(
+            "-n weft-system patch daemonset weft-netmanager -p {patch}"
+        ))
+    };
+    select(Some(except))?;
+    let result = work();
+    select(None)?;
+    result
+}

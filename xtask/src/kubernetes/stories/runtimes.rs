@@ -79,21 +79,16 @@ pub(super) fn show(bed: &Testbed) -> Result<()> {
         "add crio-plain; for pod in crio-attached crio-brief; do add $pod weft.dev/attach=true; ip -n $pod link show net1; done
         test -z \"$(ip -n crio-plain -o link | grep net1)\"; each check {all}"
     ));
-    let select = |selector| {
-        let patch = json!({ "spec": { "template": { "spec": { "nodeSelector": selector } } } });
-        paris.kubectl(&format!(
-            "-n weft-system patch daemonset weft-netmanager -p {patch}"
-        ))
-    };
-    select(json!({ "kubernetes.io/hostname": "n2" }))?;
-    bed.soon("the node has no NetManager", || {
-        pods::ready(paris, "app.kubernetes.io/name=weft-netmanager -n weft-system --field-selector spec.nodeName=n1", 0).map(drop)
+    pods::without_netmanagers(paris, "n2", || {
+        bed.soon("the node has no NetManager", || {
+            pods::ready(paris, "app.kubernetes.io/name=weft-netmanager -n weft-system --field-selector spec.nodeName=n1", 0).map(drop)
+        })?;
+        crio(
+            "meanwhile it checks, adds and deletes",
+            &format!("each check {all}; add crio-meanwhile; each del crio-meanwhile crio-brief"),
+        );
+        Ok(())
     })?;
-    crio(
-        "meanwhile it checks, adds and deletes",
-        &format!("each check {all}; add crio-meanwhile; each del crio-meanwhile crio-brief"),
-    );
-    select(json!(null))?;
     paris.kubectl("-n weft-system rollout status daemonset/weft-netmanager --timeout=2m")?;
     paris.helm("uninstall weft -n weft-system --wait")?;
     crio(
@@ -102,9 +97,9 @@ pub(super) fn show(bed: &Testbed) -> Result<()> {
             "add crio-late; each check {all} crio-late; each del {all} crio-late; test -z \"$(grep -rl crio- /var/lib/cni/networks)\""
         ),
     );
-    bed.check("no node keeps a label of Weft", || {
-        let labelled = paris.list("nodes -l weft.dev/unattachable")?;
-        ensure!(labelled.is_empty(), "{} do", labelled.len());
+    bed.check("no node keeps a label or a taint of Weft", || {
+        let nodes = paris.get("nodes")?.to_string();
+        ensure!(!nodes.contains("unattachable"), "{nodes}");
         Ok("")
     });
     Ok(())

@@ -11,7 +11,7 @@ use super::{
     snapshot::group,
 };
 use crate::kubernetes::{
-    cluster::{Cluster, wait},
+    cluster::{Cluster, NODES, wait},
     stories::{
         pods,
         standby::{self, name},
@@ -21,6 +21,11 @@ use crate::kubernetes::{
 
 /// The time for which a limit keeps the twins from replacing their pods.
 const SHORTAGE: Duration = Duration::from_secs(10);
+/// The time without NetManagers before the round's other step, which exceeds the agent's patience with a silent node.
+const ABSENCE: Duration = Duration::from_secs(35);
+/// The time without them after that step, in which its effect shows.
+const AFTERMATH: Duration = Duration::from_secs(15);
+const CRD: &str = "customresourcedefinition meshapplications.weft.dev";
 
 pub(super) fn create(bed: &Testbed, model: &Model) -> Result<()> {
     set_secret(bed, model)?;
@@ -32,8 +37,28 @@ pub(super) fn create(bed: &Testbed, model: &Model) -> Result<()> {
     Ok(())
 }
 
+/// Takes a round's steps, and applies them to the model.
+pub(super) fn take_all(bed: &Testbed, steps: &[Step], model: &mut Model) -> Result<()> {
+    let mut take_each = || {
+        steps.iter().try_for_each(|step| {
+            let before = model.clone();
+            model.apply(step);
+            take(bed, step, &before, model)
+        })
+    };
+    let Some(site) = steps.iter().find_map(Step::withheld_site) else {
+        return take_each();
+    };
+    pods::without_netmanagers(site.cluster(bed), "none", || {
+        thread::sleep(ABSENCE);
+        take_each()?;
+        thread::sleep(AFTERMATH);
+        Ok(())
+    })
+}
+
 /// Returns without waiting for the step's effect, so that the next one overlaps with it.
-pub(super) fn take(bed: &Testbed, step: &Step, before: &Model, after: &Model) -> Result<()> {
+fn take(bed: &Testbed, step: &Step, before: &Model, after: &Model) -> Result<()> {
     begin(bed, step, before, after)?;
     let Some(limit) = before.limit.filter(|_| after.limit.is_none()) else {
         return Ok(());
@@ -88,11 +113,28 @@ fn begin(bed: &Testbed, step: &Step, before: &Model, after: &Model) -> Result<()
             delete_part(site, "-l app.kubernetes.io/name=weft-netmanager")
         }
         Step::RestartLead(number) => delete_part(Site::Berlin, &format!("weft-lead-{number}")),
+        // Each node has a PID namespace of its own, and starts its kubelet again.
+        Step::RestartKubelets(site) => NODES.iter().try_for_each(|node| {
+            let cluster = site.cluster(bed);
+            cluster.on(node, "kill -KILL $(pidof kubelet)").map(drop)
+        }),
+        Step::RemoveCrd => bed.paris.kubectl(&format!("delete {CRD}")).map(drop),
+        Step::RestoreCrd => restore_crd(bed),
         Step::Cut => bed.paris.set_uplink("down"),
         Step::Heal => bed.paris.set_uplink("up"),
         Step::Impose(limit) => limit.impose(after.goal_site.cluster(bed)),
-        Step::Lift => Ok(()),
+        Step::Lift | Step::WithholdNetManagers(_) => Ok(()),
     }
+}
+
+/// Copies it from berlin, whose Helm release has the same name.
+fn restore_crd(bed: &Testbed) -> Result<()> {
+    let mut crd = bed.berlin.get(CRD)?;
+    let had = crd["metadata"].take();
+    crd["metadata"] =
+        json!({ "name": had["name"], "labels": had["labels"], "annotations": had["annotations"] });
+    let line = "apply --server-side --field-manager helm -f -";
+    bed.paris.kubectl_with(line, &crd.to_string()).map(drop)
 }
 
 /// Fails while one of Weft's pods restarts. Without leads, they need not get ready.
@@ -114,6 +156,8 @@ pub(super) fn parts_are_ready(bed: &Testbed, model: &Model) -> Result<()> {
 pub(super) fn clear(bed: &Testbed, model: &Model) -> Result<()> {
     let lifted = model.limit.map(|it| it.lift(model.goal_site.cluster(bed)));
     let healed = bed.paris.set_uplink("up").and(lifted.unwrap_or(Ok(())));
+    let restored = model.lacks_crd.then(|| restore_crd(bed));
+    let healed = healed.and(restored.unwrap_or(Ok(())));
     let deleted = Site::ALL.map(|site| {
         let objects = pods::list(&manifests::objects(model, site));
         site.cluster(bed)

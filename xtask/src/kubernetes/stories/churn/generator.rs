@@ -43,6 +43,7 @@ impl Generator {
             fields: FIELDS.map(|(field, values)| (field, values[0])).into(),
             secret: 0,
             is_cut: false,
+            lacks_crd: false,
             has_pending_edit: false,
             limit: None,
             has_denied_update: false,
@@ -90,7 +91,18 @@ impl Generator {
         for site in Site::ALL {
             choices.push((3 * focus(site), Step::RestartAgent(site)));
             choices.push((3 * focus(site), Step::RestartNetManagers(site)));
+            // Most faults of an absence show only together with a restart.
+            let is_withheld = self.drawn.last() == Some(&Step::WithholdNetManagers(site));
+            let restart = if is_withheld { 30 } else { 0 };
+            choices.push((restart, Step::RestartAgent(site)));
+            choices.push((restart + 2, Step::RestartKubelets(site)));
+            choices.push((2, Step::WithholdNetManagers(site)));
         }
+        choices.push(match model.goal_site {
+            _ if model.lacks_crd => (2, Step::RestoreCrd),
+            Site::Berlin => (8, Step::RemoveCrd),
+            Site::Paris => (0, Step::RemoveCrd),
+        });
         choices.extend(self.limit_choices(model));
         for &workload in model.rollouts.keys() {
             if model.limit.is_some() && model.site(workload) == model.goal_site {
@@ -245,6 +257,6 @@ mod tests {
                 fields.extend(edit.keys());
             }
         }
-        assert_eq!((kinds.len(), fields.len()), (16, FIELDS.len()));
+        assert_eq!((kinds.len(), fields.len()), (20, FIELDS.len()));
     }
 }

@@ -109,6 +109,12 @@ pub(super) enum Step {
     RotateSecret,
     RestartAgent(Site),
     RestartNetManagers(Site),
+    /// Takes all NetManagers away, from before the round's other step until after it.
+    WithholdNetManagers(Site),
+    RestartKubelets(Site),
+    /// Deletes the CRD of MeshApplications in paris, which has none of them.
+    RemoveCrd,
+    RestoreCrd,
     RestartLead(usize),
     /// Cuts paris off from berlin, which has the leads.
     Cut,
@@ -134,6 +140,27 @@ impl Step {
             _ => None,
         }
     }
+
+    /// True if it changes no workload and no link, and so must end no pod.
+    pub(super) fn is_maintenance(&self) -> bool {
+        matches!(
+            self,
+            Self::RestartAgent(_)
+                | Self::RestartNetManagers(_)
+                | Self::WithholdNetManagers(_)
+                | Self::RestartKubelets(_)
+                | Self::RestartLead(_)
+                | Self::RemoveCrd
+                | Self::RestoreCrd
+        )
+    }
+
+    pub(super) fn withheld_site(&self) -> Option<Site> {
+        match *self {
+            Self::WithholdNetManagers(site) => Some(site),
+            _ => None,
+        }
+    }
 }
 
 #[derive(Clone, Debug, Default)]
@@ -153,6 +180,7 @@ pub(super) struct Model {
     pub(super) fields: BTreeMap<Field, &'static str>,
     pub(super) secret: u32,
     pub(super) is_cut: bool,
+    pub(super) lacks_crd: bool,
     /// The Services have an edit that the leads may not have seen.
     pub(super) has_pending_edit: bool,
     pub(super) limit: Option<Limit>,
@@ -180,6 +208,8 @@ impl Model {
             }
             Step::Cut => self.is_cut = true,
             Step::Heal => self.is_cut = false,
+            Step::RemoveCrd => self.lacks_crd = true,
+            Step::RestoreCrd => self.lacks_crd = false,
             Step::Impose(limit) => self.limit = Some(limit),
             Step::DeniedUpdate => self.has_denied_update = true,
             Step::Lift => self.lift(),
@@ -190,6 +220,16 @@ impl Model {
             }
             _ => {}
         }
+    }
+
+    /// The rounds that begin each run, since chance would leave them out of many.
+    pub(super) fn opening(&self) -> [Vec<Step>; 2] {
+        let site = self.goal_site;
+        let removal = (site == Site::Berlin).then_some(Step::RemoveCrd);
+        [
+            vec![Step::WithholdNetManagers(site), Step::RestartAgent(site)],
+            Vec::from_iter(removal.into_iter().chain([Step::RestartKubelets(site)])),
+        ]
     }
 
     fn lift(&mut self) {
@@ -253,6 +293,18 @@ impl Model {
         steps.iter().for_each(|step| after.apply(step));
         // Calls that cross the link end with it.
         if steps.contains(&Step::Cut) || self.waits_for_leads(kind) {
+            return false;
+        }
+        // A kubelet that starts calls all pods unready until it has probed them.
+        if steps
+            .iter()
+            .any(|it| matches!(it, Step::RestartKubelets(_)))
+        {
+            return false;
+        }
+        // A node without its NetManager follows no change.
+        let is_withheld = steps.iter().any(|it| it.withheld_site().is_some());
+        if is_withheld && !steps.iter().all(Step::is_maintenance) {
             return false;
         }
         if kind != Kind::Goal {

@@ -99,6 +99,36 @@ pub(super) fn loads(model: &Model, routes: &[Route], calls: &Calls) -> Vec<Compa
     failures("no call is lost", model, routes, calls)
 }
 
+/// The failed calls to the VIPs of the goal and of the annotated Service, from the clusters that called both.
+pub(super) fn failed_calls(routes: &[Route], calls: &Calls) -> [u64; 2] {
+    let mut sums = [0; 2];
+    for from in Site::ALL {
+        let failed = |kind| {
+            let mut all = routes.iter();
+            let route = all.find(|it| (it.kind, it.from, it.via) == (kind, from, Via::Vip))?;
+            Some(calls.get(route)?.failed)
+        };
+        if let (Some(goal), Some(annotated)) = (failed(Kind::Goal), failed(Kind::Annotated)) {
+            sums = [sums[0] + goal, sums[1] + annotated];
+        }
+    }
+    sums
+}
+
+pub(super) fn kept_pods(model: &Model, before: &Snapshot, after: &Snapshot) -> Comparison {
+    let [weft, twin] = [GOAL, PLAIN].map(|group| {
+        let [mut lost, left] = [before, after].map(|it| it.pods(model.goal_site, group));
+        let stays = |pod| left.iter().any(|it| name(it) == pod && pods::is_ready(it));
+        lost.retain(|it| pods::is_ready(it) && !stays(name(it)));
+        lost.len()
+    });
+    Comparison {
+        claim: "the goal loses no more pods than the Deployment".to_owned(),
+        holds: weft <= twin,
+        figures: format!("{weft} against {twin}"),
+    }
+}
+
 /// Judges a route if it has twins that still serve, and none of them lost a call.
 fn failures(claim: &str, model: &Model, routes: &[Route], calls: &Calls) -> Vec<Comparison> {
     let compare = |route| {
