@@ -261,6 +261,7 @@ pub(crate) fn undo(config: &Config, packet: &mut Packet, client: u32, sender: u3
     if packet.closes() {
         packet.refused =
             u32::from(entry.flags() & (FLOW_REDISPATCH | FLOW_SYN_ACK) == FLOW_REDISPATCH);
+        packet.isn_be = entry.flow().isn_be;
         end::close_reverse(config, packet, entry, sender);
     } else if entry.flags() & FLOW_LAST_ACK != 0 {
         end::finish_reverse(packet, entry, sender);

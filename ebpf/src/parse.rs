@@ -155,6 +155,8 @@ pub(crate) struct Packet {
     /// For a SYN that opens a connection: one more than the index of a backend that has refused it, or 0.
     /// For a backend's RST: 1 if it is such a refusal and another backend may be asked, else 0.
     pub(crate) refused: u32,
+    /// For such a refusal: the client's initial sequence number.
+    pub(crate) isn_be: u32,
     /// Its effect on its call.
     pub(crate) step: Step,
     /// Bytes of the packet that an answer quotes.

@@ -5,7 +5,7 @@ use ebpf_common::{
     layout::{
         ACCOUNT_DATAGRAM, ACCOUNT_TCP, Addr, BACKEND_EJECTED, BACKEND_LIVE, BACKEND_TARGETS,
         BACKEND_UNREADY, Backend, CallerKey, Config, Endpoint, FLOW_ESTABLISHED, FLOW_FORWARD,
-        FLOW_HAIRPIN, FLOW_LAST_ACK, FLOW_QUEUED, FLOW_REDISPATCH, FLOW_REVERSE, FLOW_SYN, Flow,
+        FLOW_HAIRPIN, FLOW_LAST_ACK, FLOW_QUEUED, FLOW_REFUSED, FLOW_REVERSE, FLOW_SYN, Flow,
         FlowKey, MAX_SPARES, PROTO_BACKEND, PROTO_ICMP, PROTO_ICMP6, TargetKey, VIP_CALLERS,
         VIP_FOLLOW, VIP_ITSELF_PORT, VIP_NO_HOSTS, Vip, VipKey,
     },
@@ -74,7 +74,7 @@ fn syn(
         // resends the SYN.
         if entry.flow().isn_be == packet.seq_be {
             if flow::live_backend(entry.flow()).is_none() || flow::is_over(entry.flags()) {
-                if entry.flags() & (FLOW_REDISPATCH | FLOW_ESTABLISHED) == FLOW_REDISPATCH {
+                if entry.flags() & FLOW_REFUSED != 0 {
                     packet.refused = entry.flow().backend.wrapping_add(1);
                 }
             } else if flow::has_reverse(config, &packet.key, entry) {

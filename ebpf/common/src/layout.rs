@@ -495,6 +495,8 @@ pub const FLOW_RACING: u32 = 1 << 9;
 pub const FLOW_OVERTAKEN: u32 = 1 << 10;
 /// If its backend refuses it, another may be asked.
 pub const FLOW_REDISPATCH: u32 = 1 << 11;
+/// Forward: its backend has refused it, and the same SYN is to go to another. A reset by the client is no refusal.
+pub const FLOW_REFUSED: u32 = 1 << 12;
 /// Forward: the upper half of the flags is no set of bits, but the state by which calls are counted. TCP keeps the
 /// [`turn_tag`] of the client's last data there; UDP keeps 1 from a reply until the client's next datagram.
 pub const FLOW_TURN: u32 = 0xffff_0000;

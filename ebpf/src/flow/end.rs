@@ -1,8 +1,8 @@
 //! TCP teardown and the removal of closed connections.
 
 use ebpf_common::layout::{
-    ACCOUNT_TCP, Config, FLOW_FIN_BACKEND, FLOW_FIN_CLIENT, FLOW_LAST_ACK, FLOW_QUEUED, FLOW_RST,
-    Flow, FlowKey,
+    ACCOUNT_TCP, Config, FLOW_FIN_BACKEND, FLOW_FIN_CLIENT, FLOW_LAST_ACK, FLOW_QUEUED,
+    FLOW_REFUSED, FLOW_RST, Flow, FlowKey,
 };
 
 use super::{
@@ -44,7 +44,7 @@ pub(super) fn close_reverse(config: &Config, packet: &Packet, reverse: Entry, se
     let mut key = forward_key(&packet.key, reverse.flow(), sender);
     let fin = ending(packet, FLOW_FIN_BACKEND);
     let before = reverse.set(fin);
-    let mut bits = fin;
+    let mut bits = fin | (packet.refused * FLOW_REFUSED);
     if is_last_fin(packet, fin, before, reverse) && sender != 0 {
         reverse.await_number(packet.fin_acknowledged_be());
         bits |= FLOW_LAST_ACK;

@@ -83,7 +83,8 @@ pub(crate) fn conceal_refusal(skb: &mut Skb, packet: &Packet) {
 #[inline(never)]
 fn misacknowledge(skb: &mut Skb, packet: &Packet) -> Option<()> {
     const CHECK: usize = 16;
-    let ack_be = u32::from_be(packet.ack_be).wrapping_sub(1).to_be();
+    // Any later number would be acceptable for a SYN with data (TCP Fast Open).
+    let ack_be = packet.isn_be;
     let word = |flags| u32::from(u16::from_ne_bytes([0, flags]));
     let difference = csum::difference(packet.ack_be, ack_be)
         + csum::difference(word(TCP_RST | TCP_ACK), word(TCP_ACK));

@@ -168,3 +168,33 @@ fn a_refused_syn_is_asked_for_again_and_goes_to_another_backend_once() {
         }
     }
 }
+
+#[test]
+#[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
+fn a_syn_that_its_client_resets_and_repeats_keeps_its_backend() {
+    for family in Family::BOTH {
+        let mut stage = Stage::serving(&[13, 14]);
+        for port in 1..=8 {
+            let syn = segment(family, port, SYN, 100);
+            let (first, seen) = stage.deliver(CLIENT, &syn);
+            // The answer of a socket in TIME-WAIT.
+            stage.deliver(first, &seen.reply(ACK, 9, 7_000));
+            stage.deliver(CLIENT, &segment(family, port, RST, 7_000));
+            assert_eq!(stage.deliver(CLIENT, &syn).0, first);
+        }
+    }
+}
+
+#[test]
+#[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
+fn a_refused_syn_with_data_gets_an_acknowledgement_of_nothing() {
+    for family in Family::BOTH {
+        let mut stage = Stage::serving(&[13, 14]);
+        let mut syn = segment(family, 1, SYN, 100);
+        syn.payload = vec![0; 20];
+        let (number, seen) = stage.deliver(CLIENT, &syn);
+        let (_, heard) = stage.deliver(number, &seen.reply(RST | ACK, 0, 121));
+        let (from, to) = (vip(family, 5), client(family, 1));
+        assert_eq!(heard, Packet::tcp(from, to, ACK, 0, 100));
+    }
+}
