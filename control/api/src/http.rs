@@ -32,7 +32,8 @@ pub use self::{
     leads::{Lead, LeadAdded, LeadDisk, LeadRequest, LeadState, LeadTimers, LostHistory, Member},
     load::{
         Autoscaler, CallSeries, CallStep, Cause, ClusterFigure, DeclaredLink, Ejection, Forecast,
-        InstanceLoad, InstanceUsage, Link, PathLoss, Responses, ServiceLoad, Spill, Traffic,
+        InstanceLoad, InstanceUsage, Link, NodeDrops, PathLoss, Responses, ServiceLoad, Spill,
+        Traffic,
     },
     nodes::{Node, NodeDrain, NodeRemovalQuery, NodeUsage, RemainingInstance},
     overview::{ClusterHealth, ClusterPath, ClusterSummary, Overview, OverviewQuery, TierSummary},

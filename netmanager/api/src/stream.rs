@@ -138,6 +138,9 @@ pub struct NodeTraffic {
     pub is_partial: bool,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub refused: Vec<RefusedTraffic>,
+    /// Thousandths of a packet per second that the node drops, whatever their destination, by the reason's name.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub drops: BTreeMap<String, u64>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub peers: Vec<PeerTraffic>,
     #[serde(skip_serializing_if = "Vec::is_empty")]

@@ -27,7 +27,8 @@ use super::{
 use crate::{
     attachments::{AttachError, Attachments},
     datapath::{
-        BpfDatapath, Counts, Datapath, DatapathError, FlowAccounts, FlowTable, Hook, TrafficCounts,
+        BpfDatapath, Counts, Datapath, DatapathError, FlowAccounts, FlowTable, Hook, Reasons,
+        TrafficCounts,
     },
     follow::Outbox,
     guard,
@@ -127,6 +128,7 @@ pub(super) struct Node {
     pub(super) balancer: Balancer,
     pub(super) meter: TrafficMeter,
     pub(super) counts: Counts,
+    pub(super) reasons: Reasons,
     pub(super) destinations: DestinationMeter,
     pub(super) tunnel_meter: TunnelMeter,
     pub(super) tunnel_reading: Option<super::traffic::TunnelReading>,
@@ -222,6 +224,7 @@ impl Node {
             balancer: Balancer::new(parts.datapath.calls()?),
             meter: TrafficMeter::default(),
             counts: parts.datapath.counts()?,
+            reasons: parts.datapath.reasons()?,
             destinations: DestinationMeter::default(),
             tunnel_meter: TunnelMeter::default(),
             tunnel_reading: None,

@@ -109,6 +109,7 @@ impl Node {
             callers,
             is_partial,
             refused: self.destinations.refused.clone(),
+            drops: self.destinations.drops.clone(),
             peers: self.destinations.peers.clone(),
             responses: self.balancer.callers.clone(),
             backends: self.balancer.backends.clone(),
@@ -123,6 +124,7 @@ impl Node {
         callers: &[CallerTraffic],
     ) -> Result<DestinationTotals, DatapathError> {
         let (mut totals, have) = (DestinationTotals::default(), self.planner.have());
+        totals.drops.extend(self.reasons.read()?);
         totals.refused.extend(self.counts.refused()?);
         if !totals.refused.is_empty() {
             let vips = have.vips.values();

@@ -8,8 +8,26 @@ use netmanager_api::stream::{PeerTraffic, RefusedTraffic};
 /// Just under five ticks, the interval of the agent's reports.
 pub(super) const WINDOW: Duration = Duration::from_millis(4_500);
 
+/// Reasons for which a healthy node drops a few packets, and the rate from which they are reported.
+const ROUTINE: [Reason; 11] = [
+    Reason::NotMesh,
+    Reason::BackendGone,
+    Reason::NoFlow,
+    Reason::NoEndpoint,
+    Reason::TunnelSource,
+    Reason::TunnelDestination,
+    Reason::HopLimit,
+    Reason::TooBig,
+    Reason::Held,
+    Reason::BackendStarting,
+    Reason::Ipv4Only,
+];
+const ROUTINE_MILLI_PACKETS_S: u64 = 20_000;
+
 #[derive(Debug, Default)]
 pub(crate) struct DestinationTotals {
+    /// Packets, with those that belong to no VIP.
+    pub(crate) drops: BTreeMap<Reason, u64>,
     /// Packets. An entry starts from zero, and may outlive its VIP and count on for the next one with that counter.
     pub(crate) refused: BTreeMap<RefusedKey, u64>,
     /// Service numbers by VIP counter.
@@ -24,6 +42,7 @@ pub(crate) struct DestinationTotals {
 pub(crate) struct DestinationMeter {
     last: Option<(Duration, DestinationTotals)>,
     pub(crate) refused: Vec<RefusedTraffic>,
+    pub(crate) drops: BTreeMap<String, u64>,
     pub(crate) peers: Vec<PeerTraffic>,
     pub(crate) directions: BTreeMap<u32, [u64; 2]>,
 }
@@ -48,6 +67,13 @@ impl DestinationMeter {
                 })
             });
             self.refused = refused.collect();
+            let drops = totals.drops.iter().filter_map(|(reason, total)| {
+                let packets = total.saturating_sub(*before.drops.get(reason)?);
+                let rate = per_second(packets.saturating_mul(1_000));
+                let usual = u64::from(ROUTINE.contains(reason)) * ROUTINE_MILLI_PACKETS_S;
+                (rate > usual).then(|| (reason.name().to_owned(), rate))
+            });
+            self.drops = drops.collect();
             let mut by_node = BTreeMap::<u32, u64>::new();
             for (key, total) in &totals.backends {
                 if let Some(earlier) = before.backends.get(key).filter(|it| *it < total) {
@@ -83,6 +109,7 @@ mod tests {
             reason: Reason::NotLinked as u32,
         };
         let totals = DestinationTotals {
+            drops: [(Reason::FlowQuota, packets), (Reason::NotMesh, packets)].into(),
             refused: [(key, packets)].into(),
             services: [(3, 5)].into(),
             backends: (0..)
@@ -92,6 +119,16 @@ mod tests {
             vips: [((5, 3), [packets * 10, packets * 100])].into(),
         };
         meter.record(totals, Duration::from_secs(second));
+    }
+
+    #[test]
+    fn routine_drops_are_reported_only_if_they_are_many() {
+        let mut meter = DestinationMeter::default();
+        record(&mut meter, 10, 900, &[]);
+        record(&mut meter, 15, 901, &[]);
+        assert_eq!(meter.drops, [("flow_quota".to_owned(), 200)].into());
+        record(&mut meter, 20, 1_901, &[]);
+        assert_eq!(meter.drops["not_mesh"], 200_000);
     }
 
     #[test]

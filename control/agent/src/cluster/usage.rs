@@ -15,7 +15,8 @@ use control_model::{
     name::InstanceId,
     usage::{
         BackendUsage, DirectionUsage, EnteringUsage, InstanceUsage, LinkResponses, LinkUsage,
-        PathLoss, PeerUsage, Rate, RefusalCause, RefusedUsage, Responses, TunnelUsage, Usage,
+        NodeDrops, PathLoss, PeerUsage, Rate, RefusalCause, RefusedUsage, Responses, TunnelUsage,
+        Usage,
     },
 };
 use netmanager_api::{
@@ -80,6 +81,7 @@ struct TrafficSums<'a> {
     responses: BTreeMap<(&'a str, &'a str), Responses>,
     backends: BTreeMap<InstanceRef, BackendUsage>,
     loss: Vec<PathLoss>,
+    drops: Vec<NodeDrops>,
 }
 
 impl<'a> TrafficSums<'a> {
@@ -121,6 +123,12 @@ impl<'a> TrafficSums<'a> {
         let (from, loss) = (table.node.number, traffic.loss.iter());
         self.loss
             .extend(loss.map(|(&to, &percent)| PathLoss { from, to, percent }));
+        self.drops
+            .extend(traffic.drops.iter().map(|(reason, rate)| NodeDrops {
+                node: from,
+                reason: reason.clone(),
+                milli_packets_s: *rate,
+            }));
         for row in &traffic.refused {
             let callee = services.get(&row.service).copied();
             if let Some(key) = callee.zip(RefusalCause::of(&row.reason)) {
@@ -270,6 +278,7 @@ pub(crate) fn usage<'a>(
         responses: responses.collect(),
         backends: sums.backends.into_values().collect(),
         loss: sums.loss,
+        drops: sums.drops,
         links: links.collect(),
         entering: entering.collect(),
         instances: cpu.instances(),

@@ -102,6 +102,17 @@ pub struct PathLoss {
     pub percent: u8,
 }
 
+/// The packets that a node's data path has dropped in the last seconds for one reason.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct NodeDrops {
+    /// `cluster/node`.
+    pub node: String,
+    /// The drop reason, such as `flow_quota`.
+    pub reason: String,
+    /// Thousandths of a packet per second.
+    pub milli_packets_s: u64,
+}
+
 /// A link as its goal file has it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct DeclaredLink {

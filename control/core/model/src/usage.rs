@@ -5,7 +5,7 @@
 
 use std::{collections::BTreeMap, fmt, ops::AddAssign, time::Duration};
 
-use ebpf_common::reason::Reason;
+pub use ebpf_common::reason::Reason;
 use netmanager_table::PolicyName;
 pub use netmanager_table::{Ejection, ResponseSummary, Responses, Spill};
 use serde::{Deserialize, Serialize};
@@ -27,7 +27,7 @@ pub const MAX_LINKS: usize = 16_384;
 pub const MAX_ENTERING: usize = 4_096;
 /// The limit of [`Usage::instances`].
 pub const MAX_INSTANCES: usize = 16_384;
-/// The limit of [`Usage::refused`].
+/// The limit of [`Usage::refused`] and of [`Usage::drops`].
 pub const MAX_REFUSED: usize = 256;
 /// The limit of [`Usage::peers`] and of [`Usage::tunnels`].
 pub const MAX_PEERS: usize = 1_024;
@@ -83,6 +83,8 @@ pub struct Usage {
     pub stats: Stats,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub refused: Vec<RefusedUsage>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub drops: Vec<NodeDrops>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub peers: Vec<PeerUsage>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -192,6 +194,17 @@ pub struct RefusedUsage {
     pub milli_packets_s: u64,
 }
 
+/// The packets that one node drops for one reason, whatever their destination.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NodeDrops {
+    /// The node's number.
+    pub node: u32,
+    /// The name of a [`Reason`].
+    pub reason: String,
+    /// Thousandths of a packet per second.
+    pub milli_packets_s: u64,
+}
+
 /// The traffic between this cluster's callers and the backends in one cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PeerUsage {
@@ -290,6 +303,7 @@ impl Usage {
             + self.instances.len()
             + self.stats.0.len()
             + self.refused.len()
+            + self.drops.len()
             + self.peers.len()
             + self.loss.len()
             + self.tunnels.len()
@@ -315,6 +329,9 @@ impl Usage {
         keep_largest(&mut self.instances, MAX_INSTANCES, |it| it.cpu_milli);
         self.stats = self.stats.bounded();
         keep_largest(&mut self.refused, MAX_REFUSED, |it| it.milli_packets_s);
+        self.drops
+            .retain(|it| Reason::ALL.iter().any(|known| known.name() == it.reason));
+        keep_largest(&mut self.drops, MAX_REFUSED, |it| it.milli_packets_s);
         keep_largest(&mut self.peers, MAX_PEERS, |it| it.bytes_s);
         keep_largest(&mut self.loss, MAX_LOSSES, |it| it.percent);
         keep_largest(&mut self.tunnels, MAX_PEERS, |it| {

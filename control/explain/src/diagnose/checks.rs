@@ -6,6 +6,7 @@ mod calls;
 mod certificates;
 mod clocks;
 mod clusters;
+mod drops;
 mod leads;
 mod mtu;
 mod paths;
@@ -54,7 +55,10 @@ pub fn run(snapshot: &Snapshot, selector: Option<&Selector>) -> Report {
                 calls::losses(mesh.view, &mut found);
             }
             (Check::Services, Some(mesh)) => services::check(mesh, &mut found),
-            (Check::Calls, Some(mesh)) => calls::check(mesh, &mut found),
+            (Check::Calls, Some(mesh)) => {
+                calls::check(mesh, &mut found);
+                drops::check(mesh.view, &mut found);
+            }
             (Check::Mtu, Some(mesh)) => mtu::check(mesh, &mut found),
             (Check::Prefixes, Some(mesh)) => prefixes::check(mesh, &mut found),
         }

@@ -4,7 +4,10 @@ use std::collections::BTreeSet;
 
 use control_api::{
     fleet::Fleet,
-    http::{Cluster, Lead, List, Node, PathLoss, Service, ServiceLoad, ServiceProblem, Status},
+    http::{
+        Cluster, Lead, List, Node, NodeDrops, PathLoss, Service, ServiceLoad, ServiceProblem,
+        Status,
+    },
     rollout::Rollout,
 };
 use serde::Serialize;
@@ -123,6 +126,7 @@ pub struct MeshView {
     pub problems: Fetched<ServiceProblem>,
     pub loads: Fetched<ServiceLoad>,
     pub losses: Fetched<PathLoss>,
+    pub drops: Fetched<NodeDrops>,
     /// Some of the applications that lack instances; none while every node has a container runtime.
     pub rollouts: Vec<Rollout>,
     /// Empty if the leads are too old to have any.
@@ -170,6 +174,7 @@ impl MeshView {
         retain(&mut view.losses, |it| {
             own.has_cluster(&it.from) || own.has_cluster(&it.to)
         });
+        retain(&mut view.drops, |it| own.has_cluster(&it.node));
         view.rollouts.retain(|it| own.has_workload(&it.name));
         if let Err(failure) = &self.services {
             (view.problems, view.loads) = (Err(failure.clone()), Err(failure.clone()));

@@ -171,13 +171,14 @@ pub(super) async fn snapshot<'a>(
     let Some((client, status)) = best else {
         return (snapshot, None);
     };
-    let (leads, clusters, nodes, services, loads, losses, problems) = tokio::join!(
+    let (leads, clusters, nodes, services, loads, losses, drops, problems) = tokio::join!(
         client.read("/v1/leads"),
         client.read("/v1/clusters"),
         client.read("/v1/nodes"),
         client.read("/v1/services"),
         client.read("/v1/loads"),
         client.read("/v1/losses"),
+        client.read("/v1/drops"),
         client.read("/v1/problems"),
     );
     let rollouts = client.rollouts(&nodes, &services).await;
@@ -191,6 +192,7 @@ pub(super) async fn snapshot<'a>(
         services,
         loads,
         losses,
+        drops,
         problems,
         rollouts,
     });

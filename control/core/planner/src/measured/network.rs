@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use control_model::{
     name::{Name, ServiceName},
     paths::ClusterPairs,
-    usage::{PathLoss, RefusalCause, Usage},
+    usage::{NodeDrops, PathLoss, RefusalCause, Usage},
 };
 use serde::{Deserialize, Serialize};
 
@@ -21,6 +21,8 @@ pub struct NetworkLoad {
     pub bytes_s: ClusterPairs<u64>,
     /// Each with the cluster that reports it, to which the reader must check that its first node belongs.
     pub loss: Vec<(Name, PathLoss)>,
+    /// Each with the cluster that reports it, like `loss`.
+    pub drops: Vec<(Name, NodeDrops)>,
 }
 
 impl NetworkLoad {
@@ -48,6 +50,8 @@ impl NetworkLoad {
             }
             let loss = usage.loss.iter().map(|it| (cluster.clone(), it.clone()));
             load.loss.extend(loss);
+            let drops = usage.drops.iter().map(|it| (cluster.clone(), it.clone()));
+            load.drops.extend(drops);
             for row in &usage.peers {
                 if row.cluster != *cluster && inventory.prices.contains_key(&row.cluster) {
                     let before = load.bytes_s.get(cluster, &row.cluster).copied();

@@ -135,6 +135,7 @@ impl Mesh {
                 loads: self.list(&[]),
                 problems: self.list(&[]),
                 losses: self.list(&[]),
+                drops: self.list(&[]),
                 rollouts: Vec::new(),
                 fleets: Vec::new(),
             }),
@@ -511,6 +512,23 @@ fn degraded_services_lossy_paths_and_full_uplinks_are_named() {
             (Verdict::Warning, "a/b/c is degraded: why"),
         ]
     );
+}
+
+#[test]
+fn every_reason_for_dropping_packets_has_a_finding() {
+    use control_model::usage::Reason;
+    let mut mesh = Mesh::new(&["edge/a"]);
+    mesh.last = |snapshot| {
+        let row = |it: &Reason| json!({ "node": "edge/a", "reason": it.name(), "milli_packets_s": 2_500 });
+        let view = snapshot.mesh.as_mut().unwrap();
+        view.drops.as_mut().unwrap().items = parse(Reason::ALL.iter().map(row).collect());
+    };
+    let mut found = mesh.report().findings;
+    found.retain(|it| it.verdict != Verdict::Ok && !it.remedy.is_empty());
+    assert_eq!(found.len(), Reason::ALL.len());
+    let quota = "node edge/a refuses 2.5 packets a second (flow_quota): an instance has as many flows as it may";
+    let quota = found.iter().find(|it| it.message == quota).unwrap();
+    assert_eq!(quota.verdict, Verdict::Fault);
 }
 
 #[test]

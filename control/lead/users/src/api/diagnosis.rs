@@ -230,6 +230,7 @@ fn view(
             warnings,
             ..fresh.list(base, loads.collect())
         }),
+        drops: Ok(fresh.list(base, measured::node_drops(base, live))),
         losses: Ok(fresh.list(base, measured::path_losses(base, live))),
     }
 }

@@ -8,7 +8,8 @@ use axum::{
 };
 use control_api::http::{
     Autoscaler, CallSeries, CallStep, Cause, DeclaredLink, Ejection, Forecast, InstanceLoad,
-    InstanceUsage, Link, List, PathLoss, ReadQuery, Responses, ServiceLoad, Spill, Traffic,
+    InstanceUsage, Link, List, NodeDrops, PathLoss, ReadQuery, Responses, ServiceLoad, Spill,
+    Traffic,
 };
 use control_model::{
     feature::Feature,
@@ -224,6 +225,21 @@ pub(super) async fn call_series(
 #[utoipa::path(get, path = "/v1/losses", params(ReadQuery),
     responses((status = 200, body = List<PathLoss>)))]
 pub(super) async fn losses(State(users): State<Users>, query: Read) -> Answer<List<PathLoss>> {
+    list_network(&users, query, path_losses).await
+}
+
+/// The packets that nodes drop, by reason.
+#[utoipa::path(get, path = "/v1/drops", params(ReadQuery),
+    responses((status = 200, body = List<NodeDrops>)))]
+pub(super) async fn drops(State(users): State<Users>, query: Read) -> Answer<List<NodeDrops>> {
+    list_network(&users, query, node_drops).await
+}
+
+async fn list_network<T: Send>(
+    users: &Users,
+    query: Read,
+    items: fn(&KnowledgeBase, &Live) -> Vec<T>,
+) -> Answer<List<T>> {
     let lead = &users.lead;
     let Json(mut found) = list(lead, query, |_| Vec::new()).await?;
     let fresh = Freshness {
@@ -231,7 +247,7 @@ pub(super) async fn losses(State(users): State<Users>, query: Read) -> Answer<Li
         age_ms: found.age_ms,
     };
     let live = from_leader(lead, fresh, lead.live(None), &mut found.warnings).await;
-    found.items = lead.replica.read(|base| path_losses(base, &live));
+    found.items = lead.replica.read(|base| items(base, &live));
     Ok(Json(found))
 }
 
@@ -243,6 +259,19 @@ pub(super) fn path_losses(base: &KnowledgeBase, live: &Live) -> Vec<PathLoss> {
         let is_own = from.split('/').next() == Some(cluster.as_str());
         let percent = loss.percent.min(100);
         is_own.then_some(PathLoss { from, to, percent })
+    });
+    named.collect()
+}
+
+/// A cluster speaks only of its own nodes.
+pub(super) fn node_drops(base: &KnowledgeBase, live: &Live) -> Vec<NodeDrops> {
+    let named = live.network.drops.iter().filter_map(|(cluster, drops)| {
+        let node = base.node_by_number(drops.node)?.to_string();
+        (node.split('/').next() == Some(cluster.as_str())).then(|| NodeDrops {
+            node,
+            reason: drops.reason.clone(),
+            milli_packets_s: drops.milli_packets_s,
+        })
     });
     named.collect()
 }

@@ -74,6 +74,7 @@ pub(super) fn all() -> Vec<(Permission, UtoipaMethodRouter<Users>)> {
         (Reading, routes!(measured::links)),
         (Reading, routes!(measured::loads)),
         (Reading, routes!(measured::losses)),
+        (Reading, routes!(measured::drops)),
         (ReadingCluster, routes!(report::report)),
         (Reading, routes!(super::fleets::list_all)),
         (Reading, routes!(super::fleets::show)),
