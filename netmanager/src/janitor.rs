@@ -21,9 +21,9 @@ use crate::datapath::DatapathError;
 /// Idle timeouts of flows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
-    /// Datagram flows, and TCP that is half closed or whose endpoint is near its quota. Other connections never expire.
-    pub tcp_idle: Duration,
-    /// TCP that was closed or reset, or never became established.
+    /// Datagram flows. An open connection never expires.
+    pub datagram_idle: Duration,
+    /// TCP that was closed or reset, never became established, or whose endpoint is gone.
     pub tcp_closed: Duration,
     /// Flows of a dead backend: long enough for the programs to end them actively.
     pub dead: Duration,
@@ -35,7 +35,7 @@ pub struct Limits {
 impl Default for Limits {
     fn default() -> Self {
         Self {
-            tcp_idle: Duration::from_hours(6),
+            datagram_idle: Duration::from_hours(6),
             // Linux's TIME-WAIT duration (2 MSL, RFC 9293 section 3.4.1).
             tcp_closed: Duration::from_secs(60),
             dead: Duration::from_secs(30),
@@ -230,7 +230,7 @@ pub(crate) fn has_live_backend(flow: &Flow, backends: &BTreeMap<u32, Backend>) -
         .is_some_and(|backend| backend.flags != 0 && backend.generation == flow.generation)
 }
 
-fn idle(flow: &Flow, now: Duration) -> Duration {
+pub(crate) fn idle(flow: &Flow, now: Duration) -> Duration {
     now.saturating_sub(Duration::from_nanos(flow.last_seen_ns))
 }
 
@@ -256,7 +256,7 @@ fn is_garbage(key: &FlowKey, flow: &Flow, limits: &Limits, facts: Facts<'_>) -> 
     let datagram = if facts.pressed.contains(&key.endpoint) {
         limits.datagram
     } else {
-        limits.tcp_idle
+        limits.datagram_idle
     };
     if key.direction == FLOW_INBOUND {
         return idle >= datagram;
@@ -270,18 +270,15 @@ fn is_garbage(key: &FlowKey, flow: &Flow, limits: &Limits, facts: Facts<'_>) -> 
     if key.proto != PROTO_TCP {
         return idle >= datagram;
     }
-    if flow.flags & FLOW_ESTABLISHED == 0 || is_over(flow) {
-        return idle >= limits.tcp_closed;
-    }
-    // TCP sends nothing while it is idle, so age alone is no sign of an end.
-    let may_be_stale = flow.flags & (FLOW_FIN_CLIENT | FLOW_FIN_BACKEND) != 0
-        || facts.pressed.contains(&key.endpoint)
+    // TCP sends nothing while it is idle, so age alone is no sign of an end. The reaper asks the client.
+    let has_ended = flow.flags & FLOW_ESTABLISHED == 0
+        || is_over(flow)
         || !facts.endpoints.contains(&key.endpoint);
-    may_be_stale && idle >= limits.tcp_idle
+    has_ended && idle >= limits.tcp_closed
 }
 
 /// The account that a flow is counted in, by this entry of it: the endpoint's number and the kind.
-fn account_of(key: &FlowKey, flow: &Flow) -> Option<(u32, usize)> {
+pub(crate) fn account_of(key: &FlowKey, flow: &Flow) -> Option<(u32, usize)> {
     let kind = match (key.direction, key.proto) {
         (FLOW_FORWARD, PROTO_TCP) if is_over(flow) => return None,
         (FLOW_FORWARD, PROTO_TCP) => ACCOUNT_TCP,
@@ -406,21 +403,21 @@ mod tests {
             (
                 "idle for a day",
                 tcp,
-                flow(4 * limits.tcp_idle, FLOW_ESTABLISHED),
+                flow(4 * limits.datagram_idle, FLOW_ESTABLISHED),
                 &live,
                 false,
             ),
             (
                 "idle, and its endpoint is gone",
                 FlowKey { endpoint: 8, ..tcp },
-                flow(limits.tcp_idle, FLOW_ESTABLISHED),
+                flow(limits.tcp_closed, FLOW_ESTABLISHED),
                 &live,
                 true,
             ),
             (
                 "half closed",
                 tcp,
-                flow(limits.tcp_closed, FLOW_ESTABLISHED | FLOW_FIN_CLIENT),
+                flow(limits.datagram_idle, FLOW_ESTABLISHED | FLOW_FIN_CLIENT),
                 &live,
                 false,
             ),
@@ -503,10 +500,10 @@ mod tests {
             for (pressed, idle, want) in [
                 (
                     BTreeSet::new(),
-                    limits.tcp_idle - Duration::from_secs(1),
+                    limits.datagram_idle - Duration::from_secs(1),
                     false,
                 ),
-                (BTreeSet::new(), limits.tcp_idle, true),
+                (BTreeSet::new(), limits.datagram_idle, true),
                 (BTreeSet::from([0]), limits.datagram, true),
                 (BTreeSet::from([0]), Duration::from_secs(1), false),
                 (BTreeSet::from([1]), limits.datagram, false),
@@ -545,7 +542,7 @@ mod tests {
             ),
             (
                 key(6, PROTO_TCP, FLOW_FORWARD),
-                flow(Duration::from_hours(7), FLOW_ESTABLISHED | FLOW_FIN_BACKEND),
+                flow(Duration::from_hours(7), 0),
             ),
         ]);
         let lru = FakeFlows {

@@ -29,6 +29,7 @@ pub mod policy;
 pub mod probe;
 pub mod quota;
 mod ready;
+mod reaper;
 pub mod routes;
 pub mod socket;
 pub mod store;

@@ -10,7 +10,7 @@ use std::{
     io::{BufRead, BufReader},
     net::{IpAddr, Ipv6Addr, SocketAddr},
     os::unix::fs::MetadataExt,
-    path::Path,
+    path::{Path, PathBuf},
     time::Duration,
 };
 
@@ -23,7 +23,7 @@ use tokio::{
 
 use crate::follow::Outbox;
 
-const HOST_PROC: &str = "/host/proc";
+pub(crate) const HOST_PROC: &str = "/host/proc";
 const ROUND_INTERVAL: Duration = Duration::from_secs(10);
 /// Rounds between two scans of an old pod. Each read walks the kernel's table of all TCP connections.
 const MAX_PAUSE_ROUNDS: u64 = 16;
@@ -82,10 +82,9 @@ fn is_due(age_rounds: u64) -> bool {
     age_rounds.is_power_of_two() || age_rounds.is_multiple_of(MAX_PAUSE_ROUNDS)
 }
 
-/// Processes that end meanwhile are skipped, like those that cannot be read.
-fn scan(proc: &Path, pods: Vec<Endpoint>) -> MisboundPorts {
-    let mut left: BTreeMap<_, _> = pods.into_iter().map(|it| (it.addr6, it)).collect();
-    let (mut namespaces, mut found) = (BTreeSet::new(), MisboundPorts::new());
+/// The folders `PID/net` of the pods with these addresses. Processes that end meanwhile are skipped, like those that cannot be read.
+pub(crate) fn find_pods(proc: &Path, mut left: BTreeSet<Ipv6Addr>) -> BTreeMap<Ipv6Addr, PathBuf> {
+    let (mut namespaces, mut found) = (BTreeSet::new(), BTreeMap::new());
     for process in fs::read_dir(proc).into_iter().flatten().flatten() {
         if left.is_empty() {
             break;
@@ -98,9 +97,20 @@ fn scan(proc: &Path, pods: Vec<Endpoint>) -> MisboundPorts {
         }
         let pod = lines(&addresses).find_map(|line| {
             let bits = u128::from_str_radix(line.split_whitespace().next()?, 16).ok()?;
-            left.remove(&Ipv6Addr::from_bits(bits))
+            left.take(&Ipv6Addr::from_bits(bits))
         });
-        let Some(pod) = pod else { continue };
+        found.extend(pod.map(|it| (it, net)));
+    }
+    found
+}
+
+fn scan(proc: &Path, pods: Vec<Endpoint>) -> MisboundPorts {
+    let folders = find_pods(proc, pods.iter().map(|it| it.addr6).collect());
+    let mut found = MisboundPorts::new();
+    for pod in pods {
+        let Some(net) = folders.get(&pod.addr6) else {
+            continue;
+        };
         // The kernel lists listeners first, after one line of headings.
         let listeners = |file: &str| lines(&net.join(file)).skip(1).map_while(|it| listener(&it));
         let sockets: Vec<_> = listeners("tcp").chain(listeners("tcp6")).collect();
@@ -118,13 +128,16 @@ fn lines(path: &Path) -> impl Iterator<Item = String> + use<> {
     lines.take(MAX_LINES)
 }
 
-/// Parses `0: 0100007F:1F90 00000000:0000 0A ...`, whose address is in 32-bit words of the host's byte order.
+/// Parses `0: 0100007F:1F90 00000000:0000 0A ...`.
 fn listener(line: &str) -> Option<SocketAddr> {
     let mut fields = line.split_whitespace();
-    let (address, port) = fields.nth(1)?.split_once(':')?;
-    if fields.nth(1)? != LISTEN {
-        return None;
-    }
+    let local = fields.nth(1)?;
+    socket_address(local).filter(|_| fields.nth(1) == Some(LISTEN))
+}
+
+/// Parses `0100007F:1F90`, whose address is in 32-bit words of the host's byte order.
+pub(crate) fn socket_address(field: &str) -> Option<SocketAddr> {
+    let (address, port) = field.split_once(':')?;
     let mut octets = Vec::new();
     for start in (0..address.len()).step_by(8) {
         let word = u32::from_str_radix(address.get(start..start + 8)?, 16).ok()?;

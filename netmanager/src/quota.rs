@@ -43,14 +43,8 @@ impl QuotaLedger {
 
     /// Starts a walk with the current counters.
     pub fn begin(&mut self, counted: BTreeMap<u32, Account>) {
-        self.had.clear();
+        self.had = self.usage(&counted);
         self.collected.clear();
-        for number in counted.keys() {
-            for kind in 0..ACCOUNT_KINDS {
-                self.had
-                    .insert((*number, kind), self.used(&counted, *number, kind));
-            }
-        }
         self.before = counted;
     }
 
@@ -129,6 +123,16 @@ impl QuotaLedger {
                 .any(|kind| self.used(counted, *number, kind) >= half)
         };
         counted.keys().copied().filter(is_pressed).collect()
+    }
+
+    /// The flows of each account.
+    #[must_use]
+    pub fn usage(&self, counted: &BTreeMap<u32, Account>) -> Counts {
+        let kinds = |&number: &u32| (0..ACCOUNT_KINDS).map(move |kind| (number, kind));
+        let accounts = counted.keys().flat_map(kinds);
+        accounts
+            .map(|(number, kind)| ((number, kind), self.used(counted, number, kind)))
+            .collect()
     }
 
     fn used(&self, counted: &BTreeMap<u32, Account>, number: u32, kind: usize) -> u64 {

@@ -44,6 +44,7 @@ mod notice;
 mod segment;
 
 pub use notice::notice;
+pub(crate) use segment::challenge;
 pub use segment::segment;
 
 /// Walks over the flows after a death. A frame may be lost, or the pod's answer be held back by its own limit.
@@ -135,17 +136,21 @@ pub async fn follow(
     }
 }
 
-/// Provokes the clients of connections that the janitor has removed, so that one which only reads gets its reset too.
-pub(crate) fn reset<'a>(
-    removed: &[(FlowKey, Flow)],
+/// Sends a segment to the client of each established connection.
+pub(crate) fn provoke<'a>(
+    flows: &[(FlowKey, Flow)],
     endpoints: impl Iterator<Item = &'a Endpoint>,
+    segment: fn(&FlowKey, &Flow, &Endpoint) -> Vec<u8>,
 ) -> Result<(), TickleError> {
-    if removed.is_empty() {
+    if flows.is_empty() {
         return Ok(());
     }
     let sender = FrameSender::open()?;
     let endpoints: BTreeMap<_, _> = endpoints.map(|it| (it.number, it)).collect();
-    for (key, flow) in removed.iter().filter(|(key, _)| key.proto == PROTO_TCP) {
+    for (key, flow) in flows
+        .iter()
+        .filter(|(_, it)| it.flags & FLOW_ESTABLISHED != 0)
+    {
         if let Some(endpoint) = endpoints.get(&key.endpoint)
             && let Some(link) = sender.links.get(&endpoint.ifindex)
         {

@@ -52,8 +52,8 @@ const PACKAGES: [&str; 6] = [
     "control/agent/host",
 ];
 
-/// Tests that need root only to give leads their namespaces. They cover nothing of the kernel, and take long here.
-const LEADS_ONLY: [&str; 2] = ["leads_under_faults::", "operators::"];
+/// Tests that add nothing about the kernel, and take long here.
+const SKIPPED: [&str; 3] = ["leads_under_faults::", "operators::", "silent_deaths"];
 /// The most guests that run side by side. Each may take 3 GB.
 const GUESTS: usize = 4;
 
@@ -142,7 +142,7 @@ fn root_tests(programs: &[TestProgram], filters: &[String]) -> Result<Vec<String
     for program in programs {
         let mut list = Command::new(&program.path);
         list.args(["--list", "--ignored"]).args(filters);
-        let list = output(list.args(LEADS_ONLY.iter().flat_map(|it| ["--skip", it])))?;
+        let list = output(list.args(SKIPPED.iter().flat_map(|it| ["--skip", it])))?;
         let (folder, path) = (program.package_dir.display(), program.path.display());
         let names = list.lines().filter_map(|line| line.strip_suffix(": test"));
         lines.extend(names.map(|name| format!("{folder}\t{path}\t{name}\n")));

@@ -42,6 +42,7 @@ use crate::{
     policy::NetworkView,
     probe::{ProbeResults, Probes},
     quota::QuotaLedger,
+    reaper::Reaper,
     routes::Collision,
     store::{Store, StoreError},
     tickle::DeadBackends,
@@ -115,6 +116,7 @@ pub(super) struct Node {
     pub(super) activity: Activity,
     pub(super) listeners: Listeners,
     pub(super) janitor: Janitor<FlowTable>,
+    pub(super) reaper: Reaper,
     pub(super) accounts: FlowAccounts,
     pub(super) books: QuotaLedger,
     /// Endpoints that are near their quota.
@@ -219,6 +221,7 @@ impl Node {
             ended: parts.ended.clone(),
             accounts,
             janitor: Janitor::new(parts.datapath.flow_tables()?.into(), Limits::default()),
+            reaper: Reaper::default(),
             census: None,
             traffic_counts: parts.datapath.traffic_counts()?,
             balancer: Balancer::new(parts.datapath.calls()?),

@@ -12,6 +12,7 @@ use super::{monotonic, node::Node};
 use crate::{
     datapath::DatapathError,
     janitor::{Census, Facts},
+    reaper::{Clients, Usage},
     tickle::{self, DeadBackends},
 };
 
@@ -25,12 +26,41 @@ const SWEEP_TICKS: u64 = 5;
 impl Node {
     /// Sweeps the next pages.
     pub(super) fn sweep(&mut self) {
-        if let Err(error) = self.try_sweep() {
+        if let Err(error) = self.reap().and(self.try_sweep()) {
             tracing::warn!(
                 error = chain(&error),
                 "failed to scan the eBPF connection-tracking table"
             );
         }
+    }
+
+    /// Removes the flows that the reaper's last round has found, and starts the next if it is due.
+    fn reap(&mut self) -> Result<(), DatapathError> {
+        let removed = self.reaper.remove_dead();
+        let count = removed.values().sum::<u64>();
+        if count > 0 {
+            self.parts
+                .gauges
+                .send_modify(|it| it.flows_removed += count);
+        }
+        let collected = self.books.collect(&removed);
+        self.settle(collected)?;
+        let usage = Usage {
+            flows: self.books.usage(&self.accounts.counted()?),
+            quota: self.parts.settings.quota,
+            connections: self.parts.settings.sizes.flows / 2,
+        };
+        if self.reaper.is_due(&usage, monotonic()) {
+            let endpoints = self.planner.have().endpoints.values();
+            let namespaces = self.attachments.iter();
+            let clients = Clients {
+                endpoints: endpoints.map(|it| (it.number, *it)).collect(),
+                namespaces: namespaces.map(|it| (it.number, it.netns.clone())).collect(),
+            };
+            let tables = self.parts.datapath.flow_tables()?;
+            self.reaper.start(tables, clients, usage);
+        }
+        Ok(())
     }
 
     fn try_sweep(&mut self) -> Result<(), DatapathError> {
@@ -58,7 +88,8 @@ impl Node {
             });
             let endpoints = self.planner.have().endpoints.values();
             let denied = self.janitor.take_denied();
-            if let Err(error) = tickle::reset(&denied, endpoints) {
+            // A client that only reads gets its reset too.
+            if let Err(error) = tickle::provoke(&denied, endpoints, tickle::segment) {
                 tracing::warn!(error = chain(&error), "failed to reset denied connections");
             }
             let collected = self.books.collect(&self.janitor.take_removed());

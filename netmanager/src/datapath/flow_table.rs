@@ -77,6 +77,35 @@ impl FlowTable {
         Ok(self.map.get(&Raw(*key))?.map(|flow| flow.0))
     }
 
+    /// The forward entry of `key`, with the time of the client's last packet even where [`Self::get`] has that of either end.
+    pub(crate) fn forward(&self, key: &FlowKey) -> Result<Option<Flow>, DatapathError> {
+        match self.places.as_ref().and_then(|places| places.find(key)) {
+            Some(connection) => Ok(Some(connection.forward)),
+            None => Ok(self.map.get(&Raw(*key))?.map(|flow| flow.0)),
+        }
+    }
+
+    /// Removes both entries of a flow, unless its forward entry is no longer `flow`.
+    pub(crate) fn forget(
+        &mut self,
+        [key, reverse_key]: [&FlowKey; 2],
+        flow: &Flow,
+    ) -> Result<bool, DatapathError> {
+        if self.forward(key)? != Some(*flow) {
+            return Ok(false);
+        }
+        if self.places.as_ref().is_some_and(|it| it.remove(key, flow)) {
+            return Ok(true);
+        }
+        let ours = (key.dst, key.dport_be, key.sport_be);
+        if let Some(Raw(reverse)) = self.map.get(&Raw(*reverse_key))?
+            && (reverse.addr, reverse.port_be, reverse.client_port_be) == ours
+        {
+            self.map.remove(&Raw(*reverse_key))?;
+        }
+        self.map.remove(&Raw(*key))
+    }
+
     /// A page of direct slots starting at `from`; `None` past the end.
     fn places_page(&mut self, from: u32) -> Option<Page> {
         let places = self.places.as_ref().filter(|places| from < places.len())?;

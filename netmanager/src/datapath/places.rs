@@ -102,7 +102,7 @@ impl DirectFlows {
     }
 
     /// Looks for the connection that has this key, of either direction.
-    fn find(&self, key: &FlowKey) -> Option<Connection> {
+    pub(super) fn find(&self, key: &FlowKey) -> Option<Connection> {
         let connection = self.read(direct_flow(key))?;
         let is_it = match key.direction {
             FLOW_REVERSE => connection.is_answered_by(key),

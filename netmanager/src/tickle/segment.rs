@@ -8,6 +8,7 @@ use super::frame::{frame, pseudo_header, put_checksum};
 const TCP_LEN: u16 = 20;
 const PAYLOAD: u16 = 1;
 const ACK: u8 = 0x10;
+const SYN: u8 = 0x02;
 
 /// One octet from the VIP of a forward entry to its client, at a sequence number that is not the next.
 ///
@@ -15,12 +16,23 @@ const ACK: u8 = 0x10;
 /// outside the window is answered, and one inside of it, too, for the octets that are missing before it.
 #[must_use]
 pub fn segment(key: &FlowKey, flow: &Flow, endpoint: &Endpoint) -> Vec<u8> {
+    with_flags(key, flow, endpoint, ACK)
+}
+
+/// A late SYN-ACK, which an open connection answers with an acknowledgement (RFC 5961, 4.2) and survives.
+///
+/// Netfilter lets it pass whatever its numbers. Another segment would skip a NAT as invalid, and draw a reset from the NAT's host.
+pub(crate) fn challenge(key: &FlowKey, flow: &Flow, endpoint: &Endpoint) -> Vec<u8> {
+    with_flags(key, flow, endpoint, SYN | ACK)
+}
+
+fn with_flags(key: &FlowKey, flow: &Flow, endpoint: &Endpoint, flags: u8) -> Vec<u8> {
     let mut tcp = Vec::with_capacity(usize::from(TCP_LEN + PAYLOAD));
     tcp.extend(key.dport_be.to_ne_bytes());
     tcp.extend(key.sport_be.to_ne_bytes());
     tcp.extend(flow.isn_be.to_ne_bytes());
     tcp.extend((u32::from_be(flow.isn_be).wrapping_add(1)).to_be_bytes());
-    tcp.extend([(TCP_LEN as u8 / 4) << 4, ACK]);
+    tcp.extend([(TCP_LEN as u8 / 4) << 4, flags]);
     tcp.extend(1_u16.to_be_bytes());
     tcp.extend([0; 4]); // Checksum, urgent pointer.
     tcp.push(0);

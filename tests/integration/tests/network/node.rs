@@ -23,6 +23,7 @@ use weft_tests::{
     wait_for,
 };
 
+mod dead_flows;
 mod limits;
 pub(crate) mod machine;
 mod mesh;

@@ -1,0 +1,179 @@
+//! One search for dead flows. It blocks.
+
+use std::{collections::BTreeMap, path::Path, thread::sleep, time::Duration};
+
+use ebpf_common::{
+    addr::NODE_ENDPOINT,
+    layout::{ACCOUNT_TCP, FLOW_ESTABLISHED, FLOW_FIN_BACKEND, Flow, FlowKey},
+};
+
+use super::{
+    Clients, Usage,
+    nat::Closing,
+    sockets::{self, Connections, ends},
+};
+use crate::{
+    daemon::monotonic,
+    datapath::{DatapathError, FlowTable},
+    janitor::{FlowSource, account_of, idle},
+    listeners::{HOST_PROC, find_pods},
+    tickle::{self, TickleError},
+};
+
+/// An entry notes a packet only if its time is a second old, so the answer of a younger flow would not show.
+const MIN_IDLE: Duration = Duration::from_millis(1_200);
+/// The waits after the challenges. The first is beyond Linux's `tcp_invalid_ratelimit`.
+const ANSWER_TIMEOUTS: [Duration; 2] = [Duration::from_millis(550), Duration::from_millis(100)];
+/// Frequent rounds over more pods than this pass over those with fewer idle connections: each list walks the kernel's table of all sockets.
+const FEW: usize = 16;
+/// The table's use from which visitors that leave a FIN unanswered give way.
+const CROWDED_PERCENT: u64 = 25;
+
+type Flows = Vec<(FlowKey, Flow)>;
+
+pub(super) struct Round {
+    /// Connections and datagrams.
+    pub(super) tables: [FlowTable; 2],
+    pub(super) clients: Clients,
+    pub(super) usage: Usage,
+    pub(super) closing: Closing,
+    /// Forward and inbound entries. A flow whose entry has changed since is alive.
+    pub(super) dead: Flows,
+    pub(super) has_found: bool,
+}
+
+impl Round {
+    pub(super) fn run(&mut self) -> Result<(), TickleError> {
+        let (mut unlisted, mut unknown) = (Flows::new(), Flows::new());
+        let mut idle = self.idle_flows()?;
+        for (account, flows) in idle.extract_if(.., |it, _| it.1 != ACCOUNT_TCP) {
+            let excess = excess(&self.usage, account);
+            self.dead.extend(oldest_exchanges(flows, excess));
+        }
+        let is_hurried = self.usage.is_short() && idle.len() > FEW;
+        idle.retain(|_, flows| !is_hurried || flows.len() >= FEW);
+        let address = |number| Some(self.clients.endpoints.get(&number)?.addr6.to_bits().into());
+        let pods = idle.keys().filter(|it| it.0 != NODE_ENDPOINT);
+        let folders = find_pods(
+            Path::new(HOST_PROC),
+            pods.filter_map(|it| address(it.0)).collect(),
+        );
+        for ((number, _), flows) in idle {
+            let listed = if number == NODE_ENDPOINT {
+                let is_crowded = self.usage.table_percent() >= CROWDED_PERCENT;
+                let closed = flows
+                    .iter()
+                    .filter(|it| is_crowded && it.1.flags & FLOW_FIN_BACKEND != 0);
+                let translated = self.closing.list(&closed.map(|it| ends(&it.0)).collect());
+                translated.and_then(|it| Ok(&it | &sockets::own()?))
+            } else if !self.clients.endpoints.contains_key(&number) {
+                Ok(Connections::new())
+            } else if let Some(folder) = address(number).and_then(|it| folders.get(&it)) {
+                sockets::read(folder)
+            } else {
+                sockets::enter(
+                    self.clients
+                        .namespaces
+                        .get(&number)
+                        .map_or("", String::as_str),
+                )
+            };
+            match listed {
+                Ok(all) => {
+                    unlisted.extend(flows.into_iter().filter(|it| !all.contains(&ends(&it.0))))
+                }
+                Err(error) => {
+                    tracing::debug!(%error, endpoint = number, "failed to list the connections");
+                    unknown.extend(flows);
+                }
+            }
+        }
+        // Without a list, only a reset is proof.
+        tickle::provoke(&unknown, self.clients.endpoints.values(), tickle::challenge)?;
+        for timeout in ANSWER_TIMEOUTS {
+            if unlisted.iter().any(|it| it.1.flags & FLOW_ESTABLISHED != 0) {
+                tickle::provoke(
+                    &unlisted,
+                    self.clients.endpoints.values(),
+                    tickle::challenge,
+                )?;
+                sleep(timeout);
+            }
+            unlisted.retain(|(key, flow)| {
+                self.tables[0]
+                    .forward(key)
+                    .is_ok_and(|it| it == Some(*flow))
+            });
+        }
+        self.dead.extend(unlisted);
+        self.has_found = self.dead.len() >= FEW || !self.closing.is_empty();
+        Ok(())
+    }
+
+    /// The idle flows by account: all connections, and the datagrams of accounts with an excess.
+    fn idle_flows(&mut self) -> Result<BTreeMap<(u32, usize), Flows>, DatapathError> {
+        let (mut found, now) = (BTreeMap::<_, Flows>::new(), monotonic());
+        let is_wanted = |it: &(u32, usize)| it.1 == ACCOUNT_TCP || excess(&self.usage, *it) > 0;
+        let has_excess = self
+            .usage
+            .flows
+            .keys()
+            .any(|it| it.1 != ACCOUNT_TCP && is_wanted(it));
+        for table in self.tables.iter_mut().take(1 + usize::from(has_excess)) {
+            let mut is_last = false;
+            while !is_last {
+                let page = table.next_page()?;
+                is_last = page.is_last;
+                for (key, flow) in page.flows {
+                    if let Some(account) = account_of(&key, &flow).filter(is_wanted)
+                        && let Some(flow) = table.forward(&key)?
+                        && idle(&flow, now) >= MIN_IDLE
+                    {
+                        found.entry(account).or_default().push((key, flow));
+                    }
+                }
+            }
+        }
+        Ok(found)
+    }
+}
+
+/// An account's flows above half of its limit.
+fn excess(usage: &Usage, account: (u32, usize)) -> usize {
+    let used = usage.flows.get(&account).copied().unwrap_or(0);
+    match usage.limit(account) {
+        0 => 0,
+        limit => used.saturating_sub(limit / 2) as usize,
+    }
+}
+
+/// The oldest flows that had no packet after their first seconds, as those of DNS queries.
+fn oldest_exchanges(mut flows: Flows, count: usize) -> Flows {
+    let last_s = |flow: &Flow| Duration::from_nanos(flow.last_seen_ns).as_secs();
+    flows.retain(|(_, it)| last_s(it) <= u64::from(it.born_s) + 1);
+    flows.sort_by_key(|(_, it)| it.last_seen_ns);
+    flows.truncate(count);
+    flows
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_oldest_single_exchanges_give_way_and_no_session_does() {
+        let flow = |(born_s, last_s): (u32, u64)| {
+            let flow = Flow {
+                born_s,
+                last_seen_ns: last_s * 1_000_000_000,
+                ..Flow::default()
+            };
+            (FlowKey::default(), flow)
+        };
+        let flows = [(9, 9), (1, 4), (7, 7), (5, 6)].map(flow);
+        assert_eq!(
+            oldest_exchanges(flows.into(), 2),
+            [(5, 6), (7, 7)].map(flow)
+        );
+    }
+}
