@@ -165,7 +165,7 @@ pub(super) fn example(name: &str) -> Result<String> {
     fs::read_to_string(&path).with_context(|| format!("failed to read {}", path.display()))
 }
 
-/// Puts a goal file's one volume on `storage`. It has no `shared`, as in goal files that are older than that field.
+/// Puts a goal file's one volume on `storage`.
 fn with_host_path(goal: &str, storage: &Path) -> Result<String> {
     let (head, rest) = goal.split_once("mountPath: ").context("no volume")?;
     let (fields, tail) = rest.split_once(" }").context("the volume has no end")?;
@@ -174,7 +174,7 @@ fn with_host_path(goal: &str, storage: &Path) -> Result<String> {
         storage.display(),
     );
     Ok(format!(
-        "{head}mountPath: {mount}, hostPath: {storage} }}{tail}"
+        "{head}mountPath: {mount}, hostPath: {storage}, shared: true }}{tail}"
     ))
 }
 
@@ -187,7 +187,10 @@ mod tests {
         for of in [&REDIS, &POSTGRES] {
             let goal = with_host_path(&example(of.name).unwrap(), Path::new("/lab")).unwrap();
             let line = goal.lines().find(|line| line.contains("volumes:")).unwrap();
-            assert!(line.ends_with(", hostPath: /lab }]"), "{line}");
+            assert!(
+                line.ends_with(", hostPath: /lab, shared: true }]"),
+                "{line}"
+            );
             assert_eq!(line.matches("hostPath").count(), 1, "{line}");
         }
     }

@@ -22,6 +22,7 @@ pub(crate) mod rootfs;
 mod seccomp;
 mod spec;
 pub(crate) mod uploads;
+pub(crate) mod writes;
 
 use std::{
     collections::BTreeMap,

@@ -178,6 +178,7 @@ impl LocalDriver {
             has_frozen_probes: false,
             is_listening: false,
             limit_failure: None,
+            data: Default::default(),
             signalled,
         };
         self.shared.publish(&id, status);

@@ -37,7 +37,7 @@ use self::{
 use super::{error::SpawnError, shared::Shared};
 use crate::{
     backup::Schedule,
-    container::image_volumes,
+    container::{image_volumes, writes::DataWatch},
     instance::pod::{Pod, PodRecord},
     launcher::spawn,
     linux::{
@@ -83,6 +83,7 @@ pub(crate) struct Supervisor {
     pub(crate) is_listening: bool,
     /// The reason why it runs without the limit on processes that it got after its start.
     pub(crate) limit_failure: Option<String>,
+    pub(crate) data: DataWatch,
 }
 
 impl Supervisor {
@@ -319,6 +320,10 @@ impl Supervisor {
         if is_serving != self.record.is_serving && self.lifecycle.has_process() {
             self.record.is_serving = is_serving;
             self.save_record();
+        }
+        if let Some(image) = self.record.image().filter(|_| self.lifecycle.has_process()) {
+            let private = || self.pod.private(&self.shared.data);
+            (self.data).poll(&image.config.volumes, &self.record.run, private);
         }
         let mut status = Status {
             node: self.record.node.clone(),

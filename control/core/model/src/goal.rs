@@ -159,22 +159,12 @@ impl Application {
         Ok(())
     }
 
-    /// One message for each setting that is accepted but has no effect, or may lose data.
+    /// One message for each setting that is accepted but has no effect.
     #[must_use]
     pub fn warnings(&self) -> Vec<String> {
         let spliced = self.services.iter().filter(|(_, service)| service.splice);
         let spliced =
             spliced.map(|(name, _)| format!("spec.services.{name}.splice does nothing: remove it"));
-        let unsaid = self.services.iter().flat_map(|(name, service)| {
-            let volumes = service.runtime.volumes.iter();
-            let unsaid = volumes.filter(|it| it.host_path.is_some() && it.shared.is_none() && !it.read_only);
-            unsaid.map(move |volume| {
-                format!(
-                    "spec.services.{name}.volumes.{}: its hostPath is assumed to be storage that all hosts share, so the service may start elsewhere without its data: add shared: false to keep it with the data, or shared: true",
-                    volume.name
-                )
-            })
-        });
         let starts = self.services.iter().filter(|(_, service)| {
             let autoscale = service.autoscale;
             autoscale.is_some_and(|it| service.replicas > it.min)
@@ -186,7 +176,7 @@ impl Application {
         });
         let bandwidths = self.excessive_bandwidths();
         let bandwidths = bandwidths.map(|(_, path, problem)| format!("{path}: {problem}"));
-        let warnings = spliced.chain(unsaid).chain(starts).chain(bandwidths);
+        let warnings = spliced.chain(starts).chain(bandwidths);
         let uncounted = self.services.iter().filter(|(_, it)| {
             self.budget.is_some() && it.replicas > 0 && it.requests.cpu.as_milli() == 0
         });
@@ -199,17 +189,45 @@ impl Application {
             .collect()
     }
 
-    /// One message for each service that may run a program of the host although it names an image.
-    pub fn program_warnings(&self) -> impl Iterator<Item = String> {
-        let unclear = self.services.iter().filter(|(_, it)| {
-            ProgramSource::of(it.image.as_deref(), &it.command, &it.runtime)
-                == ProgramSource::HostOrImage
-        });
-        unclear.map(|(name, _)| {
-            format!(
-                "spec.services.{name}.command: a host that has this program runs its own instead of the image: write entrypoint in place of command to always run the image"
-            )
-        })
+    /// The goal as the leads take it from a user: a `command` runs in the image, and a writable `hostPath` is its
+    /// host's own. [`parse`] leaves both open, because goals that 0.5.0 has stored must still equal their files.
+    #[must_use]
+    pub fn with_safe_defaults(mut self) -> Self {
+        for service in self.services.values_mut() {
+            service.runtime.in_image |= service.may_ignore_image();
+            let volumes = service.runtime.volumes.iter_mut();
+            for volume in volumes.filter(|it| it.is_sharing_unstated()) {
+                volume.shared = Some(false);
+            }
+        }
+        self
+    }
+
+    /// One message for each service of `before` that [`Self::with_safe_defaults`] changes in this goal.
+    #[must_use]
+    pub fn changed_defaults(&self, before: &Self) -> Vec<String> {
+        let mut messages = Vec::new();
+        for (name, new) in &self.services {
+            let Some(old) = before.services.get(name) else {
+                continue;
+            };
+            if old.may_ignore_image() && new.runtime.in_image {
+                messages.push(format!(
+                    "spec.services.{name}.command: its instances are replaced, and run it in the image even on a host that has this program: remove image to run the host's"
+                ));
+            }
+            let was_unstated = |volume: &&runtime::Volume| {
+                let mut old = old.runtime.volumes.iter();
+                old.any(|it| it.is_sharing_unstated() && it.host_path == volume.host_path)
+            };
+            messages.extend(new.runtime.local_volumes().filter(was_unstated).map(|it| {
+                format!(
+                    "spec.services.{name}.volumes.{}: its instances are replaced, and stay with this hostPath on their host: add shared: true if all hosts see the same data there",
+                    it.name
+                )
+            }));
+        }
+        messages
     }
 
     /// The feature level that every lead must have to understand it.
@@ -323,6 +341,11 @@ pub struct Service {
 }
 
 impl Service {
+    fn may_ignore_image(&self) -> bool {
+        ProgramSource::of(self.image.as_deref(), &self.command, &self.runtime)
+            == ProgramSource::HostOrImage
+    }
+
     /// Its demands on classes that a cluster with these `stated` labels fails. Without a statement it fails all, so that
     /// an agent gains nothing by leaving a class out. A node has only the class of its cluster.
     pub fn unmet_classes(

@@ -2,7 +2,9 @@
 
 pub use self::{
     decision::{Decision, Footprint, Gain, Lost, Parts},
-    explanation::{Explanation, Quantity, Rationale, Stay, TippingPoint, Verdict, Wait, WaitCause},
+    explanation::{
+        Explanation, LocalData, Quantity, Rationale, Stay, TippingPoint, Verdict, Wait, WaitCause,
+    },
     hosts::{GroupRoom, HostGroup, Reservation, Usable, groups},
     inputs::{Grounds, Load, NodeCount, ReportAge, SMALL_MESH, STALE_MS, Scope, Site, UplinkLoad},
     measurements::{

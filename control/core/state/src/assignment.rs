@@ -106,7 +106,11 @@ fn run(kb: &KnowledgeBase, slot: &Slot, epoch: u64, binding: &Binding) -> Run {
         hosts,
         instance_hosts,
         ..
-    } = Callees::of(kb, &slot.service, &binding.cluster, &calls);
+    } = Callees::of(kb, &slot.service, &binding.cluster, &calls).fit(
+        kb,
+        &binding.cluster,
+        template,
+    );
     env.extend(template.env.clone());
     env.insert("WEFT_SERVICE".to_owned(), slot.service.to_string());
     env.insert("WEFT_INSTANCE".to_owned(), slot.instance.to_string());

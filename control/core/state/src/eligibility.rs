@@ -30,9 +30,21 @@ mod view;
 
 /// The reason why a slot stays even if another cluster would serve its goals better.
 pub fn stay(kb: &KnowledgeBase, slot: &Slot) -> Option<Stay> {
+    stay_in_update(kb, slot).or_else(|| {
+        let (_, live) = kb.bindings.live(slot)?;
+        data::local_data(kb, slot, live).map(|_| Stay::Volume)
+    })
+}
+
+/// Like [`stay`], but without the data that ends with the instance anyway.
+pub fn stay_in_update(kb: &KnowledgeBase, slot: &Slot) -> Option<Stay> {
     let goal = kb.applications.goal(&slot.service)?;
     let service = kb.applications.service(&slot.service)?;
-    if goal.runtime.local_volumes().next().is_some() || data::has_image_volumes(kb, slot) {
+    let live = kb.bindings.live(slot);
+    if goal.runtime.local_volumes().next().is_some()
+        || data::has_image_volumes(kb, slot)
+        || live.is_some_and(|(_, it)| data::is_held_by_host_path(kb, slot, it))
+    {
         Some(Stay::Volume)
     } else if goal.pinned || goal.runtime.options().are_exclusive() {
         Some(Stay::Pinned)

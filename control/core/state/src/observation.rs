@@ -103,7 +103,7 @@ pub fn observe(
     let target = binding(migration.target)
         .filter(there)
         .filter(|binding| binding.phase != Phase::Refused);
-    let (Some(_), Some(target)) = (source, target) else {
+    let (Some(source_binding), Some(target)) = (source, target) else {
         let only_target_failed = source.is_some();
         return Some(if only_target_failed {
             Event::TargetFailed
@@ -153,7 +153,9 @@ pub fn observe(
             had_time || concerned.acknowledged(revision)
         }
         State::Draining { deadline_ms } => {
-            now_ms >= deadline_ms || concerned.drained(&slot.at(migration.source))
+            // The report of a write by its last callers takes a moment.
+            let may_write = migration.reason.is_optional() && source_binding.has_data.is_some();
+            now_ms >= deadline_ms || !may_write && concerned.drained(&slot.at(migration.source))
         }
         State::Stopping | State::Done | State::RolledBack | State::Copying | State::Checking => {
             false

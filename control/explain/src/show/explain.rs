@@ -104,7 +104,7 @@ pub fn body(answer: &Explained, slot: &Explanation, detail: Detail) -> Vec<Strin
         (Some(cluster), Some(it), Some(now_ms)) => {
             lines.extend(rationale::sentences(slot, cluster, it, now_ms));
         }
-        _ => lines.extend(slot.stay.map(|it| it.to_string())),
+        _ => lines.extend(rationale::stay(slot)),
     }
     if slot.is_skipped {
         lines.push(

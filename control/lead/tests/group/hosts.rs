@@ -81,8 +81,10 @@ async fn a_reported_digest_comes_back_pinned_and_users_see_it_with_the_pull() {
         let mut agent = join(&mesh, "edge").await?;
         agent.say(workers(&["n1"], Vec::new())).await?;
         let warnings = deploy(&mesh, "image: web:1\n      command: [web]").await;
-        assert!(warnings[0].contains("write entrypoint"), "{warnings:?}");
+        assert_eq!(warnings, [""; 0]);
         agent.hear("a run", |it| it.to_run().len() == 1).await?;
+        let order = &agent.assignments.list[0].want;
+        assert!(matches!(order, Want::Run(run) if run.runtime.in_image));
         let id = agent.to_run().remove(0);
         let image = |digest: &str| ResolvedImage {
             is_pushed: false,
@@ -97,6 +99,7 @@ async fn a_reported_digest_comes_back_pinned_and_users_see_it_with_the_pull() {
             image: ImageStatus {
                 resolved: Some(image(digest)),
                 is_pulling: true,
+                has_data: None,
             },
             ..running(&id)
         };

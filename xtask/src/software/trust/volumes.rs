@@ -74,16 +74,7 @@ pub(super) fn host_path(stage: Stage<'_>) -> Result<()> {
     let storage = storage.display().to_string();
     app.change("HOST_PATH", &storage)?;
     stage.claim(
-        "hostPath: apply warns of a writable one without `shared`",
-        || {
-            let applied = app.try_apply()?.succeeded()?;
-            ensure!(applied.stderr.contains("shared"), "{applied}");
-            Ok(())
-        },
-    );
-    app.change(&storage, &format!("{storage}, shared: false"))?;
-    stage.claim(
-        "hostPath: with `shared: false` a move needs --abandon-data",
+        "hostPath: without `shared` a move needs --abandon-data",
         || {
             app.apply()?;
             let moved = app.wait_for(&["migrate", &app.slot("db"), "--to", "fog"])?;

@@ -9,10 +9,10 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use control_model::{assignment::Run, text::listed};
+use control_model::{assignment::Run, image::DATA_WARNING, text::listed};
 use weft_image::Image;
 
-use super::rootfs::ImageView;
+use super::{rootfs::ImageView, writes};
 use crate::{
     linux::removal::remove_all,
     storage::{
@@ -45,19 +45,23 @@ fn uncovered<'a>(declared: &'a [String], run: &'a Run) -> impl Iterator<Item = P
     })
 }
 
-fn is_scratch(path: &Path) -> bool {
+pub(super) fn is_scratch(path: &Path) -> bool {
     SCRATCH_DIRS.iter().any(|dir| path.starts_with(dir))
+}
+
+/// The declared paths whose data ends with the instance.
+pub(super) fn unkept<'a>(declared: &'a [String], run: &'a Run) -> impl Iterator<Item = PathBuf> {
+    uncovered(declared, run).filter(|path| !is_scratch(path) && !run.keeps_image_volumes)
 }
 
 /// The warning for an instance whose image keeps data outside its volumes.
 pub(crate) fn warning(declared: &[String], run: &Run) -> Option<String> {
-    let paths: Vec<_> = uncovered(declared, run)
-        .filter(|path| !is_scratch(path) && !run.keeps_image_volumes)
+    let paths: Vec<_> = unkept(declared, run)
         .map(|path| path.to_string_lossy().into_owned())
         .collect();
     (!paths.is_empty()).then(|| {
         format!(
-            "an update, a move or a reboot loses its data in {}: add a volume there, with emptyDir if that is intended",
+            "{DATA_WARNING} {}: add a volume there, with emptyDir if that is intended",
             listed(paths.iter().map(String::as_str))
         )
     })
@@ -93,6 +97,7 @@ pub(crate) fn prepare(
             remove_all(&new)?;
             Seed::new(dir, user).copy_to(&new)?;
             fs::rename(new, &from)?;
+            writes::note_seed(&from, &to)?;
         }
         binds.push(Bind {
             from,

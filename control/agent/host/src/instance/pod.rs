@@ -116,7 +116,7 @@ impl PodRecord {
     pub(crate) fn image_status(&self) -> ImageStatus {
         ImageStatus {
             resolved: self.image().map(|image| image.resolved.clone()),
-            is_pulling: false,
+            ..ImageStatus::default()
         }
     }
 }

@@ -58,6 +58,7 @@ impl Supervisor {
             resolved: stored.or_else(|| self.pulls.resolved.clone()),
             is_pulling: self.pulls.running.is_some() && self.pulls.is_advancing
                 || self.pulls.is_receiving,
+            has_data: self.data.has_data(),
         }
     }
 

@@ -450,7 +450,7 @@ pub struct Volume {
     pub host_path: Option<String>,
     #[serde(default)]
     pub read_only: bool,
-    /// Whether every host sees the same `host_path`; taken to be so where the goal file does not say.
+    /// Whether every host sees the same `host_path`. A writable one lacks it only in a goal from before 0.6.0.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub shared: Option<bool>,
     /// Whether each instance gets an empty one that ends with it. Agents before 0.2.0 give it the slot's own.
@@ -491,6 +491,12 @@ pub struct Tmpfs {
 }
 
 impl Volume {
+    /// True for a writable `host_path` without `shared`.
+    #[must_use]
+    pub fn is_sharing_unstated(&self) -> bool {
+        self.host_path.is_some() && self.shared.is_none() && !self.read_only
+    }
+
     /// True if it creates a `host_path` on which its slot has no data.
     #[must_use]
     pub fn creates_untied(&self) -> bool {
@@ -559,7 +565,7 @@ impl Limits {
 pub enum ProgramSource {
     Host,
     Image,
-    /// The service has both `command` and `image`: the host's program if it has one and may run it, else the image's.
+    /// A version from before 0.6.0 with both `command` and `image`: the host's program if it has one and may run it, else the image's.
     HostOrImage,
 }
 

@@ -18,6 +18,9 @@ pub struct Explanation {
     /// The reason why a slot stays even if another cluster would serve its goals better.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stay: Option<Stay>,
+    /// Qualifies [`Stay::Volume`] and [`WaitCause::Volume`], to which older clients allow no new variant.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub local_data: Option<LocalData>,
     /// The reason why it waits for its data or its update, or how it has completed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub status: Option<String>,
@@ -58,6 +61,20 @@ pub enum Stay {
         "a user moved it there: it stays until its own goals change, its cluster is drained or lost, or weft migrate moves it again"
     )]
     ByHand,
+}
+
+/// Data on an instance's host that no move takes along.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+#[serde(rename_all = "snake_case")]
+pub enum LocalData {
+    #[error(
+        "a move would lose the data in its image's VOLUME or its kept writable layer: set keepImageVolumes or mount a volume there to keep the data, mount an emptyDir if it is scratch, or move without it by weft migrate"
+    )]
+    Image,
+    #[error(
+        "its hostPath counts as that host's own, even if the host is drained or lost: add shared: true if all hosts see the same data there"
+    )]
+    HostPath,
 }
 
 /// The evaluation of one cluster for a slot.

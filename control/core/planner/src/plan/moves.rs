@@ -142,6 +142,13 @@ fn failed(kb: &KnowledgeBase, app: &AppName, wants: &PlacementNeeds) -> Option<(
     if let Some((other, _)) = came_back {
         return Some((slot.clone(), format!("the move of {other} was rolled back")));
     }
+    let lossy = kb.bindings().planned(app).find_map(|(slot, it)| {
+        let data = data::data_at_stake(kb, (slot, it.source?), it.reason)?;
+        Some((slot.clone(), data.to_string()))
+    });
+    if lossy.is_some() {
+        return lossy;
+    }
     let mut planned = kb.bindings().planned(app).map(|(slot, _)| slot);
     let gone = planned.find(|slot| !wants.planned.contains(slot))?;
     Some((

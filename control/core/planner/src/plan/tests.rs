@@ -27,6 +27,7 @@ mod images;
 mod jobs;
 mod limits;
 mod lines;
+mod local_data;
 mod lost;
 mod measured;
 mod moves;

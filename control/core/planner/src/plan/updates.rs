@@ -134,7 +134,7 @@ fn choose(
     if fits_alone && pace.prefers_stopping() {
         return Ok(to(here, pace.without_room(slot)?));
     }
-    let may_leave = control_state::eligibility::stay(kb, slot).is_none()
+    let may_leave = control_state::eligibility::stay_in_update(kb, slot).is_none()
         || data::volume_objection(kb, slot, here).is_some();
     let verdicts = may_leave
         .then(|| placement::verdicts(view, slot))

@@ -27,6 +27,8 @@ pub enum Pull {
 pub struct Registry {
     tags: BTreeMap<String, ResolvedImage>,
     pub pull: Pull,
+    /// The instances that have written to their image's `VOLUME`; `None` if no image has one.
+    pub written: Option<BTreeSet<InstanceId>>,
     /// The digest that each instance has resolved its tag to.
     resolved: BTreeMap<InstanceId, ResolvedImage>,
     pulled: BTreeSet<InstanceId>,
@@ -77,6 +79,7 @@ impl Registry {
             "it is built for another platform".clone_into(&mut report.reason);
         }
         report.image.resolved = Some(image.clone());
+        report.image.has_data = self.written.as_ref().map(|it| it.contains(id));
     }
 }
 

@@ -152,6 +152,7 @@ impl Applications {
         ImageStatus {
             resolved: pinned.filter(|it| it.digest == *binding.digest).cloned(),
             is_pulling: binding.is_pulling(),
+            has_data: binding.has_data,
         }
     }
 

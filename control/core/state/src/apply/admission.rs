@@ -166,6 +166,7 @@ pub(super) fn new_binding(
     Some(Binding {
         closes_connections: false,
         started_hash: None,
+        has_data: None,
         node_wait: None,
         is_withheld: wait.is_some(),
         checks: None,

@@ -2,7 +2,8 @@
 //!
 //! A cluster that is cut off serves itself, while failover replaces its instances for everybody else. Stopping them on its
 //! return would leave its callers with nothing in the next outage. So each becomes the target of a migration from its
-//! replacement, under its old epoch. So does one whose replacement is not ready. One whose copies must not overlap never does.
+//! replacement, under its old epoch. So does one whose replacement is not ready, or that has data in its container.
+//! One whose copies must not overlap never does, nor one whose replacement has such data.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -22,7 +23,7 @@ use crate::{
     },
     clusters::ReplacedInstance,
     eligibility::View,
-    query::slots,
+    query::{data, slots},
 };
 
 /// Starts the moves back to a cluster that has just returned. The other stops stay owed.
@@ -63,7 +64,9 @@ pub(super) fn fail_back(
                 .live(&it.slot)
                 .is_some_and(|(_, it)| !kb.clusters.is_ready(it))
     };
-    replaced.retain(|it| used.contains(&it.slot.service) || is_irreplaceable(it));
+    replaced.retain(|it| {
+        used.contains(&it.slot.service) || is_irreplaceable(it) || it.binding.has_data == Some(true)
+    });
     for instance in replaced {
         move_back(kb, instance);
     }
@@ -101,10 +104,9 @@ fn may_return(
             .get(name)
             .is_some_and(|it| it.contains(&slot.at(*epoch)))
         && kb.applications.is_current(&slot.service, binding)
-        && kb
-            .bindings
-            .live(slot)
-            .is_some_and(|(_, it)| it.cluster != *name)
+        && kb.bindings.live(slot).is_some_and(|(live, it)| {
+            it.cluster != *name && data::data_at_stake(kb, (slot, live), Reason::FailBack).is_none()
+        })
         && !slots::must_stop_first(kb, slot)
         && !service.by_hand.contains(&slot.instance)
         && kb

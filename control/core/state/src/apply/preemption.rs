@@ -78,6 +78,12 @@ fn check_preemption(
     }
     kb.applications.check_incomplete(slot)?;
     kb.bindings.check_repeatable(slot)?;
+    if (kb.bindings.binding(slot, epoch)).is_some_and(|it| it.has_data.is_some()) {
+        return Err(Refusal::WrongEvent {
+            slot: slot.clone(),
+            problem: "keeps its room: its container may have data".to_owned(),
+        });
+    }
     let goal = kb.applications.goal(&by.service);
     let is_wanted = goal.is_some_and(|it| by.instance < it.replicas);
     if !is_wanted

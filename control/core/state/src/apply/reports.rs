@@ -171,6 +171,7 @@ fn report_instance(kb: &mut KnowledgeBase, cluster: &Name, report: &InstanceRepo
     if is_changed {
         gaps::end_gap(&kb.bindings, &mut kb.applications, &kb.clusters, &slot);
         volumes::locate_volumes(kb, &slot, id.epoch);
+        slots::cancel_lossy_migration(kb, &slot);
     }
     if let Some(before) = before {
         failures::note_failure(kb, &slot, id.epoch, &before);

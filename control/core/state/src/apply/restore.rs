@@ -248,6 +248,7 @@ pub(super) fn running_binding(
     Some(Binding {
         closes_connections: false,
         started_hash: None,
+        has_data: None,
         node_wait: None,
         is_withheld: false,
         checks: None,

@@ -133,6 +133,12 @@ pub(super) fn start_migration(kb: &mut KnowledgeBase, start: &StartMigration) ->
     if start.reason == Reason::User {
         kb.bindings.check_repeatable(slot)?;
     }
+    if let Some(data) = data::data_at_stake(kb, (slot, source), start.reason) {
+        return Err(Refusal::WrongEvent {
+            slot: slot.clone(),
+            problem: format!("stays, because {data}"),
+        });
+    }
     let held = match start.stops_first && slots::frees_room(kb, slot, &start.to) {
         true => Reservation::Already,
         false => slots::held_by_move(kb, slot, &start.to),
@@ -309,6 +315,16 @@ pub(super) fn cancel_migration(
     act(kb, slot, &mut migration, Action::RollBack);
     history::record_migration(kb, slot, &migration);
     kb.bindings.put_migration(slot, migration);
+}
+
+/// Rolls an optional move back if its source has written data since the decision.
+pub(super) fn cancel_lossy_migration(kb: &mut KnowledgeBase, slot: &Slot) {
+    let migration = kb.bindings.migrating(slot);
+    if let Some(data) =
+        migration.and_then(|it| data::data_at_stake(kb, (slot, it.source), it.reason))
+    {
+        cancel_migration(kb, slot, FailureCode::Other, &data.to_string());
+    }
 }
 
 /// Records whether a user chose the slot's new cluster. An in-place update leaves that unchanged.

@@ -25,12 +25,17 @@ use control_model::{
 };
 use ebpf_common::addr::Policy;
 
-use crate::{base::KnowledgeBase, table};
+use crate::{base::KnowledgeBase, table, template::Template};
 
 mod networks;
 
 /// Names of the instance's own loopback.
 const LOOPBACK: [&str; 2] = ["localhost", "ip6-localhost"];
+/// Linux passes a program 2 MiB of arguments and variables under the usual stack limit. The rest is for the image's
+/// variables and for secrets.
+const HOST_ENV_BYTES: usize = 3 << 19;
+/// etcd stores objects of 1.5 MiB, and a workload's `managedFields` repeat each variable's name.
+const POD_ENV_BYTES: usize = 1 << 19;
 
 /// Variables and /etc/hosts of one instance.
 pub struct Callees {
@@ -102,6 +107,32 @@ impl Callees {
         told.name_on_networks(kb, (caller, has_ipv4), &callees);
         told.name_targets(kb, plain_lines);
         told
+    }
+
+    /// Leaves out the variables with which an instance of `template` could not start in `cluster`: first the full
+    /// ones, then those of one family. The callees keep all their names.
+    pub(super) fn fit(mut self, kb: &KnowledgeBase, cluster: &Name, template: &Template) -> Self {
+        // A string also takes a pointer and a NUL, and a variable its `=`.
+        let size = |(name, value): (&String, &String)| name.len() + value.len() + 10;
+        let words = template.command.iter().chain(&template.runtime.args);
+        let own = words
+            .map(|it| it.len() + 9)
+            .chain(template.env.iter().map(size));
+        let limit = match kb.clusters.is_kubernetes(&kb.meta, cluster) {
+            true => POD_ENV_BYTES,
+            false => HOST_ENV_BYTES,
+        };
+        let mut room = limit.saturating_sub(own.sum());
+        if self.env.iter().map(size).sum::<usize>() > room {
+            let mut all = Vec::from_iter(std::mem::take(&mut self.env));
+            all.sort_by_cached_key(|(name, _)| (name.contains("__"), !name.ends_with("_ADDR")));
+            let fitting = all.into_iter().map_while(|(name, value)| {
+                room = room.checked_sub(size((&name, &value)))?;
+                Some((name, value))
+            });
+            self.env = fitting.collect();
+        }
+        self
     }
 
     /// Gives one name to the ready `instance` VIPs, or to all while none is ready.

@@ -51,6 +51,9 @@ pub struct Binding {
     /// As last reported.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub closes_connections: bool,
+    /// [`ImageStatus::has_data`](control_model::image::ImageStatus::has_data). It stays true once it was.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub has_data: Option<bool>,
     /// The furthest that was reported since it last had a node. Such an instance takes none of its cluster's present room.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node_wait: Option<NodeWait>,

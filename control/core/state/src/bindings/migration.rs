@@ -59,6 +59,17 @@ pub enum Reason {
     Undo,
 }
 
+impl Reason {
+    /// True if the slot could as well stay.
+    #[must_use]
+    pub const fn is_optional(self) -> bool {
+        match self {
+            Self::Goal | Self::MakeRoom | Self::FailBack | Self::Spread | Self::Undo => true,
+            Self::Update | Self::Constraint | Self::NotReady | Self::User => false,
+        }
+    }
+}
+
 /// The cause of a rollback, as far as decisions depend on it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]

@@ -4,6 +4,7 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use control_model::{
     feature::Feature,
+    image::DATA_WARNING,
     name::{Atom, InstanceId, Name, Slot},
     report::{InstanceReport, Phase},
 };
@@ -98,6 +99,10 @@ impl Bindings {
         };
         let keeps_jobs = meta.supports(Feature::TakeOver);
         let closes = report.closes_connections && meta.supports(Feature::ClosedConnections);
+        // An older agent does not look at the files, so any `VOLUME` may have data.
+        let assumed = || report.reason.contains(DATA_WARNING).then_some(true);
+        let has_data = report.image.has_data.or_else(assumed).max(binding.has_data);
+        let has_data = has_data.filter(|_| meta.supports(Feature::SafeData));
         // A pod that is made anew, or a new agent, may lack the event that has announced a node.
         let node_wait = report.node_wait.max(binding.node_wait).filter(|_| {
             meta.supports(Feature::PendingPods)
@@ -115,6 +120,7 @@ impl Bindings {
             != (report.phase, &node, &report.endpoint)
             || binding.terminating != terminating
             || binding.closes_connections != closes
+            || binding.has_data != has_data
             || binding.node_wait != node_wait;
         let is_news = binding.phase != report.phase;
         let is_shown = changed || *binding.reason != *report.reason;
@@ -130,7 +136,7 @@ impl Bindings {
             (binding.node, binding.node_wait) = (node, node_wait);
             binding.endpoint.clone_from(&report.endpoint);
             binding.terminating = terminating.to_vec();
-            binding.closes_connections = closes;
+            (binding.closes_connections, binding.has_data) = (closes, has_data);
             binding.reason = (&*report.reason).into();
         }
         if changed {

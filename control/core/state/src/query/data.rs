@@ -9,13 +9,14 @@ use control_model::{
     feature::Feature,
     goal::runtime::Volume,
     name::{Atom, Name, ServiceName, Slot},
+    placement::LocalData,
     volume::VolumeId,
 };
 
 use super::copies;
 use crate::{
     base::KnowledgeBase,
-    bindings::Binding,
+    bindings::{Binding, migration::Reason},
     clusters::Clusters,
     template::Template,
     volumes::{Host, Mounted, Objection, Stage, VolumeRecord, VolumeState, Volumes},
@@ -148,6 +149,40 @@ pub fn has_image_volumes(kb: &KnowledgeBase, slot: &Slot) -> bool {
     image_volumes(kb, slot).any(VolumeRecord::is_home)
 }
 
+/// The data of a binding that is in no volume of its slot.
+#[must_use]
+pub fn local_data(kb: &KnowledgeBase, slot: &Slot, binding: &Binding) -> Option<LocalData> {
+    if is_held_by_host_path(kb, slot, binding) {
+        return Some(LocalData::HostPath);
+    }
+    (binding.has_data == Some(true) && !has_image_volumes(kb, slot)).then_some(LocalData::Image)
+}
+
+/// True if a version from before 0.6.0 writes to a `hostPath` that its goal does not call shared. Such a path has no
+/// record, and a change of its template would restart the instance.
+#[must_use]
+pub fn is_held_by_host_path(kb: &KnowledgeBase, slot: &Slot, binding: &Binding) -> bool {
+    let is_still_own = |old: &Volume| {
+        let goal = kb.applications.goal(&slot.service);
+        let mut volumes = goal.into_iter().flat_map(|it| &it.runtime.volumes);
+        volumes.any(|it| it.host_path == old.host_path && it.shared != Some(true))
+    };
+    let mut volumes = binding.template.runtime.volumes.iter();
+    kb.meta.supports(Feature::SafeData)
+        && volumes.any(|it| it.is_sharing_unstated() && is_still_own(it))
+}
+
+/// The data that forbids a move from `source` for this reason. An instance that does not serve must be replaced anyway.
+#[must_use]
+pub fn data_at_stake(
+    kb: &KnowledgeBase,
+    (slot, source): (&Slot, u64),
+    reason: Reason,
+) -> Option<LocalData> {
+    let source = kb.bindings.binding(slot, source)?;
+    local_data(kb, slot, source).filter(|_| reason.is_optional() && kb.clusters.is_ready(source))
+}
+
 /// The copies of these volumes, in the order of their records.
 fn copies<'a>(all_volumes: &'a Volumes, volumes: &[Mounted]) -> Vec<&'a VolumeRecord> {
     let holders: BTreeSet<&Slot> = volumes.iter().map(|it| &it.holder).collect();
@@ -219,7 +254,15 @@ pub fn volume_node(kb: &KnowledgeBase, slot: &Slot, binding: &Binding) -> Option
             .first()
             .and_then(|_| current_data(kb, slot).find(is_located))
     };
-    own.or_else(shared).map(|it| it.node.to_string())
+    let node = own.or_else(shared).map(|it| &it.node);
+    let of_predecessor = || {
+        let update = kb.bindings.migrating(slot)?;
+        let source = kb.bindings.binding(slot, update.source)?;
+        let follows = update.reason == Reason::Update && source.cluster == binding.cluster;
+        (follows && is_held_by_host_path(kb, slot, source)).then_some(&source.node)
+    };
+    let node = node.or_else(of_predecessor).filter(|it| !it.is_empty());
+    node.map(ToString::to_string)
 }
 
 /// The last transfer that has left the slot's data where it is.
@@ -306,7 +349,19 @@ pub fn data_of<'a>(kb: &'a KnowledgeBase, slot: &Slot) -> Option<&'a VolumeRecor
 /// The reason why the slot's data keeps it from failing over or from leaving a drained cluster, with the way out.
 #[must_use]
 pub fn data_wait(kb: &KnowledgeBase, slot: &Slot) -> Option<String> {
-    let record @ VolumeRecord { name, cluster, .. } = data_of(kb, slot)?;
+    let Some(record @ VolumeRecord { name, cluster, .. }) = data_of(kb, slot) else {
+        let (_, live) = kb.bindings.live(slot)?;
+        let is_left = kb.clusters.is_lost(&live.cluster)
+            || kb.clusters.is_on_drained_node(live)
+            || kb.clusters.get(&live.cluster)?.drained_since_ms.is_some();
+        return (is_left && is_held_by_host_path(kb, slot, live)).then(|| {
+            format!(
+                "it stays in cluster {}, because {}",
+                live.cluster,
+                LocalData::HostPath
+            )
+        });
+    };
     let is_unbound = kb.bindings.live(slot).is_none() && kb.bindings.migrating(slot).is_none();
     let (state, which) = match kb.clusters.get(cluster) {
         None => ("waits for", ", which has left the mesh"),

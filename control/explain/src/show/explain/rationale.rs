@@ -38,9 +38,9 @@ pub(super) fn sentences(
         )
     };
     if !it.wait.as_ref().is_some_and(is_stay) {
-        lines.extend(slot.stay.map(|stay| stay.to_string()));
+        lines.extend(stay(slot));
     }
-    lines.extend(it.wait.iter().map(|wait| obstacle(wait, now_ms)));
+    lines.extend(it.wait.iter().map(|wait| obstacle(slot, wait, now_ms)));
     if let (Some(other), [_, ..]) = (&it.runner_up, it.tipping_points.as_slice()) {
         lines.push(format!(
             "A move to {other} would pay if one of these happened:"
@@ -48,6 +48,12 @@ pub(super) fn sentences(
         lines.extend(it.tipping_points.iter().map(tipping_point));
     }
     lines
+}
+
+/// The reason why the slot moves for no gain.
+pub(super) fn stay(slot: &Explanation) -> Option<String> {
+    let data = slot.local_data.map(|it| format!("it stays, because {it}"));
+    data.or_else(|| slot.stay.map(|it| it.to_string()))
 }
 
 fn score<'a>(slot: &'a Explanation, cluster: &Name) -> Option<&'a Parts> {
@@ -104,8 +110,11 @@ fn comparison(slot: &Explanation, (here, other): (&Name, &Name), wait: Option<&W
 }
 
 /// The reason why the slot has not moved, and the time at which that ends.
-fn obstacle(wait: &Wait, now_ms: u64) -> String {
-    let mut text = format!("It is still there because {}", wait.cause);
+fn obstacle(slot: &Explanation, wait: &Wait, now_ms: u64) -> String {
+    let mut text = match (wait.cause, slot.local_data) {
+        (WaitCause::Volume, Some(data)) => format!("It is still there because {data}"),
+        (cause, _) => format!("It is still there because {cause}"),
+    };
     if wait.cause == WaitCause::SmallGain && wait.gain < wait.needed {
         let percent = u128::from(wait.gain) * 100 / u128::from(wait.needed);
         text += &format!(" ({percent}% of it)");

@@ -152,6 +152,7 @@ mod tests {
                     is_loaded: false,
                 }),
                 is_pulling: true,
+                has_data: None,
             };
             assert_eq!(confine_image(&mut image), !is_kept, "{digest} {arch}");
             assert_eq!(

@@ -93,7 +93,8 @@ pub(super) async fn apply(
     };
     let checked = users.jobs.run_sized(size, move |_| {
         let goals = goal::parse(&goal::decode(&body)?)?;
-        let goals: Goals = goals.into_iter().map(Arc::new).collect();
+        let goals = goals.into_iter().map(Goal::with_safe_defaults);
+        let goals: Goals = goals.map(Arc::new).collect();
         for goal in &*goals {
             asking.within(goal.name.namespace.as_str())?;
             check_level(&lead, "fields of this goal file", goal.level())?;
@@ -403,13 +404,7 @@ fn applied(
         generation: generation.or(fleet.as_ref().map(|it| it.revision)),
         fleet,
         slots,
-        warnings: [
-            goal.warnings(),
-            goal.program_warnings().collect(),
-            omissions,
-            of_fleet,
-        ]
-        .concat(),
+        warnings: [goal.warnings(), omissions, of_fleet].concat(),
     }
 }
 

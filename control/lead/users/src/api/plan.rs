@@ -23,7 +23,9 @@ use control_planner::{
     plan::{Failover, Inputs},
     whatif::{self, Action, AppOutcome, Context, Outcome, Scenario, Setting, Weight},
 };
-use control_state::{base::KnowledgeBase, command::Command, eligibility::Interrupt};
+use control_state::{
+    base::KnowledgeBase, command::Command, eligibility::Interrupt, query::fleets::requested,
+};
 use tokio::time::Instant;
 use weft_lead_access::problem::Refusal;
 use weft_lead_leader::{Lead, leases::failover};
@@ -77,6 +79,7 @@ pub(super) async fn plan(
             serde_json::from_slice(&body).map_err(|error| Refusal::field("body", "", error))?;
         let mut scenario = scenario(&lead, &scope, &request)?;
         let base = lead.replica.read(KnowledgeBase::sketch);
+        let defaults = changed_defaults(&base, &scenario.goals);
         let fleets = Vec::from_iter(scenario.goals.extract_if(.., |it| it.fleet.is_some()));
         let fleets = planned_fleets(&base, &fleets, calls.as_ref())?;
         if !scenario.weights.is_empty() && scenario.weighted.is_empty() {
@@ -100,7 +103,8 @@ pub(super) async fn plan(
         plan.applications.extend(fleets);
         let lack = missing(&lead, fresh);
         plan.lacks_measurements = lack.is_some();
-        plan.warnings.extend(losses.into_iter().chain(lack));
+        plan.warnings
+            .extend(losses.into_iter().chain(defaults).chain(lack));
         if fresh.stale {
             let stale =
                 "the plan is based on this lead's local state, which may lack the latest changes";
@@ -141,7 +145,7 @@ fn planned_fleets(
             before: Totals::default(),
             after: Totals::default(),
             fleet,
-            warnings: [goal.warnings(), goal.program_warnings().collect(), warnings].concat(),
+            warnings: [goal.warnings(), warnings].concat(),
         }
     });
     Ok(planned.collect())
@@ -178,7 +182,8 @@ fn scenario(lead: &Lead, scope: &Scope, request: &PlanRequest) -> Result<Scenari
                 error,
             ));
         }
-        scenario.goals = goal::parse(&goal::decode(text.as_bytes())?)?;
+        let goals = goal::parse(&goal::decode(text.as_bytes())?)?.into_iter();
+        scenario.goals = goals.map(Goal::with_safe_defaults).collect();
     }
     for goal in &scenario.goals {
         scope.check_deployer(&goal.name.namespace)?;
@@ -224,6 +229,11 @@ fn scratch_losses(base: &KnowledgeBase, goals: &[Goal]) -> Vec<String> {
     let losses =
         |goal: &Goal| Some(goal.scratch_losses(&base.applications().get(&goal.name)?.spec));
     goals.iter().filter_map(losses).flatten().collect()
+}
+
+fn changed_defaults(base: &KnowledgeBase, goals: &[Goal]) -> Vec<String> {
+    let changes = |goal: &Goal| Some(goal.changed_defaults(requested(base, &goal.name)?));
+    goals.iter().filter_map(changes).flatten().collect()
 }
 
 fn show(outcome: Outcome, goals: &[Goal], index: u64, limit: Option<u32>) -> Plan {
@@ -323,7 +333,6 @@ fn application(
     room: &mut Room,
 ) -> PlannedApplication {
     let mut warnings = goal.map(Goal::warnings).unwrap_or_default();
-    warnings.extend(goal.into_iter().flat_map(Goal::program_warnings));
     for (service, reason) in &it.undone {
         warnings.push(format!("the update of {service} would be undone: {reason}"));
     }

@@ -8,7 +8,7 @@ fn source(service: &Service) -> ProgramSource {
 }
 
 #[test]
-fn only_a_plain_command_may_be_the_host_s_and_earns_a_warning() {
+fn a_command_runs_in_the_image_and_a_stored_goal_is_told_of_the_change() {
     for (fields, want) in [
         ("", ProgramSource::Image),
         ("entrypoint: [sh, -c]", ProgramSource::Image),
@@ -31,8 +31,11 @@ fn only_a_plain_command_may_be_the_host_s_and_earns_a_warning() {
         ),
     ] {
         assert_eq!(source(&service(fields)), want, "{fields}");
-        let warnings = parse(&file(fields)).unwrap()[0].program_warnings().count();
-        assert_eq!(warnings, usize::from(want == ProgramSource::HostOrImage));
+        let stored = parse(&file(fields)).unwrap().remove(0);
+        let applied = stored.clone().with_safe_defaults();
+        assert!((applied.services.values()).all(|it| source(it) == ProgramSource::Image));
+        let changes = applied.changed_defaults(&stored).len();
+        assert_eq!(changes, usize::from(want == ProgramSource::HostOrImage));
     }
     let both = service("entrypoint: [sh, -c]\n      args: [id, 7]");
     assert_eq!(

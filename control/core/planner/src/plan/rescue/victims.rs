@@ -36,12 +36,13 @@ fn unattached<'a>(kb: &'a KnowledgeBase, tenant: &Tenant) -> Option<&'a Binding>
     (!is_attached && !is_busy).then_some(binding)
 }
 
-/// True if `by` may stop the tenant. An `emptyDir` ends with its instance, so it counts as data.
+/// True if `by` may stop the tenant. An `emptyDir` ends with its instance, so it counts as data. So does an
+/// image's `VOLUME` while it is unwritten, because nothing would undo the stop after a write.
 pub(super) fn may_stop(kb: &KnowledgeBase, tenant: &Tenant, by: &AppName) -> bool {
     let has_scratch = |it: &Binding| it.template.runtime.volumes.iter().any(|it| it.empty_dir);
     kb.access()
         .may_preempt(kb.applications(), by, &tenant.slot.service.app())
-        && unattached(kb, tenant).is_some_and(|it| !has_scratch(it))
+        && unattached(kb, tenant).is_some_and(|it| !has_scratch(it) && it.has_data.is_none())
 }
 
 /// True if the tenant may move for `by`. The instance of an unreachable host moves any other, and a new one only those

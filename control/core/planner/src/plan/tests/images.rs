@@ -147,7 +147,7 @@ fn only_the_bound_cluster_pins_and_only_what_the_goal_allows_and_at_its_level() 
                 architectures: ["amd64".to_owned()].into(),
                 is_loaded: false,
             }),
-            is_pulling: false,
+            ..ImageStatus::default()
         };
         let (session, report) = (world.agent(cluster).session, Box::new(report));
         let cluster = name(cluster);

@@ -315,14 +315,6 @@ fn a_restore_keeps_the_present_places() {
 
 #[test]
 fn apply_warns_of_storage_that_may_not_hold_the_data() {
-    let warnings = |shared: &str| {
-        let fields = DB.replace("/data }", &format!("/data, hostPath: /srv{shared} }}"));
-        control_model::goal::parse(&single(&fields)).unwrap()[0].warnings()
-    };
-    assert!(warnings("")[0].contains("shared: false"));
-    for said in [", shared: true", ", shared: false", ", readOnly: true"] {
-        assert_eq!(warnings(said), [""; 0]);
-    }
     let mut world = running(DB);
     world
         .apply(&single(&DB.replace("name: data", "name: renamed")))

@@ -12,6 +12,7 @@ use control_api::{
 };
 use control_model::{
     declared::Notice,
+    feature::Feature,
     goal::{self, Application, GoalError},
     name::{AppName, Name},
 };
@@ -146,17 +147,19 @@ fn parse(name: &AppName, document: &str) -> Result<Application, String> {
 fn apply(round: &mut Round<'_>, spec: &Application) -> Result<Option<(GoalPhase, String)>, String> {
     let (base, name) = (round.base, &spec.name);
     round.admit(&name.namespace)?;
+    let is_stored = |spec: &Application| {
+        let spec = (base.access()).with_secret_revisions(base.applications(), spec);
+        fleets::requested(base, name).is_some_and(|it| *it == *spec)
+    };
+    // An upgrade leaves an unedited goal as it is. An older leader would undo the defaults.
+    let safe = (base.meta().supports(Feature::SafeData) && !is_stored(spec))
+        .then(|| spec.clone().with_safe_defaults());
+    let spec = safe.as_ref().unwrap_or(spec);
     if base.meta().level() < spec.level() {
         return Err("some leads are too old for its fields: upgrade all of them".to_owned());
     }
     apply::declarations::may_keep(base, round.cluster, spec).map_err(|why| why.to_string())?;
-    if base.declared().owners.get(name) == Some(round.cluster)
-        && fleets::requested(base, name).is_some_and(|it| {
-            *it == *base
-                .access()
-                .with_secret_revisions(base.applications(), spec)
-        })
-    {
+    if base.declared().owners.get(name) == Some(round.cluster) && is_stored(spec) {
         return Ok(None);
     }
     round.propose(Declaration::Apply(spec.clone()))?;
@@ -269,7 +272,6 @@ fn observe(base: &KnowledgeBase, judge: &Judge<'_>, name: &AppName, state: &mut 
 
 #[cfg(test)]
 mod tests {
-    use control_model::feature::Feature;
     use control_state::command::Command;
 
     use super::*;
@@ -310,6 +312,35 @@ mod tests {
                 vec!["in cluster paris, no name: rename it".to_owned()]
             )]
         );
+    }
+
+    #[test]
+    fn a_stored_goal_keeps_its_defaults_until_it_is_edited() {
+        let name: AppName = "shop/app".parse().unwrap();
+        let (cluster, shared) = ("edge".parse().unwrap(), [name.namespace.clone()].into());
+        let spec = |program: &str| {
+            let document = format!(
+                "apiVersion: weft.dev/v1alpha1\nkind: MeshApplication\nmetadata: {{ name: app, namespace: shop }}\n\
+                 spec: {{ services: [{{ name: web, image: web, command: [{program}] }}] }}\n"
+            );
+            parse(&name, &document).unwrap()
+        };
+        let mut base = fixture::base();
+        *base.raw().level = Feature::SafeData.level();
+        let stored = Declaration::Apply(spec("a"));
+        control_state::apply::declarations::declare(&mut base, &cluster, &stored).unwrap();
+        let edited = Declaration::Apply(spec("b").with_safe_defaults());
+        for (program, due) in [("a", vec![]), ("b", vec![edited])] {
+            let mut round = Round {
+                base: &base,
+                cluster: &cluster,
+                shared: &shared,
+                refused: &[],
+                due: Vec::new(),
+            };
+            apply(&mut round, &spec(program)).unwrap();
+            assert_eq!(round.due, due);
+        }
     }
 
     #[test]

@@ -1,0 +1,166 @@
+//! Data outside a slot's volumes: in an image's `VOLUME`, or in a `hostPath` without `shared`.
+
+use control_model::{goal, image::DATA_WARNING, placement::LocalData};
+use control_state::{
+    bindings::migration::State,
+    query::data::{data_wait, local_data},
+};
+
+use super::*;
+
+const SLOT: &str = "default/app/a#0";
+const STORE: &str = "image: web:1, requests: { cpu: 1 }";
+
+fn live(world: &World) -> (u64, &str) {
+    let (epoch, binding) = world.kb.bindings().live(&slot(SLOT)).unwrap();
+    (epoch, binding.cluster.as_str())
+}
+
+fn write(world: &mut World, epoch: u64) {
+    world.registry.written = Some([slot(SLOT).at(epoch)].into());
+}
+
+/// An instance with an unwritten `VOLUME` in fog, and its epoch.
+fn in_fog() -> (World, u64) {
+    let mut world = on_workers();
+    world.registry.written = Some([].into());
+    deploy(
+        &mut world,
+        &format!("{STORE}, constraints: {{ tier: [fog] }}"),
+    );
+    let (epoch, _) = live(&world);
+    (world, epoch)
+}
+
+#[test]
+fn an_instance_moves_for_a_gain_only_while_its_volume_is_unwritten() {
+    let (mut world, _) = in_fog();
+    deploy(&mut world, STORE);
+    world.run(30);
+    assert_eq!(world.backends(A), ["cloud"]);
+
+    let (mut world, epoch) = in_fog();
+    write(&mut world, epoch);
+    world.run(2);
+    deploy(&mut world, STORE);
+    assert_eq!(pass(&mut world, 3_600_000), 0);
+    assert_eq!(live(&world), (epoch, "fog"));
+    let explained = outlook(&world, A, world.now_ms);
+    assert_eq!(explained.local_data, Some(LocalData::Image));
+    assert_eq!(wait(&world, A), Some((WaitCause::Volume, None)));
+}
+
+#[test]
+fn a_write_during_a_move_for_a_gain_undoes_it() {
+    let stages: [fn(State) -> bool; 2] = [
+        |it| it == State::Starting,
+        |it| matches!(it, State::Draining { .. }),
+    ];
+    for is_reached in stages {
+        let (mut world, epoch) = in_fog();
+        world.apply(&single(STORE)).unwrap();
+        let is_there = (0..60).any(|_| {
+            world.step();
+            let migration = world.kb.bindings().migration(&slot(SLOT));
+            migration.is_some_and(|it| is_reached(it.state))
+        });
+        assert!(is_there);
+        write(&mut world, epoch);
+        world.run(60);
+        assert_eq!(live(&world), (epoch, "fog"));
+        let migration = world.kb.bindings().migration(&slot(SLOT)).unwrap();
+        assert!(migration.failure.contains("keepImageVolumes"));
+    }
+}
+
+#[test]
+fn the_warning_of_an_older_agent_counts_as_a_write() {
+    let mut world = on_workers();
+    deploy(&mut world, STORE);
+    let mut report = world.agent("cloud").cluster.report();
+    report.instances[0].reason = format!("{DATA_WARNING} /data");
+    let command = Command::Report {
+        cluster: name("cloud"),
+        session: world.agent("cloud").session,
+        report: Box::new(report),
+    };
+    world.one(command).unwrap();
+    let (_, binding) = world.kb.bindings().live(&slot(SLOT)).unwrap();
+    let data = local_data(&world.kb, &slot(SLOT), binding);
+    assert_eq!(data, Some(LocalData::Image));
+}
+
+#[test]
+fn an_instance_with_data_is_not_preempted() {
+    for has_data in [false, true] {
+        let mut world = rescue::mesh(&["cloud"]);
+        world.registry.push("web:1", '1', &["amd64"]);
+        rescue::apply(&mut world, ("app", -1), 3_000, ", image: web:1");
+        world.settle();
+        if has_data {
+            let (epoch, _) = live(&world);
+            write(&mut world, epoch);
+        }
+        world.run(2);
+        rescue::apply(&mut world, ("urgent", 0), 3_000, "");
+        let victims = rescue::preempted(&rescue::run(&mut world, 60));
+        assert_eq!(victims.is_empty(), has_data, "{victims:?}");
+    }
+}
+
+#[test]
+fn a_host_path_fails_over_only_if_it_is_shared_or_read_only() {
+    let goal = |more: &str| {
+        single(&format!(
+            "command: [db], volumes: [{{ name: d, mountPath: /d, hostPath: /srv{more} }}]"
+        ))
+    };
+    for (more, is_new, stays) in [
+        ("", true, true),
+        ("", false, true),
+        (", shared: true", true, false),
+        (", readOnly: true", true, false),
+    ] {
+        let mut world = newest();
+        let mut spec = goal::parse(&goal(more)).unwrap().remove(0);
+        if is_new {
+            spec = spec.with_safe_defaults();
+        }
+        world.one(Command::Apply(spec.into())).unwrap();
+        world.settle();
+        let home = live(&world).1.to_owned();
+        world.lose(&home);
+        world.run(120);
+        assert_eq!(live(&world).1 == home, stays, "{more} {is_new}");
+        assert_eq!(data_wait(&world.kb, &slot(SLOT)).is_some(), stays);
+        world.apply(&goal(", shared: true")).unwrap();
+        world.run(120);
+        assert_ne!(live(&world).1, home, "{more} {is_new}");
+    }
+}
+
+#[test]
+fn link_variables_leave_room_for_the_program_to_start() {
+    let names = (0..1_990).map(|it| format!("printer-of-the-warehouse-in-the-north-region-{it}"));
+    let services = names
+        .clone()
+        .map(|it| format!("{{ name: {it}, command: [x], replicas: 0 }}"));
+    let links = names.map(|it| format!("{{ from: a, to: {it} }}"));
+    let mut world = newest();
+    let text = format!(
+        "apiVersion: weft.dev/v1alpha1\nkind: MeshApplication\nmetadata: {{ name: app }}\nspec:\n  \
+         services: [{{ name: a, command: [a] }}, {}]\n  links: [{}]\n",
+        Vec::from_iter(services).join(", "),
+        Vec::from_iter(links).join(", ")
+    );
+    world.apply(&text).unwrap();
+    world.step();
+    let orders = control_state::assignment::project(&world.kb, &name(live(&world).1));
+    let control_model::assignment::Want::Run(run) = &orders[0].want else {
+        panic!("{orders:?}");
+    };
+    let bytes = run.env.iter().map(|(name, it)| name.len() + it.len() + 10);
+    assert!(bytes.sum::<usize>() < 1_600_000);
+    let last = "WEFT_PRINTER_OF_THE_WAREHOUSE_IN_THE_NORTH_REGION_999_BALANCED_ADDR";
+    assert!(run.env.contains_key(last));
+}
