@@ -63,7 +63,7 @@ pub(crate) struct PodFacts {
     has_sandbox: bool,
     /// None of its containers has started, and it is not being deleted.
     is_pending: bool,
-    /// Its affinity excludes the nodes that cannot attach it.
+    /// Its affinity excludes labelled nodes, as that of goals and forwarders does.
     avoids_label: bool,
     /// True if it requests an interface; `None` defers to its namespace.
     asks: Option<bool>,
@@ -106,8 +106,7 @@ impl PodFacts {
             targets: metadata::annotation(&pod.metadata, forwarder::TARGETS).map(str::to_owned),
             has_sandbox: phase == Some("Running") && !has_host_network,
             is_pending: phase == Some("Pending"),
-            avoids_label: Additions::of(&pod.metadata).is_some()
-                && metadata::service(&pod.metadata).is_some(),
+            avoids_label: Additions::of(&pod.metadata).is_some(),
             asks,
             networks: metadata::annotation(&pod.metadata, NETWORKS)
                 .unwrap_or_default()

@@ -248,6 +248,7 @@ fn a_mark_harms_no_running_pod_and_misleads_no_autoscaler() {
     let pending = with(running.clone(), "/status/phase", json!("Pending"));
     let job = with(pending.clone(), "/spec/restartPolicy", json!("Never"));
     let waiting_job = with(job.clone(), "/spec/nodeName", json!(""));
+    let forwarder = with(running.clone(), "/metadata/labels", json!({}));
     for (traits, pod, wanted) in [
         ("connected", &netmanager(), ""),
         ("connected", &unready(netmanager()), "taint 5"),
@@ -271,6 +272,7 @@ fn a_mark_harms_no_running_pod_and_misleads_no_autoscaler() {
         ("left out, label", &pending, "delete 30"),
         ("left out, label", &running, "clear 0"),
         ("left out", &running, "taint 5"),
+        ("left out", &forwarder, "taint 5"),
     ] {
         assert_eq!(marked(traits, pod), wanted, "{traits}: {pod}");
     }
