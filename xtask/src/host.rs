@@ -71,6 +71,14 @@ impl Needs {
             ),
         ],
     };
+    pub(crate) const FORWARDERS: Self = Self {
+        programs: &[
+            ("dnsmasq", "dnsmasq-base"),
+            ("mariadb", "mariadb-client-core"),
+            ("mariadbd", "mariadb-server-core"),
+            ("/usr/bin/python3", "python3"),
+        ],
+    };
     pub(crate) const LOADS: Self = Self {
         programs: &[("iperf3", "iperf3"), ("wrk", "wrk"), ("nginx", "nginx")],
     };

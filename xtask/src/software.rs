@@ -1,6 +1,6 @@
 //! Stories of an operator on a lab: other people's software, and the promises that Weft makes about data and updates.
 //!
-//! `servers`, `console`, `bad-day`, `projects`, `measured`, `stress`, `healthy` and those of `data.rs` each have a lab to themselves, and `imports`, `hosts` and `images` follow each other in one with a registry.
+//! `servers`, `console`, `bad-day`, `projects`, `measured`, `stress`, `healthy`, `forwarders` and those of `data.rs` each have a lab to themselves, and `imports`, `hosts` and `images` follow each other in one with a registry.
 //! The others share a third, and overlap wherever they do not fail the same cluster:
 //!
 //! ```text
@@ -19,6 +19,7 @@ pub(crate) mod data;
 mod ending;
 mod etcd;
 pub(crate) mod footprint;
+mod forwarders;
 mod healthy;
 mod hosts;
 mod image_lab;
@@ -101,6 +102,8 @@ enum Story {
     Stress,
     /// Long queries and polls, quiet sockets, paused uploads, one-way streams and idle pools work by VIP as they do directly.
     Healthy,
+    /// Databases and devices outside the mesh work through a forwarder as they do directly.
+    Forwarders,
     /// A shared volume is drained off its host, backed up and restored.
     Data,
     /// PostgreSQL of 2 GB moves between hosts under pgbench.
@@ -179,6 +182,9 @@ pub(crate) fn run(args: &SoftwareArgs) -> Result<()> {
     }
     if args.has(Story::Healthy) {
         result = result.and(healthy::run(&args.lab, &binaries));
+    }
+    if args.has(Story::Forwarders) {
+        result = result.and(forwarders::run(&args.lab, &binaries));
     }
     for story in [
         Story::Data,

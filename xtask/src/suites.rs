@@ -73,7 +73,7 @@ const LONG: &[&str] = &[
     "compose --seeds 100",
     "software --only bad-day",
     "software --only images,hosts,imports",
-    "software --only trust,postgres,etcd,healthy",
+    "software --only trust,postgres,etcd,healthy,forwarders",
     "software --only servers,outages,measured",
     "software --only moves,interruptions,backups",
     "kubernetes test",

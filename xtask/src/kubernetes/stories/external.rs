@@ -307,6 +307,11 @@ fn readdress(mesh: &Mesh, plant: &Device) -> Result<String> {
     let took = wait("they follow", TTL * 6, || {
         says(&server_address(mesh, "host")?, NEXT_ADDRESS)
     })?;
-    ensure!(took <= TTL, "after {}", seconds(took));
+    // The last answer may be a whole TTL old, and a call takes a moment.
+    ensure!(
+        took <= TTL + Duration::from_secs(2),
+        "after {}",
+        seconds(took)
+    );
     Ok(seconds(took))
 }
