@@ -60,6 +60,8 @@ impl Scavenger {
                 }
                 let all = Vec::from_iter(process.iter().flat_map(socket::Process::sockets));
                 let elapsed = std::mem::replace(&mut last, Instant::now()).elapsed();
+                // A new socket ends the wait early, and one burst would then count as its best rate.
+                let elapsed = elapsed.max(INTERVAL);
                 let mut before = std::mem::take(&mut known);
                 for socket in all.iter().chain(&single) {
                     let Some(read) = socket::read(socket) else {

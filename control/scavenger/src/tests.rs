@@ -17,7 +17,10 @@ fn download(timestamps: &str) -> (f64, f64) {
     // SAFETY: it takes no pointer, and moves only this thread.
     assert_eq!(unsafe { libc::unshare(libc::CLONE_NEWNET) }, 0);
     fs::write("/proc/sys/net/ipv4/tcp_timestamps", timestamps).unwrap();
-    let line = "ip link set lo up mtu 1500 gso_max_segs 1 && tc qdisc add dev lo root netem delay 20ms rate 8mbit limit 10000";
+    // A queue on the way out would hold the sender back, which a modem's does not.
+    let line = "ip link set lo up mtu 1500 gso_max_segs 1 && ip link add line up type ifb \
+        && tc qdisc add dev line root tbf rate 8mbit burst 3k latency 5s && tc qdisc add dev lo ingress \
+        && tc filter add dev lo ingress u32 match u32 0 0 action mirred egress redirect dev line";
     assert!(
         Command::new("sh")
             .args(["-c", line])

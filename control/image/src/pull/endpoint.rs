@@ -102,6 +102,10 @@ impl<'a> Endpoint<'a> {
         }
     }
 
+    fn allows_plain(&self) -> bool {
+        is_loopback(self.host()) || self.settings.is_insecure(self.host())
+    }
+
     /// An error that begins with this endpoint's name.
     pub(super) fn error(&self, kind: ErrorKind, problem: impl std::fmt::Display) -> Error {
         let role = self.mirror.as_ref().map_or("registry", |_| "mirror");
@@ -196,8 +200,9 @@ impl<'a> Endpoint<'a> {
             && let Ok(client) = oauth::client(&self.config(ClientProtocol::Https)?)
         {
             let request = client.get(url).header(ACCEPT, MANIFEST_TYPES.join(", "));
-            // After a redirect, the URL is another server's.
-            let is_own = url.split('/').nth(2) == Some(self.host());
+            // After a redirect, the URL may be another server's, or a plain one.
+            let is_own = url.split('/').nth(2) == Some(self.host())
+                && (url.starts_with("https:") || self.allows_plain());
             let request = match (token, self.auth()) {
                 (Some(token), _) if is_own => request.bearer_auth(token),
                 (_, RegistryAuth::Basic(user, password)) if is_own => {
@@ -254,10 +259,9 @@ impl<'a> Endpoint<'a> {
             }
             Ok(bounded(self.answer_challenge(client)).await)
         };
-        let allows_plain = is_loopback(self.host()) || self.settings.is_insecure(self.host());
         if !self.mirror.as_ref().is_some_and(|mirror| mirror.is_plain) {
             match log_in(ClientProtocol::Https).await? {
-                Err(error) if allows_plain && self.has_no_tls(&error) => {}
+                Err(error) if self.allows_plain() && self.has_no_tls(&error) => {}
                 session => return session.map_err(|error| self.classify(&error)),
             }
         }
