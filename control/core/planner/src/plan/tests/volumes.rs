@@ -168,7 +168,7 @@ fn a_slot_that_never_ran_tries_the_next_cluster() {
 #[test]
 fn only_a_host_path_that_is_not_shared_keeps_its_slot() {
     for (shared, place) in [
-        ("", "fog"),
+        ("", "cloud"),
         (", shared: true", "fog"),
         (", shared: false", "cloud"),
     ] {
