@@ -123,7 +123,13 @@ fn vanished_clients_free_their_room_and_idle_ones_stay() {
     wait_for("only the idle connections have entries", SOON, || {
         (node.established().len() == 2 * idle.len()).then_some(())
     });
-    idle.extend(client.netns.run(|| Vec::from_iter((7..QUOTA).map(open))));
+    // The account is corrected after the entries are gone.
+    wait_for("the quota has room", SOON, || {
+        let probe = client.netns.run(|| TcpStream::connect((VIP4, HTTP))).ok()?;
+        idle.push([probe, server.accept().unwrap().0]);
+        Some(())
+    });
+    idle.extend(client.netns.run(|| Vec::from_iter((8..QUOTA).map(open))));
     idle.iter().for_each(assert_works);
 }
 
