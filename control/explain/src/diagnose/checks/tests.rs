@@ -561,7 +561,7 @@ fn lost_history_is_reported_with_what_may_be_back() {
                 }));
             },
             &[
-                "leads fault: the leads have lost history (a cluster had seen more",
+                "leads FAULT: the leads have lost history (a cluster had seen more",
                 "leads warning: lost history: these are valid, and may have been revoked: token ci",
                 "leads warning: lost history: no cluster ran these applications, which may have been deleted: default/old",
             ],

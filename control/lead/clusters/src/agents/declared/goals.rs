@@ -328,7 +328,7 @@ mod tests {
         let mut base = fixture::base();
         *base.raw().level = Feature::SafeData.level();
         let stored = Declaration::Apply(spec("a"));
-        control_state::apply::declarations::declare(&mut base, &cluster, &stored).unwrap();
+        apply::declarations::declare(&mut base, &cluster, &stored).unwrap();
         let edited = Declaration::Apply(spec("b").with_safe_defaults());
         for (program, due) in [("a", vec![]), ("b", vec![edited])] {
             let mut round = Round {
