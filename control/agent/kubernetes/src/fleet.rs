@@ -25,6 +25,7 @@ pub(crate) type InstanceKey = (u32, u64);
 
 /// The desired state of an instance.
 #[derive(Clone, Debug, PartialEq)]
+#[expect(clippy::large_enum_variant, reason = "nearly every order is to run")]
 pub(crate) enum Order {
     /// Run with this manifest.
     Run(Manifest),
