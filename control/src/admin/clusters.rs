@@ -320,7 +320,7 @@ fn tied_slots(common: &Common, name: &Name) -> anyhow::Result<Vec<String>> {
 fn stay_with_data(name: &Name, slots: &[String]) -> String {
     let slots: Vec<&str> = slots.iter().map(String::as_str).collect();
     format!(
-        "these instances stay in cluster {name} with their volumes: {}; weft migrate moves one with its data, and weft cluster drain {name} --abandon-data starts them elsewhere with empty volumes",
+        "these instances stay in cluster {name} with their volumes: {}; weft migrate moves one with its data, except a hostPath, and weft cluster drain {name} --abandon-data starts them elsewhere with empty volumes",
         some_of(&slots)
     )
 }

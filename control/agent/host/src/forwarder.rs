@@ -255,7 +255,10 @@ async fn probe(mut resolved: watch::Receiver<Resolved>, pools: &Pools) {
                 probes.spawn(async move { pool.probe(address).await });
             }
         }
-        let status = problem(&resolved.borrow(), pools).unwrap_or_else(|| "ready".to_owned());
+        let status = problem(&resolved.borrow(), pools).unwrap_or_else(|| {
+            let failures = pools.values().flat_map(|it| it.failures());
+            failures.fold("ready".to_owned(), |all, it| format!("{all}; {it}"))
+        });
         if logged.as_ref() != Some(&status) {
             println!("{status}");
             logged = Some(status);

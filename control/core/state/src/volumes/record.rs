@@ -200,7 +200,7 @@ impl VolumeRecord {
 #[serde(rename_all = "snake_case")]
 pub enum Objection {
     #[error(
-        "its volume {volume} is in {cluster} (weft migrate moves it along, and --abandon-data starts it without)"
+        "its volume {volume} is in {cluster} (weft migrate moves it along unless it is a hostPath, and --abandon-data starts it without)"
     )]
     Elsewhere { volume: Name, cluster: Name },
     #[error(

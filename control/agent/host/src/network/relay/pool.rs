@@ -260,6 +260,12 @@ impl Pool {
             .map_or("has not answered yet", |it| &it.1);
         Some(format!("{TARGET} {} {problem}", first.address))
     }
+
+    /// The failure of each address that has one.
+    pub(crate) fn failures(&self) -> Vec<String> {
+        let describe = |it: &Target| Some(format!("{} {}", it.address, it.failure.as_ref()?.1));
+        self.state().targets.iter().filter_map(describe).collect()
+    }
 }
 
 #[cfg(test)]

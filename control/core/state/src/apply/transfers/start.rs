@@ -363,7 +363,7 @@ fn draft_transfer(
                 && (*name == from.node || kb.clusters.is_kubernetes(&kb.meta, &from.cluster))
         }) {
             return Err(format!(
-                "its volume {} is on {from}, which is not ready or is older than 0.3.0: weft volume restore starts it from a backup, and --abandon-data without its data",
+                "its volume {} is on {from}, which is not ready or is older than 0.3.0: try again when weft get nodes shows it ready; if it is gone for good, weft volume restore starts it from a backup, and --abandon-data without its data",
                 data.name
             ));
         }
