@@ -79,13 +79,12 @@ async fn ok(mesh: &TestMesh, who: &str, request: &str, body: &str) -> String {
 }
 
 async fn deploy(mesh: &TestMesh, name: &str, fields: &str) {
-    ok(
-        mesh,
-        "deployer",
-        "POST /v1/applications",
-        &(goal(name) + fields),
-    )
-    .await;
+    // The old agent of cluster fog runs no command in an image.
+    let goal = match fields.contains("image:") {
+        true => goal(name).replace("command: [/bin/true]", ""),
+        false => goal(name),
+    };
+    ok(mesh, "deployer", "POST /v1/applications", &(goal + fields)).await;
 }
 
 async fn costs(mesh: &TestMesh, who: &str, query: &str) -> Report {
