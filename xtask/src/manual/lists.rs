@@ -139,7 +139,9 @@ fn each_reason_of_an_event_is_listed() {
 #[test]
 fn each_reason_of_a_kubernetes_event_is_listed() {
     let code = read(&["control/agent/kubernetes/src"]);
-    let is_used = |name: &str| code.contains(&format!("Warn({name},"));
+    // A warning is made at once, or its reason is kept with its text until then.
+    let uses = |name: &str| [format!("Warn({name},"), format!("=> ({name},")];
+    let is_used = |name: &str| uses(name).iter().any(|it| code.contains(it));
     let reasons = texts(&code, |it| {
         let is_reason = it.is_passed_to(&["Warn", "Inform", "warn"]);
         is_camel_case(&it.text) && (is_reason || it.constant().is_some_and(is_used))
