@@ -110,7 +110,7 @@ pub(crate) struct Reaper {
     started: Duration,
     /// The fewest flows since then.
     fewest: u64,
-    /// Whether the last round found flows without a client.
+    /// True if the last round found flows without a client.
     has_found: bool,
 }
 

@@ -175,7 +175,7 @@ pub enum Action {
 }
 
 impl View<'_> {
-    /// Whether an instance takes calls. The kernel forwards without a NetManager, so the word of the instance's driver
+    /// True if an instance takes calls. The kernel forwards without a NetManager, so the word of the instance's driver
     /// counts for as long as that is heard. A pod keeps its interface through the restarts of its containers.
     #[must_use]
     pub fn serves(&self, id: &InstanceId, status: &Status) -> bool {

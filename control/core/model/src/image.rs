@@ -57,7 +57,7 @@ pub struct ImageStatus {
     /// True while a pull advances or waits out a rate limit. That time does not count against the start.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_pulling: bool,
-    /// Whether it has written to a `VOLUME` or a kept writable layer that ends with it; `None` if it has neither.
+    /// True if it has written to a `VOLUME` or a kept writable layer that ends with it; `None` if it has neither.
     /// Agents on Kubernetes cannot tell, and those before 0.6.0 only give the [`DATA_WARNING`].
     #[serde(skip_serializing_if = "Option::is_none")]
     pub has_data: Option<bool>,
