@@ -35,9 +35,9 @@ use ebpf_common::{
     addr::NODE_ENDPOINT,
     layout::{
         ACCOUNT_DATAGRAM, ACCOUNT_INBOUND, ACCOUNT_TCP, Addr, Backend, Config, Endpoint,
-        FLOW_ESTABLISHED, FLOW_FIN_BACKEND, FLOW_FIN_CLIENT, FLOW_FORWARD, FLOW_HAIRPIN,
-        FLOW_INBOUND, FLOW_LAST_ACK, FLOW_REDISPATCH, FLOW_REVERSE, FLOW_RST, FLOW_SYN_ACK, Flow,
-        FlowKey,
+        FLOW_CALLED, FLOW_ESTABLISHED, FLOW_FIN_BACKEND, FLOW_FIN_CLIENT, FLOW_FORWARD,
+        FLOW_HAIRPIN, FLOW_INBOUND, FLOW_LAST_ACK, FLOW_REDISPATCH, FLOW_REVERSE, FLOW_RST,
+        FLOW_SYN_ACK, Flow, FlowKey,
     },
     reason::Reason,
 };
@@ -307,25 +307,71 @@ pub(crate) fn translated(config: &Config, key: &FlowKey, flow: &Flow) -> Tuple {
     }
 }
 
-/// Remembers that a datagram was delivered to a local endpoint untranslated, so that its answer may leave.
+/// The key of the note that a datagram has reached the local endpoint with this number.
 #[inline(always)]
-pub(crate) fn note_inbound(packet: &Packet, endpoint: &Endpoint) -> Result<(), Reason> {
-    let key = FlowKey {
-        endpoint: endpoint.number,
+fn inbound_key(packet: &Packet, endpoint: u32) -> FlowKey {
+    FlowKey {
+        endpoint,
         direction: FLOW_INBOUND,
         ..packet.key
-    };
-    match Table::Datagrams.get(&key) {
-        Some(entry) => {
-            entry.touch();
-            Ok(())
-        }
-        None => first_inbound(&key, endpoint),
     }
 }
 
+/// The same for the datagrams that come back to the sender of this one.
+#[inline(always)]
+fn returning_key(packet: &Packet, endpoint: u32) -> FlowKey {
+    FlowKey {
+        src: packet.key.dst,
+        dst: packet.key.src,
+        sport_be: packet.key.dport_be,
+        dport_be: packet.key.sport_be,
+        endpoint,
+        proto: packet.key.proto,
+        direction: FLOW_INBOUND,
+        pad: 0,
+    }
+}
+
+/// Whether there is such a note, which is then kept.
+#[inline(always)]
+fn refresh(key: &FlowKey) -> bool {
+    Table::Datagrams.get(key).map(|it| it.touch()).is_some()
+}
+
+/// Whether a datagram to the local endpoint `endpoint` belongs to a flow that was admitted.
+#[inline(always)]
+pub(crate) fn is_inbound(packet: &Packet, endpoint: u32) -> bool {
+    refresh(&inbound_key(packet, endpoint))
+}
+
+/// Whether a datagram of the local endpoint `endpoint` answers one that was delivered to it.
+#[inline(always)]
+pub(crate) fn answers_inbound(packet: &Packet, endpoint: u32) -> bool {
+    refresh(&returning_key(packet, endpoint))
+}
+
+/// Remembers that a datagram was delivered to a local endpoint untranslated, so that its answer may leave.
+#[inline(always)]
+pub(crate) fn note_inbound(packet: &Packet, endpoint: &Endpoint) -> Result<(), Reason> {
+    let key = inbound_key(packet, endpoint.number);
+    if refresh(&key) {
+        return Ok(());
+    }
+    first_inbound(&key, endpoint, 0)
+}
+
+/// Remembers that a local endpoint has called a remote one untranslated, so that the replies may enter.
+#[inline(always)]
+pub(crate) fn await_replies(packet: &Packet, endpoint: &Endpoint) -> Result<(), Reason> {
+    first_inbound(
+        &returning_key(packet, endpoint.number),
+        endpoint,
+        FLOW_CALLED,
+    )
+}
+
 #[inline(never)]
-fn first_inbound(key: &FlowKey, endpoint: &Endpoint) -> Result<(), Reason> {
+fn first_inbound(key: &FlowKey, endpoint: &Endpoint, flags: u32) -> Result<(), Reason> {
     let tally = Tally::of(endpoint.number)
         .ok_or(Reason::Internal)?
         .with_room(endpoint, ACCOUNT_INBOUND)
@@ -334,6 +380,7 @@ fn first_inbound(key: &FlowKey, endpoint: &Endpoint) -> Result<(), Reason> {
     let flow = Flow {
         last_seen_ns: now,
         born_s: maps::seconds(now),
+        flags,
         ..EMPTY
     };
     match Table::Datagrams.insert(key, &flow) {
@@ -343,28 +390,6 @@ fn first_inbound(key: &FlowKey, endpoint: &Endpoint) -> Result<(), Reason> {
         InsertResult::Full => return Err(Reason::Internal),
     }
     Ok(())
-}
-
-/// Whether a datagram of the local endpoint `endpoint` answers one that was delivered to it.
-#[inline(always)]
-pub(crate) fn answers_inbound(packet: &Packet, endpoint: u32) -> bool {
-    let key = FlowKey {
-        src: packet.key.dst,
-        dst: packet.key.src,
-        sport_be: packet.key.dport_be,
-        dport_be: packet.key.sport_be,
-        endpoint,
-        proto: packet.key.proto,
-        direction: FLOW_INBOUND,
-        pad: 0,
-    };
-    match Table::Datagrams.get(&key) {
-        Some(entry) => {
-            entry.touch();
-            true
-        }
-        None => false,
-    }
 }
 
 const EMPTY: Flow = Flow {

@@ -19,6 +19,7 @@
 )]
 
 mod address;
+mod admission;
 mod atomic;
 mod call;
 mod count;

@@ -1,4 +1,4 @@
-//! The maps, and the only place that touches their memory.
+//! The maps that several modules share.
 //!
 //! Lookups hand out references into map memory, which lives until the program ends. User space and other CPUs
 //! write the same memory: a value that is being replaced may be read half old, half new. Every reader lives

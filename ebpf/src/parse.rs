@@ -7,8 +7,11 @@
 pub(crate) mod odd;
 
 use ebpf_common::{
+    addr::ECHO_PORT,
     call::Step,
-    layout::{Addr, Flow, FlowKey, LOG_MARK, PROTO_ICMP, PROTO_ICMP6, PROTO_TCP, PROTO_UDP},
+    layout::{
+        Addr, Flow, FlowKey, LOG_MARK, PATH_PORT, PROTO_ICMP, PROTO_ICMP6, PROTO_TCP, PROTO_UDP,
+    },
     reason::Reason,
 };
 
@@ -171,6 +174,12 @@ impl Packet {
     #[inline(always)]
     pub(crate) const fn opens(&self) -> bool {
         self.tcp_flags & (TCP_SYN | TCP_ACK) == TCP_SYN
+    }
+
+    /// A datagram to a port on which nodes probe each other.
+    #[inline(always)]
+    pub(crate) const fn is_to_probe_port(&self) -> bool {
+        matches!(u16::from_be(self.key.dport_be), ECHO_PORT | PATH_PORT)
     }
 
     /// A TCP segment that accepts a connection.

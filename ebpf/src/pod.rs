@@ -162,28 +162,25 @@ fn back(skb: &mut Skb, config: &Config, packet: &Packet, way: NextHop) -> Result
 /// Only answers go from endpoint to endpoint; so do the node endpoint's probes, and linked calls to a service with `anyPort`.
 #[inline(always)]
 fn admit(endpoint: &Endpoint, packet: &Packet, way: NextHop) -> Result<(), Reason> {
-    if endpoint.number == NODE_ENDPOINT {
-        if let (Kind::Udp, NextHop::Local(receiver)) = (packet.kind, way) {
-            flow::note_inbound(packet, receiver)?;
-        }
-        return Ok(());
-    }
-    let answer = match packet.kind {
+    let is_host = endpoint.number == NODE_ENDPOINT;
+    let passes = match packet.kind {
         Kind::Tcp => !packet.opens(),
+        Kind::Udp if is_host => matches!(way, NextHop::Tunnel) && packet.is_to_probe_port(),
         Kind::Udp => flow::answers_inbound(packet, endpoint.number),
-        Kind::EchoRequest => false,
+        Kind::EchoRequest => is_host,
         Kind::EchoReply | Kind::IcmpError => true,
     };
-    if answer {
+    if passes {
         return Ok(());
     }
     if !vip::is_linked_backend(packet) {
         return Err(Reason::DirectEndpoint);
     }
-    if let (Kind::Udp, NextHop::Local(receiver)) = (packet.kind, way) {
-        flow::note_inbound(packet, receiver)?;
+    match (packet.kind, way) {
+        (Kind::Udp, NextHop::Local(receiver)) => flow::note_inbound(packet, receiver),
+        (Kind::Udp, NextHop::Tunnel) if !is_host => flow::await_replies(packet, endpoint),
+        _ => Ok(()),
     }
-    Ok(())
 }
 
 /// Sends the Ethernet frame to its next hop.

@@ -1,14 +1,14 @@
 //! Packets that come out of the tunnel: from remote endpoints, for local ones, and never into a tunnel again.
 
 use ebpf_common::{
-    addr::{ECHO_PORT, NODE_ENDPOINT},
-    layout::{FLOW_REVERSE, PATH_PORT},
+    addr::NODE_ENDPOINT,
+    layout::{Config, Endpoint, FLOW_REVERSE},
     reason::Reason,
 };
 
 use crate::{
     address::{self, Name},
-    call, count,
+    admission, call, count,
     deliver::{self, NextHop},
     error, flow, fragment,
     header::TCP_LEN,
@@ -57,6 +57,7 @@ pub(crate) fn from_tunnel(skb: &mut Skb) -> Result<i32, Reason> {
         if error::translate(skb, 0, config, packet)?.is_none() {
             translate::pass(skb, 0, family)?;
         }
+        admission::check_error(config, packet)?;
     } else if flow::undo(config, packet, endpoint.number, 0).is_some() {
         call::prefetch_reply(packet);
         translate::translate(skb, 0, packet)?;
@@ -64,12 +65,8 @@ pub(crate) fn from_tunnel(skb: &mut Skb) -> Result<i32, Reason> {
         call::note(skb, packet);
         traffic::count(skb, 0, packet);
         vip::retry::conceal_refusal(skb, packet);
-    } else if endpoint.number == NODE_ENDPOINT && !is_for_host(packet) {
-        return Err(Reason::TunnelDestination);
     } else {
-        if packet.kind == Kind::Udp {
-            flow::note_inbound(packet, endpoint)?;
-        }
+        admit(config, packet, endpoint)?;
         translate::pass(skb, 0, family)?;
     }
     if packet.part == Part::First {
@@ -79,13 +76,32 @@ pub(crate) fn from_tunnel(skb: &mut Skb) -> Result<i32, Reason> {
     deliver::packet(skb, family, endpoint)
 }
 
+/// Checks a packet that answers no call to a VIP. A TCP segment other than a SYN passes: it opens nothing.
+#[inline(always)]
+fn admit(config: &Config, packet: &Packet, endpoint: &Endpoint) -> Result<(), Reason> {
+    if endpoint.number == NODE_ENDPOINT {
+        return is_for_host(packet)
+            .then_some(())
+            .ok_or(Reason::TunnelDestination);
+    }
+    if packet.kind == Kind::Udp {
+        if !flow::is_inbound(packet, endpoint.number) {
+            admission::check(config, packet, endpoint.number)?;
+            flow::note_inbound(packet, endpoint)?;
+        }
+    } else if packet.opens() || packet.kind == Kind::EchoRequest {
+        admission::check(config, packet, endpoint.number)?;
+    }
+    Ok(())
+}
+
 /// Whether the node endpoint accepts a packet outside its own flows. The host is only a client and a target of its
 /// peers' probes; its other listeners are not exposed to the mesh.
 #[inline(always)]
 const fn is_for_host(packet: &Packet) -> bool {
     match packet.kind {
         Kind::Tcp => !packet.opens(),
-        Kind::Udp => matches!(u16::from_be(packet.key.dport_be), ECHO_PORT | PATH_PORT),
+        Kind::Udp => packet.is_to_probe_port(),
         _ => true,
     }
 }

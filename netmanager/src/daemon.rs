@@ -39,7 +39,9 @@ use crate::{
 };
 
 mod activity;
+mod admission;
 mod attach;
+mod callees;
 mod conditions;
 mod departed;
 mod explain;

@@ -18,6 +18,7 @@ use crate::{
 };
 
 mod accounts;
+mod admission;
 mod batch;
 mod bpf;
 mod bpffs;
@@ -43,6 +44,7 @@ mod takeover;
 mod traffic;
 
 pub use accounts::FlowAccounts;
+pub use admission::AdmissionMaps;
 pub use bpf::{BpfDatapath, HookMode, Options, Sizes};
 pub use bpffs::remove_pins;
 pub use calls::Calls;

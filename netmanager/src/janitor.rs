@@ -11,12 +11,12 @@ use std::{
 };
 
 use ebpf_common::layout::{
-    ACCOUNT_DATAGRAM, ACCOUNT_INBOUND, ACCOUNT_TCP, Backend, CallerKey, FLOW_ESTABLISHED,
-    FLOW_FIN_BACKEND, FLOW_FIN_CLIENT, FLOW_FORWARD, FLOW_HAIRPIN, FLOW_INBOUND, FLOW_RST, Flow,
-    FlowKey, PROTO_TCP,
+    ACCOUNT_DATAGRAM, ACCOUNT_INBOUND, ACCOUNT_TCP, Arrival, Backend, CallerKey, FLOW_CALLED,
+    FLOW_ESTABLISHED, FLOW_FIN_BACKEND, FLOW_FIN_CLIENT, FLOW_FORWARD, FLOW_HAIRPIN, FLOW_INBOUND,
+    FLOW_RST, Flow, FlowKey, PROTO_TCP,
 };
 
-use crate::datapath::DatapathError;
+use crate::{admission::Rules, datapath::DatapathError};
 
 /// Idle timeouts of flows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -101,6 +101,8 @@ pub struct Facts<'a> {
     pub backends: &'a BTreeMap<u32, Backend>,
     /// The links and grants.
     pub permits: &'a dyn Permits,
+    /// The peers' calls that the node admits; `None` is all.
+    pub admission: Option<&'a Rules>,
     /// The numbers of the node's endpoints.
     pub endpoints: &'a BTreeSet<u32>,
     /// Endpoints that are near their quota, by number.
@@ -251,6 +253,21 @@ fn is_denied(key: &FlowKey, flow: &Flow, facts: Facts<'_>) -> bool {
             .may_call(caller, flow.backend, key.proto, port_be)
 }
 
+/// Whether an inbound flow is from a peer that may no longer call its port.
+fn is_unadmitted(key: &FlowKey, facts: Facts<'_>) -> bool {
+    facts.admission.is_some_and(|rules| {
+        rules.site(&key.src).is_some_and(|site| {
+            !rules.admits(&Arrival {
+                site,
+                endpoint: key.endpoint,
+                port_be: key.dport_be,
+                proto: key.proto,
+                pad: 0,
+            })
+        })
+    })
+}
+
 fn is_garbage(key: &FlowKey, flow: &Flow, limits: &Limits, facts: Facts<'_>) -> bool {
     let idle = idle(flow, facts.now);
     let datagram = if facts.pressed.contains(&key.endpoint) {
@@ -259,7 +276,7 @@ fn is_garbage(key: &FlowKey, flow: &Flow, limits: &Limits, facts: Facts<'_>) -> 
         limits.datagram_idle
     };
     if key.direction == FLOW_INBOUND {
-        return idle >= datagram;
+        return idle >= datagram || flow.flags & FLOW_CALLED == 0 && is_unadmitted(key, facts);
     }
     if !has_live_backend(flow, facts.backends) {
         return idle >= limits.dead && !facts.is_ending;
@@ -481,6 +498,7 @@ mod tests {
                 pressed: &BTreeSet::new(),
                 is_ending: false,
                 now: NOW,
+                admission: None,
             };
             assert_eq!(is_garbage(&key, &flow, &limits, facts), want, "{name}");
             if !has_live_backend(&flow, backends) && key.direction != FLOW_INBOUND {
@@ -515,6 +533,7 @@ mod tests {
                     pressed: &pressed,
                     is_ending: false,
                     now: NOW,
+                    admission: None,
                 };
                 let key = key(1, PROTO_UDP, direction);
                 assert_eq!(is_garbage(&key, &flow(idle, 0), &limits, facts), want);
@@ -586,6 +605,7 @@ mod tests {
                 pressed: &BTreeSet::new(),
                 is_ending: false,
                 now: NOW,
+                admission: None,
             };
             census = census.or(janitor.step(facts).unwrap());
         }

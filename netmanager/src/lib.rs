@@ -9,6 +9,7 @@
 //! The decision logic ([`policy`], [`feedback`], [`plan`], [`attachments`], [`routes`]) is pure and separate from the I/O. The daemon
 //! may die at any time: all forwarding state lives in the kernel, and the next daemon takes it over.
 
+pub mod admission;
 pub mod attachments;
 pub mod cli;
 pub mod daemon;

@@ -20,12 +20,14 @@ mod counters;
 mod desired;
 mod indexes;
 mod planner;
+mod port_sets;
 mod room;
 mod runs;
 
 pub use desired::{Inputs, NodeEndpoint, PodEndpoint, TunnelDevice};
 pub use indexes::DEAD_REST;
 pub use planner::Planner;
+pub use port_sets::PortSets;
 pub use room::{Capacity, Shortage};
 pub use runs::RUN_REST;
 

@@ -29,7 +29,7 @@ use weft_agent_driver::{
 
 pub use self::hosts::OwnHost;
 use self::{
-    admission::Admissions,
+    admission::{Admissions, Needs},
     load::Loads,
     tables::{NodeTables, known_state},
     terminating::Terminations,
@@ -540,9 +540,15 @@ impl Cluster {
             if let Some(Want::Run(run)) = order.map(|order| &order.want)
                 && let Some(table) = self.tables.unamended().get(&instance.node)
                 && let Some(node) = self.nodes.get(&instance.node)
-                && self
-                    .admissions
-                    .holds(&instance.id, &run.hosts, (table, node.known.applied), now)
+                && self.admissions.holds(
+                    &instance.id,
+                    Needs {
+                        callees: &run.hosts,
+                        has_ports: !run.ports.is_empty(),
+                    },
+                    (table, node.known.applied),
+                    now,
+                )
             {
                 instance.phase = Phase::Starting;
                 instance.reason = "its node does not have its links yet".to_owned();

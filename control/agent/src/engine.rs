@@ -175,6 +175,9 @@ impl<D: Driver> Engine<D> {
             .for_each(watch::Receiver::mark_changed);
         let mut urgent = UrgentConditions::default();
         self.cluster.has_scheduler = scheduler.is_some();
+        if scheduler.is_some() {
+            self.cluster.tables.await_policies();
+        }
         let mut exports = scheduler.as_ref().map(|it| it.declared.exports.clone());
         let mut labels = scheduler.as_ref().map(|it| it.labels.clone());
         self.take_labels(labels.as_mut());

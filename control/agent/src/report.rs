@@ -152,6 +152,7 @@ fn node_report(view: &View<'_>, node: &Node) -> NodeReport {
         host: HostFacts {
             spreads: view.strategy == NodeStrategy::Spread && !view.has_scheduler,
             is_detached: view.has_scheduler && node.is_detached(view.now),
+            checks_callers: node.measured.checks_callers,
             table_failure: node.measured.table_failure.clone(),
             ..node.host.clone()
         },

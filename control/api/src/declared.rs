@@ -48,6 +48,9 @@ pub struct Exports {
     /// The time at which this agent took the cluster's Lease, milliseconds. It rises from holder to holder.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub elected_ms: Option<i64>,
+    /// The agent applies them itself.
+    #[serde(skip)]
+    pub egress: std::sync::Arc<control_model::table::egress::EgressPolicies>,
 }
 
 /// The reason why isolated pods are no backends.

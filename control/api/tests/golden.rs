@@ -339,6 +339,8 @@ fn what_a_lead_says_has_a_golden_file() {
         },
         peers: Vec::new(),
         services: Vec::new(),
+        egress: None,
+        served: None,
     };
     let tables = BTreeMap::from([("edge-1".to_owned(), table)]);
     golden("to_agent_tables", &ToAgent::Tables(tables));

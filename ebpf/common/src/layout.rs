@@ -8,6 +8,9 @@
 //!  LOCAL_DIRECT      array Endpoint               the same by `Addr::direct`
 //!  VIPS       hash         VipKey   -> Vip        a declared port; (address, 0, ICMP) stands for the VIP itself
 //!  CALLERS    hash         CallerKey -> u32       the endpoints that may call a service with `VIP_CALLERS`; see `layout/callers.rs`
+//!  SITES      hash         Addr     -> u32        a peer's site, by the prefix of its endpoints; see `layout/admission.rs`
+//!  ADMITS     hash         CallerKey -> u32       the ports at which each site may call this node's endpoints
+//!  UNADMITTED LRU hash     Arrival  -> u32        the calls that `ADMITS` has refused lately
 //!  SLOTS      array        u32                    backend indexes; a Vip owns one run of them
 //!  BACKENDS   array        Backend                by backend index
 //!  TARGETS    hash         TargetKey -> u32       the port, in network byte order, of a backend with `BACKEND_TARGETS`
@@ -43,11 +46,13 @@
 //! [`LAYOUT_VERSION`], which is part of the pin path. A further map or flag that older programs can ignore does not.
 
 pub use self::{
+    admission::Arrival,
     callers::CallerKey,
     log::{Event, LOG_MARK, LOG_MARKED_PER_SECOND, LogConfig, LogState},
 };
 use crate::addr::BLOCK4_SIZE;
 
+mod admission;
 mod callers;
 mod log;
 
@@ -163,6 +168,8 @@ impl Addr {
 pub const CONFIG_HOLD_NEW: u32 = 1 << 0;
 /// The tunnel is the kernel's WireGuard. Bit 1 is not free: release 0.1.0 reads it.
 pub const CONFIG_KERNEL_TUNNEL: u32 = 1 << 2;
+/// A new flow from the tunnel needs an entry in `ADMITS`.
+pub const CONFIG_ADMISSION: u32 = 1 << 3;
 
 /// Settings of the mesh and this node. One element.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
@@ -497,6 +504,8 @@ pub const FLOW_OVERTAKEN: u32 = 1 << 10;
 pub const FLOW_REDISPATCH: u32 = 1 << 11;
 /// Forward: its backend has refused it, and the same SYN is to go to another. A reset by the client is no refusal.
 pub const FLOW_REFUSED: u32 = 1 << 12;
+/// Inbound: the local endpoint has sent the first datagram, so the entry lets in replies.
+pub const FLOW_CALLED: u32 = 1 << 13;
 /// Forward: the upper half of the flags is no set of bits, but the state by which calls are counted. TCP keeps the
 /// [`turn_tag`] of the client's last data there; UDP keeps 1 from a reply until the client's next datagram.
 pub const FLOW_TURN: u32 = 0xffff_0000;
@@ -746,6 +755,7 @@ const _: () = {
     assert!(size_of::<VipKey>() == 20);
     assert!(size_of::<Vip>() == 20);
     assert!(size_of::<CallerKey>() == 8);
+    assert!(size_of::<Arrival>() == 12);
     assert!(size_of::<Backend>() == 48);
     assert!(size_of::<TargetKey>() == 12);
     assert!(size_of::<FlowKey>() == 44);

@@ -69,6 +69,8 @@ reasons! {
     BackendStarting = 22 "backend_starting";
     /// A SYN over IPv6 for a backend that listens only on IPv4. The node refuses in its place, which saves a round trip.
     Ipv4Only = 23 "ipv4_only";
+    /// From the tunnel: a new flow from a cluster that has no linked or granted caller of this port.
+    NotAdmitted = 24 "not_admitted";
 }
 
 #[cfg(test)]

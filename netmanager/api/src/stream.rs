@@ -45,7 +45,7 @@ pub enum FromNode {
         /// Every attached interface but the node endpoint.
         endpoints: Vec<Endpoint>,
     },
-    /// The kernel now matches the table of this revision.
+    /// The kernel now matches the table of this revision, and its new callees admit this cluster or had the time to.
     Applied { revision: Revision },
     /// Measurements, every second or on a change.
     Measured(Measured),
@@ -127,6 +127,9 @@ pub struct Measured {
     /// The reason why the kernel lacks the newest table; empty if it has that.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub table_failure: String,
+    /// True if the kernel admits only the clusters of [`Table::served`].
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub checks_callers: bool,
 }
 
 /// The traffic of a node's callers over the last five seconds.
@@ -144,6 +147,9 @@ pub struct NodeTraffic {
     /// Thousandths of a packet per second that the node drops, whatever their destination, by the reason's name.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub drops: BTreeMap<String, u64>,
+    /// One of the calls that are dropped as `not_admitted`, for people.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub unadmitted: Option<String>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub peers: Vec<PeerTraffic>,
     #[serde(skip_serializing_if = "Vec::is_empty")]

@@ -141,7 +141,10 @@ fn the_table_is_written_as_before() {
             fallback: None,
             members: Vec::new(),
             callers: None,
+            labels: Default::default(),
         }],
+        egress: None,
+        served: None,
     };
     golden("to_node_table", &ToNode::Table(Box::new(table.clone())));
     // Tables of the previous release may have one more field.

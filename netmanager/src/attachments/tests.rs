@@ -19,6 +19,8 @@ fn table(blocks4: &[&str]) -> Table {
         },
         peers: Vec::new(),
         services: Vec::new(),
+        egress: None,
+        served: None,
     }
 }
 

@@ -76,7 +76,10 @@ mod tests {
                 fallback: None,
                 members: Vec::new(),
                 callers: None,
+                labels: Default::default(),
             }],
+            egress: None,
+            served: None,
         })
     }
 

@@ -47,6 +47,9 @@ impl Node {
     }
 
     fn trace(&mut self, mut request: TraceRequest) -> Result<TraceWithProbe, String> {
+        if let Some(trace) = self.trace_arrival(&request) {
+            return Ok(TraceWithProbe { trace, probe: None });
+        }
         let names = self.names();
         let config = self
             .planner

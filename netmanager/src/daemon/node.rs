@@ -19,10 +19,10 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    DaemonError, Settings, activity::Activity, conditions::ConditionsCache,
-    departed::without_departed, feedback::Balancer, monotonic, path_mtu::Paths,
-    prefixes::without_ipv4, standby::with_standbys, traversal::Traversal, tunnels::TunnelHandle,
-    wall_ms,
+    DaemonError, Settings, activity::Activity, admission::Admission, callees::NewCallees,
+    conditions::ConditionsCache, departed::without_departed, feedback::Balancer, monotonic,
+    path_mtu::Paths, prefixes::without_ipv4, standby::with_standbys, traversal::Traversal,
+    tunnels::TunnelHandle, wall_ms,
 };
 use crate::{
     attachments::{AttachError, Attachments},
@@ -102,6 +102,8 @@ pub(super) struct Node {
     /// The last reconciliation error; `None` while the kernel is up to date.
     pub(super) trouble: Option<String>,
     pub(super) planner: Planner,
+    pub(super) admission: Admission,
+    pub(super) new_callees: NewCallees,
     /// Cached until an event may have changed it.
     endpoint: Option<NodeEndpoint>,
     /// The prefixes whose guards are noted on disk.
@@ -207,6 +209,8 @@ impl Node {
             has_numbers,
             trouble: None,
             planner,
+            admission: Admission::new(parts.datapath.admission()?),
+            new_callees: NewCallees::default(),
             endpoint: None,
             guarded: guard::kept(&parts.store)?,
             sight: parts.store.load_cached(SIGHT_FILE).unwrap_or_default(),
@@ -256,7 +260,10 @@ impl Node {
     }
 
     /// A table came: from the agent or from a file.
-    pub(super) async fn take_table(&mut self, table: Table) {
+    pub(super) async fn take_table(&mut self, mut table: Table) {
+        if table.egress.as_ref().is_some_and(|it| it.is_unknown) {
+            table.egress = self.received.as_ref().and_then(|it| it.egress.clone());
+        }
         match &self.received {
             Some(have) if table.revision < have.revision => {
                 tracing::warn!(
@@ -279,6 +286,9 @@ impl Node {
         self.know_numbers(&table);
         let table = Arc::new(table);
         let before = self.received.replace(table.clone());
+        if let Some(before) = &before {
+            (self.new_callees).add(before, &table, &self.sight.unreachable, monotonic());
+        }
         let is_moved = before.as_ref().is_some_and(|have| {
             (have.mesh.prefix6, have.node.number) != (table.mesh.prefix6, table.node.number)
         });
@@ -422,6 +432,7 @@ impl Node {
         self.sight.rtt_us = observed.rtt_us;
         self.sight.unreachable = observed.unreachable;
         self.reached = observed.reached;
+        self.new_callees.take_answers(&mut self.reached);
         self.coordinate = observed.coordinate;
         self.told
             .show(self.coordinate.as_ref(), &mut self.sight, monotonic());
@@ -456,6 +467,7 @@ impl Node {
             || has_advice
             || self.trouble.is_some()
             || self.planner.is_resting()
+            || self.new_callees.is_waiting()
         {
             self.reconcile().await;
         } else {
@@ -514,10 +526,13 @@ impl Node {
         self.parts.tunnel.carry(&table).await;
         self.configure_paths();
         self.attach_programs(&endpoint)?;
+        let pods = self.attachments.pods();
+        // The rules precede the flag in `CONFIG` that puts them in force.
+        let admitted = self.admission.apply(&table, &pods);
         let inputs = Inputs {
             table: &with_standbys(without_departed(&table, &self.attachments), &self.sight),
             node: &endpoint,
-            pods: &self.attachments.pods(),
+            pods: &pods,
             sight: &self.sight,
             tunnel: self.tunnel(),
             quota: self.parts.settings.quota,
@@ -531,11 +546,11 @@ impl Node {
         self.planner.wrote(&writes);
         self.mourn(died);
         planned?;
+        admitted?;
+        self.new_callees.expire(monotonic());
         let revision = table.revision;
         self.parts.outbox.send_if_modified(|outbox| {
-            let is_new = outbox.applied != Some(revision);
-            outbox.applied = Some(revision);
-            is_new
+            !self.new_callees.is_waiting() && outbox.applied.replace(revision) != Some(revision)
         });
         self.probe(&table).await;
         self.measure_paths(&table).await?;

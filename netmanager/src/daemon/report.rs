@@ -1,8 +1,11 @@
 //! The node's reports: flows to draining backends, round-trip times, reached backends, endpoints.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
-use ebpf_common::{addr::Mesh6, layout::Addr};
+use ebpf_common::{
+    addr::Mesh6,
+    layout::{Addr, CONFIG_ADMISSION},
+};
 use netmanager_api::{
     causes::chain,
     stream::{DrainingFlows, Hello, InstanceRef, Measured},
@@ -56,7 +59,7 @@ impl Node {
         let Some((probes, _)) = &self.probes else {
             return;
         };
-        let mut reach = BTreeMap::new();
+        let mut reach = self.new_callees.targets.clone();
         for service in &table.services {
             for backend in &service.backends {
                 if backend.state == BackendState::Probing {
@@ -75,7 +78,7 @@ impl Node {
             Some(_) => Interest::Known,
             None if cluster.is_none()
                 || self.activity.has_flows(peer.number)
-                || peer.name.split('/').next() == cluster.as_deref() =>
+                || Some(peer.cluster()) == cluster.as_deref() =>
             {
                 Interest::Sibling
             }
@@ -140,6 +143,8 @@ impl Node {
                 .clone()
                 .filter(|_| lacks_table)
                 .unwrap_or_default(),
+            checks_callers: (self.planner.have().config)
+                .is_some_and(|it| it.flags & CONFIG_ADMISSION != 0),
             rtt_us: self.sight.rtt_us.clone(),
             unreachable: self.sight.unreachable.iter().copied().collect(),
             reached: self.reached.iter().cloned().collect(),

@@ -64,10 +64,9 @@ impl PendingStarts {
             let _ = reply.send(Reply::Found { pod });
         }
         let is_admitted = |start: &Start| match &node.pods {
-            Some(pods) => pods
-                .admitted
-                .as_ref()
-                .is_none_or(|it| queued_tables == 0 && it.contains(&start.uid)),
+            Some(pods) => pods.admitted.as_ref().is_none_or(|it| {
+                queued_tables == 0 && !node.new_callees.is_waiting() && it.contains(&start.uid)
+            }),
             None => node.parts.settings.enrolment.is_none(),
         };
         for start in self

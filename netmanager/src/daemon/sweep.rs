@@ -85,6 +85,7 @@ impl Node {
             let step = self.janitor.step(Facts {
                 backends: &self.planner.have().backends,
                 permits: &self.planner,
+                admission: self.admission.rules.as_ref(),
                 endpoints: &present,
                 pressed: &self.pressed,
                 is_ending: self.deaths.borrow().count > *self.ended.borrow(),

@@ -77,11 +77,7 @@ impl Node {
             .flat_map(|it| &it.peers)
             .take_while(|_| own.is_some());
         let counters = peers.filter_map(|peer| {
-            let cluster = peer
-                .name
-                .split('/')
-                .next()
-                .filter(|it| Some(*it) != own.as_deref())?;
+            let cluster = Some(peer.cluster()).filter(|it| Some(*it) != own.as_deref())?;
             let report = reports.get(&peer.public_key.parse::<PublicKey>().ok()?)?;
             let (cluster, bytes) = (cluster.to_owned(), [report.tx_bytes, report.rx_bytes]);
             Some((peer.number, TunnelCounters { cluster, bytes }))
@@ -102,6 +98,7 @@ impl Node {
         }
         let callers = self.meter.rates(&self.planner.have().vips);
         if self.destinations.is_due(monotonic()) {
+            self.admission.read_refusals()?;
             let totals = self.read_destinations(callers.as_deref().unwrap_or_default())?;
             self.destinations.record(totals, monotonic());
         }
@@ -110,6 +107,7 @@ impl Node {
             is_partial,
             refused: self.destinations.refused.clone(),
             drops: self.destinations.drops.clone(),
+            unadmitted: self.admission.example.clone(),
             peers: self.destinations.peers.clone(),
             responses: self.balancer.callers.clone(),
             backends: self.balancer.backends.clone(),
@@ -125,6 +123,7 @@ impl Node {
     ) -> Result<DestinationTotals, DatapathError> {
         let (mut totals, have) = (DestinationTotals::default(), self.planner.have());
         totals.drops.extend(self.reasons.read()?);
+        totals.has_unadmitted = self.admission.example.is_some();
         totals.refused.extend(self.counts.refused()?);
         if !totals.refused.is_empty() {
             let vips = have.vips.values();

@@ -30,8 +30,8 @@ use ebpf_common::layout::{PROGRAM_POD, PROGRAM_TUNNEL};
 use nix::net::if_::if_indextoname;
 
 use super::{
-    Calls, Counts, Datapath, DatapathError, FlowAccounts, FlowLog, FlowTable, Hook, LogCounters,
-    Peers, Reasons, TrafficCounts, bpffs,
+    AdmissionMaps, Calls, Counts, Datapath, DatapathError, FlowAccounts, FlowLog, FlowTable, Hook,
+    LogCounters, Peers, Reasons, TrafficCounts, bpffs,
     live::LiveMaps,
     object::{MAPS, open_map, program_error, take_over_dispatcher},
     stem::{self, PROGRAMS},
@@ -168,6 +168,14 @@ impl BpfDatapath {
     /// When they cannot be opened.
     pub fn reasons(&self) -> Result<Reasons, DatapathError> {
         Reasons::open(&self.maps)
+    }
+
+    /// The maps that admit flows from the tunnel.
+    ///
+    /// # Errors
+    /// When they cannot be opened.
+    pub fn admission(&self) -> Result<AdmissionMaps, DatapathError> {
+        AdmissionMaps::open(&self.maps)
     }
 
     /// The map of path MTUs.

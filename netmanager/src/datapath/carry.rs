@@ -74,11 +74,11 @@ pub(super) fn check_room(maps: &Path, sizes: &Sizes) -> Result<(), DatapathError
         "FLOWS",
         &maps.join("FLOWS"),
     )?)?;
-    if maps.join("CALLERS").exists() {
-        let used = count(&Batch::<[u8; 8], u32>::open(
-            "CALLERS",
-            &maps.join("CALLERS"),
-        )?)?;
+    for name in ["CALLERS", "ADMITS"]
+        .into_iter()
+        .filter(|it| maps.join(it).exists())
+    {
+        let used = count(&Batch::<[u8; 8], u32>::open(name, &maps.join(name))?)?;
         if used > callers(sizes.vips) {
             vips.2 = vips.2.max(used.div_ceil(8));
         }
@@ -130,7 +130,7 @@ pub(super) fn table(
         "VIPS" => copy::<[u8; 20], VIP>(name, from, to, |_| true),
         "ENDPOINTS" => copy::<u32, ENDPOINT>(name, from, to, |_| true),
         "LOCAL" => copy::<[u8; 16], ENDPOINT>(name, from, to, |_| true),
-        "CALLERS" => copy::<[u8; CALLER], 4>(name, from, to, |_| true),
+        "CALLERS" | "ADMITS" => copy::<[u8; CALLER], 4>(name, from, to, |_| true),
         "TARGETS" => copy::<[u8; TARGET], 4>(name, from, to, |_| true),
         "SLOTS" => copy::<u32, 4>(name, from, to, is_inside),
         "BACKENDS" => copy::<u32, BACKEND>(name, from, to, is_inside),

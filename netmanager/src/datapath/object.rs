@@ -9,9 +9,9 @@ use aya::{
 };
 use ebpf_common::call::{Call, OutcomeKey, Outcomes, Queue};
 use ebpf_common::layout::{
-    Account, Addr, Backend, CallerKey, Config, Connection, Count, DIRECT_FLOWS, Endpoint, Flow,
-    FlowKey, Fragment, FragmentKey, LogConfig, LogState, Peer, RefusedKey, Settled, TargetKey,
-    Traffic, TrafficKey, Vip, VipKey,
+    Account, Addr, Arrival, Backend, CallerKey, Config, Connection, Count, DIRECT_FLOWS, Endpoint,
+    Flow, FlowKey, Fragment, FragmentKey, LogConfig, LogState, Peer, RefusedKey, Settled,
+    TargetKey, Traffic, TrafficKey, Vip, VipKey,
 };
 
 use super::{
@@ -27,7 +27,7 @@ static OBJECT: &[u8] = aya::include_bytes_aligned!(concat!(
 ));
 
 /// Every map, with the bytes of its key and value.
-pub(super) const MAPS: [(&str, usize, usize); 31] = [
+pub(super) const MAPS: [(&str, usize, usize); 34] = [
     ("CONFIG", 4, size_of::<Config>()),
     ("ENDPOINTS", 4, size_of::<Endpoint>()),
     ("LOCAL", size_of::<Addr>(), size_of::<Endpoint>()),
@@ -35,6 +35,9 @@ pub(super) const MAPS: [(&str, usize, usize); 31] = [
     ("LOCAL_DIRECT", 4, size_of::<Endpoint>()),
     ("VIPS", size_of::<VipKey>(), size_of::<Vip>()),
     ("CALLERS", size_of::<CallerKey>(), 4),
+    ("SITES", size_of::<Addr>(), 4),
+    ("ADMITS", size_of::<CallerKey>(), 4),
+    ("UNADMITTED", size_of::<Arrival>(), 4),
     ("SLOTS", 4, 4),
     ("BACKENDS", 4, size_of::<Backend>()),
     ("TARGETS", size_of::<TargetKey>(), 4),
@@ -70,7 +73,7 @@ pub(super) fn entries(name: &str, sizes: &Sizes) -> Option<u32> {
         // An account outlives its endpoint until the janitor comes.
         "ACCOUNTS" | "SETTLED" => Some((sizes.endpoints * 2).max(16_384)),
         "VIPS" => Some(sizes.vips),
-        "CALLERS" => Some(callers(sizes.vips)),
+        "CALLERS" | "ADMITS" => Some(callers(sizes.vips)),
         "PEERS" => Some(sizes.paths),
         "SLOTS" => Some(sizes.slots),
         "BACKENDS" | "BACKEND_COUNTS" | "TARGETS" => Some(sizes.backends),

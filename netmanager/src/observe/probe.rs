@@ -91,7 +91,7 @@ impl Plan {
         let end = if answered {
             "the probe completed"
         } else {
-            "no answer within 2 s"
+            "no answer within 2 s; weft diagnose says if the backend's node does not admit this cluster"
         };
         format!("{end}{}", elsewhere.unwrap_or_default())
     }

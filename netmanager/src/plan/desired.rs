@@ -98,7 +98,7 @@ pub(super) fn config(inputs: &Inputs<'_>) -> layout::Config {
         flags: match inputs.tunnel {
             Some(tunnel) if tunnel.is_kernel => CONFIG_KERNEL_TUNNEL,
             _ => 0,
-        },
+        } | (inputs.table.served.as_ref()).map_or(0, |_| layout::CONFIG_ADMISSION),
         hold_until_s: 0,
     }
 }

@@ -16,7 +16,7 @@ use std::{
 };
 
 use ebpf_common::layout::{Addr, TargetKey, VipKey};
-use netmanager_api::table::Table;
+use netmanager_api::table::{Service, Table};
 
 use self::{callers::CallerIndex, moved::NetworkChanges, views::Views};
 use super::{
@@ -188,8 +188,11 @@ impl Planner {
         self.carbon = carbon;
         let is_same_node =
             matches!(&last, Some((table, _)) if table.node.number == inputs.table.node.number);
-        let residents = CallerIndex::of(inputs.pods);
+        let residents = CallerIndex::of(inputs.pods, inputs.table.egress.as_ref());
         let is_other_crowd = self.residents != residents;
+        // With policies, the callers decide a service's views.
+        let has_egress = self.residents.egress.is_some() || residents.egress.is_some();
+        let has_policies = |service: &Service| has_egress || service.isolation().is_some();
         self.residents = residents;
         let mut before = std::mem::take(&mut self.services);
         let mut shortage = None;
@@ -199,7 +202,7 @@ impl Planner {
             let is_known = is_same_node
                 && !planned.is_short
                 && !planned.is_holding
-                && (!is_other_crowd || service.isolation().is_none())
+                && (!is_other_crowd || !has_policies(service))
                 && !moved.concerns(service)
                 && last
                     .as_ref()
@@ -223,12 +226,7 @@ impl Planner {
             self.services.insert(service.number, planned);
         }
         if is_other_crowd {
-            for service in inputs
-                .table
-                .services
-                .iter()
-                .filter(|it| it.isolation().is_none())
-            {
+            for service in inputs.table.services.iter().filter(|it| !has_policies(it)) {
                 let mut planned = self.services.remove(&service.number).unwrap_or_default();
                 let short = self.plan_callers(service, &mut planned);
                 planned.is_short |= short.is_some();

@@ -99,7 +99,10 @@ fn table(backends: Vec<table::Backend>) -> Table {
             fallback: None,
             members: Vec::new(),
             callers: None,
+            labels: Default::default(),
         }],
+        egress: None,
+        served: None,
     }
 }
 

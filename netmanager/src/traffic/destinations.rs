@@ -9,7 +9,8 @@ use netmanager_api::stream::{PeerTraffic, RefusedTraffic};
 pub(super) const WINDOW: Duration = Duration::from_millis(4_500);
 
 /// Reasons for which a healthy node drops a few packets, and the rate from which they are reported.
-const ROUTINE: [Reason; 11] = [
+const ROUTINE: [Reason; 12] = [
+    Reason::NotAdmitted,
     Reason::NotMesh,
     Reason::BackendGone,
     Reason::NoFlow,
@@ -28,6 +29,8 @@ const ROUTINE_MILLI_PACKETS_S: u64 = 20_000;
 pub(crate) struct DestinationTotals {
     /// Packets, with those that belong to no VIP.
     pub(crate) drops: BTreeMap<Reason, u64>,
+    /// True if a peer's call keeps being refused, which counts at any rate.
+    pub(crate) has_unadmitted: bool,
     /// Packets. An entry starts from zero, and may outlive its VIP and count on for the next one with that counter.
     pub(crate) refused: BTreeMap<RefusedKey, u64>,
     /// Service numbers by VIP counter.
@@ -70,7 +73,8 @@ impl DestinationMeter {
             let drops = totals.drops.iter().filter_map(|(reason, total)| {
                 let packets = total.saturating_sub(*before.drops.get(reason)?);
                 let rate = per_second(packets.saturating_mul(1_000));
-                let usual = u64::from(ROUTINE.contains(reason)) * ROUTINE_MILLI_PACKETS_S;
+                let lasts = *reason == Reason::NotAdmitted && totals.has_unadmitted;
+                let usual = u64::from(ROUTINE.contains(reason) && !lasts) * ROUTINE_MILLI_PACKETS_S;
                 (rate > usual).then(|| (reason.name().to_owned(), rate))
             });
             self.drops = drops.collect();
@@ -110,6 +114,7 @@ mod tests {
         };
         let totals = DestinationTotals {
             drops: [(Reason::FlowQuota, packets), (Reason::NotMesh, packets)].into(),
+            has_unadmitted: false,
             refused: [(key, packets)].into(),
             services: [(3, 5)].into(),
             backends: (0..)

@@ -126,6 +126,18 @@ pub fn union<'a>(each: impl IntoIterator<Item = &'a Ports>) -> Ports {
         .try_fold(BTreeSet::new(), |all, ports| Some(&all | ports.as_ref()?))
 }
 
+pub fn intersection<'a>(each: impl IntoIterator<Item = &'a Ports>) -> Ports {
+    each.into_iter().flatten().cloned().reduce(|a, b| &a & &b)
+}
+
+/// The labels that every pod of a goal's service has.
+#[must_use]
+pub fn instance_labels(service: &str) -> Labels {
+    let keys = ["part-of", "name", "managed-by"].map(|it| format!("app.kubernetes.io/{it}"));
+    let values = service.split('/').skip(1).chain(["weft"]);
+    keys.into_iter().zip(values.map(str::to_owned)).collect()
+}
+
 /// The callers of a service with isolated backends.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Isolation {

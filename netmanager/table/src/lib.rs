@@ -8,7 +8,11 @@
 //! [`Revision`], [`PolicyName`] and [`ingress::Ingress`] are also part of the leads' replicated state.
 #![forbid(unsafe_code)]
 
-use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::{
+    collections::BTreeSet,
+    net::{Ipv4Addr, Ipv6Addr, SocketAddr},
+    sync::Arc,
+};
 
 use ebpf_common::addr::{Mesh6, Name6, Policy};
 pub use ebpf_common::{addr::NODE_ENDPOINT, layout::VISITOR_MARK};
@@ -22,6 +26,7 @@ pub use self::{
     selector::{LabelSelector, Operator, Requirement},
 };
 
+pub mod egress;
 pub mod ingress;
 mod path;
 pub mod policy;
@@ -63,6 +68,32 @@ pub struct Table {
     pub peers: Vec<Peer>,
     /// The services that some of this node's endpoints may call.
     pub services: Vec<Service>,
+    /// The services on this node, with the calls that they admit from other nodes. `None` admits every peer.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub served: Option<Vec<Served>>,
+    /// The egress NetworkPolicies of this node's pods. The agent fills it in.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub egress: Option<Arc<egress::Egress>>,
+}
+
+/// A service with backends on this node.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Served {
+    /// `namespace/application/service`. Its instances are the endpoints that carry this name.
+    pub name: String,
+    /// The addresses of its pods, if it is an exported Service.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub pods: BTreeSet<Ipv6Addr>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub admits: Vec<Admitted>,
+}
+
+/// Clusters that may call the same ports of a service's backends.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Admitted {
+    pub clusters: BTreeSet<String>,
+    /// The backends' own ports; `None` is all.
+    pub ports: ingress::Ports,
 }
 
 /// This node, as the leads know it.
@@ -93,6 +124,13 @@ pub struct Peer {
     /// Carbon intensity of its cluster's power, gCO2e/kWh; `None` where it is unknown.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub carbon_g_kwh: Option<u32>,
+}
+
+impl Peer {
+    #[must_use]
+    pub fn cluster(&self) -> &str {
+        self.name.split('/').next().unwrap_or_default()
+    }
 }
 
 /// A service that may be called from this node.
@@ -130,6 +168,9 @@ pub struct Service {
     /// The node's endpoints that may call it; `None` is every one, as leads say that know no callers.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub callers: Option<Callers>,
+    /// The labels that all its pods have, beyond those that follow from its name. Egress policies select by them.
+    #[serde(default, skip_serializing_if = "ingress::Labels::is_empty")]
+    pub labels: ingress::Labels,
 }
 
 impl Service {

@@ -326,6 +326,10 @@ impl Controller {
                 &answers.addresses,
                 &mut writes,
             );
+            let egress = self
+                .services
+                .policies
+                .egress(&residents, attached, &mut writes);
             let mut clients = residents.clients(attached);
             // One node keeps the services of a namespace without pods, so that its first pod needs no lead.
             if let Some((node, _)) = attached.iter().min_by_key(|(_, it)| !it.is_current) {
@@ -368,6 +372,7 @@ impl Controller {
                     running: residents.running(attached),
                     notices,
                     elected_ms: self.elected_ms,
+                    egress: egress.into(),
                     wants_names: true,
                     wants_imports: self.multicluster.is_served(),
                 }),

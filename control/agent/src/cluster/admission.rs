@@ -1,4 +1,4 @@
-//! A new instance is reported ready only once its node lets it call the services that it links to.
+//! A new instance is reported ready only once its node lets it call the services that it links to, and admits its callers.
 //!
 //! The leads learn an instance's node from a report, and only then add the instance's callees to that node's table.
 //! Callers on other nodes may learn of the instance sooner, and its first outbound requests would be refused.
@@ -26,6 +26,13 @@ struct Wait {
     revision: Option<Revision>,
 }
 
+/// The entries that an instance needs in its node's table.
+#[derive(Clone, Copy)]
+pub(crate) struct Needs<'a> {
+    pub(crate) callees: &'a [HostLine],
+    pub(crate) has_ports: bool,
+}
+
 impl Admissions {
     pub(crate) fn started(&mut self, id: &InstanceId) {
         self.0.insert(id.clone(), Wait::default());
@@ -39,17 +46,21 @@ impl Admissions {
     pub(crate) fn holds(
         &mut self,
         id: &InstanceId,
-        callees: &[HostLine],
+        needs: Needs<'_>,
         (table, applied): (&Table, Option<Revision>),
         now: Instant,
     ) -> bool {
         let Some(wait) = self.0.get_mut(id) else {
             return false;
         };
-        if wait.revision.is_none() && callees.iter().all(|line| admits(table, id, line.address)) {
+        let served = table.served.as_ref().filter(|_| needs.has_ports);
+        if wait.revision.is_none()
+            && (needs.callees.iter()).all(|line| admits(table, id, line.address))
+            && served.is_none_or(|all| all.iter().any(|it| *it.name == *id.service))
+        {
             wait.revision = Some(table.revision);
         }
-        let holds = !callees.is_empty()
+        let holds = (!needs.callees.is_empty() || served.is_some())
             && (wait.revision.is_none() || applied < wait.revision)
             && now < *wait.ready_since.get_or_insert(now) + PATIENCE;
         if !holds {
@@ -124,8 +135,29 @@ mod tests {
             for &(newest, applied, seconds, want) in steps {
                 let node = (&tables[newest], Some(tables[applied].revision));
                 let now = start + Duration::from_secs(seconds);
-                assert_eq!(admissions.holds(&new, &callees, node, now), want);
+                let needs = Needs {
+                    callees: &callees,
+                    has_ports: true,
+                };
+                assert_eq!(admissions.holds(&new, needs, node, now), want);
             }
+        }
+    }
+
+    #[test]
+    fn a_new_server_waits_until_its_node_admits_its_callers() {
+        let (new, now) = (id("reviews", 1), Instant::now());
+        let mut admissions = Admissions::default();
+        admissions.started(&new);
+        let needs = Needs {
+            callees: &[],
+            has_ports: true,
+        };
+        for (served, want) in [(json!([]), true), (json!([{ "name": new.service }]), false)] {
+            let mut table = table(1, &new);
+            table.served = serde_json::from_value(served).unwrap();
+            let node = (&table, Some(table.revision));
+            assert_eq!(admissions.holds(&new, needs, node, now), want);
         }
     }
 }

@@ -123,8 +123,14 @@ impl NodeTables {
             unlisted: exports.unlisted,
             running: exports.running,
             labels: std::mem::take(&mut self.pods.labels),
+            egress: exports.egress,
         };
         self.invalidate();
+    }
+
+    /// Lets the nodes keep their egress verdicts until [`Self::set_pods`].
+    pub(crate) fn await_policies(&mut self) {
+        Arc::make_mut(&mut self.pods.egress).is_unknown = true;
     }
 
     pub(crate) fn set_labels(&mut self, labels: PodLabels) {
@@ -134,6 +140,7 @@ impl NodeTables {
         if services
             .flat_map(|it| &it.callers)
             .any(|it| it.isolation.is_some())
+            || !self.pods.egress.policies.is_empty()
         {
             self.invalidate();
         }

@@ -15,8 +15,8 @@ use control_model::{
     name::InstanceId,
     usage::{
         BackendUsage, DirectionUsage, EnteringUsage, InstanceUsage, LinkResponses, LinkUsage,
-        NodeDrops, PathLoss, PeerUsage, Rate, RefusalCause, RefusedUsage, Responses, TunnelUsage,
-        Usage,
+        NodeDrops, PathLoss, PeerUsage, Rate, Reason, RefusalCause, RefusedUsage, Responses,
+        TunnelUsage, Usage,
     },
 };
 use netmanager_api::{
@@ -124,10 +124,15 @@ impl<'a> TrafficSums<'a> {
         self.loss
             .extend(loss.map(|(&to, &percent)| PathLoss { from, to, percent }));
         self.drops
-            .extend(traffic.drops.iter().map(|(reason, rate)| NodeDrops {
-                node: from,
-                reason: reason.clone(),
-                milli_packets_s: *rate,
+            .extend(traffic.drops.iter().map(|(reason, rate)| {
+                NodeDrops {
+                    node: from,
+                    reason: reason.clone(),
+                    milli_packets_s: *rate,
+                    example: (traffic.unadmitted.clone())
+                        .filter(|_| reason == Reason::NotAdmitted.name())
+                        .unwrap_or_default(),
+                }
             }));
         for row in &traffic.refused {
             let callee = services.get(&row.service).copied();

@@ -216,6 +216,8 @@ fn table(index: u64, number: u32) -> Table {
         },
         peers: Vec::new(),
         services: Vec::new(),
+        egress: None,
+        served: None,
     }
 }
 
@@ -233,6 +235,7 @@ fn empty_service(name: String, number: u32) -> Service {
         fallback: None,
         members: Vec::new(),
         callers: None,
+        labels: Default::default(),
     }
 }
 

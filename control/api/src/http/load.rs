@@ -111,6 +111,9 @@ pub struct NodeDrops {
     pub reason: String,
     /// Thousandths of a packet per second.
     pub milli_packets_s: u64,
+    /// For `not_admitted`: one of the refused calls, for people.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub example: String,
 }
 
 /// A link as its goal file has it.

@@ -25,6 +25,9 @@ pub struct Node {
     /// The reason why its kernel lacks its newest table.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub table_failure: Option<String>,
+    /// True if it admits calls only from clusters that have a linked or granted caller.
+    #[serde(default)]
+    pub checks_callers: bool,
     /// Allocatable CPU, thousandths of a vCPU.
     pub cpu_milli: u64,
     /// Allocatable memory, bytes.

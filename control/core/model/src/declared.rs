@@ -8,7 +8,7 @@ use std::{
 use ebpf_common::addr::Policy;
 use netmanager_table::{
     Backend, BackendState,
-    ingress::{self, IngressPolicy, Selection},
+    ingress::{self, IngressPolicy, Labels, Selection},
 };
 use serde::{Deserialize, Serialize};
 
@@ -59,6 +59,23 @@ pub struct Export {
     /// Its pods' undeclared ports may be called too.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub any_port: bool,
+    /// The labels that all its pods have. Needs [`Feature::Admission`](crate::feature::Feature).
+    #[serde(default, skip_serializing_if = "Labels::is_empty")]
+    pub labels: Labels,
+}
+
+/// The labels that are in every set, up to 4 KiB: each caller's table repeats them.
+pub fn shared_labels<'a>(mut sets: impl Iterator<Item = &'a Labels>) -> Labels {
+    let mut shared = sets.next().cloned().unwrap_or_default();
+    for other in sets {
+        shared.retain(|key, value| other.get(key) == Some(value));
+    }
+    let mut bytes = 0;
+    shared.retain(|key, value| {
+        bytes += key.len() + value.len();
+        bytes <= 4 << 10
+    });
+    shared
 }
 
 /// A finding about a Kubernetes cluster.

@@ -138,6 +138,7 @@ features! {
     16 SafeData "an instance that has written to its image's `VOLUME` or its kept layer is neither moved for a gain nor preempted; one with a `hostPath` without `shared` stays on its host",
     16 LiveTargets "a forwarder's `externalName` and `addresses` change without a restart; unready forwarders get calls while none is ready",
     16 HistoryLosses "the leads learn every deletion after a loss of history, and report the loss until an admin acknowledges it",
+    16 Admission "a node admits only the clusters that have a caller; exports carry their pods' labels",
 }
 
 #[cfg(test)]

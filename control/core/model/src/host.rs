@@ -56,6 +56,9 @@ pub struct HostFacts {
     /// True if its driver carries out `limits.egressBandwidth`.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub limits_egress: bool,
+    /// True if its kernel admits only the clusters that have a caller.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub checks_callers: bool,
     /// True if it may take over as its cluster's agent.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_standby: bool,

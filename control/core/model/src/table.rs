@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 use crate::report::Phase;
 
 pub mod amend;
+pub mod egress;
 pub mod groups;
 pub mod ports;
 

@@ -194,6 +194,9 @@ pub struct RefusedUsage {
     pub milli_packets_s: u64,
 }
 
+/// Room for a cluster's name, a service's and a port.
+const MAX_EXAMPLE_BYTES: usize = 400;
+
 /// The packets that one node drops for one reason, whatever their destination.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeDrops {
@@ -203,6 +206,9 @@ pub struct NodeDrops {
     pub reason: String,
     /// Thousandths of a packet per second.
     pub milli_packets_s: u64,
+    /// One of the refused calls, for people.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub example: String,
 }
 
 /// The traffic between this cluster's callers and the backends in one cluster.
@@ -329,8 +335,10 @@ impl Usage {
         keep_largest(&mut self.instances, MAX_INSTANCES, |it| it.cpu_milli);
         self.stats = self.stats.bounded();
         keep_largest(&mut self.refused, MAX_REFUSED, |it| it.milli_packets_s);
-        self.drops
-            .retain(|it| Reason::ALL.iter().any(|known| known.name() == it.reason));
+        self.drops.retain(|it| {
+            it.example.len() <= MAX_EXAMPLE_BYTES
+                && Reason::ALL.iter().any(|known| known.name() == it.reason)
+        });
         keep_largest(&mut self.drops, MAX_REFUSED, |it| it.milli_packets_s);
         keep_largest(&mut self.peers, MAX_PEERS, |it| it.bytes_s);
         keep_largest(&mut self.loss, MAX_LOSSES, |it| it.percent);

@@ -16,12 +16,12 @@ use std::{
 };
 
 use control_model::{
-    declared::{Export, ExportedPod, Notice, clients_of},
+    declared::{Export, ExportedPod, Notice, clients_of, shared_labels},
     feature::Feature,
     goal::{Application, Grant, Grantee, PolicyName, Port, Service, Weights},
     name::{AppName, Atom, Name, ServiceName},
 };
-use netmanager_table::ingress::Ingress;
+use netmanager_table::ingress::{Ingress, Labels};
 use serde::{Deserialize, Serialize};
 
 use self::multicluster::PodNumbers;
@@ -164,6 +164,20 @@ impl Declared {
             .map(|(_, it)| it.endpoint.addr4.is_some())
             .max()
             == Some(false)
+    }
+
+    /// The labels that the pods of an exported service have in all clusters.
+    pub(crate) fn labels(&self, service: &ServiceName) -> Labels {
+        let exports = self
+            .exports
+            .get(service)
+            .into_iter()
+            .flat_map(BTreeMap::values);
+        shared_labels(
+            exports
+                .filter(|it| !it.pods.is_empty())
+                .map(|it| &it.labels),
+        )
     }
 
     /// Every name that may have [`Declared::places`].
@@ -348,7 +362,7 @@ impl Declarations {
                     .unwrap_or_default();
                 let export = Arc::make_mut(export);
                 (export.pods, export.ingress) = (present.pods, present.ingress);
-                export.selection = present.selection;
+                (export.selection, export.labels) = (present.selection, present.labels);
             }
         }
         self.declared.named_pods = self.declared.named_pods.max(present.named_pods);

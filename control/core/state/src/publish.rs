@@ -119,7 +119,7 @@ fn served_ports(
 }
 
 /// The ports that a service publishes in a cluster now.
-fn ports_in<'a>(
+pub(crate) fn ports_in<'a>(
     kb: &'a KnowledgeBase,
     index: &Index,
     (service, cluster): (&ServiceName, &Name),

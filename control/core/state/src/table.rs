@@ -34,6 +34,8 @@ use crate::{
     query::{exports, versions},
 };
 
+mod served;
+
 /// The links and grants that let a node's endpoints call one service.
 #[derive(Default)]
 struct Access<'a> {
@@ -79,6 +81,9 @@ pub fn project(kb: &KnowledgeBase, cluster: &Name, node: &str) -> Option<Table> 
         },
         peers: peers(kb, &index, &(cluster.clone(), node.into())),
         services,
+        served: (kb.meta.supports(Feature::Admission))
+            .then(|| served::on(kb, &index, cluster, node)),
+        egress: None,
     })
 }
 
@@ -279,6 +284,10 @@ fn service(
             host_ports: access.published.clone(),
             isolation: None,
         }),
+        labels: match &goal.runtime.pod_template {
+            Some(template) => template.labels(),
+            None => kb.declared.labels(name),
+        },
     })
 }
 

@@ -295,7 +295,13 @@ impl SentState {
 
     /// Notes a table that is to be sent: one that shows something else than the last, or is awaited.
     fn is_new(&mut self, node: Atom, table: &Table, awaited: Option<Revision>) -> bool {
-        let shown = (&table.mesh, &table.node, &table.peers, &table.services);
+        let shown = (
+            &table.mesh,
+            &table.node,
+            &table.peers,
+            &table.services,
+            &table.served,
+        );
         let hash = self.keys.hash_one(shown);
         let last = self.tables.get(&node);
         if last.is_some_and(|last| last.hash == hash && Some(last.revision) >= awaited) {

@@ -11,7 +11,8 @@ use crate::table::{PathState, PeerPath};
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TraceRequest {
-    /// `namespace/name` of a pod of this node, or its name alone; `node` is the node itself.
+    /// `namespace/name` of a pod of this node, or its name alone; `node` is the node itself. A peer's cluster asks
+    /// whether this node admits its call to the local endpoint `to`.
     pub from: String,
     /// The VIP.
     pub to: IpAddr,
@@ -67,7 +68,7 @@ impl Outcome {
     #[must_use]
     pub fn backends(&self) -> Vec<&Backend> {
         match self {
-            Self::Refused { .. } => Vec::new(),
+            Self::Refused { .. } | Self::Admitted => Vec::new(),
             Self::Existing { backend, anew } => std::iter::once(backend).chain(anew).collect(),
             Self::Opens { backend, .. } => vec![backend],
             Self::Depends { backends } => backends.iter().collect(),
@@ -100,6 +101,8 @@ pub enum Outcome {
         /// The response that the sender gets.
         answer: String,
     },
+    /// It comes from another node, and is delivered.
+    Admitted,
     /// It belongs to an existing flow.
     Existing {
         backend: Backend,
@@ -206,6 +209,7 @@ impl fmt::Display for Outcome {
                 f,
                 "  refused: {reason}: {why}\n  the sender hears: {answer}"
             ),
+            Outcome::Admitted => f.write_str("  admitted: that cluster may call this port"),
             Outcome::Existing { backend, anew } => {
                 write!(f, "  flow: it exists\n  backend: {backend}")?;
                 match anew {

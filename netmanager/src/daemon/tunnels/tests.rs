@@ -82,6 +82,8 @@ fn table(peers: &[u32]) -> Arc<Table> {
             })
             .collect(),
         services: Vec::new(),
+        egress: None,
+        served: None,
     })
 }
 

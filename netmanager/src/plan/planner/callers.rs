@@ -4,7 +4,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    hash::{BuildHasher, BuildHasherDefault, DefaultHasher},
+    sync::Arc,
 };
 
 use ebpf_common::{
@@ -13,13 +13,14 @@ use ebpf_common::{
 };
 use netmanager_api::table::{
     Callers, Protocol, Service,
-    ingress::{self, Labels},
+    egress::Egress,
+    ingress::{self, Labels, instance_labels},
 };
 
 use super::{Planner, ServiceAllocation, Views};
 use crate::{
     janitor::Permits,
-    plan::{PodEndpoint, Shortage},
+    plan::{PodEndpoint, PortSets, Shortage},
 };
 
 /// This node's endpoints, indexed by the names that links and grants use.
@@ -28,6 +29,8 @@ pub(super) struct CallerIndex {
     services: BTreeMap<String, Vec<u32>>,
     namespaces: BTreeMap<String, Vec<u32>>,
     pods: BTreeMap<u32, PodIdentity>,
+    /// `None` if no egress policy limits any of them.
+    pub(super) egress: Option<Arc<Egress>>,
 }
 
 /// An endpoint as NetworkPolicies see it.
@@ -39,15 +42,16 @@ struct PodIdentity {
     labels: Option<Labels>,
 }
 
-fn instance_labels(service: &str) -> Labels {
-    let keys = ["part-of", "name", "managed-by"].map(|it| format!("app.kubernetes.io/{it}"));
-    let values = service.split('/').skip(1).chain(["weft"]);
-    keys.into_iter().zip(values.map(str::to_owned)).collect()
-}
-
 impl CallerIndex {
-    pub(super) fn of(pods: &[PodEndpoint]) -> Self {
-        let mut residents = Self::default();
+    pub(super) fn of(pods: &[PodEndpoint], egress: Option<&Arc<Egress>>) -> Self {
+        let limits = |it: &&Arc<Egress>| {
+            pods.iter()
+                .any(|pod| it.namespaces.contains_key(&pod.namespace))
+        };
+        let mut residents = Self {
+            egress: egress.filter(limits).cloned(),
+            ..Self::default()
+        };
         for pod in pods {
             let named = pod.service.as_deref().and_then(|service| {
                 let (namespace, _) = service.split_once('/')?;
@@ -91,7 +95,7 @@ impl CallerIndex {
         pods.chain(callers.hosts.then_some(NODE_ENDPOINT)).collect()
     }
 
-    /// The instances that call a service by a link of its own application. No policy binds them.
+    /// The instances that call a service by a link of its own application. No ingress policy binds them.
     fn own_links(&self, service: &Service, linked: &Callers) -> BTreeSet<u32> {
         let application = service.name.trim_end_matches(|it| it != '/');
         let own = linked
@@ -107,53 +111,39 @@ impl CallerIndex {
     /// A service's values in `CALLERS`, by the keys' `endpoint`, and the views that they name.
     fn entries(&self, service: &Service, callers: &Callers) -> (BTreeMap<u32, u32>, Views) {
         let named = self.named(callers.linked()).into_iter();
-        let (mut views, classes) = Views::of(service);
-        let open = |endpoint| (endpoint, CallerKey::ALL_PORTS);
-        let Some(isolation) = &callers.isolation else {
-            return (named.map(open).collect(), views);
-        };
-        let own = self.own_links(service, &isolation.linked);
-        let mut entries = BTreeMap::from_iter(own.iter().copied().map(open));
-        let (mut sets, host) = (BTreeMap::new(), PodIdentity::default());
-        for endpoint in named.filter(|it| !own.contains(it)) {
+        let (egress, isolation) = (self.egress.as_deref(), callers.isolation.as_deref());
+        if egress.is_none() && isolation.is_none() {
+            let open = named.map(|it| (it, CallerKey::ALL_PORTS));
+            return (open.collect(), Views::default());
+        }
+        let (mut views, classes) = Views::of(service, egress);
+        let own = self.own_links(service, callers.linked());
+        let (mut entries, mut sets) = (BTreeMap::new(), PortSets::default());
+        let host = PodIdentity::default();
+        for endpoint in named {
             let pod = self.pods.get(&endpoint).unwrap_or(&host);
-            let labels = isolation.labels.get(&pod.uid).or(pod.labels.as_ref());
-            let each = Vec::from_iter(
-                classes
-                    .iter()
-                    .map(|it| ingress::admitted(it, &pod.namespace, labels)),
-            );
+            let labels = isolation.and_then(|it| it.labels.get(&pod.uid));
+            let each = Vec::from_iter(classes.iter().map(|class| {
+                let policies = if own.contains(&endpoint) {
+                    &[][..]
+                } else {
+                    &class.policies
+                };
+                let admitted =
+                    ingress::admitted(policies, &pod.namespace, labels.or(pod.labels.as_ref()));
+                let caller = (&*pod.namespace, &*pod.uid);
+                let allowed = egress.map(|it| it.ports(caller, &service.name, class.member));
+                ingress::intersection(allowed.into_iter().chain([&admitted]))
+            }));
             let (view, ports) = match views.add(&classes, &each) {
                 Some(view) => (view, ingress::union(&each)),
                 // Without a view, a call must pass the policies of all backends.
-                None => (
-                    0,
-                    ingress::admitted(&classes.concat(), &pod.namespace, labels),
-                ),
+                None => (0, ingress::intersection(&each)),
             };
-            let Some(ports) = ports else {
-                entries.insert(endpoint, CallerKey::with_view(CallerKey::ALL_PORTS, view));
-                continue;
-            };
-            // By its hash, a set keeps its number while others come and go.
-            let hash = BuildHasherDefault::<DefaultHasher>::default().hash_one(&ports) as u32;
-            let mut numbers =
-                (0..CallerKey::PORT_SETS).map(|it| CallerKey::port_set(hash.wrapping_add(it)));
-            let Some(set) =
-                numbers.find(|it| *sets.entry(*it).or_insert_with(|| ports.clone()) == ports)
-            else {
-                continue;
-            };
-            for (protocol, port) in ports {
-                let proto = match protocol {
-                    Protocol::Tcp => PROTO_TCP,
-                    Protocol::Udp => PROTO_UDP,
-                };
-                entries.insert(
-                    CallerKey::member(set, proto, port.to_be()),
-                    CallerKey::MEMBER,
-                );
-                entries.insert(endpoint, CallerKey::with_view(set, view));
+            if ports.as_ref().is_none_or(|it| !it.is_empty())
+                && let Some(ports) = sets.add(&ports, &mut entries)
+            {
+                entries.insert(endpoint, CallerKey::with_view(ports, view));
             }
         }
         (entries, views)

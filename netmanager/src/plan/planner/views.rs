@@ -11,6 +11,7 @@ use std::{
 
 use netmanager_api::table::{
     Port, Protocol, Service,
+    egress::Egress,
     ingress::{IngressPolicy, Ports},
 };
 
@@ -24,16 +25,28 @@ pub(super) struct Views {
     ports: BTreeMap<u8, Vec<Ports>>,
 }
 
+/// Backends that treat every caller alike.
+pub(super) struct Class<'a> {
+    pub(super) policies: Vec<&'a IngressPolicy>,
+    /// One of them. A service without backends has one class, with the unspecified address.
+    pub(super) member: Ipv6Addr,
+}
+
 impl Views {
-    /// No views yet, and the policies of each class.
-    pub(super) fn of(service: &Service) -> (Self, Vec<Vec<&IngressPolicy>>) {
-        let Some(isolation) = service.isolation() else {
-            return Default::default();
-        };
+    /// No views yet, and the classes.
+    pub(super) fn of<'a>(service: &'a Service, egress: Option<&Egress>) -> (Self, Vec<Class<'a>>) {
         let mut members: BTreeMap<_, Vec<Ipv6Addr>> = BTreeMap::new();
-        for backend in &service.backends {
-            let policies = isolation.ingress.policies_of(backend.addr6);
-            members.entry(policies).or_default().push(backend.addr6);
+        let none = service.backends.is_empty().then_some(Ipv6Addr::UNSPECIFIED);
+        for address in service.backends.iter().map(|it| it.addr6).chain(none) {
+            let policies = service
+                .isolation()
+                .map(|it| it.ingress.policies_of(address));
+            let verdicts = egress.into_iter().flat_map(|egress| {
+                (0..egress.classes.len())
+                    .map(move |it| egress.class_ports(it, &service.name, address))
+            });
+            let key = (policies.unwrap_or_default(), Vec::from_iter(verdicts));
+            members.entry(key).or_default().push(address);
         }
         let mut views = Self::default();
         for (class, addresses) in members.values().enumerate() {
@@ -41,16 +54,21 @@ impl Views {
                 .classes
                 .extend(addresses.iter().map(|it| (it.to_bits(), class)));
         }
-        (views, members.into_keys().collect())
+        let classes = members.into_iter().map(|((policies, _), members)| Class {
+            policies,
+            member: members[0],
+        });
+        (views, classes.collect())
     }
 
     /// The number of the view with these ports for each class; `None` if all numbers are taken.
-    pub(super) fn add(&mut self, classes: &[Vec<&IngressPolicy>], ports: &[Ports]) -> Option<u8> {
+    pub(super) fn add(&mut self, classes: &[Class<'_>], ports: &[Ports]) -> Option<u8> {
         if ports.iter().all(|it| *it == ports[0]) {
             return Some(0);
         }
         // By its hash, a view keeps its number while others come and go.
-        let hash = BuildHasherDefault::<DefaultHasher>::default().hash_one((classes, ports)) as u8;
+        let policies = Vec::from_iter(classes.iter().map(|it| &it.policies));
+        let hash = BuildHasherDefault::<DefaultHasher>::default().hash_one((policies, ports)) as u8;
         let mut numbers = (0..=u8::MAX).map(|it| hash.wrapping_add(it));
         numbers
             .find(|it| *it != 0 && self.ports.entry(*it).or_insert_with(|| ports.to_vec()) == ports)

@@ -45,6 +45,8 @@ fn table(peers: Vec<Peer>) -> Table {
         },
         peers,
         services: Vec::new(),
+        egress: None,
+        served: None,
     }
 }
 

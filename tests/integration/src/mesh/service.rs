@@ -56,6 +56,8 @@ pub fn table(node: u32, index: u64, peers: Vec<Peer>, services: Vec<Service>) ->
         },
         peers,
         services,
+        egress: None,
+        served: None,
     }
 }
 
@@ -96,6 +98,7 @@ pub fn service(number: u32, backends: Vec<Backend>) -> Service {
         fallback: None,
         members: Vec::new(),
         callers: None,
+        labels: Default::default(),
     }
 }
 

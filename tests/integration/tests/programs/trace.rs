@@ -167,7 +167,7 @@ fn says(trace: &Trace) -> Result<(u32, IpAddr, u16), String> {
         Outcome::Opens { backend, .. } => backend,
         // The SYNs repeat their sequence number, so they belong to the existing flow.
         Outcome::Existing { backend, .. } => backend,
-        Outcome::Depends { .. } => panic!("the port was given: {trace}"),
+        Outcome::Depends { .. } | Outcome::Admitted => panic!("the port was given: {trace}"),
     };
     let endpoint = match backend.way {
         BackendRoute::Local { endpoint } => endpoint,

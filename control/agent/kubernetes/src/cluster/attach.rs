@@ -17,7 +17,10 @@ use control_model::{
     table::amend::PodLabels,
 };
 use k8s_openapi::api::core::v1::Pod;
-use netmanager_api::cni::{EGRESS_BANDWIDTH, Resident};
+use netmanager_api::{
+    cni::{EGRESS_BANDWIDTH, Resident},
+    table::Protocol,
+};
 use weft_agent_driver::AttachedPods;
 
 use self::{lifecycle::Lifecycle, request::Request};
@@ -52,8 +55,8 @@ pub(crate) struct PodFacts {
     pub(crate) object: Object,
     pub(crate) node: String,
     pub(crate) labels: Arc<BTreeMap<String, String>>,
-    /// Its containers' ports by name and protocol.
-    pub(crate) named_ports: BTreeMap<(String, String), i32>,
+    /// Its containers' ports by protocol and name.
+    pub(crate) named_ports: BTreeMap<(Protocol, String), u16>,
     pub(crate) has_host_network: bool,
     /// Set if Weft made it.
     pub(crate) service: Option<ServiceName>,
@@ -94,7 +97,11 @@ impl PodFacts {
             .flat_map(|it| it.ports.iter().flatten())
             .filter_map(|it| {
                 let protocol = it.protocol.as_deref().unwrap_or("TCP");
-                Some(((it.name.clone()?, protocol.to_owned()), it.container_port))
+                let protocol = serde_json::from_value(protocol.into()).ok()?;
+                Some((
+                    (protocol, it.name.clone()?),
+                    it.container_port.try_into().ok()?,
+                ))
             });
         Self {
             labels: Arc::new(pod.metadata.labels.clone().unwrap_or_default()),

@@ -5,6 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use control_model::{
+    declared::shared_labels,
     declared::{Export, ExportedPod, ServiceExport, Vip, exports_of},
     goal::{Port, Protocol},
     name::{Name, ServiceName},
@@ -290,7 +291,6 @@ impl Services {
             let since = request.map_or(it.created_s, |it| it.created_s);
             (it.vips.is_empty(), since)
         });
-        writes.extend(self.policies.egress_warnings(residents, attached));
         let mut exports = BTreeMap::new();
         for (service, request) in asking {
             let object = &service.object;
@@ -331,6 +331,7 @@ impl Services {
             });
             let serving: Vec<_> = serving.collect();
             export.any_port = export.is_headless();
+            export.labels = shared_labels(serving.iter().map(|it| &*it.facts.labels));
             let events = self
                 .policies
                 .apply(object, &mut export, &serving, residents);

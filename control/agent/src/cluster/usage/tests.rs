@@ -109,7 +109,10 @@ fn usage_of(nodes: impl IntoIterator<Item = Node>, now: Instant) -> Usage {
             fallback: None,
             members: Vec::new(),
             callers: None,
+            labels: Default::default(),
         }],
+        egress: None,
+        served: None,
     };
     let nodes: Vec<Node> = nodes.into_iter().collect();
     let nodes = nodes.iter().map(|node| (node, Some(&table)));

@@ -102,6 +102,13 @@ pub struct Runtime {
 pub struct PodTemplate(pub String);
 
 impl PodTemplate {
+    /// Its `metadata.labels`.
+    #[must_use]
+    pub fn labels(&self) -> BTreeMap<String, String> {
+        let template: serde_json::Value = serde_json::from_str(&self.0).unwrap_or_default();
+        serde_json::from_value(template["metadata"]["labels"].clone()).unwrap_or_default()
+    }
+
     /// The part that chooses a pod's node; `None` if it has none.
     #[must_use]
     pub fn scheduling(&self) -> Option<Self> {

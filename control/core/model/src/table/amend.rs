@@ -25,7 +25,9 @@ use netmanager_table::{
 };
 
 use super::{
-    Health, groups, keeps_connections,
+    Health,
+    egress::EgressPolicies,
+    groups, keeps_connections,
     ports::{self, unnamed_ports},
 };
 use crate::{
@@ -35,6 +37,8 @@ use crate::{
     report::{InstanceReport, Report, TerminatingPod},
     table::BindingState,
 };
+
+mod served;
 
 /// Tables by node.
 pub type Tables = BTreeMap<String, Arc<Table>>;
@@ -91,6 +95,7 @@ pub struct LocalPods {
     /// The addresses of all of them.
     pub running: BTreeSet<Ipv6Addr>,
     pub labels: PodLabels,
+    pub egress: Arc<EgressPolicies>,
 }
 
 /// The labels of scheduled pods by node, namespace and UID. A pod is listed before it starts, so its first call passes.
@@ -211,6 +216,13 @@ impl<'a> LocalCluster<'a> {
             }
         }
         self.connect(&mut tables);
+        self.serve(&mut tables);
+        for (node, table) in &mut tables {
+            let egress = self.pods.egress.verdicts(table, self.pods.labels.get(node));
+            if egress.as_ref() != table.egress.as_deref() {
+                Arc::make_mut(table).egress = egress.map(Arc::new);
+            }
+        }
         tables
     }
 

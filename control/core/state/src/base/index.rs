@@ -515,7 +515,12 @@ impl Index {
             if before != Some(&places) {
                 self.put_places(service, places);
             }
-            let concerned = self.concerned(kb, service);
+            let mut concerned = self.concerned(kb, service);
+            if touch == Touch::Bindings {
+                // Their nodes admit the ports of every version that runs.
+                let called = self.standby(service).chain([service]);
+                concerned.extend(called.flat_map(|it| self.nodes_with(it)).cloned());
+            }
             self.mark_dirty(kb, concerned);
         }
         if moved || is_told_others || touch == Touch::Bindings {

@@ -198,6 +198,7 @@ impl Clusters {
         if !meta.supports(Feature::HostSettings) {
             (facts.host.runtime_failure, facts.host.agent_settings) = Default::default();
         }
+        facts.host.checks_callers &= meta.supports(Feature::Admission);
         facts.host.limits_egress &= meta.supports(Feature::ThinLines);
         facts.host.knows_options &= meta.supports(Feature::ContainerOptions);
         match nodes.get_mut(name) {

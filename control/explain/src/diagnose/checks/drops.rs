@@ -14,6 +14,9 @@ pub(super) fn check(mesh: &MeshView, found: &mut Findings) {
         let reason = Reason::ALL.iter().find(|it| it.name() == drops.reason);
         let unknown = (Warning, "this weft is older than the node", "upgrade it");
         let (verdict, cause, remedy) = reason.map_or(unknown, |it| explain(*it));
+        let cause = Some(&*drops.example)
+            .filter(|it| !it.is_empty())
+            .unwrap_or(cause);
         let (node, rate) = (&drops.node, drops.milli_packets_s as f64 / 1e3);
         found.add(
             verdict,
@@ -36,6 +39,7 @@ const fn explain(reason: Reason) -> (Verdict, &'static str, &'static str) {
         Reason::NoSourcePort => (Fault, "a caller has no port left for a backend", "reuse connections, or add replicas"),
         Reason::Internal => (Fault, "a map or a helper of the kernel fails", "check the node's memory, and report a bug"),
         Reason::NotLinked => (Warning, "a caller has no link or grant, or a NetworkPolicy denies it", "allow the call, or stop the caller"),
+        Reason::NotAdmitted => (Warning, "a cluster calls a port to which it has no link or grant", "add the link, and check that this node's agent reaches a lead; if nobody there should call it, revoke that cluster"),
         Reason::UndeclaredPort => (Warning, "a service does not declare the called port", "declare it with its protocol, or set anyPort"),
         Reason::NoBackend => (Warning, "a called service has no ready and reachable instance", "see its findings, and those about paths"),
         Reason::BackendStarting => (Warning, "callers wait for an instance that is being replaced", "add a replica to avoid the gap"),

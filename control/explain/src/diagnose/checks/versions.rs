@@ -91,6 +91,17 @@ fn nodes(mesh: &Inventory<'_>, found: &mut Findings) {
             None => old.push(node_name(node)),
         }
     }
+    let open = mesh.live.iter().filter(|it| !it.checks_callers);
+    let open = Vec::from_iter(open.map(|it| node_name(it)));
+    if !open.is_empty() {
+        found.warning(
+            format!(
+                "these nodes do not check their callers yet, so root on any peer reaches their instances: {}",
+                names(&open)
+            ),
+            FINISH_UPGRADE,
+        );
+    }
     let leads = &mesh.status.version;
     versions.remove(leads.as_str());
     if !old.is_empty() {

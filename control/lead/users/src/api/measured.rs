@@ -271,6 +271,7 @@ pub(super) fn node_drops(base: &KnowledgeBase, live: &Live) -> Vec<NodeDrops> {
             node,
             reason: drops.reason.clone(),
             milli_packets_s: drops.milli_packets_s,
+            example: drops.example.clone(),
         })
     });
     named.collect()

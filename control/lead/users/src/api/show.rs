@@ -606,6 +606,7 @@ pub(super) fn node(
         number: node.number,
         ready: is_ready(node) && table_failure.is_none(),
         table_failure,
+        checks_callers: host.checks_callers,
         cpu_milli: node.report.cpu_milli,
         memory_bytes: node.report.memory_bytes,
         gpus: node.report.gpus,

@@ -376,6 +376,7 @@ fn table(services: u32, backends: u32) -> Result<Table> {
             services: vec![CALLER.to_owned()],
             ..Callers::default()
         }),
+        labels: Default::default(),
     };
     Ok(Table {
         revision: Revision {
@@ -394,6 +395,8 @@ fn table(services: u32, backends: u32) -> Result<Table> {
         },
         peers: vec![],
         services: (1..=services).map(service).collect(),
+        egress: None,
+        served: None,
     })
 }
 

@@ -9,18 +9,25 @@ use std::{
 
 use control_api::declared::{Addresses, limit_ingress};
 use control_model::{
-    declared::Export, goal::Port, mover::is_reserved, name::ServiceName,
-    table::ports::unnamed_ports, text::listed,
+    declared::Export,
+    goal::Port,
+    mover::is_reserved,
+    name::ServiceName,
+    table::{
+        egress::{EgressRule, NAMESPACE_NAME, PolicyPort},
+        ports::unnamed_ports,
+    },
+    text::listed,
 };
 use k8s_openapi::{
     api::networking::v1::{
         NetworkPolicy, NetworkPolicyIngressRule, NetworkPolicyPeer, NetworkPolicyPort,
     },
-    apimachinery::pkg::{apis::meta::v1 as meta, util::intstr::IntOrString},
+    apimachinery::pkg::apis::meta::v1 as meta,
 };
 use kube::runtime::watcher::Event;
 use netmanager_api::table::{
-    LabelSelector, Protocol,
+    LabelSelector,
     ingress::{Ingress, IngressRule},
 };
 use serde_json::json;
@@ -36,11 +43,10 @@ use crate::{
     manifest::EGRESS,
 };
 
+mod egress;
 mod events;
 #[cfg(test)]
 mod tests;
-
-const NAMESPACE_NAME: &str = "kubernetes.io/metadata.name";
 
 #[derive(Debug)]
 struct CachedPolicy {
@@ -48,7 +54,8 @@ struct CachedPolicy {
     pods: LabelSelector,
     /// `None` if it says nothing of ingress.
     ingress: Option<Vec<NetworkPolicyIngressRule>>,
-    limits_egress: bool,
+    /// `None` if it says nothing of egress, or is Weft's own for `egress: none`.
+    egress: Option<Vec<EgressRule>>,
 }
 
 #[derive(Debug, Default)]
@@ -94,27 +101,6 @@ impl Policies {
             .map(|(_, it)| it);
         own.take_while(move |it| it.object.namespace == *namespace)
             .filter(|it| it.pods.matches(&pod.labels))
-    }
-
-    /// Warns of policies that limit an attached pod's egress.
-    pub(super) fn egress_warnings(
-        &self,
-        residents: &PodInventory,
-        attached: &AttachedPods,
-    ) -> Vec<Write> {
-        let pods = residents
-            .pods
-            .values()
-            .filter(|it| it.endpoint(attached).is_some());
-        let limiting = pods
-            .flat_map(|it| self.selecting(it))
-            .filter(|it| it.limits_egress);
-        let objects: BTreeSet<_> = limiting.map(|it| &it.object).collect();
-        let note = "its egress rules do not apply to net1, so its attached pods can call every VIP that admits them: limit the callees' ingress instead";
-        objects
-            .into_iter()
-            .map(|it| it.write(Op::Warn("NetworkPolicyBypassed", note.to_owned())))
-            .collect()
     }
 
     /// Gives an export its pods' policies, if they are enforced. Returns the events that say who can call it.
@@ -268,16 +254,15 @@ fn cached(policy: &NetworkPolicy) -> (String, CachedPolicy) {
     let has_type = |kind: &str| spec.policy_types.iter().flatten().any(|it| it == kind);
     let pods = selector(spec.pod_selector.as_ref());
     // One whose selector cannot be read isolates all pods, and admits nobody.
+    let egress = spec.egress.iter().flatten().filter(|_| pods.is_some());
+    let egress = egress.map(egress::rule).collect();
     let rules = spec.ingress.filter(|_| pods.is_some()).unwrap_or_default();
     let pods = pods.unwrap_or_default();
     let is_wefts = pods.keys().any(|it| it == EGRESS);
-    let mut egress = spec.egress.iter().flatten();
     let cached = CachedPolicy {
         object: Object::of(Kind::NetworkPolicy, &policy.metadata),
         ingress: (spec.policy_types.is_none() || has_type("Ingress")).then_some(rules),
-        limits_egress: has_type("Egress")
-            && !is_wefts
-            && !egress.any(|it| is_open(it.to.as_deref()) && is_open(it.ports.as_deref())),
+        egress: (has_type("Egress") && !is_wefts).then_some(egress),
         pods,
     };
     (cached.object.key(), cached)
@@ -327,22 +312,12 @@ fn with_ports(
     rule: &NetworkPolicyIngressRule,
     pod: &PodFacts,
 ) -> IngressRule {
-    let range = |it: &NetworkPolicyPort| {
-        let protocol = it.protocol.as_deref().unwrap_or("TCP");
-        let (first, last) = match &it.port {
-            None => (1, u16::MAX.into()),
-            Some(IntOrString::Int(first)) => (*first, it.end_port.unwrap_or(*first)),
-            Some(IntOrString::String(name)) => pod
-                .named_ports
-                .get(&(name.clone(), protocol.to_owned()))
-                .map(|it| (*it, *it))?,
-        };
-        let protocol: Protocol = serde_json::from_value(json!(protocol)).ok()?;
-        Some((
-            protocol,
-            u16::try_from(first).ok()?,
-            u16::try_from(last).ok()?,
-        ))
+    let range = |it: &NetworkPolicyPort| match egress::port(it)? {
+        (protocol, PolicyPort::Range(first, last)) => Some((protocol, first, last)),
+        (protocol, PolicyPort::Name(name)) => {
+            let port = *pod.named_ports.get(&(protocol, name))?;
+            Some((protocol, port, port))
+        }
     };
     IngressRule {
         ports: (!is_open(rule.ports.as_deref())).then(BTreeSet::new),

@@ -56,7 +56,7 @@ impl Index {
     }
 
     /// The clusters with published ports of a service.
-    pub(super) fn publishing(
+    pub(crate) fn publishing(
         &self,
         service: &ServiceName,
     ) -> impl Iterator<Item = &Name> + use<'_> {

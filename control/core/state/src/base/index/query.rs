@@ -115,7 +115,7 @@ impl Index {
     pub(crate) fn concerned(&self, kb: &KnowledgeBase, service: &ServiceName) -> BTreeSet<NodeKey> {
         let mut nodes = BTreeSet::new();
         for called in self.groups_of(service).chain([service]) {
-            for called in self.standbys.callers_of(called).chain([called]) {
+            for called in self.fronts_of(called).chain([called]) {
                 nodes.extend(self.calling(kb, called));
             }
         }
@@ -125,6 +125,11 @@ impl Index {
     /// The service's `fallback`, if it has one.
     pub(crate) fn standby(&self, service: &ServiceName) -> impl Iterator<Item = &ServiceName> {
         self.standbys.called_by(service)
+    }
+
+    /// The services that fall back on `standby`.
+    pub(crate) fn fronts_of(&self, standby: &ServiceName) -> impl Iterator<Item = &ServiceName> {
+        self.standbys.callers_of(standby)
     }
 
     pub(crate) fn members(&self, group: &ServiceName) -> impl Iterator<Item = &ServiceName> {
@@ -141,44 +146,81 @@ impl Index {
 
     /// The nodes from which `service` may be called.
     fn calling(&self, kb: &KnowledgeBase, service: &ServiceName) -> BTreeSet<NodeKey> {
-        let callers = self.linked_to(kb, service);
-        let mut nodes: BTreeSet<NodeKey> = callers
-            .flat_map(|caller| self.nodes_with(caller))
-            .cloned()
-            .collect();
-        let publishing = self.publishing(service);
-        nodes.extend(publishing.flat_map(|cluster| peers::nodes_of(kb, cluster)));
-        if self.granting.is_empty() {
-            return nodes;
-        }
-        let Some(application) = kb.applications.get(&service.app()) else {
-            return nodes;
-        };
-        let is_there = application.spec.services.contains_key(&service.service);
-        let of_it = |grant: &&Grant| match &grant.services {
-            all if all.is_empty() => is_there,
-            some => some.contains(&service.service),
-        };
-        for grant in application.spec.grants.iter().filter(of_it) {
-            match &grant.to {
-                Grantee::Namespace(namespace) => {
-                    nodes.extend(self.nodes_of_namespace(namespace).cloned());
-                }
-                Grantee::HostsOf(cluster) => nodes.extend(peers::nodes_of(kb, cluster)),
-            }
-        }
+        let callers = self.permitted_callers(kb, service);
+        let nodes = callers.flat_map(|caller| self.nodes_with(caller)).cloned();
+        let clusters = self
+            .publishing(service)
+            .chain(self.granted_hosts(kb, service));
         nodes
+            .chain(clusters.flat_map(|cluster| peers::nodes_of(kb, cluster)))
+            .collect()
     }
 
-    fn nodes_of_namespace(&self, namespace: &Name) -> impl Iterator<Item = &NodeKey> {
+    /// The clusters with a linked or granted caller of `service`, even if that has no node yet.
+    pub(crate) fn calling_clusters<'a>(
+        &'a self,
+        kb: &'a KnowledgeBase,
+        service: &'a ServiceName,
+    ) -> BTreeSet<&'a Name> {
+        let callers = self.permitted_callers(kb, service);
+        let places = callers.filter_map(|it| self.places.get(it));
+        let clusters = places.flat_map(BTreeMap::keys).map(|(cluster, _)| cluster);
+        clusters.chain(self.granted_hosts(kb, service)).collect()
+    }
+
+    /// The services that may call `service` by a link, or by a grant to their namespace. One may come twice.
+    fn permitted_callers<'a>(
+        &'a self,
+        kb: &'a KnowledgeBase,
+        service: &'a ServiceName,
+    ) -> impl Iterator<Item = &'a ServiceName> {
+        let granted = self.grantees(kb, service).filter_map(|it| match it {
+            Grantee::Namespace(namespace) => Some(self.placed_in(namespace)),
+            Grantee::HostsOf(_) => None,
+        });
+        self.linked_to(kb, service).chain(granted.flatten())
+    }
+
+    fn granted_hosts<'a>(
+        &self,
+        kb: &'a KnowledgeBase,
+        service: &'a ServiceName,
+    ) -> impl Iterator<Item = &'a Name> + use<'a> {
+        self.grantees(kb, service).filter_map(|it| match it {
+            Grantee::HostsOf(cluster) => Some(cluster),
+            Grantee::Namespace(_) => None,
+        })
+    }
+
+    fn grantees<'a>(
+        &self,
+        kb: &'a KnowledgeBase,
+        service: &'a ServiceName,
+    ) -> impl Iterator<Item = &'a Grantee> + use<'a> {
+        let application = (!self.granting.is_empty()).then(|| kb.applications.get(&service.app()));
+        application
+            .flatten()
+            .into_iter()
+            .flat_map(move |application| {
+                let is_there = application.spec.services.contains_key(&service.service);
+                let of_it = move |grant: &&Grant| match &grant.services {
+                    all if all.is_empty() => is_there,
+                    some => some.contains(&service.service),
+                };
+                let grants = application.spec.grants.iter();
+                grants.filter(of_it).map(|it| &it.to)
+            })
+    }
+
+    /// The services of a namespace that have bindings or pods.
+    fn placed_in<'a>(&'a self, namespace: &'a Name) -> impl Iterator<Item = &'a ServiceName> {
         let first = ServiceName {
             namespace: namespace.clone(),
             application: Name::least(),
             service: Name::least(),
         };
-        let services = self.places.range(first..);
-        let services = services.take_while(|(name, _)| name.namespace == *namespace);
-        services.flat_map(|(name, _)| self.nodes_with(name))
+        let services = self.places.range(first..).map(|(name, _)| name);
+        services.take_while(|name| name.namespace == *namespace)
     }
 
     /// The nodes on which a service has instances.

@@ -7,6 +7,7 @@ use control_api::{
     stream::MESSAGE_LIMIT,
 };
 use control_model::{
+    declared::shared_labels,
     declared::{Export, Vip},
     feature::Feature,
     name::ServiceName,
@@ -181,6 +182,8 @@ fn declare(
     export.selection = selection
         .filter(|_| base.meta().supports(Feature::PodPolicies))
         .collect();
+    let labels = [&export.labels].into_iter();
+    export.labels = shared_labels(labels.filter(|_| base.meta().supports(Feature::Admission)));
     let enforced = match !base.meta().supports(Feature::NetworkPolicies) && export.clear_ingress() {
         true => Err(POLICIES_NEED_UPGRADE.to_owned()),
         false => Ok(()),
