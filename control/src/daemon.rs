@@ -64,6 +64,9 @@ pub(crate) struct Daemon {
     /// For the chart: leave the shared namespaces as other leads have set them.
     #[arg(long, hide = true, requires = "pod_cluster", conflicts_with = "shares")]
     keep_shares: bool,
+    /// For the chart: give the shared namespaces to this cluster alone, unless the mesh has them for all.
+    #[arg(long, hide = true, requires = "pod_cluster")]
+    share_only_with: Option<control_model::name::Name>,
     /// A further name or IP address by which clients such as curl verify this lead, as behind a load balancer or NAT;
     /// nodes/CLUSTER stands for the addresses of that cluster's nodes.
     #[arg(long = "tls-san", value_name = "HOST", env = "WEFT_TLS_SAN", value_delimiter = ',', value_parser = tls_san)]
@@ -152,6 +155,7 @@ impl Daemon {
             cluster,
             advertise_file,
             sets_shares: !self.keep_shares,
+            shares_only_with: self.share_only_with,
         });
         let own = pod
             .as_ref()

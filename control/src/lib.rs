@@ -80,7 +80,7 @@ enum Command {
     /// Decides which namespaces' containers may have devices and privileges.
     #[command(subcommand)]
     Privileges(rights::Privileges),
-    /// Restricts namespaces whose deployers are not trusted with the hosts.
+    /// Gives a namespace's deployers rights beyond it, or restricts it for a tenant.
     #[command(subcommand)]
     Namespace(rights::Namespaces),
     /// Manages secrets: values that goal files refer to and that are never shown.

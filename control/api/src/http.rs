@@ -162,6 +162,15 @@ pub struct SecretQuery {
     pub application: Option<String>,
 }
 
+/// Options for setting a secret's values for the members of fleets.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, IntoParams)]
+#[serde(default)]
+#[into_params(parameter_in = Query)]
+pub struct SiteSecretQuery {
+    /// Makes a random value in place of the body.
+    pub generate: bool,
+}
+
 /// Options for forgetting a cluster.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, IntoParams)]
 #[serde(default)]
@@ -466,6 +475,9 @@ pub struct Cluster {
     /// The secrets that only its own facts keep from it; only in lists.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unguarded: Option<UnguardedSecrets>,
+    /// The flags of `weft cluster set` that accept its agent's changes of region, tier and labels.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pending_facts: Option<String>,
 }
 
 /// One direction of a cluster's uplink.
@@ -677,6 +689,12 @@ pub struct Secret {
     pub changed_ms: u64,
     /// The services that name it.
     pub services: Vec<String>,
+    /// True if the leads make a value for each site.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub generated: bool,
+    /// The clusters for which a value is set.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub clusters: Vec<String>,
 }
 
 /// The goal that is in force for an application.

@@ -39,6 +39,15 @@ pub struct PrivilegedNamespace {
     pub services: Vec<String>,
 }
 
+/// A namespace whose deployers, and the clusters that share it, have rights beyond it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct NamespaceGrants {
+    /// Its name.
+    pub namespace: String,
+    /// Of `hosts`, `logs` and `preemption`.
+    pub grants: Vec<String>,
+}
+
 /// A namespace that gets nothing of its hosts, and whose deployers see no other.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct RestrictedNamespace {

@@ -382,7 +382,12 @@ pub async fn serve(options: Options, listeners: Listeners, stop: Stop) -> Result
     if let Some(listener) = listeners.metrics {
         running.export(listener, credentials, database.clone(), relay.clone());
     }
-    let limits = Arc::new(Limits::new(options.requests_per_second).sharing(options.shares));
+    let only = said
+        .pod
+        .as_ref()
+        .and_then(|it| it.shares_only_with.as_ref());
+    let shares = weft_lead_access::shares::narrowed(&options.shares, only, None);
+    let limits = Arc::new(Limits::new(options.requests_per_second).sharing(shares));
     let names = || ServerNames::new(running.lead.clone(), &said);
     let door = Listener {
         listener: listeners.door,

@@ -23,6 +23,8 @@ pub struct PodOptions {
     pub advertise_file: PathBuf,
     /// False if the chart leaves the shared namespaces to other leads.
     pub sets_shares: bool,
+    /// The cluster, if the shares are the chart's default, which is for that one alone.
+    pub shares_only_with: Option<control_model::name::Name>,
 }
 
 impl PodOptions {

@@ -204,7 +204,12 @@ impl Running {
 
     pub(crate) fn publish_shares(&self, options: &Options) {
         let is_explicit = options.pod.as_ref().map(|it| it.sets_shares);
-        let publishing = shares::publish(self.lead.clone(), options.shares.clone(), is_explicit);
+        let only = options
+            .pod
+            .as_ref()
+            .and_then(|it| it.shares_only_with.clone());
+        let publishing =
+            shares::publish(self.lead.clone(), options.shares.clone(), is_explicit, only);
         self.tasks.spawn(until(self.shutdown.clone(), publishing));
     }
 

@@ -150,9 +150,9 @@ struct IssueArgs {
     /// The cluster of a node.
     #[arg(long, value_name = "CLUSTER", required_if_eq("role", "node"))]
     cluster: Option<String>,
-    /// A user's access: viewer, deployer/NAMESPACE[/NAMESPACE...], operator/CLUSTER or admin.
-    #[arg(long, value_name = "ACCESS", default_value_t = Access::Admin)]
-    access: Access,
+    /// A user's access: viewer, deployer/NAMESPACE[/NAMESPACE...], operator/CLUSTER or admin. Only the user named admin may leave it out.
+    #[arg(long, value_name = "ACCESS")]
+    access: Option<Access>,
     /// Also write issuer.crt and issuer.key, with which a lead signs certificates for clusters that join by token. The
     /// lead's own certificate is issued if it is missing.
     #[arg(long)]
@@ -166,9 +166,6 @@ impl IssueArgs {
     fn run(self, format: Format) -> anyhow::Result<()> {
         let (dir, issuer) = (self.out.display().to_string(), self.issuer);
         let identity = self.sign()?;
-        if let Role::User { access, .. } = &identity.role {
-            super::rights::warn_of_deployer(access, None);
-        }
         let identity = identity.to_string();
         let files = if issuer {
             "certificate and intermediate CA"
@@ -200,8 +197,10 @@ impl IssueArgs {
             RoleKind::Lead => Role::Lead { name },
             RoleKind::Relay => Role::Relay { name },
             RoleKind::User => Role::User {
+                access: (self.access.or((name == "admin").then_some(Access::Admin))).with_context(|| {
+                    format!("--access is missing: give user {name} viewer, deployer/NAMESPACE, operator/CLUSTER or admin")
+                })?,
                 name,
-                access: self.access,
             },
             RoleKind::Agent => Role::Agent {
                 cluster: self.cluster.unwrap_or(name),

@@ -9,6 +9,7 @@ use anyhow::{Context, bail};
 use clap::{Args, ValueEnum, error::ErrorKind};
 use control_api::http::Restored;
 use control_model::text::listed;
+use control_state::backup;
 use serde_json::json;
 use weft_image::format_size;
 use weft_lead::Recovery;
@@ -59,25 +60,34 @@ impl Backup {
         let text = self.leads.ask_bytes(&ApiRequest::get("/v1/backup"))?;
         let out = file.display();
         let text = std::str::from_utf8(&text).context("the lead's answer is not a backup")?;
-        let (header, base) =
-            control_state::backup::read(text).context("the lead sent an invalid backup")?;
+        let (header, _) = backup::parts(text).context("the lead sent an invalid backup")?;
+        let has_secrets = header.is_sealed() || backup::split_secrets(text).1.is_some();
+        let secrets = match has_secrets {
+            true => 0,
+            false => backup::read(text)
+                .context("the lead sent an invalid backup")?
+                .1
+                .access()
+                .secrets()
+                .iter()
+                .count(),
+        };
         write_out(file, text)?;
         let mut summary = format!(
             "wrote a backup of mesh {} up to log entry {} to {out}",
             header.mesh, header.index
         );
-        let is_sealed = control_state::backup::split_secrets(text).1.is_some();
-        if is_sealed {
-            summary += "\nits secrets are encrypted: only a lead with a certificate of this CA can restore them, so keep the CA's folder";
-        }
-        let secrets = if is_sealed {
-            0
-        } else {
-            base.access().secrets().iter().count()
+        summary += match header.is_sealed() {
+            true => {
+                "\nit is encrypted: only a lead with a certificate of this CA can restore it, so keep the CA's folder"
+            }
+            false => {
+                "\nits goals are not encrypted: upgrade all leads, and run weft cert renew for their credentials"
+            }
         };
         if secrets > 0 {
             summary += &format!(
-                "\nthe backup omits the values of {secrets} secrets: a restore keeps those that the leads still have; set the others with weft secret set\nfor backups with secrets, upgrade the leads and run weft cert renew for their credentials"
+                "\nthe backup omits the values of {secrets} secrets: a restore keeps those that the leads still have; set the others with weft secret set"
             );
         }
         let fields = json!({

@@ -55,7 +55,7 @@ pub(crate) enum Clusters {
     Undrain(Undrain),
     /// Removes a cluster from the mesh: drains it, revokes its agent's certificates and deletes its record.
     Leave(Leave),
-    /// Deletes the record of a cluster that has no running agent and no instances.
+    /// Deletes the record of a cluster that has no running agent and no instances, and revokes its certificates.
     Forget(Forget),
 }
 
@@ -371,7 +371,7 @@ fn node_holders(common: &Common, name: &Name) -> anyhow::Result<Vec<String>> {
     Ok(nodes.map(|it| format!("node/{name}/{}", it.name)).collect())
 }
 
-/// Prints the command that revokes `holders`. It is the user's choice: a cluster may return with its old certificates.
+/// Prints the command that revokes `holders`, for leads that do not do so yet.
 fn warn_of_certificates(mesh: &str, holders: &[String]) {
     if !holders.is_empty() {
         eprintln!(
@@ -530,10 +530,14 @@ impl Forget {
         holders.extend(node_holders(&self.common, &self.name)?);
         let mesh = mesh_name(&self.common)?;
         let changed: Changed = self.common.leads.ask(&ask)?;
-        if changed.changed {
+        let status: Status = self.common.leads.ask(&ApiRequest::get("/v1/status"))?;
+        let revoked = if status.level >= Feature::Successions.level() {
+            ", and its certificates are revoked"
+        } else {
             warn_of_certificates(&mesh, &holders);
-        }
-        let text = |_: &Changed| format!("cluster {} is removed from the mesh", self.name);
+            ""
+        };
+        let text = |_: &Changed| format!("cluster {} is removed from the mesh{revoked}", self.name);
         self.common.write(&changed, text)
     }
 }

@@ -3,11 +3,10 @@
 use ::http::Method;
 use clap::{Args, Subcommand};
 use control_api::{
-    http::{Changed, List},
-    publish::{PrivilegedNamespace, Publisher, RestrictedNamespace},
+    http::Changed,
+    publish::{NamespaceGrants, PrivilegedNamespace, Publisher, RestrictedNamespace},
 };
-use control_model::name::Name;
-use weft_identity::Access;
+use control_model::{grant::Grant, name::Name};
 
 use crate::{
     client::ApiRequest,
@@ -17,6 +16,7 @@ use crate::{
 
 const PUBLISHERS: &str = "/v1/publishers";
 const PRIVILEGES: &str = "/v1/privileges";
+const GRANTS: &str = "/v1/grants";
 const RESTRICTIONS: &str = "/v1/restrictions";
 
 /// Decides which namespaces may publish ports; at first only `default` may.
@@ -53,12 +53,7 @@ impl Namespace {
         let path = format!("{list}/{}", self.namespace);
         let request = ApiRequest::new(method, &path);
         self.common.answer(&request, |it: &Changed| {
-            let when = if it.changed {
-                "from now on"
-            } else {
-                "as before"
-            };
-            format!("namespace {} {outcome}, {when}", self.namespace)
+            format!("namespace {} {outcome}, {}", self.namespace, when(it))
         })
     }
 }
@@ -103,9 +98,15 @@ impl Rows for PrivilegedNamespace {
     }
 }
 
-/// Restricts namespaces whose deployers are not trusted with the hosts; at first none is restricted.
+/// Gives a namespace's deployers rights beyond it, or restricts it for a tenant.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Namespaces {
+    /// Gives a namespace's deployers, and the clusters that share it, a right beyond it. Admins need none.
+    Grant(GrantArgs),
+    /// Takes a grant back. Goals that use it go on running.
+    Revoke(GrantArgs),
+    /// Lists the grants.
+    Grants(Common),
     /// Gives a namespace nothing of its hosts, hides other namespaces from its deployers, and bounds its uploads and processes.
     Restrict(Namespace),
     /// Lifts that restriction.
@@ -117,6 +118,9 @@ pub(crate) enum Namespaces {
 impl Namespaces {
     pub(crate) fn run(self) -> anyhow::Result<()> {
         match self {
+            Self::Grant(it) => it.change(Method::POST, "has"),
+            Self::Revoke(it) => it.change(Method::DELETE, "lacks"),
+            Self::Grants(it) => it.answer(&ApiRequest::get(GRANTS), show::list::<NamespaceGrants>),
             Self::Restrict(it) => it.change(Method::POST, RESTRICTIONS, "is restricted"),
             Self::Unrestrict(it) => it.change(Method::DELETE, RESTRICTIONS, "is not restricted"),
             Self::Restricted(it) => it.answer(
@@ -135,25 +139,44 @@ impl Rows for RestrictedNamespace {
     }
 }
 
-/// Warns of the power of a new deployer's credential. Without `leads`, it is not known which namespaces are restricted.
-pub(super) fn warn_of_deployer(access: &Access, leads: Option<&Common>) {
-    let Access::Deployer { namespaces } = access else {
-        return;
-    };
-    let ask = |it: &Common| {
-        it.leads
-            .ask::<List<RestrictedNamespace>>(&ApiRequest::get(RESTRICTIONS))
-            .ok()
-    };
-    let restricted = leads.and_then(ask).map(|it| it.items);
-    for name in namespaces {
-        let state = match &restricted {
-            Some(all) if all.iter().any(|it| it.namespace == *name) => continue,
-            Some(_) => format!("namespace {name} is not restricted, so"),
-            None => format!("unless namespace {name} is restricted,"),
-        };
-        eprintln!(
-            "warning: {state} this credential equals root on the hosts, and reads all namespaces' logs: weft namespace restrict {name}"
-        );
+#[derive(Debug, Args)]
+pub(crate) struct GrantArgs {
+    /// The namespace.
+    namespace: Name,
+    /// hosts: host programs, hostPath, backups to a folder and egress: all, which equals root on the hosts. logs: all namespaces' logs.
+    /// preemption: a priority above 0.
+    #[arg(value_name = "hosts|logs|preemption")]
+    grant: Grant,
+    #[command(flatten)]
+    common: Common,
+}
+
+impl GrantArgs {
+    fn change(self, method: Method, verb: &str) -> anyhow::Result<()> {
+        let (namespace, grant) = (&self.namespace, self.grant.as_str());
+        let path = format!("{GRANTS}/{namespace}/{grant}");
+        self.common
+            .answer(&ApiRequest::new(method, &path), |it: &Changed| {
+                format!(
+                    "namespace {namespace} {verb} the grant {grant}, {}",
+                    when(it)
+                )
+            })
+    }
+}
+
+impl Rows for NamespaceGrants {
+    const HEADER: &'static [&'static str] = &["NAMESPACE", "GRANTS"];
+
+    fn row(&self) -> Vec<String> {
+        vec![self.namespace.clone(), self.grants.join(", ")]
+    }
+}
+
+fn when(it: &Changed) -> &'static str {
+    if it.changed {
+        "from now on"
+    } else {
+        "as before"
     }
 }

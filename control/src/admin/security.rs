@@ -95,9 +95,7 @@ impl Create {
         let content = format!("{}.{secret}\n", self.name);
         keep_secret(&self.out, &content, "check with weft token list", || {
             self.common.answer(&ask, text)
-        })?;
-        super::rights::warn_of_deployer(&self.access, Some(&self.common));
-        Ok(())
+        })
     }
 }
 

@@ -61,6 +61,19 @@ impl FromStr for SecretName {
     }
 }
 
+impl SecretName {
+    /// Its path below `/v1/secrets`, and its name in messages.
+    fn in_cluster(&self, cluster: Option<&Name>) -> (String, String) {
+        match cluster {
+            Some(it) => (
+                format!("{self}/clusters/{it}"),
+                format!("{self} of cluster {it}"),
+            ),
+            None => (self.to_string(), self.to_string()),
+        }
+    }
+}
+
 impl std::fmt::Display for SecretName {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "{}/{}", self.namespace, self.name)
@@ -87,12 +100,18 @@ pub(crate) struct Set {
     /// The user name at the image registry of --docker-server.
     #[arg(long, value_name = "USER", requires = "docker_server")]
     docker_username: Option<String>,
+    /// Sets the value that the members of fleets get in this cluster alone.
+    #[arg(long, value_name = "CLUSTER")]
+    cluster: Option<Name>,
+    /// Reads no value: the members of fleets get a random one in each cluster, or a new one in that of --cluster.
+    #[arg(long, conflicts_with_all = ["file", "docker_server"])]
+    generate: bool,
     #[command(flatten)]
     common: Common,
 }
 
 impl Set {
-    fn run(self) -> anyhow::Result<()> {
+    fn value(&self) -> anyhow::Result<Vec<u8>> {
         let value = match &self.file {
             Some(file) => {
                 fs::read(file).with_context(|| format!("failed to read {}", file.display()))?
@@ -103,14 +122,29 @@ impl Set {
             !value.is_empty(),
             "the secret's value is empty: nothing is set"
         );
-        let value = match (&self.docker_server, &self.docker_username) {
+        Ok(match (&self.docker_server, &self.docker_username) {
             (Some(server), Some(user)) => registry_login(server, user, &value)?.into_bytes(),
             _ => value,
+        })
+    }
+
+    fn run(self) -> anyhow::Result<()> {
+        let (mut path, name) = self.name.in_cluster(self.cluster.as_ref());
+        let value = match self.generate {
+            true => Vec::new(),
+            false => self.value()?,
         };
-        let changed = set(&self.common.leads, &self.name.to_string(), value)?;
-        let name = &self.name;
+        path += match (self.generate, &self.cluster) {
+            (true, Some(_)) => "?generate=true",
+            (true, None) => "/generate",
+            (false, _) => "",
+        };
+        let changed = set(&self.common.leads, &path, value)?;
         let text = |changed: &Changed| match changed.changed {
             true => format!("secret {name} is set; running instances get it after weft restart"),
+            false if self.generate => {
+                format!("secret {name} is generated already, and keeps its values")
+            }
             false => format!("secret {name} had that value already"),
         };
         self.common.write(&changed, text)
@@ -159,15 +193,18 @@ pub(crate) struct Delete {
     /// The secret's name; the namespace defaults to `default`.
     #[arg(value_name = "[NAMESPACE/]NAME")]
     name: SecretName,
+    /// Deletes only this cluster's value.
+    #[arg(long, value_name = "CLUSTER")]
+    cluster: Option<Name>,
     #[command(flatten)]
     common: Common,
 }
 
 impl Delete {
     fn run(self) -> anyhow::Result<()> {
-        let path = format!("/v1/secrets/{}", self.name);
+        let (path, name) = self.name.in_cluster(self.cluster.as_ref());
+        let path = format!("/v1/secrets/{path}");
         let ask = ApiRequest::delete(&path);
-        let name = &self.name;
         let text = |changed: &Changed| match changed.changed {
             true => format!("secret {name} is deleted"),
             false => format!("there was no secret {name}"),

@@ -87,7 +87,7 @@ impl Setup {
         );
         let restored = restore
             .as_ref()
-            .and_then(|it| agent_settings(&it.body, &self.cluster_name));
+            .and_then(|it| agent_settings(&it.body, &host.path(CA), &self.cluster_name));
         self.cluster.restored = restored.clone().unwrap_or_default();
         let held = host.node_name(&authorities, &self.cluster_name)?;
         let node = self.cluster.node.name(held.as_deref())?;
@@ -288,8 +288,11 @@ impl Setup {
 }
 
 /// The lines of the old agent's file that a backup holds; `None` if it is too old for that, or lacks the cluster.
-fn agent_settings(backup: &[u8], cluster: &Name) -> Option<String> {
-    let (_, base) = control_state::backup::read(str::from_utf8(backup).ok()?).ok()?;
+fn agent_settings(backup: &[u8], ca: &Path, cluster: &Name) -> Option<String> {
+    let keys = authority::seal::backup_keys_of_ca(ca).unwrap_or_default();
+    let decrypt = |it: &str| authority::seal::open_with_any(&keys, it);
+    let text = control_state::backup::open(str::from_utf8(backup).ok()?, decrypt).ok()?;
+    let (_, base) = control_state::backup::read(&text).ok()?;
     let cluster = base.clusters().get(cluster);
     let cluster = cluster.filter(|_| base.meta().supports(Feature::HostSettings))?;
     let mut hosts = cluster.nodes.values().map(|it| &it.report.host);

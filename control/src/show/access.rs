@@ -71,13 +71,20 @@ fn of(used: Option<String>, most: Option<String>) -> String {
 }
 
 impl Rows for Secret {
-    const HEADER: &'static [&'static str] = &["SECRET", "SET", "SERVICES"];
+    const HEADER: &'static [&'static str] = &["SECRET", "SET", "SERVICES", "SITES"];
 
     fn row(&self) -> Vec<String> {
         vec![
             format!("{}/{}", self.namespace, self.name),
             moment(self.changed_ms),
             self.services.join("\n"),
+            Vec::from_iter(
+                self.generated
+                    .then_some("(generated)")
+                    .into_iter()
+                    .chain(self.clusters.iter().map(String::as_str)),
+            )
+            .join("\n"),
         ]
     }
 }

@@ -16,9 +16,7 @@ warn that it skips a selector. */}}
 {{- .Values.leads.share | default list | toJson }}
 {{- else if .Values.join }}
 {{- list | toJson }}
-{{- else if kindIs "map" .Values.namespaces }}
-{{- fail (printf "namespaces is a selector, and the leads cannot check the labels of other clusters. Set leads.share: [\"*\"] trusts every cluster in all namespaces, [\"*@%s\"] only this one" .Values.cluster) }}
-{{- else if kindIs "string" .Values.namespaces }}
+{{- else if include "weft.isClusterWide" . }}
 {{- list "*" | toJson }}
 {{- else }}
 {{- include "weft.listedNamespaces" . }}

@@ -234,6 +234,8 @@ spec:
             {{- end }}
             {{- if and .Values.join (not (hasKey .Values.leads "share")) }}
             - --keep-shares
+            {{- else if not (hasKey .Values.leads "share") }}
+            - --share-only-with={{ .Values.cluster }}
             {{- end }}
             - $(START)
           ports:

@@ -85,6 +85,39 @@ impl ResponseSummary {
 }
 
 impl Responses {
+    /// The calls, or the timed ones if those are said to be more.
+    #[must_use]
+    pub fn weight(&self) -> u64 {
+        let timed = self
+            .times
+            .iter()
+            .map(|it| it.1)
+            .fold(0, u64::saturating_add);
+        timed.max(self.milli_calls_s).max(self.milli_failures_s)
+    }
+
+    /// All its rates.
+    pub fn figures_mut(&mut self) -> impl Iterator<Item = &mut u64> {
+        let Self {
+            milli_calls_s,
+            milli_failures_s,
+            milli_errors_s,
+            milli_abandoned_s,
+            milli_untimed_s,
+            milli_opaque_s,
+            times,
+        } = self;
+        let sums = [
+            milli_calls_s,
+            milli_failures_s,
+            milli_errors_s,
+            milli_abandoned_s,
+            milli_untimed_s,
+            milli_opaque_s,
+        ];
+        sums.into_iter().chain(times.iter_mut().map(|it| &mut it.1))
+    }
+
     /// Counts so many of the abandoned calls as of unknown outcome, instead of as failures.
     pub fn excuse(&mut self, milli_calls_s: u64) {
         let excused = milli_calls_s.min(self.milli_abandoned_s);

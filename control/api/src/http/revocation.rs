@@ -10,7 +10,7 @@ pub struct RevocationResult {
     pub changed: bool,
     /// Index of the log entry.
     pub index: u64,
-    /// The other identities that the holder's host had obtained. A repeated request no longer lists them all.
+    /// The other identities that the holder's host had obtained, or the tokens and join strings that a user made. A repeated request no longer lists them all.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub also_revoked: Vec<String>,
     /// The secrets to change if the host was stolen.

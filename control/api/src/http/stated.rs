@@ -10,7 +10,7 @@ use control_model::{
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-/// Facts that override the agent's. One that is absent is left to the agent.
+/// Facts that override the agent's. One that is absent stays as the agent reported it at the join.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct Stated {
@@ -28,6 +28,9 @@ pub struct Stated {
     /// All its labels.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub labels: Option<BTreeMap<String, String>>,
+    /// The namespaces in which it may export Services and keep goals; `*` stands for all.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub share: Option<BTreeSet<String>>,
 }
 
 impl From<Stated> for StatedFacts {
@@ -37,6 +40,7 @@ impl From<Stated> for StatedFacts {
             region: it.region,
             tier: it.tier,
             labels: it.labels,
+            share: it.share,
         }
     }
 }
@@ -48,6 +52,7 @@ impl From<StatedFacts> for Stated {
             region: it.region,
             tier: it.tier,
             labels: it.labels,
+            share: it.share,
         }
     }
 }
@@ -58,7 +63,7 @@ impl From<StatedFacts> for Stated {
 pub struct StatementRequest {
     /// The facts to state.
     pub set: Stated,
-    /// The facts to leave to the agent again: `namespaces`, `region`, `tier` or `labels`.
+    /// The facts to take from the agent as it reports them now: `namespaces`, `region`, `tier` or `labels`. `share` goes back to the leads' setting.
     #[schema(value_type = Vec<String>)]
     pub unset: BTreeSet<Fact>,
 }

@@ -1,7 +1,8 @@
 //! The digest behind an image's tag.
 //!
 //! Leads reach no registry. The first node that resolves the tag of a version reports the result, and every later
-//! instance of that version is ordered to run the same digest.
+//! instance of that version is ordered to run the same digest. A limited cluster's result binds others only once a second
+//! cluster has it too.
 
 use std::{collections::BTreeSet, path::Path};
 
@@ -24,9 +25,24 @@ pub struct ResolvedImage {
     /// True if it came from `weft image push`. The digest is then that of the archive, which the leads deliver.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_pushed: bool,
+    /// True if the registry did not answer, and this is the image that the tag last had on the node.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_stale: bool,
 }
 
 impl ResolvedImage {
+    /// The same digest in the registry, for any architecture.
+    #[must_use]
+    pub fn digest_only(&self) -> Self {
+        Self {
+            digest: self.digest.clone(),
+            architectures: BTreeSet::new(),
+            is_loaded: false,
+            is_pushed: false,
+            is_stale: false,
+        }
+    }
+
     /// True if the digest and the architectures have their forms, which also bounds them.
     #[must_use]
     pub fn is_well_formed(&self) -> bool {

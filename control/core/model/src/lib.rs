@@ -15,6 +15,7 @@ pub mod facts;
 pub mod fake_cluster;
 pub mod feature;
 pub mod goal;
+pub mod grant;
 pub mod host;
 pub mod image;
 pub mod label;

@@ -57,3 +57,33 @@ pub fn missing(namespace: &str, name: &crate::name::Name) -> String {
         "secret {name} is not set, or an admin has ruled this cluster out: weft secret set {namespace}/{name} sets it, and weft diagnose names a limit"
     )
 }
+
+pub const BACKUP_PASSWORD: &str = "RESTIC_PASSWORD";
+/// The variables of a backup's secret. Others would let it name a command for restic.
+pub const BACKUP_VARIABLES: [&str; 5] = [
+    BACKUP_PASSWORD,
+    "AWS_ACCESS_KEY_ID",
+    "AWS_SECRET_ACCESS_KEY",
+    "AWS_SESSION_TOKEN",
+    "AWS_DEFAULT_REGION",
+];
+
+/// Reads an environment file: the number of each line that is neither empty nor a comment, and its name and value if it has those.
+pub fn variables(text: &str) -> impl Iterator<Item = (usize, Option<(&str, &str)>)> {
+    let lines = (1..).zip(text.trim_start_matches('\u{feff}').lines().map(str::trim));
+    let lines = lines.filter(|(_, it)| !it.is_empty() && !it.starts_with('#'));
+    lines.map(|(number, line)| {
+        let pair = line.trim_start_matches("export ").split_once('=');
+        (
+            number,
+            pair.map(|(name, value)| (name.trim(), unquoted(value.trim()))),
+        )
+    })
+}
+
+fn unquoted(value: &str) -> &str {
+    let mut quotes = ['"', '\''].into_iter();
+    quotes
+        .find_map(|it| value.strip_prefix(it)?.strip_suffix(it))
+        .unwrap_or(value)
+}

@@ -27,6 +27,7 @@ pub use self::{
 };
 
 mod calls;
+mod caps;
 mod demand;
 #[cfg(test)]
 pub(crate) mod fixture;

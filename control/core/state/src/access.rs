@@ -6,12 +6,14 @@ use control_model::name::Name;
 
 pub use self::{
     agent_nodes::{AgentNodes, NodeSigning},
+    grants::{Grants, Ungranted},
     invitations::{Invitation, Invitations, Join, Renewal, TokenUse},
+    makers::Maker,
     node_invitations::{NodeInvitation, NodeInvitations, NodeRenewal},
     publishing::Publishers,
     quota::{Amounts, Quota},
     reusable::{InviteMany, ReusableInvitation},
-    secrets::{History, Secret, Secrets, TOGETHER},
+    secrets::{History, Secret, SecretKind, Secrets, SiteChange, TOGETHER},
     security::{AUDIT, AuditRecord, Security, Token, check_hash},
 };
 pub(crate) use self::{
@@ -23,7 +25,9 @@ pub(crate) use self::{
 use crate::{log_time::log_times, meta::Meta, outcome::Applied, part::part};
 
 mod agent_nodes;
+mod grants;
 mod invitations;
+mod makers;
 mod namespaces;
 mod node_invitations;
 mod publishing;
@@ -48,6 +52,7 @@ part! {
         privileged: BTreeSet<Name>,
         /// The namespaces that get nothing of their hosts, and whose deployers see no other.
         restricted: BTreeSet<Name>,
+        grants: Grants,
     }
 }
 
@@ -90,6 +95,8 @@ impl Access {
         self.publishers.clone_from(&backup.publishers);
         self.privileged.clone_from(&backup.privileged);
         self.restricted.clone_from(&backup.restricted);
+        self.grants.namespaces.clone_from(&backup.grants.namespaces);
+        self.keep_shared_repositories(backup.grants.shared_repositories.clone());
         self.security = std::mem::take(&mut self.security).after(&backup.security, meta.level());
         self.marks.reindex();
     }

@@ -156,6 +156,12 @@ impl Applications {
         known.map(|known| &**known).ok_or_else(unknown)
     }
 
+    /// The cluster of a service that belongs to a fleet's member.
+    #[must_use]
+    pub fn site_of(&self, service: &ServiceName) -> Option<&Name> {
+        Some(&self.get(&service.app())?.spec.member.as_ref()?.cluster)
+    }
+
     /// The services that have secrets, for [`unguarded_secrets`](crate::query::exposure::unguarded_secrets).
     #[must_use]
     pub fn secret_users(&self) -> Vec<(&ServiceName, &goal::Service)> {

@@ -21,7 +21,7 @@ use self::{
     },
 };
 use crate::{
-    access::{History, invalid, short},
+    access::{Grants, History, invalid, short},
     applications::services_of,
     backup,
     base::KnowledgeBase,
@@ -284,6 +284,18 @@ fn apply_one(kb: &mut KnowledgeBase, command: &Command) -> Outcome {
         Command::NoteFounder { lead } => Ok(kb.access.note_founder(lead)),
         Command::Restrict { namespace } => namespaces::restrict(kb, namespace),
         Command::Unrestrict { namespace } => kb.access.unrestrict(namespace),
+        Command::SetGrant {
+            namespace,
+            grant,
+            is_given,
+        } => kb.access.set_grant(namespace, *grant, *is_given),
+        Command::ChangeSiteSecret {
+            namespace,
+            name,
+            change,
+        } => kb
+            .access
+            .change_site_secret(&kb.meta, (namespace, name), change),
         Command::StateFacts(statement) => cluster::state_facts(kb, statement),
         Command::PlanMoves(plan) => {
             moves::plan_moves(&kb.meta, &mut kb.bindings, &kb.applications, plan)
@@ -349,6 +361,10 @@ fn raise_level(kb: &mut KnowledgeBase, level: u32) {
             volumes::record_mounted_volumes(kb, &service);
         }
     }
+    if before < Feature::Grants.level() && kb.meta.supports(Feature::Grants) {
+        let used = Grants::used_in(kb);
+        kb.access.adopt_grants(&kb.meta, used);
+    }
     if before < Feature::Generations.level() {
         stamps::stamp_volumes(kb);
     }
@@ -390,6 +406,7 @@ fn signed(kb: &mut KnowledgeBase, signed: &Signed) -> Outcome {
     if is_note || matches!(&outcome, Ok(applied) if *applied != Applied::Unchanged) {
         kb.access
             .audit(&kb.meta, short(&signed.by), short(&signed.what));
+        kb.access.follow_makers(&kb.meta, &signed.by, command);
     }
     outcome
 }

@@ -124,7 +124,11 @@ fn run(kb: &KnowledgeBase, slot: &Slot, epoch: u64, binding: &Binding) -> Run {
         requests: template.requests,
         ports: template.ports.clone(),
         writers: template.writers,
-        secrets: kb.access.secrets().of(&slot.service, template),
+        secrets: kb.access.secrets().of(
+            &slot.service,
+            kb.applications.site_of(&slot.service),
+            template,
+        ),
         runtime: template.runtime.clone(),
         has_completed: binding.phase == Phase::Completed,
         existing_volumes: data::existing_volumes(kb, slot, binding),

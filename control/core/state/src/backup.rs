@@ -6,10 +6,12 @@
 //!  secrets:q83v...  the values of the secrets, encrypted by the lead; older versions ignore the line
 //! ```
 //!
+//! A lead then encrypts all three lines into the second line of a file of version 3.
+//!
 //! The checksum covers the raw bytes of the second line, so fields added by later versions do not break it. Idempotency
 //! keys are not backed up. A large mesh compresses to a fifteenth, which fits into one message between leads.
 
-use std::io::Read;
+use std::{borrow::Cow, io::Read};
 
 use base64::{Engine, prelude::BASE64_STANDARD};
 use control_model::feature::LEVEL;
@@ -19,8 +21,10 @@ use serde::{Deserialize, Serialize};
 use crate::{base::KnowledgeBase, idempotency::digest};
 
 pub const FORMAT: &str = "weft-backup";
-/// The format version that this build writes.
+/// The format of a file whose second line is the Knowledge Base.
 const VERSION: u32 = 2;
+/// The format of a file whose second line is an encrypted backup.
+const SEALED_VERSION: u32 = 3;
 /// The largest Knowledge Base that is unpacked, bytes of JSON: some ten times one of a quarter million instances.
 const MOST: u64 = 2 << 30;
 
@@ -48,9 +52,13 @@ pub enum BackupError {
     Other(String),
     /// It was written by a later version.
     #[error(
-        "the backup has version {version} and feature level {level}, but this weft supports {VERSION} and {LEVEL}: upgrade the leads first"
+        "the backup has version {version} and feature level {level}, but this weft supports {SEALED_VERSION} and {LEVEL}: upgrade the leads first"
     )]
     Newer { version: u32, level: u32 },
+    #[error(
+        "the backup is encrypted with another CA's key: restore it on leads that have the backup.key of its mesh, or a certificate from its CA's folder"
+    )]
+    Sealed,
     #[error("the backup is damaged: its checksum is {found}, not {said}")]
     Damaged {
         /// The computed checksum.
@@ -87,12 +95,66 @@ pub fn write(base: &KnowledgeBase) -> Option<String> {
     Some(format!("{header}\n{body}\n"))
 }
 
-/// Parses and verifies a backup.
+impl Header {
+    #[must_use]
+    pub fn is_sealed(&self) -> bool {
+        self.version == SEALED_VERSION
+    }
+}
+
+/// Encrypts a backup whole; `None` if `encrypt` fails.
+pub fn seal(text: &str, encrypt: impl Fn(Vec<u8>) -> Option<String>) -> Option<String> {
+    let (header, body) = (parts(text).ok()?.0, encrypt(text.into())?);
+    let header = Header {
+        version: SEALED_VERSION,
+        checksum: checksum(body.as_bytes()),
+        ..header
+    };
+    Some(format!(
+        "{}\n{body}\n",
+        serde_json::to_string(&header).ok()?
+    ))
+}
+
+/// The text that [`read`] takes.
+///
+/// # Errors
+/// As [`parts`], and if `decrypt` fails.
+pub fn open(
+    text: &str,
+    decrypt: impl Fn(&str) -> Option<Vec<u8>>,
+) -> Result<Cow<'_, str>, BackupError> {
+    match parts(text)? {
+        (header, body) if header.is_sealed() => {
+            let plain = decrypt(body).and_then(|it| String::from_utf8(it).ok());
+            plain.map(Cow::Owned).ok_or(BackupError::Sealed)
+        }
+        _ => Ok(text.into()),
+    }
+}
+
+fn other(error: &dyn std::fmt::Display) -> BackupError {
+    BackupError::Other(error.to_string())
+}
+
+/// Parses and verifies a backup that is not sealed.
+///
+/// # Errors
+/// As [`parts`], and if it holds no Knowledge Base.
+pub fn read(text: &str) -> Result<(Header, KnowledgeBase), BackupError> {
+    let (header, body) = parts(text)?;
+    if header.is_sealed() {
+        return Err(BackupError::Sealed);
+    }
+    let base = unpack(body).and_then(|json| Ok(serde_json::from_slice(&json)?));
+    Ok((header, base.map_err(|error| other(&error))?))
+}
+
+/// The header of a backup, and its verified second line.
 ///
 /// # Errors
 /// If the text is no backup, is damaged, or comes from a later version.
-pub fn read(text: &str) -> Result<(Header, KnowledgeBase), BackupError> {
-    let other = |error: &dyn std::fmt::Display| BackupError::Other(error.to_string());
+pub fn parts(text: &str) -> Result<(Header, &str), BackupError> {
     let mut lines = text.lines();
     let header = lines.next().unwrap_or_default();
     let header: Header = serde_json::from_str(header).map_err(|error| other(&error))?;
@@ -102,7 +164,7 @@ pub fn read(text: &str) -> Result<(Header, KnowledgeBase), BackupError> {
     if header.version < VERSION {
         return Err(other(&format!("unknown backup version {}", header.version)));
     }
-    if header.version > VERSION || header.level > LEVEL {
+    if header.version > SEALED_VERSION || header.level > LEVEL {
         return Err(BackupError::Newer {
             version: header.version,
             level: header.level,
@@ -116,9 +178,7 @@ pub fn read(text: &str) -> Result<(Header, KnowledgeBase), BackupError> {
             said: header.checksum,
         });
     }
-    let base = unpack(body).and_then(|json| Ok(serde_json::from_slice(&json)?));
-    let base = base.map_err(|error| other(&error))?;
-    Ok((header, base))
+    Ok((header, body))
 }
 
 /// The start of the line with the encrypted secrets.

@@ -9,6 +9,7 @@ use control_model::{
     copy::CopyName,
     facts::ClusterFacts,
     goal::Application,
+    grant::Grant,
     host::NodePath,
     mover::MoverStatus,
     name::{AppName, Name, ServiceName, Slot},
@@ -20,7 +21,7 @@ use control_model::{
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    access::{History, InviteMany, Join, NodeRenewal, NodeSigning, Quota, Renewal},
+    access::{History, InviteMany, Join, NodeRenewal, NodeSigning, Quota, Renewal, SiteChange},
     applications::ScaleReason,
     backup,
     base::KnowledgeBase,
@@ -437,6 +438,18 @@ pub enum Command {
         cluster: Name,
         values: BTreeMap<String, Option<String>>,
     },
+    /// Gives a namespace a right, or takes it back. Goals that use it go on running.
+    SetGrant {
+        namespace: Name,
+        grant: Grant,
+        is_given: bool,
+    },
+    /// Changes the values that a secret has for the members of fleets.
+    ChangeSiteSecret {
+        namespace: Name,
+        name: Name,
+        change: SiteChange,
+    },
     /// An admin has dealt with a loss of history.
     AcknowledgeLoss,
     /// A lead that has founded the group with others takes part in it.
@@ -488,6 +501,7 @@ impl Command {
             | Self::DenyPrivileges { .. }
             | Self::Restrict { .. }
             | Self::Unrestrict { .. }
+            | Self::SetGrant { .. }
             | Self::NoteFolder { .. }
             | Self::Fleet { .. }
             | Self::SetValues { .. }
@@ -514,6 +528,7 @@ impl Command {
             // Services wait for the secrets that they name.
             | Self::SetSecret { .. }
             | Self::StageSecret { .. }
+            | Self::ChangeSiteSecret { .. }
             | Self::DeleteSecret { .. }
             | Self::Reincarnate { .. }
             | Self::Learn(_)

@@ -191,6 +191,8 @@ pub enum Refusal {
         namespace: Name,
         way_out: String,
     },
+    #[error("{0}")]
+    Ungranted(Box<crate::access::Ungranted>),
     #[error("services of the namespace reach their hosts: {0}; change or delete them first")]
     StillOnHosts(String),
     /// The specification breaks a rule that the goal file's parser checks.
@@ -237,7 +239,7 @@ impl Refusal {
             Self::Exhausted { .. } => MessageCode::MeshFull,
             Self::OverQuota { .. } => MessageCode::OverQuota,
             Self::PortTaken { .. } => MessageCode::PortTaken,
-            Self::MayNotPublish { .. } | Self::MayNotBePrivileged { .. } => {
+            Self::MayNotPublish { .. } | Self::MayNotBePrivileged { .. } | Self::Ungranted(_) => {
                 MessageCode::NotPermitted
             }
             Self::NoMesh

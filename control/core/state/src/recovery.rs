@@ -45,7 +45,7 @@ part! {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct IncarnationBackoff {
     times: u32,
-    pub(crate) until_ms: u64,
+    pub until_ms: u64,
 }
 
 log_times! { IncarnationBackoff: until_ms; }

@@ -88,7 +88,9 @@ impl Puller<'_> {
                         help = "the image may be old: once the registry answers, run weft restart if the tag has moved",
                         "the registry is unavailable: using the locally cached image for this tag"
                     );
-                    return self.acquire(stored)?.ok_or(error);
+                    let mut image = self.acquire(stored)?.ok_or(error)?;
+                    image.resolved.is_stale = true;
+                    return Ok(image);
                 }
                 root => root?,
             },
@@ -257,6 +259,7 @@ impl Source for Documents<'_> {
             architectures: architectures.clone(),
             is_loaded: false,
             is_pushed: false,
+            is_stale: false,
         };
         Event::Resolved(resolved).send();
     }

@@ -22,6 +22,7 @@ use control_api::{
     rates::Rates,
 };
 use control_model::name::Name;
+use control_state::base::KnowledgeBase;
 use weft_identity::{Identity, Role};
 
 use crate::{
@@ -88,12 +89,17 @@ impl Limits {
     }
 
     /// The namespaces in which a cluster may declare objects: by the shares in the log, or else by this lead's own.
-    pub fn shared_with(&self, cluster: &Name, logged: Option<&[String]>) -> SharedNamespaces {
-        let Some(logged) = logged else {
-            return SharedNamespaces::of(&self.shares, cluster);
+    pub fn shared_with(&self, base: &KnowledgeBase, cluster: &Name) -> SharedNamespaces {
+        let stated = base
+            .clusters()
+            .stated()
+            .get(cluster)
+            .and_then(|it| it.share.as_ref());
+        let Some(logged) = &base.access().security().shares else {
+            return SharedNamespaces::of(&self.shares, cluster, stated);
         };
         let shares = Vec::from_iter(logged.iter().filter_map(|it| it.parse().ok()));
-        SharedNamespaces::of(&shares, cluster)
+        SharedNamespaces::of(&shares, cluster, stated)
     }
 
     /// Counts a request; refused where there were too many.

@@ -406,6 +406,7 @@ impl From<outcome::Refusal> for Refusal {
             Why::OverQuota { .. }
             | Why::MayNotPublish { .. }
             | Why::MayNotBePrivileged { .. }
+            | Why::Ungranted(_)
             | Why::Restricted { .. } => StatusCode::FORBIDDEN,
             Why::Invalid { .. } | Why::Vip { .. } | Why::OtherBackup(_) => StatusCode::BAD_REQUEST,
             _ => StatusCode::CONFLICT,

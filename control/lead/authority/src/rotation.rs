@@ -65,7 +65,7 @@ pub fn prepare(ca: &Path) -> Result<(), AuthorityError> {
     replace(&ca.join("ca.crt"), &(known.concat() + &next), 0o644)
 }
 
-/// From now on the next authority signs; the key of the one before is deleted.
+/// From now on the next authority signs; the key of the one before is deleted, and only its key for backups stays.
 ///
 /// # Errors
 /// When none was prepared, or a file cannot be read or written.
@@ -91,6 +91,7 @@ pub fn switch(ca: &Path) -> Result<(), AuthorityError> {
     known.swap(0, place);
     replace(&ca.join("ca.crt"), &known.concat(), 0o644)?;
     if key_path.exists() {
+        seal::add_backup_key(ca, ca)?;
         fs::rename(&key_path, ca.join("ca.key")).map_err(|source| AuthorityError::File {
             action: "rename",
             path: key_path.clone(),

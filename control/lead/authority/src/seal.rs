@@ -1,6 +1,6 @@
-//! Encrypts the CA for a new lead, and the secrets in a backup: AES-256-GCM with a random nonce.
+//! Encrypts the CA for a new lead, and backups: AES-256-GCM with a random nonce.
 
-use std::{fs, os::unix::fs::DirBuilderExt, path::Path};
+use std::{collections::BTreeSet, fs, os::unix::fs::DirBuilderExt, path::Path};
 
 use base64::{Engine, prelude::BASE64_STANDARD};
 use ring::{
@@ -12,7 +12,7 @@ use weft_identity::fingerprint_of;
 use super::{AuthorityError, random, read, rotation};
 
 /// In a lead's credentials: one key per line, the newest first. They derive from the CA's key, so whoever has kept that can
-/// restore a backup.
+/// restore a backup. In the CA's folder: those of the CAs before it.
 const BACKUP_KEYS: &str = "backup.key";
 /// In the order in which they are written: the last shows that the folder is complete.
 const CA_FILES: [(&str, u32); 3] = [("ca.key", 0o600), ("ca.crt", 0o644), ("mesh.json", 0o644)];
@@ -47,6 +47,12 @@ pub fn open(key: &str, sealed: &str) -> Option<Vec<u8>> {
     Some(plain.ok()?.to_vec())
 }
 
+/// `None` if none of the keys fits.
+#[must_use]
+pub fn open_with_any(keys: &[String], sealed: &str) -> Option<Vec<u8>> {
+    keys.iter().find_map(|key| open(key, sealed))
+}
+
 /// The keys for backups in a lead's credentials, the newest first.
 #[must_use]
 pub fn backup_keys(dir: &Path) -> Vec<String> {
@@ -54,13 +60,21 @@ pub fn backup_keys(dir: &Path) -> Vec<String> {
     text.split_whitespace().map(str::to_owned).collect()
 }
 
-/// Gives a lead the backup key of the CA. Those of earlier CAs stay, for their backups.
-pub(super) fn add_backup_key(ca: &Path, dir: &Path) -> Result<(), AuthorityError> {
+/// The keys for backups of a CA and of those before it, the newest first.
+///
+/// # Errors
+/// When its key cannot be read.
+pub fn backup_keys_of_ca(ca: &Path) -> Result<Vec<String>, AuthorityError> {
     let ca_key: String = read(&ca.join("ca.key"))?.split_whitespace().collect();
     let key = fingerprint_of(&[b"weft backup key ", ca_key.as_bytes()]);
-    let mut keys = backup_keys(dir);
-    keys.retain(|it| *it != key);
-    keys.insert(0, key);
+    Ok([key].into_iter().chain(backup_keys(ca)).collect())
+}
+
+/// Adds the CA's backup keys to those in `dir`. Earlier ones stay, for their backups.
+pub(super) fn add_backup_key(ca: &Path, dir: &Path) -> Result<(), AuthorityError> {
+    let (mut keys, mut seen) = (backup_keys_of_ca(ca)?, BTreeSet::new());
+    keys.extend(backup_keys(dir));
+    keys.retain(|it| seen.insert(it.clone()));
     rotation::replace(&dir.join(BACKUP_KEYS), &(keys.join("\n") + "\n"), 0o600)
 }
 
@@ -74,7 +88,9 @@ pub fn seal_ca(ca: &Path, key: &str) -> Result<String, AuthorityError> {
         .iter()
         .map(|(name, _)| read(&ca.join(name)))
         .collect();
-    seal(key, serde_json::to_vec(&texts?).expect("they are text"))
+    let mut texts = texts?;
+    texts.extend(backup_keys(ca));
+    seal(key, serde_json::to_vec(&texts).expect("they are text"))
 }
 
 /// Writes the CA from [`seal_ca`] into `ca`.
@@ -83,15 +99,25 @@ pub fn seal_ca(ca: &Path, key: &str) -> Result<String, AuthorityError> {
 /// When the key is another, or a file cannot be written.
 pub fn unseal_ca(sealed: &str, key: &str, ca: &Path) -> Result<(), AuthorityError> {
     let texts =
-        open(key, sealed).and_then(|json| serde_json::from_slice::<[String; 3]>(&json).ok());
-    let texts = texts.ok_or(AuthorityError::Sealed)?;
+        open(key, sealed).and_then(|json| serde_json::from_slice::<Vec<String>>(&json).ok());
+    let parts = texts
+        .as_deref()
+        .and_then(|it| it.split_at_checked(CA_FILES.len()));
+    let (texts, earlier_keys) = parts.ok_or(AuthorityError::Sealed)?;
     let made = fs::DirBuilder::new().recursive(true).mode(0o700).create(ca);
     made.map_err(|source| AuthorityError::File {
         action: "make",
         path: ca.to_owned(),
         source,
     })?;
-    for ((name, mode), text) in CA_FILES.iter().zip(&texts) {
+    if !earlier_keys.is_empty() {
+        rotation::replace(
+            &ca.join(BACKUP_KEYS),
+            &(earlier_keys.join("\n") + "\n"),
+            0o600,
+        )?;
+    }
+    for ((name, mode), text) in CA_FILES.iter().zip(texts) {
         rotation::replace(&ca.join(name), text, *mode)?;
     }
     Ok(())

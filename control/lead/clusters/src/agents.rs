@@ -60,6 +60,7 @@ use weft_lead_leader::{
 };
 
 pub(crate) use self::lost_history::LeadStart;
+pub(crate) use self::lost_history::Streams;
 use self::lost_history::Witness;
 use crate::{Clusters, tables::SentState};
 
@@ -193,7 +194,7 @@ async fn session(
     facts::check(&hello.facts)?;
     let (namespaces, total) = (hello.facts.namespaces.clone(), hello.facts.total);
     let is_mobile = hello.facts.is_mobile;
-    let mut witness = Witness::default();
+    let mut witness = Witness::new(&clusters.streams, cluster, lead.log_now_ms());
     let stamps = hello.records.clone();
     let in_hello = |base: &KnowledgeBase| {
         let in_stamps =

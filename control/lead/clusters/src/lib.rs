@@ -47,6 +47,7 @@ use crate::{calls::Calls, joins::Renewals, uploads::Uploads};
 pub struct Clusters {
     lead: Arc<Lead>,
     start: agents::LeadStart,
+    streams: Arc<agents::Streams>,
     calls: Arc<Calls>,
     /// Limits how many streams project large rounds of tables at once.
     turns: Arc<Semaphore>,
@@ -67,6 +68,7 @@ impl Clusters {
         Self {
             start: agents::LeadStart::of(&lead),
             lead,
+            streams: Arc::default(),
             calls: Arc::default(),
             turns: Arc::new(Semaphore::new(turns)),
             credentials: Arc::default(),

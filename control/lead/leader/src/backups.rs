@@ -12,6 +12,7 @@ use std::{
     time::{Duration, UNIX_EPOCH},
 };
 
+use control_model::feature::Feature;
 use control_state::{
     access::Secrets,
     backup::{self, SECRETS_LINE},
@@ -39,44 +40,44 @@ const WEEKDAYS: [&str; 7] = [
 ];
 
 impl Lead {
-    fn backup_keys(&self) -> Vec<String> {
+    /// The newest first.
+    pub fn backup_keys(&self) -> Vec<String> {
         self.issuer
             .get()
             .map(|it| seal::backup_keys(&it.dir))
             .unwrap_or_default()
     }
 
-    /// A backup of this lead's replica; `None` without a mesh. It has the secrets if the lead has a key for them.
+    /// A backup of this lead's replica; `None` without a mesh. If the lead has a key, it is encrypted and has the secrets.
     pub async fn backup(&self) -> Option<String> {
         let (base, secrets) = self
             .replica
             .read(|base| (base.sketch(), base.access().secrets().clone()));
-        let key = self
-            .backup_keys()
-            .into_iter()
-            .next()
-            .filter(|_| !secrets.is_empty());
+        let key = self.backup_keys().into_iter().next();
         // It takes long in a large mesh.
         let written = self.workers.work(move || {
-            let sealed =
-                key.and_then(|key| seal::seal(&key, serde_json::to_vec(&secrets).ok()?).ok());
-            Some(
-                backup::write(&base)?
-                    + &sealed
-                        .map(|it| format!("{SECRETS_LINE}{it}\n"))
-                        .unwrap_or_default(),
-            )
+            let mut text = backup::write(&base)?;
+            let Some(key) = key else {
+                return Some(text);
+            };
+            let encrypt = |plain| seal::seal(&key, plain).ok();
+            if !secrets.is_empty() {
+                text += &format!(
+                    "{SECRETS_LINE}{}\n",
+                    encrypt(serde_json::to_vec(&secrets).ok()?)?
+                );
+            }
+            match base.meta().supports(Feature::SealedBackups) {
+                true => backup::seal(&text, encrypt),
+                false => Some(text),
+            }
         });
         written.await?
     }
 
     /// The secrets of a backup; `None` if none of this lead's keys fits.
     pub fn open_secrets(&self, sealed: &str) -> Option<Secrets> {
-        let json = self
-            .backup_keys()
-            .iter()
-            .find_map(|key| seal::open(key, sealed))?;
-        serde_json::from_slice(&json).ok()
+        serde_json::from_slice(&seal::open_with_any(&self.backup_keys(), sealed)?).ok()
     }
 }
 

@@ -91,6 +91,7 @@ async fn a_reported_digest_comes_back_pinned_and_users_see_it_with_the_pull() {
             digest: digest.to_owned(),
             architectures: ["arm64".to_owned()].into(),
             is_loaded: false,
+            is_stale: false,
         };
         let pulling = |digest: &str| InstanceReport {
             phase: Phase::Starting,

@@ -419,7 +419,11 @@ async fn a_renewal_records_the_expiry_of_the_certificate_that_was_shown() {
     let mut node = MembershipClient::new(mesh.channel("host", "a"));
     node.renew(request()).await.unwrap();
     let text = mesh.ask_ok("a", "GET", "/v1/backup", "").await;
-    let (_, base) = control_state::backup::read(&text).unwrap();
+    let keys = weft_lead_authority::seal::backup_keys(&mesh.path().join("lead-a"));
+    let text = control_state::backup::open(&text, |it| {
+        weft_lead_authority::seal::open_with_any(&keys, it)
+    });
+    let (_, base) = control_state::backup::read(&text.unwrap()).unwrap();
     for dir in ["agent-dune", "host"] {
         let shown = CertificateInfo::of_file(&mesh.path().join(dir).join("tls.crt")).unwrap();
         let recorded = base

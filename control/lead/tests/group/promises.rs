@@ -130,8 +130,7 @@ async fn no_route_returns_a_secret_and_a_viewer_gets_no_variable() {
                 .await
                 .unwrap();
             assert!(!SECRET.iter().any(|it| text.contains(it)), "{path}: {text}");
-            // A backup is compressed, and may or may not show the text.
-            if text.contains("hunter2") && path != "/v1/backup" {
+            if text.contains("hunter2") {
                 with_variable.push(format!("{who} {path}"));
             }
         }
@@ -139,11 +138,18 @@ async fn no_route_returns_a_secret_and_a_viewer_gets_no_variable() {
     assert_eq!(with_variable, ["admin /v1/applications/shop/one/goal"]);
 
     let text = mesh.ask_ok("a", "GET", "/v1/backup", "").await;
+    assert_eq!(backup::read(&text).err(), Some(backup::BackupError::Sealed));
+    // The CA's folder opens it, also after a rotation.
+    let ca = mesh.path().join("ca");
+    weft_lead_authority::rotation::prepare(&ca).unwrap();
+    weft_lead_authority::rotation::switch(&ca).unwrap();
+    let [new, key] = <[String; 2]>::try_from(seal::backup_keys_of_ca(&ca).unwrap()).unwrap();
+    backup::open(&text, |it| seal::open(&new, it)).unwrap_err();
+    let text = backup::open(&text, |it| seal::open(&key, it)).unwrap();
     let (plain, sealed) = backup::split_secrets(&text);
     let (_, base) = backup::read(plain).unwrap();
     let values = Vec::from_iter(base.access().secrets().iter().map(|it| it.2.value.reveal()));
     assert_eq!(values, [b""]);
-    let key = seal::backup_keys(&mesh.path().join("lead-a")).remove(0);
     let opened = seal::open(&key, sealed.unwrap()).unwrap();
     assert!(String::from_utf8(opened).unwrap().contains(SECRET[1]));
     mesh.end().await;

@@ -1,6 +1,9 @@
 //! `weft cluster set` and `weft cluster join-string`: the facts of a cluster that an admin states.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    convert::Infallible,
+};
 
 use anyhow::ensure;
 use clap::Args;
@@ -39,6 +42,9 @@ struct FactArgs {
     /// All the cluster's labels, whatever its agent reports, as in site=shop,gpu=no; '' is none.
     #[arg(long, value_name = "LABELS", value_parser = labels)]
     labels: Option<BTreeMap<String, String>>,
+    /// The namespaces in which a Kubernetes cluster may export Services and keep goals, as in shop,logs; '*' is all.
+    #[arg(long, value_name = "NAMES", value_parser = shared)]
+    share: Option<BTreeSet<String>>,
 }
 
 fn items(text: &str) -> impl Iterator<Item = &str> {
@@ -47,6 +53,10 @@ fn items(text: &str) -> impl Iterator<Item = &str> {
 
 fn namespaces(text: &str) -> anyhow::Result<BTreeSet<Name>> {
     items(text).map(|it| Ok(it.parse()?)).collect()
+}
+
+fn shared(text: &str) -> Result<BTreeSet<String>, Infallible> {
+    Ok(items(text).map(str::to_owned).collect())
 }
 
 fn labels(text: &str) -> Result<BTreeMap<String, String>, String> {
@@ -71,7 +81,7 @@ fn tier(text: &str) -> Result<Tier, &'static str> {
 
 fn fact(text: &str) -> Result<Fact, &'static str> {
     let found = Fact::ALL.into_iter().find(|it| it.as_str() == text);
-    found.ok_or("use namespaces, region, tier or labels")
+    found.ok_or("use namespaces, region, tier, labels or share")
 }
 
 impl FactArgs {
@@ -81,6 +91,7 @@ impl FactArgs {
             region: self.region,
             tier: self.tier,
             labels: self.labels,
+            share: self.share,
         };
         let unknown_class = || Some((Fact::Labels, facts.class_problem()?));
         match facts.problem().or_else(unknown_class) {
@@ -113,14 +124,9 @@ fn state(
 
 fn describe(name: &Name, stated: &Stated) -> String {
     let stated = StatedFacts::from(stated.clone());
-    let left = Fact::ALL
-        .into_iter()
-        .filter(|it| stated.text(*it).is_none());
-    let left = Vec::from_iter(left.map(Fact::as_str)).join(", ");
-    match (stated.is_empty(), left.is_empty()) {
-        (true, _) => format!("cluster {name} reports its own {left}"),
-        (_, true) => format!("cluster {name} has {stated}"),
-        _ => format!("cluster {name} has {stated}, and reports its own {left}"),
+    match stated.is_empty() {
+        true => format!("cluster {name} has no stated facts"),
+        false => format!("cluster {name} has {stated}"),
     }
 }
 
@@ -130,7 +136,7 @@ pub(crate) struct Set {
     name: Name,
     #[command(flatten)]
     facts: FactArgs,
-    /// Leave these facts to the cluster's agent again: namespaces, region, tier or labels.
+    /// Take these facts as the cluster's agent reports them now: namespaces, region, tier or labels. share goes back to the leads' setting.
     #[arg(long, value_name = "FACTS", value_delimiter = ',', value_parser = fact)]
     unset: Vec<Fact>,
     /// A value for `${values.NAME}` in fleets. The cluster's members get it at once. May be repeated.
@@ -183,7 +189,7 @@ impl Set {
         let set = self.facts.checked()?;
         ensure!(
             !set.is_empty() || !self.unset.is_empty(),
-            "nothing to set: pass --namespaces, --region, --tier, --labels, --value or --unset"
+            "nothing to set: pass --namespaces, --region, --tier, --labels, --share, --value or --unset"
         );
         if let Some(both) = self.unset.iter().find(|it| set.text(**it).is_some()) {
             anyhow::bail!(
@@ -240,12 +246,13 @@ impl InviteCluster {
                 return Ok(());
             }
             let stated = state(common, name, set.clone().into(), BTreeSet::new())?.stated;
-            match stated == Stated::default() {
-                false => eprintln!("{}", describe(name, &stated)),
-                true => eprintln!(
-                    "note: cluster {name} reports its own region, tier and labels, so whoever controls it can attract the secrets of any namespace; \
-                     limit it with weft cluster set {name} --namespaces NAMESPACES --region REGION --tier TIER --labels LABELS"
-                ),
+            if stated != Stated::default() {
+                eprintln!("{}", describe(name, &stated));
+            }
+            if stated.namespaces.is_none() {
+                eprintln!(
+                    "note: cluster {name} may get the services and secrets of any namespace; if nobody guards it, run weft cluster set {name} --namespaces NAMESPACES"
+                );
             }
             Ok(())
         };

@@ -2,10 +2,7 @@
 
 use clap::Args;
 use control_api::http::{Changed, JoinStringRequest, ReusableJoinString, Status};
-use control_model::{
-    facts::stated::{Fact, StatedFacts},
-    feature::Feature,
-};
+use control_model::{facts::stated::StatedFacts, feature::Feature};
 use serde_json::json;
 
 use super::Invite;
@@ -13,8 +10,7 @@ use crate::{client::ApiRequest, show, user::Common};
 
 pub(super) fn create(invite: &Invite, uses: u32, facts: StatedFacts) -> anyhow::Result<()> {
     let (name, join) = (&invite.name, invite.new_string()?);
-    let left = Fact::ALL.into_iter().filter(|it| facts.text(*it).is_none());
-    let left = Vec::from_iter(left.map(Fact::as_str));
+    let in_force = facts.clone().with_safe_defaults();
     let minutes = invite.lifetime_minutes();
     let request = JoinStringRequest {
         hash: join.hash(),
@@ -26,14 +22,7 @@ pub(super) fn create(invite: &Invite, uses: u32, facts: StatedFacts) -> anyhow::
     let ask = ApiRequest::post(&path).json(&request)?;
     let register = || {
         invite.common.leads.ask::<Changed>(&ask)?;
-        if !left.is_empty() {
-            eprintln!(
-                "note: each cluster reports its own {}, so whoever has the string can attract services and their secrets; \
-                 limit that with --{}",
-                left.join(", "),
-                left.join(", --")
-            );
-        }
+        eprintln!("each of its clusters has {in_force}");
         Ok(())
     };
     let lifetime = match minutes % (24 * 60) {

@@ -115,6 +115,7 @@ impl Site {
         pod.netns.ip("link del eth0").unwrap();
         let instance = Instance {
             has_name_server: false,
+            blocks_metadata: true,
             netns: pod.netns.path(),
             resolv_conf: self.mesh.node(1).path(name),
             resolv_conf_inside: "/nonexistent".into(),

@@ -27,15 +27,8 @@ use crate::{
     },
     oci::{DEFAULT_PATH, is_executable},
 };
+use control_model::secret::BACKUP_VARIABLES;
 
-/// Other variables would let a secret name a command for restic.
-const SECRET_VARIABLES: [&str; 5] = [
-    "RESTIC_PASSWORD",
-    "AWS_ACCESS_KEY_ID",
-    "AWS_SECRET_ACCESS_KEY",
-    "AWS_SESSION_TOKEN",
-    "AWS_DEFAULT_REGION",
-];
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const MAX_LOCK_RETRY_DELAY: Duration = Duration::from_secs(10);
 
@@ -62,27 +55,17 @@ pub(crate) fn host_variables() -> impl Iterator<Item = (String, String)> {
 /// Reads a secret as an environment file. No error quotes it.
 fn secret_variables(secret: &Value) -> io::Result<BTreeMap<String, String>> {
     let (text, mut variables) = (String::from_utf8_lossy(secret.reveal()), BTreeMap::new());
-    let lines = text
-        .trim_start_matches('\u{feff}')
-        .lines()
-        .map(str::trim)
-        .zip(1..);
-    for (line, number) in lines.filter(|(it, _)| !it.is_empty() && !it.starts_with('#')) {
-        let pair = line
-            .trim_start_matches("export ")
-            .split_once('=')
-            .map(|(name, value)| (name.trim(), value.trim()));
-        let Some((name, value)) = pair.filter(|it| SECRET_VARIABLES.contains(&it.0)) else {
+    for (number, pair) in control_model::secret::variables(&text) {
+        let Some((name, value)) = pair.filter(|it| BACKUP_VARIABLES.contains(&it.0)) else {
             return Err(io::Error::other(format!(
                 "backup.secret: line {number} is not NAME=VALUE with one of {}",
-                SECRET_VARIABLES.join(", ")
+                BACKUP_VARIABLES.join(", ")
             )));
         };
-        let unquoted = ['"', '\'']
-            .into_iter()
-            .find_map(|quote| value.strip_prefix(quote)?.strip_suffix(quote));
-        let value = unquoted.unwrap_or(value).to_owned();
-        if variables.insert(name.to_owned(), value).is_some() {
+        if variables
+            .insert(name.to_owned(), value.to_owned())
+            .is_some()
+        {
             return Err(io::Error::other(format!(
                 "backup.secret: line {number} sets {name} a second time: keep one of the lines"
             )));
@@ -144,8 +127,8 @@ impl<'a> Restic<'a> {
         let variables = secret_variables(secret)?;
         // Without keys, restic would use the host's own role.
         let required = match repository.starts_with("s3:") {
-            true => &SECRET_VARIABLES[..3],
-            false => &SECRET_VARIABLES[..1],
+            true => &BACKUP_VARIABLES[..3],
+            false => &BACKUP_VARIABLES[..1],
         };
         let is_missing = |name: &&&str| variables.get(**name).is_none_or(String::is_empty);
         if let Some(name) = required.iter().find(is_missing) {

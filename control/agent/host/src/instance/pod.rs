@@ -209,6 +209,7 @@ impl Pod {
     pub(crate) fn network_files(&self, record: &PodRecord) -> network::Instance {
         network::Instance {
             has_name_server: record.has_name_server(),
+            blocks_metadata: !record.run.runtime.reaches_metadata,
             netns: self.netns(),
             resolv_conf: self.resolv_conf(),
             resolv_conf_inside: self.dir.with_file_name(RESOLV_CONF),

@@ -13,13 +13,19 @@ use netmanager_api::table::VISITOR_MARK;
 use super::{
     filter::REPLY_MARK,
     forwarding::{Forwarding, forced_ipv6_links},
-    host::{Host, LINK_PREFIX, Mesh, is_plain_name},
+    host::{Host, LINK_PREFIX, is_plain_name},
     program,
     relay::OPEN_PORTS,
-    veth::GATEWAY,
+    state::State,
+    veth::{self, GATEWAY},
 };
 
 pub(super) const TABLE: &str = "weft";
+/// The address that most clouds use, then those of ECS, Alibaba, Scaleway and Azure's WireServer; those of AWS, Google, Scaleway and Linode.
+const METADATA: [&str; 2] = [
+    "ip daddr { 169.254.169.254, 169.254.170.2, 100.100.100.200, 169.254.42.42, 168.63.129.16 }",
+    "ip6 daddr { fd00:ec2::254, fd20:ce::254, fd00:42::42, fd00:a9fe:a9fe::1 }",
+];
 
 /// Destination NAT of a local port, within the family of its target.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -75,15 +81,24 @@ fn family(address: IpAddr) -> &'static str {
     if address.is_ipv4() { "ip" } else { "ip6" }
 }
 
+/// Rejects the instances' connections to metadata services. Clouds answer DNS and NTP at these addresses too.
+fn metadata_guard(state: &State) -> [String; 2] {
+    let open = state.instances.iter().filter(|it| !it.1.blocks_metadata);
+    let open = open.filter_map(|(pod, _)| state.addresses.get(pod));
+    let others: String = open
+        .map(|it| format!("iifname != \"{}\" ", veth::name(*it)))
+        .collect();
+    METADATA.map(|to| {
+        format!("{to} iifname \"{LINK_PREFIX}*\" {others}tcp dport != 53 reject with tcp reset")
+    })
+}
+
 /// The table's chains.
-pub(super) fn render(
-    host: &Host,
-    mesh: &Mesh,
-    forwarding: &Forwarding,
-    redirects: &[Redirect],
-) -> String {
+pub(super) fn render(host: &Host, state: &State, redirects: &[Redirect]) -> String {
+    let (mesh, forwarding) = (&state.mesh, &state.forwarding);
     let own = format!("\"{LINK_PREFIX}*\"");
-    let mut forward = vec![
+    let mut forward = Vec::from(metadata_guard(state));
+    forward.extend([
         // NAT skips invalid packets, which would leave with the instance's address.
         format!("iifname {own} ct state invalid drop"),
         format!("iifname {own} tcp flags syn tcp option maxseg size set rt mtu"),
@@ -92,7 +107,7 @@ pub(super) fn render(
         format!("iifname {own} oifname {own} reject with icmpx type admin-prohibited"),
         format!("oifname {own} ct status dnat accept"),
         format!("oifname {own} drop"),
-    ];
+    ]);
     let mut masquerade = Vec::new();
     if let Some(link) = &mesh.link {
         forward.extend([
@@ -139,9 +154,10 @@ pub(super) fn render(
             .map(|it| format!("iifname != {own} fib daddr type local {}", it.rule())),
     );
     arriving.push(to_ports.clone());
-    let input = vec![format!(
+    let mut input = Vec::from(metadata_guard(state));
+    input.push(format!(
         "ip daddr {GATEWAY} iifname != {own} iifname != \"lo\" drop"
-    )];
+    ));
     // NAT comes after that of others (-100), whose ports may have no socket, like Kubernetes' node ports.
     let chains = [
         (

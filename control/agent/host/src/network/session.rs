@@ -127,7 +127,7 @@ impl Session {
         }
         let mut reassigned = self.remove_links(state, &host).await?;
         let redirects = self.bind_sockets(state, &host)?;
-        let chains = ruleset::render(&host, &state.mesh, &state.forwarding, &redirects);
+        let chains = ruleset::render(&host, state, &redirects);
         let written = self.table.ensure(chains).await;
         let is_rewritten = matches!(written, Ok(true));
         let has_table = written.is_ok();

@@ -28,6 +28,9 @@ pub struct Instance {
     pub resolv_conf_inside: PathBuf,
     #[serde(default)]
     pub has_name_server: bool,
+    /// False for `egress: all`, and for an instance that an earlier release started.
+    #[serde(default)]
+    pub blocks_metadata: bool,
 }
 
 /// An instance that can take the visitors of its service's published ports without the mesh.

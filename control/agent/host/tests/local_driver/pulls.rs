@@ -78,6 +78,7 @@ impl Registry {
             digest: digest(&manifest),
             architectures: [architecture.to_owned()].into(),
             is_loaded: false,
+            is_stale: false,
         }
     }
 }

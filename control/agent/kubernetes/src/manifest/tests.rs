@@ -291,6 +291,7 @@ fn a_digest_is_used_unless_it_would_replace_pods_or_no_registry_knows_it() {
         digest: digest.clone(),
         architectures: ["arm64".to_owned()].into(),
         is_loaded: false,
+        is_stale: false,
     });
     let pinned =
         |run: &Run| Manifest::pinned(&service(), run, &Attach::Chained, Profile::Standard).unwrap();

@@ -63,6 +63,7 @@ fn a_refusal_names_what_each_node_lacks() {
             digest: String::new(),
             architectures: [architecture.to_owned()].into(),
             is_loaded: false,
+            is_stale: false,
         }),
         ..server()
     };

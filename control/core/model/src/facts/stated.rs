@@ -27,10 +27,19 @@ pub enum Fact {
     Region,
     Tier,
     Labels,
+    Share,
 }
 
 impl Fact {
-    pub const ALL: [Self; 4] = [Self::Namespaces, Self::Region, Self::Tier, Self::Labels];
+    pub const ALL: [Self; 5] = [
+        Self::Namespaces,
+        Self::Region,
+        Self::Tier,
+        Self::Labels,
+        Self::Share,
+    ];
+    /// The facts that stay as they were at the join, until an admin changes them.
+    pub const RECORDED: [Self; 3] = [Self::Region, Self::Tier, Self::Labels];
 
     #[must_use]
     pub const fn as_str(self) -> &'static str {
@@ -39,9 +48,13 @@ impl Fact {
             Self::Region => "region",
             Self::Tier => "tier",
             Self::Labels => "labels",
+            Self::Share => "share",
         }
     }
 }
+
+/// The entry of [`StatedFacts::share`] that stands for all namespaces.
+pub const EVERY_NAMESPACE: &str = "*";
 
 /// `None` leaves a fact to the cluster's agent.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -57,6 +70,9 @@ pub struct StatedFacts {
     /// All its labels.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub labels: Option<BTreeMap<String, String>>,
+    /// The namespaces in which it may declare goals and exports, in place of those that the leads share with every cluster.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub share: Option<BTreeSet<String>>,
 }
 
 impl StatedFacts {
@@ -68,7 +84,21 @@ impl StatedFacts {
             region: Some(facts.region.clone()),
             tier: Some(facts.tier),
             labels: Some(facts.labels.clone()),
+            share: None,
         }
+    }
+
+    /// Fills in the facts that a host which nobody has seen must not choose.
+    #[must_use]
+    pub fn with_safe_defaults(self) -> Self {
+        let defaults = Self {
+            namespaces: Some("default".parse().into_iter().collect()),
+            region: Some("unknown".to_owned()),
+            tier: Some(Tier::Edge),
+            labels: Some(BTreeMap::new()),
+            share: Some(BTreeSet::new()),
+        };
+        defaults.updated(&self, &BTreeSet::new())
     }
 
     #[must_use]
@@ -90,6 +120,7 @@ impl StatedFacts {
             Fact::Tier => self.tier.map(|it| format!("{it:?}").to_lowercase()),
             Fact::Labels => (self.labels.as_ref())
                 .map(|it| joined(it.iter().map(|(k, v)| format!("{k}={v}")).collect())),
+            Fact::Share => (self.share.as_ref()).map(|it| joined(it.iter().cloned().collect())),
         }
     }
 
@@ -102,6 +133,7 @@ impl StatedFacts {
                 Fact::Region => self.region = None,
                 Fact::Tier => self.tier = None,
                 Fact::Labels => self.labels = None,
+                Fact::Share => self.share = None,
             }
         }
         Self {
@@ -109,6 +141,7 @@ impl StatedFacts {
             region: set.region.clone().or(self.region),
             tier: set.tier.or(self.tier),
             labels: set.labels.clone().or(self.labels),
+            share: set.share.clone().or(self.share),
         }
     }
 
@@ -145,6 +178,7 @@ impl StatedFacts {
             Fact::Region => self.region.as_ref().is_some_and(is_elsewhere),
             Fact::Tier => self.tier.is_some_and(is_other_tier),
             Fact::Labels => self.labels.as_ref().is_some_and(lacks_label),
+            Fact::Share => false,
         })
     }
 
@@ -163,12 +197,21 @@ impl StatedFacts {
         let counts = [
             (Fact::Namespaces, self.namespaces.iter().flatten().count()),
             (Fact::Labels, self.labels.iter().flatten().count()),
+            (Fact::Share, self.share.iter().flatten().count()),
         ];
         if let Some((fact, count)) = counts.into_iter().find(|it| it.1 > MAX_ENTRIES) {
             return Some((
                 fact,
                 format!("has {count} entries: give at most {MAX_ENTRIES}"),
             ));
+        }
+        let shared = self
+            .share
+            .iter()
+            .flatten()
+            .filter(|it| *it != EVERY_NAMESPACE);
+        if let Some(error) = shared.filter_map(|it| it.parse::<Name>().err()).next() {
+            return Some((Fact::Share, format!("takes namespaces or *: {error}")));
         }
         if self.region.iter().any(|it| it.is_empty() || is_bad(&it)) {
             return Some((

@@ -235,9 +235,9 @@ pub(super) struct ServiceDoc {
     /// The container cannot write to its `files` and `secrets`, as always on Kubernetes.
     #[serde(default)]
     pub(super) read_only_files: bool,
-    /// `none`: instances reach only their links; `host` when it is left out.
+    /// `none`: instances reach only their links; `all`: a cloud's metadata service too; `host` when it is left out.
     #[serde(default)]
-    #[schemars(with = "Option<super::runtime::Egress>")]
+    #[schemars(with = "Option<super::runtime::EgressWord>")]
     pub(super) egress: Option<Text>,
     /// Labels that the node must have.
     #[serde(default)]

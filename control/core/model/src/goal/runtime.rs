@@ -73,6 +73,9 @@ pub struct Runtime {
     pub image_pull_secrets: Vec<Name>,
     #[serde(skip_serializing_if = "Egress::is_host")]
     pub egress: Egress,
+    /// True for `egress: all`. An old agent ignores it, and blocks nothing.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub reaches_metadata: bool,
     /// The node's architecture must be one of these, by their OCI names; empty means any.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub arch: BTreeSet<String>,
@@ -130,11 +133,23 @@ impl PodTemplate {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub enum Egress {
-    /// It reaches what its host reaches.
+    /// It reaches what its host reaches, except a cloud's metadata service.
     #[default]
     Host,
     /// It reaches only its links.
     None,
+}
+
+/// An instance's access to networks outside the mesh.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, JsonSchema)]
+#[schemars(rename = "Egress", rename_all = "camelCase")]
+pub(super) enum EgressWord {
+    /// It reaches what its host reaches, except a cloud's metadata service.
+    Host,
+    /// It reaches only its links.
+    None,
+    /// It reaches the metadata service too, and so the host's role in the cloud.
+    All,
 }
 
 impl Egress {
@@ -255,6 +270,7 @@ impl Runtime {
             liveness: _,
             unprobed_ports: _,
             uncapped_memory: _,
+            reaches_metadata,
             limits,
             volumes,
             secrets,
@@ -291,6 +307,7 @@ impl Runtime {
             (is_of_project, Feature::Projects),
             (external.is_some(), Feature::ExternalBackends),
             (limits.egress_bandwidth.is_some(), Feature::ThinLines),
+            (*reaches_metadata, Feature::Grants),
         ];
         used.into_iter()
     }

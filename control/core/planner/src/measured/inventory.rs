@@ -37,6 +37,8 @@ pub struct Inventory {
     pub(super) reachable: BTreeSet<Name>,
     /// Those too that are lost and not drained. Their nodes may still forward calls.
     pub(super) calling: BTreeSet<Name>,
+    /// The clusters whose namespaces an admin has stated.
+    pub(super) limited: BTreeSet<Name>,
     instances: BTreeMap<ServiceName, Vec<Instance>>,
     pub(super) moves: BTreeMap<AppName, Vec<RecentMove>>,
     /// The clusters in which a namespace has instances or attached pods.
@@ -126,6 +128,9 @@ impl Inventory {
             if kb.meta().supports(Feature::ThinLines) {
                 let stated = (cluster.facts.tier, cluster.facts.uplink_bps);
                 inventory.uplinks.insert(name.clone(), stated);
+            }
+            if kb.clusters().is_limited(kb.meta(), name) {
+                inventory.limited.insert(name.clone());
             }
             if !kb.clusters().is_lost(name) {
                 inventory.reachable.insert(name.clone());

@@ -99,6 +99,13 @@ impl Readings {
         }
         let reports = reports.into_iter();
         let reports = Vec::from_iter(reports.filter(|it| inventory.reachable.contains(it.0)));
+        let counted = super::caps::capped(inventory, &reports);
+        let reports = Vec::from_iter(
+            reports
+                .iter()
+                .zip(&counted)
+                .map(|(it, usage)| (it.0, &**usage)),
+        );
         let mut stats = BTreeMap::new();
         for &(cluster, usage) in &reports {
             let own = usage

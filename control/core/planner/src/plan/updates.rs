@@ -432,7 +432,7 @@ pub(super) fn give_way(kb: &KnowledgeBase, slot: &Slot, now_ms: u64) -> Option<C
         || new
             .runtime
             .secret_names()
-            .any(|it| kb.access().secrets().get(&name.namespace, it).is_none());
+            .any(|it| !kb.has_secret(name, it));
     let refusal = service
         .refused_by
         .values()

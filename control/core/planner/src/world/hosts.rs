@@ -42,6 +42,7 @@ impl Registry {
             digest: format!("sha256:{}", digit.to_string().repeat(64)),
             architectures: architectures.iter().map(|it| (*it).to_owned()).collect(),
             is_loaded: false,
+            is_stale: false,
         };
         self.tags.insert(image.to_owned(), resolved);
     }

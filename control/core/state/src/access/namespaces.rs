@@ -11,7 +11,7 @@ use crate::{
     outcome::{Applied, Outcome, Refusal},
 };
 
-const MAX_NAMESPACES: usize = 10_000;
+pub(super) const MAX_NAMESPACES: usize = 10_000;
 /// Processes and threads of one instance: OpenShift's default for a pod.
 const MAX_PROCESSES: u32 = 4_096;
 
@@ -24,9 +24,11 @@ impl Access {
         let is_higher = priority(by)
             .zip(priority(victim))
             .is_some_and(|(a, b)| a > b);
-        let is_tenant =
-            self.quotas.contains_key(&by.namespace) || self.restricted.contains(&by.namespace);
-        is_higher && (by.namespace == victim.namespace || !is_tenant)
+        is_higher && (by.namespace == victim.namespace || !self.is_tenant(&by.namespace))
+    }
+
+    pub(super) fn is_tenant(&self, namespace: &Name) -> bool {
+        self.quotas.contains_key(namespace) || self.restricted.contains(namespace)
     }
 
     pub(crate) fn allow_privileges(&mut self, namespace: &Name) -> Outcome {
@@ -92,6 +94,9 @@ impl Access {
         self.restricted.retain(is_off_hosts);
         self.restricted.extend(present.restricted.iter().cloned());
         self.privileged.retain(|it| !self.restricted.contains(it));
+        self.grants
+            .namespaces
+            .retain(|it, _| !self.restricted.contains(it));
         self.marks.reindex();
     }
 
@@ -99,8 +104,9 @@ impl Access {
         self.restricted.contains(namespace).then_some(MAX_PROCESSES)
     }
 
-    /// A restricted namespace has no privileges.
+    /// A restricted namespace has no privileges and no grants.
     pub(crate) fn add_restriction(&mut self, namespace: &Name) {
+        self.grants.namespaces.remove(namespace);
         self.privileged.remove(namespace);
         self.restricted.insert(namespace.clone());
         self.marks.touch_everything();
@@ -129,6 +135,7 @@ pub(crate) fn host_access(
         _ if backup.is_some_and(|it| it.repository.starts_with('/')) => {
             field("backup.repository", "use S3")
         }
+        _ if runtime.reaches_metadata => field("egress", "leave it out"),
         _ if runtime.pod_template.is_some() => field("podTemplate", "leave it out"),
         _ => Some((runtime.privilege()?, "leave it out")),
     }

@@ -24,7 +24,8 @@ use control_model::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::Access;
+pub use self::sites::{SecretKind, SiteChange};
+use super::{Access, invalid};
 use crate::{
     applications::Applications,
     bindings::Bindings,
@@ -33,6 +34,8 @@ use crate::{
     outcome::{Applied, Outcome, Refusal},
     template::Template,
 };
+
+mod sites;
 
 /// The limit per namespace.
 const SECRETS: usize = 1_000;
@@ -47,6 +50,11 @@ pub struct Secret {
     pub changed_ms: u64,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub history: Option<History>,
+    #[serde(default, skip_serializing_if = "SecretKind::is_shared")]
+    pub kind: SecretKind,
+    /// By cluster: the values that the members of fleets get there.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub sites: BTreeMap<Name, Value>,
 }
 
 /// The values of a secret that versions of the application which imports it still have.
@@ -73,8 +81,19 @@ impl Secret {
         let earlier = self.history.iter().flat_map(|it| it.earlier.values());
         earlier
             .chain([&self.value])
+            .chain(self.sites.values())
             .map(|it| it.reveal().len())
             .sum()
+    }
+}
+
+fn checked(value: &Value) -> Result<Value, Refusal> {
+    match value.reveal().len() {
+        length if length > LONGEST => Err(invalid(
+            "secret",
+            format!("its value has {length} bytes, the most are {LONGEST}"),
+        )),
+        _ => Ok(value.clone()),
     }
 }
 
@@ -125,7 +144,10 @@ impl Secrets {
                 .history
                 .iter_mut()
                 .flat_map(|it| it.earlier.values_mut());
-            for value in earlier.chain([&mut blank.value]) {
+            for value in earlier
+                .chain([&mut blank.value])
+                .chain(blank.sites.values_mut())
+            {
                 *value = Value::default();
             }
             (name.clone(), blank)
@@ -136,11 +158,20 @@ impl Secrets {
         }
     }
 
-    /// The values that a service is given: of its own namespace, as far as they are set.
+    /// The values that a service is given: of its own namespace, as far as they are set. `site` is that of a fleet's member.
     #[must_use]
-    pub fn of(&self, service: &ServiceName, template: &Template) -> BTreeMap<Name, Value> {
+    pub fn of(
+        &self,
+        service: &ServiceName,
+        site: Option<&Name>,
+        template: &Template,
+    ) -> BTreeMap<Name, Value> {
         let value = |name: &Name| {
             let secret = self.get(&service.namespace, name)?;
+            let own = site.and_then(|it| secret.of_site(it));
+            if own.is_some() || !secret.kind.is_shared() {
+                return own;
+            }
             // A login to a registry has no revision, since only the last one may still be valid.
             let value =
                 revision_in(template, name).map(|it| secret.value_at(&service.application, it));
@@ -162,7 +193,11 @@ impl Access {
         value: &Value,
         mut history: History,
     ) -> Outcome {
-        if let Some(old) = self.secrets.get(namespace, name) {
+        if let Some(old) = self
+            .secrets
+            .get(namespace, name)
+            .filter(|it| it.kind.is_shared())
+        {
             let app = AppName {
                 namespace: namespace.clone(),
                 name: history.application.clone(),
@@ -248,33 +283,41 @@ impl Access {
         value: &Value,
         history: Option<History>,
     ) -> Outcome {
-        let length = value.reveal().len();
-        let invalid = |problem: String| Refusal::Invalid {
-            path: "secret".to_owned(),
-            problem,
+        let old = self.secrets.get(namespace, name);
+        let secret = Secret {
+            value: checked(value)?,
+            changed_ms: 0,
+            history,
+            kind: SecretKind::Shared,
+            sites: old.map(|it| it.sites.clone()).unwrap_or_default(),
         };
-        if length > LONGEST {
-            return Err(invalid(format!(
-                "its value has {length} bytes, the most are {LONGEST}"
-            )));
-        }
+        self.put_secret(meta, (namespace, name), secret)
+    }
+
+    /// Stores and dates a secret, unless it is there already.
+    fn put_secret(
+        &mut self,
+        meta: &Meta,
+        (namespace, name): (&Name, &Name),
+        mut secret: Secret,
+    ) -> Outcome {
         let known = self.secrets.0.get(namespace);
         let old = known.and_then(|it| it.get(name));
-        if old.is_some_and(|old| old.value == *value && old.history == history) {
+        secret.changed_ms = old.map_or(0, |it| it.changed_ms);
+        if old == Some(&secret) {
             return Ok(Applied::Unchanged);
         }
-        let secret = Secret {
-            value: value.clone(),
-            changed_ms: meta.log_time_ms(),
-            history,
-        };
+        secret.changed_ms = meta.log_time_ms();
         let all = known.into_iter().flat_map(BTreeMap::values);
         let bytes =
             all.map(Secret::bytes).sum::<usize>() - old.map_or(0, Secret::bytes) + secret.bytes();
         if bytes > TOGETHER {
-            return Err(invalid(format!(
-                "the values of namespace {namespace} would have {bytes} bytes, the most are {TOGETHER}: weft secret delete"
-            )));
+            return Err(invalid(
+                "secret",
+                format!(
+                    "the values of namespace {namespace} would have {bytes} bytes, the most are {TOGETHER}: weft secret delete"
+                ),
+            ));
         }
         if old.is_none() && known.is_some_and(|it| it.len() >= SECRETS) {
             return Err(Refusal::Exhausted {

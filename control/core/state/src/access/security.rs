@@ -98,6 +98,9 @@ pub struct Security {
     /// The leads that have run with `--peer`. None of them may start that way again without its data.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub founders: BTreeSet<String>,
+    /// By the hash of a token or a join string.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub makers: BTreeMap<String, super::Maker>,
     /// The last changes, oldest first.
     #[serde(default)]
     pub audit: VecDeque<AuditRecord>,

@@ -123,17 +123,26 @@ impl Applications {
         template: &Arc<Template>,
     ) -> Option<ResolvedImage> {
         let pinned = self.services.get(name)?.pinned_image(template);
-        pinned.map(|it| ResolvedImage::clone(it)).or_else(|| {
-            let pushed = self
-                .pushed
-                .get(&name.namespace)?
-                .get(&short_name(template.image.as_ref()?))?;
-            Some(ResolvedImage {
-                digest: pushed.digest.clone(),
-                architectures: BTreeSet::new(),
-                is_loaded: false,
-                is_pushed: true,
-            })
+        let pinned = pinned.map(|it| ResolvedImage::clone(it));
+        pinned.or_else(|| self.pushed_image(&name.namespace, template))
+    }
+
+    /// The upload that a template's image stands for now.
+    pub(crate) fn pushed_image(
+        &self,
+        namespace: &Name,
+        template: &Template,
+    ) -> Option<ResolvedImage> {
+        let pushed = self
+            .pushed
+            .get(namespace)?
+            .get(&short_name(template.image.as_ref()?))?;
+        Some(ResolvedImage {
+            digest: pushed.digest.clone(),
+            architectures: BTreeSet::new(),
+            is_loaded: false,
+            is_pushed: true,
+            is_stale: false,
         })
     }
 

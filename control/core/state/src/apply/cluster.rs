@@ -163,7 +163,7 @@ pub(super) fn leave_cluster(kb: &mut KnowledgeBase, name: &Name) -> Outcome {
     Ok(Applied::Changed)
 }
 
-/// Removes a lost cluster. Unconfirmed stops block this unless `abandon` is set. If an abandoned cluster returns,
+/// Removes a lost cluster, and revokes it. Unconfirmed stops block this unless `abandon` is set. If an abandoned cluster joins again,
 /// its instances that were placed elsewhere are stopped, and those of deleted applications keep running.
 pub(super) fn forget_cluster(kb: &mut KnowledgeBase, name: &Name, abandon: bool) -> Outcome {
     kb.settle();
@@ -219,7 +219,9 @@ pub(super) fn forget_cluster(kb: &mut KnowledgeBase, name: &Name, abandon: bool)
             (fenced_ms - kb.meta.log_time_ms()).div_ceil(1_000)
         ));
     }
-    if cluster.leaving_since_ms.is_some() && kb.meta.supports(Feature::RevokeOnLeave) {
+    if kb.meta.supports(Feature::Successions) {
+        kb.access.revoke_cluster(&kb.meta, &kb.clusters, name);
+    } else if cluster.leaving_since_ms.is_some() && kb.meta.supports(Feature::RevokeOnLeave) {
         kb.access.revoke_hosts_of(&kb.meta, &kb.clusters, name);
     }
     if kb.meta.supports(Feature::JoinLimits) {
@@ -309,11 +311,20 @@ pub(super) fn state_facts(kb: &mut KnowledgeBase, statement: &Statement) -> Outc
     check_stated(&kb.meta, &statement.set)?;
     let before = known.cloned().unwrap_or_default();
     let stated = before.clone().updated(&statement.set, &statement.unset);
-    if stated == before {
+    let accepts_change = !kb
+        .clusters
+        .pending_facts(name)
+        .is_disjoint(&statement.unset);
+    if stated == before && !accepts_change {
         return Ok(Applied::Unchanged);
     }
-    kb.clusters
-        .put_statement(&kb.meta, &kb.bindings, &kb.applications, name, stated);
+    kb.clusters.put_statement(
+        &kb.meta,
+        &kb.bindings,
+        &kb.applications,
+        name,
+        (stated, &statement.unset),
+    );
     Ok(Applied::Changed)
 }
 
@@ -346,6 +357,8 @@ fn audit_facts(
                 .is_some();
             let effect = if is_stated {
                 " (the stated value holds)"
+            } else if meta.supports(Feature::Sites) && Fact::RECORDED.contains(&fact) {
+                " (it counts only if an admin accepts it)"
             } else {
                 ""
             };

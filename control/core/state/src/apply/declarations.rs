@@ -38,6 +38,7 @@ pub fn declare(kb: &mut KnowledgeBase, cluster: &Name, declaration: &Declaration
         }
         Declaration::Apply(spec) => {
             may_keep(kb, cluster, spec)?;
+            kb.access.check_grants(&kb.meta, spec)?;
             let hide = |it| without_foreign_holder(it, &spec.name.namespace);
             let applied = services::apply_application(kb, spec).map_err(hide)?;
             kb.recovery

@@ -1,10 +1,11 @@
 //! Commands about fleets: their goals, and the members that follow from those.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, sync::Arc};
 
 use control_model::{
     feature::Feature,
     goal::{Application, fleet::member_name},
+    image::ResolvedImage,
     name::{AppName, Name, ServiceName},
 };
 
@@ -202,7 +203,7 @@ fn put_member(
     Ok(())
 }
 
-/// Gives a member's service its revision's digest. The first service to resolve the tag gives it to all sites.
+/// Gives a member's service its revision's digest. The first [credible] one to resolve the tag gives it to all sites.
 pub(super) fn share_image(kb: &mut KnowledgeBase, name: &ServiceName) {
     let member = (kb.applications.get(&name.app())).filter(|it| it.failed.is_none());
     let Some((fleet_name, number)) =
@@ -225,7 +226,9 @@ pub(super) fn share_image(kb: &mut KnowledgeBase, name: &ServiceName) {
             let same =
                 members.filter(|it| fleets::revision_of(it) == number && it.failed.is_none());
             let services = Vec::from_iter(same.map(|it| it.spec.name.service(&name.service)));
-            let image = image.clone();
+            let Some(image) = credible(kb, name, image, &services) else {
+                return;
+            };
             kb.fleets
                 .pin(&fleet_name, (number, &name.service), image.clone());
             (image, services)
@@ -237,6 +240,38 @@ pub(super) fn share_image(kb: &mut KnowledgeBase, name: &ServiceName) {
             kb.applications.pin(&name, &template, &image);
         }
     }
+}
+
+/// The image of a member's service, if the other members' `services` are to run it. No site decides that from its cache, and no
+/// limited one without a witness.
+fn credible(
+    kb: &KnowledgeBase,
+    name: &ServiceName,
+    image: &Arc<ResolvedImage>,
+    services: &[ServiceName],
+) -> Option<Arc<ResolvedImage>> {
+    if image.is_stale {
+        return None;
+    }
+    if !kb
+        .clusters
+        .is_limited(&kb.meta, kb.applications.site_of(name)?)
+    {
+        return Some(image.clone());
+    }
+    let template = &kb.applications.service(name)?.template;
+    let pushed = kb.applications.pushed_image(&name.namespace, template);
+    if let Some(pushed) = pushed {
+        return (pushed.digest == image.digest).then(|| pushed.into());
+    }
+    let others = services.iter().filter(|it| *it != name);
+    let mut others = others.filter_map(|it| kb.applications.service(it)?.versions.image.as_ref());
+    let witness = others.find(|it| it.digest == image.digest && !it.is_stale)?;
+    Some(if witness == image {
+        image.clone()
+    } else {
+        image.digest_only().into()
+    })
 }
 
 pub(super) fn set_values(

@@ -3,6 +3,7 @@
 use control_model::{
     feature::Feature,
     host::NodeNeeds,
+    image::ResolvedImage,
     name::{ServiceName, Slot},
     placement::Reservation,
     report::{InstanceReport, Phase},
@@ -13,6 +14,7 @@ use crate::{
     applications::Applications,
     base::KnowledgeBase,
     bindings::{Binding, Bindings},
+    clusters::Clusters,
     eligibility::{View, stay},
     meta::Meta,
     template::Template,
@@ -60,6 +62,7 @@ pub(super) fn can_follow_image(kb: &mut KnowledgeBase, slot: &Slot, binding: &Bi
 /// Applies the image part of a report on a binding of the reporting cluster.
 pub(super) fn report_image(
     meta: &Meta,
+    clusters: &Clusters,
     bindings: &mut Bindings,
     applications: &mut Applications,
     slot: &Slot,
@@ -88,8 +91,49 @@ pub(super) fn report_image(
     }
     let is_wanted = binding.state != BindingState::Stopping;
     let template = binding.version().clone();
+    let is_open = is_wanted && applications.pinned_image(&slot.service, binding).is_none();
+    let credible = is_open.then(|| {
+        credible(
+            meta,
+            clusters,
+            bindings,
+            applications,
+            (&slot.service, binding),
+            resolved,
+        )
+    });
     bindings.set_digest(slot, epoch, &resolved.digest);
-    if is_wanted {
-        applications.pin(&slot.service, &template, resolved);
+    if let Some(image) = credible.flatten() {
+        applications.pin(&slot.service, &template, &image);
     }
+}
+
+/// The part of a reported image that all instances of the version are to follow. A limited cluster speaks for a service that
+/// runs nowhere else, and otherwise needs a witness of the digest.
+fn credible(
+    meta: &Meta,
+    clusters: &Clusters,
+    bindings: &Bindings,
+    applications: &Applications,
+    (name, binding): (&ServiceName, &Binding),
+    reported: &ResolvedImage,
+) -> Option<ResolvedImage> {
+    let mut image = reported.clone();
+    image.is_stale &= meta.supports(Feature::Sites);
+    let allowed = applications.goal(name).map(|it| &it.constraints.clusters);
+    let is_own = allowed.is_some_and(|it| it.iter().eq([&binding.cluster]));
+    if is_own || !clusters.is_limited(meta, &binding.cluster) {
+        return Some(image);
+    }
+    if let Some(pushed) = applications.pushed_image(&name.namespace, binding.version()) {
+        return (pushed.digest == image.digest).then_some(pushed);
+    }
+    let mut others = bindings.range(name.slots()).flat_map(|it| it.1.values());
+    let has_witness = others.any(|it| {
+        it.cluster != binding.cluster
+            && it.version() == binding.version()
+            && *it.digest == image.digest
+    });
+    // Nobody is a witness of the rest.
+    has_witness.then(|| image.digest_only())
 }

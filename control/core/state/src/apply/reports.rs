@@ -147,6 +147,7 @@ fn report_instance(kb: &mut KnowledgeBase, cluster: &Name, report: &InstanceRepo
     let (is_refused, is_news) = (report.phase == Phase::Refused, before.is_some());
     images::report_image(
         &kb.meta,
+        &kb.clusters,
         &mut kb.bindings,
         &mut kb.applications,
         &slot,

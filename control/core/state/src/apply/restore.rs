@@ -24,6 +24,7 @@ use super::{
     volumes::{self, stamps},
 };
 use crate::{
+    access::Grants,
     base::KnowledgeBase,
     bindings::{Arrival, Binding},
     meta::{LAST, Mesh, REST_MS},
@@ -85,6 +86,7 @@ pub(super) fn restore(kb: &mut KnowledgeBase, backup: &KnowledgeBase) -> Outcome
     new.memory = std::mem::take(&mut kb.memory);
     new.access
         .take_credentials(&new.meta, &mut kb.access, &backup.access);
+    adopt_grants(&mut new, backup);
     new.declared.drop_unsupported_declarations(&new.meta);
     if relearns {
         new.numbers.last_node = new.numbers.last_node.max(kb.numbers.last_node);
@@ -120,6 +122,7 @@ fn restore_in_place(kb: &mut KnowledgeBase, backup: &KnowledgeBase) -> Outcome {
     records::restore_goals(&mut new, backup)?;
     super::fleets::restore_fleets(&mut new, backup)?;
     new.access.restore_rules(&new.meta, &backup.access);
+    adopt_grants(&mut new, backup);
     // Its ports would close.
     for app in kb
         .applications
@@ -137,6 +140,13 @@ fn restore_in_place(kb: &mut KnowledgeBase, backup: &KnowledgeBase) -> Outcome {
     reincarnate(&mut new);
     *kb = new;
     Ok(Applied::Changed)
+}
+
+/// Does for an old backup what an upgrade does.
+fn adopt_grants(kb: &mut KnowledgeBase, backup: &KnowledgeBase) {
+    if kb.meta.supports(Feature::Grants) && !backup.meta.supports(Feature::Grants) {
+        kb.access.adopt_grants(&kb.meta, Grants::used_in(backup));
+    }
 }
 
 /// Drops the records of a backup that a lead of an older version would not read.
@@ -281,6 +291,7 @@ pub(super) fn put_running_binding(
     admission::put_binding(kb, admission, report.id.epoch, binding, Arrival::Running);
     images::report_image(
         &kb.meta,
+        &kb.clusters,
         &mut kb.bindings,
         &mut kb.applications,
         slot,

@@ -365,7 +365,7 @@ pub(super) fn stand_in(kb: &KnowledgeBase, slot: &Slot, cluster: &Name) -> Optio
     let may_start = kb.meta.supports(Feature::FallbackReplicas)
         && is_due
         && is_safe
-        && secrets.all(|it| kb.access.secrets().get(&name.namespace, it).is_some())
+        && secrets.all(|it| kb.has_secret(name, it))
         && View::around(kb, now_ms, slot, cluster).has_room_for(version, cluster);
     may_start.then(|| old.clone())
 }

@@ -17,7 +17,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::{KnowledgeBase, index::Index};
 use crate::{
-    access::{Access, Publishers, Quota, Secrets, Security},
+    access::{Access, Grants, Publishers, Quota, Secrets, Security},
     applications::{AppState, Applications, MoveRecord, Project, PushedImage, Service, Update},
     bindings::{Bindings, PlannedMove, SlotBindings, migration::Migration},
     clusters::{Anchors, Cluster, Clusters},
@@ -100,6 +100,8 @@ pub(super) struct Stored<'a> {
     pub(super) fleets: Cow<'a, BTreeMap<AppName, Arc<FleetState>>>,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(super) site_values: Cow<'a, BTreeMap<Name, Arc<Values>>>,
+    #[serde(default, skip_serializing_if = "Grants::is_empty")]
+    pub(super) grants: Cow<'a, Grants>,
 }
 
 impl<'a> Stored<'a> {
@@ -144,6 +146,7 @@ impl<'a> Stored<'a> {
             anchors: kb.clusters.anchors().clone(),
             fleets: Cow::Borrowed(kb.fleets.fleets()),
             site_values: Cow::Borrowed(kb.fleets.site_values()),
+            grants: Cow::Borrowed(kb.access.grants()),
         }
     }
 }
@@ -193,6 +196,7 @@ impl From<Stored<'_>> for KnowledgeBase {
                 it.publishers.into_owned(),
                 it.privileged.into_owned(),
                 it.restricted.into_owned(),
+                it.grants.into_owned(),
             ),
             declared: Declarations::from_stored(it.declared.into_owned()),
             recovery: Recovery::from_stored(

@@ -55,7 +55,9 @@ impl Clusters {
         let ruled_out = known.map(|it| it.ruled_out.clone()).unwrap_or_default();
         let accepts_other = known.is_some_and(|it| it.facts.namespaces != facts.namespaces);
         let mut nodes = known.map(|known| known.nodes.clone()).unwrap_or_default();
-        if without_ipv4.is_some() {
+        let recorded = known.map(|it| it.recorded(meta)).unwrap_or_default();
+        // Released blocks rest, so a cluster that turned IPv4 off and on could use up the last ones.
+        if without_ipv4.is_some() && !self.is_rationed(meta, numbers, name) {
             for node in nodes.values_mut() {
                 self.release_blocks(meta, numbers, node);
             }
@@ -85,7 +87,7 @@ impl Clusters {
             nodes,
             kind: None,
         };
-        cluster.follow(self.stated.get(name));
+        cluster.follow(&recorded, self.stated.get(name));
         let before = self.clusters.insert(name.clone(), cluster);
         if before
             .as_ref()

@@ -18,6 +18,10 @@ use crate::{
 
 /// The most blocks that one node keeps: 4,096 endpoints.
 const MAX_BLOCKS: usize = 128;
+/// The last one in so many blocks is kept from limited clusters ...
+const RESERVED_SHARE: usize = 4;
+/// ... that have this many, which serve eight nodes.
+const RATION: usize = 16;
 /// Idle time before a /27 block is released: longer than a pod takes to restart.
 const BLOCK_IDLE_MS: u64 = 60_000;
 
@@ -28,6 +32,10 @@ impl Node {
             == (other.number, &other.report.public_key, other.report.tunnel)
             && self.blocks4.keys().eq(other.blocks4.keys())
     }
+}
+
+fn blocks_of(nodes: &BTreeMap<Atom, Node>) -> usize {
+    nodes.values().map(|it| it.blocks4.len()).sum()
 }
 
 /// The changes in a cluster's nodes that concern other parts.
@@ -56,6 +64,22 @@ impl Clusters {
                 && known.is_none_or(|it| it.number != own.number)
     }
 
+    /// True if the mesh's IPv4 blocks run short, and the cluster must leave them to others.
+    pub(super) fn is_rationed(&self, meta: &Meta, numbers: &Numbers, cluster: &Name) -> bool {
+        let size = meta.mesh().and_then(|it| it.space4()).map(|it| it.blocks());
+        self.is_limited(meta, cluster)
+            && size.is_some_and(|it| numbers.blocks4.free(it) <= it as usize / RESERVED_SHARE)
+    }
+
+    fn may_take_block(
+        &self,
+        meta: &Meta,
+        numbers: &Numbers,
+        (cluster, held): (&Name, usize),
+    ) -> bool {
+        held < RATION || !self.is_rationed(meta, numbers, cluster)
+    }
+
     /// Gives the nodes of a report the addresses that they use, unless another node has those.
     fn keep_addresses(
         &mut self,
@@ -66,6 +90,7 @@ impl Clusters {
         reports: &BTreeMap<String, NodeReport>,
     ) {
         let mut taken: Option<BTreeSet<u32>> = None;
+        let mut held = blocks_of(nodes);
         for (name, report) in reports {
             let own = report.addresses.as_deref();
             let own = own.filter(|it| self.takes_addresses(meta, cluster, name, it));
@@ -88,7 +113,10 @@ impl Clusters {
             let addresses = own.blocks4.iter().chain(&report.used4);
             let blocks = BTreeSet::from_iter(addresses.filter_map(|it| mesh?.block_of(*it)));
             for block in blocks.into_iter().take(MAX_BLOCKS) {
-                if numbers.blocks4.claim(block) {
+                if self.may_take_block(meta, numbers, (cluster, held))
+                    && numbers.blocks4.claim(block)
+                {
+                    held += 1;
                     node.blocks4.insert(block, None);
                     self.marks.touch_tables();
                 }
@@ -98,9 +126,11 @@ impl Clusters {
 
     pub(crate) fn balance_all_blocks(&mut self, meta: &Meta, numbers: &mut Numbers) {
         let mut clusters = std::mem::take(&mut self.clusters);
-        let with_ipv4 = clusters.values_mut().filter(|it| it.without_ipv4.is_none());
-        for node in with_ipv4.flat_map(|it| it.nodes.values_mut()) {
-            self.balance_blocks(meta, numbers, node);
+        for (name, cluster) in clusters.iter_mut().filter(|it| it.1.without_ipv4.is_none()) {
+            let mut held = blocks_of(&cluster.nodes);
+            for node in cluster.nodes.values_mut() {
+                self.balance_blocks(meta, numbers, node, (name, &mut held));
+            }
         }
         self.clusters = clusters;
     }
@@ -124,14 +154,15 @@ impl Clusters {
             self.report_node(meta, numbers, &mut nodes, node, facts);
         }
         self.keep_addresses(meta, numbers, name, &mut nodes, reports);
-        for (name, node) in &mut nodes {
-            if is_gone(name) {
+        let mut held = blocks_of(&nodes);
+        for (node_name, node) in &mut nodes {
+            if is_gone(node_name) {
                 node.absent_since_ms.get_or_insert(meta.log_time_ms());
                 node.not_ready_since_ms.get_or_insert(meta.log_time_ms());
                 node.report.lose();
             }
             if with4 && gets_blocks(node) {
-                self.balance_blocks(meta, numbers, node);
+                self.balance_blocks(meta, numbers, node, (name, &mut held));
             }
         }
         let has_deltas = meta.supports(Feature::Base);
@@ -281,8 +312,15 @@ impl Clusters {
         has_other_health
     }
 
-    /// Gives a node its blocks: those in use, and one spare. The first one is kept for the node endpoint.
-    fn balance_blocks(&mut self, meta: &Meta, numbers: &mut Numbers, node: &mut Node) {
+    /// Gives a node its blocks: those in use, and one spare. The first one is kept for the node endpoint. `held` counts
+    /// those of its cluster.
+    fn balance_blocks(
+        &mut self,
+        meta: &Meta,
+        numbers: &mut Numbers,
+        node: &mut Node,
+        (cluster, held): (&Name, &mut usize),
+    ) {
         let Some(mesh) = meta.mesh() else {
             return;
         };
@@ -293,7 +331,9 @@ impl Clusters {
         let used4 = node.report.used4.iter();
         let used: BTreeSet<u32> = used4.filter_map(|addr4| mesh.block_of(*addr4)).collect();
         for block in &used {
-            numbers.blocks4.disturb(*block, now + REST_MS);
+            if !self.is_rationed(meta, numbers, cluster) {
+                numbers.blocks4.disturb(*block, now + REST_MS);
+            }
         }
         let first = node.blocks4.keys().next().copied();
         for (block, idle_since) in &mut node.blocks4 {
@@ -309,7 +349,7 @@ impl Clusters {
             .filter_map(|(block, idle)| idle.map(|since| (*block, since)))
             .collect();
         let mut missing = usize::from(spares.is_empty()) + usize::from(first.is_none());
-        while missing > 0 {
+        while missing > 0 && self.may_take_block(meta, numbers, (cluster, *held)) {
             // Without IPv4 blocks a node is reached by IPv6: nothing to refuse.
             let Ok(block) = numbers.blocks4.take(space.blocks(), "IPv4 blocks") else {
                 break;
@@ -318,6 +358,7 @@ impl Clusters {
             node.blocks4.insert(block, idle);
             self.marks.touch_tables();
             missing -= 1;
+            *held += 1;
         }
         for (block, since) in spares.iter().skip(1) {
             if now.saturating_sub(*since) >= BLOCK_IDLE_MS {

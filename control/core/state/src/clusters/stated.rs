@@ -1,7 +1,8 @@
 //! The facts that an admin has stated of a cluster, and the secrets that they keep from it.
 //!
-//! [`Cluster::facts`] always holds the values in force, so only the readers of classes know of statements. A statement
-//! outlives its cluster's record, since an agent that is not revoked can register again.
+//! [`Cluster::facts`] always holds the values in force, so only the readers of classes know of statements. Region, tier
+//! and labels stay as the agent first reported them, until an admin states or unsets them. A statement outlives its cluster's
+//! record, and holds for the machine that joins in its place.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -25,7 +26,7 @@ use crate::{
 pub struct Statement {
     pub cluster: Name,
     pub set: StatedFacts,
-    /// The facts that are left to the agent again.
+    /// The facts that are taken from the agent as it reports them now.
     pub unset: BTreeSet<Fact>,
 }
 
@@ -61,12 +62,20 @@ impl Cluster {
         facts
     }
 
-    /// Puts `stated` in force, in place of any earlier statement.
-    pub(super) fn follow(&mut self, stated: Option<&StatedFacts>) {
+    /// The facts in force that its agent cannot change.
+    pub(super) fn recorded(&self, meta: &Meta) -> StatedFacts {
+        match meta.supports(Feature::Sites) {
+            true => StatedFacts::of(&self.facts),
+            false => StatedFacts::default(),
+        }
+    }
+
+    /// Puts `stated` in force, and `recorded` where that is silent.
+    pub(super) fn follow(&mut self, recorded: &StatedFacts, stated: Option<&StatedFacts>) {
         let reported = self.reported_facts();
         self.facts = reported.clone();
-        if let Some(stated) = stated {
-            stated.override_in(&mut self.facts);
+        for facts in [recorded].into_iter().chain(stated) {
+            facts.override_in(&mut self.facts);
         }
         self.overridden = (self.facts != reported).then(|| Box::new(StatedFacts::of(&reported)));
     }
@@ -84,10 +93,13 @@ impl Clusters {
         bindings: &Bindings,
         applications: &Applications,
         name: &Name,
-        stated: StatedFacts,
+        (stated, unset): (StatedFacts, &BTreeSet<Fact>),
     ) {
         if let Some(cluster) = self.clusters.get_mut(name) {
-            cluster.follow(Some(&stated));
+            let recorded = cluster
+                .recorded(meta)
+                .updated(&StatedFacts::default(), unset);
+            cluster.follow(&recorded, Some(&stated));
         }
         match stated.is_empty() {
             true => self.stated.remove(name),
@@ -117,7 +129,7 @@ impl Clusters {
         self.marks.reindex();
         self.stated.extend(present.stated.clone());
         for (name, cluster) in &mut self.clusters {
-            cluster.follow(self.stated.get(name));
+            cluster.follow(&cluster.recorded(meta), self.stated.get(name));
         }
         for name in Vec::from_iter(self.stated.keys().cloned()) {
             self.note_ruled_out(meta, bindings, applications, &name);
@@ -143,11 +155,34 @@ impl Clusters {
         (self.stated.get(cluster)).is_none_or(|it| it.accepts(namespace))
     }
 
+    /// True if an admin has stated the cluster's namespaces. Its word alone then decides nothing for other clusters.
+    #[must_use]
+    pub fn is_limited(&self, meta: &Meta, cluster: &Name) -> bool {
+        meta.supports(Feature::Sites)
+            && (self.stated.get(cluster)).is_some_and(|it| it.namespaces.is_some())
+    }
+
+    /// The facts that a cluster's agent has changed, and that wait for an admin.
+    #[must_use]
+    pub fn pending_facts(&self, name: &Name) -> BTreeSet<Fact> {
+        let cluster = self.clusters.get(name);
+        let Some((cluster, reported)) = cluster.and_then(|it| Some((it, it.overridden.as_ref()?)))
+        else {
+            return BTreeSet::new();
+        };
+        let (in_force, stated) = (StatedFacts::of(&cluster.facts), self.stated.get(name));
+        let is_pending = |fact: &Fact| {
+            reported.text(*fact) != in_force.text(*fact)
+                && stated.and_then(|it| it.text(*fact)).is_none()
+        };
+        Fact::RECORDED.into_iter().filter(is_pending).collect()
+    }
+
     pub(crate) fn stated_labels(&self, cluster: &Name) -> Option<&BTreeMap<String, String>> {
         self.stated.get(cluster)?.labels.as_ref()
     }
 
-    /// True if the facts that an admin has stated of a cluster rule out a service, or lack a class that it needs.
+    /// True if a cluster's stated or recorded facts rule out a service, or lack a class that it needs.
     #[must_use]
     pub fn rules_out(
         &self,
@@ -164,7 +199,15 @@ impl Clusters {
                 .is_some()
         };
         let mut unmet = goal.unmet_classes(self.stated_labels(cluster));
-        self.stated.get(cluster).is_some_and(objects)
+        let recorded = self.clusters.get(cluster).map(|it| StatedFacts {
+            namespaces: None,
+            ..it.recorded(meta)
+        });
+        self.stated
+            .get(cluster)
+            .into_iter()
+            .chain(&recorded)
+            .any(objects)
             || meta.supports(Feature::Classes) && unmet.next().is_some()
     }
 

@@ -1,7 +1,7 @@
 //! Commands in words, for the audit log.
 
 use super::{Command, NodeData};
-use crate::access::NodeRenewal;
+use crate::access::{NodeRenewal, SiteChange};
 
 impl Command {
     /// A short description for the audit log.
@@ -107,6 +107,27 @@ impl Command {
             Self::NoteFounder { lead } => format!("note that lead {lead} has started"),
             Self::Restrict { namespace } => format!("restrict namespace {namespace}"),
             Self::Unrestrict { namespace } => format!("unrestrict namespace {namespace}"),
+            Self::SetGrant {
+                namespace,
+                grant,
+                is_given: true,
+            } => format!("grant {} to namespace {namespace}", grant.as_str()),
+            Self::SetGrant {
+                namespace, grant, ..
+            } => format!("revoke {} from namespace {namespace}", grant.as_str()),
+            Self::ChangeSiteSecret {
+                namespace,
+                name,
+                change,
+            } => match change {
+                SiteChange::Generate(_) => format!("generate secret {namespace}/{name}"),
+                SiteChange::Set(site, _) => {
+                    format!("set secret {namespace}/{name} for cluster {site}")
+                }
+                SiteChange::Delete(site) => {
+                    format!("delete secret {namespace}/{name} for cluster {site}")
+                }
+            },
             Self::StateFacts(it) => {
                 let unset = it
                     .unset

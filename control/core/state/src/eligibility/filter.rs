@@ -51,6 +51,18 @@ pub enum Unfit {
     /// The service names a missing secret, which rules out every cluster.
     #[error("secret {name}: not set, see weft secret set {namespace}/{name}")]
     Secret { namespace: Name, name: Name },
+    #[error(
+        "secret {name}: not set for this site, see weft secret set {namespace}/{name} --cluster {site}"
+    )]
+    SiteSecret {
+        namespace: Name,
+        name: Name,
+        site: Name,
+    },
+    #[error(
+        "secret {0}: only the members of fleets get it, since it has a value for each site; name another"
+    )]
+    FleetSecret(Name),
     /// A link names a policy that a service of another application lacks, which rules out every cluster.
     #[error(
         "policy: link {from} -> {to} names {policy}, which the callee lacks: add it to its policies, or name another"
@@ -219,7 +231,9 @@ impl Unfit {
             Self::Unreported | Self::Stale { .. } => MessageCode::AgentAway,
             Self::Refused(_) => MessageCode::StartRefused,
             Self::Unschedulable(_) => MessageCode::Unschedulable,
-            Self::Secret { .. } => MessageCode::NoSecret,
+            Self::Secret { .. } | Self::SiteSecret { .. } | Self::FleetSecret(_) => {
+                MessageCode::NoSecret
+            }
             Self::Policy { .. }
             | Self::Volume(Objection::Deleting { .. } | Objection::Split { .. }) => return None,
             Self::Volume(Objection::Elsewhere { .. }) => MessageCode::DataElsewhere,
@@ -404,10 +418,22 @@ impl View<'_> {
         let namespace = &slot.service.namespace;
         let named = self.goal(slot).into_iter();
         let named = named.flat_map(|goal| goal.runtime.secret_names());
-        let missing = named.filter(|it| self.kb.access.secrets().get(namespace, it).is_none());
-        missing.map(|it| Unfit::Secret {
-            namespace: namespace.clone(),
-            name: it.clone(),
+        let missing = named.filter(|it| !self.kb.has_secret(&slot.service, it));
+        missing.map(|it| {
+            let (is_set, name) = (
+                self.kb.access.secrets().get(namespace, it).is_some(),
+                it.clone(),
+            );
+            let namespace = namespace.clone();
+            match self.kb.applications.site_of(&slot.service).cloned() {
+                Some(site) if is_set => Unfit::SiteSecret {
+                    namespace,
+                    name,
+                    site,
+                },
+                None if is_set => Unfit::FleetSecret(name),
+                _ => Unfit::Secret { namespace, name },
+            }
         })
     }
 

@@ -115,11 +115,7 @@ pub fn backup_order(kb: &KnowledgeBase, slot: &Slot) -> Option<BackupOrder> {
             keep,
             secret: policy.secret.clone(),
         },
-        secret: kb
-            .access
-            .secrets()
-            .get(&slot.service.namespace, &policy.secret)
-            .map(|it| it.value.clone()),
+        secret: kb.backup_secret(&slot.service, policy),
         request: volumes
             .iter()
             .flat_map(|it| kb.volumes.records_of(it))

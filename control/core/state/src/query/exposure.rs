@@ -27,9 +27,10 @@ pub enum Exposure {
 #[must_use]
 pub fn is_expelled(kb: &KnowledgeBase, service: &ServiceName, cluster: &Name) -> bool {
     let was_named = || (kb.clusters.get(cluster)).is_some_and(|it| it.ruled_out.contains(service));
-    kb.clusters
-        .rules_out(&kb.meta, &kb.applications, cluster, service)
-        && (was_named() || !kb.clusters.allows_namespace(cluster, &service.namespace))
+    (was_named() || !kb.clusters.allows_namespace(cluster, &service.namespace))
+        && kb
+            .clusters
+            .rules_out(&kb.meta, &kb.applications, cluster, service)
 }
 
 /// True if an instance's secrets, backup key and uploads may go to its cluster. An agent's own `accepts` apply only to

@@ -96,6 +96,14 @@ pub(super) fn check(mesh: &Inventory<'_>, found: &mut Findings) {
         mesh.ok(format!("{clusters} and {nodes} are ready"), found);
     }
     for cluster in mesh.clusters {
+        if let Some(flags) = &cluster.pending_facts {
+            let name = &cluster.name;
+            found.warning(
+                format!("the agent of cluster {name} reports other facts than it joined with; the earlier ones hold"),
+                &format!("if the change is right, accept it: weft cluster set {name} {flags}"),
+            );
+            found.about(ObjectKind::Cluster, name);
+        }
         if let Some(unguarded) = &cluster.unguarded {
             let (name, secrets) = (&cluster.name, names(&unguarded.secrets));
             found.warning(

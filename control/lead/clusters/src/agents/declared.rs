@@ -88,9 +88,13 @@ impl Round<'_> {
             ));
         }
         if !self.shared.contains(namespace) {
+            let stated = self.base.clusters().stated().get(self.cluster);
+            let stated = stated.into_iter().flat_map(|it| it.share.iter().flatten());
+            let shares = Vec::from_iter(stated.map(String::as_str).chain([namespace.as_str()]));
             return Err(format!(
-                "the leads do not share namespace {namespace} with cluster {}: add it to their chart's value leads.share, or to weft lead --share",
-                self.cluster
+                "the leads do not share namespace {namespace} with cluster {0}: an admin does that with weft cluster set {0} --share {1}",
+                self.cluster,
+                shares.join(",")
             ));
         }
         Ok(())
@@ -137,9 +141,8 @@ pub(super) async fn keep(
         let now_ms = lead.log_now_ms();
         let observed = lead.observations();
         let (answers, due) = lead.replica.read(|base| {
-            let logged = base.access().security().shares.as_deref();
             let shared = limits
-                .map(|it| it.shared_with(cluster, logged))
+                .map(|it| it.shared_with(base, cluster))
                 .unwrap_or_default();
             let mut round = Round {
                 base,

@@ -1,5 +1,10 @@
 //! Begins a new incarnation when a cluster has seen more than the leads have.
 
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+};
+
 use control_api::stream::ResumePoint;
 use control_model::{name::Name, text::printable};
 use control_state::{
@@ -37,17 +42,81 @@ impl LeadStart {
     }
 }
 
+/// A stream vouches for the log once it has lasted this long. After a true loss, the nodes that are ahead have reported by then.
+const VOUCHES_AFTER_MS: u64 = 600_000;
+
+/// The agents' streams to this lead. A loss of history ends them all, so one that lasts shows that there was none.
+#[derive(Debug, Default)]
+pub(crate) struct Streams(Mutex<BTreeMap<u64, Stream>>);
+
+#[derive(Debug)]
+struct Stream {
+    cluster: Name,
+    /// Log time.
+    since_ms: u64,
+    has_evidence: bool,
+}
+
+impl Streams {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, Stream>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// True if `cluster` alone claims a loss, and another one has followed this lead since before its last logged report.
+    fn refute(&self, cluster: &Name, reported_ms: u64, now_ms: u64) -> bool {
+        let all = self.lock();
+        let mut others = all.values().filter(|it| it.cluster != *cluster);
+        let before_ms = reported_ms.min(now_ms.saturating_sub(VOUCHES_AFTER_MS));
+        others.clone().any(|it| it.since_ms < before_ms) && !others.any(|it| it.has_evidence)
+    }
+}
+
 /// The evidence of one stream. It is kept until the incarnation changes: the leads' index may pass the cluster's, but the
 /// agent has then dropped orders.
-#[derive(Debug, Default)]
-pub(super) struct Witness(Option<Evidence>);
+#[derive(Debug)]
+pub(super) struct Witness {
+    evidence: Option<Evidence>,
+    streams: Arc<Streams>,
+    number: u64,
+}
+
+impl Drop for Witness {
+    fn drop(&mut self) {
+        self.streams.lock().remove(&self.number);
+    }
+}
 
 impl Witness {
+    pub(super) fn new(streams: &Arc<Streams>, cluster: &Name, since_ms: u64) -> Self {
+        let mut all = streams.lock();
+        let number = all.last_key_value().map_or(0, |it| it.0 + 1);
+        all.insert(
+            number,
+            Stream {
+                cluster: cluster.clone(),
+                since_ms,
+                has_evidence: false,
+            },
+        );
+        Self {
+            evidence: None,
+            streams: streams.clone(),
+            number,
+        }
+    }
+
+    fn keep(&mut self, evidence: Option<Evidence>) {
+        if let Some(stream) = self.streams.lock().get_mut(&self.number) {
+            stream.has_evidence = evidence.is_some();
+        }
+        self.evidence = evidence;
+    }
+
     /// True if earlier evidence can be acted on now.
     pub(super) fn is_due(&self, lead: &Lead, cluster: &Name) -> bool {
-        self.0
+        self.evidence
             .as_ref()
-            .is_some_and(|it| obstacle(lead, cluster, it).is_none())
+            .is_some_and(|it| self.obstacle(lead, cluster, it).is_none())
     }
 
     /// Acts on the evidence that `find` returns for an up-to-date state. Afterwards the local replica is no older than
@@ -65,10 +134,13 @@ impl Witness {
             found = lead.replica.read(&find);
         }
         let incarnation = lead.replica.read(|base| base.meta().incarnation());
-        let known = self.0.take().filter(|it| it.incarnation == incarnation);
+        let known = self
+            .evidence
+            .take()
+            .filter(|it| it.incarnation == incarnation);
         let is_new = known.is_none();
-        self.0 = found.or(known);
-        let Some(evidence) = &self.0 else {
+        self.keep(found.or(known));
+        let Some(evidence) = &self.evidence else {
             return Ok(());
         };
         let seen = printable(&evidence.seen).into_owned();
@@ -78,7 +150,7 @@ impl Witness {
                 "the leads are new, and wait until all of them have started",
             ));
         }
-        if let Some(reason) = obstacle(lead, cluster, evidence) {
+        if let Some(reason) = self.obstacle(lead, cluster, evidence) {
             if is_new {
                 tracing::warn!(
                     %cluster,
@@ -108,7 +180,7 @@ impl Witness {
                     "the leads have lost log entries that a cluster has seen, and go on in a new incarnation: repeat the changes that are missing"
                 );
                 lead.replica.reach(index, HELLO).await;
-                self.0 = None;
+                self.keep(None);
                 Ok(())
             }
             Err(status) if status.code() == Code::Unavailable => Err(status),
@@ -119,10 +191,51 @@ impl Witness {
             }
         }
     }
+
+    fn obstacle(&self, lead: &Lead, cluster: &Name, evidence: &Evidence) -> Option<&'static str> {
+        let now_ms = lead.log_now_ms();
+        lead.replica.read(|base| {
+            let known = base.clusters().get(cluster);
+            let limited = known.filter(|_| base.clusters().is_limited(base.meta(), cluster));
+            // An incarnation marks every cluster as unheard, so one that it has caused counts like its report.
+            let caused = base.recovery().incarnation_backoffs().get(cluster);
+            let heard_ms = limited.map(|it| it.reported_ms.max(caused.map_or(0, |it| it.until_ms)));
+            match heard_ms.is_some_and(|it| self.streams.refute(cluster, it, now_ms)) {
+                true => Some("the cluster is limited, and no other one has seen a loss"),
+                false => relearning::incarnation_obstacle(base, cluster, evidence.steps, now_ms),
+            }
+        })
+    }
 }
 
-fn obstacle(lead: &Lead, cluster: &Name, evidence: &Evidence) -> Option<&'static str> {
-    let now_ms = lead.log_now_ms();
-    lead.replica
-        .read(|base| relearning::incarnation_obstacle(base, cluster, evidence.steps, now_ms))
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_lasting_stream_refutes_a_lone_claim_of_a_cluster_that_has_reported_since() {
+        let (streams, [shop, cloud]) = (
+            Arc::<Streams>::default(),
+            ["shop", "cloud"].map(|it| it.parse::<Name>().unwrap()),
+        );
+        let _own = Witness::new(&streams, &shop, 0);
+        let late = 2 * VOUCHES_AFTER_MS;
+        assert!(!streams.refute(&shop, 200, late));
+        let mut other = Witness::new(&streams, &cloud, 100);
+        assert!(streams.refute(&shop, 200, late));
+        assert!(
+            !streams.refute(&shop, 50, late),
+            "it was away when the stream began"
+        );
+        assert!(!streams.refute(&shop, 200, VOUCHES_AFTER_MS));
+        other.keep(Some(Evidence {
+            incarnation: 0,
+            steps: 1,
+            seen: String::new(),
+        }));
+        assert!(!streams.refute(&shop, 200, late));
+        other.keep(None);
+        drop(other);
+        assert!(!streams.refute(&shop, 200, late));
+    }
 }

@@ -150,6 +150,7 @@ mod tests {
                     digest: digest.to_owned(),
                     architectures: [arch.to_owned()].into(),
                     is_loaded: false,
+                    is_stale: false,
                 }),
                 is_pulling: true,
                 has_data: None,

@@ -31,6 +31,7 @@ use control_state::{
     query::fleets::requested,
 };
 use tokio::time::{Instant, timeout};
+use weft_identity::Access;
 use weft_lead_access::{caller::Authorisation, problem::Refusal};
 use weft_lead_leader::Lead;
 
@@ -85,6 +86,10 @@ pub(super) async fn apply(
     }
     let hint = "apply its applications as several files, or as a folder of them";
     let body = body.map_err(|error| Refusal::bytes(&error, GOALS, hint))?;
+    if asking.caller.access != Access::Admin {
+        // Another lead may have just answered the grant.
+        users.lead.catch_up().await?;
+    }
     let mut deadline = Instant::now() + PREVIEW_TIME;
     let lead = users.lead.clone();
     let size = match goal::yaml::is_small(&body) {
@@ -98,6 +103,9 @@ pub(super) async fn apply(
         for goal in &*goals {
             asking.within(goal.name.namespace.as_str())?;
             check_level(&lead, "fields of this goal file", goal.level())?;
+            if asking.caller.access != Access::Admin {
+                (lead.replica).read(|base| base.access().check_grants(base.meta(), goal))?;
+            }
         }
         let needs_trial = query.dry_run || !is_clear(&lead, &goals);
         Ok::<_, Refusal>((goals, key.request(&body), needs_trial))

@@ -11,6 +11,7 @@ use control_model::feature::Feature;
 use control_raft::{ProposeError, pieces};
 use control_state::{backup, command::Command, outcome::Outcome};
 use weft_lead_access::{limits::BACKUP, problem::Refusal};
+use weft_lead_authority::seal;
 use weft_lead_leader::ask::AskError;
 
 use super::{Answer, FOLLOW, Shared, check_level};
@@ -41,9 +42,13 @@ pub(super) async fn restore(
     let body = body.map_err(|error| Refusal::text(&error, BACKUP, hint))?;
     let transfer = control_api::line::transfer_time(body.len());
     let request = key.request(body.as_bytes());
-    let read = lead.workers.work(move || (backup::read(&body), body)).await;
-    let (read, body) = read.ok_or(AskError::Propose(ProposeError::Stopped))?;
-    let (header, base) = read.map_err(|error| Refusal::field("backup", "", error))?;
+    let keys = lead.backup_keys();
+    let read = lead.workers.work(move || {
+        let body = backup::open(&body, |it| seal::open_with_any(&keys, it))?.into_owned();
+        Ok::<_, backup::BackupError>((backup::read(&body)?, body))
+    });
+    let read = read.await.ok_or(AskError::Propose(ProposeError::Stopped))?;
+    let ((header, base), body) = read.map_err(|error| Refusal::field("backup", "", error))?;
     lead.catch_up().await?;
     // An older lead would drop the fields that it does not know, and diverge.
     let needed = Feature::Base.level().max(header.level);
@@ -64,14 +69,8 @@ pub(super) async fn restore(
     let missing = secrets
         .iter()
         .filter(|(namespace, name, _)| is_missing(*namespace, *name));
-    let commands = missing.map(|(namespace, name, it)| {
-        super::secrets::command(
-            namespace.clone(),
-            name.clone(),
-            it.value.clone(),
-            it.history.clone(),
-        )
-    });
+    let commands =
+        missing.flat_map(|(namespace, name, it)| super::secrets::restoring(namespace, name, it));
     for commands in pieces(commands.collect()) {
         lead.propose(commands).await?;
     }

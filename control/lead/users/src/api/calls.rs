@@ -32,7 +32,10 @@ use weft_lead_access::{
 use weft_lead_clusters::calls::CallChannel;
 use weft_lead_leader::Lead;
 
-use super::{Answer, Read, Shared, Users, bad_query, list, parse_name, rollouts::no_service, show};
+use super::{
+    Answer, Read, Shared, Users, bad_query, list, parse_name, rollouts::no_service, scope::Scope,
+    show,
+};
 use crate::idempotency::note;
 
 pub(super) mod port_forward;
@@ -83,7 +86,7 @@ fn known(base: &KnowledgeBase, name: &ServiceName) -> Result<(), Refusal> {
         (status = 409, body = Problem), (status = 501, body = Problem)))]
 pub(super) async fn logs(
     State(Users { lead, clusters, .. }): State<Users>,
-    asking: Authorisation,
+    (asking, scope): (Authorisation, Scope),
     standing: Option<Extension<TokenCheck>>,
     limits: Option<Extension<Arc<Limits>>>,
     Path((namespace, application, service, instance)): Path4,
@@ -93,6 +96,8 @@ pub(super) async fn logs(
     let slot = service_name(&namespace, &application, &service)?.slot(instance);
     let place = take_place(limits, &asking)?;
     lead.catch_up().await?;
+    lead.replica
+        .read(|base| scope.check_logs(base, &slot.service.namespace))?;
     let opening = open(&lead, &slot, CallOperation::Logs(query))?;
     let line = clusters.call(opening).await?;
     let call = Call::new(lead, standing, line, place);
@@ -120,7 +125,7 @@ pub(super) async fn logs(
     responses((status = 200, body = Vec<u8>, content_type = "application/octet-stream"), (status = 404, body = Problem), (status = 409, body = Problem), (status = 501, body = Problem)))]
 pub(super) async fn exec(
     State(Users { lead, clusters, .. }): State<Users>,
-    asking: Authorisation,
+    (asking, scope): (Authorisation, Scope),
     standing: Option<Extension<TokenCheck>>,
     limits: Option<Extension<Arc<Limits>>>,
     Path((namespace, application, service, instance)): Path4,
@@ -151,6 +156,9 @@ pub(super) async fn exec(
         return Err(Refusal::field("command", "", "name the program to run"));
     }
     lead.catch_up().await?;
+    scope
+        .check_off_hosts(&lead, &slot.service.namespace, |it, _| *it == slot.service)
+        .await?;
     let command = query.command.join(" ");
     let opening = open(&lead, &slot, CallOperation::Exec(query))?;
     let epoch = opening.instance.epoch;

@@ -11,7 +11,7 @@ use control_api::{
     },
     volume::DrainQuery,
 };
-use control_model::{feature::Feature, name::Name};
+use control_model::{facts::stated::Fact, feature::Feature, name::Name};
 use control_planner::plan::is_given_up;
 use control_state::{
     access::check_hash, base::KnowledgeBase, clusters::Statement, command::Command, outcome,
@@ -54,7 +54,12 @@ pub(super) async fn list_all(
     for cluster in all.items.iter_mut().filter(|_| scope.is_confined) {
         cluster.overdue_backups.retain(|slot, _| scope.lists(slot));
         cluster.orphans.retain(|it| scope.lists(it));
-        (cluster.notices, cluster.stated, cluster.unguarded) = Default::default();
+        (
+            cluster.notices,
+            cluster.stated,
+            cluster.unguarded,
+            cluster.pending_facts,
+        ) = Default::default();
     }
     Ok(scope.narrow(all))
 }
@@ -75,6 +80,9 @@ pub(super) async fn state_facts(
         "stating a cluster's facts",
         Feature::StatedFacts.level(),
     )?;
+    if wish.set.share.is_some() || wish.unset.contains(&Fact::Share) {
+        check_level(&lead, "a cluster's share", Feature::Sites.level())?;
+    }
     let cluster: Name = parse_name("cluster", &name)?;
     let request = key.request(format!("{wish:?}").as_bytes());
     let statement = Statement {

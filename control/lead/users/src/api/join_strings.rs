@@ -2,7 +2,7 @@
 
 use axum::extract::{Path, State};
 use control_api::http::{Changed, JoinStringRequest, List, ReadQuery, ReusableJoinString};
-use control_model::{feature::Feature, name::Name};
+use control_model::{facts::stated::StatedFacts, feature::Feature, name::Name};
 use control_state::{
     access::{InviteMany, ReusableInvitation},
     command::Command,
@@ -42,7 +42,8 @@ pub(super) async fn list_all(State(lead): Shared, query: Read) -> Answer<List<Re
     .await
 }
 
-/// Creates a reusable join string. The client keeps the secret and sends only its hash.
+/// Creates a reusable join string. The client keeps the secret and sends only its hash. Facts that it leaves out get safe values:
+/// the namespace `default`, the region `unknown`, the tier `edge`, no labels and no share.
 #[utoipa::path(post, path = "/v1/join-strings/{name}", params(("name" = String, Path)),
     operation_id = "create_join_string",
     request_body = JoinStringRequest,
@@ -62,12 +63,21 @@ pub(super) async fn create(
         return Err(Refusal::field("minutes", &minutes.to_string(), rule));
     }
     let request = key.request(format!("{wish:?}").as_bytes());
+    if wish.stated.share.is_some() {
+        check_level(&lead, "a cluster's share", Feature::Sites.level())?;
+    }
+    let mut facts = StatedFacts::from(wish.stated).with_safe_defaults();
+    facts.share.take_if(|_| {
+        !lead
+            .replica
+            .read(|base| base.meta().supports(Feature::Sites))
+    });
     let invite = InviteMany {
         name: checked_name(&lead, &name)?,
         hash: wish.hash,
         lasts_ms: minutes * 60_000,
         uses: wish.uses,
-        facts: wish.stated.into(),
+        facts,
     };
     change(&lead, &request, Command::InviteMany(Box::new(invite))).await
 }

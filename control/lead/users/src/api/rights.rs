@@ -1,12 +1,13 @@
-//! Routes for the rights of namespaces: published ports, privileges and restrictions.
+//! Routes for the rights of namespaces: published ports, privileges, restrictions and grants.
 
 use axum::extract::{Path, State};
 use control_api::{
     http::{Changed, List, Problem, ReadQuery},
-    publish::{PrivilegedNamespace, Publisher, RestrictedNamespace},
+    publish::{NamespaceGrants, PrivilegedNamespace, Publisher, RestrictedNamespace},
 };
 use control_model::{feature::Feature, name::Name};
 use control_state::{command::Command, query::namespaces};
+use weft_lead_access::problem::Refusal;
 
 use super::{Answer, Read, Shared, change, check_level, list, quotas::namespace, scope::Scope};
 use crate::idempotency::Key;
@@ -145,4 +146,54 @@ pub(super) async fn restrict(request: Request) -> Answer<Changed> {
 pub(super) async fn unrestrict(request: Request) -> Answer<Changed> {
     let command = |namespace| Command::Unrestrict { namespace };
     set(request, RESTRICTIONS, command).await
+}
+
+/// The namespaces whose deployers have rights beyond them.
+#[utoipa::path(get, path = "/v1/grants", params(ReadQuery),
+    responses((status = 200, body = List<NamespaceGrants>)))]
+pub(super) async fn grants(
+    State(lead): Shared,
+    scope: Scope,
+    query: Read,
+) -> Answer<List<NamespaceGrants>> {
+    let all = list(&lead, query, |base| {
+        let all = base.access().grants().namespaces.iter();
+        all.map(|(namespace, grants)| NamespaceGrants {
+            namespace: namespace.to_string(),
+            grants: grants.iter().map(|it| it.as_str().to_owned()).collect(),
+        })
+        .collect()
+    });
+    Ok(scope.confine(all.await?, |it| &it.namespace))
+}
+
+type GrantRequest = (Shared, Key, Path<(String, String)>);
+
+async fn set_grant(
+    (State(lead), key, Path((name, grant))): GrantRequest,
+    is_given: bool,
+) -> Answer<Changed> {
+    check_level(&lead, "grants", Feature::Grants.level())?;
+    let command = Command::SetGrant {
+        namespace: namespace(&name)?,
+        grant: grant
+            .parse()
+            .map_err(|it| Refusal::field("grant", &grant, it))?,
+        is_given,
+    };
+    change(&lead, &key.request(b""), command).await
+}
+
+/// Gives a namespace's deployers, and the clusters that share it, a right: `hosts`, `logs` or `preemption`.
+#[utoipa::path(post, path = "/v1/grants/{namespace}/{grant}", params(("namespace" = String, Path), ("grant" = String, Path)),
+    responses((status = 200, body = Changed)))]
+pub(super) async fn grant(request: GrantRequest) -> Answer<Changed> {
+    set_grant(request, true).await
+}
+
+/// Takes that back. Goals that use it go on running.
+#[utoipa::path(delete, path = "/v1/grants/{namespace}/{grant}", params(("namespace" = String, Path), ("grant" = String, Path)),
+    responses((status = 200, body = Changed)))]
+pub(super) async fn revoke_grant(request: GrantRequest) -> Answer<Changed> {
+    set_grant(request, false).await
 }

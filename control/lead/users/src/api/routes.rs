@@ -122,9 +122,15 @@ pub(super) fn all() -> Vec<(Permission, UtoipaMethodRouter<Users>)> {
         (Reading, routes!(rights::restricted_namespaces)),
         (Administration, routes!(rights::restrict)),
         (Administration, routes!(rights::unrestrict)),
+        (Reading, routes!(rights::grants)),
+        (Administration, routes!(rights::grant)),
+        (Administration, routes!(rights::revoke_grant)),
         (Reading, routes!(secrets::list_all)),
         (Deploying, routes!(secrets::set)),
         (Deploying, routes!(secrets::remove)),
+        (Deploying, routes!(secrets::generate)),
+        (Deploying, routes!(secrets::set_for_site)),
+        (Deploying, routes!(secrets::remove_for_site)),
         (ReadingCluster, routes!(description::document)),
     ]
 }

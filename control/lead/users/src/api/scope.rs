@@ -3,13 +3,19 @@
 
 use axum::{Json, extract::FromRequestParts, http::request::Parts};
 use control_api::http::{self, CallerRole, List};
-use control_model::name::{AppName, Name};
+use control_model::{
+    feature::Feature,
+    grant::Grant,
+    name::{AppName, Name, ServiceName},
+};
+use control_state::{base::KnowledgeBase, template::Template};
 use weft_identity::Access;
 use weft_lead_access::{
     caller::{Authorisation, Caller},
     problem::Refusal,
     roles::{self, Permission},
 };
+use weft_lead_leader::Lead;
 
 /// Viewers and admins see all namespaces, deployers their own, and operators none.
 #[derive(Clone, Debug)]
@@ -94,6 +100,43 @@ impl Scope {
             self.check_deployer(&name.namespace)?;
         }
         Ok(name)
+    }
+
+    /// Refuses a deployer another namespace's logs, unless one of its own has that grant.
+    pub(super) fn check_logs(&self, base: &KnowledgeBase, namespace: &Name) -> Result<(), Refusal> {
+        let Access::Deployer { namespaces } = &self.caller.access else {
+            return Ok(());
+        };
+        let mut own = namespaces.iter().filter_map(|it| it.parse().ok());
+        if self.sees(namespace)
+            || !base.meta().supports(Feature::Grants)
+            || own.any(|it| base.access().is_granted(&it, Grant::Logs))
+        {
+            return Ok(());
+        }
+        let takes = format!(
+            "viewer, deployer/{namespace} or admin, or the grant logs (weft namespace grant)"
+        );
+        Err(Refusal::access(
+            &self.caller,
+            Some(namespace.as_str()),
+            &takes,
+        ))
+    }
+
+    /// See [`KnowledgeBase::check_off_hosts`]. An admin passes.
+    pub(super) async fn check_off_hosts(
+        &self,
+        lead: &Lead,
+        namespace: &Name,
+        is_entered: impl Fn(&ServiceName, &Template) -> bool,
+    ) -> Result<(), Refusal> {
+        if !self.is_admin() {
+            lead.catch_up().await?;
+            lead.replica
+                .read(|base| base.check_off_hosts(namespace, is_entered))?;
+        }
+        Ok(())
     }
 
     pub(super) fn check_deployer(&self, namespace: &Name) -> Result<(), Refusal> {

@@ -6,16 +6,21 @@ use axum::{
     body::Bytes,
     extract::{Path, Query, State, rejection::QueryRejection},
 };
-use control_api::http::{Changed, List, ReadQuery, Secret, SecretQuery};
+use control_api::http::{Changed, List, ReadQuery, Secret, SecretQuery, SiteSecretQuery};
 use control_model::{feature::Feature, name::Name, secret::Value};
-use control_state::{access::History, base::KnowledgeBase, command::Command};
+use control_state::{
+    access::{History, SecretKind, SiteChange},
+    base::KnowledgeBase,
+    command::Command,
+};
 use weft_lead_access::problem::Refusal;
+use weft_lead_leader::Lead;
 
 use super::{
     Answer, Read, Shared, bad_query, change, check_level, list, page::optional_name, parse_name,
     scope::Scope,
 };
-use crate::idempotency::Key;
+use crate::idempotency::{Key, Request};
 
 const WHAT: &str = "secrets";
 
@@ -49,6 +54,8 @@ pub(super) async fn list_all(
                 name: name.to_string(),
                 changed_ms: secret.changed_ms,
                 services: services.map(|(service, _)| service.to_string()).collect(),
+                generated: secret.kind == SecretKind::Generated,
+                clusters: secret.sites.keys().map(Name::to_string).collect(),
             }
         };
         secrets.map(show).collect()
@@ -63,6 +70,7 @@ pub(super) async fn list_all(
     responses((status = 200, body = Changed)))]
 pub(super) async fn set(
     State(lead): Shared,
+    scope: Scope,
     key: Key,
     Path(path): Path<(String, String)>,
     query: Result<Query<SecretQuery>, QueryRejection>,
@@ -75,6 +83,7 @@ pub(super) async fn set(
     if value.is_empty() {
         return Err(Refusal::field("body", "", "the value is empty"));
     }
+    check_off_hosts(&lead, &scope, &namespace, &name).await?;
     let request = key.request(&value);
     let value = Value::new(&value);
     let can_stage = (lead.replica).read(|base| base.meta().supports(Feature::SecretRevisions));
@@ -88,12 +97,49 @@ pub(super) async fn set(
     change(&lead, &request, command(namespace, name, value, history)).await
 }
 
-pub(super) fn command(
-    namespace: Name,
-    name: Name,
-    value: Value,
-    history: Option<History>,
-) -> Command {
+async fn check_off_hosts(
+    lead: &Lead,
+    scope: &Scope,
+    namespace: &Name,
+    name: &Name,
+) -> Result<(), Refusal> {
+    scope
+        .check_off_hosts(lead, namespace, |_, it| {
+            it.runtime.secret_names().any(|it| it == name)
+        })
+        .await
+}
+
+/// The commands that bring back a backup's secret.
+pub(super) fn restoring(
+    namespace: &Name,
+    name: &Name,
+    secret: &control_state::access::Secret,
+) -> Vec<Command> {
+    let change = |change| Command::ChangeSiteSecret {
+        namespace: namespace.clone(),
+        name: name.clone(),
+        change,
+    };
+    let value = secret.value.clone();
+    let first = match secret.kind {
+        SecretKind::Shared => Some(command(
+            namespace.clone(),
+            name.clone(),
+            value,
+            secret.history.clone(),
+        )),
+        SecretKind::Generated => Some(change(SiteChange::Generate(value))),
+        SecretKind::PerSite => None,
+    };
+    let sites = secret
+        .sites
+        .iter()
+        .map(|(site, it)| change(SiteChange::Set(site.clone(), it.clone())));
+    first.into_iter().chain(sites).collect()
+}
+
+fn command(namespace: Name, name: Name, value: Value, history: Option<History>) -> Command {
     match history.map(Box::new) {
         Some(history) => Command::StageSecret {
             namespace,
@@ -122,4 +168,101 @@ pub(super) async fn remove(
     let (namespace, name) = names(&path)?;
     let request = key.request(b"");
     change(&lead, &request, Command::DeleteSecret { namespace, name }).await
+}
+
+/// 128 random bits in hexadecimal digits, as long as a derived value.
+fn random() -> Result<Value, Refusal> {
+    let bits =
+        weft_lead_authority::random().map_err(|it| Refusal::field("generate", "true", it))?;
+    Ok(Value::new(
+        format!("{:032x}", u128::from_be_bytes(bits)).as_bytes(),
+    ))
+}
+
+async fn change_sites(
+    lead: &Lead,
+    scope: &Scope,
+    request: Request,
+    path: &(String, String),
+    wish: SiteChange,
+) -> Answer<Changed> {
+    check_level(lead, "a secret for each site", Feature::SiteSecrets.level())?;
+    let (namespace, name) = names(path)?;
+    check_off_hosts(lead, scope, &namespace, &name).await?;
+    change(
+        lead,
+        &request,
+        Command::ChangeSiteSecret {
+            namespace,
+            name,
+            change: wish,
+        },
+    )
+    .await
+}
+
+/// Gives the members of fleets a random value in each site, also in those that join later. A repeat changes nothing.
+#[utoipa::path(post, path = "/v1/secrets/{namespace}/{name}/generate", params(("namespace" = String, Path), ("name" = String, Path)),
+    operation_id = "generate_secret",
+    responses((status = 200, body = Changed)))]
+pub(super) async fn generate(
+    State(lead): Shared,
+    scope: Scope,
+    key: Key,
+    Path(path): Path<(String, String)>,
+) -> Answer<Changed> {
+    change_sites(
+        &lead,
+        &scope,
+        key.request(b""),
+        &path,
+        SiteChange::Generate(random()?),
+    )
+    .await
+}
+
+/// Sets the value that the members of fleets get in one cluster, which may join later.
+#[utoipa::path(post, path = "/v1/secrets/{namespace}/{name}/clusters/{site}",
+    params(("namespace" = String, Path), ("name" = String, Path), ("site" = String, Path), SiteSecretQuery),
+    request_body(content = Vec<u8>, content_type = "application/octet-stream"),
+    operation_id = "set_site_secret",
+    responses((status = 200, body = Changed)))]
+pub(super) async fn set_for_site(
+    State(lead): Shared,
+    scope: Scope,
+    key: Key,
+    Path((namespace, name, site)): Path<(String, String, String)>,
+    query: Result<Query<SiteSecretQuery>, QueryRejection>,
+    body: Bytes,
+) -> Answer<Changed> {
+    let Query(query) = query.map_err(|error| bad_query(&error))?;
+    let value = match (query.generate, body.is_empty()) {
+        (true, true) => random()?,
+        (false, false) => Value::new(&body),
+        (true, false) => {
+            return Err(Refusal::field(
+                "body",
+                "",
+                "generate takes no value: leave one of them out",
+            ));
+        }
+        (false, true) => return Err(Refusal::field("body", "", "the value is empty")),
+    };
+    let wish = SiteChange::Set(parse_name("cluster", &site)?, value);
+    change_sites(&lead, &scope, key.request(&body), &(namespace, name), wish).await
+}
+
+/// Deletes one cluster's value. Its members get the shared or the generated one again.
+#[utoipa::path(delete, path = "/v1/secrets/{namespace}/{name}/clusters/{site}",
+    params(("namespace" = String, Path), ("name" = String, Path), ("site" = String, Path)),
+    operation_id = "remove_site_secret",
+    responses((status = 200, body = Changed)))]
+pub(super) async fn remove_for_site(
+    State(lead): Shared,
+    scope: Scope,
+    key: Key,
+    Path((namespace, name, site)): Path<(String, String, String)>,
+) -> Answer<Changed> {
+    let wish = SiteChange::Delete(parse_name("cluster", &site)?);
+    change_sites(&lead, &scope, key.request(b""), &(namespace, name), wish).await
 }

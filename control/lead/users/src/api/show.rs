@@ -502,6 +502,14 @@ fn unguarded(
     (secrets, unstated): (BTreeSet<String>, BTreeSet<Fact>),
 ) -> Option<UnguardedSecrets> {
     const LISTED: usize = 100;
+    (!secrets.is_empty()).then(|| UnguardedSecrets {
+        secrets: secrets.into_iter().take(LISTED).collect(),
+        flags: flags(facts, unstated),
+    })
+}
+
+/// The flags of `weft cluster set` that state these of an agent's facts.
+fn flags(facts: &ClusterFacts, unstated: BTreeSet<Fact>) -> String {
     let mut own = StatedFacts::of(facts);
     // Following this advice must not confirm a class that the agent claims.
     if let Some(labels) = &mut own.labels {
@@ -523,10 +531,7 @@ fn unguarded(
             value.unwrap_or_else(|| fact.as_str().to_uppercase())
         )
     };
-    (!secrets.is_empty()).then(|| UnguardedSecrets {
-        secrets: secrets.into_iter().take(LISTED).collect(),
-        flags: Vec::from_iter(unstated.into_iter().map(flag)).join(" "),
-    })
+    Vec::from_iter(unstated.into_iter().map(flag)).join(" ")
 }
 
 fn cluster(base: &KnowledgeBase, name: &Name, cluster: &clusters::Cluster) -> Cluster {
@@ -567,6 +572,9 @@ fn cluster(base: &KnowledgeBase, name: &Name, cluster: &clusters::Cluster) -> Cl
         overdue_backups: Default::default(),
         stated: base.clusters().stated().get(name).cloned().map(Into::into),
         unguarded: None,
+        pending_facts: Some(base.clusters().pending_facts(name))
+            .filter(|it| !it.is_empty())
+            .map(|it| flags(&cluster.reported_facts(), it)),
         notices: base
             .declared()
             .notices

@@ -13,7 +13,7 @@ use control_api::{
     call::{ImagePush, UploadOffer, UploadQuery},
     http::Changed,
 };
-use control_model::feature::Feature;
+use control_model::{feature::Feature, image::short_name};
 use control_state::command::Command;
 use futures::{StreamExt, stream};
 use tokio::sync::mpsc;
@@ -65,6 +65,7 @@ pub(super) async fn upload(
     responses((status = 200, body = Changed)))]
 pub(super) async fn push_image(
     State(lead): Shared,
+    scope: super::scope::Scope,
     key: Key,
     Path(namespace): Path<String>,
     body: JsonBody<ImagePush>,
@@ -74,6 +75,12 @@ pub(super) async fn push_image(
     check_level(&lead, "pushed images", Feature::Uploads.level())?;
     let request = key.request(format!("{push:?}").as_bytes());
     let ImagePush { name, digest } = push;
+    let is_it = |image: &String| short_name(image) == short_name(&name);
+    scope
+        .check_off_hosts(&lead, &namespace, |_, it| {
+            it.image.as_ref().is_some_and(is_it)
+        })
+        .await?;
     change(
         &lead,
         &request,

@@ -82,6 +82,7 @@ impl Site {
             architectures: ["amd64".to_owned()].into(),
             is_loaded: false,
             is_pushed: false,
+            is_stale: false,
         });
         Ok((image, takes))
     }

@@ -9,7 +9,7 @@ use crate::{
     goal::{
         Runtime,
         document::ServiceDoc,
-        runtime::Egress,
+        runtime::{Egress, EgressWord},
         size::{MAX_CONSTRAINT_BYTES, MAX_LABELS, MAX_PULL_SECRETS},
     },
     name::Name,
@@ -65,7 +65,11 @@ impl Check {
     pub(super) fn container(&mut self, path: &str, document: &ServiceDoc) -> Runtime {
         let in_image = self.needs_image(path, document);
         let egress = document.egress.as_ref().and_then(|text| {
-            let words = [("host", Egress::Host), ("none", Egress::None)];
+            let words = [
+                ("host", EgressWord::Host),
+                ("none", EgressWord::None),
+                ("all", EgressWord::All),
+            ];
             self.word(&format!("{path}.egress"), text, &words)
         });
         let arch = document.constraints.arch.0.iter();
@@ -77,7 +81,12 @@ impl Check {
             in_image,
             read_only_root: document.read_only_root,
             image_pull_secrets: self.pull_secrets(path, document),
-            egress: egress.unwrap_or_default(),
+            egress: if egress == Some(EgressWord::None) {
+                Egress::None
+            } else {
+                Egress::Host
+            },
+            reaches_metadata: egress == Some(EgressWord::All),
             node_selector: self.node_selector(path, document),
             pod_template: self.pod_template(path, document),
             ..Runtime::default()

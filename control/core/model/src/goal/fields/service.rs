@@ -77,6 +77,7 @@ impl View {
             read_only_root,
             image_pull_secrets,
             egress,
+            reaches_metadata,
             arch,
             node_selector,
             pod_template,
@@ -181,7 +182,14 @@ impl View {
             ("outlierDetection", unless(!*keeps_outliers, true)),
             ("vips", self.vips(vips)),
             ("splice", unless(*splice, false)),
-            ("egress", word(egress).when(!egress.is_host())),
+            (
+                "egress",
+                if *reaches_metadata {
+                    bare("all")
+                } else {
+                    word(egress).when(!egress.is_host())
+                },
+            ),
             ("env", map(env)),
             ("secrets", self.named(secrets, secret)),
             ("requests", map(requests)),

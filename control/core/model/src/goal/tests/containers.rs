@@ -131,8 +131,8 @@ fn mistakes_name_their_field_and_the_way_out() {
             "args: has 2040153 bytes together with env",
         ),
         (
-            "egress: all",
-            "egress: \"all\" is not known: use host, none",
+            "egress: any",
+            "egress: \"any\" is not known: use host, none, all",
         ),
         (
             "constraints: { arch: x64 }",

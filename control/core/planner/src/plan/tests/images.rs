@@ -146,6 +146,7 @@ fn only_the_bound_cluster_pins_and_only_what_the_goal_allows_and_at_its_level() 
                 digest: format!("sha256:{}", digit.to_string().repeat(64)),
                 architectures: ["amd64".to_owned()].into(),
                 is_loaded: false,
+                is_stale: false,
             }),
             ..ImageStatus::default()
         };

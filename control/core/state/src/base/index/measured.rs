@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, iter::Peekable, sync::Arc};
 
-use control_model::name::Name;
+use control_model::{feature::Feature, name::Name};
 
 use crate::{base::KnowledgeBase, marks::NodeKey};
 
@@ -19,11 +19,16 @@ pub(super) struct ClusterRtts {
 /// The minimum from each cluster to each cluster, itself included, microseconds. Clones share the rows, and a report
 /// replaces only its cluster's.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct RoundTrips(BTreeMap<Name, Arc<BTreeMap<Name, u32>>>);
+pub struct RoundTrips {
+    rows: BTreeMap<Name, Arc<BTreeMap<Name, u32>>>,
+    /// True if the longer time of a pair's two ends counts, so that no cluster makes itself near.
+    takes_longer: bool,
+}
 
 impl ClusterRtts {
     pub(super) fn of(kb: &KnowledgeBase) -> Self {
         let mut measured = Self::default();
+        measured.clusters.takes_longer = kb.meta.supports(Feature::Sites);
         for (name, cluster) in kb.clusters.iter() {
             let nodes = cluster.nodes.iter();
             let owners = nodes.map(|(node, it)| (it.number, (name.clone(), node.clone())));
@@ -47,7 +52,7 @@ impl ClusterRtts {
         }
         for (from, times) in &self.nodes {
             if let Some(us) = times.get(&node.number) {
-                let row = self.clusters.0.entry(from.clone()).or_default();
+                let row = self.clusters.rows.entry(from.clone()).or_default();
                 note(Arc::make_mut(row), cluster, *us);
             }
         }
@@ -70,29 +75,38 @@ impl ClusterRtts {
             }
         }
         put(&mut self.nodes, cluster, times);
-        put(&mut self.clusters.0, cluster, row);
+        put(&mut self.clusters.rows, cluster, row);
     }
 }
 
 impl RoundTrips {
-    /// The minimum of both directions.
-    pub(crate) fn between(&self, a: &Name, b: &Name) -> Option<u32> {
-        let one_way = |from: &Name, to: &Name| self.0.get(from)?.get(to).copied();
-        match (one_way(a, b), one_way(b, a)) {
-            (Some(there), Some(back)) => Some(there.min(back)),
-            (there, back) => there.or(back),
+    fn of_both(&self, there: Option<u32>, back: Option<u32>) -> Option<u32> {
+        let both = there.into_iter().chain(back);
+        if self.takes_longer {
+            both.max()
+        } else {
+            both.min()
         }
     }
 
-    /// The times from one cluster to each of `sorted`, as it measured them, or else as they did. Linear in the clusters.
+    pub(crate) fn between(&self, a: &Name, b: &Name) -> Option<u32> {
+        let one_way = |from: &Name, to: &Name| self.rows.get(from)?.get(to).copied();
+        self.of_both(one_way(a, b), one_way(b, a))
+    }
+
+    /// The times from one cluster to each of `sorted`. Nearly linear in the clusters.
     pub fn row(&self, from: &Name, sorted: &[&Name]) -> Vec<Option<u32>> {
-        let own = self.0.get(from).into_iter();
+        let own = self.rows.get(from).into_iter();
         let mut own = own.flat_map(|row| row.iter()).peekable();
-        let mut rows = self.0.iter().peekable();
+        let mut rows = self.rows.iter().peekable();
         let mut times = Vec::with_capacity(sorted.len());
         for to in sorted {
             let there = seek(&mut own, to).copied();
-            times.push(there.or_else(|| seek(&mut rows, to)?.get(from).copied()));
+            let needs_back = there.is_none() || self.takes_longer;
+            let back = seek(&mut rows, to)
+                .filter(|_| needs_back)
+                .and_then(|it| it.get(from));
+            times.push(self.of_both(there, back.copied()));
         }
         times
     }
@@ -100,11 +114,16 @@ impl RoundTrips {
     /// All of it, each pair under the smaller name.
     pub(crate) fn all(&self) -> BTreeMap<Name, BTreeMap<Name, u32>> {
         let mut all: BTreeMap<Name, BTreeMap<Name, u32>> = BTreeMap::new();
-        for (from, row) in &self.0 {
+        for (from, row) in &self.rows {
             for (to, us) in row.iter() {
                 let (a, b) = (from.min(to), from.max(to));
                 match all.get_mut(a) {
-                    Some(row) => note(row, b, *us),
+                    Some(row) => match row.get_mut(b) {
+                        Some(known) => {
+                            *known = self.of_both(Some(*known), Some(*us)).unwrap_or(*us)
+                        }
+                        None => _ = row.insert(b.clone(), *us),
+                    },
                     None => _ = all.insert(a.clone(), BTreeMap::from([(b.clone(), *us)])),
                 }
             }

@@ -33,7 +33,12 @@ pub(super) fn of(base: &KnowledgeBase, holder: &Identity) -> RevocationResult {
             result.notes = vec![LEAD.to_owned(), CHANGE.to_owned()];
             return result;
         }
-        _ => return result,
+        Role::User { name, .. } => {
+            let made = base.access().security().made_by(name);
+            result.also_revoked.extend(made.into_iter().map(|it| it.1));
+            return result;
+        }
+        Role::Relay { .. } => return result,
     };
     let Ok(cluster) = cluster.parse::<Name>() else {
         return result;

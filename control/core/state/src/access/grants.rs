@@ -1,0 +1,226 @@
+//! The rights beyond their namespace that an admin has granted to deployers and clusters. An admin's own goals need none.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use control_model::{
+    feature::Feature,
+    goal::{Application, Service},
+    grant::Grant,
+    name::{Name, ServiceName},
+};
+use serde::{Deserialize, Serialize};
+
+use super::{Access, host_access, namespaces::MAX_NAMESPACES};
+use crate::{
+    base::KnowledgeBase,
+    meta::Meta,
+    outcome::{Applied, Outcome, Refusal},
+    query::namespaces::templates_in_use,
+    template::Template,
+};
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Grants {
+    /// Without empty entries.
+    pub namespaces: BTreeMap<Name, BTreeSet<Grant>>,
+    /// By namespace, the `backup.repository` of each fleet from before [`Feature::SiteSecrets`]. Its members' backups have one password.
+    pub shared_repositories: BTreeMap<Name, BTreeSet<String>>,
+}
+
+/// A field that needs a grant which its namespace lacks.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+#[error("{path} reaches beyond namespace {namespace}, which only an admin may do by default: ask one to run weft namespace grant {namespace} {}", grant.as_str())]
+pub struct Ungranted {
+    pub path: String,
+    pub namespace: Name,
+    pub grant: Grant,
+}
+
+/// The first field that reaches the host. A `podTemplate` is subject to its cluster's own admission.
+fn host_field(service: &Service) -> Option<String> {
+    let found = host_access(
+        service.image.as_deref(),
+        &service.command,
+        &service.runtime,
+        service.backup.as_deref(),
+    );
+    found.map(|it| it.0).filter(|it| it != "podTemplate")
+}
+
+/// The grants that a goal uses, each with a field.
+fn needs(spec: &Application) -> impl Iterator<Item = (Grant, String)> {
+    let mut services = spec.services.iter();
+    let hosts = services.find_map(|(name, it)| {
+        Some((
+            Grant::Hosts,
+            format!("spec.services.{name}.{}", host_field(it)?),
+        ))
+    });
+    let preemption = (spec.priority > 0).then(|| {
+        (
+            Grant::Preemption,
+            format!("spec.priority ({})", spec.priority),
+        )
+    });
+    hosts.into_iter().chain(preemption)
+}
+
+impl Grants {
+    pub(crate) fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
+
+    /// The grants that keep the goals of a state from before [`Feature::Grants`] working.
+    pub(crate) fn used_in(kb: &KnowledgeBase) -> Self {
+        let mut used = Self::default();
+        let applications = kb
+            .applications
+            .iter()
+            .filter(|it| kb.volumes.transfer_by(it.0).is_none());
+        let revisions = kb.fleets.values().flat_map(|it| it.revisions.values());
+        for spec in applications
+            .map(|it| &it.1.spec)
+            .chain(revisions.map(|it| &*it.goal))
+        {
+            let namespace = &spec.name.namespace;
+            for (grant, _) in needs(spec).filter(|it| !kb.access.is_granted(namespace, it.0)) {
+                used.namespaces
+                    .entry(namespace.clone())
+                    .or_default()
+                    .insert(grant);
+            }
+            let backups = spec.services.values().filter_map(|it| it.backup.as_ref());
+            for backup in backups.filter(|_| spec.fleet.is_some() || spec.member.is_some()) {
+                let known = used
+                    .shared_repositories
+                    .entry(namespace.clone())
+                    .or_default();
+                known.insert(backup.repository.clone());
+            }
+        }
+        used
+    }
+}
+
+impl Access {
+    /// True also if another setting makes the grant needless: privileges give the hosts, and a tenant preempts only its own.
+    #[must_use]
+    pub fn is_granted(&self, namespace: &Name, grant: Grant) -> bool {
+        self.grants
+            .namespaces
+            .get(namespace)
+            .is_some_and(|it| it.contains(&grant))
+            || match grant {
+                Grant::Hosts => self.privileged.contains(namespace),
+                Grant::Logs => false,
+                Grant::Preemption => self.is_tenant(namespace),
+            }
+    }
+
+    /// Checks a goal that no admin applies.
+    ///
+    /// # Errors
+    /// With the first field that needs a grant.
+    pub fn check_grants(&self, meta: &Meta, spec: &Application) -> Result<(), Refusal> {
+        let namespace = &spec.name.namespace;
+        // No grant would help.
+        self.check_restrictions(spec)?;
+        let mut lacking = needs(spec).filter(|it| !self.is_granted(namespace, it.0));
+        match lacking.next().filter(|_| meta.supports(Feature::Grants)) {
+            Some((grant, path)) => Err(Refusal::Ungranted(Box::new(Ungranted {
+                path,
+                namespace: namespace.clone(),
+                grant,
+            }))),
+            None => Ok(()),
+        }
+    }
+
+    pub(crate) fn set_grant(&mut self, namespace: &Name, grant: Grant, is_given: bool) -> Outcome {
+        if is_given && self.restricted.contains(namespace) {
+            return Err(Refusal::Restricted {
+                path: grant.as_str().to_owned(),
+                namespace: namespace.clone(),
+                way_out: format!("run weft namespace unrestrict {namespace} first"),
+            });
+        }
+        let all = &mut self.grants.namespaces;
+        if is_given && all.len() >= MAX_NAMESPACES && !all.contains_key(namespace) {
+            return Err(Refusal::Exhausted {
+                what: "namespaces with grants".to_owned(),
+                size: MAX_NAMESPACES as u64,
+            });
+        }
+        let own = all.entry(namespace.clone()).or_default();
+        let is_changed = if is_given {
+            own.insert(grant)
+        } else {
+            own.remove(&grant)
+        };
+        if own.is_empty() {
+            all.remove(namespace);
+        }
+        Ok(if is_changed {
+            Applied::Changed
+        } else {
+            Applied::Unchanged
+        })
+    }
+
+    /// Adds the grants that older goals use, and audits them.
+    pub(crate) fn adopt_grants(&mut self, meta: &Meta, used: Grants) {
+        for (namespace, grants) in used.namespaces {
+            for grant in grants {
+                if self.set_grant(&namespace, grant, true) == Ok(Applied::Changed) {
+                    let what = format!(
+                        "grant {} to namespace {namespace}, whose goals use that",
+                        grant.as_str()
+                    );
+                    self.audit(meta, "upgrade".to_owned(), what);
+                }
+            }
+        }
+        self.keep_shared_repositories(used.shared_repositories);
+    }
+
+    pub(super) fn keep_shared_repositories(&mut self, all: BTreeMap<Name, BTreeSet<String>>) {
+        for (namespace, repositories) in all {
+            self.grants
+                .shared_repositories
+                .entry(namespace)
+                .or_default()
+                .extend(repositories);
+        }
+    }
+}
+
+impl KnowledgeBase {
+    /// Refuses a deployer a change that enters an admin's service on the hosts: a command, or the image or a secret for which
+    /// `is_entered` holds.
+    ///
+    /// # Errors
+    /// With the service's field.
+    pub fn check_off_hosts(
+        &self,
+        namespace: &Name,
+        is_entered: impl Fn(&ServiceName, &Template) -> bool,
+    ) -> Result<(), Refusal> {
+        if !self.meta.supports(Feature::Grants) || self.access.is_granted(namespace, Grant::Hosts) {
+            return Ok(());
+        }
+        let templates = templates_in_use(&self.bindings, &self.applications, namespace);
+        for (name, it) in templates.filter(|it| is_entered(it.0, it.1)) {
+            let found = host_access(it.image.as_deref(), &it.command, &it.runtime, None);
+            if let Some((field, _)) = found.filter(|it| it.0 != "podTemplate") {
+                let path = format!("{field} of {name}");
+                return Err(Refusal::Ungranted(Box::new(Ungranted {
+                    path,
+                    namespace: namespace.clone(),
+                    grant: Grant::Hosts,
+                })));
+            }
+        }
+        Ok(())
+    }
+}

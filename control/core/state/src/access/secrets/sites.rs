@@ -1,0 +1,166 @@
+//! The values that a secret has for the members of fleets: one site's opens nothing of another.
+//!
+//! A derived value is HMAC-SHA-256 of the cluster's name, in hexadecimal digits. Backups depend on it, so it must never change.
+
+use control_model::{
+    feature::Feature,
+    goal::Backup,
+    name::{Name, ServiceName},
+    secret::{BACKUP_PASSWORD, BACKUP_VARIABLES, Value, variables},
+};
+use ring::hmac;
+use serde::{Deserialize, Serialize};
+
+use super::{Access, Secret, checked};
+use crate::{
+    base::KnowledgeBase,
+    meta::Meta,
+    outcome::{Applied, Outcome},
+};
+
+/// The digits of a generated value: 128 bits, and no more than MySQL takes as a replica's password.
+const GENERATED_DIGITS: usize = 32;
+
+/// The meaning of a secret's `value`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum SecretKind {
+    /// Every service gets it, except in a site that has its own.
+    #[default]
+    Shared,
+    /// It is empty: only sites have values.
+    PerSite,
+    /// The sites' values derive from it, and no service gets it.
+    Generated,
+}
+
+impl SecretKind {
+    #[must_use]
+    pub fn is_shared(&self) -> bool {
+        *self == Self::Shared
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum SiteChange {
+    /// Derives the sites' values from this seed, unless the secret has one.
+    Generate(Value),
+    Set(Name, Value),
+    Delete(Name),
+}
+
+fn derived(key: &[u8], site: &Name) -> String {
+    let tag = hmac::sign(
+        &hmac::Key::new(hmac::HMAC_SHA256, key),
+        site.as_str().as_bytes(),
+    );
+    tag.as_ref().iter().map(|it| format!("{it:02x}")).collect()
+}
+
+impl Secret {
+    /// The value that no other site gets.
+    pub(super) fn of_site(&self, site: &Name) -> Option<Value> {
+        let generated =
+            || Value::new(&derived(self.value.reveal(), site).as_bytes()[..GENERATED_DIGITS]);
+        (self.sites.get(site).cloned())
+            .or_else(|| (self.kind == SecretKind::Generated).then(generated))
+    }
+
+    /// The shared variables of a backup with a site's own password. A line that the host will refuse loses its text.
+    fn with_own_password(&self, site: &Name) -> Value {
+        let text = String::from_utf8_lossy(self.value.reveal());
+        let mut lines = Vec::new();
+        for (number, variable) in variables(&text) {
+            lines.resize(number - 1, String::new());
+            lines.push(
+                match variable.filter(|it| BACKUP_VARIABLES.contains(&it.0)) {
+                    Some((BACKUP_PASSWORD, shared)) if !shared.is_empty() => {
+                        format!("{BACKUP_PASSWORD}={}", derived(shared.as_bytes(), site))
+                    }
+                    Some((name, value)) => format!("{name}='{value}'"),
+                    None => "?".to_owned(),
+                },
+            );
+        }
+        Value::new(lines.join("\n").as_bytes())
+    }
+}
+
+impl Access {
+    pub(crate) fn change_site_secret(
+        &mut self,
+        meta: &Meta,
+        (namespace, name): (&Name, &Name),
+        change: &SiteChange,
+    ) -> Outcome {
+        let mut secret = self
+            .secrets
+            .get(namespace, name)
+            .cloned()
+            .unwrap_or(Secret {
+                value: Value::default(),
+                changed_ms: 0,
+                history: None,
+                kind: SecretKind::PerSite,
+                sites: Default::default(),
+            });
+        match change {
+            SiteChange::Generate(_) if secret.kind == SecretKind::Generated => {
+                return Ok(Applied::Unchanged);
+            }
+            SiteChange::Generate(_) if secret.kind.is_shared() => {
+                let problem = format!(
+                    "{namespace}/{name} has a value, which would be lost: delete it first, or choose another name"
+                );
+                return Err(crate::access::invalid("secret", problem));
+            }
+            SiteChange::Generate(seed) => {
+                (secret.kind, secret.value) = (SecretKind::Generated, checked(seed)?)
+            }
+            SiteChange::Set(site, value) => _ = secret.sites.insert(site.clone(), checked(value)?),
+            SiteChange::Delete(site) => _ = secret.sites.remove(site),
+        }
+        match secret.kind == SecretKind::PerSite && secret.sites.is_empty() {
+            true => self.delete_secret(namespace, name),
+            false => self.put_secret(meta, (namespace, name), secret),
+        }
+    }
+}
+
+impl KnowledgeBase {
+    /// True if the secret has a value for this service.
+    #[must_use]
+    pub fn has_secret(&self, service: &ServiceName, name: &Name) -> bool {
+        let secret = self.access.secrets.get(&service.namespace, name);
+        secret.is_some_and(|it| match (it.kind, self.applications.site_of(service)) {
+            (SecretKind::Shared, _) | (SecretKind::Generated, Some(_)) => true,
+            (SecretKind::PerSite, Some(site)) => it.sites.contains_key(site),
+            (_, None) => false,
+        })
+    }
+
+    /// The variables that open a service's backups.
+    pub(crate) fn backup_secret(&self, service: &ServiceName, backup: &Backup) -> Option<Value> {
+        let secret = self
+            .access
+            .secrets
+            .get(&service.namespace, &backup.secret)?;
+        let site = self.applications.site_of(service);
+        let own = site.and_then(|it| secret.of_site(it));
+        if own.is_some() || !secret.kind.is_shared() {
+            return own;
+        }
+        let shared = self
+            .access
+            .grants
+            .shared_repositories
+            .get(&service.namespace);
+        let is_shared = !self.meta.supports(Feature::SiteSecrets)
+            || shared.is_some_and(|it| it.contains(&backup.repository));
+        Some(
+            site.filter(|_| !is_shared)
+                .map_or_else(|| secret.value.clone(), |it| secret.with_own_password(it)),
+        )
+    }
+}
