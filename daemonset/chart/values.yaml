@@ -25,7 +25,7 @@ uninstallHook: auto
 
 # Namespaces in which Weft runs services, exports Services and takes MeshApplications. One of:
 #   [shop, bank]                     Each must exist. The agent may write in these alone.
-#   { matchLabels: { mesh: weft } }  A label selector. The first cluster then needs leads.share.
+#   { matchLabels: { mesh: weft } }  A label selector.
 #   all
 # The last two give the agent its rights cluster-wide, and never open kube-* or the chart's own namespace.
 # Without this value: [default].
@@ -35,12 +35,13 @@ attachByDefault: false
 # Open namespaces whose goal files may have a podTemplate. Whoever deploys there can then run any pod that Pod Security admits,
 # with any of the namespace's ServiceAccounts and Secrets.
 podTemplateNamespaces: []
-# enforce: VIPs lead a caller only to the pods whose NetworkPolicies admit it. warn: an event says that they do not.
+# enforce: VIPs lead a caller only to the pods that its egress rules and their ingress rules allow. warn: an event says that they do not.
 # Where the first install was of 0.3.0 or earlier, enforce leaves out the pods of goal files, and enforce-all includes them.
 # When it is empty: enforce, but warn where the first install was of 0.2.0 or earlier.
 networkPolicies: ""
 
 # The cluster's prices, power and carbon intensity, used by placement (docs/operations/placement.md).
+# After the first install, a new tier, region or labels waits for weft cluster set.
 facts:
   tier: cloud
   region: ""
@@ -82,7 +83,8 @@ leads:
   # install sets it.
   prefix4: 10.16.0.0/12
   # Namespaces in which clusters may export Services and apply MeshApplications: NAMESPACE for every cluster of the mesh,
-  # NAMESPACE@CLUSTER for one; "*" stands for all namespaces. Without this value: the value namespaces, for every cluster; a selector needs it.
+  # NAMESPACE@CLUSTER for one; "*" stands for all namespaces. Without this value: the value namespaces, for this cluster alone
+  # ("*" for a selector). Another cluster gets its own by weft cluster join-string --share.
   # A change in any lead's cluster holds for the whole mesh.
   # share: [shop, billing@berlin]
   # The leads' Service, for clusters that join: NodePort or LoadBalancer. ClusterIP keeps them to this cluster.
