@@ -345,13 +345,14 @@ pub(crate) fn is_inbound(packet: &Packet, endpoint: u32) -> bool {
 }
 
 /// Whether a datagram of the local endpoint `endpoint` answers one that was delivered to it.
-#[inline(always)]
+// Inlined, it takes the deepest call chain of `weft_pod` past the stack of Linux 6.1.
+#[inline(never)]
 pub(crate) fn answers_inbound(packet: &Packet, endpoint: u32) -> bool {
     refresh(&returning_key(packet, endpoint))
 }
 
 /// Remembers that a datagram was delivered to a local endpoint untranslated, so that its answer may leave.
-#[inline(always)]
+#[inline(never)]
 pub(crate) fn note_inbound(packet: &Packet, endpoint: &Endpoint) -> Result<(), Reason> {
     let key = inbound_key(packet, endpoint.number);
     if refresh(&key) {
@@ -361,7 +362,7 @@ pub(crate) fn note_inbound(packet: &Packet, endpoint: &Endpoint) -> Result<(), R
 }
 
 /// Remembers that a local endpoint has called a remote one untranslated, so that the replies may enter.
-#[inline(always)]
+#[inline(never)]
 pub(crate) fn await_replies(packet: &Packet, endpoint: &Endpoint) -> Result<(), Reason> {
     first_inbound(
         &returning_key(packet, endpoint.number),
