@@ -55,7 +55,7 @@ const SIM_SEEDS: u64 = 1000;
 const BESIDE: [&str; 3] = [ROOT_TESTS, PACKAGE, TAKEOVER];
 const CI: &[&str] = &[
     "network",
-    "netns --program network vanished_clients",
+    "netns --program network vanished_clients ignores_its_links",
     "lab",
     "compose",
     "console check",

@@ -9,6 +9,7 @@ pub mod binary;
 pub mod capture;
 pub mod faults;
 pub mod leads;
+pub mod live_maps;
 pub mod mesh;
 pub mod mixed;
 pub mod netns;

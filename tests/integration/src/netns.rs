@@ -14,7 +14,10 @@ use std::{
 };
 
 use anyhow::{Context, Result, anyhow};
-use nix::sched::{CloneFlags, setns};
+use nix::{
+    mount::{MntFlags, MsFlags, mount, umount2},
+    sched::{CloneFlags, setns},
+};
 use tokio::runtime::Builder;
 use weft_rig::command::{Process, capture, filter, text};
 
@@ -45,6 +48,19 @@ impl Netns {
         )?;
         let netns = Self { name };
         netns.ip("link set lo up")?;
+        Ok(netns)
+    }
+
+    /// Gives the namespace at `path` a name of its own. Dropping it removes only that name.
+    ///
+    /// # Errors
+    /// When `path` is missing, or the capability to mount is.
+    pub fn alias(label: &str, path: &Path) -> Result<Self> {
+        let netns = Self::new(label)?;
+        let none = None::<&str>;
+        umount2(&netns.path(), MntFlags::MNT_DETACH)
+            .and_then(|()| mount(Some(path), &netns.path(), none, MsFlags::MS_BIND, none))
+            .with_context(|| format!("failed to mount {}", path.display()))?;
         Ok(netns)
     }
 

@@ -25,12 +25,14 @@ use aya::{
 };
 use ebpf_common::{
     layout::{
-        Account, Addr, Backend, CallerKey, Config, Count, DIRECT_FLOWS, DIRECT_PLACES,
-        ENDPOINT_PLAIN_REDIRECT, Endpoint, Event, LogConfig, LogState, PROGRAM_POD, PROGRAM_TUNNEL,
-        Peer, RefusedKey, Settled, TargetKey, Traffic, TrafficKey, Vip, VipKey, direct_link,
+        Account, Addr, Backend, CONFIG_ADMISSION, CallerKey, Config, Count, DIRECT_FLOWS,
+        DIRECT_PLACES, ENDPOINT_PLAIN_REDIRECT, Endpoint, Event, LogConfig, LogState, PROGRAM_POD,
+        PROGRAM_TUNNEL, Peer, RefusedKey, Settled, TargetKey, Traffic, TrafficKey, Vip, VipKey,
+        direct_link,
     },
     reason::Reason,
 };
+use weft_netmanager::admission::Rules;
 
 use self::bytes::Bytes;
 
@@ -240,6 +242,25 @@ impl Node {
         self.hash::<8, 4>("CALLERS")
             .insert(caller.to_array::<8>(), value.to_ne_bytes(), 0)
             .expect("CALLERS has room");
+    }
+
+    /// Puts the rules for new flows from the tunnel in force.
+    pub fn enforce(&mut self, rules: &Rules) {
+        for (prefix, site) in &rules.sites {
+            self.hash::<16, 4>("SITES")
+                .insert(prefix.to_array::<16>(), site.to_ne_bytes(), 0)
+                .expect("SITES has room");
+        }
+        clear(&mut self.hash::<8, 4>("ADMITS"));
+        for (key, value) in &rules.admits {
+            self.hash::<8, 4>("ADMITS")
+                .insert(key.to_array::<8>(), value.to_ne_bytes(), 0)
+                .expect("ADMITS has room");
+        }
+        let config = self.element::<96, Config>("CONFIG", 0);
+        let mut config = config.expect("CONFIG has one element");
+        config.flags |= CONFIG_ADMISSION;
+        self.configure(&config);
     }
 
     /// Undoes [`Node::admit`].

@@ -13,10 +13,9 @@ use std::{
     time::Duration,
 };
 
-use aya::maps::{Map, MapData, PerCpuArray};
 use ebpf_common::{
     addr::{Mesh6, NODE_ENDPOINT, Name6},
-    layout::{Flow, FlowKey, LAYOUT_VERSION},
+    layout::{Flow, FlowKey},
     reason::Reason,
 };
 use netmanager_api::{
@@ -40,7 +39,7 @@ use weft_rig::command::{Process, said};
 use wireguard_control::{Backend, Device};
 
 use super::{TUNNEL_PORT, service};
-use crate::{Netns, binary, wait_for};
+use crate::{Netns, binary, live_maps::LiveMaps, wait_for};
 
 /// Limits each wait and request. A daemon that starts loads programs; a debug build on a busy machine takes a second.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -332,21 +331,20 @@ impl Node {
     /// Packets that were dropped or answered, by reason; also while no daemon runs.
     #[must_use]
     pub fn reasons(&self) -> BTreeMap<&'static str, u64> {
-        let map = Map::PerCpuArray(MapData::from_pin(self.pin("REASONS")).unwrap());
-        let counters: PerCpuArray<MapData, u64> = map.try_into().unwrap();
-        Reason::ALL
-            .iter()
-            .map(|reason| {
-                let counts = counters.get(&(*reason as u32), 0).unwrap();
-                (reason.name(), counts.iter().sum())
-            })
-            .collect()
+        let maps = self.maps();
+        let counted = |reason: &Reason| (reason.name(), maps.count(*reason));
+        Reason::ALL.iter().map(counted).collect()
+    }
+
+    #[must_use]
+    pub fn maps(&self) -> LiveMaps {
+        LiveMaps::below(&self.path("bpf"))
     }
 
     /// The entries of connections, wherever they are.
     #[must_use]
     pub fn established(&self) -> Vec<(FlowKey, Flow)> {
-        let mut table = FlowTable::connections(&self.pin("FLOWS").with_file_name("")).unwrap();
+        let mut table = FlowTable::connections(&self.maps().folder).unwrap();
         let mut all = Vec::new();
         loop {
             let page = table.next_page().unwrap();
@@ -355,11 +353,6 @@ impl Node {
                 return all;
             }
         }
-    }
-
-    fn pin(&self, map: &str) -> PathBuf {
-        self.path("bpf")
-            .join(format!("v{LAYOUT_VERSION}/maps/{map}"))
     }
 
     /// Runs `work` and returns the non-zero increases of the reason counters.

@@ -1,5 +1,6 @@
 //! Real nodes, pods, leads and sockets, each test in network namespaces of its own.
 
+mod admission;
 mod corners;
 mod death;
 mod direct;

@@ -12,7 +12,7 @@ use weft_tests::program::{
 };
 
 /// An error from `src` to the sender of `quoted`, quoting `more` bytes of it.
-fn error(src: IpAddr, quoted: &Packet, more: usize) -> Packet {
+pub(crate) fn error(src: IpAddr, quoted: &Packet, more: usize) -> Packet {
     let (kind, header) = match src {
         IpAddr::V4(_) => (Transport::Icmp(3, 3), 20),
         IpAddr::V6(_) => (Transport::Icmp(1, 4), 40),

@@ -1,5 +1,6 @@
 //! The eBPF programs, fed with packets and without a network.
 
+mod admission;
 mod count;
 mod direct;
 mod error;

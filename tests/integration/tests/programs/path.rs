@@ -3,7 +3,7 @@
 use std::{net::IpAddr, time::Instant};
 
 use ebpf_common::{
-    addr::NODE_ENDPOINT,
+    addr::{ECHO_PORT, NODE_ENDPOINT},
     layout::{CONFIG_KERNEL_TUNNEL, Config, PATH_FLOOR, PATH_PORT},
     reason::Reason,
 };
@@ -248,7 +248,7 @@ fn the_node_endpoints_probes_may_be_larger_than_what_is_known_of_the_path() {
     assert_eq!(stage.deliver(NODE_ENDPOINT, &full), (0, full.clone()));
     for (packet, told) in [
         (probe(own, PATH_PORT, TUNNEL_MTU + 1), PATH_FLOOR),
-        (probe(own, PATH_PORT + 1, TUNNEL_MTU), PATH_FLOOR),
+        (probe(own, ECHO_PORT, TUNNEL_MTU), PATH_FLOOR),
     ] {
         let outcome = stage.send(NODE_ENDPOINT, &packet);
         assert_eq!(size_told(&outcome, Family::V6), told);

@@ -206,22 +206,20 @@ fn only_a_linked_caller_reaches_the_address_that_a_backend_announces() {
 
 #[test]
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
-fn the_node_endpoint_probes_endpoints_and_is_answered() {
+fn the_node_endpoint_reaches_an_endpoint_only_by_echoes() {
+    let mut stage = Stage::default();
     for family in Family::BOTH {
-        let mut stage = Stage::default();
         let host = (endpoint_address(family, NODE, NODE_ENDPOINT), 50_000);
         let pod = (endpoint_address(family, NODE, 3), TARGET);
-        for probe in [
-            Packet::tcp(host, pod, SYN, 1, 0),
-            Packet::udp(host, pod, b"probe"),
-            Packet::echo(host.0, pod.0, 9),
-        ] {
-            assert_eq!(stage.deliver(NODE_ENDPOINT, &probe), (3, probe.clone()));
-            let mut back = probe.mirrored();
-            if back.transport == Packet::tcp(pod, host, SYN, 1, 0).transport {
-                back = Packet::tcp(pod, host, SYN | ACK, 9, 2);
+        let echo = Packet::echo(host.0, pod.0, 9);
+        assert_eq!(stage.deliver(NODE_ENDPOINT, &echo), (3, echo.clone()));
+        let back = echo.mirrored();
+        assert_eq!(stage.deliver(3, &back), (NODE_ENDPOINT, back.clone()));
+        for to in [pod, (endpoint_address(family, REMOTE_NODE, 2), TARGET)] {
+            for call in [Packet::tcp(host, to, SYN, 1, 0), Packet::udp(host, to, b"")] {
+                stage.send(NODE_ENDPOINT, &call);
+                assert_eq!(stage.node.take_counts(), [("direct_endpoint", 1)]);
             }
-            assert_eq!(stage.deliver(3, &back), (NODE_ENDPOINT, back.clone()));
         }
     }
 }

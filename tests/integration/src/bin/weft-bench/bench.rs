@@ -11,6 +11,7 @@ use clap::{Parser, Subcommand};
 use weft_testkit::steal::CpuTime;
 
 use crate::{
+    admission,
     agents::{Agents, console::Console},
     awake::IdleLoops,
     balance::{self, Balance},
@@ -76,7 +77,7 @@ pub(crate) struct Bench {
 
 #[derive(Debug, Subcommand)]
 enum Name {
-    /// A VIP on one node.
+    /// A VIP on one node, and the admission of connections from another.
     Vip,
     /// A backend in distress, with plain HTTP, TLS, kept connections and three calling nodes.
     Balance(Balance),
@@ -289,9 +290,19 @@ impl Bench {
         let mut figures = Figures::default();
         self.rounds()
             .values(&cases.each_ref(), &metrics, &mut figures)?;
+        drop(cases);
+        if metrics.contains(&Metric::Connections) {
+            admission::measure(&self.binaries, self.rounds(), &mut figures)?;
+        }
         Ok(BenchResult {
             figures,
-            reference: by_direct_route,
+            reference: |series| match series.case {
+                admission::CHECKED | admission::UNCHECKED => Series {
+                    case: admission::UNCHECKED,
+                    ..series
+                },
+                _ => by_direct_route(series),
+            },
             gates: gate::VIP,
             place: String::new(),
         })

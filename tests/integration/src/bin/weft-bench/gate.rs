@@ -7,6 +7,7 @@ use std::sync::LazyLock;
 use serde::Serialize;
 
 use crate::{
+    admission,
     agents::{self, sites},
     balance::{self, Scenario},
     case, control,
@@ -75,6 +76,12 @@ pub(crate) const VIP: &[Gate] = &[
     at_least(case::VIP, Metric::ConnectionsOneCpu, case::DIRECT, 1.00),
     at_least(case::VIP, Metric::ConnectionsOneCpu, case::NFTABLES, 1.15),
     UDP,
+    at_least(
+        admission::CHECKED,
+        Metric::Connections,
+        admission::UNCHECKED,
+        0.97,
+    ),
 ];
 
 /// Small datagrams through a VIP beside the direct route.

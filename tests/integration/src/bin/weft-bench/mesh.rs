@@ -2,6 +2,7 @@
 //! plugin.
 
 use std::{
+    collections::BTreeSet,
     fs,
     net::{IpAddr, TcpListener, TcpStream},
     path::Path,
@@ -9,7 +10,7 @@ use std::{
 };
 
 use anyhow::{Context, Result};
-use netmanager_api::table::{Peer, Service};
+use netmanager_api::table::{Admitted, Peer, Served, Service};
 use weft_tests::{
     Netns,
     mesh::{Attachment, Node, service::table},
@@ -98,6 +99,30 @@ impl Machine {
             service.backends.remove(0);
         }
         self.declare(table.services, &table.peers);
+        Ok(())
+    }
+
+    /// Adds peers to the table, and admits the clusters of all peers to the ports of its services.
+    pub(crate) fn admit(&mut self, more: impl Iterator<Item = Peer>) -> Result<()> {
+        let table = self.node.read_table("table.json");
+        let mut table = table.context("there is no table")?;
+        table.peers.extend(more);
+        let served = |service: &Service| {
+            let clusters = table.peers.iter().map(|it| it.cluster().to_owned());
+            let ports = service.ports.iter().map(|it| (it.protocol, it.target_port));
+            Served {
+                name: service.name.clone(),
+                pods: BTreeSet::new(),
+                admits: vec![Admitted {
+                    clusters: clusters.collect(),
+                    ports: Some(ports.collect()),
+                }],
+            }
+        };
+        table.served = Some(table.services.iter().map(served).collect());
+        self.revision += 1;
+        table.revision.index = self.revision;
+        self.node.follow(&table);
         Ok(())
     }
 

@@ -54,6 +54,20 @@ impl Rounds {
         metrics: &[Metric],
         figures: &mut Figures,
     ) -> Result<()> {
+        let names = Vec::from_iter(cases.iter().map(|case| case.name));
+        self.interleave(&names, metrics, figures, |index, metric, family, time| {
+            cases[index].measure(metric, family, time)
+        })
+    }
+
+    /// The same for cases that `measure` loads by their index.
+    pub(crate) fn interleave(
+        self,
+        cases: &[&'static str],
+        metrics: &[Metric],
+        figures: &mut Figures,
+        measure: impl Fn(usize, Metric, Family, Duration) -> Result<Option<f64>>,
+    ) -> Result<()> {
         let mut repeats = self.repeats(metrics);
         self.each(|round| {
             for (metric, family) in pairs(metrics) {
@@ -61,8 +75,7 @@ impl Rounds {
                 let values = repeats.undisturbed(|| {
                     (round * turns..(round + 1) * turns)
                         .flat_map(|turn| order(turn, cases.len()))
-                        .map(|index| cases[index])
-                        .map(|case| Ok((case.name, case.measure(metric, family, time)?)))
+                        .map(|index| Ok((cases[index], measure(index, metric, family, time)?)))
                         .collect::<Result<Vec<_>>>()
                 })?;
                 for (case, value) in values {
