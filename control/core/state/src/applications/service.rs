@@ -143,6 +143,17 @@ impl Service {
         let mut earlier = self.versions.earlier.iter();
         earlier.find(|it| it.template == *template)?.image.as_ref()
     }
+
+    /// True if the current version has no digest yet, and this one may be that of an earlier version's other image.
+    pub(crate) fn may_predate(&self, digest: &str) -> bool {
+        let earlier = self.versions.earlier.iter();
+        let mut others = earlier.filter(|it| it.template.image != self.template.image);
+        self.versions.image.is_none()
+            && others.any(|it| match &it.image {
+                Some(pinned) => pinned.digest == digest,
+                None => it.template.image.is_some(),
+            })
+    }
 }
 
 /// The end of one instance of a job.

@@ -289,6 +289,15 @@ pub(super) fn put_running_binding(
 ) {
     let cluster = binding.cluster.clone();
     admission::put_binding(kb, admission, report.id.epoch, binding, Arrival::Running);
+    // Its template is a guess, so an earlier image's digest would be pinned for the current version.
+    let service = kb.applications.service(&slot.service);
+    if kb.meta.supports(Feature::Sites)
+        && let Some((service, image)) = service.zip(report.image.resolved.as_ref())
+        && service.may_predate(&image.digest)
+    {
+        kb.bindings
+            .mark_outdated(&kb.meta, &cluster, slot, report.id.epoch);
+    }
     images::report_image(
         &kb.meta,
         &kb.clusters,
