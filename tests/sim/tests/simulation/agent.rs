@@ -9,7 +9,10 @@ use control_model::{
     goal::{Bytes, Cpu, Requests, Tier},
     name::Name,
 };
-use futures::{FutureExt, future::BoxFuture};
+use futures::{
+    FutureExt,
+    future::{BoxFuture, OptionFuture},
+};
 use netmanager_api::{
     conditions::Conditions,
     dial::{AddressBook, HostPort},
@@ -34,6 +37,7 @@ use weft_identity::{Identity, RevokedList, Role};
 use crate::{
     faults::WorkerEvent,
     host::{MESH, cluster_name},
+    lies::{self, Script},
     line::{End, Lines},
     machine::{AgentPort, Machine},
     network::{AGENT_PORT, HostId, Network, address, host_from},
@@ -67,6 +71,8 @@ pub(crate) struct AgentSetup {
     pub(crate) claims: StatedFacts,
     /// Gets a copy of all its orders.
     pub(crate) witness: Option<std::sync::mpsc::Sender<Delivery>>,
+    /// Set if it lies to the leads.
+    pub(crate) lies: Option<watch::Receiver<Script>>,
 }
 
 /// The orders that have reached an agent.
@@ -338,7 +344,7 @@ impl Seat {
         let serving = serve_workers(name.clone(), accepted, events.clone());
         let (claims, mut reported) = (&self.setup.claims, facts(self.position));
         claims.override_in(&mut reported);
-        let leads = LeadClient {
+        let mut leads = LeadClient {
             namespaces: claims.namespaces.clone(),
             total: control_model::placement::Total::default(),
             declared: None,
@@ -352,6 +358,7 @@ impl Seat {
             events: said,
             calls: None,
         };
+        let lying = (self.setup.lies.clone()).map(|it| lies::intercept(&mut leads, it));
         let nodes = node_names(self.position).filter(|_| succession.is_none());
         let mut cluster = Cluster::new(nodes.map(|it| (it, capacity())).collect(), kept, now);
         cluster.is_successor = succession.is_some();
@@ -393,7 +400,8 @@ impl Seat {
                 engine.run(end),
                 writer.run(),
                 tap.run(tapped, events),
-                serving
+                serving,
+                OptionFuture::from(lying)
             );
         }
     }

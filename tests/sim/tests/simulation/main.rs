@@ -20,6 +20,7 @@ mod entropy;
 mod faults;
 mod host;
 mod judge;
+mod lies;
 mod line;
 mod machine;
 mod network;
@@ -56,7 +57,7 @@ use weft_rig::random;
 use crate::{
     run::{Profile, Report, run},
     trace::Trace,
-    users::{generate, shrink::shrink, story::Story},
+    users::{generate, liar, shrink::shrink, story::Story},
 };
 
 /// Seeds in an ordinary test run.
@@ -82,6 +83,8 @@ const FOUND: &str = "WEFT_SIM_FOUND";
 
 /// The seeds of generated users in an ordinary test run.
 const USER_SEEDS: u64 = 12;
+/// The same for the profile `liar`.
+const LIAR_SEEDS: u64 = 4;
 /// The failing stories of one run that are shrunk.
 const MAX_SHRUNK: usize = 3;
 
@@ -109,7 +112,11 @@ fn play(seed: u64, trace: Trace) -> Report {
     }));
     let story = match std::env::var(STORY) {
         Ok(text) => Some(text.parse::<Story>().expect("a story has numbers")),
-        Err(_) => (profile_of(seed) == Profile::Users).then(|| generate::story(seed)),
+        Err(_) => match profile_of(seed) {
+            Profile::Users => Some(generate::story(seed)),
+            Profile::Liar => Some(liar::story(seed)),
+            _ => None,
+        },
     };
     // The hosts sync each record of a volume, which costs nothing in memory.
     let disks = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir());
@@ -273,6 +280,28 @@ fn generated_users_find_no_fault() {
     }
     assert!(reports.iter().any(|it| it.takeovers > 0) && reports.iter().any(|it| it.transfers > 0));
     assert!(reports.iter().any(|it| it.withheld > 0) && reports.iter().any(|it| it.confined > 0));
+}
+
+#[test]
+fn a_lying_agent_harms_only_its_own_site() {
+    for seed in 0..LIAR_SEEDS {
+        let broken = play_story(&liar::story(seed)).broken;
+        assert_eq!(broken, None, "cargo xtask sim --profile liar --seed {seed}");
+    }
+}
+
+#[test]
+fn a_lying_agent_that_is_not_limited_pins_its_digest() {
+    let is_caught = |seed| {
+        let mut story = liar::story(seed);
+        story.steps.retain(|it| it != liar::LIMIT);
+        let lies = story.steps.iter_mut().filter(|it| it.starts_with("lie "));
+        lies.for_each(|it| "lie Digests".clone_into(it));
+        play_story(&story)
+            .broken
+            .is_some_and(|it| it.starts_with("honest:"))
+    };
+    assert!((0..20).any(is_caught));
 }
 
 #[test]

@@ -58,6 +58,8 @@ pub(crate) enum Profile {
     Takeover,
     /// A [generated user](crate::users).
     Users,
+    /// One limited cluster whose agent [lies](crate::users::liar).
+    Liar,
 }
 
 impl Profile {
@@ -79,7 +81,9 @@ impl Profile {
         match self {
             Self::Leads | Self::Rot => 1_500..7_500,
             Self::Mesh | Self::Twins => 8_000..40_000,
-            Self::Returns | Self::Workers | Self::Takeover | Self::Users => 8_000..55_000,
+            Self::Returns | Self::Workers | Self::Takeover | Self::Users | Self::Liar => {
+                8_000..55_000
+            }
         }
     }
 
@@ -87,7 +91,7 @@ impl Profile {
         match self {
             Self::Leads | Self::Rot => 0,
             Self::Mesh | Self::Returns | Self::Twins => CLUSTERS,
-            Self::Workers | Self::Takeover | Self::Users => 2,
+            Self::Workers | Self::Takeover | Self::Users | Self::Liar => 2,
         }
     }
 
@@ -123,7 +127,7 @@ impl Profile {
                 faults::join(&mut plan, faults::at_agents(random, hosts, &span));
                 plan
             }
-            Self::Users => Plan::new(),
+            Self::Users | Self::Liar => Plan::new(),
             Self::Workers => faults::at_workers(random, hosts, &span),
             Self::Takeover => takeover::faults(random, LEADS, &span),
             Self::Twins => faults::twins(random, CLUSTERS, &span),
@@ -154,8 +158,9 @@ impl std::str::FromStr for Profile {
             "workers" => Ok(Self::Workers),
             "takeover" => Ok(Self::Takeover),
             "users" => Ok(Self::Users),
+            "liar" => Ok(Self::Liar),
             other => Err(format!(
-                "{other:?} is no profile: leads, rot, mesh, returns, twins, workers, takeover or users"
+                "{other:?} is no profile: leads, rot, mesh, returns, twins, workers, takeover, users or liar"
             )),
         }
     }
@@ -376,9 +381,11 @@ impl Simulation {
         let (operations, pause) = match self.profile {
             Profile::Leads | Profile::Rot => (36, 320),
             Profile::Mesh | Profile::Twins => (15, end / 10),
-            Profile::Returns | Profile::Workers | Profile::Takeover | Profile::Users => {
-                (5, end / 5)
-            }
+            Profile::Returns
+            | Profile::Workers
+            | Profile::Takeover
+            | Profile::Users
+            | Profile::Liar => (5, end / 5),
         };
         for number in 0..4 {
             let client = self.client(number);

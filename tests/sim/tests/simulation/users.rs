@@ -18,6 +18,7 @@ mod fields;
 mod fleets;
 pub(crate) mod generate;
 mod guards;
+pub(crate) mod liar;
 mod mesh;
 mod movers;
 mod promises;
@@ -40,7 +41,11 @@ type Checked<T = ()> = Result<T, String>;
 /// Runs a story; the calling thread must have run nothing random yet.
 pub(crate) fn run(story: &Story, trace: &Trace) -> Report {
     let mut session = Session::new(Mesh::new(story, trace.clone()));
-    let broken = session.play(story).err().map(|it| it.replace('\n', " "));
+    let played = match liar::has_liar(story) {
+        true => liar::play(&mut session.mesh, story),
+        false => session.play(story),
+    };
+    let broken = played.err().map(|it| it.replace('\n', " "));
     let mesh = &session.mesh;
     if let Some(broken) = &broken {
         mesh.note(format_args!("broken: {broken}"));

@@ -146,6 +146,10 @@ impl Command {
             )
         };
         let delete = |path| (Method::DELETE, path, String::new());
+        let secret = match self.option("--cluster") {
+            Some(cluster) => format!("secrets/{object}/clusters/{cluster}"),
+            None => format!("secrets/{object}"),
+        };
         let migration = |mut fields: Value| {
             (fields["slot"], fields["to"]) = (
                 self.slot()?.into(),
@@ -231,8 +235,9 @@ impl Command {
             "node undrain" => delete(format!("nodes/{object}/drain")),
             "node remove" => delete(format!("nodes/{object}?abandon_data={abandon}")),
             // The session adds the value.
-            "secret set" => post(format!("secrets/{object}"), Value::Null),
-            "secret delete" => delete(format!("secrets/{object}")),
+            "secret set" => post(secret, Value::Null),
+            "secret delete" => delete(secret),
+
             "quota set" => post(
                 format!("quotas/{object}"),
                 json!({ "instances": self.option("--instances").map_or(Ok(1_000), str::parse::<u64>).ok()? }),

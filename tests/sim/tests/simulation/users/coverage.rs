@@ -32,6 +32,11 @@ const EXCUSED_FIELDS: &[(&[&str], &str)] = &[
 #[rustfmt::skip]
 const EXCUSED_ROUTES: &[(&[&str], &str)] = &[
     (&["DELETE /v1/lost-history"], "it only ends a finding"),
+    (&["POST /v1/grants/{namespace}/{grant}", "DELETE /v1/grants/{namespace}/{grant}"], "only an admin applies goals here"),
+    (&[
+        "POST /v1/secrets/{namespace}/{name}/generate", "POST /v1/secrets/{namespace}/{name}/clusters/{site}",
+        "DELETE /v1/secrets/{namespace}/{name}/clusters/{site}",
+    ], "the oracle `secrets` knows only a namespace's values; the profile `liar` sets those of sites"),
     (&["POST /v1/plan"], "the oracle `plan` calls it whenever the mesh settles"),
     (&["POST /v1/leads", "DELETE /v1/leads/{name}", "POST /v1/leads/{name}/drain"], "the profile `rot` changes the group, below the API"),
     (&[

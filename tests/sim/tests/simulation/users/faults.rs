@@ -77,6 +77,11 @@ impl Faults {
         (self.calm_at, self.is_new) = (self.calm_at.max(until + RECOVERY), true);
     }
 
+    /// Keeps a host's table from the oracles, as if it were dead.
+    pub(super) fn ignore(&mut self, host: HostId) {
+        self.struck.insert(host, None);
+    }
+
     pub(super) fn disarm(&mut self) {
         self.armed.clear();
     }

@@ -16,8 +16,8 @@ use serde::de::DeserializeOwned;
 use tokio::time::timeout;
 
 use super::{
-    Checked, data::DataOracle, faults::Faults, movers::Movers, secrets::SecretOracle,
-    starts::StartOracle, story::Story, traffic::TrafficOracle,
+    Checked, data::DataOracle, faults::Faults, liar::LiarOracle, movers::Movers,
+    secrets::SecretOracle, starts::StartOracle, story::Story, traffic::TrafficOracle,
 };
 use crate::{
     agent::{AgentHost, AgentPosition, Delivery},
@@ -54,6 +54,7 @@ pub(super) struct Mesh {
     pub(super) traffic: TrafficOracle,
     pub(super) starts: StartOracle,
     pub(super) secrets: SecretOracle,
+    pub(super) liar: Option<LiarOracle>,
     deliveries: mpsc::Receiver<Delivery>,
     client: ClientHost,
     requests: u64,
@@ -136,6 +137,7 @@ impl Mesh {
             traffic: TrafficOracle::default(),
             starts: StartOracle::default(),
             secrets: SecretOracle::default(),
+            liar: None,
             deliveries,
             requests: 0,
             serving: Serving::new(),
@@ -178,7 +180,10 @@ impl Mesh {
             agent.step(self.now, &self.serving);
         }
         for delivery in self.deliveries.try_iter() {
-            self.secrets.check(&delivery)?;
+            match self.liar {
+                Some(_) => super::liar::check_orders(&delivery, &self.site)?,
+                None => self.secrets.check(&delivery)?,
+            }
         }
         let has_struck = self.step_faults();
         self.step_movers();
@@ -238,7 +243,7 @@ impl Mesh {
             .map(|it| it.id.clone())
             .collect();
         self.traffic.observe(self.now, &self.view);
-        Ok(())
+        (self.liar.iter()).try_for_each(|it| it.check_view(&self.view, &self.site))
     }
 
     /// Asks one lead once; `None` if it does not answer.

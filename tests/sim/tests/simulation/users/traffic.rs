@@ -1,14 +1,19 @@
 //! The oracle `traffic`: a planned change refuses no connection.
 //!
 //! Every host calls every service by its own table. A service is *guarded* once it has answered all of them for a while,
-//! and until a fault strikes or its user takes it down.
+//! and until a fault strikes or its user takes it down. A backend on another host must be admitted by that host's table too.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use netmanager_api::table::{BackendState, Service};
+use netmanager_api::table::{BackendState, Callers, Port, Protocol, Service, Table};
 
 use super::{Checked, mesh::View};
-use crate::plant::ProcessView;
+use crate::{
+    host::{LEADS, agent_host, cluster_name},
+    network::HostId,
+    plant::ProcessView,
+    worker::first_host,
+};
 
 /// The time for which a service must answer before it is guarded, milliseconds.
 const STEADY: u64 = 2_000;
@@ -43,7 +48,12 @@ pub(super) struct TrafficOracle {
     trusted: BTreeSet<(String, String)>,
     /// The slots whose last process had a probe.
     probed: BTreeSet<(String, u32)>,
+    /// The time since which each link is in its caller's table.
+    links: BTreeMap<Link, u64>,
 }
+
+/// A calling host, and a port of a service's VIPs.
+type Link = (HostId, String, Protocol, u16);
 
 #[derive(Debug)]
 struct Watched {
@@ -54,6 +64,8 @@ struct Watched {
     is_open: bool,
     /// The time at which its published port was last open anywhere, while it is guarded.
     open_at: Option<u64>,
+    /// The oldest link that a backend's host does not admit: the time since which it exists, and the finding.
+    unadmitted: Option<(u64, String)>,
 }
 
 /// The processes to which a table sends new connections, with `None` for an address at which none runs.
@@ -85,6 +97,62 @@ fn call(service: Option<&Service>, view: &View) -> Call {
         true => Call::Held,
         false => Call::Refused("it has no backend".to_owned()),
     })
+}
+
+/// True if some process of the table's host may call the port.
+fn has_caller(service: &Service, port: &Port) -> bool {
+    service.callers.as_ref().is_none_or(|it| {
+        let mut published = it.host_ports.iter();
+        let is_open = it.host_ports.is_empty()
+            || published.any(|it| (it.protocol, it.port) == (port.protocol, port.port));
+        let Callers {
+            services,
+            namespaces,
+            hosts,
+            ..
+        } = it;
+        !services.is_empty() || !namespaces.is_empty() || *hosts && is_open
+    })
+}
+
+fn admits(table: &Table, service: &str, cluster: &str, port: &Port) -> bool {
+    table.served.as_ref().is_none_or(|served| {
+        let own = served.iter().filter(|it| it.name == service);
+        own.flat_map(|it| &it.admits).any(|it| {
+            let target = (port.protocol, port.target_port);
+            it.clusters.contains(cluster) && it.ports.as_ref().is_none_or(|it| it.contains(&target))
+        })
+    })
+}
+
+/// The first backend on another host that does not admit a call from `host` to the port.
+fn find_unadmitted(host: HostId, service: &Service, port: &Port, view: &View) -> Option<String> {
+    let cluster = cluster_name(first_host(host) - agent_host(LEADS, 0));
+    let ready = service
+        .backends
+        .iter()
+        .filter(|it| it.state == BackendState::Ready);
+    ready
+        .zip(backends(service, view))
+        .find_map(|(backend, process)| {
+            let process = process.filter(|it| it.host != host)?;
+            let mut ports = backend.ports.as_ref().unwrap_or(&service.ports).iter();
+            let port = ports.find(|it| (it.protocol, it.port) == (port.protocol, port.port))?;
+            let is_admitted = admits(
+                view.tables.get(&process.host)?,
+                &process.id.service,
+                &cluster,
+                port,
+            );
+            (!is_admitted).then(|| {
+                format!(
+                    "{} does not admit {cluster} to port {} of {}",
+                    process.host,
+                    port.target_port,
+                    super::mesh::name(process)
+                )
+            })
+        })
 }
 
 impl TrafficOracle {
@@ -171,6 +239,7 @@ impl TrafficOracle {
                     is_guarded: false,
                     is_open: false,
                     open_at: None,
+                    unadmitted: None,
                 });
         }
         for (name, watched) in &mut self.services {
@@ -183,7 +252,9 @@ impl TrafficOracle {
                 (watched.call, watched.since) = (worst, now);
             }
             watched.is_open = view.published.contains(name);
+            watched.unadmitted = None;
         }
+        self.observe_links(now, view);
         for it in view
             .processes
             .iter()
@@ -192,6 +263,24 @@ impl TrafficOracle {
             // One that listens may fail at any time, and scaling may take the good ones away.
             if it.program.listens.is_some() || self.scaled.contains(&it.id.service) {
                 self.exempt_service(&it.id.service);
+            }
+        }
+    }
+
+    fn observe_links(&mut self, now: u64, view: &View) {
+        let known = std::mem::take(&mut self.links);
+        let tables = view.tables.iter();
+        for (host, service) in
+            tables.flat_map(|(host, it)| it.services.iter().map(move |it| (*host, it)))
+        {
+            for port in service.ports.iter().filter(|it| has_caller(service, it)) {
+                let link = (host, service.name.clone(), port.protocol, port.port);
+                let since = known.get(&link).copied().unwrap_or(now);
+                self.links.insert(link, since);
+                if let Some(watched) = self.services.get_mut(&service.name) {
+                    let found = find_unadmitted(host, service, port, view).map(|it| (since, it));
+                    watched.unadmitted = watched.unadmitted.take().into_iter().chain(found).min();
+                }
             }
         }
     }
@@ -208,6 +297,12 @@ impl TrafficOracle {
                 .then_some(now)
                 .or(it.open_at)
                 .filter(|_| has_port);
+            // The callee's table may arrive later than the caller's.
+            if let Some((since, why)) = it.unadmitted.as_ref().filter(|_| it.is_guarded)
+                && now > since + TABLE_DELAY
+            {
+                return Err(format!("traffic: a call to {name} is dropped: {why}"));
+            }
             match &it.call {
                 Call::Refused(why) if it.is_guarded => {
                     return Err(format!("traffic: a call to {name} is refused: {why}"));
