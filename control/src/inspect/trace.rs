@@ -10,10 +10,10 @@ use crate::inspect::observe_client::ObserveClient;
 /// Shows what this node would do with a packet to a VIP, and why, without sending one.
 #[derive(Debug, Args)]
 pub(crate) struct Trace {
-    /// The sender: a local pod as namespace/name or its name; `node` is the node itself.
+    /// The sender: a local pod as namespace/name or its name; `node` is the node itself. On a callee's node, a cluster's name.
     #[arg(long)]
     from: String,
-    /// The VIP, with its port: `10.24.0.5:80`, `[fd12::5]:80`; without a port an ICMP echo.
+    /// The VIP, with its port: `10.24.0.5:80`, `[fd12::5]:80`; without a port an ICMP echo. From a cluster, a local endpoint.
     #[arg(long, value_parser = target)]
     to: Target,
     /// The protocol; by default TCP if --to has a port, otherwise ICMP.

@@ -81,7 +81,8 @@ fn refused(dir: &Path, arguments: &[&str]) -> (i32, String) {
 }
 
 fn cert(dir: &Path, role: &str, name: &str) {
-    let line = format!("cert --ca ca --role {role} --name {name} --out {role}-{name}");
+    let line =
+        format!("cert --ca ca --role {role} --name {name} --access admin --out {role}-{name}");
     done(dir, &words(&line));
 }
 
@@ -450,7 +451,7 @@ fn wrong_use_is_2_and_what_does_not_work_is_1_with_the_way_out() {
         ),
         (&["init", "--dir", "x", "--mesh", "Demo"], 1, "\"Demo\""),
         (
-            &words("cert --ca no --role user --name n --out n"),
+            &words("cert --ca no --role user --name n --access admin --out n"),
             1,
             "no/mesh.json",
         ),

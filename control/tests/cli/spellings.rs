@@ -28,7 +28,7 @@ fn an_old_spelling_has_the_output_and_exit_code_of_the_new_one() {
         ("cert", "cert issue", "--ca ca --role user --name bob --access viewer --out bob", 0),
         ("cert", "cert issue", "--ca ca --role node --cluster renew --name issue --out n", 0),
         ("cert", "cert issue", "--ca ca --role lead --name d --issuer --out d", 0),
-        ("cert", "cert issue", "--ca missing --role user --name eve --out eve", 1),
+        ("cert", "cert issue", "--ca missing --role user --name eve --access viewer --out eve", 1),
         ("renew", "cert renew", "--ca ca bob n", 0),
         ("renew", "cert renew", "--ca ca bob missing", 1),
         ("certificate list", "cert revocations", "CLIENT", 0),
@@ -63,7 +63,7 @@ fn standard_output_is_one_json_document() {
     #[rustfmt::skip]
     let cases = [
         ("init --dir other --mesh two", "/mesh", "two"),
-        ("cert issue --ca ca --role user --name bob --out bob", "/identity", "weft://demo/user/bob"),
+        ("cert issue --ca ca --role user --name bob --access admin --out bob", "/identity", "weft://demo/user/bob"),
         ("cert renew --ca ca bob", "/items/0/dir", "bob"),
         ("cert rotate-ca prepare --ca other", "/file", "other/ca.crt"),
         ("cluster join-string edge --out j CLIENT", "/file", "j"),

@@ -61,6 +61,7 @@ impl<D: AsRef<Path>> LeadGroup<D> {
             .chain([("user", "ann")])
         {
             let mut cert = group.weft(&["cert", "--ca", "ca", "--role", role, "--name", name]);
+            cert.args((role == "user").then_some("--access=admin"));
             said(cert.arg(format!("--out={role}-{name}")))?;
         }
         Ok(group)

@@ -49,7 +49,7 @@ install() {
     --set "cluster=$1,image=$IMAGE,namespaces=all,attachByDefault=true" "${@:2}"
 }
 install berlin --set "leads.addresses={$LEADS}"
-kubectl -n weft-system exec weft-lead-0 -- weft cluster join-string paris > join
+kubectl -n weft-system exec weft-lead-0 -- weft cluster join-string paris --share '*' > join
 install paris --set-file join=join
 "#;
 

@@ -110,7 +110,7 @@ catalogue! {
     OverQuota = "over-quota", "operations/access.md", ["has a quota"],
         "the namespace would request more than its quota",
         "request less, or have an admin run `weft quota set`";
-    NotPermitted = "not-permitted", "operations/access.md", ["may not publish ports", "may not have power over hosts", "is restricted, and gets nothing"],
+    NotPermitted = "not-permitted", "operations/access.md", ["may not publish ports", "may not have power over hosts", "is restricted, and gets nothing", "reaches beyond namespace"],
         "the namespace lacks the right to publish ports, or to use devices, privileges, programs or paths of hosts",
         "leave the field out, or ask an admin to grant the namespace that right";
     PortTaken = "port-taken", "published-ports.md", ["port ... is taken by", "another service has it there"],
@@ -165,11 +165,11 @@ catalogue! {
         "add capacity, or raise `spec.priority`";
     ConstraintUnmet = "constraint-unmet", "placement-rules.md", ["cluster: needs", "tier: needs", "label: needs", "class: needs", "residency: needs", "location: needs"],
         "the cluster does not meet the service's `constraints`",
-        "relax `constraints`, or correct the cluster's facts in its agent's file or with `weft cluster set`";
+        "relax `constraints`, or correct the cluster's facts with `weft cluster set`";
     NoSpread = "no-spread", "placement-rules.md", ["spread: cluster", "spread: node"],
         "there are more replicas than clusters or nodes",
         "add a cluster or node, lower `replicas`, or remove `spread`";
-    NoSecret = "no-secret", "services.md", ["secret ...: not set"],
+    NoSecret = "no-secret", "services.md", ["secret ...: not set", "only the members of fleets get it"],
         "the service names a secret that has no value",
         "run `weft secret set NAMESPACE/NAME`";
     NotAccepted = "not-accepted", "agent-file.md", ["an admin has limited the cluster", "its operator takes", "its operator lends"],

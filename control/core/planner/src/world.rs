@@ -317,6 +317,31 @@ impl World {
         self.one(Command::Apply(application.into()))
     }
 
+    /// Registers a cluster, and accepts its agent's facts as an admin would.
+    pub fn accept_facts(&mut self, cluster: &str) {
+        self.register(cluster);
+        let statement = control_state::clusters::Statement {
+            cluster: cluster.parse().unwrap(),
+            set: Default::default(),
+            unset: control_model::facts::stated::Fact::RECORDED.into(),
+        };
+        self.one(Command::StateFacts(Box::new(statement))).unwrap();
+    }
+
+    /// Lets the clusters declare host programs in a namespace.
+    pub fn grant_hosts(&mut self, namespace: &str) {
+        let (namespace, grant) = (
+            namespace.parse().unwrap(),
+            control_model::grant::Grant::Hosts,
+        );
+        self.one(Command::SetGrant {
+            namespace,
+            grant,
+            is_given: true,
+        })
+        .unwrap();
+    }
+
     pub fn one(&mut self, command: Command) -> Outcome {
         self.entry(vec![command]).remove(0)
     }

@@ -17,6 +17,8 @@ pub use self::{
     security::{AUDIT, AuditRecord, Security, Token, check_hash},
 };
 pub(crate) use self::{
+    grants::{host_field, needed_grants},
+    makers::TOKEN,
     namespaces::host_access,
     node_invitations::CHAIN,
     publishing::without_foreign_holder,

@@ -406,7 +406,7 @@ fn signed(kb: &mut KnowledgeBase, signed: &Signed) -> Outcome {
     if is_note || matches!(&outcome, Ok(applied) if *applied != Applied::Unchanged) {
         kb.access
             .audit(&kb.meta, short(&signed.by), short(&signed.what));
-        kb.access.follow_makers(&kb.meta, &signed.by, command);
+        joins::follow_makers(&mut kb.access, &kb.meta, &signed.by, command);
     }
     outcome
 }

@@ -309,7 +309,7 @@ mod tests {
         retire(ca).unwrap();
         assert_eq!(certificates(ca).unwrap(), [both[1].clone()]);
         let files = fs::read_dir(ca).unwrap().count();
-        assert_eq!(files, 3, "ca.crt, ca.key, mesh.json");
+        assert_eq!(files, 4, "backup.key, ca.crt, ca.key, mesh.json");
     }
 
     #[test]

@@ -118,6 +118,12 @@ async fn a_backup_of_a_later_feature_level_waits_until_every_lead_has_it() {
     let level = async || status(&mesh, "a").await.level >= LEVEL;
     wait_until("the feature level", LIMIT, level).await;
     let (_, backup) = mesh.ask("a", "GET", "/v1/backup", "").await;
+    // The other mesh has another CA.
+    let keys = weft_lead_authority::seal::backup_keys(&mesh.path().join("lead-a"));
+    let backup = control_state::backup::open(&backup, |it| {
+        weft_lead_authority::seal::open_with_any(&keys, it)
+    })
+    .unwrap();
     mesh.end().await;
     // A lead is away: who knows what level it has?
     let behind = TestMesh::start_some(&["a", "b", "c"], &["a", "b"]).await;

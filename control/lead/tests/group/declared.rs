@@ -127,6 +127,7 @@ async fn a_cluster_applies_goals_only_in_shared_namespaces_whatever_it_calls_the
     undisturbed(async || {
         let mesh = TestMesh::start(&["a"]).await;
         let mut agent = edge(&mesh).await?;
+        mesh.grant_hosts().await;
         let goal = |namespace, name| json!({ "version": "1", "document": GOAL.replace("shop", namespace).replace("NAME", name) });
         let goals = json!({ "bank/a": goal("bank", "a"), "shop/b": goal("bank", "b"), "shop/c": goal("shop", "c") });
         agent.say(FromAgent::Goals(from_value(goals).unwrap())).await?;

@@ -199,3 +199,56 @@ async fn a_cluster_neither_gets_secrets_nor_deploys_outside_its_stated_namespace
     })
     .await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_deployer_leaves_its_namespace_only_by_a_grant() {
+    let mesh = TestMesh::at_level(&["a"], LEVEL).await;
+    let on_host = GOAL.replace("NAME", "one").replace(
+        "command: [/bin/true]",
+        "command: [/bin/true]\n      secrets: [{ name: key, env: KEY }]",
+    );
+    mesh.ask_ok("a", "POST", "/v1/applications", &on_host).await;
+    let in_image = goal("shop").replace("name: one", "name: back");
+    for goal in [&GOAL.replace("NAME", "back"), &in_image] {
+        mesh.ask_ok("a", "POST", "/v1/applications", goal).await;
+    }
+    let urgent = goal("shop")
+        .replace("name: one", "name: two")
+        .replace("\nspec:", "\nspec:\n  priority: 9");
+    let logs = format!("/v1/logs/{OTHER}/one/web/0");
+    for (grant, requests) in [
+        ("preemption", vec![("POST", "/v1/applications", &*urgent)]),
+        ("logs", vec![("GET", &*logs, "")]),
+        (
+            "hosts",
+            vec![
+                ("POST", "/v1/applications", &*on_host),
+                ("POST", "/v1/secrets/shop/key", "text"),
+                ("POST", "/v1/services/shop/back/web/rollback", "{}"),
+                (
+                    "POST",
+                    "/v1/exec/shop/one/web/0",
+                    "{\"command\":[\"id\"]}\n",
+                ),
+            ],
+        ),
+    ] {
+        for is_granted in [false, true] {
+            for (method, path, body) in &requests {
+                let (status, text) = mesh.ask_with("deployer", "a", (method, path), body).await;
+                assert_eq!(
+                    status != StatusCode::FORBIDDEN,
+                    is_granted,
+                    "{path}: {text}"
+                );
+                assert!(
+                    is_granted || text.contains("weft namespace grant"),
+                    "{text}"
+                );
+            }
+            mesh.ask_ok("a", "POST", &format!("/v1/grants/shop/{grant}"), "")
+                .await;
+        }
+    }
+    mesh.end().await;
+}

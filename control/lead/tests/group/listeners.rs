@@ -371,6 +371,7 @@ async fn every_area_of_the_door_opens_for_its_role_only() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_user_does_what_their_access_allows_and_nothing_else() {
     let mesh = TestMesh::elected(&["a"]).await;
+    mesh.grant_hosts().await;
     let move_web = r#"{"slot":"shop/one/web#0","to":"edge"}"#;
     let of_bank = goal("two").replace("namespace: shop", "namespace: bank");
     let both = format!("{}\n---\n{of_bank}", goal("one"));

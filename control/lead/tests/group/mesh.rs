@@ -515,6 +515,11 @@ impl TestMesh {
         text
     }
 
+    /// Lets deployers and clusters apply the host programs of [`GOAL`](crate::GOAL).
+    pub(crate) async fn grant_hosts(&self) {
+        self.ask_ok("a", "POST", "/v1/grants/shop/hosts", "").await;
+    }
+
     pub(crate) async fn list<T: DeserializeOwned>(&self, lead: &str, path: &str) -> Vec<T> {
         self.get::<List<T>>(lead, path).await.1.items
     }

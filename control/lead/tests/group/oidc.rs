@@ -62,6 +62,7 @@ async fn an_identity_token_opens_the_api_as_far_as_the_rules_say() {
     mesh.start_lead("a").await;
     mesh.leader().await;
 
+    mesh.grant_hosts().await;
     let viewer = first.token(&claims(&issuer, "all", 600));
     let deployer = first.token(&claims(&issuer, "shop", 600));
     let nobody = first.token(&claims(&issuer, "bank", 600));

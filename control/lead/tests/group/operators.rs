@@ -79,6 +79,7 @@ async fn ok(mesh: &TestMesh, who: &str, request: &str, body: &str) -> String {
 }
 
 async fn deploy(mesh: &TestMesh, name: &str, fields: &str) {
+    mesh.grant_hosts().await;
     // The old agent of cluster fog runs no command in an image.
     let goal = match fields.contains("image:") {
         true => goal(name).replace("command: [/bin/true]", ""),
@@ -338,7 +339,10 @@ async fn the_total_of_an_agent_s_hello_outlasts_new_facts_and_a_failover() {
         let mut newer = facts();
         newer.region = "at".to_owned();
         edge.say(FromAgent::Facts(newer)).await?;
-        until(&mesh, "the new facts", |all| all[0].region == "at").await?;
+        until(&mesh, "the new facts", |all| {
+            all[0].pending_facts.as_deref() == Some("--region at")
+        })
+        .await?;
         deploy(&mesh, "one", "      replicas: 6\n").await;
         fog.hear("the rest", |it| it.to_run().len() >= 4).await?;
         drop(fog);

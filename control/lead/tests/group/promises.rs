@@ -322,6 +322,7 @@ async fn the_audit_log_names_the_cluster_that_applied_a_goal() {
         let (mut agent, _) = TestAgent::open(&mesh, "a", "edge", None).await;
         agent.stay_alive();
         agent.say(report(Vec::new())).await?;
+        mesh.grant_hosts().await;
         let goals = json!({ "shop/one": { "version": "1", "document": goal("one") } });
         agent
             .say(FromAgent::Goals(from_value(goals).unwrap()))

@@ -183,6 +183,7 @@ async fn a_token_opens_the_api_s_own_door_as_far_as_its_access_goes() {
         mesh.request_with(channel, (method, path), body, &headers)
             .await
     };
+    mesh.grant_hosts().await;
     let good = format!("ci.{secret}");
     let apply = ("POST", "/v1/applications");
     let cases = [

@@ -99,6 +99,8 @@ follow clusters#forget
 # Access
 
 follow access#users
+on host-a 'fails "namespace grant default hosts" weft apply -f app.yaml --credentials user-bob
+  weft namespace grant default hosts'
 on host-a 'for _ in 1 2; do weft apply -f app.yaml --credentials user-bob --idempotency-key release-17; done
   weft get applications --stale'
 follow access#restricted-namespaces

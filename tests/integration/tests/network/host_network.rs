@@ -111,11 +111,15 @@ impl Site {
 
     /// A pod on the host, attached as the local driver does it.
     fn instance(&self, network: &Network, name: &str) -> Pod {
+        self.instance_with(network, name, true)
+    }
+
+    fn instance_with(&self, network: &Network, name: &str, blocks_metadata: bool) -> Pod {
         let pod = self.mesh.pod(1, name);
         pod.netns.ip("link del eth0").unwrap();
         let instance = Instance {
             has_name_server: false,
-            blocks_metadata: true,
+            blocks_metadata,
             netns: pod.netns.path(),
             resolv_conf: self.mesh.node(1).path(name),
             resolv_conf_inside: "/nonexistent".into(),
@@ -181,4 +185,28 @@ fn call(from: &Netns, to: SocketAddr) -> String {
         traffic::echo(&mut stream, &vec![7; 200_000]).map(|()| name)
     });
     called.unwrap_or_else(|error| panic!("{} to {to}: {error}", from.name()))
+}
+
+#[test]
+#[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
+fn only_an_instance_that_asks_for_it_reaches_the_metadata_service() {
+    // The mock is the test's LAN, which has no way out.
+    let site = Site::new("metadata", 1);
+    let mocks = ["169.254.169.254", "fd00:ec2::254"];
+    for (mock, lan) in mocks.into_iter().zip(LAN) {
+        site.lan.ip(&format!("address add {mock} dev lo")).unwrap();
+        site.sh(&format!("ip route add {mock} via {lan}"));
+    }
+    let network = site.start();
+    let closed = site.instance(&network, "closed");
+    let open = site.instance_with(&network, "open", false);
+    for (mock, lan) in mocks.into_iter().zip(LAN) {
+        assert_eq!(call(&open.netns, at(mock, ECHO)), "lan");
+        assert_eq!(call(site.host(), at(mock, ECHO)), "lan");
+        assert_eq!(call(&closed.netns, at(lan, ECHO)), "lan");
+        let refusal = traffic::call_at(&closed.netns, at(mock, ECHO))
+            .map(drop)
+            .unwrap_err();
+        assert_eq!(refusal.kind(), std::io::ErrorKind::ConnectionRefused);
+    }
 }

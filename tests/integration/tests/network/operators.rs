@@ -86,7 +86,9 @@ fn a_leader_whose_clock_is_months_ahead_ends_no_token() {
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
 fn messages_and_exit_codes_say_what_is_so() {
     let mut desk = three("messages");
-    desk.done("faketime -f +2h weft cert issue --ca ca --role user --name bob --out bob");
+    desk.done(
+        "faketime -f +2h weft cert issue --ca ca --role user --name bob --access admin --out bob",
+    );
     desk.soon("weft get applications --credentials bob 2>&1 | grep 'is not valid yet'");
     desk.soon("weft backup --out backup");
     for change in ["apply -f small.yaml", "restore backup"] {

@@ -249,7 +249,7 @@ impl Liar<'_> {
             let round_trip = self.random.choose(&[0, 1, 900_000, u32::MAX]);
             node.rtt_us.insert(other.node.number, round_trip);
             let id = self.instance().0;
-            node.reached = Vec::from_iter(self.random.maybe(50, &[id.clone()]));
+            node.reached = Vec::from_iter(self.random.maybe(50, std::slice::from_ref(&id)));
             node.draining_flows = vec![(id, self.figure())];
         }
         if self.tells(Lie::Addresses) {

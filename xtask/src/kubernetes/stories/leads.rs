@@ -105,13 +105,19 @@ impl Story<'_> {
             (chart, image) = ("base/daemonset/chart", OLD_IMAGE);
             _checkout = Some(Checkout::make(sites.folder.join("base"), commit)?);
         }
+        // The earlier chart shares with every cluster.
+        let share = if image == OLD_IMAGE {
+            ""
+        } else {
+            "--share shop"
+        };
         ["berlin", "paris", "rome", "lyon"]
             .into_iter()
             .try_for_each(|it| self.up(it))?;
         sites.shell(&format!(
             r#"helm install weft {chart} --kube-context berlin {HELM} --wait \
               --set "cluster=berlin,image={image},leads.addresses={{$BERLIN}},leads.lease=10s"
-            kubectl --context berlin -n weft-system exec weft-lead-0 -- weft cluster join-string paris > join
+            kubectl --context berlin -n weft-system exec weft-lead-0 -- weft cluster join-string paris {share} > join
             helm install weft {chart} --kube-context paris {HELM} --wait --set cluster=paris,image={image} --set-file join=join \
               --set facts.cpu_price_ueur_h=90000
             weft kubernetes context --kube-context berlin"#
@@ -205,7 +211,7 @@ impl Story<'_> {
         );
         let uninstall = "helm uninstall weft --kube-context lyon -n weft-system --wait; kubectl --context lyon delete namespace weft-system";
         sites.shell(&format!(
-            "weft cluster join-string lyon --as-lead --kube-context berlin > lyon\n{install}"
+            "weft cluster join-string lyon --share shop --as-lead --kube-context berlin > lyon\n{install}"
         ))?;
         sites.soon("a lead that cannot be reached is refused", || {
             let log = lyon.kubectl(&format!("{INIT_LOG} --previous"))?;
@@ -240,7 +246,7 @@ impl Story<'_> {
             .step("a fourth lead is corrected, and rolled back");
         let upgrade = "helm upgrade weft daemonset/chart --kube-context lyon -n weft-system --reset-then-reuse-values";
         sites.shell(&format!(
-            "weft cluster join-string lyon --as-lead --kube-context paris > join
+            "weft cluster join-string lyon --share shop --as-lead --kube-context paris > join
             {upgrade} --set leads.advertise=${{LYON}}0 --set-file join=join"
         ))?;
         sites.soon("it is a learner at the wrong port", || {
@@ -317,7 +323,7 @@ impl Story<'_> {
             )
             .map(|()| "")
         });
-        sites.shell(&format!("kubectl --context rome -n weft-system exec weft-lead-0 -- weft cluster join-string lyon > join
+        sites.shell(&format!("kubectl --context rome -n weft-system exec weft-lead-0 -- weft cluster join-string lyon --share shop > join
             helm install weft daemonset/chart --kube-context lyon {HELM} --wait --set cluster=lyon,image=$IMAGE --set-file join=join"))?;
         sites.soon("a fourth cluster joins", || sites.is_in_mesh("lyon"))?;
         self.up("madrid")?;

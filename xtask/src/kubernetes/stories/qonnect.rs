@@ -62,7 +62,7 @@ fn install(sites: &Sites) -> Result<()> {
         let mut helm = format!(
             "helm install weft daemonset/chart --kube-context {context} -n weft-system --create-namespace --wait --wait-for-jobs -f values.json"
         );
-        let mut invite = format!("weft cluster join-string {name}");
+        let mut invite = format!("weft cluster join-string {name} --share '*'");
         if *tier == "cloud" {
             helm += &format!(" --set leads.advertise=${}", context.to_uppercase());
             invite += " --as-lead --kube-context cloudenergy";

@@ -95,7 +95,7 @@ fn daemon_set(bed: &Testbed, block: &str) -> Result<()> {
         },
     );
     bed.shell(
-        "kubectl -n weft-system exec weft-lead-0 -- weft cluster join-string paris --at \"$LEADS\" > join
+        "kubectl -n weft-system exec weft-lead-0 -- weft cluster join-string paris --share default --at \"$LEADS\" > join
          helm install weft daemonset/chart --kube-context paris -n weft-system --create-namespace --wait --set cluster=paris --set-file join=join",
     )?;
     bed.soon("paris joins with the chart's default image", || {

@@ -80,6 +80,8 @@ fn placement(bed: &Testbed) -> Result<&'static str> {
         ("join=x,leads.addresses={a:1}", "--lead=a:1", 1),
         ("multusNetwork=weft", "--cni-unchain=", 1),
         ("namespaces=all", "--share=*", 1),
+        ("namespaces.matchLabels.a=b", "--share-only-with=", 1),
+        ("leads.share={shop}", "--share-only-with=", 0),
         ("join=", "seLinuxOptions: { type: spc_t }", 2),
         ("node.seccompProfile=Unconfined", "Unconfined", 1),
         (PROXY, "checksum/proxy", 2),
@@ -88,7 +90,6 @@ fn placement(bed: &Testbed) -> Result<&'static str> {
     ] {
         has(bed, values, wanted, count)?;
     }
-    refuses(render(bed, "namespaces.matchLabels.a=b"), "leads.share")?;
     let on_1_35 = PULL_SECRET.replace("1.34", "1.35");
     refuses(render(bed, &on_1_35), "copyImagePullSecrets")?;
     refuses(render(bed, "facts.uplink=1000Gbps"), "at most 800Gbps")?;

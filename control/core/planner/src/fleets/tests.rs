@@ -141,7 +141,7 @@ impl Shops {
             .facts
             .labels
             .insert("kind".into(), kind.into());
-        self.world.register(cluster);
+        self.world.accept_facts(cluster);
     }
 }
 

@@ -4,19 +4,16 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use control_model::{
     feature::Feature,
-    goal::{Application, Service},
+    goal::{Application, Backup, Runtime},
     grant::Grant,
-    name::{Name, ServiceName},
+    name::Name,
 };
 use serde::{Deserialize, Serialize};
 
 use super::{Access, host_access, namespaces::MAX_NAMESPACES};
 use crate::{
-    base::KnowledgeBase,
     meta::Meta,
     outcome::{Applied, Outcome, Refusal},
-    query::namespaces::templates_in_use,
-    template::Template,
 };
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -37,24 +34,27 @@ pub struct Ungranted {
     pub grant: Grant,
 }
 
-/// The first field that reaches the host. A `podTemplate` is subject to its cluster's own admission.
-fn host_field(service: &Service) -> Option<String> {
-    let found = host_access(
-        service.image.as_deref(),
-        &service.command,
-        &service.runtime,
-        service.backup.as_deref(),
-    );
-    found.map(|it| it.0).filter(|it| it != "podTemplate")
+/// The first field that reaches the host. A `podTemplate` is subject to its cluster's own admission, and privileges to their own right.
+pub(crate) fn host_field(
+    (image, command): (&Option<String>, &[String]),
+    runtime: &Runtime,
+    backup: Option<&Backup>,
+) -> Option<String> {
+    let (field, _) = host_access(image.as_deref(), command, runtime, backup)?;
+    (field != "podTemplate" && Some(&field) != runtime.options().privilege().as_ref())
+        .then_some(field)
 }
 
 /// The grants that a goal uses, each with a field.
-fn needs(spec: &Application) -> impl Iterator<Item = (Grant, String)> {
+pub(crate) fn needed_grants(spec: &Application) -> impl Iterator<Item = (Grant, String)> {
     let mut services = spec.services.iter();
     let hosts = services.find_map(|(name, it)| {
         Some((
             Grant::Hosts,
-            format!("spec.services.{name}.{}", host_field(it)?),
+            format!(
+                "spec.services.{name}.{}",
+                host_field((&it.image, &it.command), &it.runtime, it.backup.as_deref())?
+            ),
         ))
     });
     let preemption = (spec.priority > 0).then(|| {
@@ -69,37 +69,6 @@ fn needs(spec: &Application) -> impl Iterator<Item = (Grant, String)> {
 impl Grants {
     pub(crate) fn is_empty(&self) -> bool {
         *self == Self::default()
-    }
-
-    /// The grants that keep the goals of a state from before [`Feature::Grants`] working.
-    pub(crate) fn used_in(kb: &KnowledgeBase) -> Self {
-        let mut used = Self::default();
-        let applications = kb
-            .applications
-            .iter()
-            .filter(|it| kb.volumes.transfer_by(it.0).is_none());
-        let revisions = kb.fleets.values().flat_map(|it| it.revisions.values());
-        for spec in applications
-            .map(|it| &it.1.spec)
-            .chain(revisions.map(|it| &*it.goal))
-        {
-            let namespace = &spec.name.namespace;
-            for (grant, _) in needs(spec).filter(|it| !kb.access.is_granted(namespace, it.0)) {
-                used.namespaces
-                    .entry(namespace.clone())
-                    .or_default()
-                    .insert(grant);
-            }
-            let backups = spec.services.values().filter_map(|it| it.backup.as_ref());
-            for backup in backups.filter(|_| spec.fleet.is_some() || spec.member.is_some()) {
-                let known = used
-                    .shared_repositories
-                    .entry(namespace.clone())
-                    .or_default();
-                known.insert(backup.repository.clone());
-            }
-        }
-        used
     }
 }
 
@@ -126,7 +95,7 @@ impl Access {
         let namespace = &spec.name.namespace;
         // No grant would help.
         self.check_restrictions(spec)?;
-        let mut lacking = needs(spec).filter(|it| !self.is_granted(namespace, it.0));
+        let mut lacking = needed_grants(spec).filter(|it| !self.is_granted(namespace, it.0));
         match lacking.next().filter(|_| meta.supports(Feature::Grants)) {
             Some((grant, path)) => Err(Refusal::Ungranted(Box::new(Ungranted {
                 path,
@@ -192,35 +161,5 @@ impl Access {
                 .or_default()
                 .extend(repositories);
         }
-    }
-}
-
-impl KnowledgeBase {
-    /// Refuses a deployer a change that enters an admin's service on the hosts: a command, or the image or a secret for which
-    /// `is_entered` holds.
-    ///
-    /// # Errors
-    /// With the service's field.
-    pub fn check_off_hosts(
-        &self,
-        namespace: &Name,
-        is_entered: impl Fn(&ServiceName, &Template) -> bool,
-    ) -> Result<(), Refusal> {
-        if !self.meta.supports(Feature::Grants) || self.access.is_granted(namespace, Grant::Hosts) {
-            return Ok(());
-        }
-        let templates = templates_in_use(&self.bindings, &self.applications, namespace);
-        for (name, it) in templates.filter(|it| is_entered(it.0, it.1)) {
-            let found = host_access(it.image.as_deref(), &it.command, &it.runtime, None);
-            if let Some((field, _)) = found.filter(|it| it.0 != "podTemplate") {
-                let path = format!("{field} of {name}");
-                return Err(Refusal::Ungranted(Box::new(Ungranted {
-                    path,
-                    namespace: namespace.clone(),
-                    grant: Grant::Hosts,
-                })));
-            }
-        }
-        Ok(())
     }
 }

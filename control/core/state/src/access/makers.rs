@@ -4,11 +4,11 @@
 
 use std::collections::BTreeSet;
 
-use control_model::{feature::Feature, name::Name};
+use control_model::name::Name;
 use serde::{Deserialize, Serialize};
 
 use super::{Access, Security, short};
-use crate::{clusters::Clusters, command::Command, meta::Meta};
+use crate::{clusters::Clusters, meta::Meta};
 
 /// Callers, as the audit log names them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -18,7 +18,8 @@ pub struct Maker {
     pub user: String,
 }
 
-const TOKEN: &str = "token:";
+/// Begins the name of a caller with a token.
+pub(crate) const TOKEN: &str = "token:";
 
 impl Security {
     /// The hash and the description of each token and join string that may still be used.
@@ -85,34 +86,7 @@ impl Security {
 }
 
 impl Access {
-    /// Follows up a command of `by` that has changed something.
-    pub(crate) fn follow_makers(&mut self, meta: &Meta, by: &str, command: &Command) {
-        if !meta.supports(Feature::Successions) {
-            return;
-        }
-        match command {
-            Command::CreateToken { hash, .. }
-            | Command::Invite { hash, .. }
-            | Command::InviteNode { hash, .. } => self.note_maker(hash, by),
-            Command::InviteMany(wish) => self.note_maker(&wish.hash, by),
-            Command::RevokeToken { name } => self.end_made_by(meta, &format!("{TOKEN}{name}"), by),
-            Command::RevokeCertificate {
-                holder,
-                certificate: None,
-            } => {
-                if let Some(("user", name)) = holder
-                    .splitn(4, '/')
-                    .nth(3)
-                    .and_then(|it| it.split_once('/'))
-                {
-                    self.end_made_by(meta, name, by);
-                }
-            }
-            _ => {}
-        }
-    }
-
-    fn note_maker(&mut self, hash: &str, by: &str) {
+    pub(crate) fn note_maker(&mut self, hash: &str, by: &str) {
         let security = &mut self.security;
         let name = by.strip_prefix(TOKEN).and_then(|it| it.parse().ok());
         let token = name.and_then(|it| security.tokens.get(&it));
@@ -127,7 +101,7 @@ impl Access {
         security.forget_makers();
     }
 
-    fn end_made_by(&mut self, meta: &Meta, caller: &str, by: &str) {
+    pub(crate) fn end_made_by(&mut self, meta: &Meta, caller: &str, by: &str) {
         let made = self.security.made_by(caller);
         let is_rotation =
             caller.starts_with(TOKEN) && (by == caller || made.iter().any(|it| it.1 == by));

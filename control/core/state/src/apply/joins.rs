@@ -4,10 +4,10 @@ use control_model::{feature::Feature, host::NodePath, name::Name};
 
 use super::{cluster, nodes};
 use crate::{
-    access::{Access, CHAIN, HOLDER, Join, NodeSigning, Renewal, check_hash, check_length},
+    access::{Access, CHAIN, HOLDER, Join, NodeSigning, Renewal, TOKEN, check_hash, check_length},
     base::KnowledgeBase,
     clusters::{Clusters, Successor, stale},
-    command::TakeOver,
+    command::{Command, TakeOver},
     meta::Meta,
     outcome::{Applied, Outcome, Refusal},
     query::joins::{Applicant, may_join},
@@ -206,4 +206,31 @@ pub(super) fn revoke_certificate(
         end_succession(meta, clusters, access, holder);
     }
     access.add_revocation(meta, holder, certificate)
+}
+
+/// Follows up a command of `by` that has changed something.
+pub(super) fn follow_makers(access: &mut Access, meta: &Meta, by: &str, command: &Command) {
+    if !meta.supports(Feature::Successions) {
+        return;
+    }
+    match command {
+        Command::CreateToken { hash, .. }
+        | Command::Invite { hash, .. }
+        | Command::InviteNode { hash, .. } => access.note_maker(hash, by),
+        Command::InviteMany(wish) => access.note_maker(&wish.hash, by),
+        Command::RevokeToken { name } => access.end_made_by(meta, &format!("{TOKEN}{name}"), by),
+        Command::RevokeCertificate {
+            holder,
+            certificate: None,
+        } => {
+            if let Some(("user", name)) = holder
+                .splitn(4, '/')
+                .nth(3)
+                .and_then(|it| it.split_once('/'))
+            {
+                access.end_made_by(meta, name, by);
+            }
+        }
+        _ => {}
+    }
 }

@@ -68,7 +68,7 @@ fn another_file_a_damaged_one_and_a_later_one_are_refused() {
     let text = write(&World::new().kb).unwrap();
     let damaged = format!("{}A\n", text.trim_end());
     assert!(matches!(read(&damaged), Err(BackupError::Damaged { .. })));
-    let later = text.replacen("\"version\":2", "\"version\":3", 1);
+    let later = text.replacen("\"version\":2", "\"version\":4", 1);
     assert!(matches!(read(&later), Err(BackupError::Newer { .. })));
     let level = text.replacen("\"level\":0", "\"level\":99", 1);
     assert!(matches!(read(&level), Err(BackupError::Newer { .. })));

@@ -180,6 +180,7 @@ fn exports_and_goal_files_never_overwrite_each_other() {
 #[test]
 fn an_application_has_one_source() {
     let mut world = world();
+    world.grant_hosts("default");
     let other = SHOP.replace("cost: 1", "latency: 1");
     let apply = |text: &str| Declaration::Apply(goal::parse(text).unwrap().remove(0));
     let app = service("default/shop/front").app();

@@ -184,7 +184,7 @@ fn an_agent_that_keeps_changing_its_facts_fills_only_a_part_of_the_audit_log() {
     }
     let audit = &world.kb.access().security().audit;
     assert_eq!(audit.len(), 100);
-    assert!(audit[99].what.ends_with("to r119"));
+    assert!(audit[99].what.contains("to r119 "));
 }
 
 #[test]
@@ -272,7 +272,10 @@ fn an_agents_change_of_its_facts_is_audited_once() {
     );
     assert_eq!(
         audit,
-        [("cluster:edge", "change its own region from de to us")]
+        [(
+            "cluster:edge",
+            "change its own region from de to us (it counts only if an admin accepts it)"
+        )]
     );
 }
 
@@ -311,11 +314,16 @@ fn a_secret_that_rests_on_a_clusters_own_word_is_named_until_that_is_stated() {
         (Vec::from_iter(secrets), Vec::from_iter(facts))
     };
     assert_eq!(unguarded(&world, "cloud"), (vec![], vec![]));
+    // Its tier is recorded.
+    assert_eq!(unguarded(&world, "edge"), (vec![], vec![]));
+    world.apply(&secret_goal("")).unwrap();
+    world.agent("edge").facts.namespaces = Some([name("team")].into());
+    world.register("edge");
     assert_eq!(
         unguarded(&world, "edge"),
-        (vec!["default/password".to_owned()], vec![Fact::Tier])
+        (vec!["default/password".to_owned()], vec![Fact::Namespaces])
     );
-    state(&mut world, "edge", r#"{"tier":"edge"}"#, &[]).unwrap();
+    state(&mut world, "edge", r#"{"namespaces":["team"]}"#, &[]).unwrap();
     assert_eq!(unguarded(&world, "edge"), (vec![], vec![]));
 }
 
@@ -437,7 +445,7 @@ fn no_demand_on_a_class_is_met_by_a_claim_or_its_absence() {
 }
 
 #[test]
-fn other_labels_count_as_reported_and_stated_ones_guard_secrets() {
+fn other_labels_count_once_accepted_and_stated_ones_guard_secrets() {
     for (rest, place) in [
         ("In, values: [b, c]", "fog"),
         ("NotIn, values: [a, b]", "edge"),
@@ -447,6 +455,9 @@ fn other_labels_count_as_reported_and_stated_ones_guard_secrets() {
         let mut world = with_secret();
         claim_label(&mut world, "cloud", "weft.dev/zone", "a");
         claim_label(&mut world, "fog", "weft.dev/zone", "b");
+        for cluster in ["cloud", "fog"] {
+            state(&mut world, cluster, "{}", &[Fact::Labels]).unwrap();
+        }
         let fields = format!(
             "constraints: {{ matchExpressions: [{{ key: weft.dev/zone, operator: {rest} }}] }}"
         );

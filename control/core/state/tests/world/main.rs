@@ -14,6 +14,7 @@ mod promises;
 mod publish;
 mod quota;
 mod secret;
+mod sites;
 mod table;
 
 use control_planner::world::World;

@@ -335,6 +335,9 @@ fn a_cluster_is_not_told_the_holder_in_another_namespace() {
     let mut world = upgraded(World::new());
     allow(&mut world, "shop").unwrap();
     world.apply(&publishing("one", "true")).unwrap();
+    ["default", "shop"]
+        .into_iter()
+        .for_each(|it| world.grant_hosts(it));
     for (app, holder) in [("two", WEB), ("shop/two", "a service of another namespace")] {
         let spec = control_model::goal::parse(&publishing(app, "true"))
             .unwrap()

@@ -52,7 +52,7 @@ impl Mesh {
             parse::<Node>(json!({
                 "cluster": cluster, "name": name, "number": number, "ready": true, "cpu_milli": 1, "memory_bytes": 1,
                 "gpus": 0, "underlay": ["198.51.100.1"], "applied": [1, 1], "rtt_us": {},
-                "paths": paths.collect::<Value>(), "version": VERSION, "tunnel_mtu": 1420,
+                "paths": paths.collect::<Value>(), "version": VERSION, "tunnel_mtu": 1420, "checks_callers": true,
             }))
         };
         let nodes: Vec<_> = (1..).zip(names).map(node).collect();

@@ -68,6 +68,7 @@ pub(super) async fn show(
     responses((status = 200, body = Changed), (status = 404, body = Problem)))]
 pub(super) async fn steer(
     State(lead): Shared,
+    scope: Scope,
     key: Key,
     Path((namespace, name)): Path<(String, String)>,
     body: JsonBody<FleetRequest>,
@@ -85,8 +86,14 @@ pub(super) async fn steer(
         (FleetAction::Abort, _) => FleetStep::Abort,
         (FleetAction::Prune, _) => FleetStep::Prune,
     };
+    let fleet = parse_name("fleet", &format!("{namespace}/{name}"))?;
+    if let FleetStep::RollBack(revision) = step
+        && !scope.is_admin()
+    {
+        (lead.replica).read(|base| base.check_fleet_rollback(&fleet, revision))?;
+    }
     let command = Command::Fleet {
-        fleet: parse_name("fleet", &format!("{namespace}/{name}"))?,
+        fleet,
         generation: None,
         step,
     };

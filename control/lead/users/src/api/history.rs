@@ -197,6 +197,7 @@ fn scalings_in(base: &KnowledgeBase, app: &AppName) -> Vec<Scaling> {
     responses((status = 200, body = Changed), (status = 404, body = Problem), (status = 409, body = Problem)))]
 pub(super) async fn roll_back(
     State(lead): Shared,
+    scope: Scope,
     key: Key,
     Path(path): Path<(String, String, String)>,
     wish: JsonBody<RollbackRequest>,
@@ -204,6 +205,9 @@ pub(super) async fn roll_back(
     let RollbackRequest { revision } = json_body(wish)?;
     check_level(&lead, "rollbacks", Feature::Rollouts.level())?;
     let service = known(&lead, path).await?;
+    if !scope.is_admin() {
+        (lead.replica).read(|base| base.check_rollback(&service, revision))?;
+    }
     let request = key.request(format!("{revision:?}").as_bytes());
     change(
         &lead,

@@ -23,7 +23,7 @@ impl Workstation {
         };
         fs::write(desk.dir.path().join("hosts"), "127.0.0.1 localhost\n").unwrap();
         desk.done(
-            "weft init --dir ca --mesh demo && weft cert issue --ca ca --role user --name ann --out ann &&
+            "weft init --dir ca --mesh demo && weft cert issue --ca ca --role user --name ann --access admin --out ann &&
             for lead in a b c; do weft cert issue --ca ca --role lead --name $lead --out lead-$lead; done",
         );
         desk.write_goals("small", 1, 3);

@@ -163,7 +163,7 @@ fn no_byte_goes_to_a_cluster_that_a_constraint_rules_out() {
     let region = newest().kb.clusters()[&name("cloud")].facts.region.clone();
     let mut world = serving(&format!("constraints: {{ residency: [{region}] }}"), 4_096);
     world.agent("edge").facts.region = "elsewhere".to_owned();
-    world.register("edge");
+    world.accept_facts("edge");
     world.settle();
     assert!(
         world

@@ -3,17 +3,13 @@
 //! A derived value is HMAC-SHA-256 of the cluster's name, in hexadecimal digits. Backups depend on it, so it must never change.
 
 use control_model::{
-    feature::Feature,
-    goal::Backup,
-    name::{Name, ServiceName},
+    name::Name,
     secret::{BACKUP_PASSWORD, BACKUP_VARIABLES, Value, variables},
 };
-use ring::hmac;
 use serde::{Deserialize, Serialize};
 
 use super::{Access, Secret, checked};
 use crate::{
-    base::KnowledgeBase,
     meta::Meta,
     outcome::{Applied, Outcome},
 };
@@ -51,16 +47,13 @@ pub enum SiteChange {
 }
 
 fn derived(key: &[u8], site: &Name) -> String {
-    let tag = hmac::sign(
-        &hmac::Key::new(hmac::HMAC_SHA256, key),
-        site.as_str().as_bytes(),
-    );
-    tag.as_ref().iter().map(|it| format!("{it:02x}")).collect()
+    let tag = hmac_sha256::HMAC::mac(site.as_str(), key);
+    tag.iter().map(|it| format!("{it:02x}")).collect()
 }
 
 impl Secret {
     /// The value that no other site gets.
-    pub(super) fn of_site(&self, site: &Name) -> Option<Value> {
+    pub(crate) fn of_site(&self, site: &Name) -> Option<Value> {
         let generated =
             || Value::new(&derived(self.value.reveal(), site).as_bytes()[..GENERATED_DIGITS]);
         (self.sites.get(site).cloned())
@@ -68,7 +61,7 @@ impl Secret {
     }
 
     /// The shared variables of a backup with a site's own password. A line that the host will refuse loses its text.
-    fn with_own_password(&self, site: &Name) -> Value {
+    pub(crate) fn with_own_password(&self, site: &Name) -> Value {
         let text = String::from_utf8_lossy(self.value.reveal());
         let mut lines = Vec::new();
         for (number, variable) in variables(&text) {
@@ -125,42 +118,5 @@ impl Access {
             true => self.delete_secret(namespace, name),
             false => self.put_secret(meta, (namespace, name), secret),
         }
-    }
-}
-
-impl KnowledgeBase {
-    /// True if the secret has a value for this service.
-    #[must_use]
-    pub fn has_secret(&self, service: &ServiceName, name: &Name) -> bool {
-        let secret = self.access.secrets.get(&service.namespace, name);
-        secret.is_some_and(|it| match (it.kind, self.applications.site_of(service)) {
-            (SecretKind::Shared, _) | (SecretKind::Generated, Some(_)) => true,
-            (SecretKind::PerSite, Some(site)) => it.sites.contains_key(site),
-            (_, None) => false,
-        })
-    }
-
-    /// The variables that open a service's backups.
-    pub(crate) fn backup_secret(&self, service: &ServiceName, backup: &Backup) -> Option<Value> {
-        let secret = self
-            .access
-            .secrets
-            .get(&service.namespace, &backup.secret)?;
-        let site = self.applications.site_of(service);
-        let own = site.and_then(|it| secret.of_site(it));
-        if own.is_some() || !secret.kind.is_shared() {
-            return own;
-        }
-        let shared = self
-            .access
-            .grants
-            .shared_repositories
-            .get(&service.namespace);
-        let is_shared = !self.meta.supports(Feature::SiteSecrets)
-            || shared.is_some_and(|it| it.contains(&backup.repository));
-        Some(
-            site.filter(|_| !is_shared)
-                .map_or_else(|| secret.value.clone(), |it| secret.with_own_password(it)),
-        )
     }
 }

@@ -90,6 +90,7 @@ fn new_slots_are_bound_at_once_and_the_same_file_changes_nothing() {
 #[test]
 fn a_cluster_that_keeps_the_goal_keeps_it_through_scaling() {
     let mut world = running("max: 4");
+    world.grant_hosts("default");
     let sync = Command::Declare {
         cluster: name("edge"),
         session: world.agent("edge").session,

@@ -326,9 +326,10 @@ mod tests {
             parse(&name, &document).unwrap()
         };
         let mut base = fixture::base();
-        *base.raw().level = Feature::SafeData.level();
+        *base.raw().level = Feature::SafeData.level() - 1;
         let stored = Declaration::Apply(spec("a"));
         apply::declarations::declare(&mut base, &cluster, &stored).unwrap();
+        *base.raw().level = Feature::SafeData.level();
         let edited = Declaration::Apply(spec("b").with_safe_defaults());
         for (program, due) in [("a", vec![]), ("b", vec![edited])] {
             let mut round = Round {

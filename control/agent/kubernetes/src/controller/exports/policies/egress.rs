@@ -119,3 +119,6 @@ pub(super) fn port(said: &NetworkPolicyPort) -> Option<(Protocol, PolicyPort)> {
     };
     Some((serde_json::from_value(json!(protocol)).ok()?, port))
 }
+
+#[cfg(test)]
+mod tests;
