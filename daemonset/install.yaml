@@ -456,7 +456,7 @@ spec:
                         type: object
                       type: array
                     egress:
-                      description: "`none`: instances reach only their links; `host` when it is left out."
+                      description: "`none`: instances reach only their links; `all`: a cloud's metadata service too; `host` when it is left out."
                       x-kubernetes-int-or-string: true
                     entrypoint:
                       description: Like `command`, but always a program of the image, in place of its entrypoint.
@@ -2054,6 +2054,7 @@ spec:
             - --pod-cluster=first
             - --lease=30s
             - --share=default
+            - --share-only-with=first
             - $(START)
           ports:
             - { name: weft, containerPort: 7000 }
