@@ -234,3 +234,23 @@ async fn empty_leads_send_nothing_to_a_cluster_that_has_seen_more_until_a_user_g
     })
     .await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_restore_brings_back_the_deleted_value_of_one_site() {
+    let mesh = TestMesh::at_level(&["a"], LEVEL).await;
+    let _agent = TestAgent::open(&mesh, "a", "edge", None).await;
+    let (shared, own) = ("/v1/secrets/shop/key", "/v1/secrets/shop/key/clusters/edge");
+    for path in [shared, own] {
+        mesh.ask_ok("a", "POST", path, "text").await;
+    }
+    let typo = mesh
+        .ask("a", "POST", &own.replace("edge", "egde"), "text")
+        .await;
+    assert_eq!(typo.0, StatusCode::NOT_FOUND);
+    let backup = mesh.ask_ok("a", "GET", "/v1/backup", "").await;
+    mesh.ask_ok("a", "DELETE", own, "").await;
+    mesh.ask_ok("a", "POST", "/v1/restore", &backup).await;
+    let listed = mesh.ask_ok("a", "GET", "/v1/secrets", "").await;
+    assert!(listed.contains(r#""clusters":["edge"]"#), "{listed}");
+    mesh.end().await;
+}

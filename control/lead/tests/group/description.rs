@@ -165,19 +165,23 @@ impl<'a> Checker<'a> {
     }
 
     /// Checks a watch up to its first bookmark, before which there must be an object.
-    async fn watch(&self, kind: &str) {
+    async fn watch(&self, kind: &str) -> Result<(), String> {
         let uri = format!("/v1/watch/{kind}");
         let request = Request::get(&uri).body(Bytes::new()).unwrap();
         let channel = self.mesh.channel("viewer", "a");
         let (status, mut lines) = follow(channel, request).await.unwrap();
-        for count in 0.. {
-            let line = lines.next().await.unwrap().unwrap();
+        let mut count = 0;
+        // A lead that loses contact with the others ends its watches.
+        while let Some(line) = lines.next().await.unwrap() {
             let line = str::from_utf8(&line).unwrap();
             self.check(("GET", &uri), status.as_u16(), line);
             if line.contains("bookmark") {
-                return assert!(count > 0, "no {kind}");
+                assert!(count > 0, "no {kind}");
+                return Ok(());
             }
+            count += 1;
         }
+        Err(format!("the watch of {kind} has ended"))
     }
 
     fn finish(self) {
@@ -242,7 +246,7 @@ async fn use_application(api: &Checker<'_>, agent: &mut TestAgent) -> Result<(),
         "migrations",
     ] {
         api.ok(&format!("GET /v1/{kind}"), "").await;
-        api.watch(kind).await;
+        api.watch(kind).await?;
     }
     api.ok("DELETE /v1/migrations/shop/one/web/0", "").await;
     api.expect(409, "DELETE /v1/migrations/shop/two/web/0", "")

@@ -82,7 +82,13 @@ async fn an_identity_token_opens_the_api_as_far_as_the_rules_say() {
     }
     let (_, log): (_, List<AuditEntry>) = mesh.get("a", "/v1/audit").await;
     let said: Vec<_> = log.items.iter().map(|it| (&*it.by, &*it.what)).collect();
-    assert_eq!(said, [("oidc:ann", "apply shop/one")]);
+    assert_eq!(
+        said,
+        [
+            ("oidc:ann", "apply shop/one"),
+            ("user", "grant hosts to namespace shop")
+        ]
+    );
 
     // An unknown key triggers a fetch, which drops the old key.
     issuer.rotate(&second);

@@ -226,6 +226,7 @@ async fn a_token_opens_the_api_s_own_door_as_far_as_its_access_goes() {
         said,
         [
             ("token:ci", "apply shop/one"),
+            ("user", "grant hosts to namespace shop"),
             ("user", "create token ci (deployer/shop)"),
         ]
     );

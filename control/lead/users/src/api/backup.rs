@@ -66,12 +66,12 @@ pub(super) async fn restore(
         lead.replica
             .read(|base| base.access().secrets().get(namespace, name).is_none())
     };
-    let missing = secrets
-        .iter()
-        .filter(|(namespace, name, _)| is_missing(*namespace, *name));
-    let commands =
-        missing.flat_map(|(namespace, name, it)| super::secrets::restoring(namespace, name, it));
-    for commands in pieces(commands.collect()) {
+    let commands = lead.replica.read(|base| {
+        let restoring =
+            |(namespace, name, it)| super::secrets::restoring(base, (namespace, name), it);
+        Vec::from_iter(secrets.iter().flat_map(restoring))
+    });
+    for commands in pieces(commands) {
         lead.propose(commands).await?;
     }
     let command = Command::RestoreText(text.to_owned());

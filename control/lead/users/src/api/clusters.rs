@@ -268,7 +268,33 @@ pub(super) async fn forget(
     if let Ok(cluster) = cluster.parse() {
         lead.catch_up().await?;
         lead.replica.read(|base| check_given_up(base, &cluster))?;
+        lead.replica.read(|base| check_no_member(base, &cluster))?;
     }
     let command = |cluster| Command::ForgetCluster { cluster, abandon };
     ask(&lead, key.request(b""), &cluster, WHAT, command).await
+}
+
+/// A fleet's member is never placed elsewhere, so waiting would not help.
+fn check_no_member(
+    base: &KnowledgeBase,
+    cluster: &Name,
+) -> Result<(), control_state::outcome::Refusal> {
+    let is_kept = base.clusters().is_lost(cluster)
+        && base
+            .clusters()
+            .get(cluster)
+            .is_some_and(|it| it.drained_since_ms.is_none());
+    match base
+        .fleets()
+        .iter()
+        .find(|it| is_kept && it.1.sites.contains_key(cluster))
+    {
+        Some((fleet, _)) => Err(control_state::outcome::Refusal::ClusterInUse {
+            cluster: cluster.clone(),
+            problem: format!(
+                "it has a member of fleet {fleet}: run weft cluster drain {cluster} first"
+            ),
+        }),
+        None => Ok(()),
+    }
 }

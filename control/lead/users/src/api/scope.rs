@@ -114,8 +114,9 @@ impl Scope {
         {
             return Ok(());
         }
+        let first = namespaces.first().map_or("NAMESPACE", |it| it);
         let takes = format!(
-            "viewer, deployer/{namespace} or admin, or the grant logs (weft namespace grant)"
+            "viewer, deployer/{namespace} or admin, or that an admin runs weft namespace grant {first} logs"
         );
         Err(Refusal::access(
             &self.caller,

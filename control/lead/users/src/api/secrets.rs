@@ -110,12 +110,13 @@ async fn check_off_hosts(
         .await
 }
 
-/// The commands that bring back a backup's secret.
+/// The commands that bring back the values of a backup's secret that are missing now.
 pub(super) fn restoring(
-    namespace: &Name,
-    name: &Name,
+    base: &KnowledgeBase,
+    (namespace, name): (&Name, &Name),
     secret: &control_state::access::Secret,
 ) -> Vec<Command> {
+    let present = base.access().secrets().get(namespace, name);
     let change = |change| Command::ChangeSiteSecret {
         namespace: namespace.clone(),
         name: name.clone(),
@@ -135,7 +136,9 @@ pub(super) fn restoring(
     let sites = secret
         .sites
         .iter()
+        .filter(|(site, _)| present.is_none_or(|it| !it.sites.contains_key(*site)))
         .map(|(site, it)| change(SiteChange::Set(site.clone(), it.clone())));
+    let first = first.filter(|_| present.is_none_or(|it| it.kind == SecretKind::PerSite));
     first.into_iter().chain(sites).collect()
 }
 
@@ -221,7 +224,7 @@ pub(super) async fn generate(
     .await
 }
 
-/// Sets the value that the members of fleets get in one cluster, which may join later.
+/// Sets the value that the members of fleets get in one cluster, which exists or is invited.
 #[utoipa::path(post, path = "/v1/secrets/{namespace}/{name}/clusters/{site}",
     params(("namespace" = String, Path), ("name" = String, Path), ("site" = String, Path), SiteSecretQuery),
     request_body(content = Vec<u8>, content_type = "application/octet-stream"),
@@ -248,7 +251,16 @@ pub(super) async fn set_for_site(
         }
         (false, true) => return Err(Refusal::field("body", "", "the value is empty")),
     };
-    let wish = SiteChange::Set(parse_name("cluster", &site)?, value);
+    let site = parse_name("cluster", &site)?;
+    lead.catch_up().await?;
+    let is_known = |base: &KnowledgeBase| {
+        base.clusters().contains_key(&site)
+            || base.access().security().invitations.contains_key(&site)
+    };
+    if !lead.replica.read(is_known) {
+        return Err(control_state::outcome::Refusal::UnknownCluster(site).into());
+    }
+    let wish = SiteChange::Set(site, value);
     change_sites(&lead, &scope, key.request(&body), &(namespace, name), wish).await
 }
 
