@@ -6,7 +6,7 @@ use control_model::name::Name;
 
 pub use self::{
     agent_nodes::{AgentNodes, NodeSigning},
-    grants::{Grants, Ungranted},
+    grants::Grants,
     invitations::{Invitation, Invitations, Join, Renewal, TokenUse},
     makers::Maker,
     node_invitations::{NodeInvitation, NodeInvitations, NodeRenewal},

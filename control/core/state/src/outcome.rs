@@ -3,6 +3,7 @@
 use control_model::{
     catalogue::MessageCode,
     goal::InvalidField,
+    grant::Grant,
     host::NodePath,
     name::{AppName, Name, ServiceName, Slot},
 };
@@ -192,7 +193,7 @@ pub enum Refusal {
         way_out: String,
     },
     #[error("{0}")]
-    Ungranted(Box<crate::access::Ungranted>),
+    Ungranted(Box<Ungranted>),
     #[error("services of the namespace reach their hosts: {0}; change or delete them first")]
     StillOnHosts(String),
     /// The specification breaks a rule that the goal file's parser checks.
@@ -204,6 +205,15 @@ impl From<InvalidField> for Refusal {
     fn from(InvalidField { path, problem }: InvalidField) -> Self {
         Self::Invalid { path, problem }
     }
+}
+
+/// A field that needs a grant which its namespace lacks.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+#[error("{path} reaches beyond namespace {namespace}, which only an admin may do by default: ask one to run weft namespace grant {namespace} {}", grant.as_str())]
+pub struct Ungranted {
+    pub path: String,
+    pub namespace: Name,
+    pub grant: Grant,
 }
 
 impl Refusal {

@@ -93,7 +93,8 @@ fn a_tag_follows_the_registry_and_a_pinned_digest_does_not() {
 fn a_stored_tag_serves_through_an_outage_but_not_after_its_deletion() {
     let (host, registry) = (Host::new(), Mock::start());
     let tag = registry.push("1", &[Layer::file("a", "")]);
-    let image = host.pull(&tag).unwrap();
+    let mut image = host.pull(&tag).unwrap();
+    assert!(!std::mem::replace(&mut image.resolved.is_stale, true));
     for status in [429, 503] {
         registry.inject("manifests", Fault::Status(status));
         assert_eq!(host.pull(&tag).as_ref(), Ok(&image));

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use super::{Access, host_access, namespaces::MAX_NAMESPACES};
 use crate::{
     meta::Meta,
-    outcome::{Applied, Outcome, Refusal},
+    outcome::{Applied, Outcome, Refusal, Ungranted},
 };
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -23,15 +23,6 @@ pub struct Grants {
     pub namespaces: BTreeMap<Name, BTreeSet<Grant>>,
     /// By namespace, the `backup.repository` of each fleet from before [`Feature::SiteSecrets`]. Its members' backups have one password.
     pub shared_repositories: BTreeMap<Name, BTreeSet<String>>,
-}
-
-/// A field that needs a grant which its namespace lacks.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
-#[error("{path} reaches beyond namespace {namespace}, which only an admin may do by default: ask one to run weft namespace grant {namespace} {}", grant.as_str())]
-pub struct Ungranted {
-    pub path: String,
-    pub namespace: Name,
-    pub grant: Grant,
 }
 
 /// The first field that reaches the host. A `podTemplate` is subject to its cluster's own admission, and privileges to their own right.

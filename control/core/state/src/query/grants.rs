@@ -8,9 +8,9 @@ use control_model::{
 
 use super::namespaces::templates_in_use;
 use crate::{
-    access::{Grants, Ungranted, host_field, needed_grants},
+    access::{Grants, host_field, needed_grants},
     base::KnowledgeBase,
-    outcome::Refusal,
+    outcome::{Refusal, Ungranted},
     template::Template,
 };
 

@@ -275,10 +275,7 @@ pub(super) async fn forget(
 }
 
 /// A fleet's member is never placed elsewhere, so waiting would not help.
-fn check_no_member(
-    base: &KnowledgeBase,
-    cluster: &Name,
-) -> Result<(), control_state::outcome::Refusal> {
+fn check_no_member(base: &KnowledgeBase, cluster: &Name) -> Result<(), outcome::Refusal> {
     let is_kept = base.clusters().is_lost(cluster)
         && base
             .clusters()
@@ -289,7 +286,7 @@ fn check_no_member(
         .iter()
         .find(|it| is_kept && it.1.sites.contains_key(cluster))
     {
-        Some((fleet, _)) => Err(control_state::outcome::Refusal::ClusterInUse {
+        Some((fleet, _)) => Err(outcome::Refusal::ClusterInUse {
             cluster: cluster.clone(),
             problem: format!(
                 "it has a member of fleet {fleet}: run weft cluster drain {cluster} first"

@@ -6,7 +6,7 @@ use axum::{
     body::Bytes,
     extract::{Path, Query, State, rejection::QueryRejection},
 };
-use control_api::http::{Changed, List, ReadQuery, Secret, SecretQuery, SiteSecretQuery};
+use control_api::http::{Changed, List, Problem, ReadQuery, Secret, SecretQuery, SiteSecretQuery};
 use control_model::{feature::Feature, name::Name, secret::Value};
 use control_state::{
     access::{History, SecretKind, SiteChange},
@@ -229,7 +229,7 @@ pub(super) async fn generate(
     params(("namespace" = String, Path), ("name" = String, Path), ("site" = String, Path), SiteSecretQuery),
     request_body(content = Vec<u8>, content_type = "application/octet-stream"),
     operation_id = "set_site_secret",
-    responses((status = 200, body = Changed)))]
+    responses((status = 200, body = Changed), (status = 404, body = Problem)))]
 pub(super) async fn set_for_site(
     State(lead): Shared,
     scope: Scope,
