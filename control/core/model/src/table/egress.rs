@@ -82,7 +82,7 @@ struct Callee<'a> {
     ports: &'a [Port],
 }
 
-/// Whether a selector holds by labels that may be incomplete.
+/// True if a selector holds by labels that may be incomplete.
 fn surely_matches(selector: &LabelSelector, known: &Labels) -> bool {
     selector.keys().all(|it| known.contains_key(it)) && selector.matches(known)
 }
@@ -169,7 +169,7 @@ impl EgressPolicies {
         callable.map(|it| (it.name.clone(), verdicts(it))).collect()
     }
 
-    /// Whether a rule of namespace `own` names the callee.
+    /// True if a rule of namespace `own` names the callee.
     fn reaches(&self, rule: &EgressRule, own: &str, callee: &Callee<'_>, mesh: &Mesh) -> bool {
         let names_it = |to: &Destination| match to {
             Destination::Block { cidr, except } => {
