@@ -13,6 +13,7 @@ use crate::{
     detach,
     error::Error,
     mac::Mac,
+    metadata,
     netns::{Netns, netlink},
     pair, pending,
     result::{self, NewAttachment},
@@ -42,6 +43,9 @@ pub(crate) async fn add(
         SPARE_IFNAME.clone_into(&mut ifname);
     }
     free(&netns, call, &ifname)?;
+    if config.blocks_metadata {
+        netns.inside(async |pod: &Handle| metadata::block(pod).await)?;
+    }
     let key = config.key(call, &ifname);
     let sandbox = path.to_string_lossy().into_owned();
     let reserve = Reserve {

@@ -5,7 +5,7 @@
 use std::{collections::BTreeMap, path::PathBuf};
 
 use netmanager_api::{
-    cni::{AttachmentKey, DEFAULT_SOCKET, EGRESS_BANDWIDTH, Resident},
+    cni::{AttachmentKey, DEFAULT_SOCKET, EGRESS_BANDWIDTH, Resident, blocks_metadata},
     stream::InstanceRef,
 };
 use serde::{Deserialize, Deserializer};
@@ -43,6 +43,8 @@ pub(crate) struct Config {
     pub(crate) prev_result: Option<Map<String, Value>>,
     /// Only pods with the annotation [`ATTACH`] are attached.
     pub(crate) is_by_annotation: bool,
+    /// True for the pod of a goal without `egress: all`.
+    pub(crate) blocks_metadata: bool,
     /// The namespaces whose pods need no annotation.
     namespaces: Vec<String>,
     /// `cni.dev/valid-attachments`; `None` when the key is missing.
@@ -177,6 +179,7 @@ impl Config {
             ifname,
             prev_result: raw.prev_result,
             is_by_annotation,
+            blocks_metadata: runtime.annotations.as_ref().is_some_and(blocks_metadata),
             namespaces,
             valid: raw.valid,
             mac: runtime.mac.or(args.mac),
@@ -197,6 +200,7 @@ impl Config {
 
     /// Takes the API server's word in their place.
     pub(crate) fn describe(&mut self, call: &Call, pod: &Resident) {
+        self.blocks_metadata = pod.blocks_metadata;
         let limit = pod.egress_bandwidth.clone();
         self.annotations
             .extend(limit.map(|it| (EGRESS_BANDWIDTH.to_owned(), it)));

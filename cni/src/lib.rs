@@ -19,6 +19,7 @@ mod config;
 mod detach;
 mod error;
 mod mac;
+mod metadata;
 mod netns;
 mod pair;
 mod pending;

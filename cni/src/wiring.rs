@@ -8,7 +8,7 @@
 //! ```
 //!
 //! The guards (`unreachable`) come first and go last. All routes carry protocol [`PROTOCOL`], so they are found
-//! again without state. Nothing else in the pod is touched.
+//! again without state.
 
 mod inspect;
 

@@ -535,6 +535,7 @@ fn a_limit_on_egress_comes_from_the_runtime_the_annotation_or_the_api_server() {
             names_weft: true,
             has_networks: false,
             egress_bandwidth: listed.map(str::to_owned),
+            blocks_metadata: false,
         };
         door.list("shop/web", resident);
         let add = Plugin::new("ADD", &door)

@@ -128,6 +128,7 @@ fn a_runtime_that_passes_only_the_pods_name_attaches_those_that_ask() {
                 "shop/web",
                 Resident {
                     egress_bandwidth: None,
+                    blocks_metadata: false,
                     uid,
                     is_attached,
                     names_weft: !has_networks,

@@ -8,6 +8,7 @@ mod check;
 mod errors;
 mod forget;
 mod kill;
+mod metadata;
 mod netns;
 mod plugin;
 mod server;

@@ -20,7 +20,8 @@
 //! startup. A name that starts with a dot marks a file still being written.
 
 use std::{
-    net::{Ipv4Addr, Ipv6Addr},
+    collections::BTreeMap,
+    net::{IpAddr, Ipv4Addr, Ipv6Addr},
     path::{Path, PathBuf},
 };
 
@@ -33,6 +34,23 @@ pub const VERSIONS: [&str; 5] = ["0.3.0", "0.3.1", "0.4.0", "1.0.0", "1.1.0"];
 pub const DEFAULT_SOCKET: &str = "/run/weft/cni.sock";
 /// Kubernetes' annotation for the rate at which a pod may send: a quantity of bits per second.
 pub const EGRESS_BANDWIDTH: &str = "kubernetes.io/egress-bandwidth";
+/// The annotation that every pod of a goal has. It names the version of the pod template.
+pub const TEMPLATE_VERSION: &str = "weft.dev/version";
+/// The annotation of a pod whose goal says `egress: all`.
+pub const REACHES_METADATA: &str = "weft.dev/reaches-metadata";
+/// Clouds' metadata services: the address that most use, then those of ECS, Alibaba, Scaleway and Azure's WireServer; those of AWS, Google,
+/// Scaleway and Linode. Clouds answer DNS and NTP at these addresses too.
+pub const METADATA_SERVICES: [IpAddr; 9] = [
+    IpAddr::V4(Ipv4Addr::new(169, 254, 169, 254)),
+    IpAddr::V4(Ipv4Addr::new(169, 254, 170, 2)),
+    IpAddr::V4(Ipv4Addr::new(100, 100, 100, 200)),
+    IpAddr::V4(Ipv4Addr::new(169, 254, 42, 42)),
+    IpAddr::V4(Ipv4Addr::new(168, 63, 129, 16)),
+    IpAddr::V6(Ipv6Addr::new(0xfd00, 0xec2, 0, 0, 0, 0, 0, 0x254)),
+    IpAddr::V6(Ipv6Addr::new(0xfd20, 0xce, 0, 0, 0, 0, 0, 0x254)),
+    IpAddr::V6(Ipv6Addr::new(0xfd00, 0x42, 0, 0, 0, 0, 0, 0x42)),
+    IpAddr::V6(Ipv6Addr::new(0xfd00, 0xa9fe, 0xa9fe, 0, 0, 0, 0, 1)),
+];
 /// The longest line either side accepts, bytes.
 pub const MAX_LINE: usize = 1 << 20;
 
@@ -112,6 +130,15 @@ pub struct Resident {
     /// Its annotation [`EGRESS_BANDWIDTH`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub egress_bandwidth: Option<String>,
+    /// The result of [`blocks_metadata`].
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub blocks_metadata: bool,
+}
+
+/// True if a pod with these annotations must not reach the [`METADATA_SERVICES`]. Users' own pods may.
+#[must_use]
+pub fn blocks_metadata(annotations: &BTreeMap<String, String>) -> bool {
+    annotations.contains_key(TEMPLATE_VERSION) && !annotations.contains_key(REACHES_METADATA)
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -144,6 +144,9 @@ pub(super) fn smoke(bed: &Testbed) -> Result<()> {
         annotated::both_answer(bed)
     })?;
     bed.soon("the goal's VIP answers", || goals::serves(bed, load::SITE))?;
+    bed.soon("the goal's pod is kept from metadata services", || {
+        goals::only_the_site_is_kept_from_metadata(bed)
+    })?;
     policies::default_deny(bed)?;
     foreign::is_refused(bed)?;
     foreign::calico_picks_the_nodes_link(bed);

@@ -18,6 +18,7 @@ use control_model::{
     },
     name::ServiceName,
 };
+use netmanager_api::cni;
 use serde_json::{Map, Value, json};
 use weft_identity::fingerprint;
 
@@ -52,7 +53,7 @@ pub(crate) const ATTACH: &str = "weft.dev/attach";
 /// Multus' annotation for the same.
 pub(crate) const NETWORKS: &str = "k8s.v1.cni.cncf.io/networks";
 /// Names the version of the pod template, on the Deployment and on its pods.
-pub(crate) const VERSION: &str = "weft.dev/version";
+pub(crate) const VERSION: &str = cni::TEMPLATE_VERSION;
 /// The annotation that assigns a pod to an instance: `NUMBER@EPOCH`.
 pub(crate) const INSTANCE: &str = "weft.dev/instance";
 /// Lists the instances on their Deployment: `NUMBER@EPOCH=VERSION`, with commas.
@@ -318,8 +319,11 @@ impl Manifest {
             template["metadata"]["labels"][EGRESS] = json!("none");
         }
         if let Some(rate) = runtime.limits.egress_bandwidth {
-            let key = netmanager_api::cni::EGRESS_BANDWIDTH;
+            let key = cni::EGRESS_BANDWIDTH;
             template["metadata"]["annotations"][key] = json!(rate.as_bps().to_string());
+        }
+        if runtime.reaches_metadata {
+            template["metadata"]["annotations"][cni::REACHES_METADATA] = json!("true");
         }
         if let Some(spread) = run.spread {
             keep_apart(&mut template, run, spread);

@@ -59,6 +59,19 @@ pub(super) fn serves(bed: &Testbed, service: &str) -> Result<()> {
     pods::answers(&bed.berlin, "client", &load::address(bed, service)?).map(drop)
 }
 
+/// Reads the pods' rules and sends nothing. The plugin's own tests try them on a mock.
+pub(super) fn only_the_site_is_kept_from_metadata(bed: &Testbed) -> Result<()> {
+    let site = pods::ready(&bed.berlin, SITE_PODS, 1)?;
+    for pod in site.iter().map(String::as_str).chain(["client"]) {
+        let rules = bed.berlin.exec(pod, "busybox ip rule")?;
+        ensure!(
+            rules.contains("to 169.254.169.254") == site.contains(pod),
+            "{pod}: {rules}"
+        );
+    }
+    Ok(())
+}
+
 pub(super) fn apply(bed: &Testbed) -> Result<()> {
     bed.report.step("goal files by kubectl apply");
     // Smaller, and blind to latency: all nodes share this machine's processors, so their round trips are noise.

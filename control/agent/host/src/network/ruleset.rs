@@ -10,6 +10,8 @@ use control_model::goal::Protocol;
 use ipnet::IpNet;
 use netmanager_api::table::VISITOR_MARK;
 
+use netmanager_api::cni::METADATA_SERVICES;
+
 use super::{
     filter::REPLY_MARK,
     forwarding::{Forwarding, forced_ipv6_links},
@@ -21,11 +23,6 @@ use super::{
 };
 
 pub(super) const TABLE: &str = "weft";
-/// The address that most clouds use, then those of ECS, Alibaba, Scaleway and Azure's WireServer; those of AWS, Google, Scaleway and Linode.
-const METADATA: [&str; 2] = [
-    "ip daddr { 169.254.169.254, 169.254.170.2, 100.100.100.200, 169.254.42.42, 168.63.129.16 }",
-    "ip6 daddr { fd00:ec2::254, fd20:ce::254, fd00:42::42, fd00:a9fe:a9fe::1 }",
-];
 
 /// Destination NAT of a local port, within the family of its target.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -81,15 +78,17 @@ fn family(address: IpAddr) -> &'static str {
     if address.is_ipv4() { "ip" } else { "ip6" }
 }
 
-/// Rejects the instances' connections to metadata services. Clouds answer DNS and NTP at these addresses too.
+/// Rejects the instances' connections to metadata services.
 fn metadata_guard(state: &State) -> [String; 2] {
     let open = state.instances.iter().filter(|it| !it.1.blocks_metadata);
     let open = open.filter_map(|(pod, _)| state.addresses.get(pod));
     let others: String = open
         .map(|it| format!("iifname != \"{}\" ", veth::name(*it)))
         .collect();
-    METADATA.map(|to| {
-        format!("{to} iifname \"{LINK_PREFIX}*\" {others}tcp dport != 53 reject with tcp reset")
+    ["ip", "ip6"].map(|kind| {
+        let to = METADATA_SERVICES.iter().filter(|it| family(**it) == kind);
+        let to = Vec::from_iter(to.map(IpAddr::to_string)).join(", ");
+        format!("{kind} daddr {{ {to} }} iifname \"{LINK_PREFIX}*\" {others}tcp dport != 53 reject with tcp reset")
     })
 }
 

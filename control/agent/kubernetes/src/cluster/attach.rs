@@ -18,7 +18,7 @@ use control_model::{
 };
 use k8s_openapi::api::core::v1::Pod;
 use netmanager_api::{
-    cni::{EGRESS_BANDWIDTH, Resident},
+    cni::{EGRESS_BANDWIDTH, Resident, blocks_metadata},
     table::Protocol,
 };
 use weft_agent_driver::AttachedPods;
@@ -73,6 +73,7 @@ pub(crate) struct PodFacts {
     /// Its annotation for Multus.
     networks: String,
     egress_bandwidth: Option<String>,
+    blocks_metadata: bool,
     /// The time of its own annotation, in seconds since the epoch.
     annotated_at: Option<i64>,
     mistake: Option<String>,
@@ -120,6 +121,11 @@ impl PodFacts {
                 .to_owned(),
             egress_bandwidth: metadata::annotation(&pod.metadata, EGRESS_BANDWIDTH)
                 .map(|it| it.chars().take(32).collect()),
+            blocks_metadata: pod
+                .metadata
+                .annotations
+                .as_ref()
+                .is_some_and(blocks_metadata),
             annotated_at: annotations::attach_time(&pod.metadata),
             mistake,
             is_netmanager: name.is_some_and(|it| it == NETMANAGER),
@@ -221,6 +227,7 @@ impl PodInventory {
                 names_weft,
                 has_networks: !names_weft && !pod.networks.trim().is_empty(),
                 egress_bandwidth: pod.egress_bandwidth.clone(),
+                blocks_metadata: pod.blocks_metadata,
             };
             nodes
                 .entry(pod.node.as_str())

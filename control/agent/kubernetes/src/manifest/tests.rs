@@ -251,6 +251,18 @@ fn a_command_and_a_value_reach_the_instance_as_they_were_written() {
 }
 
 #[test]
+fn only_egress_all_opens_the_metadata_service() {
+    for is_open in [false, true] {
+        let mut run = run();
+        run.runtime.reaches_metadata = is_open;
+        let deployment = of(&run).unwrap().deployment(&service(), 1);
+        let annotations = deployment["spec"]["template"]["metadata"]["annotations"].clone();
+        let annotations = serde_json::from_value(annotations).unwrap();
+        assert_eq!(cni::blocks_metadata(&annotations), !is_open);
+    }
+}
+
+#[test]
 fn a_containers_fields_become_the_pods_and_its_login_a_secret_of_its_own() {
     let mut run = run();
     let runtime = &mut run.runtime;

@@ -135,8 +135,9 @@ pub(crate) fn host_access(
         _ if backup.is_some_and(|it| it.repository.starts_with('/')) => {
             field("backup.repository", "use S3")
         }
-        _ if runtime.reaches_metadata => field("egress", "leave it out"),
+        // Its cluster decides on such a pod, whose ServiceAccount may need the metadata service.
         _ if runtime.pod_template.is_some() => field("podTemplate", "leave it out"),
+        _ if runtime.reaches_metadata => field("egress", "leave it out"),
         _ => Some((runtime.privilege()?, "leave it out")),
     }
 }
