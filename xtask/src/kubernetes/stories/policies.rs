@@ -98,11 +98,52 @@ fn reach(bed: &Testbed, vip: &str, wanted: [&str; 3]) -> Result<()> {
     })
 }
 
+/// Limits `front` in both clusters. Its callee is a pod of its own cluster in paris, and a remote one in berlin.
+fn limit_egress(bed: &Testbed, vip: &str) -> Result<()> {
+    let to = |name: &str| json!([{ "podSelector": { "matchLabels": { "run": name } } }]);
+    let block = |cidr: &str| json!([{ "to": [{ "ipBlock": { "cidr": cidr } }] }]);
+    let all = "80 81";
+    for (claim, egress, ports) in [
+        (
+            "a pod that is denied all egress calls no VIP",
+            json!([]),
+            "",
+        ),
+        (
+            "an egress rule by label and port holds",
+            json!([{ "to": to("guarded"), "ports": [{ "port": 8080 }] }]),
+            "80",
+        ),
+        (
+            "one for other pods opens nothing",
+            json!([{ "to": to("other") }]),
+            "",
+        ),
+        (
+            "an ipBlock around the mesh opens it",
+            block("0.0.0.0/0"),
+            all,
+        ),
+        ("one beside the mesh does not", block("192.0.2.0/24"), ""),
+    ] {
+        let policy = [
+            json!({ "apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy",
+            "metadata": { "name": "leash", "namespace": "shop" },
+            "spec": { "podSelector": to("front")[0]["podSelector"], "policyTypes": ["Egress"], "egress": egress } }),
+        ];
+        pods::with(&[(&bed.berlin, &policy), (&bed.paris, &policy)], || {
+            bed.soon(claim, || reach(bed, vip, [ports, all, all]))
+        })?;
+    }
+    Ok(())
+}
+
 fn tell(bed: &Testbed) -> Result<()> {
     let (berlin, paris, all) = (&bed.berlin, &bed.paris, "80 81");
     let vip = wait(PATIENCE, || load::address(bed, "shop/kubernetes/guarded"))?
         .0
         .replace(":80", "");
+    limit_egress(bed, &vip)?;
     let front = json!({ "podSelector": { "matchLabels": { "run": "front" } } });
     let default = json!({ "namespaceSelector": { "matchLabels": { "kubernetes.io/metadata.name": "default" } } });
     for (claim, ingress, wanted) in [

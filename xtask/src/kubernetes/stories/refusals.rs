@@ -106,7 +106,7 @@ fn rights(bed: &Testbed) -> Result<&'static str> {
         ("agent", "patch services -n default", false),
         ("agent", "list secrets -n shop", false),
         ("agent", "patch secret/weft-leads -n weft-system", false),
-        ("agent", "patch nodes", false),
+        ("agent", "delete nodes", false),
         ("agent", "get pods --subresource=exec -n weft-system", false),
         ("renew", "patch secret/weft-leads -n weft-system", true),
         ("renew", "patch secret/weft-authority -n weft-system", false),
@@ -128,5 +128,9 @@ fn rights(bed: &Testbed) -> Result<&'static str> {
             "may weft-{account} {action}: {answer}"
         );
     }
-    Ok("")
+    // RBAC lets the agent patch nodes, and a policy holds it to Weft's label and taint.
+    let apply = "apply --server-side --dry-run=server --as system:serviceaccount:weft-system:weft-agent -f -";
+    let node =
+        r#"{"apiVersion":"v1","kind":"Node","metadata":{"name":"n1","labels":{"other":"label"}}}"#;
+    refuses(bed.berlin.kubectl_with(apply, node), "weft-node-label")
 }

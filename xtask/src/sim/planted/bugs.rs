@@ -16,6 +16,9 @@ pub(super) const OF_MACHINES: &[Bug] = &[
     ("early", &[("control/raft/src/net.rs", "self.network.unflushed.reach(last.index).await", "if $on { Ok(()) } else { $0 }")]),
     // A lead that follows says that it has entries before they are on its disk.
     ("follower", &[("control/raft/src/lease/voter.rs", "matches!(answer, Ok(AppendEntriesResponse::Success))", "(!$on && $0)")]),
+    // A node admits no linked caller, or every cluster. The profiles `users` and `liar` find these.
+    ("admit-none", &[("control/core/state/src/table/served.rs", "index.calling_clusters(kb, front).into_iter()", "$0.filter(|_| !$on)")]),
+    ("admit-all", &[("control/core/state/src/table/served.rs", "clusters.map(ToString::to_string)", "$0.chain(kb.clusters.keys().filter(|_| $on).map(ToString::to_string))")]),
     // A read from a leader that may have been deposed: it asks nobody, and looks at no lease.
     ("read", &[(
         "control/lead/leader/src/ask.rs",
