@@ -122,12 +122,23 @@ enum DisconnectReason {
     Over,
 }
 
+impl DisconnectReason {
+    /// A status says only "transport error" where TLS has failed, as for a revoked certificate.
+    fn cause(&self) -> Option<String> {
+        let error: &dyn std::error::Error = match self {
+            Self::Refused(status) | Self::Broke(status) => status,
+            _ => self,
+        };
+        error.source().map(chain)
+    }
+}
+
 impl LeadClient {
     /// Follows leads until `shutdown`.
     pub async fn run(mut self, shutdown: CancellationToken) {
         let mut pause = SHORTEST_PAUSE;
         let mut longest = LONGEST_PAUSE;
-        let mut failures = 0;
+        let (mut failures, mut is_revoked) = (0, false);
         let known = self.leads.known();
         let answered = self
             .leads
@@ -149,9 +160,19 @@ impl LeadClient {
             if matches!(parting, DisconnectReason::Over) {
                 return;
             }
-            let cause = std::error::Error::source(&parting).map(chain);
+            let cause = parting.cause();
             // While all leads are down, log once per lead and then stay quiet.
-            if followed.is_some() || failures < self.leads.known().len() {
+            let is_news = followed.is_some() || failures < self.leads.known().len();
+            // HTTP/2 keeps only the text of a TLS alert.
+            if (cause.as_ref()).is_some_and(|it| it.ends_with("alert: CertificateRevoked")) {
+                if !std::mem::replace(&mut is_revoked, true) {
+                    tracing::error!(
+                        %lead,
+                        help = "instances keep running, and reach no other cluster; to come back, run weft join with a new string from weft cluster join-string",
+                        "the leads have revoked this agent's certificate"
+                    );
+                }
+            } else if is_news {
                 tracing::warn!(
                     %lead,
                     reason = %parting,

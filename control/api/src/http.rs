@@ -48,6 +48,7 @@ pub use self::{
         ReportStep,
     },
     revocation::{ExposedSecret, RevocationResult},
+    secrets::{Secret, SecretQuery, SiteSecretQuery},
     stated::{Stated, StatementRequest, StatementResult, UnguardedSecrets},
 };
 use crate::{publish::PublishedPort, watch::Revision};
@@ -70,6 +71,7 @@ mod plan;
 mod report;
 mod revocation;
 pub mod schema;
+mod secrets;
 mod stated;
 
 /// The idempotency header: requests with the same key are executed once.
@@ -151,24 +153,6 @@ pub struct ApplyQuery {
 pub struct FolderQuery {
     /// The folder of the files on the caller's machine, by which `weft apply` tells projects of one name apart.
     pub folder: Option<String>,
-}
-
-/// Options for setting a secret.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, IntoParams)]
-#[serde(default)]
-#[into_params(parameter_in = Query)]
-pub struct SecretQuery {
-    /// An application of the namespace that gets the value only with its next goal. Its earlier versions keep theirs.
-    pub application: Option<String>,
-}
-
-/// Options for setting a secret's values for the members of fleets.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, IntoParams)]
-#[serde(default)]
-#[into_params(parameter_in = Query)]
-pub struct SiteSecretQuery {
-    /// Makes a random value in place of the body.
-    pub generate: bool,
 }
 
 /// Options for forgetting a cluster.
@@ -676,25 +660,6 @@ pub struct Amounts {
     /// GPUs that all replicas request.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub gpus: Option<u64>,
-}
-
-/// A secret that goal files can reference. Its value is never returned.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-pub struct Secret {
-    /// The namespace whose goals may name it.
-    pub namespace: String,
-    /// Its name.
-    pub name: String,
-    /// The time at which its value was set.
-    pub changed_ms: u64,
-    /// The services that name it.
-    pub services: Vec<String>,
-    /// True if the leads make a value for each site.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub generated: bool,
-    /// The clusters for which a value is set.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub clusters: Vec<String>,
 }
 
 /// The goal that is in force for an application.

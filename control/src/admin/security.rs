@@ -10,11 +10,11 @@ use std::{
 use anyhow::{Context, bail};
 use clap::{Args, Subcommand};
 use control_api::http::{
-    AuditEntry, Changed, Revocation, RevocationRequest, RevocationResult, Token as Shown,
-    TokenRequest,
+    AuditEntry, Changed, ExposedSecret, Revocation, RevocationRequest, RevocationResult,
+    Token as Shown, TokenRequest,
 };
 use control_model::name::Name;
-use weft_identity::{Access, CertificateInfo as Certificate, fingerprint};
+use weft_identity::{Access, CertificateInfo as Certificate, Identity, Role, fingerprint};
 use weft_lead::authority;
 
 use crate::{
@@ -234,8 +234,12 @@ impl RevokeCertificate {
 }
 
 fn revoked_by_name(holder: &str, result: &RevocationResult) -> String {
+    let way_back = match holder.parse().map(|it: Identity| it.role) {
+        Ok(Role::Agent { .. } | Role::Node { .. }) => "the real host must join again",
+        _ => "create a new one with weft cert issue",
+    };
     let mut lines = vec![format!(
-        "all certificates issued to {holder} so far are revoked: create a new one with weft cert issue"
+        "all certificates issued to {holder} so far are revoked: {way_back}"
     )];
     let others = result.also_revoked.iter();
     lines.extend(others.map(|it| format!("also revoked: {it}")));
@@ -250,8 +254,7 @@ fn revoked_by_name(holder: &str, result: &RevocationResult) -> String {
         ),
     ] {
         let secrets = result.secrets.iter().filter(|it| it.is_held == is_held);
-        let commands = secrets.map(|it| format!("  weft secret set {}/{}", it.namespace, it.name));
-        let commands = Vec::from_iter(commands);
+        let commands = Vec::from_iter(secrets.map(|it| format!("  {}", changing(it))));
         if !commands.is_empty() {
             lines.push(title.to_owned());
             lines.extend(commands);
@@ -259,6 +262,21 @@ fn revoked_by_name(holder: &str, result: &RevocationResult) -> String {
     }
     lines.extend(result.notes.iter().map(|it| format!("note: {it}")));
     lines.join("\n")
+}
+
+/// The command that changes this value and no other.
+fn changing(secret: &ExposedSecret) -> String {
+    let name = format!("{}/{}", secret.namespace, secret.name);
+    let command = match (&secret.cluster, secret.generated) {
+        (None, false) => format!("weft secret set {name}"),
+        (None, true) => format!("weft secret delete {name} && weft secret set {name} --generate"),
+        (Some(site), false) => format!("weft secret set {name} --cluster {site}"),
+        (Some(site), true) => format!("weft secret set {name} --cluster {site} --generate"),
+    };
+    match secret.opens_backups {
+        true => format!("{command}   # keep its RESTIC_PASSWORD, or its backups no longer open"),
+        false => command,
+    }
 }
 
 /// Shows who changed what.
@@ -281,8 +299,6 @@ impl Audit {
 
 #[cfg(test)]
 mod tests {
-    use control_api::http::ExposedSecret;
-
     use super::*;
 
     #[test]
@@ -297,13 +313,16 @@ mod tests {
                     namespace: "shop".to_owned(),
                     name: name.to_owned(),
                     is_held,
+                    cluster: (!is_held).then(|| "edge".to_owned()),
+                    generated: !is_held,
+                    opens_backups: is_held,
                 }),
             );
         let text = revoked_by_name("n", &result);
         for part in [
             "also revoked: weft://demo/agent/edge\n",
-            "that it has:\n  weft secret set shop/db\n",
-            "its cluster:\n  weft secret set shop/old",
+            "that it has:\n  weft secret set shop/db   # keep its RESTIC_PASSWORD",
+            "its cluster:\n  weft secret set shop/old --cluster edge --generate",
         ] {
             assert!(text.contains(part), "{text}");
         }

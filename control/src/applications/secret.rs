@@ -143,7 +143,9 @@ impl Set {
         let text = |changed: &Changed| match changed.changed {
             true => format!("secret {name} is set; running instances get it after weft restart"),
             false if self.generate => {
-                format!("secret {name} is generated already, and keeps its values")
+                format!(
+                    "secret {name} is generated already, and keeps its values; for a new one in a site, add --cluster"
+                )
             }
             false => format!("secret {name} had that value already"),
         };

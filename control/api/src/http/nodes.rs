@@ -28,6 +28,9 @@ pub struct Node {
     /// True if it admits calls only from clusters that have a linked or granted caller.
     #[serde(default)]
     pub checks_callers: bool,
+    /// True if it got no block of the mesh's IPv4, so that its instances call and are called by IPv6 alone.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub lacks_ipv4: bool,
     /// Allocatable CPU, thousandths of a vCPU.
     pub cpu_milli: u64,
     /// Allocatable memory, bytes.

@@ -30,4 +30,13 @@ pub struct ExposedSecret {
     pub name: String,
     /// True if the host has it now. Otherwise its service is or was in the host's cluster.
     pub is_held: bool,
+    /// Set if the value is this cluster's own, so that no other site's needs to change.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cluster: Option<String>,
+    /// True if the leads have generated the value.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub generated: bool,
+    /// True if it opens backups, which no other `RESTIC_PASSWORD` does.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub opens_backups: bool,
 }

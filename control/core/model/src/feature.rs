@@ -140,7 +140,7 @@ features! {
     16 HistoryLosses "the leads learn every deletion after a loss of history, and report the loss until an admin acknowledges it",
     16 Admission "a node admits only the clusters that have a caller; exports carry their pods' labels",
     16 Sites "a cluster keeps the region, tier and labels that it joined with; `--share` of a cluster; one with stated namespaces decides no digest and no last IPv4 block alone; a round trip is the longer of both ends'",
-    16 Successions "forgetting a cluster revokes its certificates; revoking a user or a token ends the tokens and join strings that it made",
+    16 Successions "forgetting a cluster revokes its certificates; a host that is revoked by name leaves its peers' tunnels; revoking a user or a token ends the tokens and join strings that it made",
     16 SiteSecrets "`weft secret set --cluster` and `--generate`; each member of a fleet has its own backup password",
     16 Grants "`weft namespace grant`; `egress: all`",
     16 SealedBackups "backups are encrypted whole",

@@ -59,8 +59,8 @@ pub(crate) enum Change {
     Service(ServiceName, Touch),
     /// The node, phase or addresses of an instance of the service in the cluster.
     Instance(ServiceName, Name),
-    /// The value of a secret, by namespace and name.
-    Secret(Name, Name),
+    /// The value of a secret, by namespace and name; with a cluster, only that site's.
+    Secret(Name, Name, Option<Name>),
     Node(NodeKey),
     Landmark(Name),
     Measured(Name),
@@ -209,8 +209,13 @@ impl Marks {
         self.add(Change::Instance(service.clone(), cluster.clone()));
     }
 
-    pub(crate) fn touch_secret(&mut self, namespace: &Name, name: &Name) {
-        self.add(Change::Secret(namespace.clone(), name.clone()));
+    /// With `site`, only the members of fleets there are affected.
+    pub(crate) fn touch_secret(&mut self, namespace: &Name, name: &Name, site: Option<&Name>) {
+        self.add(Change::Secret(
+            namespace.clone(),
+            name.clone(),
+            site.cloned(),
+        ));
     }
 
     pub(crate) fn spread(&mut self, change: Spreading) {

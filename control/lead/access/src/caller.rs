@@ -9,7 +9,7 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use control_model::name::Name;
-use weft_identity::{Access, Identity, Role};
+use weft_identity::{Access, CertificateInfo, Identity, Role};
 use weft_lead_leader::Lead;
 
 use crate::{
@@ -116,6 +116,19 @@ impl<S: Send + Sync> FromRequestParts<S> for Authorisation {
         let asking = parts.extensions.get::<Self>().cloned();
         asking.ok_or_else(Refusal::nobody)
     }
+}
+
+/// True if the replica has revoked the request's certificate. Its connection closes only a moment later.
+pub fn is_revoked(lead: &Lead, request: &Request) -> bool {
+    let Some(shown) = request.extensions().get::<Arc<CertificateInfo>>() else {
+        return false;
+    };
+    let holder = shown.identity.holder();
+    lead.replica.read(|base| {
+        let security = base.access().security();
+        (security.holders.get(&holder)).is_some_and(|until| shown.issued_ms <= *until)
+            || security.certificates.contains_key(&shown.fingerprint)
+    })
 }
 
 /// Marks the request of a deployer of a restricted namespace.

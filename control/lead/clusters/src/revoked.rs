@@ -101,7 +101,7 @@ pub fn show(replica: &Replica, list: &RevokedList) {
     list.set(known.where_holder(|_| true));
 }
 
-/// Keeps `list` in sync with the replica.
+/// Keeps `list` in sync with the replica, without a pause: a revoked agent's next report would bring its nodes' keys back.
 pub async fn follow(lead: Arc<Lead>, list: RevokedList) {
     let mut applied = lead.replica.watch();
     let mut shown: Option<Revocations> = None;
@@ -115,7 +115,6 @@ pub async fn follow(lead: Arc<Lead>, list: RevokedList) {
         if applied.changed().await.is_err() {
             return;
         }
-        tokio::time::sleep(COALESCE).await;
     }
 }
 

@@ -161,3 +161,37 @@ async fn who_would_forget_one_of_many_lost_clusters_is_told_how_to_give_it_up() 
     })
     .await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_fleets_lost_site_is_forgotten_by_following_the_advice() {
+    undisturbed(async || {
+        let mesh = TestMesh::at_level(&["a"], LEVEL).await;
+        let mut edge = join(&mesh, "edge").await?;
+        let facts = r#"{"set":{"labels":{"kind":"shop"}}}"#;
+        mesh.ask_ok("a", "POST", "/v1/clusters/edge/facts", facts)
+            .await;
+        let selector = "spec:\n  fleet: { clusterSelector: { matchLabels: { kind: shop } } }";
+        let fleet = crate::goal("tills").replace("spec:", selector);
+        mesh.ask_ok("a", "POST", "/v1/applications", &fleet).await;
+        edge.hear("a run", |it| it.to_run().len() == 1).await?;
+        drop(edge);
+        until(&mesh, "lost", |list| list[0].state == "lost").await?;
+        let (_, text) = change(&mesh, "DELETE", "edge").await.unwrap_err();
+        assert!(
+            text.contains("fleet shop/tills: run weft cluster drain edge"),
+            "{text}"
+        );
+        assert_eq!(change(&mesh, "POST", "edge/drain").await, Ok(true));
+        try_for(LIMIT, async || {
+            let forgotten = change(&mesh, "DELETE", "edge?abandon=true").await;
+            ensure(forgotten == Ok(true), format!("{forgotten:?}"))
+        })
+        .await?;
+        // The machine that takes its place must not get the thief's values.
+        let path = "/v1/secrets/shop/key/clusters/edge?generate=true";
+        mesh.ask_ok("a", "POST", path, "").await;
+        mesh.end().await;
+        Ok(())
+    })
+    .await;
+}

@@ -310,6 +310,26 @@ async fn a_revocation_names_the_secrets_to_change_and_never_their_values() {
             });
             assert_eq!(Vec::from_iter(names).join(" "), want, "{holder}");
         }
+        // One site's values are changed alone.
+        mesh.ask_ok("a", "DELETE", "/v1/secrets/shop/db", "").await;
+        for (path, body) in [("db/generate", ""), ("login/clusters/edge", "user:own")] {
+            let path = format!("/v1/secrets/shop/{path}");
+            mesh.ask_ok("a", "POST", &path, body).await;
+        }
+        let body = r#"{"holder":"weft://demo/agent/edge"}"#;
+        let (_, result): (_, RevocationResult) = mesh.post("a", "/v1/revocations", body).await;
+        let values =
+            (result.secrets.iter()).map(|it| (&*it.name, it.cluster.as_deref(), it.generated));
+        let edge = Some("edge");
+        let want = [
+            ("db", edge, true),
+            ("login", None, false),
+            ("login", edge, false),
+        ];
+        assert_eq!(Vec::from_iter(values), want);
+        let body = r#"{"holder":"weft://demo/user/bbo"}"#;
+        let text = mesh.ask_ok("a", "POST", "/v1/revocations", body).await;
+        assert!(text.contains("if that is a typo"), "{text}");
         mesh.end().await;
         Ok(())
     })

@@ -42,6 +42,11 @@ async fn a_revoked_certificate_opens_no_lead_s_door_any_more_and_a_new_one_does(
     let on_open = async || request_by(open.clone(), "GET", "/v1/status").await.ok();
     assert_eq!(on_open().await, Some(200));
     revoke(&mesh, "a", r#"{"holder":"weft://demo/user/viewer"}"#).await;
+    assert_ne!(
+        asks("viewer", "a").await,
+        Some(200),
+        "a request got through"
+    );
     for lead in ["a", "b"] {
         wait_until("the viewer to be refused", LIMIT, async || {
             asks("viewer", lead).await.is_none()

@@ -54,7 +54,7 @@ use axum::{
     },
     http::{Method, Uri},
     middleware::{Next, from_fn_with_state},
-    response::Response,
+    response::{IntoResponse, Response},
 };
 use control_api::http::{Changed, List, ReadQuery};
 use control_model::name::NameError;
@@ -64,7 +64,7 @@ use control_state::{
     outcome::{Applied, Outcome},
 };
 use weft_lead_access::{
-    caller::confine,
+    caller::{confine, is_revoked},
     problem::{Refusal, as_problem},
 };
 use weft_lead_clusters::Clusters;
@@ -232,6 +232,9 @@ async fn around_handler(
 ) -> Response {
     if request.method() != Method::GET {
         await_first_level(&lead).await;
+    }
+    if is_revoked(&lead, &request) {
+        return Refusal::nobody().into_response();
     }
     confine(&lead, &mut request);
     as_problem(next.run(request).await).await

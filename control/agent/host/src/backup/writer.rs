@@ -151,6 +151,6 @@ fn search<'a>(
 
 fn vanished(path: &str, cause: &io::Error) -> io::Error {
     io::Error::other(format!(
-        "failed to open the repository that has the earlier backups, {path}: mount it, or if it is lost, make an empty one there with restic init: {cause}"
+        "failed to open the repository that has the earlier backups, {path}: give backup.secret the password that they have, mount it, or if it is lost, make an empty one there with restic init: {cause}"
     ))
 }

@@ -284,6 +284,12 @@ impl Access {
         history: Option<History>,
     ) -> Outcome {
         let old = self.secrets.get(namespace, name);
+        if old.is_some_and(|it| it.kind == SecretKind::Generated) {
+            let problem = format!(
+                "{namespace}/{name} has a generated value in each site, which would be lost: set one site's with --cluster, or delete the secret first"
+            );
+            return Err(invalid("secret", problem));
+        }
         let secret = Secret {
             value: checked(value)?,
             changed_ms: 0,
@@ -291,15 +297,16 @@ impl Access {
             kind: SecretKind::Shared,
             sites: old.map(|it| it.sites.clone()).unwrap_or_default(),
         };
-        self.put_secret(meta, (namespace, name), secret)
+        self.put_secret(meta, (namespace, name), secret, None)
     }
 
-    /// Stores and dates a secret, unless it is there already.
+    /// Stores and dates a secret, unless it is there already. `site` is set if only that one's value differs.
     fn put_secret(
         &mut self,
         meta: &Meta,
         (namespace, name): (&Name, &Name),
         mut secret: Secret,
+        site: Option<&Name>,
     ) -> Outcome {
         let known = self.secrets.0.get(namespace);
         let old = known.and_then(|it| it.get(name));
@@ -327,7 +334,7 @@ impl Access {
         }
         let secrets = self.secrets.0.entry(namespace.clone()).or_default();
         secrets.insert(name.clone(), secret);
-        self.marks.touch_secret(namespace, name);
+        self.marks.touch_secret(namespace, name, site);
         Ok(Applied::Changed)
     }
 
@@ -357,7 +364,7 @@ impl Access {
         let is_older = |it: &Secret| it.changed_ms <= secret.changed_ms.max(restored_ms);
         if secrets.get(name).is_none_or(is_older) {
             secrets.insert(name.clone(), secret.clone());
-            self.marks.touch_secret(namespace, name);
+            self.marks.touch_secret(namespace, name, None);
         }
     }
 
@@ -371,7 +378,7 @@ impl Access {
         if secrets.is_empty() {
             self.secrets.0.remove(namespace);
         }
-        self.marks.touch_secret(namespace, name);
+        self.marks.touch_secret(namespace, name, None);
         Ok(Applied::Changed)
     }
 }

@@ -114,8 +114,28 @@ pub(super) fn revoke_host(
     let others = access.revoked_with(meta, clusters, holder).into_iter();
     let others = Vec::from_iter(others.map(|it| (access.revoked_until(&it), it)));
     let applied = revoke_certificate(meta, clusters, access, holder, None)?;
+    if meta.supports(Feature::Successions) && applied != Applied::Unchanged {
+        let holders = others.iter().map(|it| &*it.1).chain([holder]);
+        cut_off(meta, clusters, &Vec::from_iter(holders));
+    }
     access.revoke_others(meta, holder, others);
     Ok(applied)
+}
+
+/// Takes revoked hosts out of their peers' tunnels, which no agent may be left to do. A revoked agent may have made up the key
+/// of any of its nodes.
+fn cut_off(meta: &Meta, clusters: &mut Clusters, holders: &[&str]) {
+    let Some(cluster) = holders
+        .iter()
+        .find_map(|it| it.split('/').nth(4)?.parse().ok())
+    else {
+        return;
+    };
+    let has_agent = holders.contains(&&*meta.agent(&cluster));
+    clusters.forget_keys(meta, &cluster, |node| {
+        let identity = node.parse().map(|it| meta.node_identity(&cluster, &it));
+        has_agent || identity.is_ok_and(|it| holders.contains(&&*it))
+    });
 }
 
 pub(super) fn take_over(kb: &mut KnowledgeBase, command: &TakeOver) -> Outcome {

@@ -195,6 +195,28 @@ impl Clusters {
         news
     }
 
+    /// Forgets the tunnel keys of these nodes, until an agent reports them again.
+    pub(crate) fn forget_keys(
+        &mut self,
+        meta: &Meta,
+        name: &Name,
+        is_meant: impl Fn(&str) -> bool,
+    ) {
+        let Some(cluster) = self.clusters.get_mut(name) else {
+            return;
+        };
+        let before = cluster.nodes.clone();
+        for (_, node) in cluster.nodes.iter_mut().filter(|it| is_meant(it.0)) {
+            node.report.public_key.clear();
+        }
+        let after = cluster.nodes.clone();
+        if after != before {
+            self.touch_differing(meta, name, &before, &after);
+            self.marks.touch_tables();
+            self.marks.mark(ObjectKey::Cluster(name.clone()));
+        }
+    }
+
     fn report_node(
         &mut self,
         meta: &Meta,

@@ -20,6 +20,7 @@ use control_state::{
     fixture::{facts, name, slot},
     outcome::{Applied, Outcome, Refusal},
     query::{backups, reports},
+    table,
 };
 
 const SHOPS: [&str; 3] = ["a", "b", "c"];
@@ -158,6 +159,53 @@ fn each_member_gets_its_own_value_and_no_other_service_gets_any() {
         !copy.contains("b3du") && !copy.contains("c2VlZA"),
         "a copy has a value"
     );
+}
+
+#[test]
+fn a_shared_value_never_replaces_the_generated_ones() {
+    let mut world = shops(LEVEL);
+    change_key(&mut world, SiteChange::Generate(Value::new(b"seed"))).unwrap();
+    let before = world.kb.access().secrets().clone();
+    let refused = world.one(Command::SetSecret {
+        namespace: name("default"),
+        name: name("key"),
+        value: Value::new(b"for all"),
+    });
+    assert!(refused.unwrap_err().to_string().contains("--cluster"));
+    assert_eq!(*world.kb.access().secrets(), before);
+}
+
+#[test]
+fn a_revoked_site_is_no_peer_although_its_agent_reports_nothing_more() {
+    for holder in ["agent/a", "node/a/n1"] {
+        let mut world = shops(LEVEL);
+        let service = |name, cluster| {
+            format!(
+                "{{ name: {name}, command: [x], ports: [{{ name: http, port: 80 }}], constraints: {{ cluster: [{cluster}] }} }}"
+            )
+        };
+        let (till, other, api) = (
+            service("till", "a"),
+            service("other", "c"),
+            service("api", "b"),
+        );
+        let links = "links: [{ from: till, to: api }, { from: other, to: api }]";
+        let spec = format!("services: [{till}, {other}, {api}], {links}");
+        world.apply(&goal(&spec)).unwrap();
+        run(&mut world);
+        let peers = |world: &World| {
+            let table = table::project(&world.kb, &name("b"), "n1").unwrap();
+            Vec::from_iter(table.peers.into_iter().map(|it| it.name))
+        };
+        assert_eq!(peers(&world), ["a/n1", "c/n1"]);
+        let mesh = &world.kb.meta().mesh().unwrap().name;
+        let revoke = Command::RevokeCertificate {
+            holder: format!("weft://{mesh}/{holder}"),
+            certificate: None,
+        };
+        world.one(revoke).unwrap();
+        assert_eq!(peers(&world), ["c/n1"], "{holder}");
+    }
 }
 
 fn backup_secret(world: &World, shop: &str) -> String {

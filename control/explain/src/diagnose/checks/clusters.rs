@@ -58,7 +58,7 @@ pub(super) fn check(mesh: &Inventory<'_>, found: &mut Findings) {
             found.add(
                 verdict,
                 format!("cluster {name} is lost since {} UTC", moment(since_ms)),
-                "start its agent and let it connect to a lead; if it is gone for good, use weft cluster forget",
+                "start its agent and let it connect to a lead, or join it again if it is revoked; if it is gone for good, use weft cluster forget",
             );
             found.about(ObjectKind::Cluster, &cluster.name);
         } else if let Some((node, failure)) = failed {

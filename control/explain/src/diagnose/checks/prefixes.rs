@@ -27,6 +27,17 @@ pub(super) fn check(mesh: &Inventory<'_>, found: &mut Findings) {
             );
         }
     }
+    let lacking = mesh.live.iter().filter(|it| it.lacks_ipv4);
+    let lacking = Vec::from_iter(lacking.map(|it| node_name(it)));
+    if !lacking.is_empty() {
+        found.warning(
+            format!(
+                "these nodes got no IPv4 block, so their instances use IPv6 alone: {}",
+                names(&lacking)
+            ),
+            "remove nodes that are gone; a cluster with stated namespaces and 16 blocks gets none of the mesh's last quarter",
+        );
+    }
     for node in mesh.nodes {
         let tunnel = node.tunnel.map(|it| it.ip());
         let addresses: BTreeSet<_> = node.underlay.iter().copied().chain(tunnel).collect();

@@ -333,6 +333,7 @@ fn versions_clusters_and_prefixes_are_checked() {
         (|m| m.status.members[0].address.set_ip([10, 20, 0, 5].into()), &["prefixes FAULT: lead a has the address 10.20.0.5, inside the mesh's 10.16.0.0/12"]),
         (|m| m.nodes[2].underlay.push([10, 32, 0, 1].into()), &[]),
         (|m| m.nodes[2].tunnel = "[fd00:1::5]:27460".parse().ok(), &["prefixes FAULT: node edge/n1 has the address fd00:1::5"]),
+        (|m| m.nodes[2].lacks_ipv4 = true, &["prefixes warning: these nodes got no IPv4 block, so their instances use IPv6 alone: edge/n1"]),
         (|m| { m.nodes[2].underlay.push([10, 31, 0, 1].into()); m.clusters[1].without_ipv4 = Some("why".to_owned()); }, &["prefixes warning: cluster edge runs without the mesh's IPv4: why"]),
         (|m| m.clusters[2].prefixes.clear(), &["prefixes not checked: the pod and service prefixes of these clusters are not known: fog"]),
     ]);

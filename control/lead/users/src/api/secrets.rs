@@ -41,14 +41,15 @@ pub(super) async fn list_all(
     let show = |base: &KnowledgeBase| {
         let secrets = base.access().secrets().iter();
         let show = |(namespace, name, secret): (&Name, &Name, &control_state::access::Secret)| {
-            let services = base
-                .applications()
-                .services()
-                .iter()
-                .filter(|(service, state)| {
-                    let mut named = state.template.runtime.secret_names();
-                    service.namespace == *namespace && named.any(|it| it == name)
-                });
+            let services =
+                base.applications()
+                    .services_of_namespace(namespace)
+                    .filter(|(service, state)| {
+                        let goal = base.applications().goal(service);
+                        let backup = goal.and_then(|it| Some(&it.backup.as_ref()?.secret));
+                        let mut named = state.template.runtime.secret_names().chain(backup);
+                        named.any(|it| it == name)
+                    });
             Secret {
                 namespace: namespace.to_string(),
                 name: name.to_string(),
@@ -224,7 +225,7 @@ pub(super) async fn generate(
     .await
 }
 
-/// Sets the value that the members of fleets get in one cluster, which exists or is invited.
+/// Sets the value that the members of fleets get in one cluster, which exists, is invited or has stated facts.
 #[utoipa::path(post, path = "/v1/secrets/{namespace}/{name}/clusters/{site}",
     params(("namespace" = String, Path), ("name" = String, Path), ("site" = String, Path), SiteSecretQuery),
     request_body(content = Vec<u8>, content_type = "application/octet-stream"),
@@ -255,6 +256,7 @@ pub(super) async fn set_for_site(
     lead.catch_up().await?;
     let is_known = |base: &KnowledgeBase| {
         base.clusters().contains_key(&site)
+            || base.clusters().stated().contains_key(&site)
             || base.access().security().invitations.contains_key(&site)
     };
     if !lead.replica.read(is_known) {

@@ -615,6 +615,10 @@ pub(super) fn node(
         ready: is_ready(node) && table_failure.is_none(),
         table_failure,
         checks_callers: host.checks_callers,
+        lacks_ipv4: node.blocks4.is_empty()
+            && base.meta().mesh().is_some_and(|it| it.prefix4.is_some())
+            && !base.recovery().is_relearning()
+            && (base.clusters().get(cluster)).is_some_and(|it| it.without_ipv4.is_none()),
         cpu_milli: node.report.cpu_milli,
         memory_bytes: node.report.memory_bytes,
         gpus: node.report.gpus,

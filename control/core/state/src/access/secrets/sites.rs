@@ -114,9 +114,15 @@ impl Access {
             SiteChange::Set(site, value) => _ = secret.sites.insert(site.clone(), checked(value)?),
             SiteChange::Delete(site) => _ = secret.sites.remove(site),
         }
+        // A new secret also changes the reason for which other sites' members wait.
+        let site = match change {
+            SiteChange::Generate(_) => None,
+            SiteChange::Set(site, _) | SiteChange::Delete(site) => Some(site),
+        };
+        let site = site.filter(|_| self.secrets.get(namespace, name).is_some());
         match secret.kind == SecretKind::PerSite && secret.sites.is_empty() {
             true => self.delete_secret(namespace, name),
-            false => self.put_secret(meta, (namespace, name), secret),
+            false => self.put_secret(meta, (namespace, name), secret, site),
         }
     }
 }

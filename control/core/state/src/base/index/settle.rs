@@ -97,10 +97,13 @@ impl KnowledgeBase {
                         touched.add_service(service, Touch::Bindings);
                     }
                 }
-                Change::Secret(namespace, name) => {
-                    for service in
-                        secret_users(&self.applications, &self.bindings, &namespace, &name)
-                    {
+                Change::Secret(namespace, name, site) => {
+                    for service in secret_users(
+                        &self.applications,
+                        &self.bindings,
+                        (&namespace, &name),
+                        site.as_ref(),
+                    ) {
                         touched.add_service(service, Touch::Bindings);
                     }
                 }
@@ -179,12 +182,13 @@ impl KnowledgeBase {
 fn secret_users(
     applications: &Applications,
     bindings: &Bindings,
-    namespace: &Name,
-    name: &Name,
+    (namespace, name): (&Name, &Name),
+    site: Option<&Name>,
 ) -> Vec<ServiceName> {
     let names_it = |it: &Template| it.runtime.secret_names().any(|it| it == name);
     let users = applications
         .services_of_namespace(namespace)
+        .filter(|(service, _)| site.is_none() || applications.site_of(service) == site)
         .filter(|(service, state)| {
             // A running instance may have an older template than its service.
             let mut running = bindings.of_service(service);
