@@ -5,7 +5,7 @@ mod volumes;
 
 use std::{collections::BTreeMap, fs, path::Path, time::Duration};
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, anyhow, ensure};
 use clap::Args;
 use weft_rig::wait::wait;
 
@@ -103,6 +103,16 @@ fn steps(mesh: &Mesh, report: &Report, goal: &str, (newer, folder): (&Path, &Pat
         ("agents", &AGENTS, None),
         ("NetManagers", &nodes, Some("run")),
     ] {
+        if what == "NetManagers" {
+            report.check(
+                "weft diagnose names the nodes that admit every peer",
+                || {
+                    let finding = unchecked_nodes(mesh)?.context("it has no such finding")?;
+                    ensure!(finding.contains(nodes[0]), "{finding}");
+                    Ok(finding)
+                },
+            );
+        }
         report.step(&format!("the {what} are exchanged, one after the other"));
         let exchanged = names.iter().try_for_each(|name| {
             let only = only.map(|word| ["--only", word]);
@@ -141,6 +151,13 @@ fn steps(mesh: &Mesh, report: &Report, goal: &str, (newer, folder): (&Path, &Pat
         "the feature level rises",
         risen.map(seconds).map_err(|error| format!("{error:#}")),
     );
+    report.check("every node checks its callers", || {
+        wait("weft diagnose", BACK, || match unchecked_nodes(mesh)? {
+            Some(finding) => Err(anyhow!(finding)),
+            None => Ok(()),
+        })
+        .map(seconds)
+    });
     if let Some(keeper) = &keeper {
         report.check("a slot that ran before is held to its volume", || {
             is_held(mesh, keeper)
@@ -166,6 +183,15 @@ fn steps(mesh: &Mesh, report: &Report, goal: &str, (newer, folder): (&Path, &Pat
     );
     report.say(&format!("the load in all: {}", load.stop()?));
     Ok(())
+}
+
+/// The line of `weft diagnose` about the nodes that do not check their callers.
+fn unchecked_nodes(mesh: &Mesh) -> Result<Option<String>> {
+    let said = mesh.attempt(&["diagnose"])?.says("versions")?.stdout;
+    let line = said
+        .lines()
+        .find(|it| it.contains("do not check their callers"));
+    Ok(line.map(|it| it.trim().to_owned()))
 }
 
 /// Waits until no userspace tunnel runs the older program, whose file has been replaced.
