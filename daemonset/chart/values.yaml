@@ -84,7 +84,8 @@ leads:
   prefix4: 10.16.0.0/12
   # Namespaces in which clusters may export Services and apply MeshApplications: NAMESPACE for every cluster of the mesh,
   # NAMESPACE@CLUSTER for one; "*" stands for all namespaces. Without this value: the value namespaces, for this cluster alone
-  # ("*" for a selector). Another cluster gets its own by weft cluster join-string --share.
+  # ("*" for a selector). Another cluster gets its own by weft cluster join-string --share, and those
+  # replace the entries without @CLUSTER for it.
   # A change in any lead's cluster holds for the whole mesh.
   # share: [shop, billing@berlin]
   # The leads' Service, for clusters that join: NodePort or LoadBalancer. ClusterIP keeps them to this cluster.

@@ -50,6 +50,8 @@ pub(super) fn show(bed: &Testbed) -> Result<()> {
     let leads = Release::found(bed, &bed.berlin)?;
     let joined = Release::found(bed, &bed.paris)?;
     leads.upgrade(|it| it["leads"]["share"] = json!(["*"]))?;
+    // The share of its join string would hold in place of that.
+    bed.berlin.weft("cluster set paris --unset share", "")?;
     let told = all(bed, &joined)
         .and_then(|()| selector(bed, &joined))
         .and_then(|()| list(bed, &joined));
@@ -57,6 +59,7 @@ pub(super) fn show(bed: &Testbed) -> Result<()> {
     bed.paris.kubectl(&format!(
         "delete namespace {OLD} {NEW} {AGAIN} --ignore-not-found --timeout=2m"
     ))?;
+    bed.berlin.weft("cluster set paris --share shop", "")?;
     leads.upgrade(|_| ())?;
     told
 }

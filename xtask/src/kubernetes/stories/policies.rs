@@ -56,7 +56,9 @@ pub(super) fn default_deny(bed: &Testbed) -> Result<()> {
 pub(super) fn show(bed: &Testbed) -> Result<()> {
     bed.report.step("NetworkPolicies");
     let (berlin, paris) = (&bed.berlin, &bed.paris);
-    berlin.helm(&format!("{UPGRADE} leads.share={{shop,default}}"))?;
+    for name in ["berlin", "paris"] {
+        berlin.weft(&format!("cluster set {name} --share shop,default"), "")?;
+    }
     let callers = CALLERS.map(|(name, namespace)| {
         let mut pod = pods::attached(name, "n1");
         pod["metadata"]["namespace"] = json!(namespace);
@@ -69,7 +71,8 @@ pub(super) fn show(bed: &Testbed) -> Result<()> {
         &[(berlin, &callers), (paris, &callers), (paris, &servers)],
         || tell(bed),
     );
-    berlin.helm("rollback weft -n weft-system --wait")?;
+    berlin.weft("cluster set berlin --unset share", "")?;
+    berlin.weft("cluster set paris --share shop", "")?;
     bed.soon("the mesh is as before", || is_in_mesh(bed, paris))
         .and(seen)
 }
