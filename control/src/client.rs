@@ -11,7 +11,7 @@ use anyhow::{Context, anyhow, bail};
 use bytes::Bytes;
 use clap::Args;
 use control_api::{
-    http::{Caller, KEY, LEADS, LENIENT, Problem},
+    http::{Caller, KEY, LEADS, Problem},
     line::change_time,
 };
 use control_model::catalogue::MessageCode;
@@ -114,25 +114,6 @@ impl Refused {
     }
 }
 
-/// Whether the request failed because the lead is older than its route.
-pub(crate) fn is_too_old(error: &anyhow::Error) -> bool {
-    let refused = error.downcast_ref::<Refused>();
-    refused.is_some_and(|it| it.0.text.starts_with(Problem::NO_ROUTE))
-}
-
-/// Replaces an older lead's refusal of a route by the feature that it lacks. Other errors pass.
-pub(crate) fn lacking(feature: &str) -> impl FnOnce(anyhow::Error) -> anyhow::Error {
-    move |error| match is_too_old(&error) {
-        true => {
-            let text = format!(
-                "the lead is too old for {feature}: upgrade the leads; weft lead list shows their versions"
-            );
-            CodedError::new(text, [MessageCode::TooOld]).into()
-        }
-        false => error,
-    }
-}
-
 pub(crate) fn runtime() -> anyhow::Result<tokio::runtime::Runtime> {
     let mut builder = tokio::runtime::Builder::new_current_thread();
     let runtime = builder.enable_all().build();
@@ -149,7 +130,6 @@ impl Leads {
 
     /// Fails for a cluster's operator, before `option` has done half of its work.
     pub(crate) fn refuse_operator(&self, option: &str) -> anyhow::Result<()> {
-        // Older leads lack the route, and the role.
         match self.ask(&ApiRequest::get("/v1/whoami")) {
             Ok(Caller {
                 cluster: Some(cluster),
@@ -248,7 +228,6 @@ impl RequestAuth {
             request = request.header(KEY, key);
         } else if ask.method != Method::GET {
             request = request.header(KEY, &ask.own_key);
-            request = request.header("prefer", LENIENT);
         }
         if let Some(bearer) = &self.bearer {
             request = request.header(AUTHORIZATION, bearer);
@@ -364,11 +343,18 @@ pub(crate) fn is_undone(error: &anyhow::Error) -> bool {
     error.is::<Refused>() || error.is::<NoLeadReached>()
 }
 
-/// An error response with its code. Leads before 0.5.0 send none.
+/// An error response with its code.
 fn problem_error(body: &[u8]) -> CodedError {
+    let text = explain(body);
+    if text.starts_with(Problem::NO_ROUTE) {
+        let text = "the lead is too old for this command: upgrade the leads; weft lead list shows their versions";
+        return CodedError::new(text.to_owned(), [MessageCode::TooOld]);
+    }
     let problem: serde_json::Value = serde_json::from_slice(body).unwrap_or_default();
-    let code = problem["code"].as_str().and_then(MessageCode::from_name);
-    CodedError::new(explain(body), code)
+    CodedError::new(
+        text,
+        problem["code"].as_str().and_then(MessageCode::from_name),
+    )
 }
 
 /// Formats an error response.
@@ -425,24 +411,20 @@ mod tests {
         };
         let shown = |ask: &ApiRequest<'_>| {
             let request = proof.request(ask).unwrap();
-            let header = |name| request.headers().get(name).cloned();
-            (header(KEY), header("prefer"))
+            request.headers().get(KEY).cloned()
         };
         let change = ask(None);
         assert_eq!(shown(&change), shown(&change));
-        assert_ne!(shown(&change).0, shown(&ask(None)).0);
-        let lenient = Some(HeaderValue::from_static(LENIENT));
-        assert_eq!(shown(&change).1, lenient);
-        let chosen = Some(HeaderValue::from_static("mine"));
-        assert_eq!(shown(&ask(Some("mine"))), (chosen, None));
-        assert_eq!(shown(&ApiRequest::get("/v1/status")), (None, None));
+        assert_ne!(shown(&change), shown(&ask(None)));
+        assert_eq!(shown(&ask(Some("mine"))).unwrap(), "mine");
+        assert_eq!(shown(&ApiRequest::get("/v1/status")), None);
     }
 
     #[test]
     fn only_a_missing_route_blames_the_lead_s_version() {
-        let shown = |body: &[u8]| lacking("weft plan")(Refused::new(body).into()).to_string();
+        let shown = |body: &[u8]| Refused::new(body).to_string();
         let old = br#"{"error":"nothing is at /v1/plan","hint":"GET /openapi.json lists what is"}"#;
-        assert!(shown(old).starts_with("the lead is too old for weft plan: upgrade"));
+        assert!(shown(old).starts_with("the lead is too old for this command: upgrade"));
         let missing = br#"{"error":"no application a/b"}"#;
         assert_eq!(shown(missing), "no application a/b");
     }

@@ -58,16 +58,8 @@ enum Command {
     /// Creates only a mesh's CA and mesh file, for a manual installation.
     Init(authority::Init),
     /// Issues, renews and revokes certificates, and rotates the CA.
+    #[command(subcommand)]
     Cert(Box<authority::Cert>),
-    /// The earlier spelling of weft cert renew.
-    #[command(hide = true)]
-    Renew(authority::Renew),
-    /// The earlier spelling of weft cert rotate-ca.
-    #[command(subcommand, hide = true)]
-    Authority(authority::Authority),
-    /// The earlier spelling of weft cert revoke and weft cert revocations.
-    #[command(subcommand, hide = true)]
-    Certificate(security::Certificates),
     /// Creates, lists or revokes tokens for the control API.
     #[command(subcommand)]
     Token(security::Token),
@@ -256,9 +248,6 @@ pub fn run(cli: Cli) -> anyhow::Result<()> {
         Command::Join(join) => join.run(),
         Command::Init(init) => init.run(),
         Command::Cert(cert) => cert.run(),
-        Command::Renew(renew) => renew.run(),
-        Command::Authority(step) => step.run(),
-        Command::Certificate(certificates) => certificates.run(),
         Command::Token(token) => token.run(),
         Command::Quota(quota) => quota.run(),
         Command::Publish(publish) => publish.run(),

@@ -420,7 +420,6 @@ mod tests {
             underlay: Vec::new(),
             applied: None,
             version: "0".into(),
-            hears_revoked: true,
         }
     }
 

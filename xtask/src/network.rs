@@ -6,7 +6,6 @@ mod calls;
 mod every;
 mod fleet;
 mod lines;
-mod older;
 mod paths;
 mod proxy;
 mod saturation;
@@ -57,8 +56,6 @@ enum Story {
     Unreachable,
     /// An agent and a node get out only through an HTTP proxy.
     Proxy,
-    /// Nodes of release 0.1.0 work beside new ones, with one side behind a NAT.
-    Older,
     /// Generated sites on thin, long and lossy lines under bulk traffic do as well as a twin outside the mesh.
     Lines,
     /// Services leave a full and a lossy line and stay behind a quiet one; capacities are learnt, and a limit holds.
@@ -69,9 +66,9 @@ enum Story {
 
 impl NetworkArgs {
     fn stories(&self) -> &[Story] {
-        use Story::{Every, Fleet, Lines, Older, Proxy, Saturation, Unreachable, Uplinks};
+        use Story::{Every, Fleet, Lines, Proxy, Saturation, Unreachable, Uplinks};
         match (self.long, &self.only[..]) {
-            (true, _) => &[Saturation, Unreachable, Proxy, Older, Lines, Uplinks, Fleet],
+            (true, _) => &[Saturation, Unreachable, Proxy, Lines, Uplinks, Fleet],
             (false, []) => &[Every],
             (false, only) => only,
         }
@@ -98,7 +95,6 @@ pub(crate) fn run(args: &NetworkArgs) -> Result<()> {
         Story::Uplinks => uplinks::run(lab),
         Story::Fleet => fleet::run(lab),
         Story::Proxy => proxy::run(lab),
-        Story::Older => older::run(lab),
         Story::Lines => lines::run(lab, &args.seeds),
     });
     results.collect::<Vec<_>>().into_iter().collect()

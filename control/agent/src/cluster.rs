@@ -116,8 +116,6 @@ pub struct Cluster {
     pub awaits_first_orders: bool,
     /// See [`Conditions::lead_connections`].
     pub lead_connections: u32,
-    /// True if the lead does not repeat its conditions.
-    is_quiet: bool,
     pub external_ips: ExternalIps,
     pub relays: Relays,
     charge: LeadSession,
@@ -204,7 +202,6 @@ impl Cluster {
             restore_at: None,
             awaits_first_orders: false,
             lead_connections: 0,
-            is_quiet: false,
             external_ips: ExternalIps::new(),
             relays: Relays::default(),
             orders,
@@ -282,7 +279,6 @@ impl Cluster {
         self.restore_at = None;
         self.hurried.clear();
         self.relays.welcomed(welcome.relays);
-        self.is_quiet = welcome.is_quiet;
         self.charge.lease = Some(welcome.lease());
         self.lease_ends = self.lease_ends.max(Some(sent + welcome.lease()));
         self.charge.contact = match welcome.orders_stand {
@@ -294,7 +290,7 @@ impl Cluster {
     /// The leader acknowledged the renewal sent at `sent`.
     pub fn renewed(&mut self, lease: Duration, sent: Instant) {
         self.lease_ends = self.lease_ends.max(Some(sent + lease));
-        if let Some((_, at)) = self.heard.as_mut().filter(|_| self.is_quiet) {
+        if let Some((_, at)) = &mut self.heard {
             // Under a long lease the renewals are further apart than conditions last.
             *at = sent + lease / 3;
         }

@@ -11,9 +11,12 @@ use std::{
     time::{Duration, Instant},
 };
 
-use control_api::stream::{
-    FromAgent, Hello, LeadDoorClient, MESSAGE_LIMIT, REPORT_AT_LEAST, ResumePoint, SealedRecord,
-    ToAgent, Welcome,
+use control_api::{
+    protocol::Protocol,
+    stream::{
+        FromAgent, Hello, LeadDoorClient, MESSAGE_LIMIT, REPORT_AT_LEAST, ResumePoint,
+        SealedRecord, ToAgent, Welcome,
+    },
 };
 use control_model::{
     facts::ClusterFacts,
@@ -73,7 +76,7 @@ pub struct Outbox {
     pub session: Option<u64>,
     pub records: Arc<BTreeMap<AppName, SealedRecord>>,
     pub volumes: VolumeList,
-    /// The newest usage. A stream that is not quiet sends each allocation, even if it equals the one before.
+    /// The newest usage.
     pub usage: Option<Arc<Usage>>,
 }
 
@@ -108,6 +111,10 @@ enum DisconnectReason {
     Refused(Box<tonic::Status>),
     #[error("the lead did not answer the agent's handshake within {} s", .0.as_secs())]
     Unwelcome(Duration),
+    #[error(
+        "the lead is older than 0.5.0, and this release works only with 0.5.0 or later: upgrade the leads"
+    )]
+    TooOld,
     #[error("protocol error: the lead's first message is not a handshake reply")]
     Form,
     #[error("the connection to the lead broke: {}", .0.message())]
@@ -293,11 +300,8 @@ impl LeadClient {
             revision: outbox.revision,
             reached,
             version: env!("CARGO_PKG_VERSION").to_owned(),
-            takes_calls: self.calls.is_some(),
-            takes_jobs: true,
-            is_quiet: true,
+            protocol: Protocol::OWN,
             term: self.term,
-            takes_port_forwards: self.calls.is_some(),
             records: Some(stamps.collect()),
         });
         let greeted = now();
@@ -309,6 +313,9 @@ impl LeadClient {
             let mut messages = response.map_err(refused)?.into_inner();
             let first = messages.message().await.map_err(refused)?;
             match first.ok_or(DisconnectReason::Ended)? {
+                ToAgent::Welcome(it) if it.protocol < Protocol::OLDEST => {
+                    Err(DisconnectReason::TooOld)
+                }
                 ToAgent::Welcome(welcome) => Ok((welcome, messages)),
                 _ => Err(DisconnectReason::Form),
             }
@@ -340,17 +347,6 @@ impl LeadClient {
         }
     }
 
-    /// Keeps isolated pods from a lead that would open them to all callers.
-    fn for_lead(&self, mut message: FromAgent, welcome: Welcome) -> FromAgent {
-        if let (FromAgent::Exports(exports), false) = (&mut message, welcome.takes_policies) {
-            for export in exports.services.values_mut() {
-                export.clear_ingress();
-            }
-            self.answered(|it| it.ignores_policies = true);
-        }
-        message
-    }
-
     /// Talks until the stream ends (`Ok`) or breaks.
     async fn exchange(
         &mut self,
@@ -375,14 +371,12 @@ impl LeadClient {
         );
         alive.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut telling = ReportEncoder::default();
-        let mut is_due = false;
         let mut has_new_facts = false;
         let mut declaration = None;
         let (mut volumes, mut sent_volumes): (VolumeList, VolumeList) = (None, None);
         let mut has_new_conditions = false;
         let mut usage: Option<Arc<Usage>> = None;
         let mut has_new_usage = false;
-        let is_quiet = stream.welcome.is_quiet;
         let (mut sent_conditions, mut sent_usage) = (None, None::<Arc<Usage>>);
         self.outbox.mark_changed();
         // The lead's answer lists the relays.
@@ -457,36 +451,20 @@ impl LeadClient {
                         permit.send(FromAgent::Alive { sequence, round_trip_ms });
                     }
                 }
-                _ = remind.tick() => {
-                    is_due = !is_quiet;
-                    self.outbox.mark_changed();
-                }
+                _ = remind.tick() => self.outbox.mark_changed(),
                 // Without a watched configuration file the facts never change.
-                Ok(()) = self.facts.changed(), if stream.welcome.takes_facts => has_new_facts = true,
+                Ok(()) = self.facts.changed() => has_new_facts = true,
                 permit = stream.sender.reserve(), if has_new_facts => {
                     let permit = permit.map_err(|_| DisconnectReason::Ended)?;
-                    let mut facts = self.facts.borrow_and_update().clone();
-                    if !stream.welcome.takes_usage {
-                        facts.take_details();
-                    }
-                    // The lead has it from the hello, and an older one would refuse it here.
-                    facts.is_mobile = false;
-                    if !stream.welcome.takes_location {
-                        facts.location = None;
-                    }
-                    if !stream.welcome.takes_node_pools {
-                        facts.node_pools.clear();
-                    }
-                    permit.send(FromAgent::Facts(facts));
+                    permit.send(FromAgent::Facts(self.facts.borrow_and_update().clone()));
                     has_new_facts = false;
                 }
-                Some(next) = declared::next(self.declared.as_mut()),
-                    if stream.welcome.takes_declared && declaration.is_none() => declaration = Some(self.for_lead(next, stream.welcome)),
+                Some(next) = declared::next(self.declared.as_mut()), if declaration.is_none() => declaration = Some(next),
                 permit = stream.sender.reserve(), if declaration.is_some() => {
                     let permit = permit.map_err(|_| DisconnectReason::Ended)?;
                     permit.send(declaration.take().expect("the branch runs only with one"));
                 }
-                permit = stream.sender.reserve(), if stream.welcome.takes_volumes && volumes != sent_volumes => {
+                permit = stream.sender.reserve(), if volumes != sent_volumes => {
                     let permit = permit.map_err(|_| DisconnectReason::Ended)?;
                     if let Some(volumes) = &volumes {
                         permit.send(FromAgent::Volumes(volumes.to_vec()));
@@ -500,14 +478,14 @@ impl LeadClient {
                 permit = stream.sender.reserve(), if has_new_conditions => {
                     let permit = permit.map_err(|_| DisconnectReason::Ended)?;
                     let conditions = self.conditions.borrow_and_update().clone();
-                    if sent_conditions.replace(conditions.clone()).as_ref() != Some(&conditions) || !is_quiet {
+                    if sent_conditions.replace(conditions.clone()).as_ref() != Some(&conditions) {
                         permit.send(FromAgent::Conditions(conditions));
                     }
                     has_new_conditions = false;
                 }
-                permit = stream.sender.reserve(), if stream.welcome.takes_usage && has_new_usage => {
+                permit = stream.sender.reserve(), if has_new_usage => {
                     let permit = permit.map_err(|_| DisconnectReason::Ended)?;
-                    let is_known = |usage: &Usage| is_quiet && sent_usage.as_ref().is_some_and(|it| it.is_near(usage));
+                    let is_known = |usage: &Usage| sent_usage.as_ref().is_some_and(|it| it.is_near(usage));
                     if let Some(usage) = usage.as_ref().filter(|it| !is_known(it)) {
                         permit.send(FromAgent::Usage((**usage).clone()));
                         sent_usage = Some(usage.clone());
@@ -520,12 +498,11 @@ impl LeadClient {
                     volumes = outbox.volumes;
                     has_new_usage |= usage.as_ref().map(Arc::as_ptr) != outbox.usage.as_ref().map(Arc::as_ptr);
                     usage = outbox.usage;
-                    if let Some(report) = outbox.report.filter(|newest| is_due || !telling.knows(newest)) {
+                    if let Some(report) = outbox.report.filter(|newest| !telling.knows(newest)) {
                         let (message, told) = telling.next(report, now());
-                        // A full queue means a slow lead. The next report, periodic at the latest, covers this one.
+                        // A full queue means a slow lead. The next report or reminder covers this one.
                         if stream.sender.try_send(message).is_ok() {
                             telling.said(told);
-                            is_due = false;
                         } else {
                             remind.reset_after(lease / 3);
                         }
@@ -608,19 +585,11 @@ mod tests {
                 session: 1,
                 lease_ms: 10_000,
                 spread_ms: 5_000,
-                takes_changes: true,
-                takes_facts: false,
-                takes_declared: false,
-                takes_volumes: false,
-                takes_usage: false,
-                takes_location: false,
-                takes_node_pools: false,
-                takes_policies: false,
+                protocol: Protocol::OWN,
                 wants_records: false,
                 goes_on: false,
                 orders_stand: false,
                 relays: false,
-                is_quiet: false,
             },
             counted: start,
         };

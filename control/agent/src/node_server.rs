@@ -17,6 +17,7 @@ use std::{
     time::Duration,
 };
 
+use control_api::protocol::check_release;
 use control_api::{
     call::call_door_server::CallDoorServer,
     line::{BUSY_PING, HANDSHAKE_TIMEOUT},
@@ -311,7 +312,10 @@ async fn first_word(node: &str, messages: &mut Streaming<FromNode>) -> Result<He
         .await
         .map_err(|_| Status::deadline_exceeded("no hello within 5 s"))??;
     match first {
-        Some(FromNode::Hello(hello)) if hello.node == node => Ok(hello),
+        Some(FromNode::Hello(hello)) if hello.node == node => {
+            check_release("NetManager", &hello.version).map_err(Status::failed_precondition)?;
+            Ok(hello)
+        }
         Some(FromNode::Hello(hello)) => Err(Status::permission_denied(format!(
             "the hello says node {:?}, the certificate says {node:?}",
             hello.node

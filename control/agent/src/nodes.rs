@@ -481,7 +481,6 @@ mod tests {
             underlay: vec!["10.0.0.1".parse().unwrap()],
             applied: applied.map(revision),
             version: "0".to_owned(),
-            hears_revoked: true,
         }
     }
 

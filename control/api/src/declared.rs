@@ -53,8 +53,6 @@ pub struct Exports {
     pub egress: std::sync::Arc<control_model::table::egress::EgressPolicies>,
 }
 
-/// The reason why isolated pods are no backends.
-pub const POLICIES_NEED_UPGRADE: &str = "some leads are too old to enforce its NetworkPolicies, so its pods get no calls: upgrade all leads, or set the chart's networkPolicies=warn";
 /// The most bytes of an export's policies as JSON. Every caller's table repeats them.
 pub const MAX_INGRESS_BYTES: usize = 64 << 10;
 

@@ -76,9 +76,6 @@ mod stated;
 
 /// The idempotency header: requests with the same key are executed once.
 pub const KEY: &str = "idempotency-key";
-/// The `Prefer` value that executes a change even if its key cannot be stored, because some lead does not support keys
-/// yet (RFC 7240, section 4.4).
-pub const LENIENT: &str = "handling=lenient";
 
 /// A request with this header gets it back with the leads' addresses, separated by commas, and gets [`EXPIRES`].
 pub const LEADS: &str = "weft-leads";

@@ -25,6 +25,7 @@ pub mod join;
 pub mod line;
 pub mod permits;
 pub mod preface;
+pub mod protocol;
 pub mod publish;
 pub mod rates;
 pub mod rollout;

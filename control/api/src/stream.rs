@@ -2,22 +2,22 @@
 //!
 //! ```text
 //!  agent -> lead   Hello                      once, first
-//!                  Report                     when it changed, and at least every REPORT_AT_LEAST
+//!                  Report                     when it changed
 //!                  Alive{sequence}            every third of the lease
 //!                  Facts                      when the cluster's operator says others
 //!                  Volumes                    after Welcome, then whenever they changed
-//!                  Conditions                 load and coordinates: when they changed, and every few seconds
-//!                  Usage                      traffic and CPU use, every five seconds
+//!                  Conditions                 load and coordinates, when they changed
+//!                  Usage                      traffic and CPU use, when they changed
 //!                  Record                     after Welcome, if the leads have lost changes
 //!  lead -> agent   Welcome{session, lease}    once, first, when the leader registered the cluster
 //!                  Call                       somebody wants to talk to an instance: see [`call`](crate::call)
 //!                  Renewed{sequence, reached} the leader counted this Alive
 //!                  Assignments, Tables        after Welcome what the agent has not, then whenever they changed
 //!                  Record                     whenever an application that it keeps has changed
-//!                  Conditions                 of the mesh: the answer to the agent's, and when candidates or relays changed
+//!                  Conditions                 of the mesh, when they changed
 //! ```
 //!
-//! A stream that is [quiet](Welcome::is_quiet) leaves out what repeats the message before.
+//! Neither side repeats reports, conditions or usage: they hold for as long as the lease does.
 //!
 //! The agent dials any lead. Reports and assignments are complete and every message may be repeated, so a stream needs
 //! no history. A lead resumes from [`Hello::reached`] if it can, because hundreds of agents reconnect at once when a
@@ -44,6 +44,7 @@ use weft_identity::Revoked;
 use crate::{
     call::CallOperation,
     declared::{Addresses, Exports, GoalStates, Goals, Imports, Names},
+    protocol::Protocol,
 };
 
 /// The largest message that either side takes, bytes: some 20,000 table rows.
@@ -75,15 +76,15 @@ pub enum FromAgent {
     },
     /// Network coordinates of the nodes and load of the instances; never logged.
     Conditions(Conditions),
-    /// Facts that changed since the hello. Needs [`Welcome::takes_facts`].
+    /// Facts that changed since the hello.
     Facts(ClusterFacts),
-    /// The cluster's exports, to a lead that takes them ([`Welcome::takes_declared`]).
+    /// The cluster's exports.
     Exports(Exports),
-    /// The cluster's goals, likewise.
+    /// The cluster's goals.
     Goals(Goals),
-    /// Every slot volume in the agent's data directory. Needs [`Welcome::takes_volumes`].
+    /// Every slot volume in the agent's data directory.
     Volumes(Vec<VolumeReport>),
-    /// Traffic and CPU use of the last few seconds; never logged. Needs [`Welcome::takes_usage`].
+    /// Traffic and CPU use of the last few seconds; never logged.
     Usage(Usage),
     /// A [`SealedRecord::sealed`]. All of them come before the first report, if [`Welcome::wants_records`].
     Record(String),
@@ -102,7 +103,6 @@ pub struct Hello {
     /// The cluster's name; must be the one in the agent's certificate.
     pub cluster: String,
     pub facts: ClusterFacts,
-    /// The part of the facts that an older lead would refuse in [`Hello::facts`].
     #[serde(default, skip_serializing_if = "FactDetails::is_empty")]
     pub details: FactDetails,
     /// The session that the agent last had, to be continued unless it was lost meanwhile.
@@ -114,18 +114,8 @@ pub struct Hello {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reached: Option<ResumePoint>,
     pub version: String,
-    /// True if the agent takes [`ToAgent::Call`] for logs and exec.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub takes_calls: bool,
-    /// True from 0.2.0 on. An older agent gets no instance with `restart`, or with a field about containers or nodes.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub takes_jobs: bool,
-    /// True if the agent takes [`CallOperation::PortForward`].
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub takes_port_forwards: bool,
-    /// True if the agent understands [`Welcome::is_quiet`].
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub is_quiet: bool,
+    #[serde(flatten)]
+    pub protocol: Protocol,
     /// Set if it has taken over from another agent: [`AgentLocation::term`](crate::join::AgentLocation::term).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub term: Option<u64>,
@@ -171,7 +161,7 @@ pub enum ToAgent {
     Tables(BTreeMap<String, Table>),
     /// The mesh's coordinates and load, as far as this cluster's tables refer to them; complete.
     Conditions(Conditions),
-    /// A request for logs, exec or port forwarding. Needs [`Hello::takes_calls`] or [`Hello::takes_port_forwards`].
+    /// A request for logs, exec or port forwarding.
     Call(Call),
     /// The answer to [`FromAgent::Exports`].
     Addresses(Addresses),
@@ -233,30 +223,8 @@ pub struct Welcome {
     /// Agents spread their reconnects over this time when the lead fails.
     #[serde(default)]
     pub spread_ms: u64,
-    /// Always true. Agents of the first release send [`FromAgent::Changes`] only if it is set.
-    #[serde(default)]
-    pub takes_changes: bool,
-    /// Whether the lead takes [`FromAgent::Facts`].
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub takes_facts: bool,
-    /// True where the lead takes [`FromAgent::Exports`] and [`FromAgent::Goals`].
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub takes_declared: bool,
-    /// Whether the lead takes [`FromAgent::Volumes`].
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub takes_volumes: bool,
-    /// True if the lead takes [`FromAgent::Usage`], and [`FromAgent::Facts`] with an uplink and sources.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub takes_usage: bool,
-    /// True if the lead takes [`FromAgent::Facts`] with a location.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub takes_location: bool,
-    /// True if the lead also knows the facts' `node_pools`.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub takes_node_pools: bool,
-    /// True if the lead reads the NetworkPolicies of exports.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub takes_policies: bool,
+    #[serde(flatten)]
+    pub protocol: Protocol,
     /// True if the lead resumes from [`Hello::reached`]; otherwise it resends everything.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub goes_on: bool,
@@ -266,9 +234,6 @@ pub struct Welcome {
     /// True if the leads relay on their port, so that the agent may list their addresses as relays.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub relays: bool,
-    /// True if neither side repeats reports, conditions or usage: they hold for as long as the lease does.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub is_quiet: bool,
     /// True if the agent may have a record that the leads have lost.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub wants_records: bool,

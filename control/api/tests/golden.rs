@@ -108,11 +108,8 @@ fn what_an_agent_says_has_a_golden_file() {
             revision: Some((0, 41)),
             reached: Some(reached()),
             version: "0.1.0".to_owned(),
-            takes_calls: true,
-            takes_jobs: true,
-            takes_port_forwards: false,
+            protocol: control_api::protocol::Protocol::OWN,
             records: None,
-            is_quiet: false,
             term: None,
         }),
     );
@@ -209,20 +206,12 @@ fn what_a_lead_says_has_a_golden_file() {
     let welcome = Welcome {
         session: 7,
         lease_ms: 10_000,
-        takes_changes: true,
-        takes_facts: true,
-        takes_declared: true,
-        takes_volumes: true,
-        takes_usage: false,
-        takes_location: false,
-        takes_node_pools: false,
-        takes_policies: false,
+        protocol: control_api::protocol::Protocol::OWN,
         wants_records: false,
         spread_ms: 15,
         goes_on: true,
         orders_stand: true,
         relays: true,
-        is_quiet: false,
     };
     golden("to_agent_welcome", &ToAgent::Welcome(welcome));
     golden("to_agent_conditions", &ToAgent::Conditions(conditions()));

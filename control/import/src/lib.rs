@@ -30,7 +30,6 @@ use self::{draft::Converted, report::Report};
 
 mod codeco;
 mod compose;
-mod downgrade;
 mod draft;
 mod field;
 mod format;
@@ -84,8 +83,6 @@ pub struct Options {
 /// The facts of a mesh that a conversion for it depends on. The default is a mesh of this version without the application.
 #[derive(Clone, Debug, Default)]
 pub struct Deployed {
-    /// True if the leads lack `Feature::Projects`.
-    pub is_old: bool,
     /// True if the application has its [former name](Identity::former).
     pub has_former_name: bool,
     /// True if it, or the volumes that it has left, are from before projects were recorded, and so ignore a volume's `name`.
@@ -193,9 +190,6 @@ pub fn convert(
     let (mut texts, mut secrets, mut names) = (Vec::new(), Vec::new(), BTreeSet::new());
     let mut builds = Vec::new();
     for mut application in applications {
-        if options.deployed.is_old {
-            downgrade::apply(&mut application, &report);
-        }
         let name = &application.goal.name;
         if !names.insert(name.clone()) {
             let reason =

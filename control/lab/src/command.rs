@@ -240,7 +240,7 @@ pub struct Up {
     #[arg(long)]
     binaries: Option<PathBuf>,
     /// The timeout for the lab to become ready, as in 90s; by default 15m, unless a program keeps exiting.
-    #[arg(long, alias = "within", value_name = "TIME", value_parser = control_model::goal::time::seconds)]
+    #[arg(long,  value_name = "TIME", value_parser = control_model::goal::time::seconds)]
     timeout: Option<u64>,
     /// Let instances and machines reach what this host reaches, by TCP and UDP over IPv4.
     #[arg(long)]

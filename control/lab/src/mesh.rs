@@ -52,7 +52,7 @@ pub(crate) fn prepare(
     weft(manifest, &["init", "--dir", &ca, "--mesh", &mesh])?;
     let certify = |role: &str, name: &str, cluster: Option<&str>, out: &str| {
         let out = credentials(lab, out);
-        let mut arguments = vec!["cert", "--ca", &ca, "--role", role, "--name", name];
+        let mut arguments = vec!["cert", "issue", "--ca", &ca, "--role", role, "--name", name];
         arguments.extend(cluster.iter().flat_map(|cluster| ["--cluster", cluster]));
         arguments.extend(["--out", &out]);
         arguments.extend((role == "lead").then_some("--issuer"));

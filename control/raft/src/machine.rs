@@ -35,6 +35,8 @@ pub(crate) struct Machine {
     checks: CheckpointLog,
     /// The state at the last checkpoint, until a snapshot is made of it.
     passed: Option<StateCopy>,
+    /// The last entry that raised the feature level of an existing mesh.
+    rise: watch::Sender<Option<u64>>,
 }
 
 /// The state at a checkpoint.
@@ -64,6 +66,7 @@ impl Machine {
             membership: StoredMembership::default(),
             checks,
             passed: None,
+            rise: watch::Sender::default(),
         };
         if let Some((meta, data)) = snapshot::read(&machine.store.disk)? {
             machine.become_snapshot(&meta, &data)?;
@@ -76,6 +79,10 @@ impl Machine {
     /// Watches the snapshot on disk. The channel closes when the machine is dropped.
     pub(crate) fn watch_stored(&self) -> watch::Receiver<StoredSnapshot> {
         self.store.stored.subscribe()
+    }
+
+    pub(crate) fn watch_rise(&self) -> watch::Receiver<Option<u64>> {
+        self.rise.subscribe()
     }
 
     fn become_snapshot(
@@ -146,8 +153,14 @@ impl Machine {
             EntryPayload::Normal(batch) => {
                 // Unpack before taking the write lock, so that readers can continue.
                 let batch = batch.unpacked();
-                let apply = |base: &mut KnowledgeBase| base.apply(entry.log_id.index, &batch);
-                self.replica.write(apply)
+                self.replica.write(|base| {
+                    let before = base.meta().mesh().map(|_| base.meta().level());
+                    let outcomes = base.apply(entry.log_id.index, &batch);
+                    if before.is_some_and(|it| it < base.meta().level()) {
+                        self.rise.send_replace(Some(entry.log_id.index));
+                    }
+                    outcomes
+                })
             }
             EntryPayload::Membership(membership) => {
                 self.membership = StoredMembership::new(Some(entry.log_id), membership);

@@ -13,7 +13,11 @@ use crate::{
         audit::{LogSummary, audit},
     },
     lease::voter::Voter,
-    log::{LogOwner, LogStore, compact::keep_small, writer::Quorums},
+    log::{
+        LogOwner, LogStore,
+        compact::{follow_rises, keep_small},
+        writer::Quorums,
+    },
     snapshot::{self, transfer::CHUNK},
 };
 
@@ -183,6 +187,7 @@ pub async fn start(
     let machine = Machine::checked(disk.clone(), replica, checks.clone());
     let machine = machine.map_err(|error| failed(&error))?;
     let condemned = Quarantine::new(disk.clone());
+    let rises = machine.watch_rise();
     let mut quorums = Quorums::default();
     let stored = machine.membership();
     let first = stored.log_id().map_or(0, |id| id.index);
@@ -227,6 +232,7 @@ pub async fn start(
     };
     // The task ends when the log closes.
     tokio::spawn(keep_small(raft.clone(), weighed, start.compaction.bytes));
+    tokio::spawn(follow_rises(raft.clone(), rises));
     let group = Group::new(raft, began_at);
     Ok(Started {
         server: Server::new(election.clone()),

@@ -8,10 +8,9 @@ use std::{
 use anyhow::{Context, ensure};
 use clap::Args;
 use control_api::{
-    http::{Lead, List, Status},
+    http::{Lead, List},
     join::JoinString,
 };
-use control_model::feature::Feature;
 use weft_identity::fingerprints_of_file;
 use weft_lead::authority::seal;
 
@@ -52,22 +51,16 @@ pub(crate) struct AsLead {
 }
 
 impl AsLead {
-    /// A new key, and the CA encrypted with it; `None` without `--as-lead`. The leads must have `feature`.
+    /// A new key, and the CA encrypted with it; `None` without `--as-lead`.
     pub(crate) fn seal(
         &self,
         join: &JoinString,
         leads: &Leads,
-        feature: Feature,
     ) -> anyhow::Result<Option<(String, String)>> {
         if !self.as_lead {
             return Ok(None);
         }
         leads.refuse_operator("--as-lead")?;
-        let status: Status = leads.ask(&ApiRequest::get("/v1/status"))?;
-        ensure!(
-            status.level >= feature.level(),
-            "--as-lead needs leads of this version: upgrade and restart them; weft lead list shows their versions"
-        );
         let copy = tempfile::tempdir()?;
         let is_on_host = self.kube_context.is_none()
             && self.kube_namespace.is_none()
@@ -98,8 +91,7 @@ impl AsLead {
             .iter()
             .flat_map(|it| it.lines())
             .find(|it| it.starts_with("OPTIONS="));
-        let unlogged = (status.level < Feature::ClusterLeads.level()).then_some("--share");
-        for flag in SHARED_FLAGS.into_iter().chain(unlogged) {
+        for flag in SHARED_FLAGS {
             if options.is_some_and(|it| it.contains(flag)) {
                 eprintln!(
                     "warning: this lead runs with {flag}, which the string does not carry: set it on the new lead too"

@@ -75,23 +75,8 @@ impl Init {
     }
 }
 
-#[derive(Debug, Args)]
-#[command(
-    args_conflicts_with_subcommands = true,
-    subcommand_negates_reqs = true,
-    arg_required_else_help = true
-)]
-#[command(override_usage = "weft cert <COMMAND>", mut_args = |arg| arg.hide(true))]
-pub(crate) struct Cert {
-    #[command(subcommand)]
-    command: Option<CertCommand>,
-    // The earlier spelling of `weft cert issue` has no subcommand.
-    #[command(flatten)]
-    issue: Option<IssueArgs>,
-}
-
 #[derive(Debug, Subcommand)]
-enum CertCommand {
+pub(crate) enum Cert {
     /// Issues a certificate for a lead, agent, node, relay or user.
     Issue {
         #[command(flatten)]
@@ -112,16 +97,12 @@ enum CertCommand {
 
 impl Cert {
     pub(crate) fn run(self) -> anyhow::Result<()> {
-        match self.command {
-            Some(CertCommand::Issue { issue, output }) => issue.run(output.format),
-            Some(CertCommand::Renew(renew)) => renew.run(),
-            Some(CertCommand::Revoke(revoke)) => revoke.run(),
-            Some(CertCommand::Revocations(list)) => list.revocations(),
-            Some(CertCommand::RotateCa(step)) => step.run(),
-            None => self
-                .issue
-                .context("missing subcommand: see weft cert --help")?
-                .run(Format::Table),
+        match self {
+            Self::Issue { issue, output } => issue.run(output.format),
+            Self::Renew(renew) => renew.run(),
+            Self::Revoke(revoke) => revoke.run(),
+            Self::Revocations(list) => list.revocations(),
+            Self::RotateCa(step) => step.run(),
         }
     }
 }
@@ -137,7 +118,7 @@ enum RoleKind {
 }
 
 #[derive(Debug, Args)]
-struct IssueArgs {
+pub(crate) struct IssueArgs {
     /// The CA directory that `weft init` created.
     #[arg(long, value_name = "DIR")]
     ca: PathBuf,

@@ -6,7 +6,7 @@ use std::{
 };
 
 use anyhow::{Context, bail};
-use clap::{Args, ValueEnum, error::ErrorKind};
+use clap::Args;
 use control_api::http::Restored;
 use control_model::text::listed;
 use control_state::backup;
@@ -23,39 +23,19 @@ use crate::{
 
 /// Writes a backup of the leads' state to a file.
 #[derive(Debug, Args)]
-#[command(override_usage = "weft backup [OPTIONS] --out <FILE>")]
 pub(crate) struct Backup {
     /// The backup file to write, which must not exist; only its owner may read it.
-    #[arg(long, value_name = "FILE", required_unless_present = "file_or_format")]
-    out: Option<PathBuf>,
-    /// The output format; -o is short for it if --out is given.
-    #[arg(long, value_enum, default_value = "table")]
-    output: Format,
-    /// The output format if --out is given; otherwise the backup file to write.
-    #[arg(short = 'o', hide = true, value_name = "OUTPUT")]
-    file_or_format: Option<PathBuf>,
+    #[arg(long, value_name = "FILE")]
+    out: PathBuf,
+    #[command(flatten)]
+    output: Output,
     #[command(flatten)]
     leads: Leads,
 }
 
 impl Backup {
-    fn file_and_format(&self) -> Result<(&PathBuf, Format), String> {
-        match (&self.out, &self.file_or_format) {
-            (Some(file), None) | (None, Some(file)) => Ok((file, self.output)),
-            (Some(file), Some(format)) => {
-                let name = format.to_string_lossy();
-                let invalid =
-                    |_| format!("invalid value {name:?} for -o: use table, wide, json or yaml");
-                Ok((file, Format::from_str(&name, false).map_err(invalid)?))
-            }
-            (None, None) => Err("--out FILE is missing".to_owned()),
-        }
-    }
-
     pub(crate) fn run(self) -> anyhow::Result<()> {
-        let (file, format) = self
-            .file_and_format()
-            .unwrap_or_else(|error| clap::Error::raw(ErrorKind::InvalidValue, error + "\n").exit());
+        let (file, format) = (&self.out, self.output.format);
         let _progress = Progress::timed("fetching the backup".to_owned());
         let text = self.leads.ask_bytes(&ApiRequest::get("/v1/backup"))?;
         let out = file.display();

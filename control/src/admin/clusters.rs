@@ -24,7 +24,7 @@ use weft_identity::is_node_name;
 
 use crate::{
     admin::security::{keep_secret, random_secret},
-    client::{ApiRequest, IdempotencyArgs, is_too_old},
+    client::{ApiRequest, IdempotencyArgs},
     daemon, show,
     user::Common,
 };
@@ -98,11 +98,8 @@ pub(crate) struct Invite {
     /// The join string's lifetime in whole minutes, as in 30m or 2h.
     #[arg(long = "ttl", value_name = "TIME", default_value = "15m", value_parser = daemon::whole_minutes)]
     ttl_minutes: u64,
-    /// The lifetime as a plain number; an older form of --ttl.
-    #[arg(long, hide = true, conflicts_with = "ttl_minutes", value_parser = control_model::goal::time::minutes)]
-    minutes: Option<u64>,
     /// Invalidate unused join strings instead of printing one.
-    #[arg(long, visible_alias = "revoke", conflicts_with_all = ["ttl_minutes", "minutes", "out"])]
+    #[arg(long, visible_alias = "revoke", conflicts_with_all = ["ttl_minutes", "out"])]
     pub(crate) withdraw: bool,
     /// The leads' addresses as the joining machine reaches them, such as a load balancer or node ports; defaults to the
     /// names or addresses that the leads advertise, or to WEFT_LEADS_OUTSIDE unless their chart has leads.advertise.
@@ -176,7 +173,7 @@ impl Invite {
         let request = InvitationRequest {
             hash,
             sealed,
-            minutes: self.lifetime_minutes(),
+            minutes: self.ttl_minutes,
         };
         let ask = ApiRequest::post(path).json(&request)?;
         let invite = || {
@@ -185,10 +182,6 @@ impl Invite {
         };
         let note = format!("one host and {} minutes; {usage}", request.minutes);
         self.deliver(string, &note, json!({ "cluster": self.name }), invite)
-    }
-
-    fn lifetime_minutes(&self) -> u64 {
-        self.minutes.unwrap_or(self.ttl_minutes)
     }
 
     /// Prints or stores the string that `invite` registers. `fields` begin the result for -o json.
@@ -210,7 +203,7 @@ impl Invite {
             None => crate::terminal::write(&format!("{string}\n")).map(drop),
             Some(_) if self.common.output.is_text() => Ok(()),
             Some(out) => {
-                fields["minutes"] = json!(self.lifetime_minutes());
+                fields["minutes"] = json!(self.ttl_minutes);
                 fields["file"] = json!(out.display().to_string());
                 self.common.output.print(&fields, "")
             }
@@ -304,10 +297,7 @@ fn wait_until_empty(
 
 /// The slots that their volumes keep in a cluster.
 fn tied_slots(common: &Common, name: &Name) -> anyhow::Result<Vec<String>> {
-    let volumes: List<Volume> = match common.leads.ask(&ApiRequest::get("/v1/volumes")) {
-        Err(error) if is_too_old(&error) => return Ok(Vec::new()),
-        answer => answer?,
-    };
+    let volumes: List<Volume> = common.leads.ask(&ApiRequest::get("/v1/volumes"))?;
     let here = volumes
         .items
         .into_iter()
@@ -419,22 +409,12 @@ impl Leave {
         };
         wait_until_empty(common, name, self.wait, confirm).with_context(again)?;
         let mesh = mesh_name(common).with_context(again)?;
-        let nodes = node_holders(common, name).with_context(again)?;
-        let status: Status = common
-            .leads
-            .ask(&ApiRequest::get("/v1/status"))
-            .with_context(again)?;
         self.revoke(&mesh).with_context(again)?;
         self.wait_until_lost().with_context(again)?;
         let changed = self.forget().with_context(again)?;
-        let whose = if status.level >= Feature::RevokeOnLeave.level() {
-            "nodes' and its agent's"
-        } else {
-            warn_of_certificates(&mesh, &nodes);
-            "agent's"
+        let text = |_: &Changed| {
+            format!("cluster {name} has left: its nodes' and its agent's certificates are revoked")
         };
-        let text =
-            |_: &Changed| format!("cluster {name} has left: its {whose} certificates are revoked");
         common.write(&changed, text)
     }
 

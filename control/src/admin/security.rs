@@ -65,9 +65,6 @@ pub(crate) struct Create {
     /// The token's lifetime in whole days, as in 90d.
     #[arg(long = "ttl", value_name = "TIME", default_value = "30d", value_parser = daemon::whole_days)]
     ttl_days: u64,
-    /// The lifetime as a plain number; an older form of --ttl.
-    #[arg(long, hide = true, conflicts_with = "ttl_days", value_parser = control_model::goal::time::days)]
-    days: Option<u64>,
     /// The file to write the token to; it must not exist, and only its owner may read it.
     #[arg(long, value_name = "FILE")]
     out: PathBuf,
@@ -82,7 +79,7 @@ impl Create {
             name: self.name.to_string(),
             hash: fingerprint(secret.as_bytes()),
             access: self.access.to_string(),
-            days: self.days.unwrap_or(self.ttl_days),
+            days: self.ttl_days,
         };
         let ask = ApiRequest::post("/v1/tokens").json(&request)?;
         let text = |_: &Changed| {
@@ -162,24 +159,6 @@ impl Revoke {
             false => format!("there was no token {}", self.name),
         };
         self.common.answer(&ask, text)
-    }
-}
-
-/// The earlier spellings of `weft cert revoke` and `weft cert revocations`.
-#[derive(Debug, Subcommand)]
-pub(crate) enum Certificates {
-    /// Revokes certificates: all that a holder was issued until now, or one.
-    Revoke(RevokeCertificate),
-    /// Lists the revocations.
-    List(List),
-}
-
-impl Certificates {
-    pub(crate) fn run(self) -> anyhow::Result<()> {
-        match self {
-            Self::Revoke(revoke) => revoke.run(),
-            Self::List(list) => list.revocations(),
-        }
     }
 }
 

@@ -6,7 +6,7 @@ use weft_explain::show::explain::{Detail, explained};
 
 use crate::{
     applications::subject::Subject,
-    client::{ApiRequest, lacking},
+    client::ApiRequest,
     remedies::{known_codes, show_help},
     user::{Common, Format},
 };
@@ -27,10 +27,10 @@ impl Explain {
             _ => Detail::Sentences,
         };
         let path = format!("/v1/explain/{}", self.subject);
-        let answer = self.common.leads.ask::<Explained>(&ApiRequest::get(&path));
-        let answer = answer.map_err(lacking(
-            "explaining a whole application (it explains one service)",
-        ))?;
+        let answer = self
+            .common
+            .leads
+            .ask::<Explained>(&ApiRequest::get(&path))?;
         self.common.write(&answer, |it| explained(it, detail))?;
         if self.common.output.is_text() {
             show_help(answer.slots.iter().flat_map(|it| known_codes(&it.codes)));

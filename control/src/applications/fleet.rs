@@ -11,7 +11,7 @@ use control_model::name::AppName;
 
 use super::rollout::{Wait, WaitFailed};
 use crate::{
-    client::{ApiRequest, IdempotencyArgs, Leads, lacking},
+    client::{ApiRequest, IdempotencyArgs, Leads},
     show,
     terminal::Progress,
     user::Common,
@@ -87,8 +87,7 @@ impl Step {
         let (name, leads) = (self.fleet.to_string(), &self.common.leads);
         let path = format!("/v1/fleets/{name}/rollout");
         let request = ApiRequest::post(&path).json(&FleetRequest { action, revision })?;
-        let changed = leads.ask(&request.keyed(self.once.key()));
-        let changed: Changed = changed.map_err(lacking("fleets"))?;
+        let changed: Changed = leads.ask(&request.keyed(self.once.key()))?;
         let revision = ask(leads, &name)?.revision;
         let going = format!("goes to revision {revision}; the next weft apply overrides this");
         let (text, undoing) = match action {
@@ -115,8 +114,7 @@ pub(super) enum Undoing {
 }
 
 fn ask(leads: &Leads, name: &str) -> anyhow::Result<Fleet> {
-    let fleet = leads.ask(&ApiRequest::get(&format!("/v1/fleets/{name}")));
-    fleet.map_err(lacking("fleets"))
+    leads.ask(&ApiRequest::get(&format!("/v1/fleets/{name}")))
 }
 
 /// With `--wait`, waits until every site that is online is ready and up to date. Waves have pauses of their own, so only

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     applications::{fleet::Step, rollout::Wait, subject::Subject},
-    client::{ApiRequest, IdempotencyArgs, lacking},
+    client::{ApiRequest, IdempotencyArgs},
     show::{self, Rows},
     user::Common,
 };
@@ -49,8 +49,7 @@ impl History {
 
     fn moves(&self, application: &AppName) -> anyhow::Result<List<Move>> {
         let path = format!("/v1/moves/{application}");
-        let moves = self.common.leads.ask(&ApiRequest::get(&path));
-        moves.map_err(lacking("a history of moves"))
+        self.common.leads.ask(&ApiRequest::get(&path))
     }
 
     /// `None`, with a warning, if the lead does not give them.
@@ -60,7 +59,6 @@ impl History {
             .common
             .leads
             .ask::<List<Scaling>>(&ApiRequest::get(&path));
-        let answer = answer.map_err(lacking("a history of scaling"));
         let warn = |error| warnings.push(format!("failed to read the scaling history: {error:#}"));
         answer.map(|it| it.items).map_err(warn).ok()
     }

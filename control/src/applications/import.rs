@@ -12,7 +12,6 @@ use anyhow::{Context, anyhow, bail, ensure};
 use clap::Args;
 use control_api::http::Application;
 use control_model::{
-    feature::Feature,
     goal::{self, Tier},
     name::{AppName, Name},
 };
@@ -212,7 +211,6 @@ impl Group {
     /// Gives the options the facts of the mesh.
     fn fit(&mut self, leads: &Leads) -> anyhow::Result<()> {
         self.options.uploads = Uploads::Always;
-        self.options.deployed.is_old = deployed::lacks(leads, Feature::Projects)?;
         if let Some(name) = self.find(leads)? {
             deployed::describe(leads, &name, &mut self.options)?;
         } else if self.format == Format::Kubernetes {

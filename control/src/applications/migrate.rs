@@ -18,7 +18,7 @@ use serde::de::DeserializeOwned;
 
 use super::rollout::{Wait, WaitFailed};
 use crate::{
-    client::{ApiRequest, IdempotencyArgs, Leads, lacking},
+    client::{ApiRequest, IdempotencyArgs, Leads},
     daemon::duration,
     terminal::Progress,
     user::{Common, slot},
@@ -103,11 +103,9 @@ impl Migrate {
         let Some(to) = &self.to else {
             let path = format!("/v1/migrations/{}/{}", slot.service, slot.instance);
             let ask = ApiRequest::delete(&path).keyed(self.once.key());
-            return common
-                .answer(&ask, |_: &Changed| {
-                    format!("the move of {slot} is cancelled")
-                })
-                .map_err(lacking("--cancel"));
+            return common.answer(&ask, |_: &Changed| {
+                format!("the move of {slot} is cancelled")
+            });
         };
         let request = MigrationRequest {
             to: to.clone(),

@@ -13,7 +13,7 @@ use crate::{
         import::ImportArgs,
         upload,
     },
-    client::{ApiRequest, Refused, is_too_old, lacking},
+    client::{ApiRequest, Refused},
     show,
     user::Common,
 };
@@ -83,8 +83,8 @@ impl Plan {
 
     /// Names the file behind a refusal. The lead counts the lines of all files together, so each is tried alone.
     fn located(&self, files: &[File], error: anyhow::Error) -> anyhow::Error {
-        if is_too_old(&error) || !error.is::<Refused>() {
-            return lacking("weft plan (it has weft apply --dry-run)")(error);
+        if !error.is::<Refused>() {
+            return error;
         }
         let refusal = |file: &File| {
             let alone = PlanRequest {

@@ -26,7 +26,7 @@ use weft_import::Build;
 
 use super::{builder::Builder, call, goals::File};
 use crate::{
-    client::{ApiRequest, Leads, lacking},
+    client::{ApiRequest, Leads},
     host::image::open_archive,
     terminal::Progress,
     user::Common,
@@ -163,7 +163,7 @@ impl Upload {
             progress.start(format!("uploading {}", self.name), Some(spool.bytes));
             spool.reader().map(|it| progress.counted(it))
         };
-        let sent = call::upload(leads, &path, start).map_err(lacking("uploads"));
+        let sent = call::upload(leads, &path, start);
         sent.with_context(|| format!("failed to upload {}", self.name))?;
         let named = self
             .is_image
@@ -185,9 +185,7 @@ fn name_image(
             digest: digest.cloned(),
         },
     );
-    leads
-        .ask(&ApiRequest::post(&path).json(&push)?)
-        .map_err(lacking("pushed images"))
+    leads.ask(&ApiRequest::post(&path).json(&push)?)
 }
 
 /// Packs the folders that the files name, builds their images, and puts the digests into the goals.

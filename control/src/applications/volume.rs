@@ -21,7 +21,7 @@ use super::{
     rollout::{Wait, WaitFailed},
 };
 use crate::{
-    client::{ApiRequest, IdempotencyArgs, Leads, lacking},
+    client::{ApiRequest, IdempotencyArgs, Leads},
     daemon::duration,
     show::{Rows, or_dash},
     terminal::Progress,
@@ -78,9 +78,6 @@ impl Delete {
         let given = options
             .iter()
             .filter_map(|(key, value)| Some(format!("{key}={}", value.as_ref()?)));
-        if let Some(copy) = &self.copy {
-            check_listed(&self.common.leads, slot, copy)?;
-        }
         let copy = self.copy.as_ref().map(|it| format!("copy={it}"));
         let query = given.chain(copy).collect::<Vec<_>>().join("&");
         let path = format!("/v1/volumes/{}/{}?{query}", slot.service, slot.instance);
@@ -122,15 +119,6 @@ fn left_behind(slot: &Slot, listed: &[Volume]) -> Vec<String> {
     unused.filter_map(describe).collect()
 }
 
-/// Leads before 0.4.0 name no copies. They would ignore the option, and delete them all.
-fn check_listed(leads: &Leads, slot: &Slot, copy: &CopyName) -> anyhow::Result<()> {
-    anyhow::ensure!(
-        volumes_of(leads, slot)?.iter().all(|it| it.copy.is_some()),
-        "--copy {copy}: the leads name copies only once all have 0.4.0: upgrade them, or choose with --cluster"
-    );
-    Ok(())
-}
-
 #[derive(Debug, Args)]
 pub(crate) struct Use {
     /// The replica, as namespace/application/service/N, where N is its number.
@@ -150,7 +138,6 @@ pub(crate) struct Use {
 impl Use {
     fn run(mut self) -> anyhow::Result<()> {
         let (slot, copy, leads) = (&self.slot, &self.copy, &self.common.leads);
-        check_listed(leads, slot, copy)?;
         let request = MigrationRequest {
             slot: slot.to_string(),
             copy: Some(copy.to_string()),
@@ -184,9 +171,7 @@ impl Backup {
     fn run(self) -> anyhow::Result<()> {
         let (slot, leads) = (&self.slot, &self.common.leads);
         let path = format!("/v1/volumes/{}/{}/backups", slot.service, slot.instance);
-        let changed: Changed = leads
-            .ask(&ApiRequest::post(&path))
-            .map_err(lacking("backups of volumes"))?;
+        let changed: Changed = leads.ask(&ApiRequest::post(&path))?;
         let _progress = Progress::timed(format!("backing up {slot}"));
         let mut last = String::new();
         let volumes = poll(leads, &path, Some(self.timeout), |all: Vec<Volume>| {
@@ -301,12 +286,11 @@ impl Rows for Volume {
         let taken = self
             .backup_ms
             .map(|it| format!("was last backed up at {}", moment(it)));
-        let notes = taken.into_iter().chain(
+        taken.into_iter().chain(
             self.backup_failure
                 .as_ref()
                 .map(|it| format!("failed its last backup: {it}")),
-        );
-        notes
+        )
             .filter(|_| self.state == "in_use")
             .chain(self.problem.clone())
             .chain((self.state == "diverged").then(|| {

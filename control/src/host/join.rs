@@ -18,7 +18,7 @@ use std::io::{BufRead, IsTerminal, Read, stdin};
 use anyhow::{Context, ensure};
 use clap::Args;
 use control_api::join::{AgentListener, JoinString, NoJoinString, NodeJoinString, address_list};
-use control_model::{feature::Feature, name::Name};
+use control_model::name::Name;
 use netmanager_api::dial::HostPort;
 use weft_agent::certificates::join::{JoinError, certify_node, node_status, redeem};
 use weft_identity::{Identity, Role};
@@ -85,7 +85,7 @@ impl InviteNode {
         );
         let join = invite.new_string()?;
         let leads = &invite.common.leads;
-        let (ca_key, sealed) = lead.seal(&join, leads, Feature::TakeOver)?.unzip();
+        let (ca_key, sealed) = lead.seal(&join, leads)?.unzip();
         // A host may share the pods' network.
         if lead.as_lead
             && let Err(error) = check_routable(&leads.ask(&ApiRequest::get("/v1/leads"))?)

@@ -15,10 +15,7 @@ use std::{
 use anyhow::{Context as _, ensure};
 use clap::Args;
 use control_api::http::Status;
-use control_model::{
-    feature::{Feature, LEVEL},
-    name::Name,
-};
+use control_model::{feature::LEVEL, name::Name};
 use netmanager_api::dial::HostPort;
 use weft_identity::{Credentials, Identity, KeyRequest, Role, files::Files, fingerprints_of_file};
 use weft_lead::{
@@ -293,8 +290,7 @@ fn agent_settings(backup: &[u8], ca: &Path, cluster: &Name) -> Option<String> {
     let decrypt = |it: &str| authority::seal::open_with_any(&keys, it);
     let text = control_state::backup::open(str::from_utf8(backup).ok()?, decrypt).ok()?;
     let (_, base) = control_state::backup::read(&text).ok()?;
-    let cluster = base.clusters().get(cluster);
-    let cluster = cluster.filter(|_| base.meta().supports(Feature::HostSettings))?;
+    let cluster = base.clusters().with_host_settings(base.meta(), cluster)?;
     let mut hosts = cluster.nodes.values().map(|it| &it.report.host);
     let settings = hosts
         .find_map(|it| serde_json::from_str::<serde_json::Value>(&it.agent_settings).ok())

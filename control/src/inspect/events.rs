@@ -9,7 +9,7 @@ use control_model::{name::Name, text::printable_json};
 use super::select::Select;
 use crate::{
     applications::subject::Subject,
-    client::{ApiRequest, lacking},
+    client::ApiRequest,
     daemon::duration,
     show::{self, Rows},
     terminal::{self, Pipe},
@@ -107,11 +107,7 @@ impl Events {
         path.extend(self.name.as_ref().map(|it| format!("&workload={it}")));
         path.extend(self.namespace.as_ref().map(|it| format!("&workload={it}")));
         path.extend(self.since.map(|it| format!("&within_s={}", it.as_secs())));
-        let mut events: List<MeshEvent> = self
-            .common
-            .leads
-            .ask(&ApiRequest::get(&path))
-            .map_err(lacking("weft events"))?;
+        let mut events: List<MeshEvent> = self.common.leads.ask(&ApiRequest::get(&path))?;
         let last = events.items.iter().map(|it| it.version).max();
         if last.is_some()
             && let Some(selection) = self.select.selection(&self.common.leads)?

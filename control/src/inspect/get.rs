@@ -14,7 +14,7 @@ use serde::{Serialize, de::DeserializeOwned};
 use super::select::Select;
 use crate::{
     client::{
-        ApiRequest, Leads, is_too_old, lacking,
+        ApiRequest, Leads,
         watch::{self, Form},
     },
     remedies::show_help,
@@ -156,8 +156,7 @@ impl Get {
         let name =
             name.context("-o goal prints one application: use weft get application NAME -o goal")?;
         let path = format!("/v1/applications/{name}/goal?consistent={}", !self.stale);
-        let stored = self.leads.ask(&ApiRequest::get(&path));
-        let http::StoredGoal { text, .. } = stored.map_err(lacking("-o goal"))?;
+        let http::StoredGoal { text, .. } = self.leads.ask(&ApiRequest::get(&path))?;
         // Exported Services have no program, and earlier versions had fewer checks.
         if let Err(errors) = goal::parse(&text) {
             eprintln!("warning: weft apply would refuse this goal: {errors}");
@@ -216,7 +215,7 @@ impl Get {
         self.write(found)
     }
 
-    /// The services' conditions by name. Leads before 0.4.0 have none, and another failure is a warning of `list`.
+    /// The services' conditions by name. A failure is a warning of `list`.
     fn conditions<T>(&self, list: &mut List<T>) -> BTreeMap<String, http::Condition> {
         if list.items.is_empty() {
             return BTreeMap::new();
@@ -224,7 +223,7 @@ impl Get {
         let found = self
             .leads
             .ask::<List<http::ServiceCondition>>(&ApiRequest::get("/v1/conditions"));
-        if let Some(error) = found.as_ref().err().filter(|it| !is_too_old(it)) {
+        if let Err(error) = &found {
             list.warnings
                 .push(format!("failed to read the conditions: {error:#}"));
         }
@@ -246,7 +245,7 @@ impl Get {
         let loads = self
             .leads
             .ask::<List<http::ServiceLoad>>(&ApiRequest::get("/v1/loads"));
-        match loads.map_err(lacking("measurements")) {
+        match loads {
             Ok(loads) => {
                 let by_name = loads.items.into_iter().map(|it| (it.service.clone(), it));
                 let mut by_name: BTreeMap<_, _> = by_name.collect();
@@ -287,8 +286,7 @@ impl Get {
     /// `more` has further parameters, each after an ampersand.
     fn fetch<T: DeserializeOwned>(&self, kind: &str, more: &str) -> anyhow::Result<List<T>> {
         let path = format!("/v1/{kind}?consistent={}{more}", !self.stale);
-        let found = self.leads.ask(&ApiRequest::get(&path));
-        found.map_err(lacking(&format!("weft get {kind}")))
+        self.leads.ask(&ApiRequest::get(&path))
     }
 
     fn write<T: Listed + Serialize + DeserializeOwned>(

@@ -31,9 +31,6 @@ pub(crate) struct ObserveClient {
     /// The output format.
     #[arg(short, long, value_enum, default_value = "table")]
     output: LineFormat,
-    /// The earlier spelling of -o json.
-    #[arg(long, hide = true, conflicts_with = "output")]
-    json: bool,
 }
 
 impl ObserveClient {
@@ -42,7 +39,7 @@ impl ObserveClient {
         let stream = connect(&self.socket, request)?;
         let deadline = until.map(|until| Instant::now() + until);
         let mut lines = BufReader::new(DeadlineStream { stream, deadline });
-        let json = self.json || self.output == LineFormat::Json;
+        let json = self.output == LineFormat::Json;
         print_replies(&mut lines, json, terminal::write)
     }
 }

@@ -8,7 +8,7 @@ use control_api::http;
 use time::{Date, Month};
 
 use crate::{
-    client::{ApiRequest, Leads, lacking},
+    client::{ApiRequest, Leads},
     daemon::duration,
     show, terminal,
     user::Format,
@@ -56,12 +56,7 @@ pub(crate) struct Report {
 
 impl Report {
     pub(crate) fn run(self) -> anyhow::Result<()> {
-        let report = self.leads.ask(&ApiRequest::get(&self.path()?));
-        let report: http::Report = report.map_err(lacking("weft report"))?;
-        anyhow::ensure!(
-            report.by.is_some() || matches!(self.by, None | Some(Grouping::Application)),
-            "the lead is too old for --by: upgrade the leads; weft lead list shows their versions"
-        );
+        let report: http::Report = self.leads.ask(&ApiRequest::get(&self.path()?))?;
         match self.output {
             ReportFormat::Table => Format::Table.write(&report, show::report),
             ReportFormat::Json => Format::Json.write(&report, show::report),

@@ -5,7 +5,7 @@ use control_api::http::{List, NodeUsage, ServiceLoad};
 use control_model::name::Name;
 
 use crate::{
-    client::{ApiRequest, Leads, lacking},
+    client::{ApiRequest, Leads},
     show,
     user::Output,
 };
@@ -31,8 +31,7 @@ impl Top {
     fn node_usage(&self) -> anyhow::Result<List<NodeUsage>> {
         let page = |offset: usize| {
             let path = format!("/v1/node-usage?limit=200&offset={offset}");
-            let page = self.leads.ask::<List<NodeUsage>>(&ApiRequest::get(&path));
-            page.map_err(lacking("weft top --nodes"))
+            self.leads.ask::<List<NodeUsage>>(&ApiRequest::get(&path))
         };
         let mut all = page(0)?;
         while all.items.len() < all.total.unwrap_or(0) as usize {
@@ -50,8 +49,7 @@ impl Top {
                 .format
                 .write(&self.node_usage()?, show::top_nodes);
         }
-        let loads = self.leads.ask(&ApiRequest::get("/v1/loads"));
-        let mut loads: List<ServiceLoad> = loads.map_err(lacking("weft top"))?;
+        let mut loads: List<ServiceLoad> = self.leads.ask(&ApiRequest::get("/v1/loads"))?;
         let prefix = self.namespace.map(|name| format!("{name}/"));
         if let Some(name) = &self.name {
             let name = super::get::application_name(name, prefix)?;

@@ -15,7 +15,7 @@ fn remove_and_revoke(verb: &str) {
     });
     drop(agent);
     leads.succeed(&["cluster", verb, "edge", "--abandon"]);
-    let revoked = leads.answer(&["certificate", "list"]).to_string();
+    let revoked = leads.answer(&["cert", "revocations"]).to_string();
     for holder in ["agent/edge", "node/edge/n1", "node/edge/n2"] {
         let holder = format!("weft://demo/{holder}");
         assert!(revoked.contains(&holder), "{revoked}");

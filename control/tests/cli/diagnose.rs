@@ -27,7 +27,7 @@ impl Leads {
     fn with_viewer() -> Self {
         let leads = Self::with_lease("60s");
         let viewer = ["--name", "vic", "--access", "viewer", "--out", "viewer"];
-        let issue = ["cert", "--ca", "ca", "--role", "user"];
+        let issue = ["cert", "issue", "--ca", "ca", "--role", "user"];
         done(leads.dir.path(), &[&issue[..], &viewer].concat());
         leads
     }
@@ -213,7 +213,8 @@ async fn follow(
     let (sender, messages) = mpsc::unbounded::<FromAgent>();
     let send =
         |message: Value| anyhow::Ok(sender.unbounded_send(serde_json::from_value(message)?)?);
-    let hello = json!({ "cluster": cluster, "facts": facts, "session": session, "takes_calls": true, "version": "0.2.0" });
+    let hello =
+        json!({ "cluster": cluster, "facts": facts, "session": session, "version": "0.5.0" });
     send(json!({ "hello": hello }))?;
     let mut answers = client.follow(messages).await?.into_inner();
     while let Some(answer) = answers.message().await? {

@@ -100,7 +100,8 @@ fn apply_sets_only_its_own_secrets_and_only_deployers_read_the_stored_goal() {
 
     let lead = format!("--lead={}", leads.addresses[0]);
     let read_as = |name: &str, access: &str| {
-        let cert = format!("cert --ca ca --role user --name {name} --out {name} --access {access}");
+        let cert =
+            format!("cert issue --ca ca --role user --name {name} --out {name} --access {access}");
         done(dir, &cert.split(' ').collect::<Vec<_>>());
         weft(
             dir,

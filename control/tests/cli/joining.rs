@@ -22,7 +22,7 @@ fn read(dir: &Path, file: &str) -> String {
 /// Leads, one of which signs.
 fn signing_leads() -> Leads {
     let mut leads = Leads::new();
-    let issuer = "cert --ca ca --role lead --name a --issuer --out lead-a";
+    let issuer = "cert issue --ca ca --role lead --name a --issuer --out lead-a";
     done(leads.dir.path(), &Vec::from_iter(issuer.split(' ')));
     leads.start(true);
     leads
@@ -195,7 +195,7 @@ fn a_further_host_joins_once_and_again_after_its_revocation() {
     done(dir, &join(&second, "host", "pi"));
     assert_eq!(certificate(), before);
     eventually(|| {
-        let revoked = leads.ask(&["certificate", "revoke", "weft://demo/node/edge/pi"]);
+        let revoked = leads.ask(&["cert", "revoke", "weft://demo/node/edge/pi"]);
         revoked
             .status
             .success()

@@ -6,13 +6,13 @@ mod diagnose;
 mod disk_full;
 mod import;
 mod joining;
+mod json_output;
 mod names;
 mod nodes;
 mod operations;
 mod placement;
 mod promises;
 mod reference;
-mod spellings;
 mod ui;
 
 use std::{
@@ -81,8 +81,9 @@ fn refused(dir: &Path, arguments: &[&str]) -> (i32, String) {
 }
 
 fn cert(dir: &Path, role: &str, name: &str) {
-    let line =
-        format!("cert --ca ca --role {role} --name {name} --access admin --out {role}-{name}");
+    let line = format!(
+        "cert issue --ca ca --role {role} --name {name} --access admin --out {role}-{name}"
+    );
     done(dir, &words(&line));
 }
 
@@ -440,7 +441,7 @@ fn wrong_use_is_2_and_what_does_not_work_is_1_with_the_way_out() {
             "--prefix4",
         ),
         (
-            &words("cert --ca ca --role node --name n --out n"),
+            &words("cert issue --ca ca --role node --name n --out n"),
             2,
             "--cluster",
         ),
@@ -451,7 +452,7 @@ fn wrong_use_is_2_and_what_does_not_work_is_1_with_the_way_out() {
         ),
         (&["init", "--dir", "x", "--mesh", "Demo"], 1, "\"Demo\""),
         (
-            &words("cert --ca no --role user --name n --access admin --out n"),
+            &words("cert issue --ca no --role user --name n --access admin --out n"),
             1,
             "no/mesh.json",
         ),

@@ -12,7 +12,7 @@ fn a_lead_is_founded_added_asked_and_joined_by_its_name() {
     let mut leads = Leads::new();
     let dir = leads.dir.path().to_owned();
     let words = |line: &str| done(&dir, &line.split(' ').collect::<Vec<_>>());
-    words("cert --ca ca --role lead --name a --issuer --out lead-a");
+    words("cert issue --ca ca --role lead --name a --issuer --out lead-a");
     let [a, b] = [0, 1].map(|it| format!("localhost:{}", leads.addresses[it].port()));
     let first = ["--mesh=ca/mesh.json", &format!("--peer=a={a}")];
     leads.group.start_lead(0, &first).unwrap();

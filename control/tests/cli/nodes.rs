@@ -96,7 +96,7 @@ fn a_drain_says_what_stays_and_a_removal_needs_a_word_for_the_data() {
     let nodes = leads.answer(&["get", "nodes"]);
     assert_eq!(nodes["items"].as_array().unwrap().len(), 1);
     assert_eq!(nodes["items"][0]["drained_since_ms"], Value::Null);
-    let revoked = leads.answer(&["certificate", "list"]).to_string();
+    let revoked = leads.answer(&["cert", "revocations"]).to_string();
     assert!(revoked.contains("weft://demo/node/edge/pi"), "{revoked}");
     eventually(|| {
         (places() == ["own", "own"])

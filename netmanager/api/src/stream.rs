@@ -67,9 +67,6 @@ pub struct Hello {
     pub applied: Option<Revision>,
     /// Version of the NetManager.
     pub version: String,
-    /// Always true. Agents of the first release send [`ToNode::Revoked`] only if it is set.
-    #[serde(default)]
-    pub hears_revoked: bool,
 }
 
 /// One attached interface.

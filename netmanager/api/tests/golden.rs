@@ -205,7 +205,6 @@ fn what_a_node_says_is_written_as_before() {
             underlay: vec!["192.0.2.1".parse().unwrap(), "2001:db8::1".parse().unwrap()],
             applied: Some(revision()),
             version: "0.1.0".into(),
-            hears_revoked: true,
         }),
     );
     golden(

@@ -200,7 +200,6 @@ impl Node {
             underlay: self.parts.underlay.clone(),
             applied: None,
             version: env!("CARGO_PKG_VERSION").to_owned(),
-            hears_revoked: true,
         })
     }
 }

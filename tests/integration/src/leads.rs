@@ -119,7 +119,9 @@ impl Leads {
     /// The credentials of a cluster's agent.
     pub fn agent(&self, cluster: &str) -> Result<PathBuf> {
         let out = format!("agent-{cluster}");
-        let cert = ["cert", "--ca", "ca", "--role", "agent", "--name", "agent"];
+        let cert = [
+            "cert", "issue", "--ca", "ca", "--role", "agent", "--name", "agent",
+        ];
         said(
             self.group
                 .weft(&cert)

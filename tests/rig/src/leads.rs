@@ -60,7 +60,9 @@ impl<D: AsRef<Path>> LeadGroup<D> {
             .map(|it| ("lead", *it))
             .chain([("user", "ann")])
         {
-            let mut cert = group.weft(&["cert", "--ca", "ca", "--role", role, "--name", name]);
+            let mut cert = group.weft(&[
+                "cert", "issue", "--ca", "ca", "--role", role, "--name", name,
+            ]);
             cert.args((role == "user").then_some("--access=admin"));
             said(cert.arg(format!("--out={role}-{name}")))?;
         }

@@ -219,7 +219,7 @@ fn revoked(mesh: &Mesh, servers: &Servers<'_>) -> Result<String> {
     let before = connections(mesh, NODE)?;
     ensure!(!before.is_empty(), "{NODE} was not at the relay");
     let holder = format!("weft://lab-{}/node/office/{NODE}", mesh.id());
-    let revoke = mesh.attempt(&["certificate", "revoke", &holder])?;
+    let revoke = mesh.attempt(&["cert", "revoke", &holder])?;
     revoke.succeeded()?;
     let took = wait("the relay closes its connections", DEADLINE, || {
         let now = connections(mesh, NODE)?;

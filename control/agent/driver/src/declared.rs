@@ -20,14 +20,12 @@ pub struct Declarations {
 pub struct Answers {
     pub addresses: Addresses,
     pub goals: GoalStates,
-    /// `None` until a lead has sent them; older leads never do.
+    /// `None` until a lead has sent them.
     pub imports: Option<Imports>,
     /// Likewise.
     pub names: Option<Names>,
     /// The time of a later election than this agent's.
     pub elected_ms: Option<i64>,
-    /// The lead is too old for NetworkPolicies.
-    pub ignores_policies: bool,
 }
 
 impl Declarations {

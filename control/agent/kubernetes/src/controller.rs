@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, fmt::Debug, time::Duration};
 
-use control_api::declared::{Addresses, Exports, Goals, POLICIES_NEED_UPGRADE};
+use control_api::declared::{Addresses, Exports, Goals};
 use control_model::declared::{Notice, Severity};
 use futures::{
     StreamExt,
@@ -312,13 +312,6 @@ impl Controller {
             }
             if !self.multicluster.is_served() {
                 self.services.other_names.forget_imports();
-            }
-            for write in writes.iter_mut().filter(|_| answers.ignores_policies) {
-                if let Op::Inform("NetworkPolicyEnforced", _)
-                | Op::Warn("NetworkPolicyEnforced", _) = write.op
-                {
-                    write.op = Op::Warn("NotExported", POLICIES_NEED_UPGRADE.to_owned());
-                }
             }
             let ingress = self.services.policies.of_goals(
                 &residents,

@@ -240,11 +240,6 @@ impl Election {
         if peers.slice(self.listen).is_none() {
             return Ok(Err(format!("pod {} is starting or ending", self.name)));
         }
-        if let Some(older) = peers.older_agent() {
-            // The rollout ends that pod once this one is ready.
-            self.set_ready();
-            return Ok(Err(format!("pod {older} is active without a Lease")));
-        }
         if step == Step::Acquire {
             let is_resumed = previous.as_ref() == Some(&self.name);
             if !is_resumed {

@@ -74,8 +74,6 @@ pub(crate) const MANAGED_BY: &str = "app.kubernetes.io/managed-by";
 /// Time that a terminating pod keeps serving, as during a node drain, so that traffic moves away first. It covers
 /// the hand-over of an agent that the same drain evicts.
 const WITHDRAWAL_S: u64 = 5;
-/// The same in the template of Weft 0.1.
-const LEGACY_WITHDRAWAL_S: u64 = 3;
 
 /// The mechanism that gives a pod its mesh interface.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -264,15 +262,11 @@ impl Manifest {
         put("startupProbe", startup(run));
         let mut grace_s = runtime.stop_grace_ms() / 1_000;
         if !run.ports.is_empty() && run.mover.is_none() {
-            let sleep_s = match profile {
-                Profile::Legacy => LEGACY_WITHDRAWAL_S,
-                _ => WITHDRAWAL_S,
-            };
             put(
                 "lifecycle",
-                json!({ "preStop": { "sleep": { "seconds": sleep_s } } }),
+                json!({ "preStop": { "sleep": { "seconds": WITHDRAWAL_S } } }),
             );
-            grace_s += sleep_s;
+            grace_s += WITHDRAWAL_S;
         }
         let mut spec = json!({
             "containers": [container],

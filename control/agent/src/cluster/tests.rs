@@ -26,20 +26,12 @@ fn what_has_one_writer_may_run_until_the_lease_ends_or_its_node_was_away_for_one
         Welcome {
             session: 1,
             lease_ms,
-            takes_changes: true,
-            takes_facts: false,
-            takes_declared: false,
-            takes_volumes: false,
-            takes_usage: false,
-            takes_location: false,
-            takes_node_pools: false,
-            takes_policies: false,
+            protocol: control_api::protocol::Protocol::OWN,
             wants_records: false,
             spread_ms: 0,
             goes_on: false,
             orders_stand: false,
             relays: false,
-            is_quiet: false,
         },
         after(1),
     );
@@ -69,20 +61,12 @@ fn what_a_cluster_owes_that_was_lost_it_owes_in_its_agents_next_life() {
         let welcome = Welcome {
             session,
             lease_ms: 10_000,
-            takes_changes: true,
-            takes_facts: false,
-            takes_declared: false,
-            takes_volumes: false,
-            takes_usage: false,
-            takes_location: false,
-            takes_node_pools: false,
-            takes_policies: false,
+            protocol: control_api::protocol::Protocol::OWN,
             wants_records: false,
             spread_ms: 0,
             goes_on: false,
             orders_stand: true,
             relays: false,
-            is_quiet: false,
         };
         cluster.welcomed(welcome, now);
         (before, cluster.view(&Statuses::new(), now).cut_off, cluster)

@@ -6,6 +6,7 @@ use std::{
 };
 
 use control_api::{
+    protocol::check_release,
     stream::Call,
     worker::{FromWorker, ToWorker, workers_server::Workers},
 };
@@ -68,6 +69,7 @@ impl Workers for NodeServer {
                 "the first message must be a hello",
             ));
         };
+        check_release("worker", &hello.version).map_err(Status::permission_denied)?;
         let stream = self.streams.fetch_add(1, Ordering::Relaxed) + 1;
         let (downlink, orders) = watch::channel(Downlink::default());
         let (calls, waiting) = mpsc::channel(CALLS);

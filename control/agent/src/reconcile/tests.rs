@@ -132,7 +132,6 @@ pub(crate) fn hello(node: &str) -> Hello {
         underlay: vec!["192.0.2.1".parse().unwrap()],
         applied: Some(Revision::default()),
         version: "0".to_owned(),
-        hears_revoked: true,
     }
 }
 

@@ -173,9 +173,6 @@ impl From<tonic::Status> for Disconnect {
     fn from(status: tonic::Status) -> Self {
         match status.code() {
             tonic::Code::PermissionDenied => Self::Refused(status.message().to_owned()),
-            tonic::Code::Unimplemented => {
-                Self::Refused("the agent is older than 0.2.0: upgrade it".to_owned())
-            }
             _ => Self::Broke(status.message().to_owned()),
         }
     }

@@ -83,20 +83,12 @@ pub(crate) fn welcome(session: u64, lease: Duration) -> Welcome {
     Welcome {
         session,
         lease_ms,
-        takes_changes: true,
-        takes_facts: true,
-        takes_declared: true,
-        takes_volumes: true,
-        takes_usage: true,
-        takes_location: true,
-        takes_node_pools: true,
-        takes_policies: true,
+        protocol: control_api::protocol::Protocol::OWN,
         wants_records: false,
         spread_ms: 0,
         goes_on: false,
         orders_stand: false,
         relays: false,
-        is_quiet: false,
     }
 }
 

@@ -10,8 +10,7 @@ pub(crate) fn hello(node: &str) -> Hello {
         tunnel_port: 51_900,
         underlay: vec![[192, 0, 2, 1].into()],
         applied: None,
-        version: "0.1.0".to_owned(),
-        hears_revoked: true,
+        version: "0.5.0".to_owned(),
     }
 }
 

@@ -11,7 +11,7 @@ use crate::{LEASE, Running, bring_up, empty_service, fake::welcome, id, revision
 const CALLEE: &str = "shop/other/details";
 
 #[tokio::test]
-async fn usage_goes_to_a_lead_that_takes_it_and_to_no_other() {
+async fn traffic_and_cpu_use_go_to_the_lead() {
     let (authority, mut lead, agent) = Running::with_lead().await;
     let (mut stream, mut node) =
         bring_up(&authority, &agent, &mut lead, Writers::Many, LEASE).await;
@@ -52,21 +52,5 @@ async fn usage_goes_to_a_lead_that_takes_it_and_to_no_other() {
     // The fake driver's instances use half a processor.
     assert!((300..=700).contains(&instance.cpu_milli), "{usage:?}");
 
-    drop(stream);
-    let mut stream = lead.stream().await;
-    let old = Welcome {
-        takes_usage: false,
-        ..welcome(stream.hello.session.unwrap(), LEASE)
-    };
-    stream.say(ToAgent::Welcome(old)).await;
-    // The last usage would go at once, seconds before the conditions are repeated.
-    for _ in 0..2 {
-        let conditions = |message| match message {
-            FromAgent::Usage(_) => panic!("this lead would end the stream"),
-            FromAgent::Conditions(_) => Some(()),
-            _ => None,
-        };
-        stream.next("conditions", conditions).await;
-    }
     agent.end().await;
 }

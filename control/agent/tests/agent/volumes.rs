@@ -36,37 +36,12 @@ async fn next_list(stream: &mut AgentStream) -> Vec<VolumeReport> {
 }
 
 #[tokio::test]
-async fn volumes_are_listed_on_every_stream_whose_lead_takes_them_and_deleted_on_its_order() {
+async fn volumes_are_listed_and_deleted_on_a_lead_s_order() {
     let authority = Authority::new();
     let mut lead = FakeLead::start(&authority.issue("lead/a")).await;
     let driver = FakeDriver::new();
     driver.volumes.send_replace(Some(list(0).into()));
     let agent = Running::start(&authority, vec![lead.address], None, driver.clone()).await;
-    let mut stream = lead.stream().await;
-    assert!(stream.hello.takes_jobs);
-    let old = Welcome {
-        takes_volumes: false,
-        ..welcome(1, LEASE)
-    };
-    stream.say(ToAgent::Welcome(old)).await;
-    // A list would go with the first report, long before the one that answers these orders.
-    let mut has_ordered = false;
-    loop {
-        let report = |message| match message {
-            FromAgent::Volumes(_) => panic!("this lead would end the stream"),
-            FromAgent::Report(Report { instances, .. }) => Some(instances),
-            _ => None,
-        };
-        if !stream.next("a report", report).await.is_empty() {
-            break;
-        }
-        if !std::mem::replace(&mut has_ordered, true) {
-            let stop = (crate::id(1), control_model::assignment::Want::Stop);
-            stream.say(crate::orders(1, [stop])).await;
-        }
-    }
-
-    drop(stream);
     let mut stream = lead.stream().await;
     stream.welcome(1, LEASE).await;
     assert_eq!(next_list(&mut stream).await, list(0));

@@ -224,19 +224,6 @@ impl Export {
             )
             && self.multicluster == other.multicluster
     }
-
-    /// Leaves only what leads without [`Feature::NetworkPolicies`](crate::feature::Feature) read. They would open
-    /// isolated pods to all callers, so they get none; returns true in that case.
-    pub fn clear_ingress(&mut self) -> bool {
-        self.any_port = false;
-        self.selection.clear();
-        let is_isolated = !std::mem::take(&mut self.ingress).is_empty();
-        self.pods.retain_mut(|pod| {
-            pod.is_last_resort = false;
-            !is_isolated
-        });
-        is_isolated
-    }
 }
 
 /// The most pods with a name in one cluster's export: an EndpointSlice holds no more.
@@ -348,7 +335,7 @@ impl ServiceExport {
 }
 
 impl Export {
-    /// Leaves only the fields that leads without [`Feature::Multicluster`](crate::feature::Feature) read.
+    /// Leaves only the fields from before ServiceExports, for the replay of an old log.
     pub fn clear_multicluster(&mut self) {
         self.multicluster = None;
         for pod in &mut self.pods {

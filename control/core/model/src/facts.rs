@@ -11,7 +11,6 @@ use serde::{Deserialize, Serialize};
 
 pub use self::pools::{NodePool, pools_problem};
 use crate::{
-    feature::Feature,
     goal::{Bandwidth, Tier, location::Location},
     name::Name,
     placement::Total,
@@ -95,8 +94,7 @@ impl SourceStatus {
     }
 }
 
-/// The facts of feature levels 12 and later. An older lead refuses a [`ClusterFacts`] that has them, so a hello carries them
-/// beside it.
+/// The facts that a hello carries beside its [`ClusterFacts`], where 0.5.0 reads and writes them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FactDetails {
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -158,7 +156,7 @@ impl ClusterFacts {
         } = value;
     }
 
-    /// Removes the fields that older leads refuse. The figures stay.
+    /// Removes the details. The figures stay.
     pub fn take_details(&mut self) -> FactDetails {
         FactDetails {
             uplink_bps: self.uplink_bps.take(),
@@ -179,39 +177,9 @@ impl ClusterFacts {
         self.is_mobile = details.is_mobile;
     }
 
-    /// The feature level that every lead must have to read them.
-    #[must_use]
-    pub fn level(&self) -> u32 {
-        match self.location {
-            _ if self.is_mobile => Feature::MobileClusters.level(),
-            _ if !self.total.is_unlimited() => Feature::Totals.level(),
-            _ if !self.node_pools.is_empty() => Feature::PendingPods.level(),
-            _ if self.namespaces.is_some() => Feature::StatedFacts.level(),
-            Some(_) => Feature::Locations.level(),
-            None if self.uplink_bps.is_some() || !self.sources.is_empty() => {
-                Feature::Sources.level()
-            }
-            None => 0,
-        }
-    }
-
-    /// Removes the fields that a lead of this feature level refuses.
-    pub fn limit_to(&mut self, level: u32) {
-        if level < Feature::Sources.level() {
-            self.take_details();
-        } else if level < Feature::Locations.level() {
-            self.location = None;
-        }
-        if level < Feature::PendingPods.level() {
-            self.node_pools.clear();
-        }
-        if level < Feature::Totals.level() {
-            self.total = Total::default();
-        }
-        self.is_mobile &= level >= Feature::MobileClusters.level();
-        // The agent still refuses the namespaces that a longer list leaves out.
-        self.namespaces
-            .take_if(|it| level < Feature::StatedFacts.level() || it.len() > stated::MAX_ENTRIES);
+    /// Drops a list of namespaces that is too long for the log. The agent still refuses those that it leaves out.
+    pub fn bound_namespaces(&mut self) {
+        self.namespaces.take_if(|it| it.len() > stated::MAX_ENTRIES);
     }
 
     /// The reason why a lead refuses these facts. Declared figures have no limits.
@@ -360,17 +328,12 @@ mod tests {
     }
 
     #[test]
-    fn facts_without_their_details_have_no_field_that_an_older_lead_refuses() {
+    fn details_leave_the_facts_and_return_whole() {
         let mut whole = facts(40, "file", Some(1), None);
         whole.uplink_bps = Some(1000);
         whole.location = Location::parse("1", "2").ok();
         whole.total.gpus = Some(1);
         whole.is_mobile = true;
-        for (level, left) in [(11, 0), (12, 12), (13, 13), (14, 13), (15, 15)] {
-            let mut limited = whole.clone();
-            limited.limit_to(level);
-            assert_eq!(limited.level(), left);
-        }
         let mut bare = whole.clone();
         let details = bare.take_details();
         let json = serde_json::to_string(&bare).unwrap();

@@ -2,9 +2,13 @@
 //!
 //! Whatever changes the result of applying a log entry is a [`Feature`], guarded by `KnowledgeBase::supports`. The
 //! leader raises the level through the log once every lead has it, so an entry always replays by the rules under which
-//! it was written. A new mesh stays at level 0 until all its leads have answered; levels 1 to 8 do not exist.
+//! it was written. A new log begins with the level of its leads. Those of earlier releases began at 0; levels 1 to 8 do not exist.
 //!
 //! A released level never changes. A new feature takes the level after the last release's.
+
+/// The level of the oldest release that works beside this one. Below it the leads only replay, and then raise the level. So
+/// only `control-state` names a feature up to this level.
+pub const FLOOR: u32 = 15;
 
 /// The highest feature level that this version supports.
 pub const LEVEL: u32 = Feature::ALL[Feature::ALL.len() - 1].level();
@@ -144,6 +148,7 @@ features! {
     16 SiteSecrets "`weft secret set --cluster` and `--generate`; each member of a fleet has its own backup password",
     16 Grants "`weft namespace grant`; `egress: all`",
     16 SealedBackups "backups are encrypted whole",
+    16 MigratedRestores "an older backup gets the migrations of a rise of the level",
 }
 
 #[cfg(test)]

@@ -239,25 +239,7 @@ impl Application {
     /// The feature level that every lead must have to understand it.
     #[must_use]
     pub fn level(&self) -> u32 {
-        let links = self.links.iter().flat_map(|link| {
-            let is_to_itself = self.name.service(&link.from) == link.to;
-            [
-                is_to_itself.then_some(Feature::RuntimeFields),
-                link.policy.map(|_| Feature::LinkPolicies),
-                link.implied.map(|_| Feature::OpenCalls),
-                link.max_loss.map(|_| Feature::ThinLines),
-            ]
-        });
-        let services = self.services.values().flat_map(Service::features);
-        let own = [
-            (self.priority != 0).then_some(Feature::Priorities),
-            self.partition.is_some().then_some(Feature::Partitions),
-            self.domain.is_some().then_some(Feature::Aliases),
-            self.budget.map(|_| Feature::Budgets),
-            self.project.is_some().then_some(Feature::Projects),
-            (self.fleet.is_some() || self.member.is_some()).then_some(Feature::Fleets),
-        ];
-        let features = services.chain(links.chain(own).flatten());
+        let features = self.services.values().flat_map(Service::features);
         features.map(Feature::level).max().unwrap_or(0)
     }
 }
@@ -376,7 +358,7 @@ impl Service {
     /// feature is decided.
     fn features(&self) -> impl Iterator<Item = Feature> {
         let Self {
-            // Every release has these.
+            // Every level from `FLOOR` on has these.
             image: _,
             command: _,
             ports: _,
@@ -386,63 +368,34 @@ impl Service {
             writers: _,
             vips: _,
             splice: _,
+            constraints: _,
+            ingress: _,
+            pinned: _,
+            toleration_s: _,
+            update: _,
+            spread: _,
+            published: _,
+            autoscale: _,
+            any_port: _,
+            keeps_outliers: _,
+            closes_connections: _,
+            publishes_unready: _,
+            keeps_image_volumes: _,
+            aliases: _,
+            backends: _,
+            depends_on: _,
+            backup: _,
+            moves_data: _,
+            fails_open: _,
+            keeps_layer: _,
+            networks: _,
+            fallback: _,
             policies,
-            constraints,
-            ingress,
-            pinned,
-            toleration_s,
             runtime,
-            update,
-            spread,
-            published,
-            autoscale,
-            any_port,
-            keeps_outliers,
-            closes_connections,
-            publishes_unready,
-            keeps_image_volumes,
-            aliases,
-            backends,
-            depends_on,
-            backup,
-            moves_data,
-            fails_open,
-            keeps_layer,
-            networks,
-            fallback,
         } = self;
-        let has_response_time = autoscale.is_some_and(|it| it.response_time.is_some());
-        let has_scope = *publishes_unready || published.iter().any(|it| !it.reach.is_default());
-        let has_aliases = !aliases.is_empty() || !backends.is_empty();
-        let limits_ingress = ingress.iter().any(|it| it.max_latency.is_some());
-        let used = [
-            (*pinned, Feature::RuntimeFields),
-            (toleration_s.is_some(), Feature::Tolerations),
-            (!update.is_default(), Feature::Rollouts),
-            (spread.is_some(), Feature::Spread),
-            (!constraints.clusters.is_empty(), Feature::Hosts),
-            (constraints.location.is_some(), Feature::Locations),
-            (!constraints.expressions.is_empty(), Feature::Classes),
-            (constraints.min_uplink.is_some(), Feature::ThinLines),
-            (!published.is_empty(), Feature::PublishedPorts),
-            (autoscale.is_some(), Feature::Autoscaling),
-            (has_response_time, Feature::ResponseTimeTargets),
-            (*keeps_image_volumes, Feature::SharedVolumes),
-            (has_scope, Feature::PortScopes),
-            (*any_port, Feature::OpenCalls),
-            (*fails_open || *keeps_layer, Feature::Projects),
-            (!networks.is_empty(), Feature::Projects),
-            (fallback.is_some(), Feature::Fleets),
-            (*moves_data, Feature::Transfers),
-            (backup.is_some(), Feature::VolumeBackups),
-            (*keeps_outliers, Feature::OutlierDetection),
-            (*closes_connections, Feature::ClosedConnections),
-            (has_aliases, Feature::Aliases),
-            (!depends_on.is_empty(), Feature::Dependencies),
-            (limits_ingress, Feature::Budgets),
-        ];
-        let used = used.into_iter().chain(runtime.features());
-        let used = used.filter_map(|(is_used, feature)| is_used.then_some(feature));
+        let used = runtime
+            .features()
+            .filter_map(|(is_used, feature)| is_used.then_some(feature));
         used.chain(policies.iter().copied().filter_map(policy_feature))
     }
 }

@@ -55,10 +55,10 @@ pub struct NodeReport {
     /// Path MTUs below [`NodeReport::tunnel_mtu`], by node number.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub path_mtu: BTreeMap<u32, u32>,
-    /// By node number. Needs [`Feature::PathFlaws`](crate::feature::Feature::PathFlaws).
+    /// By node number.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub flaws: BTreeMap<u32, PathFlaws>,
-    /// The version of its NetManager. An agent of 0.1.0 leaves it empty, and reports no unreachable peer either.
+    /// The version of its NetManager.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub version: String,
     #[serde(default, skip_serializing_if = "HostFacts::is_default")]
@@ -130,7 +130,7 @@ impl NodeReport {
         }
     }
 
-    /// Removes the fields of [`Feature::Paths`](crate::feature::Feature::Paths), which older leads do not read.
+    /// Removes the paths, MTUs and version.
     pub fn clear_paths(&mut self) {
         self.paths.clear();
         self.tunnel_mtu = 0;

@@ -6,7 +6,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use control_model::{
-    feature::Feature,
     name::{AppName, Name},
     placement::Measurements,
 };
@@ -83,7 +82,7 @@ impl Survey {
         let spec = &kb.applications().get(app)?.spec;
         let source = match spec.partition {
             Some(_) => Source::Named,
-            None if view.is_large() && kb.meta().supports(Feature::Partitions) => Source::Derived,
+            None if view.is_large() => Source::Derived,
             None => Source::Mesh,
         };
         let (clusters, outside) = if source == Source::Mesh {

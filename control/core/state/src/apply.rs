@@ -194,7 +194,8 @@ fn apply_one(kb: &mut KnowledgeBase, command: &Command) -> Outcome {
         } => slots::advance_migration(kb, slot, *target, *event),
         Command::Unbind { slot, epoch } => slots::unbind(kb, slot, *epoch),
         Command::RaiseLevel { level } if *level > kb.meta.level() => {
-            raise_level(kb, *level);
+            let before = kb.meta.set_level(*level);
+            migrate(kb, before);
             Ok(Applied::Changed)
         }
         Command::RaiseLevel { .. } => Ok(Applied::Unchanged),
@@ -346,9 +347,8 @@ fn apply_one(kb: &mut KnowledgeBase, command: &Command) -> Outcome {
     }
 }
 
-/// Brings the state to what a higher feature level expects.
-fn raise_level(kb: &mut KnowledgeBase, level: u32) {
-    let before = kb.meta.set_level(level);
+/// Brings a state of feature level `before` to what its present level expects.
+fn migrate(kb: &mut KnowledgeBase, before: u32) {
     kb.applications.end_refusals(&kb.meta, before);
     if before < Feature::Base.level() {
         kb.clusters.count_epochs(&kb.meta);

@@ -164,6 +164,14 @@ impl Clusters {
             && (self.clusters.get(cluster)).is_none_or(|it| it.first_epoch == 0)
     }
 
+    /// The cluster, if this state is of a level that records its hosts' settings.
+    #[must_use]
+    pub fn with_host_settings(&self, meta: &Meta, cluster: &Name) -> Option<&Cluster> {
+        self.clusters
+            .get(cluster)
+            .filter(|_| meta.supports(Feature::HostSettings))
+    }
+
     /// Whether a cluster is lost, or not known at all.
     #[must_use]
     pub fn is_lost(&self, cluster: &Name) -> bool {
@@ -193,4 +201,25 @@ impl Clusters {
         let node = self.clusters.get(cluster)?.nodes.get(node);
         node.filter(|it| it.is_worker())
     }
+}
+
+/// Removes the facts that a lead of the present feature level refuses.
+pub(crate) fn limit_facts(facts: &mut ClusterFacts, meta: &Meta) {
+    if !meta.supports(Feature::Sources) {
+        facts.take_details();
+    }
+    facts
+        .location
+        .take_if(|_| !meta.supports(Feature::Locations));
+    facts
+        .namespaces
+        .take_if(|_| !meta.supports(Feature::StatedFacts));
+    facts
+        .node_pools
+        .retain(|_| meta.supports(Feature::PendingPods));
+    if !meta.supports(Feature::Totals) {
+        facts.total = control_model::placement::Total::default();
+    }
+    facts.is_mobile &= meta.supports(Feature::MobileClusters);
+    facts.bound_namespaces();
 }

@@ -31,6 +31,7 @@ pub mod idempotency;
 mod log_time;
 pub mod marks;
 pub mod meta;
+pub mod mode;
 pub mod numbers;
 pub mod observation;
 pub mod outcome;

@@ -22,7 +22,7 @@ use control_api::{
     http::{Cluster, Node, ObjectKind, ObjectRef, Service, Status},
     rollout::Rollout,
 };
-use control_model::{feature::Feature, text::listed};
+use control_model::text::listed;
 
 use super::{
     report::{Check, Finding, Report, Verdict},
@@ -30,7 +30,7 @@ use super::{
 };
 use crate::select::Selector;
 
-const NEEDS_ANSWER: &str = "only running leads of version 0.2.0 or later report this";
+const NEEDS_ANSWER: &str = "only running leads report this";
 
 /// With a selector, it checks the leads, the selected clusters, and their services and paths.
 pub fn run(snapshot: &Snapshot, selector: Option<&Selector>) -> Report {
@@ -120,20 +120,6 @@ impl<'a> Inventory<'a> {
             cluster_count: whole.clusters.as_ref().ok()?.items.len(),
             is_stale: clusters.stale || nodes.stale,
         })
-    }
-
-    fn records_paths(&self) -> bool {
-        self.status.level >= Feature::Paths.level()
-    }
-
-    /// Returns false, with a finding, if the leads are too old to know `what`.
-    fn require_paths(&self, what: &str, found: &mut Findings) -> bool {
-        if !self.records_paths() {
-            let level = self.status.level;
-            let message = format!("leads at feature level {level} do not record {what}");
-            found.not_checked(message, "upgrade every lead to 0.2.0 or later");
-        }
-        self.records_paths()
     }
 
     /// Records a good result, which a stale view cannot vouch for.

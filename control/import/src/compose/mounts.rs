@@ -228,9 +228,8 @@ impl<'a> Project<'a> {
             .peek()
             .is_none_or(|it| it == "false")
             && !declared.get("external").is_map();
-        // Older leads would take a new claim for other data, and keep no names apart anyway.
         let deployed = &self.options.deployed;
-        let name = (is_own && !deployed.is_old).then(|| given_name(key, declared));
+        let name = is_own.then(|| given_name(key, declared));
         let Some(name) = name.flatten() else {
             return claim(key);
         };

@@ -209,22 +209,6 @@ fn a_service_without_its_profile_runs_on_unchanged() {
 }
 
 #[test]
-fn older_leads_get_a_goal_of_their_level() {
-    let text = "services:
-  a: { image: a, tty: true, tmpfs: /t, environment: [X], volumes: ['/srv/a:/a:ro'], healthcheck: { test: x } }
-  b: { image: a, restart: always, networks: { default: { aliases: [db] } } }";
-    let mut options = options();
-    options.deployed.is_old = true;
-    let result = attempt(&[input(text)], &options, &[]).unwrap();
-    assert_eq!(result.application().level(), 13);
-    assert_eq!(
-        result.application().services.pop_last().unwrap().1.aliases,
-        ["db"]
-    );
-    assert!(result.losses().contains("dropped"), "{}", result.losses());
-}
-
-#[test]
 fn a_service_that_runs_on_from_an_earlier_import_gets_its_volumes_new_claim() {
     let file = |declared| {
         input(&format!(
@@ -243,17 +227,6 @@ fn a_service_that_runs_on_from_an_earlier_import_gets_its_volumes_new_claim() {
         .values()
         .map(|it| &it.runtime.volumes[0].claim_name);
     assert_eq!(BTreeSet::from_iter(claims).len(), 1);
-}
-
-#[test]
-fn older_leads_keep_their_claims_and_restart_their_servers() {
-    let text = "services: { a: { image: a, expose: [80], volumes: ['v:/v'] } }\nvolumes: { v: { name: live } }";
-    let mut options = options();
-    options.deployed.is_old = true;
-    let goal = attempt(&[input(text)], &options, &[]).unwrap();
-    let runtime = goal.application().services.pop_first().unwrap().1.runtime;
-    assert_eq!(runtime.volumes[0].claim_name, "v".parse().ok());
-    assert!(!runtime.options().may_complete);
 }
 
 #[test]

@@ -195,27 +195,6 @@ impl Refusal {
             .hint("send the request without pauses; the change may have been applied, so check before retrying")
     }
 
-    pub fn old_agent(cluster: &str, version: &str) -> Self {
-        let error = format!(
-            "the agent of cluster {cluster} has version {version}, which does not support weft logs and weft exec"
-        );
-        Self::new(StatusCode::NOT_IMPLEMENTED, error).hint("upgrade weft on that cluster's machine, and restart its agent: instances keep running meanwhile")
-    }
-
-    pub fn no_port_forwards(cluster: &str, version: &str) -> Self {
-        let error = format!(
-            "the agent of cluster {cluster} has version {version}, which does not support port forwarding"
-        );
-        Self::new(StatusCode::NOT_IMPLEMENTED, error).hint("upgrade that cluster's agent")
-    }
-
-    pub fn old_lead(lead: &str, cluster: &str) -> Self {
-        let error = format!(
-            "the agent of cluster {cluster} is connected to another lead, and lead {lead} is too old to forward this request"
-        );
-        Self::new(StatusCode::NOT_IMPLEMENTED, error).hint("upgrade the leads: weft lead list")
-    }
-
     pub fn no_agent(cluster: &str) -> Self {
         let error = format!("the agent of cluster {cluster} is not connected to any lead");
         Self::new(StatusCode::SERVICE_UNAVAILABLE, error)
@@ -349,6 +328,7 @@ impl From<AskError> for Refusal {
             }
             AskError::Propose(ProposeError::Unknown) => MessageCode::OutcomeUnknown,
             AskError::Propose(ProposeError::NoRoom(_)) => MessageCode::LeadsDiskFull,
+            AskError::BelowFloor => MessageCode::TooOld,
             _ => MessageCode::LeadBehind,
         };
         let refusal = Self::new(StatusCode::SERVICE_UNAVAILABLE, &error).code(code);
@@ -512,8 +492,6 @@ mod tests {
             Refusal::out_of_touch(),
             Refusal::too_slow("0.41".parse().unwrap(), "0.99".parse().unwrap()),
             Refusal::too_many_watches("ann", 64),
-            Refusal::old_agent("edge", "0.1.0"),
-            Refusal::old_lead("b", "edge"),
             Refusal::no_agent("edge"),
             Refusal::silent_agent("edge"),
             Refusal::too_many_calls("ann", 64),

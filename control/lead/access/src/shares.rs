@@ -10,10 +10,9 @@ use std::{collections::BTreeSet, fmt, str::FromStr, sync::Arc, time::Duration};
 
 use control_model::{
     facts::stated::EVERY_NAMESPACE,
-    feature::Feature,
     name::{Name, NameError},
 };
-use control_state::command::Command;
+use control_state::{command::Command, mode::Mode};
 use weft_lead_leader::Lead;
 
 const RETRY_DELAY: Duration = Duration::from_secs(1);
@@ -38,12 +37,8 @@ pub async fn publish(
     is_explicit: Option<bool>,
     only: Option<Name>,
 ) {
-    let is_supported = || {
-        lead.replica
-            .read(|base| base.meta().supports(Feature::ClusterLeads))
-    };
     loop {
-        if is_supported() && lead.catch_up().await.is_ok() {
+        if lead.mode() != Mode::BelowFloor && lead.catch_up().await.is_ok() {
             let logged = lead.replica.read(|base| {
                 base.access()
                     .security()

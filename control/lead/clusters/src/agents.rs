@@ -25,12 +25,12 @@ use std::{
     time::Duration,
 };
 
-use control_api::stream::{
-    FromAgent, Hello, ResumePoint, ToAgent, Welcome, lead_door_server::LeadDoor,
+use control_api::{
+    protocol::{self, Protocol},
+    stream::{FromAgent, Hello, ResumePoint, ToAgent, Welcome, lead_door_server::LeadDoor},
 };
 use control_model::{
     facts::ClusterFacts,
-    feature::Feature,
     name::Name,
     placement::Total,
     report::{Changes, Report},
@@ -42,6 +42,7 @@ use control_state::{
     base::KnowledgeBase,
     clusters::ClusterState,
     command::Command,
+    mode::Mode,
     outcome::{Outcome, Refusal},
     query::{fencing, relearning},
 };
@@ -71,7 +72,6 @@ mod lost_history;
 mod records;
 mod report;
 mod volumes;
-pub(crate) mod withheld;
 
 /// Timeout for an agent's first message.
 const HELLO: Duration = Duration::from_secs(10);
@@ -185,13 +185,20 @@ async fn session(
             hello.cluster
         )));
     }
-    let knows = crate::calls::Abilities::of(&hello);
-    let takes_jobs = hello.takes_jobs;
+    protocol::check_release("agent", &hello.version).map_err(Status::failed_precondition)?;
+    if lead.mode() == Mode::BelowFloor {
+        // This lead may only lag.
+        lead.catch_up().await.map_err(unavailable)?;
+    }
+    if lead.mode() == Mode::BelowFloor {
+        return Err(unavailable(AskError::BelowFloor));
+    }
     let is_blank = hello.revision.is_none();
     // The take-over has begun its first session.
     hello.session = hello.session.or(hello.term);
     hello.facts.set_details(std::mem::take(&mut hello.details));
     facts::check(&hello.facts)?;
+    hello.facts.bound_namespaces();
     let (namespaces, total) = (hello.facts.namespaces.clone(), hello.facts.total);
     let is_mobile = hello.facts.is_mobile;
     let mut witness = Witness::new(&clusters.streams, cluster, lead.log_now_ms());
@@ -205,27 +212,20 @@ async fn session(
     hello
         .reached
         .take_if(|it| clusters.start.may_have_lost(lead, cluster, it));
-    let (mut welcome, mut sent, withheld_facts) = register(lead, cluster, hello).await?;
+    let (mut welcome, mut sent) = register(lead, cluster, hello).await?;
     welcome.relays = clusters.has_relay.load(Ordering::Relaxed);
-    sent.is_old_agent = !takes_jobs;
     sent.is_blank_agent = is_blank;
     let session = welcome.session;
     tracing::info!(%cluster, session, "an agent is connected to this lead");
     send(&outbound, ToAgent::Welcome(welcome)).await?;
-    let _linked = clusters.calls.link(cluster, &outbound, knows);
+    let _linked = clusters.calls.link(cluster, &outbound);
     let noting = async {
         if let Some(ends_ms) = certificate_ends_ms {
             note_certificate(lead, cluster, ends_ms).await;
         }
         std::future::pending().await
     };
-    let (reports, said) = watch::channel(None);
-    let (amended, with_refusals) = watch::channel(None);
-    let newest_report = if takes_jobs {
-        said.clone()
-    } else {
-        with_refusals
-    };
+    let (reports, newest_report) = watch::channel(None);
     let mut first_report = newest_report.clone();
     let keeping_records = async {
         match (stamps, first_report.changed().await) {
@@ -236,7 +236,7 @@ async fn session(
     let (volumes, newest_volumes) = watch::channel(None);
     let (alive, newest_alive) = watch::channel(None);
     let (conditions, newest_conditions) = watch::channel(Conditions::default());
-    let (facts, newest_facts) = watch::channel(withheld_facts);
+    let (facts, newest_facts) = watch::channel(None);
     let (reached, told) = watch::channel(None);
     let (declared, newest_declared) = watch::channel(declared::Inbox::default());
     let heard = LatestMessages {
@@ -251,10 +251,9 @@ async fn session(
         volumes,
         usage: watch::Sender::default(),
     };
-    let exchange = conditions::Exchange::new(lead, cluster, session)
-        .quiet_if(welcome.is_quiet, heard.usage.subscribe());
+    let exchange = conditions::Exchange::new(lead, cluster, session, heard.usage.subscribe());
     tokio::select! {
-        never = repeat(lead, cluster, &heard, welcome.lease()), if welcome.is_quiet => match never {},
+        never = repeat(lead, cluster, &heard, welcome.lease()) => match never {},
         ended = noting => ended,
         ended = keeping_records => ended,
         ended = listen(lead, limits, cluster, inbound, &heard) => ended,
@@ -262,9 +261,8 @@ async fn session(
         ended = report::keep(lead, limits, (cluster, session), newest_report, witness) => ended,
         ended = facts::keep(lead, limits, (cluster, session), newest_facts) => ended,
         ended = volumes::keep(lead, limits, (cluster, session), newest_volumes) => ended,
-        () = withheld::refuse(lead, cluster, said, amended), if !takes_jobs => Ok(()),
         ended = declared::keep(lead, limits, (cluster, session), newest_declared, &outbound) => ended,
-        ended = renew(lead, (cluster, welcome), newest_alive, &outbound, &told) => ended,
+        ended = renew(lead, (cluster, session), newest_alive, &outbound, &told) => ended,
         ended = push(clusters, (cluster, session), &outbound, sent, &reached) => ended,
     }
 }
@@ -274,13 +272,12 @@ async fn send(outbound: &Sender, message: ToAgent) -> Result<(), Status> {
     outbound.send(Ok(message)).await.map_err(gone)
 }
 
-/// Resumes the agent's session or starts a new one. Also returns the state that the agent already has, and its whole
-/// facts if the log cannot take their details yet.
+/// Resumes the agent's session or starts a new one. Also returns the state that the agent already has.
 async fn register(
     lead: &Lead,
     cluster: &Name,
-    mut hello: Hello,
-) -> Result<(Welcome, SentState, Option<ClusterFacts>), Status> {
+    hello: Hello,
+) -> Result<(Welcome, SentState), Status> {
     lead.catch_up().await.map_err(unavailable)?;
     let term = hello.term.unwrap_or(0);
     let successor = |base: &KnowledgeBase| {
@@ -313,8 +310,6 @@ async fn register(
             "cluster {cluster} already has another agent: if that one is gone, wait until its lease expires; an agent restarted with the same --state reconnects at once"
         )));
     }
-    let whole = hello.facts.clone();
-    let withheld_facts = facts::withhold(lead, &mut hello.facts).then_some(whole);
     let (continued, says_the_same) = lead.replica.read(|base| {
         let known = base.clusters().get(cluster);
         let last = known.filter(|known| known.state == ClusterState::Ready);
@@ -369,32 +364,20 @@ async fn register(
             *stamp > base.recovery().stamp(app)
                 || base.recovery().is_relearning() && *stamp < base.recovery().stamp(app)
         };
-        let takes = base.meta().supports(Feature::Relearning);
-        (
-            takes && stamps.any(may_teach),
-            base.recovery().awaits_restore(),
-        )
+        (stamps.any(may_teach), base.recovery().awaits_restore())
     });
     let welcome = Welcome {
         session,
         lease_ms,
         spread_ms: spread_ms(clusters, lease_ms),
-        takes_changes: true,
-        takes_facts: true,
-        takes_declared: true,
-        takes_volumes: true,
-        takes_usage: true,
-        takes_location: true,
-        takes_node_pools: true,
-        takes_policies: true,
+        protocol: Protocol::OWN,
         goes_on: sent.reached().is_some(),
         // The cluster must go on by itself until then.
         orders_stand: sent.orders_stand() || awaits_restore,
         wants_records,
         relays: false,
-        is_quiet: hello.is_quiet,
     };
-    Ok((welcome, sent, withheld_facts))
+    Ok((welcome, sent))
 }
 
 /// The window over which agents spread their reconnections. The rest of the lease is left for the renewal.
@@ -404,16 +387,6 @@ fn spread_ms(clusters: usize, lease_ms: u64) -> u64 {
 
 /// Records the expiry of the agent's certificate in the Knowledge Base.
 async fn note_certificate(lead: &Lead, cluster: &Name, ends_ms: u64) {
-    // A new mesh is at level 0 until all its leads have answered.
-    let mut applied = lead.replica.watch();
-    while !lead
-        .replica
-        .read(|base| base.meta().supports(Feature::Base))
-    {
-        if applied.changed().await.is_err() {
-            return;
-        }
-    }
     let is_new = lead.replica.read(|base| {
         let known = base.clusters().get(cluster);
         known.is_some_and(|known| known.certificate_ends_ms != Some(ends_ms))
@@ -493,7 +466,7 @@ struct LatestMessages {
     usage: watch::Sender<Option<Usage>>,
 }
 
-/// Repeats a quiet agent's last messages in its place, while it renews. A silent one may be at another lead by now.
+/// Repeats an agent's last messages in its place, while it renews. A silent one may be at another lead by now.
 async fn repeat(
     lead: &Lead,
     cluster: &Name,
@@ -626,12 +599,7 @@ fn take(
 /// Forwards the latest heartbeat to the leader.
 async fn renew(
     lead: &Lead,
-    (
-        cluster,
-        Welcome {
-            session, is_quiet, ..
-        },
-    ): (&Name, Welcome),
+    (cluster, session): (&Name, u64),
     mut newest: watch::Receiver<Option<(u64, u32)>>,
     outbound: &Sender,
     told: &watch::Receiver<Option<ResumePoint>>,
@@ -649,7 +617,7 @@ async fn renew(
         match lead.ask(ask).await {
             Ok(Answer::Renewed) => {
                 let (mut reached, mut leads) = (told.borrow().clone(), lead.addresses());
-                if std::mem::replace(&mut sent_point, reached.clone()) == reached && is_quiet {
+                if std::mem::replace(&mut sent_point, reached.clone()) == reached {
                     reached = None;
                 }
                 if std::mem::replace(&mut sent_leads, leads.clone()) == leads {

@@ -21,7 +21,7 @@ use control_api::{
     },
     http::Problem,
     permits::{KeyedPermit, KeyedSemaphore},
-    stream::{Call, Hello, ToAgent},
+    stream::{Call, ToAgent},
 };
 use control_model::name::Name;
 use tokio::{
@@ -29,7 +29,7 @@ use tokio::{
     time::timeout,
 };
 use tokio_stream::{StreamExt, wrappers::ReceiverStream};
-use tonic::{Code, Request, Response, Status, Streaming};
+use tonic::{Request, Response, Status, Streaming};
 use weft_identity::{Credentials, Identity, Role};
 use weft_lead_access::{dial::dial_yielding, problem::Refusal};
 use weft_lead_authority as authority;
@@ -58,44 +58,9 @@ pub struct CallChannel {
     _scavenger: Option<Scavenger>,
 }
 
-/// The stream of an agent.
-#[derive(Clone, Debug)]
-struct Agent {
-    stream: Sender,
-    abilities: Abilities,
-}
-
-/// The calls that an agent knows.
-#[derive(Clone, Debug)]
-pub(crate) struct Abilities {
-    takes_calls: bool,
-    takes_port_forwards: bool,
-    version: String,
-}
-
-impl Abilities {
-    pub(crate) fn of(hello: &Hello) -> Self {
-        Self {
-            takes_calls: hello.takes_calls,
-            takes_port_forwards: hello.takes_port_forwards,
-            version: hello.version.clone(),
-        }
-    }
-
-    fn check(&self, opening: &Opening) -> Result<(), Refusal> {
-        let cluster = &opening.cluster;
-        match opening.wish {
-            CallOperation::PortForward(_) if self.takes_port_forwards => Ok(()),
-            CallOperation::PortForward(_) => Err(Refusal::no_port_forwards(cluster, &self.version)),
-            _ if self.takes_calls => Ok(()),
-            _ => Err(Refusal::old_agent(cluster, &self.version)),
-        }
-    }
-}
-
 #[derive(Debug)]
 pub(crate) struct Calls {
-    agents: Mutex<BTreeMap<Name, Agent>>,
+    agents: Mutex<BTreeMap<Name, Sender>>,
     /// Calls that no agent has answered yet, by their numbers.
     waiting: Mutex<BTreeMap<String, (Name, oneshot::Sender<CallStreams>)>>,
     places: Arc<KeyedSemaphore<Name>>,
@@ -129,7 +94,7 @@ impl Drop for AgentRegistration<'_> {
     fn drop(&mut self) {
         let mut agents = lock(&self.calls.agents);
         // The agent may have reconnected.
-        let is_it = |agent: &Agent| agent.stream.same_channel(&self.stream);
+        let is_it = |stream: &Sender| stream.same_channel(&self.stream);
         if agents.get(self.cluster).is_some_and(is_it) {
             agents.remove(self.cluster);
         }
@@ -147,17 +112,8 @@ impl Drop for PendingCall<'_> {
 
 impl Calls {
     /// Calls to `cluster` go down `stream` from now on.
-    pub(crate) fn link<'a>(
-        &'a self,
-        cluster: &'a Name,
-        stream: &Sender,
-        abilities: Abilities,
-    ) -> AgentRegistration<'a> {
-        let agent = Agent {
-            stream: stream.clone(),
-            abilities,
-        };
-        lock(&self.agents).insert(cluster.clone(), agent);
+    pub(crate) fn link<'a>(&'a self, cluster: &'a Name, stream: &Sender) -> AgentRegistration<'a> {
+        lock(&self.agents).insert(cluster.clone(), stream.clone());
         AgentRegistration {
             calls: self,
             cluster,
@@ -174,11 +130,10 @@ impl Calls {
 
     async fn call_by(
         &self,
-        agent: Agent,
+        agent: Sender,
         cluster: Name,
         opening: &Opening,
     ) -> Result<CallChannel, Refusal> {
-        agent.abilities.check(opening)?;
         let place = self.places.take(cluster.clone());
         let place = place.ok_or_else(|| Refusal::too_many_calls(cluster.as_str(), CALLS))?;
         let silent = || Refusal::silent_agent(cluster.as_str());
@@ -194,7 +149,7 @@ impl Calls {
             wish: opening.wish.clone(),
         });
         let answered = async {
-            agent.stream.send(Ok(call)).await.ok()?;
+            agent.send(Ok(call)).await.ok()?;
             answered.await.ok()
         };
         let answered = timeout(RESPONSE_TIMEOUT, answered).await.ok().flatten();
@@ -224,7 +179,6 @@ impl Clusters {
     }
 
     async fn call_elsewhere(&self, opening: &Opening) -> Result<CallChannel, Refusal> {
-        let mut old = None;
         for (_, member) in self.lead.members_by_id() {
             let Some(credentials) = self
                 .credentials
@@ -236,7 +190,6 @@ impl Clusters {
             let relayed = relay(credentials, &member.name, member.address, opening);
             match timeout(RESPONSE_TIMEOUT, relayed).await {
                 Ok(Ok(line)) => return Ok(line),
-                Ok(Err(status)) if status.code() == Code::Unimplemented => old = Some(member.name),
                 Ok(Err(status)) => {
                     tracing::debug!(lead = member.name, %status, "failed to forward a logs, exec or port-forward request to another lead");
                 }
@@ -246,10 +199,7 @@ impl Clusters {
                 ),
             }
         }
-        Err(match old {
-            Some(lead) => Refusal::old_lead(&lead, &opening.cluster),
-            None => Refusal::no_agent(&opening.cluster),
-        })
+        Err(Refusal::no_agent(&opening.cluster))
     }
 }
 
@@ -391,42 +341,5 @@ impl RelayDoor for Clusters {
             shutdown.run_until_cancelled(both).await;
         });
         Ok(Response::new(ReceiverStream::new(passed)))
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use axum::{http::StatusCode, response::IntoResponse};
-    use control_api::call::{LogsQuery, PortForwardQuery};
-    use control_model::name::InstanceId;
-
-    use super::*;
-
-    #[test]
-    fn an_agent_gets_only_the_calls_that_it_knows() {
-        let abilities = Abilities {
-            takes_calls: false,
-            takes_port_forwards: true,
-            version: "0.2.0".to_owned(),
-        };
-        let check = |wish| {
-            abilities.check(&Opening {
-                cluster: "paris".to_owned(),
-                instance: InstanceId {
-                    service: "shop/site/web".to_owned(),
-                    instance: 0,
-                    epoch: 1,
-                },
-                wish,
-            })
-        };
-        assert!(check(CallOperation::PortForward(PortForwardQuery { port: 80 })).is_ok());
-        let refusal = || check(CallOperation::Logs(LogsQuery::default())).unwrap_err();
-        assert_eq!(
-            refusal().into_response().status(),
-            StatusCode::NOT_IMPLEMENTED
-        );
-        let hint = Problem::from(refusal()).hint.unwrap();
-        assert!(hint.starts_with("upgrade weft"), "{hint}");
     }
 }

@@ -12,9 +12,6 @@ use std::{
 
 use control_model::{
     declared::ExportedPod,
-    feature::Feature,
-    host::HostFacts,
-    image::ImageStatus,
     name::Name,
     report::{Phase, Report, TerminatingPod},
 };
@@ -140,23 +137,13 @@ pub(crate) fn confine(base: &KnowledgeBase, cluster: &Name, report: &mut Report)
             node.public_key.clear();
             node.lose();
         }
-        // Dropped before the delta is taken, they are logged as soon as the level allows.
-        if !base.meta().supports(Feature::Paths) {
-            node.clear_paths();
-        }
-        if !base.meta().supports(Feature::PathFlaws) {
-            node.flaws.clear();
-        }
-        if !base.meta().supports(Feature::Hosts) {
-            node.host = HostFacts::default();
-        }
         (node.addresses).take_if(|it| {
             !base
                 .clusters()
                 .takes_addresses(base.meta(), cluster, name, it)
         });
         let is_earlier = node.applied != (0, 0) && node.applied.0 < base.meta().incarnation();
-        if base.meta().supports(Feature::LostHistory) && relearning::is_behind(base.meta(), node)
+        if relearning::is_behind(base.meta(), node)
             || base.recovery().awaits_restore() && is_earlier
         {
             "it has a later one than the leads, which have lost changes: run weft restore with the latest backup, or apply your goal files again"
@@ -182,20 +169,14 @@ pub(crate) fn confine(base: &KnowledgeBase, cluster: &Name, report: &mut Report)
             "its node has a later table than the leads, and does not apply theirs"
                 .clone_into(&mut instance.reason);
         }
-        if !base.meta().supports(Feature::Containers) {
-            instance.image = ImageStatus::default();
-        }
         if host::confine_image(&mut instance.image) {
             left_out.push(format!("{} has a malformed digest", instance.id.service));
         }
-        let most = match base.meta().supports(Feature::TerminatingPods) {
-            true => TerminatingPod::MAX_PER_INSTANCE,
-            false => 0,
-        };
-        instance.terminating.truncate(most);
+        instance
+            .terminating
+            .truncate(TerminatingPod::MAX_PER_INSTANCE);
         let service = &instance.id.service;
         instance.terminating.retain_mut(|pod| {
-            pod.is_serving &= base.meta().supports(Feature::LastResort);
             let addr4 = pod.endpoint.addr4;
             let claim = claims.addr6(&pod.node, pod.endpoint.addr6).err();
             let claim = claim.or_else(|| claims.addr4(&pod.node, addr4?).err());

@@ -18,10 +18,7 @@ use control_api::join::{
     Certificate, JoinRequest, Joined, NodeJoinRequest, NodeRequest, RenewRequest, Sealed,
     UnsealRequest, join_door_server::JoinDoor, renew_door_server::RenewDoor,
 };
-use control_model::{
-    feature::Feature,
-    name::{Name, NameError},
-};
+use control_model::name::{Name, NameError};
 use control_state::{
     access::{Join, NodeRenewal, NodeSigning, Renewal},
     base::KnowledgeBase,
@@ -133,11 +130,7 @@ fn parse_name(text: &str) -> Result<Name, Status> {
 /// Exchanges a token for the certificate of `node`, or of the cluster's agent.
 async fn join(lead: &Lead, said: &JoinRequest, node: Option<&Name>) -> Result<Joined, Status> {
     let cluster = parse_name(&said.cluster)?;
-    let (feature, role) = match node {
-        Some(node) => (Feature::Hosts, node_role(&cluster, node)),
-        None => (Feature::Base, agent(&cluster)),
-    };
-    check_level(lead, feature)?;
+    let role = node.map_or_else(|| agent(&cluster), |it| node_role(&cluster, it));
     let (hash, request) = (
         fingerprint(said.secret.as_bytes()),
         request_print(&said.request),
@@ -309,7 +302,6 @@ async fn sign_node(
         shown_issued_ms: shown.issued_ms,
         shown_ends_ms: 0,
     };
-    check_level(lead, Feature::Hosts)?;
     // The join of a moment ago may have revoked this name, and the certificate must be dated after that.
     lead.catch_up().await.map_err(unavailable)?;
     let issued = issue(lead, role, &said.request, renewable)?;
@@ -325,7 +317,6 @@ async fn renew(
     shown: &CertificateInfo,
     said: &RenewRequest,
 ) -> Result<Certificate, Status> {
-    check_level(lead, Feature::Base)?;
     let issued = reissue(lead, shown, said)?;
     let renewal = Renewal {
         cluster: cluster.clone(),
@@ -342,17 +333,6 @@ async fn renew(
 /// The expiry that a renewal records. The new certificate must not count as superseded if the old one outlasts it.
 fn shown_ends_ms(shown: &CertificateInfo, issued: &IssuedCertificate) -> u64 {
     shown.expires_ms.min(issued.shown.expires_ms)
-}
-
-fn check_level(lead: &Lead, feature: Feature) -> Result<(), Status> {
-    let level = lead.replica.read(|base| base.meta().level());
-    if level >= feature.level() {
-        return Ok(());
-    }
-    Err(Status::unavailable(format!(
-        "joining requires feature level {}: the mesh is at level {level}; every lead must be reachable and upgraded",
-        feature.level()
-    )))
 }
 
 fn issuer(lead: &Lead) -> Result<&Issuer, Status> {

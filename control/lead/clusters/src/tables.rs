@@ -24,7 +24,7 @@ use control_state::{
     table::{self, Revision, Table},
 };
 
-use crate::{agents::withheld, revoked::RevocationFilter};
+use crate::revoked::RevocationFilter;
 
 /// Tables projected per hold of the replica's lock.
 const AT_ONCE: usize = 8;
@@ -40,8 +40,6 @@ const SOURCE_HASH: &str = env!("WEFT_TABLES");
 /// Updates go in rounds: first the tables that may have changed, then the assignments.
 #[derive(Debug, Default)]
 pub(crate) struct SentState {
-    /// The agent is older than 0.2.0.
-    pub(crate) is_old_agent: bool,
     /// The agent has no stored state.
     pub(crate) is_blank_agent: bool,
     orders: Option<SentAssignments>,
@@ -210,8 +208,7 @@ impl SentState {
         if last.is_some_and(|last| knows && !base.orders_changed(cluster, last.index)) {
             return None;
         }
-        let mut list = assignment::project(base, cluster);
-        list.retain(|order| !self.is_old_agent || withheld::reason(base, order).is_none());
+        let list = assignment::project(base, cluster);
         let delete_volumes = base.volumes().volumes_to_delete(cluster);
         let delete_copies = data::copies_to_delete(base, cluster);
         let retirements = copies::retirements(base, cluster);
@@ -278,13 +275,10 @@ impl SentState {
         let awaited = awaited_revision(base);
         let mut new = BTreeMap::new();
         for node in nodes {
-            let Some(mut table) = table::project(base, cluster, &node) else {
+            let Some(table) = table::project(base, cluster, &node) else {
                 self.tables.remove(&node);
                 continue;
             };
-            if self.is_old_agent {
-                withheld::close_published(&mut table);
-            }
             let name = node.to_string();
             if self.is_new(node, &table, awaited) {
                 new.insert(name, table);
@@ -440,7 +434,6 @@ spec:
     #[test]
     fn leads_that_await_a_restore_send_only_the_tables_of_new_nodes() {
         let (mut base, mut sent) = (base(), SentState::default());
-        *base.raw().level = control_model::feature::LEVEL;
         let (cluster, incarnation, steps) = (edge(), 0, 1);
         let loss = Command::Reincarnate {
             cluster,
@@ -454,32 +447,6 @@ spec:
         }
         let told = news(&base, &edge(), &mut sent);
         assert_eq!((tables(&told), told.len()), (vec!["new"], 1));
-    }
-
-    #[test]
-    fn a_published_port_grants_nothing_to_the_hosts_of_an_old_agent() {
-        let mut base = base();
-        *base.raw().level = control_model::feature::LEVEL;
-        report(&mut base, &["n1"], 100);
-        let goal = "\
-apiVersion: weft.dev/v1alpha1
-kind: MeshApplication
-metadata: { name: shop }
-spec:
-  services:
-    - { name: web, image: web, ports: [{ name: http, port: 80, publish: { port: 8080, clusters: [edge] } }] }
-";
-        for goal in control_model::goal::parse(goal).unwrap() {
-            apply(&mut base, Command::Apply(goal.into()));
-        }
-        for (is_old_agent, services) in [(false, 1), (true, 0)] {
-            let mut sent = SentState {
-                is_old_agent,
-                ..SentState::default()
-            };
-            let tables = sent.new_tables(&base, &edge(), [Atom::from("n1")].into_iter());
-            assert_eq!(tables["n1"].services.len(), services, "{is_old_agent}");
-        }
     }
 
     #[test]

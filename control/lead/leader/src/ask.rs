@@ -14,7 +14,7 @@ use control_model::name::Name;
 use control_raft::{
     BatchSize, CommitNotice, Done, Ended, Member, MemberError, PostError, ProposeError, Seat,
 };
-use control_state::{clusters::ClusterState, command::Command};
+use control_state::{clusters::ClusterState, command::Command, mode::Mode};
 use futures::future::BoxFuture;
 use netmanager_api::conditions::Conditions;
 use serde::{Deserialize, Serialize};
@@ -55,7 +55,7 @@ pub enum Ask {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         round_trip_ms: Option<u32>,
     },
-    /// Get the time since a session's last renewal. Needs [`Feature::TakeOver`](control_model::feature::Feature::TakeOver).
+    /// Get the time since a session's last renewal.
     Silence { cluster: Name, session: u64 },
     /// Report a cluster's conditions and get those of the mesh.
     Exchange {
@@ -158,6 +158,12 @@ pub enum AskError {
     Late,
     #[error("this lead lags behind the leader in applying the Raft log")]
     Lagging,
+    #[error(
+        "the leads take no changes until all of them run 0.5.0 or later: start or upgrade the others, or remove those that are gone for good; see weft lead list"
+    )]
+    BelowFloor,
+    #[error("the leads decide nothing until the clusters have told them what runs")]
+    Relearning,
 }
 
 impl AskError {
@@ -165,7 +171,7 @@ impl AskError {
     fn is_transient(&self) -> bool {
         matches!(
             self,
-            Self::Propose(ProposeError::NotLeader | ProposeError::NoMajority)
+            Self::Propose(ProposeError::NotLeader | ProposeError::NoMajority) | Self::BelowFloor
         )
     }
 }
@@ -182,8 +188,11 @@ impl Lead {
         let give_up = Instant::now() + LEADER_SEARCH_TIMEOUT;
         let mut standings = self.group.watch();
         loop {
+            // A leader of an older release would take them.
+            let is_held = self.check_mode(&ask) == Err(AskError::BelowFloor);
             let last = match self.leader() {
                 None => None,
+                Some(_) if is_held => Some(AskError::BelowFloor),
                 Some((id, _)) if id == self.id => match self.answer(ask.clone()).await {
                     Err(error) if error.is_transient() => Some(error),
                     answer => return answer,
@@ -239,6 +248,21 @@ impl Lead {
         self.network.post(leader, ASK, ask, limit).await
     }
 
+    pub fn mode(&self) -> Mode {
+        self.replica.read(Mode::of)
+    }
+
+    fn check_mode(&self, ask: &Ask) -> Result<(), AskError> {
+        let Some(commands) = ask.commands() else {
+            return Ok(());
+        };
+        match self.mode() {
+            mode if commands.iter().all(|it| mode.allows(it)) => Ok(()),
+            Mode::BelowFloor => Err(AskError::BelowFloor),
+            _ => Err(AskError::Relearning),
+        }
+    }
+
     /// Serves an ask as the leader.
     pub async fn answer(&self, ask: Ask) -> Result<Answer, AskError> {
         let proposing = match ask.commands() {
@@ -251,6 +275,7 @@ impl Lead {
         if !self.has_majority() {
             return Err(ProposeError::NoMajority.into());
         }
+        self.check_mode(&ask)?;
         if let Some(commands) = ask.commands()
             && !commands.iter().all(is_urgent)
             && let Some(why) = self.rooms.borrow().closed.clone()

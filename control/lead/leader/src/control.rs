@@ -22,10 +22,10 @@ use std::{
     time::Duration,
 };
 
-use control_model::{name::Slot, placement::Measurements};
+use control_model::{feature::LEVEL, name::Slot, placement::Measurements};
 use control_planner::plan::{self, Failover, Inputs, Optimisation, Part, Planner};
-use control_raft::{Done, Replica, pieces};
-use control_state::{command::Command, eligibility::Interrupt, meta::Mesh};
+use control_raft::{Done, Replica, Roster, pieces};
+use control_state::{command::Command, eligibility::Interrupt, meta::Mesh, mode::Mode};
 use netmanager_api::beat;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 
@@ -164,9 +164,9 @@ async fn decide(
     planner: &mut Planner,
 ) -> Option<Part> {
     let lease_ms = lead.replica.read(|base| Some(base.meta().mesh()?.lease_ms));
-    let Some(lease_ms) = lease_ms else {
+    let Some(lease_ms) = lease_ms.filter(|_| lead.mode() != Mode::BelowFloor) else {
         return Some(Part {
-            commands: mesh.cloned().map(Command::InitMesh).into_iter().collect(),
+            commands: first_entry(lead, mesh.filter(|_| lease_ms.is_none())).await,
             ..Part::default()
         });
     };
@@ -222,6 +222,21 @@ async fn decide(
             is_overtaken.store(true, Relaxed);
         }
     }
+}
+
+/// Begins the log of `mesh` at the feature level of the leads that answer.
+async fn first_entry(lead: &Lead, mesh: Option<&Mesh>) -> Vec<Command> {
+    let Some(mesh) = mesh else {
+        return Vec::new();
+    };
+    let abouts = lead.abouts(&Roster::of(&lead.group)).await.into_iter();
+    let level = abouts
+        .filter_map(|(_, it)| Some(it?.level))
+        .fold(LEVEL, u32::min);
+    vec![
+        Command::InitMesh(mesh.clone()),
+        Command::RaiseLevel { level },
+    ]
 }
 
 /// Logs the loss of the clusters whose leases have expired; `None` on failure.

@@ -69,6 +69,8 @@ pub(crate) fn base() -> KnowledgeBase {
         lease_ms: 10_000,
     };
     apply(&mut base, Command::InitMesh(mesh));
+    let level = control_model::feature::LEVEL;
+    apply(&mut base, Command::RaiseLevel { level });
     let facts = ClusterFacts::new(Tier::Edge, "de");
     let command = Command::RegisterCluster {
         cluster: edge(),

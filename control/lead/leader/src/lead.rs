@@ -5,7 +5,6 @@ use std::{
     sync::{Arc, Mutex, OnceLock, PoisonError, atomic::AtomicBool},
 };
 
-use control_model::feature::Feature;
 use control_raft::{
     CheckpointLog, Clock, Election, Group, Member, Network, Pace, Proposer, Replica, Server,
     WorkerPool,
@@ -125,16 +124,9 @@ impl Lead {
         self.leases.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Attributes `command` to `by` in the audit log, if the mesh's feature level allows.
+    /// Attributes `command` to `by` in the audit log.
     pub fn sign(&self, by: &str, command: Command) -> Command {
         let what = command.what();
-        if !self
-            .replica
-            .read(|base| base.meta().supports(Feature::Base))
-        {
-            tracing::info!(by, what, "audit: a user requested a change through the API");
-            return command;
-        }
         Command::Signed(Box::new(Signed {
             by: by.to_owned(),
             what,

@@ -2,7 +2,6 @@
 
 use std::{sync::Arc, time::Duration};
 
-use control_model::feature::Feature;
 use control_state::{command::Command, query::fencing};
 use netmanager_api::beat;
 use tokio::time::Instant;
@@ -28,9 +27,7 @@ pub(crate) async fn run(lead: Arc<Lead>) {
             continue;
         }
         rewind(&lead).await;
-        let is_quiet = lead
-            .replica
-            .read(|base| base.meta().supports(Feature::QuietLog) && !base.clusters().is_empty());
+        let is_quiet = lead.replica.read(|base| !base.clusters().is_empty());
         if is_quiet && written.elapsed() >= (written - changed).clamp(PAUSE[0], PAUSE[1]) {
             // The next tick follows a failed one.
             let _ = lead.answer(Ask::Propose(vec![Command::Tick])).await;
@@ -44,9 +41,7 @@ async fn rewind(lead: &Lead) {
         let (wall_ms, log_ms) = (lead.clocks.latest_ms(), lead.log_now_ms());
         wall_ms + REWIND_MS < log_ms
             && lead.clocks.is_confirmed()
-            && lead.replica.read(|base| {
-                base.meta().supports(Feature::Rewind) && fencing::fenced_ms(base) <= log_ms
-            })
+            && lead.replica.read(|base| fencing::fenced_ms(base) <= log_ms)
     };
     // A machine without a hardware clock starts in the past.
     let is_plausible = || {

@@ -18,7 +18,6 @@ use control_api::{
 use control_model::{
     assignment::Want,
     facts::{ClusterFacts, FactDetails},
-    feature::Feature,
     goal::Tier,
     name::InstanceId,
     report::{Changes, EndpointFact, InstanceReport, NodeReport, Phase, Report},
@@ -178,12 +177,8 @@ impl TestAgent {
             revision: reached.as_ref().map(|it| it.state),
             reached,
             version: "test".to_owned(),
-            // The agent of cluster fog is of an older version.
-            takes_calls: cluster != "fog",
-            takes_jobs: cluster != "fog",
-            takes_port_forwards: cluster != "fog",
+            protocol: control_api::protocol::Protocol::OWN,
             records: None,
-            is_quiet: false,
             term: None,
         };
         outbound.send(FromAgent::Hello(hello)).await.unwrap();
@@ -335,11 +330,8 @@ async fn an_agent_says_only_what_changed_once_it_has_said_all() {
     undisturbed(async || {
         let mesh = TestMesh::start(&["a", "b", "c"]).await;
         let leader = mesh.leader().await;
-        let holds = async || status(&mesh, &leader).await.level >= Feature::Base.level();
-        try_until("the feature level", LIMIT, holds).await?;
         let [follower, _] = mesh.others(&leader);
         let (mut agent, welcome) = TestAgent::open(&mesh, &follower, "edge", None).await;
-        assert!(welcome.takes_changes);
         agent.stay_alive();
         agent.say(report(Vec::new())).await?;
         assert_eq!(apply(&mesh, &leader, "one").await.0, StatusCode::OK);
@@ -383,7 +375,6 @@ async fn an_operator_says_other_facts_and_the_session_goes_on() {
     undisturbed(async || {
         let mesh = TestMesh::start(&["a"]).await;
         let (mut agent, welcome) = TestAgent::open(&mesh, "a", "edge", None).await;
-        assert!(welcome.takes_facts);
         agent.stay_alive();
         agent.say(report(Vec::new())).await?;
         let carbon = |it: &TestAgent| it.tables.get("n1").map(|it| it.node.carbon_g_kwh);

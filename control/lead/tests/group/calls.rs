@@ -169,10 +169,6 @@ async fn who_cannot_be_called_says_why_and_what_to_do() {
             assert_eq!(got.as_u16(), status, "{path}: {text}");
             assert!(text.contains(part), "{path}: {text}");
         }
-        let _agent = serving(&mesh, "a", "fog").await?;
-        let (status, text) = refusal(LOGS).await;
-        assert_eq!(status, StatusCode::NOT_IMPLEMENTED, "{text}");
-        assert!(text.contains("upgrade weft"), "{text}");
         mesh.end().await;
         Ok(())
     })

@@ -143,43 +143,6 @@ async fn a_reported_digest_comes_back_pinned_and_users_see_it_with_the_pull() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_old_agent_gets_no_instance_whose_field_it_would_ignore() {
-    is_withheld("egress: none", "egress").await;
-    is_withheld("readiness: { grpc: { port: 9555 } }", "grpc").await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_old_agent_gets_no_instance_whose_calls_would_fail() {
-    is_withheld("anyPort: true\n  links: all", "anyPort of a callee").await;
-    is_withheld("aliases: [my_web]\n  links: all", "aliases of a callee").await;
-}
-
-/// Checks that a service with `fields` is refused in an old agent's name, because of `cause`.
-async fn is_withheld(fields: &str, cause: &str) {
-    let (fields, reason) = (
-        format!("image: web:1\n      {fields}"),
-        format!("{cause}: the agent"),
-    );
-    undisturbed(async || {
-        let mesh = start().await;
-        let mut old = join(&mesh, "fog").await?;
-        assert_eq!(deploy(&mesh, &fields).await, [""; 0]);
-        wait_until("the refusal", LIMIT, async || {
-            let bindings = items::<Binding>(&mesh, "/v1/bindings").await;
-            bindings
-                .iter()
-                .any(|it| it.phase == "refused" && it.reason.starts_with(&reason))
-        })
-        .await;
-        old.is_renewed("a renewal").await?;
-        assert_eq!(old.to_run(), []);
-        mesh.end().await;
-        Ok(())
-    })
-    .await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_admin_drains_and_removes_a_node() {
     undisturbed(async || {
         let mesh = start().await;

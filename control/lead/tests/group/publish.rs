@@ -111,17 +111,3 @@ async fn any_lead_forwards_to_the_target_port_and_the_audit_log_has_it_once() {
     })
     .await;
 }
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_old_agent_is_not_asked_to_forward() {
-    undisturbed(async || {
-        let mesh = TestMesh::at_level(&["a"], LEVEL).await;
-        let _agent = serving(&mesh, "a", "fog").await?;
-        let (status, text) = mesh.ask("a", "POST", FORWARD, "").await;
-        assert_eq!(status, StatusCode::NOT_IMPLEMENTED, "{text}");
-        assert!(text.contains("does not support port forwarding"), "{text}");
-        mesh.end().await;
-        Ok(())
-    })
-    .await;
-}

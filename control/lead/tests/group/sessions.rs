@@ -3,8 +3,6 @@
 use control_api::{http::ApplyResponse, stream::FromAgent};
 use control_model::{
     assignment::Want,
-    feature::Feature,
-    report::{InstanceReport, Phase},
     volume::{VolumeId, VolumeReport},
 };
 use http::StatusCode;
@@ -15,12 +13,10 @@ use crate::{
     clusters::say,
     goal,
     mesh::{LIMIT, TestMesh},
-    once::leveled,
 };
 
 async fn connect(mesh: &TestMesh, cluster: &str) -> Result<TestAgent, String> {
-    let (agent, welcome) = TestAgent::open(mesh, "a", cluster, None).await;
-    assert!(welcome.takes_volumes);
+    let (agent, _) = TestAgent::open(mesh, "a", cluster, None).await;
     agent.stay_alive();
     agent.say(say(cluster, Vec::new())).await?;
     Ok(agent)
@@ -28,7 +24,6 @@ async fn connect(mesh: &TestMesh, cluster: &str) -> Result<TestAgent, String> {
 
 /// Applies the one service `shop/app/web` with a further field.
 async fn apply_with(mesh: &TestMesh, field: &str) {
-    leveled(mesh, "a", Feature::Jobs.level()).await;
     let goal = format!("{}      {field}\n", goal("app"));
     let (status, _): (_, ApplyResponse) = mesh.post("a", "/v1/applications", &goal).await;
     assert_eq!(status, StatusCode::OK);
@@ -62,35 +57,6 @@ async fn a_listed_volume_is_logged_once_the_feature_level_allows_it() {
             wants.any(|want| matches!(want, Want::Run(run) if !run.existing_volumes.is_empty()))
         };
         agent.hear("an order that names it", has_data).await?;
-        mesh.end().await;
-        Ok(())
-    })
-    .await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_job_is_refused_in_the_name_of_an_agent_that_would_run_it_for_ever() {
-    undisturbed(async || {
-        let mesh = TestMesh::elected(&["a"]).await;
-        let mut old = connect(&mesh, "fog").await?;
-        apply_with(&mesh, "restart: never").await;
-        wait_until("the reason", LIMIT, async || {
-            let (_, text) = mesh.ask("a", "GET", "/v1/bindings", "").await;
-            text.contains("upgrade the agent")
-        })
-        .await;
-        old.is_renewed("a renewal").await?;
-        assert_eq!(old.assignments.list, []);
-        let mut new = connect(&mesh, "edge").await?;
-        let is_ordered = |agent: &TestAgent| !agent.assignments.list.is_empty();
-        old.hear("its stop", is_ordered).await?;
-        let stopped = old.assignments.list.iter().map(|order| InstanceReport {
-            phase: Phase::Stopped,
-            endpoint: None,
-            ..running(&order.id)
-        });
-        old.say(say("fog", stopped.collect())).await?;
-        new.hear("the job", |it| it.to_run().len() == 1).await?;
         mesh.end().await;
         Ok(())
     })

@@ -240,7 +240,7 @@ async fn around_handler(
     as_problem(next.run(request).await).await
 }
 
-/// Holds a change until a new mesh has a feature level, which it gets a lease after its first election.
+/// Holds a change until a new mesh has a feature level, which its first entry gives it.
 async fn await_first_level(lead: &Lead) {
     let mut applied = lead.replica.watch();
     let raised = async {
@@ -262,7 +262,7 @@ fn check_level(lead: &Lead, what: &str, wanted: u32) -> Result<(), Refusal> {
 }
 
 async fn change(lead: &Lead, request: &Request, command: Command) -> Answer<Changed> {
-    let done = lead.propose(request.once(lead, vec![command])?).await?;
+    let done = lead.propose(request.once(lead, vec![command])).await?;
     lead.replica.reach(done.index, FOLLOW).await;
     changed(done.outcomes, done.index)
 }

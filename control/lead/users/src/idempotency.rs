@@ -8,11 +8,11 @@ use std::sync::{
 };
 
 use axum::{extract::FromRequestParts, http::request::Parts};
-use control_api::http::{KEY, LENIENT};
-use control_model::feature::Feature;
+use control_api::http::KEY;
 use control_state::{
     command::{Command, Once, Signed},
     idempotency::{Digest, KEY_LIMIT, digest},
+    mode::Mode,
     outcome::Outcome,
 };
 use weft_identity::fingerprint;
@@ -34,10 +34,8 @@ pub(crate) async fn note(lead: &Lead, by: &str, what: String) -> Result<(), Refu
         what,
         "audit: a user requested a privileged operation through the API"
     );
-    if !lead
-        .replica
-        .read(|base| base.meta().supports(Feature::Base))
-    {
+    // Removing a lead that is gone lets the level rise.
+    if lead.mode() == Mode::BelowFloor {
         return Ok(());
     }
     let signed = Signed {
@@ -55,7 +53,6 @@ pub(crate) struct Key {
     user: String,
     keys: Arc<Keys>,
     chosen: Option<String>,
-    is_lenient: bool,
     /// Method, path and query: not the lead's address, which HTTP/2 puts before them.
     place: String,
 }
@@ -76,11 +73,9 @@ impl FromRequestParts<Users> for Key {
                 Err(_) => Err(Refusal::field(KEY, "", rule)),
             }
         });
-        let prefer = parts.headers.get("prefer");
         Ok(Self {
             user,
             keys: users.keys.clone(),
-            is_lenient: prefer.is_some_and(|it| it.as_bytes() == LENIENT.as_bytes()),
             chosen: chosen.transpose()?,
             place: format!(
                 "{} {}?{}",
@@ -102,7 +97,6 @@ impl Key {
             },
             by: self.user,
             is_chosen: self.chosen.is_some(),
-            must_be_kept: self.chosen.is_some() && !self.is_lenient,
             body: digest(&[self.place.as_bytes(), body]),
         }
     }
@@ -145,7 +139,6 @@ pub(crate) struct Request {
     by: String,
     key: String,
     is_chosen: bool,
-    must_be_kept: bool,
     body: Digest,
 }
 
@@ -170,23 +163,7 @@ impl Request {
     }
 
     /// Its commands, to be carried out once.
-    pub(crate) fn once(
-        &self,
-        lead: &Lead,
-        commands: Vec<Command>,
-    ) -> Result<Vec<Command>, Refusal> {
-        let level = lead.replica.read(|base| base.meta().level());
-        if level < Feature::Base.level() {
-            return if self.must_be_kept {
-                Err(Refusal::level(
-                    "idempotency keys",
-                    Feature::Base.level(),
-                    level,
-                ))
-            } else {
-                Ok(commands)
-            };
-        }
+    pub(crate) fn once(&self, lead: &Lead, commands: Vec<Command>) -> Vec<Command> {
         let once = |(part, command)| {
             Command::Once(Box::new(Once {
                 key: self.key.clone(),
@@ -195,7 +172,7 @@ impl Request {
                 command: lead.sign(&self.by, command),
             }))
         };
-        Ok((0..).zip(commands).map(once).collect())
+        (0..).zip(commands).map(once).collect()
     }
 }
 

@@ -96,6 +96,29 @@ pub(crate) async fn keep_small(raft: Raft, mut weight: watch::Receiver<LogSize>,
     }
 }
 
+/// Makes a snapshot after each rise of the feature level, so that a restart replays no entry of a lower one.
+pub(crate) async fn follow_rises(raft: Raft, mut rises: watch::Receiver<Option<u64>>) {
+    let mut metrics = raft.metrics();
+    loop {
+        let snapshot = index(metrics.borrow().snapshot);
+        // The first snapshot may be of an earlier checkpoint.
+        if rises.wait_for(|rise| *rise > snapshot).await.is_err() {
+            return;
+        }
+        let is_behind = index(metrics.borrow().snapshot) < *rises.borrow();
+        if !is_behind {
+            continue;
+        }
+        if raft.trigger().snapshot().await.is_err() {
+            return;
+        }
+        let goes_on = metrics.wait_for(|it| index(it.snapshot) > snapshot);
+        if let Ok(Err(_)) = timeout(RETRY_AFTER, goes_on).await {
+            return;
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -9,12 +9,11 @@ use anyhow::ensure;
 use clap::Args;
 use control_api::{
     fleet::{ValuesRequest, ValuesResult},
-    http::{Lead, List, Stated, StatementRequest, StatementResult, Status},
+    http::{Lead, List, Stated, StatementRequest, StatementResult},
     join::LeadJoinString,
 };
 use control_model::{
     facts::stated::{Fact, StatedFacts},
-    feature::Feature,
     goal::Tier,
     name::Name,
 };
@@ -24,7 +23,7 @@ use weft_explain::show::units::counted;
 use super::{Invite, reusable, some_of};
 use crate::{
     admin::as_lead::{AsLead, check_routable},
-    client::{ApiRequest, lacking},
+    client::ApiRequest,
     user::Common,
 };
 
@@ -167,7 +166,7 @@ impl Set {
         }
         let path = format!("/v1/clusters/{}/values", self.name);
         let ask = ApiRequest::post(&path).json(&ValuesRequest { values })?;
-        let result = self.common.leads.ask(&ask).map_err(lacking("values"))?;
+        let result = self.common.leads.ask(&ask)?;
         self.common.write(&result, |it: &ValuesResult| {
             let values = it
                 .values
@@ -233,18 +232,8 @@ impl InviteCluster {
         if let Some(uses) = self.uses {
             return reusable::create(&invite, uses, set);
         }
-        let status: Status = common.leads.ask(&ApiRequest::get("/v1/status"))?;
-        // Level 0 is a new mesh, whose first change waits for a level.
-        let can_state = status.level >= Feature::StatedFacts.level();
-        ensure!(
-            can_state || status.level == 0 || set.is_empty(),
-            "the leads are too old to hold a cluster's facts: upgrade all of them, or leave out {set}"
-        );
         // The facts are in force before anybody has the string.
         let state_facts = || {
-            if !can_state && set.is_empty() {
-                return Ok(());
-            }
             let stated = state(common, name, set.clone().into(), BTreeSet::new())?.stated;
             if stated != Stated::default() {
                 eprintln!("{}", describe(name, &stated));
@@ -257,10 +246,7 @@ impl InviteCluster {
             Ok(())
         };
         let join = invite.new_string()?;
-        let (ca_key, sealed) = self
-            .lead
-            .seal(&join, &common.leads, Feature::ClusterLeads)?
-            .unzip();
+        let (ca_key, sealed) = self.lead.seal(&join, &common.leads)?.unzip();
         let mut usage = "on Kubernetes, pass it as the chart's value join; on a plain host, run weft join STRING, or pipe it into weft agent join --out DIR";
         if self.lead.as_lead {
             let members: List<Lead> = common.leads.ask(&ApiRequest::get("/v1/leads"))?;

@@ -1,8 +1,8 @@
 //! `weft cluster join-string --uses` and `weft cluster join-strings`: one string for many clusters.
 
 use clap::Args;
-use control_api::http::{Changed, JoinStringRequest, ReusableJoinString, Status};
-use control_model::{facts::stated::StatedFacts, feature::Feature};
+use control_api::http::{Changed, JoinStringRequest, ReusableJoinString};
+use control_model::facts::stated::StatedFacts;
 use serde_json::json;
 
 use super::Invite;
@@ -11,7 +11,7 @@ use crate::{client::ApiRequest, show, user::Common};
 pub(super) fn create(invite: &Invite, uses: u32, facts: StatedFacts) -> anyhow::Result<()> {
     let (name, join) = (&invite.name, invite.new_string()?);
     let in_force = facts.clone().with_safe_defaults();
-    let minutes = invite.lifetime_minutes();
+    let minutes = invite.ttl_minutes;
     let request = JoinStringRequest {
         hash: join.hash(),
         minutes,
@@ -40,15 +40,12 @@ pub(super) fn create(invite: &Invite, uses: u32, facts: StatedFacts) -> anyhow::
 pub(super) fn withdraw(invite: &Invite, path: &str) -> anyhow::Result<()> {
     let (name, common) = (&invite.name, &invite.common);
     let reusable = format!("/v1/join-strings/{name}");
-    let status: Status = common.leads.ask(&ApiRequest::get("/v1/status"))?;
-    if status.level >= Feature::ReusableJoins.level() {
-        let revoked: Changed = common.leads.ask(&ApiRequest::delete(&reusable))?;
-        if revoked.changed {
-            common.leads.ask::<Changed>(&ApiRequest::delete(path))?;
-            return common.write(&revoked, |_| {
-                format!("revoked join string {name}; the clusters that have used it stay")
-            });
-        }
+    let revoked: Changed = common.leads.ask(&ApiRequest::delete(&reusable))?;
+    if revoked.changed {
+        common.leads.ask::<Changed>(&ApiRequest::delete(path))?;
+        return common.write(&revoked, |_| {
+            format!("revoked join string {name}; the clusters that have used it stay")
+        });
     }
     invite.withdraw_at(path)
 }

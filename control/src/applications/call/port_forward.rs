@@ -30,7 +30,7 @@ use weft_lead::dial::Lines;
 
 use super::{CallRoute, QUEUE, broke_off};
 use crate::{
-    client::{ApiRequest, Leads, is_too_old, runtime},
+    client::{ApiRequest, Leads, runtime},
     terminal,
 };
 
@@ -196,16 +196,11 @@ impl RemotePort {
     /// Finds a lead that would forward a connection now, by a dry run.
     async fn route(&self) -> anyhow::Result<CallRoute> {
         let (proof, path) = (self.leads.proof()?, format!("{}?dry_run=true", self.path));
-        match self.leads.in_turn(&proof, &ApiRequest::call(&path)).await {
-            Ok((lead, _)) => Ok(CallRoute {
-                lead,
-                proof: proof.into(),
-            }),
-            Err(error) if is_too_old(&error) => {
-                bail!("the lead is too old to forward ports: upgrade the leads")
-            }
-            Err(error) => Err(error),
-        }
+        let (lead, _) = self.leads.in_turn(&proof, &ApiRequest::call(&path)).await?;
+        Ok(CallRoute {
+            lead,
+            proof: proof.into(),
+        })
     }
 
     async fn forward(&self, connection: &mut TcpStream) -> anyhow::Result<()> {

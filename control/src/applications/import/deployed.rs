@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 
 use anyhow::{Context, bail, ensure};
 use control_api::{
-    http::{Application, Binding, List, Node, Status, StoredGoal},
+    http::{Application, Binding, List, Node, StoredGoal},
     volume::Volume,
 };
-use control_model::{feature::Feature, goal, name::AppName};
+use control_model::{goal, name::AppName};
 use serde::de::DeserializeOwned;
 use weft_import::{Identity, Options, Uploads};
 
@@ -27,10 +27,8 @@ pub(crate) fn list<T: DeserializeOwned>(leads: &Leads, path: &str) -> anyhow::Re
 
 /// Unlike with [`list`], a refusal is an error: without its volumes, an application would start anew without its data.
 pub(super) fn volumes(leads: &Leads) -> anyhow::Result<Vec<Volume>> {
-    match leads.ask::<List<Volume>>(&ApiRequest::get("/v1/volumes")) {
-        Err(error) if crate::client::is_too_old(&error) => Ok(Vec::new()),
-        volumes => Ok(volumes.context("failed to list the volumes")?.items),
-    }
+    let volumes = leads.ask::<List<Volume>>(&ApiRequest::get("/v1/volumes"));
+    Ok(volumes.context("failed to list the volumes")?.items)
 }
 
 pub(crate) fn stored_goal(
@@ -39,12 +37,6 @@ pub(crate) fn stored_goal(
 ) -> anyhow::Result<Option<goal::Application>> {
     let stored: Option<StoredGoal> = ask(leads, &format!("/v1/applications/{name}/goal"))?;
     Ok(stored.and_then(|it| goal::parse(&it.text).ok()?.pop()))
-}
-
-pub(super) fn lacks(leads: &Leads, feature: Feature) -> anyhow::Result<bool> {
-    let status: Status = leads.ask(&ApiRequest::get("/v1/status"))?;
-    // A new mesh is at level 0 only for a moment.
-    Ok((1..feature.level()).contains(&status.level))
 }
 
 /// An application, or the volumes that a deleted one has left.

@@ -9,7 +9,7 @@ use control_model::goal::{self, runtime::NO_COPY_FILE};
 
 use crate::{
     applications::goals::File,
-    client::{ApiRequest, Leads, is_too_old},
+    client::{ApiRequest, Leads},
 };
 
 pub(crate) fn check(leads: &Leads, files: &[File]) -> anyhow::Result<()> {
@@ -35,13 +35,9 @@ pub(crate) fn check(leads: &Leads, files: &[File]) -> anyhow::Result<()> {
             continue;
         }
         let path = format!("/v1/applications/{name}/goal");
-        let stored: StoredGoal = match leads.ask(&ApiRequest::get(&path)) {
-            // Such leads know no emptyDir.
-            Err(error) if is_too_old(&error) => return Ok(()),
-            stored => stored.with_context(|| {
-                format!("failed to read the goal of {name}, so nothing was applied")
-            })?,
-        };
+        let stored: StoredGoal = leads.ask(&ApiRequest::get(&path)).with_context(|| {
+            format!("failed to read the goal of {name}, so nothing was applied")
+        })?;
         // A goal that does not parse is not the result of a conversion.
         for before in goal::parse(&stored.text).unwrap_or_default() {
             losses.extend(goal.scratch_losses(&before));

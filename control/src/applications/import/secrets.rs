@@ -7,7 +7,6 @@ use control_api::{
     fleet::Fleet,
     http::{self, Changed, List},
 };
-use control_model::feature::Feature;
 use weft_import::Secret;
 
 use crate::{
@@ -85,9 +84,6 @@ impl SecretWrite<'_> {
         match (changed, self.exists) {
             (true, true) if self.is_of_fleet => eprintln!(
                 "warning: secret {name} has a new value, which every site gets at its next start, outside the waves"
-            ),
-            (true, true) if super::deployed::lacks(leads, Feature::SecretRevisions)? => eprintln!(
-                "secret {name} has a new value; running instances get it after weft restart"
             ),
             (true, true) => eprintln!("secret {name} has a new value, which this update brings"),
             (true, false) => eprintln!("secret {name} is set"),

@@ -36,7 +36,7 @@ use tonic::transport::Channel;
 use weft_console::Denied;
 use weft_lead::dial::{dial_by, dial_for, stream};
 
-use crate::client::{Leads, RESPONSE_TIMEOUT, Refused, RequestAuth, lacking};
+use crate::client::{Leads, RESPONSE_TIMEOUT, Refused, RequestAuth};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The time that the current lead has to pass a health check before the others are checked too.
@@ -141,7 +141,7 @@ impl Proxy {
 
     async fn probe(&self, lead: &HostPort) -> anyhow::Result<()> {
         let caller = self.get(lead, "/v1/whoami").await;
-        caller.map(drop).map_err(lacking("the console"))
+        caller.map(drop)
     }
 
     async fn check(&self, lead: &HostPort) -> anyhow::Result<()> {

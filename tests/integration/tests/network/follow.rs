@@ -60,7 +60,6 @@ fn start(authority: &Authority, address: SocketAddr) -> Follower {
         underlay: Vec::new(),
         applied: None,
         version: "0".into(),
-        hears_revoked: true,
     };
     let (outbox, said) = watch::channel(Outbox {
         hello: Some(hello),
@@ -195,7 +194,7 @@ async fn an_agent_whose_certificate_is_revoked_is_followed_no_more_and_one_with_
         .fingerprint;
     let mut agent = Agent::open(&stolen, ANYWHERE.parse().unwrap()).await;
     let _follower = start(&authority, agent.address);
-    assert!(matches!(heard(&mut agent).await, FromNode::Hello(hello) if hello.hears_revoked));
+    assert!(matches!(heard(&mut agent).await, FromNode::Hello(_)));
     let revoked = Revoked {
         holders: BTreeMap::new(),
         certificates: BTreeMap::from([(print, "weft://m/agent/edge".to_owned())]),

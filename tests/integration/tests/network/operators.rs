@@ -65,7 +65,7 @@ fn leads_whose_names_get_other_addresses_serve_again_one_by_one_and_together() {
 #[ignore = "needs CAP_NET_ADMIN: cargo xtask netns"]
 fn a_leader_whose_clock_is_months_ahead_ends_no_token() {
     let mut desk = three("clock");
-    desk.soon("rm -f *.token; weft token create ci --access viewer --days 30 --out ci.token");
+    desk.soon("rm -f *.token; weft token create ci --access viewer --ttl 30d --out ci.token");
     start(&mut desk, AHEAD, 2, 1);
     desk.soon("weft lead list | grep ':7003 .* yes'");
     // With three leads, a drained leader may always pick the same successor.

@@ -2,6 +2,7 @@
 
 mod core_types;
 mod dependencies;
+mod levels;
 mod licences;
 mod module_cycles;
 mod stack_depth;

@@ -14,7 +14,7 @@ pub(super) const SLICE: &str = "weft-agent-active";
 const SERVICE: &str = "weft-agent";
 /// The Service's ports, which have the same names in the pod.
 const SERVICE_PORTS: [&str; 2] = ["nodes", "enrolment"];
-/// The pod's port for `status.rs`. Agents of 0.1.0 lack it.
+/// The pod's port for `status.rs`.
 const ELECTION_PORT: &str = "election";
 
 pub(super) struct Peers<'a> {
@@ -32,13 +32,6 @@ impl Peers<'_> {
     fn ready_others(&self) -> impl Iterator<Item = &Pod> {
         let pods = self.pods.iter().map(Arc::as_ref);
         pods.filter(|it| it.metadata.name.as_deref() != Some(self.own) && is_ready(it))
-    }
-
-    /// The name of a running agent that knows no Lease.
-    pub(super) fn older_agent(&self) -> Option<&str> {
-        let mut others = self.ready_others();
-        let older = others.find(|it| port(it, ELECTION_PORT).is_none())?;
-        older.metadata.name.as_deref()
     }
 
     /// True while another agent's pod is being deleted and still runs.

@@ -172,7 +172,6 @@ fn the_holder_asks_only_pods_that_can_take_over() {
     ];
     let peers = Peers { own: "a", pods };
     assert_eq!(peers.standbys(), [SocketAddr::from(([10, 0, 0, 2], 7102))]);
-    assert_eq!(peers.older_agent(), None);
 }
 
 #[test]
@@ -187,19 +186,6 @@ fn the_node_of_a_crashed_holder_is_still_waited_for() {
     assert_eq!(peers.silent_node_of("unplugged").as_deref(), Some("n2"));
     assert_eq!(peers.silent_node_of("crashed"), None);
     assert_eq!(peers.silent_node_of("beside"), None);
-}
-
-#[test]
-fn an_agent_without_an_election_is_waited_for_while_it_is_ready() {
-    let edits: [fn(&mut Value); 2] = [terminate, make_unready];
-    for (edit, waited_for) in edits.into_iter().zip([Some("old"), None]) {
-        let old = pod("old", 2, |it| {
-            it["spec"]["containers"][0]["ports"] = json!([{ "containerPort": 7100 }]);
-            edit(it);
-        });
-        let pods = vec![pod("a", 1, |_| {}), old];
-        assert_eq!(Peers { own: "a", pods }.older_agent(), waited_for);
-    }
 }
 
 #[test]

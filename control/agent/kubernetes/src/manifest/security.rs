@@ -15,8 +15,6 @@ const NO_GROUP: u32 = 65_534;
 pub(crate) enum Profile {
     /// The container runtime's defaults, which images that start as root need.
     Standard,
-    /// The template of Weft 0.1, whose private files only root reads, and whose preStop sleep is shorter. Running pods keep it.
-    Legacy,
     /// Meets the Pod Security Standard `restricted`.
     Restricted,
     /// As `Standard`, but shares private files with the image's own user, and demands that it is a number other than 0.
@@ -65,7 +63,7 @@ impl Security {
     /// The container's `securityContext`.
     pub(super) fn container(self, runtime: &Runtime) -> Value {
         let mut context = match self.profile {
-            Profile::Standard | Profile::Legacy | Profile::NonRoot | Profile::NamedUser => {
+            Profile::Standard | Profile::NonRoot | Profile::NamedUser => {
                 json!({})
             }
             Profile::Restricted => json!({
@@ -103,7 +101,7 @@ impl Security {
     /// Lets the group read and run the Secret's `items` as their owner may. Returns the `fsGroup`, if the user needs one.
     pub(super) fn share(self, items: &mut [Value]) -> Option<u32> {
         let group = match (self.profile, self.user) {
-            (Profile::Legacy, _) | (Profile::Standard, None) => return None,
+            (Profile::Standard, None) => return None,
             _ => self.file_group()?,
         };
         let mode = |item: &Value| item["mode"].as_u64().unwrap_or_default();

@@ -154,7 +154,7 @@ fn a_restricted_namespace_gets_the_context_that_it_demands() {
 
 #[test]
 fn a_user_other_than_root_reads_its_secrets_and_runs_its_files() {
-    use Profile::{Legacy, Restricted, Standard};
+    use Profile::{Restricted, Standard};
     let mut run = run();
     run.runtime.files = vec![ConfigFile {
         path: "/bin/start".to_owned(),
@@ -176,8 +176,6 @@ fn a_user_other_than_root_reads_its_secrets_and_runs_its_files() {
         (Standard, Some("0"), None, [0o700, 0o400]),
         (Standard, None, None, [0o700, 0o400]),
         (Restricted, None, Some(65_534), [0o750, 0o440]),
-        (Legacy, Some("1000"), None, [0o700, 0o400]),
-        (Legacy, None, None, [0o700, 0o400]),
     ] {
         run.runtime.user = user.map(str::to_owned);
         let manifest = Manifest::of(&service(), &run, &Attach::Chained, profile).unwrap();

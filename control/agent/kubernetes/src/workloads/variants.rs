@@ -34,7 +34,6 @@ impl Variant {
 
 pub(crate) struct Variants {
     standard: Variant,
-    legacy: Variant,
     restricted: Variant,
     non_root: Variant,
     named_user: Variant,
@@ -50,7 +49,6 @@ impl Variants {
         };
         Ok(Self {
             standard: variant(Profile::Standard)?,
-            legacy: variant(Profile::Legacy)?,
             restricted: variant(Profile::Restricted)?,
             non_root: variant(Profile::NonRoot)?,
             named_user: variant(Profile::NamedUser)?,
@@ -67,7 +65,6 @@ impl Variants {
     ) -> Manifest {
         let all = [
             &self.standard,
-            &self.legacy,
             &self.restricted,
             &self.non_root,
             &self.named_user,
@@ -129,21 +126,6 @@ mod tests {
     use crate::manifest::tests::run;
 
     #[test]
-    fn a_pod_of_the_last_release_keeps_its_shorter_sleep() {
-        let service: ServiceName = "shop/web/front".parse().unwrap();
-        let old = Manifest::of(&service, &run(), &Attach::Chained, Profile::Legacy).unwrap();
-        let variants = Variants::of(&service, &run(), &Attach::Chained).unwrap();
-        let id = service.slot(0).at(1);
-        for (order, seconds) in [(Some(Order::Keep(old.version)), 3), (None, 5)] {
-            let orders = order.map(|it| (id.clone(), it)).into_iter().collect();
-            let manifest = variants.choose(&orders, &id, Profile::Standard);
-            let deployment = manifest.deployment(&service, 1);
-            let lifecycle = &deployment["spec"]["template"]["spec"]["containers"][0]["lifecycle"];
-            assert_eq!(lifecycle["preStop"]["sleep"]["seconds"], seconds);
-        }
-    }
-
-    #[test]
     fn an_instance_that_loses_its_pod_gets_a_template_that_its_namespace_admits() {
         let service: ServiceName = "shop/web/front".parse().unwrap();
         let id = service.slot(0).at(1);
@@ -174,8 +156,8 @@ mod tests {
     }
 
     #[test]
-    fn neither_an_upgrade_nor_a_label_replaces_a_running_pod() {
-        use Profile::{Legacy, Restricted, Standard};
+    fn a_label_replaces_no_running_pod() {
+        use Profile::{Restricted, Standard};
         let service: ServiceName = "shop/web/front".parse().unwrap();
         let mut run = run();
         run.runtime.user = Some("1000".to_owned());
@@ -185,14 +167,11 @@ mod tests {
             mode: 0o600,
         }];
         let of = |profile| Manifest::of(&service, &run, &Attach::Chained, profile).unwrap();
-        assert_ne!(of(Legacy), of(Standard));
         let variants = Variants::of(&service, &run, &Attach::Chained).unwrap();
         let id = |instance| service.slot(instance).at(1);
         for (running, wanted, chosen) in [
             (None, Standard, Standard),
             (None, Restricted, Restricted),
-            (Some((0, Legacy)), Standard, Legacy),
-            (Some((1, Legacy)), Standard, Legacy),
             (Some((0, Standard)), Restricted, Standard),
             (Some((1, Standard)), Restricted, Restricted),
             (Some((0, Restricted)), Standard, Restricted),

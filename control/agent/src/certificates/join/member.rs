@@ -7,7 +7,7 @@ use control_api::join::{
 };
 use netmanager_api::{causes::chain, dial::HostPort};
 use tokio::time::timeout;
-use tonic::{Code, Response, Status, transport::Channel};
+use tonic::{Response, Status, transport::Channel};
 use weft_identity::{Credentials, KeyRequest, files::Files};
 
 use super::{ANSWER, JoinError, file_error};
@@ -68,9 +68,6 @@ pub(super) async fn ask_any<T>(
             Err(error) => chain(&error),
             Ok(channel) => match timeout(ANSWER, ask(channel)).await {
                 Ok(Ok(answer)) => return Ok(answer.into_inner()),
-                Ok(Err(status)) if is_from_old_lead(&status) => {
-                    "it does not serve nodes: upgrade the leads".to_owned()
-                }
                 Ok(Err(status)) => status.message().to_owned(),
                 Err(_) => format!("no answer within {ANSWER:?}"),
             },
@@ -78,10 +75,4 @@ pub(super) async fn ask_any<T>(
         failures += &format!("\n  lead {lead}: {why}");
     }
     Err(JoinError::Unanswered(failures))
-}
-
-/// A lead of 0.1.0 answers a route that it does not know with a plain 403.
-fn is_from_old_lead(status: &Status) -> bool {
-    matches!(status.code(), Code::PermissionDenied | Code::Internal)
-        && status.message().contains("403")
 }

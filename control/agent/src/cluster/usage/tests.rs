@@ -48,7 +48,6 @@ fn node(traffic: Option<NodeTraffic>, now: Instant) -> Node {
         underlay: Vec::new(),
         applied: Some(Revision::default()),
         version: String::new(),
-        hears_revoked: true,
     };
     node.connected(1, hello, now);
     let endpoints = [2, 3, 4].map(|number| Endpoint {

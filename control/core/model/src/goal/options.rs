@@ -270,22 +270,6 @@ impl ContainerOptions {
             || lengths != [0; 7]
     }
 
-    /// These options without those of [`Feature::Projects`](crate::feature::Feature::Projects).
-    #[must_use]
-    pub fn before_projects(&self) -> Self {
-        Self {
-            max_restarts: None,
-            tty: false,
-            stdin: false,
-            init: false,
-            post_start: Vec::new(),
-            pre_stop: Vec::new(),
-            unset_env: BTreeSet::new(),
-            read_only_files: false,
-            ..self.clone()
-        }
-    }
-
     /// True if it holds something of its host, which two instances cannot share.
     #[must_use]
     pub fn are_exclusive(&self) -> bool {

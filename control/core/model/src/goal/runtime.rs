@@ -211,54 +211,17 @@ impl Runtime {
         }
     }
 
-    /// The first field about containers that is set, by its name in goal files.
-    #[must_use]
-    pub fn container_field(&self) -> Option<&'static str> {
-        let fields = [
-            ("podTemplate", self.pod_template.is_some()),
-            ("args", !self.args.is_empty()),
-            ("readOnlyRoot", self.read_only_root),
-            ("imagePullSecrets", !self.image_pull_secrets.is_empty()),
-            ("entrypoint", self.in_image),
-            ("egress", !self.egress.is_host()),
-        ];
-        let mut fields = fields.into_iter();
-        fields.find_map(|(field, is_set)| is_set.then_some(field))
-    }
-
-    /// The first field that is set and restricts the nodes, likewise.
-    #[must_use]
-    pub fn node_field(&self) -> Option<&'static str> {
-        let arch = (!self.arch.is_empty()).then_some("constraints.arch");
-        arch.or((!self.node_selector.is_empty()).then_some("nodeSelector"))
-    }
-
-    /// The first field that is set of [`Feature::Supervision`], likewise.
-    #[must_use]
-    pub fn supervision_field(&self) -> Option<&'static str> {
-        let mut probes = self.readiness.iter().chain(&self.liveness);
-        let probe = probes.find_map(|probe| match &probe.check {
-            ProbeCheck::Grpc { .. } => Some("grpc"),
-            ProbeCheck::Http { headers, .. } if !headers.is_empty() => Some("httpHeaders"),
-            _ => None,
-        });
-        probe
-            .or((!self.unprobed_ports.is_empty()).then_some("ports[].readiness"))
-            .or(self.uncapped_memory.then_some("limits.memory: none"))
-    }
-
     /// The features that its fields may need, each with whether they do. The pattern has no `..`, so that a new field
     /// does not compile until its feature is decided.
     pub(super) fn features(&self) -> impl Iterator<Item = (bool, Feature)> {
         let Self {
-            // Any field needs `RuntimeFields`, and these no more.
+            // Every level from `FLOOR` on has these.
             startup_s: _,
             grace_s: _,
             stop_signal: _,
             working_dir: _,
             user: _,
             files: _,
-            // An old agent must not get these, so `container_field`, `node_field` and `supervision_field` name them.
             args: _,
             in_image: _,
             read_only_root: _,
@@ -270,46 +233,16 @@ impl Runtime {
             liveness: _,
             unprobed_ports: _,
             uncapped_memory: _,
+            limits: _,
+            volumes: _,
+            secrets: _,
+            restart: _,
+            pod_template: _,
+            options: _,
+            external: _,
             reaches_metadata,
-            limits,
-            volumes,
-            secrets,
-            restart,
-            pod_template,
-            options,
-            external,
         } = self;
-        let volume = |is_used: fn(&Volume) -> bool| volumes.iter().any(is_used);
-        let describes_claim = volume(|it| it.size.is_some() || it.storage_class.is_some());
-        let shares = volume(|it| it.claim_name.is_some() || it.sub_path.is_some() || it.create);
-        let is_of_project = secrets.iter().any(|it| it.mode.is_some())
-            || options
-                .as_ref()
-                .is_some_and(|it| **it != it.before_projects())
-            || volume(|it| it.memory.is_some() || it.creates_untied());
-        let used = [
-            (!self.is_default(), Feature::RuntimeFields),
-            (
-                volume(|it| it.shared.is_some() || it.empty_dir),
-                Feature::Volumes,
-            ),
-            (
-                pod_template.is_some() || describes_claim,
-                Feature::PodTemplates,
-            ),
-            (!restart.is_always(), Feature::Jobs),
-            (self.container_field().is_some(), Feature::Containers),
-            (self.node_field().is_some(), Feature::Hosts),
-            (self.supervision_field().is_some(), Feature::Supervision),
-            (options.is_some(), Feature::ContainerOptions),
-            (shares, Feature::SharedVolumes),
-            (volume(|it| it.upload.is_some()), Feature::Uploads),
-            (is_of_project, Feature::Projects),
-            (external.is_some(), Feature::ExternalBackends),
-            (limits.egress_bandwidth.is_some(), Feature::ThinLines),
-            (*reaches_metadata, Feature::Grants),
-        ];
-        used.into_iter()
+        [(*reaches_metadata, Feature::Grants)].into_iter()
     }
 
     /// The secrets that an instance needs, for itself or for its image. One may come twice.

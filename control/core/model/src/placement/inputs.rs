@@ -96,7 +96,6 @@ pub struct Site {
     pub location: Option<Location>,
     /// Price of one GiB of memory for an hour, micro-EUR.
     pub memory_price_ueur_h: u64,
-    /// Absent before `Feature::Spread`, because older leads would hash the grounds without it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub nodes: Option<NodeCount>,
     /// The jobs with `restart: never` whose pods are unschedulable, with their requests. No recorded decision depends on them.

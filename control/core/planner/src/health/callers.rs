@@ -9,7 +9,6 @@ use std::{
 };
 
 use control_model::{
-    feature::Feature,
     goal::Grantee,
     name::{AppName, Name, ServiceName, Slot},
     report::Phase,
@@ -59,8 +58,7 @@ pub(super) fn ingress_faults(kb: &KnowledgeBase, service: &ServiceName) -> Vec<I
 /// the first 16, with grants last.
 #[must_use]
 pub fn caller_warnings(kb: &KnowledgeBase, name: &AppName) -> Vec<String> {
-    let app = kb.applications().get(name);
-    let Some(app) = app.filter(|_| kb.meta().supports(Feature::Paths)) else {
+    let Some(app) = kb.applications().get(name) else {
         return Vec::new();
     };
     let (mut named, mut granted) = (Vec::new(), Vec::new());

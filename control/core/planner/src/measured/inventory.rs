@@ -7,7 +7,6 @@ use std::{
 
 use control_model::{
     facts::ClusterFacts,
-    feature::Feature,
     goal::{self, Grantee, Link, Tier},
     name::{AppName, Name, ServiceName},
     report::Phase,
@@ -31,7 +30,7 @@ pub struct Inventory {
     pub(super) now_ms: u64,
     pub(crate) applications: BTreeMap<AppName, Arc<AppState>>,
     pub(crate) prices: BTreeMap<Name, Prices>,
-    /// Each cluster's tier and stated uplink in bits per second; empty before [`Feature::ThinLines`].
+    /// Each cluster's tier and stated uplink in bits per second.
     pub(super) uplinks: BTreeMap<Name, (Tier, Option<u64>)>,
     /// The clusters that are not lost.
     pub(super) reachable: BTreeSet<Name>,
@@ -125,10 +124,8 @@ impl Inventory {
         for (name, cluster) in kb.clusters().iter() {
             let prices = Prices::of(&cluster.facts);
             inventory.prices.insert(name.clone(), prices);
-            if kb.meta().supports(Feature::ThinLines) {
-                let stated = (cluster.facts.tier, cluster.facts.uplink_bps);
-                inventory.uplinks.insert(name.clone(), stated);
-            }
+            let stated = (cluster.facts.tier, cluster.facts.uplink_bps);
+            inventory.uplinks.insert(name.clone(), stated);
             if kb.clusters().is_limited(kb.meta(), name) {
                 inventory.limited.insert(name.clone());
             }

@@ -12,7 +12,6 @@ use std::{
 };
 
 use control_model::{
-    feature::Feature,
     name::{AppName, ServiceName, Slot},
     placement::{Decision, Lost},
     usage::{INTERVAL, ResponseSummary},
@@ -62,11 +61,7 @@ pub(super) struct RecentMove {
 impl RecentMove {
     pub(super) fn all(kb: &KnowledgeBase, now_ms: u64) -> BTreeMap<AppName, Vec<Self>> {
         let mut all = BTreeMap::<_, Vec<_>>::new();
-        let migrations = kb
-            .bindings()
-            .migrations()
-            .iter()
-            .take_while(|_| kb.meta().supports(Feature::UndoMoves));
+        let migrations = kb.bindings().migrations().iter();
         for (slot, migration) in migrations.filter(|(_, it)| age_ms(it, now_ms) < CHAIN_MS) {
             let Some(service) = kb.applications().service(&slot.service) else {
                 continue;

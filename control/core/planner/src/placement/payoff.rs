@@ -5,12 +5,8 @@
 //! ```
 //!
 //! A term's margin is a share of that term alone. So rent that is the same everywhere does not hide a gain in carbon.
-//!
-//! Before [`Feature::Measurements`] the price is flat and the margin is a share of the whole score, so that leads of two
-//! versions move the same instances.
 
 use control_model::{
-    feature::Feature,
     name::ServiceName,
     placement::{Load, Parts},
 };
@@ -35,11 +31,8 @@ const LARGE_PERCENT: u64 = 50;
 const DOUBT_MS: u64 = 24 * 3_600_000;
 
 /// The price of moving an instance, spread over its stay: micro-EUR per hour.
-pub(super) fn move_price(kb: &KnowledgeBase, needs: Load) -> u64 {
-    match kb.meta().supports(Feature::Measurements) {
-        true => size_milli(needs).saturating_mul(MOVE_UEUR) / 1_000 / STAY_H,
-        false => MOVE_UEUR,
-    }
+pub(super) fn move_price(needs: Load) -> u64 {
+    size_milli(needs).saturating_mul(MOVE_UEUR) / 1_000 / STAY_H
 }
 
 /// The end of the doubt that follows a service's last move for its present goals, if that is after `now_ms`.
@@ -99,7 +92,6 @@ pub(super) struct Payoff {
     /// The part of the gain that wrong rates could feign.
     doubt: u64,
     doubted_until_ms: Option<u64>,
-    has_term_margins: bool,
 }
 
 impl Payoff {
@@ -128,7 +120,6 @@ impl Payoff {
             price: prices.fold(0, u64::saturating_add),
             doubt,
             doubted_until_ms: until_ms.filter(|_| doubt > 0),
-            has_term_margins: problem.view.kb.meta().supports(Feature::Measurements),
         }
     }
 
@@ -166,9 +157,6 @@ impl Payoff {
 
     fn margin(&self) -> u64 {
         let (before, after, moved) = (&self.before, &self.after, &self.moved);
-        if !self.has_term_margins {
-            return share(moved.total(), MARGIN_PERCENT);
-        }
         let terms = [
             (before.energy, after.energy, moved.energy),
             (before.cost, after.cost, moved.cost),

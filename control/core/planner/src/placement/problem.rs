@@ -14,7 +14,6 @@ use std::{
 };
 
 use control_model::{
-    feature::Feature,
     goal,
     name::{AppName, Name, ServiceName, Slot},
     placement::{AppMeasurements, Load, MeasuredLoss, Parts, Reservation, Site, Usable},
@@ -354,19 +353,13 @@ impl<'v> Problem<'v> {
             homes: recorded.chain(claiming).map(homes).collect(),
             partners: Vec::new(),
             needs,
-            move_price: move_price(kb, needs),
+            move_price: move_price(needs),
             doubted_until_ms: doubted_until_ms(kb, &name, view.now_ms),
             added: goal
                 .autoscale
                 .map_or(0, |it| goal.replicas.saturating_sub(it.min)),
-            joining: match kb.meta().supports(Feature::Spread) {
-                true => joining(needs, &self.rates),
-                false => 0,
-            },
-            sharing_node: match kb.meta().supports(Feature::Respread) {
-                true => sharing_node(needs, &self.rates),
-                false => 0,
-            },
+            joining: joining(needs, &self.rates),
+            sharing_node: sharing_node(needs, &self.rates),
             links: Vec::new(),
             balance: None,
             balanced: Vec::new(),

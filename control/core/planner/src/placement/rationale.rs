@@ -4,7 +4,6 @@
 use std::{cell::LazyCell, collections::BTreeMap};
 
 use control_model::{
-    feature::Feature,
     goal::Writers,
     name::{AppName, Name, Slot},
     placement::{
@@ -87,7 +86,7 @@ pub(crate) fn fill(
 fn partition(view: &View<'_>, app: &AppName) -> Option<Scope> {
     let spec = &view.kb.applications().get(app)?.spec;
     let named = spec.partition.as_ref();
-    if named.is_none() && !(view.is_large() && view.kb.meta().supports(Feature::Partitions)) {
+    if named.is_none() && !view.is_large() {
         return None;
     }
     let free = spec.services.keys().map(|it| app.service(it)).collect();

@@ -9,7 +9,6 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use control_model::{
-    feature::Feature,
     name::{AppName, Name, Slot},
     placement::{Decision, Gain, Lost, Reservation, Verdict},
 };
@@ -173,17 +172,7 @@ impl<'p> TrialLayout<'p> {
     fn rank(&self) -> (usize, usize, u32, u64) {
         let services = self.unplaced.iter().map(|slot| slot.service);
         let absent = services.filter(|service| self.layout.spread(*service).is_empty());
-        let broken = match self
-            .layout
-            .problem
-            .view
-            .kb
-            .meta()
-            .supports(Feature::LinkPolicies)
-        {
-            true => absent.collect::<BTreeSet<_>>().len() + self.misplaced,
-            false => 0,
-        };
+        let broken = absent.collect::<BTreeSet<_>>().len() + self.misplaced;
         let stuck = self.unplaced.len() + self.misplaced;
         (
             broken,
@@ -240,7 +229,7 @@ fn improve<'p>(
     }
     // Marginal moves raise the hurdle of the whole set. They must not hold back one that pays by itself.
     let is_alone = task.pending.is_empty() && stay.price == 0 && go.price > 0;
-    if !is_alone || !start.problem.view.kb.meta().supports(Feature::Measurements) {
+    if !is_alone {
         return None;
     }
     let (mut layout, mut tried) = (stay.layout.clone(), BTreeSet::new());
@@ -514,17 +503,8 @@ fn answer(
     answer
 }
 
-/// A moved slot's footprints in both layouts. Older leads would drop them from their state.
+/// A moved slot's footprints in both layouts.
 fn gain(before: &Layout<'_>, after: &Layout<'_>, slot: SlotNumber) -> Option<Gain> {
-    if !before
-        .problem
-        .view
-        .kb
-        .meta()
-        .supports(Feature::Measurements)
-    {
-        return None;
-    }
     let (view, service) = (
         before.problem.view,
         &before.problem.services[slot.service].name,
@@ -534,7 +514,7 @@ fn gain(before: &Layout<'_>, after: &Layout<'_>, slot: SlotNumber) -> Option<Gai
     Some(Gain {
         before: footprint::of(before, (slot.service, before.at(slot)?))?,
         after: footprint::of(after, (slot.service, after.at(slot)?))?,
-        assumes_request: !is_measured && view.kb.meta().supports(Feature::Estimates),
+        assumes_request: !is_measured,
     })
 }
 

@@ -24,9 +24,7 @@ fn a_decision_says_what_every_other_cluster_would_have_cost() {
 }
 
 #[test]
-fn a_region_matches_in_any_case_once_all_leads_agree() {
-    use control_model::feature::Feature;
-
+fn a_region_matches_in_any_case() {
     let mut world = World::new();
     let constrained = "command: [stock]\n      constraints: { residency: [DE] }";
     world
@@ -34,17 +32,14 @@ fn a_region_matches_in_any_case_once_all_leads_agree() {
         .unwrap();
     world.settle();
     assert_eq!(world.kb.clusters()[&name("cloud")].facts.region, "de");
-    let level = Feature::RegionCase.level();
-    for (level, is_refused) in [(level, false), (level - 1, true)] {
-        *world.kb.raw().level = level;
-        let view = View::new(&world.kb, world.now_ms);
-        let reasons = view.refusals(
-            &slot("default/shop/stock#0"),
-            &name("cloud"),
-            Reservation::Already,
-        );
-        assert_eq!(!reasons.is_empty(), is_refused, "{reasons:?}");
-    }
+    *world.kb.raw().level = control_model::feature::LEVEL;
+    let view = View::new(&world.kb, world.now_ms);
+    let reasons = view.refusals(
+        &slot("default/shop/stock#0"),
+        &name("cloud"),
+        Reservation::Already,
+    );
+    assert!(reasons.is_empty(), "{reasons:?}");
 }
 
 #[test]

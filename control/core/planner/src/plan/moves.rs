@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use control_model::{
-    feature::Feature,
     name::{AppName, Name, ServiceName, Slot},
     placement::{Decision, Reservation},
 };
@@ -358,9 +357,7 @@ impl<'o> CommandBuilder<'o, '_> {
         let mut answer = placement::place(self.view, app, task);
         // Planned moves would be dropped by the next pass, which sees the real room.
         let mut sites = self.view.grounds().clusters.values();
-        let is_group = self.kb.meta().supports(Feature::JointMoves)
-            && !self.begins_alone(&answer)
-            && !sites.any(|it| it.takes_pending_pods);
+        let is_group = !self.begins_alone(&answer) && !sites.any(|it| it.takes_pending_pods);
         let count = |answer: &Answer| answer.binds.len() + answer.moves.len();
         let decided = count(&answer);
         if is_group {
@@ -480,7 +477,7 @@ impl<'o> CommandBuilder<'o, '_> {
         decision: Option<Decision>,
         way: Way,
     ) {
-        let stops_first = way == Way::StopFirst && self.kb.meta().supports(Feature::Rollouts);
+        let stops_first = way == Way::StopFirst;
         self.commands
             .push(Command::StartMigration(Box::new(StartMigration {
                 source,
@@ -523,11 +520,10 @@ impl<'o> CommandBuilder<'o, '_> {
                     }
                 };
                 let is_in_place = way == Way::StopFirst && slots::frees_room(kb, &it.slot, &it.to);
-                let held =
-                    match it.is_pending || is_in_place && kb.meta().supports(Feature::Rollouts) {
-                        true => Reservation::Already,
-                        false => slots::held_by_move(kb, &it.slot, &it.to),
-                    };
+                let held = match it.is_pending || is_in_place {
+                    true => Reservation::Already,
+                    false => slots::held_by_move(kb, &it.slot, &it.to),
+                };
                 let reason = self.obstacles((&it.slot, &it.to), held, it.is_planned);
                 if !reason.is_empty() {
                     obstacle.get_or_insert((it.slot.clone(), reason));

@@ -5,7 +5,6 @@
 use std::{cmp::Reverse, collections::BTreeMap};
 
 use control_model::{
-    feature::Feature,
     host::NodeNeeds,
     name::{Name, ServiceName, Slot},
     placement::Load,
@@ -35,7 +34,7 @@ pub(super) fn piled(
 ) -> Option<Slot> {
     kb.applications()
         .goal(service)
-        .filter(|it| it.replicas > 1 && kb.meta().supports(Feature::Respread))?;
+        .filter(|it| it.replicas > 1)?;
     // A sibling would fail on the same node.
     let has_failed = kb
         .bindings()

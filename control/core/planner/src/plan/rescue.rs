@@ -14,7 +14,6 @@ use std::{
 };
 
 use control_model::{
-    feature::Feature,
     name::{AppName, Name, ServiceName, Slot},
     placement::{Measurements, Reservation},
     report::Phase,
@@ -67,9 +66,7 @@ pub(super) fn entitled(
     mut slots: Vec<Slot>,
 ) -> Vec<Slot> {
     let app = slots.first().map(|slot| slot.service.app());
-    let app = app.filter(|it| {
-        kb.meta().supports(Feature::Priorities) && kb.bindings().planned(it).next().is_none()
-    });
+    let app = app.filter(|it| kb.bindings().planned(it).next().is_none());
     let Some(own) = app.and_then(|it| kb.applications().get(&it)) else {
         return Vec::new();
     };

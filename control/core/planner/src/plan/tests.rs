@@ -1,5 +1,4 @@
 use control_model::{
-    feature::Feature,
     goal::Tier,
     placement::{Explanation, Grounds, Verdict, WaitCause},
     report::Phase,
@@ -213,9 +212,7 @@ fn what_a_cluster_refuses_is_bound_elsewhere_until_the_next_generation() {
 
 #[test]
 fn the_only_cluster_for_a_service_is_tried_again_after_it_refused_and_less_and_less_often() {
-    let mut world = World::new();
-    let level = Feature::Base.level();
-    world.one(Command::RaiseLevel { level }).unwrap();
+    let mut world = newest();
     let client = "default/shop/client".to_owned();
     world.agent("edge").refuses.insert(client.clone());
     // There is room for one of them on a node, and not for another.
@@ -264,7 +261,7 @@ fn what_was_refused_for_good_is_tried_again_once_every_lead_knows_that() {
         binds.count()
     };
     assert_eq!(tries(&mut world), 0);
-    let level = Feature::Base.level();
+    let level = control_model::feature::LEVEL;
     world.one(Command::RaiseLevel { level }).unwrap();
     assert_eq!(tries(&mut world), 1);
 }

@@ -1,7 +1,6 @@
 //! Decides where a slot gets its new version, and whether an update has worked or failed.
 
 use control_model::{
-    feature::Feature,
     host::NodeNeeds,
     name::{Name, ServiceName, Slot},
     placement::{Load, Reservation, Verdict},
@@ -120,13 +119,9 @@ fn choose(
         is_last_resort: false,
         is_pending: false,
     };
-    let is_paced = kb.meta().supports(Feature::Rollouts);
-    let held = match is_paced {
-        true => Reservation::New,
-        false => slots::held_by_move(kb, slot, here),
-    };
+    let held = Reservation::New;
     let reasons = view.refusals(slot, here, held);
-    let lacks_only_room = is_paced && reasons.iter().all(Unfit::is_lack_of_room);
+    let lacks_only_room = reasons.iter().all(Unfit::is_lack_of_room);
     let fits_alone = lacks_only_room && fits_in_its_place(view, kb, slot, binding);
     if reasons.is_empty() || fits_alone && way == Way::StopFirst {
         return Ok(to(here, way));

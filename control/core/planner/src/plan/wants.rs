@@ -6,7 +6,6 @@ use std::{
 };
 
 use control_model::{
-    feature::Feature,
     goal::{Application, Writers},
     name::{AppName, Name, ServiceName, Slot},
     report::{NodeWait, Phase},
@@ -274,8 +273,7 @@ impl PlacementNeeds {
             self.task.movable.insert(slot);
             return;
         }
-        let may_end_rest = kb.meta().supports(Feature::Measurements)
-            && now_ms >= binding.since_ms.saturating_add(inputs.rest_ms);
+        let may_end_rest = now_ms >= binding.since_ms.saturating_add(inputs.rest_ms);
         if may_end_rest && !has_one_writer && !stays && may_gain {
             self.task.resting.insert(slot.clone());
         }

@@ -7,7 +7,6 @@
 use std::{collections::BTreeSet, mem};
 
 use control_model::{
-    feature::Feature,
     goal::Application,
     name::{AppName, Name, ServiceName, Slot},
     placement::{Reservation, Scope},
@@ -66,7 +65,7 @@ pub(super) fn place_in_partition(
         kb = &without_claims;
     }
     let mut unplaced = needs.task.pending.clone();
-    let (commands, scope) = if is_partitioned(view, (kb, inputs), &state.spec) {
+    let (commands, scope) = if is_partitioned(view, inputs, &state.spec) {
         widen(view, (kb, inputs), (app, state), needs)
     } else {
         let commands = place_application(view, (kb, inputs), (app, state), needs);
@@ -82,14 +81,8 @@ pub(super) fn place_in_partition(
 }
 
 /// True if an application is searched among only some of the clusters.
-pub(super) fn is_partitioned(
-    view: &View<'_>,
-    (kb, inputs): (&KnowledgeBase, &Inputs),
-    spec: &Application,
-) -> bool {
-    let derives =
-        inputs.partitions == Partitions::Derived && kb.meta().supports(Feature::Partitions);
-    spec.partition.is_some() || derives && view.is_large()
+pub(super) fn is_partitioned(view: &View<'_>, inputs: &Inputs, spec: &Application) -> bool {
+    spec.partition.is_some() || inputs.partitions == Partitions::Derived && view.is_large()
 }
 
 /// Returns the commands of the narrowest search that leaves the fewest slots without a place.

@@ -6,7 +6,6 @@
 use std::{cmp::Reverse, collections::BTreeMap};
 
 use control_model::{
-    feature::Feature,
     host::NodeNeeds,
     mover::{MoverPhase, MoverStatus},
     name::{Atom, InstanceId, Name, ServiceName, Slot},
@@ -209,8 +208,7 @@ fn reports(kb: &KnowledgeBase, cluster: &Name, bindings: &[(Slot, u64)]) -> Vec<
         .cloned();
     let mut reports: Vec<_> = owed.map(|id| report(id, Phase::Stopped, "", "")).collect();
     let mut nodes = None;
-    let has_scheduler =
-        kb.meta().supports(Feature::PendingPods) && kb.clusters().is_kubernetes(kb.meta(), cluster);
+    let has_scheduler = kb.clusters().is_kubernetes(kb.meta(), cluster);
     for (slot, epoch) in bindings {
         let (Some(binding), id) = (binding(kb, slot, *epoch), slot.at(*epoch)) else {
             continue;

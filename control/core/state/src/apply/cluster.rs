@@ -66,7 +66,7 @@ fn accepted_facts(
     facts: &ClusterFacts,
 ) -> Result<ClusterFacts, Refusal> {
     let mut facts = facts.clone();
-    facts.limit_to(kb.meta.level());
+    crate::clusters::limit_facts(&mut facts, &kb.meta);
     if let Some(problem) = facts.details_problem() {
         let path = format!("cluster {name}");
         return Err(Refusal::Invalid { path, problem });

@@ -86,7 +86,6 @@ pub(super) fn restore(kb: &mut KnowledgeBase, backup: &KnowledgeBase) -> Outcome
     new.memory = std::mem::take(&mut kb.memory);
     new.access
         .take_credentials(&new.meta, &mut kb.access, &backup.access);
-    adopt_grants(&mut new, backup);
     new.declared.drop_unsupported_declarations(&new.meta);
     if relearns {
         new.numbers.last_node = new.numbers.last_node.max(kb.numbers.last_node);
@@ -111,6 +110,11 @@ pub(super) fn restore(kb: &mut KnowledgeBase, backup: &KnowledgeBase) -> Outcome
     volumes::record_running_volumes(&mut new);
     reincarnate(&mut new);
     recovery::begin_relearning(&mut new, LossCause::Restore);
+    // Only now, so that it stamps no application: the clusters' records must still count as newer.
+    if new.meta.supports(Feature::MigratedRestores) && backup.meta.level() < new.meta.level() {
+        new.settle();
+        super::migrate(&mut new, backup.meta.level());
+    }
     *kb = new;
     Ok(Applied::Changed)
 }
@@ -142,7 +146,7 @@ fn restore_in_place(kb: &mut KnowledgeBase, backup: &KnowledgeBase) -> Outcome {
     Ok(Applied::Changed)
 }
 
-/// Does for an old backup what an upgrade does.
+/// Gives the goals of an old backup the grants that they use.
 fn adopt_grants(kb: &mut KnowledgeBase, backup: &KnowledgeBase) {
     if kb.meta.supports(Feature::Grants) && !backup.meta.supports(Feature::Grants) {
         kb.access.adopt_grants(&kb.meta, Grants::used_in(backup));

@@ -30,7 +30,7 @@ impl Clusters {
             if !has_downtime {
                 cluster.downtime = Downtime::default();
             }
-            cluster.facts.limit_to(meta.level());
+            super::limit_facts(&mut cluster.facts, meta);
         }
         self.marks.reindex();
     }

@@ -6,7 +6,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use control_api::http::{Node, ObjectKind};
 use control_model::{
     declared::Severity,
-    feature::Feature,
     host::{ManagedBy, NO_RUNTIME},
 };
 
@@ -166,11 +165,7 @@ fn check_hosts(mesh: &Inventory<'_>, found: &mut Findings) {
     for worker in mesh.live.iter().filter(is_worker) {
         *has_standby.entry(&worker.cluster).or_default() |= worker.is_standby;
     }
-    for cluster in mesh
-        .clusters
-        .iter()
-        .filter(|_| mesh.status.level >= Feature::TakeOver.level())
-    {
+    for cluster in mesh.clusters {
         if has_standby.get(&cluster.name) == Some(&false) {
             found.warning(
                 format!("the agent of cluster {} is a single point of failure: no worker can take over", cluster.name),

@@ -8,9 +8,6 @@ use super::{
 };
 
 pub(super) fn check(mesh: &Inventory<'_>, found: &mut Findings) {
-    if !mesh.require_paths("MTUs", found) {
-        return;
-    }
     let (mut tunnels, mut unknown) = (BTreeMap::<_, Vec<_>>::new(), Vec::new());
     for node in &mesh.live {
         match node.tunnel_mtu {
@@ -29,10 +26,7 @@ pub(super) fn check(mesh: &Inventory<'_>, found: &mut Findings) {
     narrow_paths(mesh, found);
     if !unknown.is_empty() {
         let message = format!("no MTU is reported by: {}", names(&unknown));
-        found.not_checked(
-            message,
-            "upgrade these nodes and their agents to 0.2.0 or later",
-        );
+        found.not_checked(message, "read these nodes' NetManagers' logs");
     }
     match tunnels.keys().next() {
         _ if !found.is_empty() => {}

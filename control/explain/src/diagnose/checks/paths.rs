@@ -64,9 +64,6 @@ pub(super) fn reported<'a>(mesh: &Inventory<'a>) -> Vec<Route<'a>> {
 
 pub(super) fn measure<'a>(mesh: &Inventory<'a>) -> Routes<'a> {
     let mut routes = Routes::new();
-    if !mesh.records_paths() {
-        return routes;
-    }
     for route in reported(mesh) {
         let clusters = sorted([route.from.cluster.as_str(), route.to.cluster.as_str()]);
         let nodes = sorted([route.from.number, route.to.number]);
@@ -107,9 +104,6 @@ pub(super) fn title([first, second]: [&str; 2]) -> String {
 }
 
 pub(super) fn check(mesh: &Inventory<'_>, routes: &Routes<'_>, found: &mut Findings) {
-    if !mesh.require_paths("paths", found) {
-        return;
-    }
     let (mut direct, mut between_nats) = (Vec::new(), 0);
     for (pair, worst) in summaries(routes) {
         let verdict = match pair.state {
@@ -130,17 +124,6 @@ pub(super) fn check(mesh: &Inventory<'_>, routes: &Routes<'_>, found: &mut Findi
     }
     congestion(mesh, routes, found);
     unmeasured(mesh, routes, found);
-    let old = mesh.live.iter().filter(|it| it.version.is_none());
-    let old: BTreeSet<_> = old.map(|it| &it.cluster).collect();
-    if !old.is_empty() {
-        found.not_checked(
-            format!(
-                "the agents of these clusters report no broken paths: {}",
-                names(&Vec::from_iter(old))
-            ),
-            "upgrade them to 0.2.0 or later",
-        );
-    }
     if between_nats > 0 {
         let pairs = counted(between_nats, "pair");
         mesh.ok(

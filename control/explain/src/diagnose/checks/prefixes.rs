@@ -79,7 +79,7 @@ pub(super) fn check(mesh: &Inventory<'_>, found: &mut Findings) {
                 "the pod and service prefixes of these clusters are not known: {}",
                 names(&undeclared)
             ),
-            "list them under facts.prefixes in the agent's file; leads show them from 0.2.0 on",
+            "list them under facts.prefixes in the agent's file",
         );
     }
     if is_sound {

@@ -10,7 +10,7 @@ use super::{Finding, Findings, Inventory, Verdict};
 pub(super) fn check(mesh: &Inventory<'_>, found: &mut Findings) {
     let Ok(problems) = &mesh.view.problems else {
         return found.not_checked(
-            "the state of the instances could not be read; leads report it from 0.3.0 on",
+            "the state of the instances could not be read",
             "see weft get bindings",
         );
     };

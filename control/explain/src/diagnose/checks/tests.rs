@@ -165,19 +165,6 @@ impl Mesh {
         (lead.answers, lead.applied_index, lead.version) = (false, None, None);
         (lead.disk, lead.time_ms, lead.certificate_ends_ms) = (None, None, None);
     }
-
-    /// Removes all that leads of 0.1.0 do not send.
-    fn downgrade(&mut self) {
-        (self.status.version, self.status.level) = ("0.1.0".to_owned(), 11);
-        for lead in &mut self.leads {
-            lead.version = Some("0.1.0".to_owned());
-            (lead.time_ms, lead.certificate_ends_ms) = (None, None);
-        }
-        for node in &mut self.nodes {
-            (node.paths, node.version, node.tunnel_mtu) = (Vec::new(), None, None);
-        }
-        self.clusters.iter_mut().for_each(|it| it.prefixes.clear());
-    }
 }
 
 fn refused() -> Failure {
@@ -278,15 +265,7 @@ fn missing_or_stale_data_is_never_ok() {
             "leads FAULT: lead a failed to list the nodes", "certificates not checked", "versions not checked",
             "clusters not checked", "paths not checked", "mtu not checked", "prefixes not checked", "services not checked", "calls not checked",
         ]),
-        (Mesh::downgrade, &[
-            "certificates not checked: these leads did not report their certificate's expiry: a, b, c",
-            "clocks not checked: these leads did not report their time: a, b, c",
-            "versions warning: the leads run 0.1.0 at feature level 11, and this command is",
-            "versions not checked: leads at feature level 11 do not record the nodes' versions",
-            "paths not checked: leads at feature level 11", "mtu not checked: leads at feature level 11",
-            "prefixes not checked",
-        ]),
-    ]);
+        ]);
 }
 
 #[test]
@@ -319,9 +298,7 @@ fn certificates_and_clocks_are_checked() {
 fn versions_clusters_and_prefixes_are_checked() {
     assert_cases(&[
         (|m| m.leads[1].version = Some("0.1.0".to_owned()), &["versions warning: the leads run 0.1.0 (b) and "]),
-        (|m| m.nodes[2].version = Some("0.1.0".to_owned()), &["versions warning: these nodes or their agents are older than 0.2.0, too old to use a relay: edge/n1"]),
         (|m| m.nodes[2].version = Some("0.100.0".to_owned()), &["versions warning: the leads run"]),
-        (|m| m.nodes[2].version = None, &["versions warning: these nodes", "paths not checked: the agents of these clusters report no broken paths: edge"]),
         (|m| m.status.failover = "paused".to_owned(), &["clusters FAULT: failover is paused"]),
         (|m| (m.clusters, m.nodes) = (vec![], vec![]), &["clusters warning: the mesh has no cluster", "paths not checked", "mtu not checked"]),
         // Paths to a dead peer are not a second fault.

@@ -8,8 +8,6 @@ use super::{Findings, Inventory, missing, names, node_name};
 use crate::diagnose::snapshot::{MeshView, Snapshot};
 
 const OWN: &str = env!("CARGO_PKG_VERSION");
-/// The first release whose nodes use relays: major and minor.
-const RELAYS_SINCE: (u64, u64) = (0, 2);
 
 const FINISH_UPGRADE: &str = "finish the upgrade: first the leads, then the agents, then the nodes";
 
@@ -20,12 +18,6 @@ fn describe(versions: &Versions<'_>) -> String {
     let all = versions.iter();
     let all = all.map(|(version, holders)| format!("{version} ({})", names(holders)));
     all.collect::<Vec<_>>().join(" and ")
-}
-
-fn can_relay(version: &str) -> bool {
-    let mut numbers = version.split('.').map_while(|it| it.parse().ok());
-    let release = numbers.next().zip(numbers.next());
-    release.is_some_and(|release| release >= RELAYS_SINCE)
 }
 
 pub(super) fn check(snapshot: &Snapshot, inventory: Option<&Inventory<'_>>, found: &mut Findings) {
@@ -81,15 +73,13 @@ fn leads(snapshot: &Snapshot, mesh: &MeshView, found: &mut Findings) {
 }
 
 fn nodes(mesh: &Inventory<'_>, found: &mut Findings) {
-    if mesh.live.is_empty() || !mesh.require_paths("the nodes' versions", found) {
+    if mesh.live.is_empty() {
         return;
     }
-    let (mut versions, mut old) = (Versions::new(), Vec::new());
+    let mut versions = Versions::new();
     for node in &mesh.live {
-        match node.version.as_deref().filter(|it| can_relay(it)) {
-            Some(version) => versions.entry(version).or_default().push(node_name(node)),
-            None => old.push(node_name(node)),
-        }
+        let version = node.version.as_deref().unwrap_or("an unknown version");
+        versions.entry(version).or_default().push(node_name(node));
     }
     let open = mesh.live.iter().filter(|it| !it.checks_callers);
     let open = Vec::from_iter(open.map(|it| node_name(it)));
@@ -104,22 +94,13 @@ fn nodes(mesh: &Inventory<'_>, found: &mut Findings) {
     }
     let leads = &mesh.status.version;
     versions.remove(leads.as_str());
-    if !old.is_empty() {
-        found.warning(
-            format!(
-                "these nodes or their agents are older than 0.2.0, too old to use a relay: {}",
-                names(&old)
-            ),
-            FINISH_UPGRADE,
-        );
-    }
-    if !versions.is_empty() {
+    if versions.is_empty() {
+        mesh.ok(format!("every ready node runs {leads}"), found);
+    } else {
         let message = format!(
             "the leads run {leads}, but nodes run {}",
             describe(&versions)
         );
         found.warning(message, FINISH_UPGRADE);
-    } else if old.is_empty() {
-        mesh.ok(format!("every ready node runs {leads}"), found);
     }
 }

@@ -1,8 +1,7 @@
 //! Sends an agent's conditions to the leader, and the mesh's conditions back.
 //!
-//! Each message of the agent is answered. In between, the last answer is sent again as soon as the relays or the
-//! candidates of the cluster's peers differ, also because the cluster has a new peer. A quiet agent gets only
-//! changes, and those of coordinates and loads rarely while its nodes call no others.
+//! The agent gets only changes: at once those of the relays and of its peers' candidates, and rarely those of coordinates
+//! and loads while its nodes call no others.
 
 use std::collections::BTreeSet;
 
@@ -45,12 +44,17 @@ pub(super) struct Exchange<'a> {
     wanted: BTreeSet<Name>,
     /// The log index at which `filter` was computed.
     seen: Option<u64>,
-    /// The cluster's traffic, if its agent is quiet.
-    usage: Option<watch::Receiver<Option<Usage>>>,
+    /// The cluster's traffic.
+    usage: watch::Receiver<Option<Usage>>,
 }
 
 impl<'a> Exchange<'a> {
-    pub(super) fn new(lead: &'a Lead, cluster: &'a Name, session: u64) -> Self {
+    pub(super) fn new(
+        lead: &'a Lead,
+        cluster: &'a Name,
+        session: u64,
+        usage: watch::Receiver<Option<Usage>>,
+    ) -> Self {
         Self {
             lead,
             cluster,
@@ -58,28 +62,14 @@ impl<'a> Exchange<'a> {
             filter: ConditionsFilter::default(),
             wanted: BTreeSet::new(),
             seen: None,
-            usage: None,
-        }
-    }
-
-    pub(super) fn quiet_if(self, is_quiet: bool, usage: watch::Receiver<Option<Usage>>) -> Self {
-        Self {
-            usage: is_quiet.then_some(usage),
-            ..self
+            usage,
         }
     }
 
     /// True if the agent needs `next`, having got `sent` so long ago.
-    fn is_due(
-        &self,
-        next: &Conditions,
-        (sent, age): (&Conditions, Duration),
-        is_answer: bool,
-    ) -> bool {
-        let Some(usage) = &self.usage else {
-            return is_answer || next != sent;
-        };
-        let is_idle = usage
+    fn is_due(&self, next: &Conditions, (sent, age): (&Conditions, Duration)) -> bool {
+        let is_idle = self
+            .usage
             .borrow()
             .as_ref()
             .is_some_and(|it| it.peers.is_empty() && it.entering.is_empty());
@@ -154,7 +144,6 @@ impl<'a> Exchange<'a> {
                 }
                 Ok(()) = pushed, if sent.is_some() => None,
             };
-            let is_answer = answer.is_some();
             let Some(mut conditions) = answer.or_else(|| sent.clone()) else {
                 continue;
             };
@@ -166,7 +155,7 @@ impl<'a> Exchange<'a> {
             self.confine_to_cluster(&mut conditions);
             if sent
                 .as_ref()
-                .is_none_or(|sent| self.is_due(&conditions, (sent, sent_at.elapsed()), is_answer))
+                .is_none_or(|sent| self.is_due(&conditions, (sent, sent_at.elapsed())))
             {
                 (sent, sent_at) = (Some(conditions.clone()), Instant::now());
                 send(outbound, ToAgent::Conditions(conditions)).await?;

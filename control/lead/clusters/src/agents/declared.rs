@@ -9,10 +9,7 @@ use control_api::{
     declared::{Exports, GoalPhase, Goals, MAX_OBJECTS},
     stream::ToAgent,
 };
-use control_model::{
-    feature::Feature,
-    name::{Name, ServiceName},
-};
+use control_model::name::{Name, ServiceName};
 use control_state::{base::KnowledgeBase, command::Command, declared::Declaration};
 use tokio::{
     sync::watch,
@@ -74,9 +71,6 @@ struct Round<'a> {
 
 impl Round<'_> {
     fn admit(&self, namespace: &Name) -> Result<(), String> {
-        if !self.base.meta().supports(Feature::Declarations) {
-            return Err("some leads run an older version: upgrade all of them".to_owned());
-        }
         if !self
             .base
             .clusters()
@@ -173,9 +167,7 @@ pub(super) async fn keep(
                 .clusters()
                 .get(cluster)
                 .is_none_or(|it| it.first_epoch == 0);
-            if base.recovery().is_relearning()
-                || is_unreported && base.meta().supports(Feature::Relearning)
-            {
+            if base.recovery().is_relearning() || is_unreported {
                 round.due.retain(|_| !is_unreported);
                 return ([const { None }; 5], round.due);
             }

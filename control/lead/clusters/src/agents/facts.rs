@@ -21,47 +21,20 @@ pub(super) fn check(facts: &ClusterFacts) -> Result<(), Status> {
     }
 }
 
-fn level(lead: &Lead) -> u32 {
-    lead.replica.read(|base| base.meta().level())
-}
-
-/// Removes the details while a lead could not decode them in the log. Returns whether any were removed.
-pub(super) fn withhold(lead: &Lead, facts: &mut ClusterFacts) -> bool {
-    let (level, needed) = (level(lead), facts.level());
-    facts.limit_to(level);
-    level < needed
-}
-
-/// Logs the newest facts, for as long as there are any; the session goes on. Facts whose details were withheld, such as
-/// the initial value of `newest`, are logged again once the feature level allows.
+/// Logs the newest facts, for as long as there are any; the session goes on.
 pub(super) async fn keep(
     lead: &Lead,
     limits: Option<&Limits>,
     (cluster, session): (&Name, u64),
     mut newest: watch::Receiver<Option<ClusterFacts>>,
 ) -> Result<(), Status> {
-    let mut is_withheld = newest.borrow().is_some();
-    loop {
-        let needed = newest.borrow().as_ref().map_or(0, ClusterFacts::level);
-        let is_upgraded = async {
-            while level(lead) < needed {
-                sleep(PAUSE).await;
-            }
-        };
-        tokio::select! {
-            biased;
-            changed = newest.changed() => if changed.is_err() {
-                return Ok(());
-            },
-            () = is_upgraded, if is_withheld => {}
-        }
+    while newest.changed().await.is_ok() {
         if let Some(limits) = limits {
             limits.log(cluster).await;
         }
-        let Some(mut facts) = newest.borrow_and_update().clone() else {
+        let Some(facts) = newest.borrow_and_update().clone() else {
             continue;
         };
-        is_withheld = withhold(lead, &mut facts);
         let command = Command::RegisterCluster {
             cluster: cluster.clone(),
             session,
@@ -78,4 +51,5 @@ pub(super) async fn keep(
             Err(status) => return Err(status),
         }
     }
+    Ok(())
 }

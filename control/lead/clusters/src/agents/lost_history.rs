@@ -144,12 +144,6 @@ impl Witness {
             return Ok(());
         };
         let seen = printable(&evidence.seen).into_owned();
-        if lead.replica.read(|base| base.meta().level() == 0) {
-            // They would give its nodes other numbers.
-            return Err(Status::unavailable(
-                "the leads are new, and wait until all of them have started",
-            ));
-        }
         if let Some(reason) = self.obstacle(lead, cluster, evidence) {
             if is_new {
                 tracing::warn!(

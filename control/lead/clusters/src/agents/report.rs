@@ -3,7 +3,6 @@
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use control_model::{
-    feature::Feature,
     name::{InstanceId, Name},
     report::Report,
 };
@@ -57,9 +56,7 @@ impl LoggedReport {
 
     /// Whether a delta against this report may be committed.
     fn stands(&self, base: &KnowledgeBase) -> bool {
-        base.meta().supports(Feature::Base)
-            && base.meta().incarnation() == self.incarnation
-            && base.meta().level() == self.level
+        base.meta().incarnation() == self.incarnation && base.meta().level() == self.level
     }
 
     /// True if committing `report` would have no effect.

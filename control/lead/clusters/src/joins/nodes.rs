@@ -7,16 +7,14 @@ use control_api::join::{
     AgentLocation, Certificate, LocateRequest, NodeStatus, RenewRequest, StatusRequest,
     membership_server::Membership,
 };
-use control_model::{feature::Feature, name::Name};
+use control_model::name::Name;
 use control_state::{
     access::NodeRenewal, base::KnowledgeBase, clusters::ClusterState, command::Command,
 };
 use tonic::{Request, Response, Status};
 use weft_identity::{CertificateInfo, Role};
 
-use super::{
-    Renewals, check_level, commit, parse_name, reissue, shown_ends_ms, shown_in, takeover,
-};
+use super::{Renewals, commit, parse_name, reissue, shown_ends_ms, shown_in, takeover};
 use crate::agents::unavailable;
 
 #[derive(Clone, Debug)]
@@ -57,7 +55,6 @@ impl MembershipService {
                 "this certificate was not issued by a join: use weft cert renew; on Kubernetes the agent renews it",
             ));
         }
-        check_level(lead, Feature::Hosts)?;
         if !self.0.may_ask(&shown.identity.role) {
             return Err(Status::resource_exhausted(
                 "this node requests certificates too often: retry later",

@@ -2,7 +2,6 @@ use std::net::Ipv6Addr;
 
 use control_model::{
     facts::ClusterFacts,
-    feature::LEVEL,
     goal::{self, Tier},
     report::{EndpointFact, InstanceReport, NodeReport, PathCause, PeerPath, Phase, Report},
 };
@@ -47,7 +46,6 @@ impl Mesh {
             base: fixture::base(),
             now_ms: 1_000,
         };
-        mesh.apply(vec![Command::RaiseLevel { level: LEVEL }]);
         mesh.apply(vec![Command::RegisterCluster {
             cluster: "cloud".parse().unwrap(),
             session: 1,

@@ -1,6 +1,6 @@
 //! The metrics of the paths between nodes.
 
-use control_model::{feature::Feature, report::PathState};
+use control_model::report::PathState;
 use control_state::{
     base::KnowledgeBase,
     paths::{PairCounts, PathCensus},
@@ -9,7 +9,7 @@ use netmanager_api::metrics::Text;
 
 use super::families;
 
-/// Label values and numbers of pairs; none below the level of [`Feature::Paths`].
+/// Label values and numbers of pairs.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct PathGauges {
     all: Vec<([String; 1], u32)>,
@@ -28,9 +28,6 @@ fn by_state(counts: PairCounts) -> [(String, u32); 3] {
 impl PathGauges {
     pub(super) fn of(base: &KnowledgeBase) -> Self {
         let mut gauges = Self::default();
-        if !base.meta().supports(Feature::Paths) {
-            return gauges;
-        }
         let census = PathCensus::of(base);
         gauges.all = by_state(census.all)
             .map(|(state, count)| ([state], count))

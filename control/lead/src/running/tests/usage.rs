@@ -2,7 +2,6 @@
 
 use control_model::{
     facts::ClusterFacts,
-    feature::Feature,
     goal::{self, Tier},
     name::{Name, ServiceName},
     usage::{EnteringUsage, Rate, Usage},
@@ -30,8 +29,8 @@ spec:
 async fn usage_that_a_follower_hears_scales_the_service_and_shows_on_that_follower() {
     let group = Group::start(Arc::new(|_: &Message<'_>| Fate::Arrives)).await;
     let end = Instant::now() + 2 * LIMIT;
-    while !group.running[0].read(|base| base.meta().supports(Feature::Autoscaling)) {
-        assert!(Instant::now() < end, "the feature level is not raised");
+    while !group.running[0].read(|base| base.meta().mesh().is_some()) {
+        assert!(Instant::now() < end, "the mesh has not begun");
         sleep(LOOK).await;
     }
     let mut leads = group.running.iter().map(|running| &running.lead);

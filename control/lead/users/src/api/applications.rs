@@ -15,7 +15,6 @@ use control_api::http::{
     Problem, ReadQuery, StoredGoal,
 };
 use control_model::{
-    feature::Feature,
     goal::{self, Application as Goal},
     name::AppName,
     placement::Measurements,
@@ -156,12 +155,10 @@ pub(super) async fn apply(
 async fn note_folder(lead: &Lead, goals: &[Arc<Goal>], folder: &str) -> Result<(), Refusal> {
     for goal in goals.iter().filter(|it| it.fleet.is_none()) {
         let is_new = |base: &KnowledgeBase| {
-            base.meta().supports(Feature::Folders)
-                && base
-                    .applications()
-                    .folders()
-                    .get(&goal.name)
-                    .is_none_or(|it| it != folder)
+            base.applications()
+                .folders()
+                .get(&goal.name)
+                .is_none_or(|it| it != folder)
         };
         if lead.replica.read(is_new) {
             let (application, folder) = (goal.name.clone(), folder.to_owned());
@@ -292,10 +289,9 @@ impl Trial {
 /// commands must have keys: without catching up they may go to a dead leader, and must be safe to resend.
 fn is_clear(lead: &Lead, goals: &[Arc<Goal>]) -> bool {
     match goals {
-        [goal] => lead.replica.read(|base| {
-            base.meta().supports(Feature::Base)
-                && apply::services::check_application(base, goal).is_ok()
-        }),
+        [goal] => lead
+            .replica
+            .read(|base| apply::services::check_application(base, goal).is_ok()),
         _ => false,
     }
 }
@@ -310,7 +306,7 @@ async fn commit(
     let index = lead.replica.applied();
     let (Done { index, outcomes }, shown) = match recalled {
         Some(outcomes) => (Done { index, outcomes }, None),
-        None => lead.settle(request.once(lead, commands(goals))?).await?,
+        None => lead.settle(request.once(lead, commands(goals))).await?,
     };
     let mut results = Vec::new();
     let mut refusals = Vec::new();

@@ -7,7 +7,6 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use control_api::http::{Problem, Restored};
-use control_model::feature::Feature;
 use control_raft::{ProposeError, pieces};
 use control_state::{backup, command::Command, outcome::Outcome};
 use weft_lead_access::{limits::BACKUP, problem::Refusal};
@@ -51,8 +50,7 @@ pub(super) async fn restore(
     let ((header, base), body) = read.map_err(|error| Refusal::field("backup", "", error))?;
     lead.catch_up().await?;
     // An older lead would drop the fields that it does not know, and diverge.
-    let needed = Feature::Base.level().max(header.level);
-    check_level(&lead, "a restore of this backup", needed)?;
+    check_level(&lead, "a restore of this backup", header.level)?;
     tracing::warn!(
         index = header.index,
         "restoring a backup of the mesh's replicated state"
@@ -75,7 +73,7 @@ pub(super) async fn restore(
         lead.propose(commands).await?;
     }
     let command = Command::RestoreText(text.to_owned());
-    let done = lead.propose(request.once(&lead, vec![command])?).await?;
+    let done = lead.propose(request.once(&lead, vec![command])).await?;
     let refused = done.outcomes.into_iter().find_map(Outcome::err);
     if let Some(refusal) = refused {
         return Err(refusal.into());

@@ -25,10 +25,6 @@ use super::{
 };
 use crate::idempotency::{Key, Request};
 
-const WHAT: &str = "draining and forgetting clusters";
-
-const JOINING: &str = "joining and leaving";
-
 /// The longest life of an invitation, minutes.
 const MINUTES: u64 = 24 * 60;
 
@@ -75,11 +71,6 @@ pub(super) async fn state_facts(
     body: JsonBody<StatementRequest>,
 ) -> Answer<StatementResult> {
     let wish = json_body(body)?;
-    check_level(
-        &lead,
-        "stating a cluster's facts",
-        Feature::StatedFacts.level(),
-    )?;
     if wish.set.share.is_some() || wish.unset.contains(&Fact::Share) {
         check_level(&lead, "a cluster's share", Feature::Sites.level())?;
     }
@@ -127,12 +118,11 @@ pub(super) async fn drain(
     let Query(DrainQuery { abandon_data }) = query.map_err(|error| bad_query(&error))?;
     if abandon_data {
         scope.check_may_abandon_data()?;
-        check_level(&lead, "volumes", Feature::Volumes.level())?;
         let command = |cluster| Command::AbandonVolumes { cluster };
-        return ask(&lead, key.request(b"abandon"), &cluster, WHAT, command).await;
+        return ask(&lead, key.request(b"abandon"), &cluster, command).await;
     }
     let command = |cluster| Command::DrainCluster { cluster };
-    ask(&lead, key.request(b""), &cluster, WHAT, command).await
+    ask(&lead, key.request(b""), &cluster, command).await
 }
 
 /// Makes a drained cluster schedulable again.
@@ -154,7 +144,7 @@ pub(super) async fn undrain(
         }
     }
     let command = |cluster| Command::UndrainCluster { cluster };
-    ask(&lead, key.request(b""), &cluster, WHAT, command).await
+    ask(&lead, key.request(b""), &cluster, command).await
 }
 
 /// Creates a single-use invitation for a cluster, from the hash of its join secret.
@@ -170,16 +160,13 @@ pub(super) async fn invite(
 ) -> Answer<Changed> {
     let wish = checked_invitation(wish)?;
     let request = key.request(format!("{wish:?}").as_bytes());
-    if wish.sealed.is_some() {
-        check_level(&lead, "joining with a lead", Feature::ClusterLeads.level())?;
-    }
     let command = |cluster| Command::Invite {
         cluster,
         sealed: wish.sealed,
         hash: wish.hash,
         lasts_ms: wish.minutes * 60_000,
     };
-    ask(&lead, request, &cluster, JOINING, command).await
+    ask(&lead, request, &cluster, command).await
 }
 
 pub(super) fn checked_invitation(
@@ -204,7 +191,7 @@ pub(super) async fn withdraw(
 ) -> Answer<Changed> {
     let command = |cluster| Command::Withdraw { cluster };
     let request = key.request(b"");
-    ask(&lead, request, &cluster, JOINING, command).await
+    ask(&lead, request, &cluster, command).await
 }
 
 /// Marks a cluster as leaving the mesh, and drains it.
@@ -217,7 +204,7 @@ pub(super) async fn leave(
 ) -> Answer<Changed> {
     let command = |cluster| Command::LeaveCluster { cluster };
     let request = key.request(b"");
-    ask(&lead, request, &cluster, JOINING, command).await
+    ask(&lead, request, &cluster, command).await
 }
 
 /// Asks for a change of a cluster. `what` names it if the feature level is too low.
@@ -225,10 +212,8 @@ async fn ask(
     lead: &Lead,
     request: Request,
     cluster: &str,
-    what: &str,
     command: impl FnOnce(Name) -> Command,
 ) -> Answer<Changed> {
-    check_level(lead, what, Feature::Base.level())?;
     let cluster = parse_name("cluster", cluster)?;
     change(lead, &request, command(cluster)).await
 }
@@ -271,7 +256,7 @@ pub(super) async fn forget(
         lead.replica.read(|base| check_no_member(base, &cluster))?;
     }
     let command = |cluster| Command::ForgetCluster { cluster, abandon };
-    ask(&lead, key.request(b""), &cluster, WHAT, command).await
+    ask(&lead, key.request(b""), &cluster, command).await
 }
 
 /// A fleet's member is never placed elsewhere, so waiting would not help.

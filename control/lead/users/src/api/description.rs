@@ -4,7 +4,7 @@
 use std::sync::LazyLock;
 
 use axum::Json;
-use control_api::http::{KEY, LENIENT};
+use control_api::http::KEY;
 use serde_json::{Value, json};
 use utoipa::OpenApi;
 use utoipa_axum::router::OpenApiRouter;
@@ -80,7 +80,7 @@ fn complete(mut operation: Value, (method, path): (&str, &str), permission: Perm
     let has_key = method != "get" && !WITHOUT_KEY.iter().any(|it| path.starts_with(it));
     if has_key {
         let own = operation["parameters"].as_array().into_iter().flatten();
-        operation["parameters"] = own.cloned().chain(key_headers()).collect();
+        operation["parameters"] = own.cloned().chain([key_header()]).collect();
     }
     let has_body = operation.get("requestBody").is_some();
     let shared = [
@@ -126,22 +126,12 @@ fn tuples_as_arrays(schema: &mut Value) {
     fields.values_mut().for_each(tuples_as_arrays);
 }
 
-fn key_headers() -> [Value; 2] {
-    let header = |name: &str, description: &str, schema: Value| json!({ "name": name, "in": "header", "required": false, "description": description, "schema": schema });
-    [
-        header(
-            KEY,
-            "1 to 64 visible ASCII characters: the same change with the same key is carried out once.",
-            json!({ "type": "string", "minLength": 1, "maxLength": 64 }),
-        ),
-        header(
-            "prefer",
-            &format!(
-                "`{LENIENT}` carries the change out even if some lead is too old to keep its key."
-            ),
-            json!({ "type": "string" }),
-        ),
-    ]
+fn key_header() -> Value {
+    json!({
+        "name": KEY, "in": "header", "required": false,
+        "description": "1 to 64 visible ASCII characters: the same change with the same key is carried out once.",
+        "schema": { "type": "string", "minLength": 1, "maxLength": 64 },
+    })
 }
 
 /// utoipa would describe a JSON array of numbers. OpenAPI 3.1 needs no schema for raw bytes, but generators do.

@@ -6,7 +6,7 @@ use axum::{Json, extract::State};
 use control_api::http::{
     EventQuery, List, MeshEvent, ObjectKind, ObjectRef, PageQuery, ReadQuery, SearchQuery,
 };
-use control_model::{feature::Feature, name::Name};
+use control_model::name::Name;
 use control_planner::events::{Event, FACTS_CHANGED, Kind};
 use control_state::{base::KnowledgeBase, clusters::Cluster};
 use weft_explain::fold::Folding;
@@ -26,14 +26,6 @@ pub(super) async fn events(
 ) -> Answer<List<MeshEvent>> {
     let filter = params(filter)?;
     let Json(mut answer) = list(&lead, query, |_| Vec::new()).await?;
-    if !lead
-        .replica
-        .read(|base| base.meta().supports(Feature::ScaleHistory))
-    {
-        answer.warnings.push(
-            "events may be missing until every lead is upgraded: see weft lead list".to_owned(),
-        );
-    }
     let (log, now_ms) = (lead.events(), lead.clock.now_ms());
     let matches = log.events().filter(|(version, it)| {
         is_visible(&scope, it)

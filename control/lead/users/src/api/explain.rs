@@ -162,7 +162,7 @@ async fn explained(
         sentences: BTreeMap::new(),
         scores: BTreeMap::new(),
         now_ms: Some(now_ms),
-        warnings: unlisted.into_iter().chain(missing(lead, fresh)).collect(),
+        warnings: unlisted.into_iter().chain(missing(fresh)).collect(),
         index,
         stale: fresh.stale,
         age_ms: fresh.age_ms,

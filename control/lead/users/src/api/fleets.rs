@@ -9,7 +9,6 @@ use control_api::{
     http::{Changed, List, Problem, ReadQuery},
 };
 use control_model::{
-    feature::Feature,
     goal::Application,
     name::{AppName, Name},
 };
@@ -20,8 +19,7 @@ use weft_lead_clusters::fleet::fleet;
 use weft_lead_leader::Lead;
 
 use super::{
-    Answer, JsonBody, Read, Shared, change, check_level, count, json_body, list, parse_name, read,
-    scope::Scope,
+    Answer, JsonBody, Read, Shared, change, count, json_body, list, parse_name, read, scope::Scope,
 };
 use crate::idempotency::Key;
 
@@ -74,7 +72,6 @@ pub(super) async fn steer(
     body: JsonBody<FleetRequest>,
 ) -> Answer<Changed> {
     let wish = json_body(body)?;
-    check_level(&lead, "fleets", Feature::Fleets.level())?;
     let step = match (wish.action, wish.revision) {
         (FleetAction::Rollback, revision) => FleetStep::RollBack(revision),
         (_, Some(revision)) => {
@@ -111,7 +108,6 @@ pub(super) async fn set_values(
     body: JsonBody<ValuesRequest>,
 ) -> Answer<ValuesResult> {
     let ValuesRequest { values } = json_body(body)?;
-    check_level(&lead, "a cluster's values", Feature::Fleets.level())?;
     let name: Name = parse_name("cluster", &name)?;
     let (request, cluster) = (key.request(format!("{values:?}").as_bytes()), name.clone());
     let Json(Changed { changed, index }) =

@@ -6,7 +6,6 @@ use control_api::{
     rollout::{RollbackRequest, Scaling, ServiceRevision},
 };
 use control_model::{
-    feature::Feature,
     goal::{
         Service, Spread,
         fields::{Value, View},
@@ -18,7 +17,7 @@ use control_state::{
 };
 
 use super::{
-    Answer, JsonBody, Read, Shared, change, check_level, json_body, list, parse_name,
+    Answer, JsonBody, Read, Shared, change, json_body, list, parse_name,
     rollouts::{known, no_application, no_service},
     scope::Scope,
     show::cause,
@@ -203,7 +202,6 @@ pub(super) async fn roll_back(
     wish: JsonBody<RollbackRequest>,
 ) -> Answer<Changed> {
     let RollbackRequest { revision } = json_body(wish)?;
-    check_level(&lead, "rollbacks", Feature::Rollouts.level())?;
     let service = known(&lead, path).await?;
     if !scope.is_admin() {
         (lead.replica).read(|base| base.check_rollback(&service, revision))?;

@@ -73,7 +73,7 @@ pub(super) async fn create(
             .read(|base| base.meta().supports(Feature::Sites))
     });
     let invite = InviteMany {
-        name: checked_name(&lead, &name)?,
+        name: parse_name("name", &name)?,
         hash: wish.hash,
         lasts_ms: minutes * 60_000,
         uses: wish.uses,
@@ -91,15 +91,6 @@ pub(super) async fn revoke(
     key: Key,
     Path(name): Path<String>,
 ) -> Answer<Changed> {
-    let name = checked_name(&lead, &name)?;
+    let name = parse_name("name", &name)?;
     change(&lead, &key.request(b""), Command::RevokeJoinString { name }).await
-}
-
-fn checked_name(lead: &Lead, name: &str) -> Result<Name, Refusal> {
-    check_level(
-        lead,
-        "reusable join strings",
-        Feature::ReusableJoins.level(),
-    )?;
-    parse_name("name", name)
 }

@@ -12,7 +12,6 @@ use control_api::http::{
     Traffic,
 };
 use control_model::{
-    feature::Feature,
     goal::{self, Autoscale, Bandwidth, Latency, PolicyName},
     name::ServiceName,
     placement::Measurements,
@@ -33,17 +32,10 @@ const LEADER_TIMEOUT: Duration = Duration::from_secs(2);
 /// A lead that has not heard of its group for this long has missed several rounds of measurements.
 const OUT_OF_TOUCH_MS: u64 = 15_000;
 
-const OLDER_LEADS: &str = "measurements are missing until every lead is upgraded, and placement uses the declared figures: see weft lead list";
 const NO_LEADER: &str = "current measurements are missing: the leader does not answer";
 
 /// The reason why this lead's copy of the planner's measurements is empty or old, if it is.
-pub(super) fn missing(lead: &Lead, fresh: Freshness) -> Option<String> {
-    if !lead
-        .replica
-        .read(|base| base.meta().supports(Feature::Measurements))
-    {
-        return Some(OLDER_LEADS.to_owned());
-    }
+pub(super) fn missing(fresh: Freshness) -> Option<String> {
     let is_old = fresh.age_ms.is_none_or(|age_ms| age_ms > OUT_OF_TOUCH_MS);
     is_old.then(|| NO_LEADER.to_owned())
 }
@@ -55,7 +47,7 @@ pub(super) async fn from_leader<T: Default>(
     request: impl Future<Output = Result<T, AskError>>,
     warnings: &mut Vec<String>,
 ) -> T {
-    let lack = match missing(lead, fresh) {
+    let lack = match missing(fresh) {
         Some(lack) => lack,
         None => match timeout(LEADER_TIMEOUT, request).await {
             Ok(Ok(figures)) => return figures,

@@ -9,7 +9,6 @@ use axum::{
 use control_api::http::{Changed, List, Migration, MigrationRequest, Move, Problem, ReadQuery};
 use control_model::{
     copy::CopyName,
-    feature::Feature,
     host::NodePath,
     mover::TransferLimits,
     name::{Name, Slot},
@@ -29,7 +28,7 @@ use weft_lead_access::{caller::Authorisation, problem::Refusal};
 use weft_lead_leader::Lead;
 
 use super::{
-    Answer, JsonBody, Read, Shared, change, changed, check_level, json_body, list, parse_name,
+    Answer, JsonBody, Read, Shared, change, changed, json_body, list, parse_name,
     rollouts::no_application,
     scope::Scope,
     show,
@@ -62,23 +61,18 @@ pub(super) async fn moves(
     query: Read,
 ) -> Answer<List<Move>> {
     let name = scope.application("application", &format!("{namespace}/{application}"))?;
-    let (mut is_known, mut is_recorded) = (false, false);
+    let mut is_known = false;
     let moves = list(&lead, query, |base| {
         is_known = base.applications().contains_key(&name);
-        is_recorded = base.meta().supports(Feature::MoveHistory);
         let now_ms = lead.clock.now_ms();
         base.applications()
             .moves_of(&name)
             .map(|it| ended(it, now_ms))
             .collect()
     });
-    let Json(mut moves) = moves.await?;
+    let Json(moves) = moves.await?;
     if !is_known {
         return Err(no_application(&name));
-    }
-    if !is_recorded {
-        let warning = "moves are recorded only once every lead is upgraded: see weft lead list";
-        moves.warnings.push(warning.to_owned());
     }
     Ok(Json(moves))
 }
@@ -146,7 +140,7 @@ pub(super) async fn migrate(
                 "says where the slot starts, and on what: leave to empty, and snapshot out",
             ));
         }
-        let copy = copy_name(&lead, text)?;
+        let copy = copy_name(text)?;
         return change(&lead, &request, Command::UseCopy { slot, copy }).await;
     }
     if let Some(to) = &to {
@@ -155,10 +149,9 @@ pub(super) async fn migrate(
     let leaves_data = lead.replica.read(|base| {
         data::data_of(base, &slot).is_some_and(|it| {
             node.is_some() || Some(&it.cluster) != to.as_ref() || copies::is_split(base, &slot)
-        }) && base.meta().supports(Feature::Transfers)
+        })
     });
     if wish.snapshot.is_some() || leaves_data && !wish.abandon_data {
-        check_level(&lead, "backups of volumes", Feature::VolumeBackups.level())?;
         let key = weft_lead_authority::random::<32>()
             .map_err(|error| Refusal::field("slot", &wish.slot, error))?;
         let start = StartTransfer {
@@ -173,20 +166,12 @@ pub(super) async fn migrate(
         return change(&lead, &request, Command::StartTransfer(Box::new(start))).await;
     }
     let has_data = lead.replica.read(|base| {
-        let goal = base
-            .applications()
-            .goal(&slot.service)
-            .filter(|_| base.meta().supports(Feature::Volumes));
+        let goal = base.applications().goal(&slot.service);
         goal.is_some_and(|goal| goal.runtime.local_volumes().next().is_some())
             || data::has_image_volumes(base, &slot)
             || data::has_own_host_path(base, &slot.service)
     });
     if let (Some(cluster), Some(_), true) = (&to, &node, wish.abandon_data && has_data) {
-        check_level(
-            &lead,
-            "moves to a node without data",
-            Feature::Generations.level(),
-        )?;
         let to = CopyName {
             cluster: cluster.clone(),
             node,

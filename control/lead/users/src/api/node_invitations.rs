@@ -8,14 +8,13 @@ use control_api::{
     http::{Changed, InvitationRequest, Problem},
     join::AgentListener,
 };
-use control_model::{feature::Feature, name::Name};
+use control_model::name::Name;
 use control_state::{clusters::Cluster, command::Command, outcome};
 use weft_lead_access::problem::Refusal;
 use weft_lead_leader::Lead;
 
 use super::{
-    Answer, JsonBody, Shared, change, check_level, clusters::checked_invitation, parse_name,
-    scope::Scope,
+    Answer, JsonBody, Shared, change, clusters::checked_invitation, parse_name, scope::Scope,
 };
 use crate::idempotency::Key;
 
@@ -31,7 +30,7 @@ pub(super) async fn agent(
     Path(cluster): Path<String>,
 ) -> Answer<AgentListener> {
     lead.catch_up().await?;
-    let cluster = checked_cluster(&lead, &cluster)?;
+    let cluster: Name = parse_name("cluster", &cluster)?;
     let found = lead
         .replica
         .read(|base| base.clusters().get(&cluster).map(listener));
@@ -71,9 +70,8 @@ pub(super) async fn invite(
             ("sealed", "..."),
             "only an admin invites a lead: leave --as-lead out",
         )?;
-        check_level(&lead, "joining as a lead", Feature::TakeOver.level())?;
     }
-    let cluster = checked_cluster(&lead, &cluster)?;
+    let cluster: Name = parse_name("cluster", &cluster)?;
     let open = lead.replica.read(|base| {
         let all = base.access().security().node_invitations.values();
         all.filter(|it| {
@@ -105,11 +103,6 @@ pub(super) async fn withdraw(
     key: Key,
     Path(cluster): Path<String>,
 ) -> Answer<Changed> {
-    let cluster = checked_cluster(&lead, &cluster)?;
+    let cluster: Name = parse_name("cluster", &cluster)?;
     change(&lead, &key.request(b""), Command::WithdrawNodes { cluster }).await
-}
-
-fn checked_cluster(lead: &Lead, name: &str) -> Result<Name, Refusal> {
-    check_level(lead, "joining hosts", Feature::Hosts.level())?;
-    parse_name("cluster", name)
 }

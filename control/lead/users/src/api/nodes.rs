@@ -8,9 +8,7 @@ use control_api::{
     rollout::NAMED,
     volume::DrainQuery,
 };
-use control_model::{
-    feature::Feature, host::NodePath, name::Slot, placement::Reservation, table::BindingState,
-};
+use control_model::{host::NodePath, name::Slot, placement::Reservation, table::BindingState};
 use control_planner::plan::drain_obstacle;
 use control_state::{
     base::KnowledgeBase,
@@ -26,16 +24,12 @@ use control_state::{
 use weft_lead_access::problem::Refusal;
 use weft_lead_leader::Lead;
 
-use super::{
-    Answer, FOLLOW, Read, Shared, bad_query, change, changed, check_level, read, scope::Scope,
-};
+use super::{Answer, FOLLOW, Read, Shared, bad_query, change, changed, read, scope::Scope};
 use crate::idempotency::Key;
 
 type NodeParts = Path<(String, String)>;
 
-/// Parses a node's name, if the leads know these routes' commands.
-fn node_path(lead: &Lead, Path((cluster, node)): NodeParts) -> Result<NodePath, Refusal> {
-    check_level(lead, "draining and removing nodes", Feature::Hosts.level())?;
+fn node_path(Path((cluster, node)): NodeParts) -> Result<NodePath, Refusal> {
     let text = format!("{cluster}/{node}");
     let path = text.parse::<NodePath>();
     path.map_err(|error| Refusal::field("node", &text, error.to_string()))
@@ -60,7 +54,7 @@ pub(super) async fn drain(
     query: Result<Query<DrainQuery>, QueryRejection>,
 ) -> Answer<Changed> {
     let Query(query) = query.map_err(|error| bad_query(&error))?;
-    let (node, data) = (node_path(&lead, parts)?, data(&scope, query.abandon_data)?);
+    let (node, data) = (node_path(parts)?, data(&scope, query.abandon_data)?);
     let request = key.request(format!("{data:?}").as_bytes());
     change(&lead, &request, Command::DrainNode { node, data }).await
 }
@@ -70,7 +64,7 @@ pub(super) async fn drain(
     params(("cluster" = String, Path), ("node" = String, Path)),
     responses((status = 200, body = Changed), (status = 404, body = Problem), (status = 409, body = Problem)))]
 pub(super) async fn undrain(State(lead): Shared, key: Key, parts: NodeParts) -> Answer<Changed> {
-    let node = node_path(&lead, parts)?;
+    let node = node_path(parts)?;
     change(&lead, &key.request(b""), Command::UndrainNode { node }).await
 }
 
@@ -87,10 +81,10 @@ pub(super) async fn remove(
     query: Result<Query<NodeRemovalQuery>, QueryRejection>,
 ) -> Answer<Changed> {
     let Query(query) = query.map_err(|error| bad_query(&error))?;
-    let (node, data) = (node_path(&lead, parts)?, data(&scope, query.abandon_data)?);
+    let (node, data) = (node_path(parts)?, data(&scope, query.abandon_data)?);
     let request = key.request(format!("{data:?}").as_bytes());
     let command = Command::RemoveNode { node, data };
-    let mut done = lead.propose(request.once(&lead, vec![command])?).await?;
+    let mut done = lead.propose(request.once(&lead, vec![command])).await?;
     lead.replica.reach(done.index, FOLLOW).await;
     // The reason for keeping a volume may name the cluster of its other copy.
     if let Some(Err(outcome::Refusal::NodeInUse { node, problem })) = done.outcomes.first_mut()
@@ -114,7 +108,7 @@ pub(super) async fn progress(
     query: Read,
 ) -> Answer<NodeDrain> {
     scope.check_unconfined()?;
-    let (path, now_ms) = (node_path(&lead, parts)?, lead.log_now_ms());
+    let (path, now_ms) = (node_path(parts)?, lead.log_now_ms());
     let found = read(&lead, query, |base, _| {
         node_drain(base, &scope, &path, now_ms)
     })

@@ -7,7 +7,6 @@ use control_api::{
     rollout::NAMED,
 };
 use control_model::{
-    feature::Feature,
     goal::Tier,
     name::{Name, ServiceName},
     paths::{is_behind_nat, is_public},
@@ -79,7 +78,7 @@ pub(super) fn are_between_nats(base: &KnowledgeBase, from: &Name, to: &Name) -> 
 /// A node's own report of each peer, by name. The last report of a node that is not ready proves nothing.
 pub(super) fn of_node(base: &KnowledgeBase, cluster: &Name, node: &Node) -> Vec<NodePath> {
     let report = &node.report;
-    if !base.meta().supports(Feature::Paths) || !report.ready {
+    if !report.ready {
         return Vec::new();
     }
     let path = |number: u32| {
@@ -114,11 +113,8 @@ pub(super) fn of_node(base: &KnowledgeBase, cluster: &Name, node: &Node) -> Vec<
     paths
 }
 
-pub(super) fn summary(base: &KnowledgeBase) -> Option<PathSummary> {
-    let census = base
-        .meta()
-        .supports(Feature::Paths)
-        .then(|| PathCensus::of(base))?;
+pub(super) fn summary(base: &KnowledgeBase) -> PathSummary {
+    let census = PathCensus::of(base);
     let groups = census.indirect.iter();
     let broken = groups.filter(|(_, _, (counts, _))| counts.unreachable > 0);
     let mut broken = Vec::from_iter(broken);
@@ -159,13 +155,13 @@ pub(super) fn summary(base: &KnowledgeBase) -> Option<PathSummary> {
             });
         }
     }
-    Some(PathSummary {
+    PathSummary {
         direct: census.all.direct,
         relayed: census.all.relayed,
         unreachable: census.all.unreachable,
         breaks: breaks.collect(),
         relayed_examples,
-    })
+    }
 }
 
 /// One note for each link of a service whose ready instances do not reach their callee.

@@ -101,7 +101,7 @@ pub(super) async fn plan(
         })?;
         let mut plan = show(outcome, &scenario.goals, index, limit);
         plan.applications.extend(fleets);
-        let lack = missing(&lead, fresh);
+        let lack = missing(fresh);
         plan.lacks_measurements = lack.is_some();
         plan.warnings
             .extend(losses.into_iter().chain(defaults).chain(lack));

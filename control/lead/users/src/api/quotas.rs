@@ -2,16 +2,12 @@
 
 use axum::extract::{Path, State};
 use control_api::http::{Amounts, Changed, List, Quota, ReadQuery};
-use control_model::{feature::Feature, name::Name};
+use control_model::name::Name;
 use control_state::{access, base::KnowledgeBase, command::Command, query::namespaces};
 use weft_lead_access::problem::Refusal;
 
-use super::{
-    Answer, JsonBody, Read, Shared, change, check_level, json_body, list, parse_name, scope::Scope,
-};
+use super::{Answer, JsonBody, Read, Shared, change, json_body, list, parse_name, scope::Scope};
 use crate::idempotency::Key;
-
-const WHAT: &str = "quotas";
 
 pub(super) fn namespace(text: &str) -> Result<Name, Refusal> {
     parse_name("namespace", text)
@@ -75,7 +71,6 @@ pub(super) async fn set(
     wish: JsonBody<Amounts>,
 ) -> Answer<Changed> {
     let wish = json_body(wish)?;
-    check_level(&lead, WHAT, Feature::Base.level())?;
     let quota = access::Quota {
         applications: wish.applications,
         instances: wish.instances,
@@ -100,7 +95,6 @@ pub(super) async fn remove(
     key: Key,
     Path(name): Path<String>,
 ) -> Answer<Changed> {
-    check_level(&lead, WHAT, Feature::Base.level())?;
     let command = Command::RemoveQuota {
         namespace: namespace(&name)?,
     };

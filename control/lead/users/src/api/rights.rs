@@ -12,21 +12,13 @@ use weft_lead_access::problem::Refusal;
 use super::{Answer, Read, Shared, change, check_level, list, quotas::namespace, scope::Scope};
 use crate::idempotency::Key;
 
-/// A right's name in a refusal, and the feature that brings it.
-type Right = (&'static str, Feature);
-const PUBLISHING: Right = ("published ports", Feature::PublishedPorts);
-const PRIVILEGES: Right = ("privileges", Feature::ContainerOptions);
-const RESTRICTIONS: Right = ("restricted namespaces", Feature::Restrictions);
-
 /// A request about the namespace in its path.
 type Request = (Shared, Key, Path<String>);
 
 async fn set(
     (State(lead), key, Path(name)): Request,
-    (subject, feature): Right,
     command: fn(Name) -> Command,
 ) -> Answer<Changed> {
-    check_level(&lead, subject, feature.level())?;
     change(&lead, &key.request(b""), command(namespace(&name)?)).await
 }
 
@@ -61,7 +53,7 @@ pub(super) async fn publishers(
     responses((status = 200, body = Changed)))]
 pub(super) async fn allow_publishing(request: Request) -> Answer<Changed> {
     let command = |namespace| Command::AllowPublishing { namespace };
-    set(request, PUBLISHING, command).await
+    set(request, command).await
 }
 
 /// Closes the published ports of a namespace, and refuses new ones.
@@ -69,7 +61,7 @@ pub(super) async fn allow_publishing(request: Request) -> Answer<Changed> {
     responses((status = 200, body = Changed)))]
 pub(super) async fn deny_publishing(request: Request) -> Answer<Changed> {
     let command = |namespace| Command::DenyPublishing { namespace };
-    set(request, PUBLISHING, command).await
+    set(request, command).await
 }
 
 /// The namespaces whose containers may have devices and privileges.
@@ -104,7 +96,7 @@ pub(super) async fn privileged_namespaces(
     responses((status = 200, body = Changed)))]
 pub(super) async fn allow_privileges(request: Request) -> Answer<Changed> {
     let command = |namespace| Command::AllowPrivileges { namespace };
-    set(request, PRIVILEGES, command).await
+    set(request, command).await
 }
 
 /// Takes that back. It is refused while a service of the namespace has any.
@@ -112,7 +104,7 @@ pub(super) async fn allow_privileges(request: Request) -> Answer<Changed> {
     responses((status = 200, body = Changed)))]
 pub(super) async fn deny_privileges(request: Request) -> Answer<Changed> {
     let command = |namespace| Command::DenyPrivileges { namespace };
-    set(request, PRIVILEGES, command).await
+    set(request, command).await
 }
 
 /// The restricted namespaces.
@@ -137,7 +129,7 @@ pub(super) async fn restricted_namespaces(
     responses((status = 200, body = Changed), (status = 409, body = Problem)))]
 pub(super) async fn restrict(request: Request) -> Answer<Changed> {
     let command = |namespace| Command::Restrict { namespace };
-    set(request, RESTRICTIONS, command).await
+    set(request, command).await
 }
 
 /// Lifts the restriction of a namespace.
@@ -145,7 +137,7 @@ pub(super) async fn restrict(request: Request) -> Answer<Changed> {
     responses((status = 200, body = Changed)))]
 pub(super) async fn unrestrict(request: Request) -> Answer<Changed> {
     let command = |namespace| Command::Unrestrict { namespace };
-    set(request, RESTRICTIONS, command).await
+    set(request, command).await
 }
 
 /// The namespaces whose deployers have rights beyond them.

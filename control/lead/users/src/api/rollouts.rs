@@ -8,10 +8,7 @@ use control_api::{
     http::{Changed, Problem, ReadQuery},
     rollout::{Rollout, ScaleRequest},
 };
-use control_model::{
-    feature::Feature,
-    name::{AppName, ServiceName},
-};
+use control_model::name::{AppName, ServiceName};
 use control_planner::{
     health::{Judge, caller_warnings},
     plan::Lookahead,
@@ -21,9 +18,7 @@ use weft_lead_access::problem::Refusal;
 use weft_lead_clusters::rollout::{add_moves, rollout};
 use weft_lead_leader::Lead;
 
-use super::{
-    Answer, JsonBody, Read, Shared, Users, change, check_level, json_body, parse_name, read,
-};
+use super::{Answer, JsonBody, Read, Shared, Users, change, json_body, parse_name, read};
 use crate::idempotency::Key;
 
 /// Maximum number of names in a hint.
@@ -69,7 +64,6 @@ pub(super) async fn restart(
     key: Key,
     Path(path): Path<(String, String, String)>,
 ) -> Answer<Changed> {
-    check_level(&lead, "restarts", Feature::Restarts.level())?;
     let service = known(&lead, path).await?;
     let request = key.request(b"");
     change(&lead, &request, Command::Restart { service }).await
@@ -88,7 +82,6 @@ pub(super) async fn scale(
     wish: JsonBody<ScaleRequest>,
 ) -> Answer<Changed> {
     let ScaleRequest { replicas } = json_body(wish)?;
-    check_level(&lead, "scaling", Feature::Restarts.level())?;
     let service = known(&lead, path).await?;
     let request = key.request(replicas.to_string().as_bytes());
     change(&lead, &request, Command::Scale { service, replicas }).await

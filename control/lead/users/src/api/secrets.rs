@@ -22,8 +22,6 @@ use super::{
 };
 use crate::idempotency::{Key, Request};
 
-const WHAT: &str = "secrets";
-
 fn names((namespace, name): &(String, String)) -> Result<(Name, Name), Refusal> {
     let namespace = parse_name("namespace", namespace)?;
     Ok((namespace, parse_name("name", name)?))
@@ -79,7 +77,6 @@ pub(super) async fn set(
 ) -> Answer<Changed> {
     let Query(query) = query.map_err(|error| bad_query(&error))?;
     let application = optional_name("application", query.application.as_deref())?;
-    check_level(&lead, WHAT, Feature::Secrets.level())?;
     let (namespace, name) = names(&path)?;
     if value.is_empty() {
         return Err(Refusal::field("body", "", "the value is empty"));
@@ -87,14 +84,11 @@ pub(super) async fn set(
     check_off_hosts(&lead, &scope, &namespace, &name).await?;
     let request = key.request(&value);
     let value = Value::new(&value);
-    let can_stage = (lead.replica).read(|base| base.meta().supports(Feature::SecretRevisions));
-    let history = application
-        .filter(|_| can_stage)
-        .map(|application| History {
-            application,
-            earlier: BTreeMap::new(),
-            is_staged: false,
-        });
+    let history = application.map(|application| History {
+        application,
+        earlier: BTreeMap::new(),
+        is_staged: false,
+    });
     change(&lead, &request, command(namespace, name, value, history)).await
 }
 
@@ -168,7 +162,6 @@ pub(super) async fn remove(
     key: Key,
     Path(path): Path<(String, String)>,
 ) -> Answer<Changed> {
-    check_level(&lead, WHAT, Feature::Secrets.level())?;
     let (namespace, name) = names(&path)?;
     let request = key.request(b"");
     change(&lead, &request, Command::DeleteSecret { namespace, name }).await

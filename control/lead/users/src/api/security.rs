@@ -8,14 +8,12 @@ use control_api::http::{
     AuditEntry, AuditQuery, Changed, List, ReadQuery, Revocation, RevocationRequest,
     RevocationResult, Token, TokenRequest,
 };
-use control_model::{feature::Feature, name::Name};
+use control_model::name::Name;
 use control_state::{access::check_hash, base::KnowledgeBase, command::Command};
 use weft_identity::{Access, Identity, Role};
 use weft_lead_access::problem::Refusal;
 
-use super::{
-    Answer, JsonBody, Read, Shared, bad_query, change, check_level, json_body, list, parse_name,
-};
+use super::{Answer, JsonBody, Read, Shared, bad_query, change, json_body, list, parse_name};
 use crate::idempotency::Key;
 
 mod aftermath;
@@ -23,8 +21,6 @@ mod aftermath;
 /// The longest life of a token, days.
 const DAYS: u64 = 365;
 const DAY_MS: u64 = 86_400_000;
-
-const WHAT: &str = "tokens and revocations";
 
 fn name(text: &str) -> Result<Name, Refusal> {
     parse_name("name", text)
@@ -68,10 +64,6 @@ pub(super) async fn create_token(
         return Err(Refusal::field("days", &wish.days.to_string(), rule));
     }
     check_hash("hash", &wish.hash)?;
-    check_level(&lead, WHAT, Feature::Base.level())?;
-    if matches!(access, Access::Operator { .. }) {
-        check_level(&lead, "an operator's token", Feature::Operators.level())?;
-    }
     let command = Command::CreateToken {
         name: name(&wish.name)?,
         hash: wish.hash.clone(),
@@ -90,7 +82,6 @@ pub(super) async fn revoke_token(
     key: Key,
     Path(token): Path<String>,
 ) -> Answer<Changed> {
-    check_level(&lead, WHAT, Feature::Base.level())?;
     let command = Command::RevokeToken {
         name: name(&token)?,
     };
@@ -141,7 +132,6 @@ pub(super) async fn revoke(
     if let Some(certificate) = &wish.certificate {
         check_hash("certificate", certificate)?;
     }
-    check_level(&lead, WHAT, Feature::Base.level())?;
     let mesh = lead
         .replica
         .read(|base| base.meta().mesh().map(|mesh| mesh.name.clone()));

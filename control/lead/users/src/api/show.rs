@@ -17,7 +17,6 @@ use control_model::{
         ClusterFacts, Figure,
         stated::{Fact, StatedFacts},
     },
-    feature::Feature,
     goal::{Protocol, runtime::ProgramSource},
     label::Class,
     name::{AppName, Atom, Name, ServiceName, Slot},
@@ -473,8 +472,7 @@ pub(super) fn clusters(base: &KnowledgeBase, measured: &Measurements, now_ms: u6
                     is_full: it.is_full,
                 }),
             );
-        let is_learnt = base.meta().supports(Feature::Availability);
-        shown.downtime_ppm = is_learnt.then(|| it.downtime_ppm(now_ms));
+        shown.downtime_ppm = Some(it.downtime_ppm(now_ms));
         for figure in &mut shown.figures {
             figure.age_ms = figure.read_ms.map(|ms| now_ms.saturating_sub(ms));
         }
@@ -719,7 +717,7 @@ pub(super) async fn status(lead: &Lead) -> Status {
             age_ms,
             version: env!("CARGO_PKG_VERSION").to_owned(),
             level: base.meta().level(),
-            paths: paths::summary(base),
+            paths: Some(paths::summary(base)),
             lost_history: super::lost_history::summary(base),
         }
     })

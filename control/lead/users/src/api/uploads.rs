@@ -13,15 +13,14 @@ use control_api::{
     call::{ImagePush, UploadOffer, UploadQuery},
     http::Changed,
 };
-use control_model::{feature::Feature, image::short_name};
+use control_model::image::short_name;
 use control_state::command::Command;
 use futures::{StreamExt, stream};
 use tokio::sync::mpsc;
 use weft_lead_access::{caller::Authorisation, limits::Limits, problem::Refusal};
 
 use super::{
-    Answer, JsonBody, Shared, Users, bad_query, calls::take_place, change, check_level, json_body,
-    quotas,
+    Answer, JsonBody, Shared, Users, bad_query, calls::take_place, change, json_body, quotas,
 };
 use crate::idempotency::Key;
 
@@ -46,7 +45,6 @@ pub(super) async fn upload(
         bytes,
     };
     let place = take_place(limits, &asking)?;
-    check_level(&lead, "uploads", Feature::Uploads.level())?;
     let body = body
         .into_data_stream()
         .scan((), |(), part| ready(part.ok()));
@@ -72,7 +70,6 @@ pub(super) async fn push_image(
 ) -> Answer<Changed> {
     let push = json_body(body)?;
     let namespace = quotas::namespace(&namespace)?;
-    check_level(&lead, "pushed images", Feature::Uploads.level())?;
     let request = key.request(format!("{push:?}").as_bytes());
     let ImagePush { name, digest } = push;
     let is_it = |image: &String| short_name(image) == short_name(&name);

@@ -7,7 +7,6 @@ use control_api::{
 };
 use control_model::{
     copy::CopyName,
-    feature::Feature,
     name::{Name, Slot},
 };
 use control_state::{
@@ -20,8 +19,8 @@ use weft_lead_access::problem::Refusal;
 use weft_lead_leader::Lead;
 
 use super::{
-    Answer, Read, Shared, bad_query, change, check_level, count, list, page::Page, parse_name,
-    read, scope::Scope, show,
+    Answer, Read, Shared, bad_query, change, count, list, page::Page, parse_name, read,
+    scope::Scope, show,
 };
 use crate::idempotency::Key;
 
@@ -104,10 +103,7 @@ fn volume(base: &KnowledgeBase, slot: &Slot, record: &VolumeRecord) -> Volume {
             .flatten())
         .find(|it| *it.1 == control_model::volume::VolumeId::of(slot, &record.name))
         .map(|it| it.0.to_string()),
-        copy: base
-            .meta()
-            .supports(Feature::Generations)
-            .then(|| copies::copy_name(base, record).to_string()),
+        copy: Some(copies::copy_name(base, record).to_string()),
         used_ms: record.copy.used_s.map(|it| it.saturating_mul(1_000)),
         problem: base.volumes().copy_problem(slot, record).map(str::to_owned),
         cluster: record.cluster.to_string(),
@@ -149,28 +145,18 @@ pub(super) async fn remove(
     let parse = |field, text: Option<&String>| -> Result<Option<Name>, Refusal> {
         text.map(|text| parse_name(field, text)).transpose()
     };
-    let copy = query
-        .copy
-        .as_deref()
-        .map(|it| copy_name(&lead, it))
-        .transpose()?;
+    let copy = query.copy.as_deref().map(|it| copy_name(it)).transpose()?;
     let command = Command::DeleteVolume {
         copy,
         slot,
         name: parse("name", query.name.as_ref())?,
         cluster: parse("cluster", query.cluster.as_ref())?,
     };
-    check_level(&lead, "volumes", Feature::Volumes.level())?;
     let request = key.request(format!("{query:?}").as_bytes());
     change(&lead, &request, command).await
 }
 
-pub(super) fn copy_name(lead: &Lead, text: &str) -> Result<CopyName, Refusal> {
-    check_level(
-        lead,
-        "copies of volumes by name",
-        Feature::Generations.level(),
-    )?;
+pub(super) fn copy_name(text: &str) -> Result<CopyName, Refusal> {
     text.parse()
         .map_err(|error| Refusal::field("copy", text, error))
 }
@@ -189,7 +175,6 @@ pub(super) fn slot(
     params(("namespace" = String, Path), ("application" = String, Path), ("service" = String, Path), ("instance" = u32, Path)),
     responses((status = 200, body = Changed), (status = 404, body = Problem), (status = 409, body = Problem)))]
 pub(super) async fn back_up(State(lead): Shared, key: Key, parts: SlotParts) -> Answer<Changed> {
-    check_level(&lead, "backups of volumes", Feature::VolumeBackups.level())?;
     change(
         &lead,
         &key.request(b""),

@@ -20,7 +20,6 @@ fn it_becomes_a_checked_type_and_the_service_starts_with_its_minimum() {
     let least = service(&format!("{SERVER}autoscale: {{ max: 8, cpu: 150% }}"));
     assert_eq!((least.autoscale.unwrap().min, least.replicas), (1, 1));
     let application = parse(&file(&format!("{SERVER}{all}"))).unwrap().remove(0);
-    assert_eq!(application.level(), Feature::Autoscaling.level());
     assert_eq!(application.warnings(), [""; 0]);
 }
 

@@ -8,19 +8,14 @@ fn application(fields: &str) -> Application {
 }
 
 #[test]
-fn priority_and_partition_need_leads_that_know_them() {
+fn priority_and_partition_are_stored_only_if_given() {
     let plain = application("partition: {}");
-    assert_eq!((plain.priority, plain.level()), (0, 0));
     let stored = serde_json::to_string(&plain).unwrap();
     assert!(!stored.contains("priority") && !stored.contains("partition"));
 
     let low = application("priority: -5");
-    assert_eq!(
-        (low.priority, low.level()),
-        (-5, Feature::Priorities.level())
-    );
+    assert_eq!(low.priority, -5);
     let north = application("partition: { zone: north }");
-    assert_eq!(north.level(), Feature::Partitions.level());
     assert_eq!(north.partition.unwrap()["zone"], "north");
 }
 
@@ -68,37 +63,14 @@ fn a_wrong_location_toleration_or_distance_is_refused_by_its_field() {
 }
 
 #[test]
-fn the_fields_of_level_13_need_leads_that_know_them() {
-    for fields in [
-        "outlierDetection: false",
-        "tolerationSeconds: 5m",
-        "constraints: { location: { latitude: -33.9, longitude: 18, maxDistance: 1.5km } }",
-        "ports: [{ name: p, port: 80 }]\n      autoscale: { max: 2, responseTime: 200ms }",
-    ] {
-        assert_eq!(parse(&file(fields)).unwrap()[0].level(), 13, "{fields}");
-    }
-}
-
-#[test]
-fn closing_connections_needs_leads_of_level_15() {
-    let goals = parse(&file("closeConnectionsOnUnready: true")).unwrap();
-    assert_eq!(goals[0].level(), 15);
-}
-
-#[test]
-fn only_a_goal_with_expressions_stores_them_and_needs_leads_that_know_them() {
+fn only_a_goal_with_expressions_stores_them() {
     let plain = parse(&file("constraints: { matchExpressions: [] }")).unwrap();
-    assert_eq!(plain[0].level(), 0);
     assert!(
         !serde_json::to_string(&plain)
             .unwrap()
             .contains("expressions")
     );
     let fields = "constraints: { matchExpressions: [{ key: a.io/b, operator: In, values: [7] }] }";
-    assert_eq!(
-        parse(&file(fields)).unwrap()[0].level(),
-        Feature::Classes.level()
-    );
     assert_eq!(
         serde_json::to_string(&service(fields).constraints.expressions).unwrap(),
         r#"[{"key":"a.io/b","operator":"In","values":["7"]}]"#

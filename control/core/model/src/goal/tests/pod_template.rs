@@ -12,7 +12,6 @@ fn a_template_is_kept_with_its_types_and_runs_the_image() {
         metadata: { annotations: { port: "80" } }"#;
     let runtime = service(written).runtime;
     assert!(runtime.in_image);
-    assert_eq!(runtime.container_field(), Some("podTemplate"));
     assert_eq!(
         runtime.pod_template.unwrap().0,
         r#"{"metadata":{"annotations":{"port":"80"}},"spec":{"hostPID":false,"volumes":[{"name":"tls","secret":{"defaultMode":288,"items":[{"mode":256}]}}]}}"#
@@ -81,8 +80,6 @@ fn only_a_slots_own_volume_describes_a_claim() {
         (own.size, own.storage_class.as_deref()),
         (Some(Bytes::new(2 << 30)), Some("fast"))
     );
-    let level = parse(&file(&described)).unwrap()[0].level();
-    assert_eq!(level, Feature::PodTemplates.level());
     for (fields, wanted) in [
         ("size: 0Gi", "size: \"0Gi\" is not valid"),
         ("storageClassName: A", "storageClassName: \"A\" is not"),

@@ -1,7 +1,6 @@
 //! Valid and invalid runtime settings.
 
 use super::super::{Application, parse, runtime::ProbeCheck};
-use crate::feature::Feature;
 
 fn service(fields: &str) -> String {
     format!(
@@ -50,20 +49,7 @@ fn kubernetes_names_of_probes_are_known_too() {
 }
 
 #[test]
-fn leads_of_the_first_release_are_told_of_nothing_that_they_would_forget() {
-    assert_eq!(parsed("replicas: 2").level(), 0);
-    for field in ["pinned: true", "startupSeconds: 60", "limits: { cpu: 1 }"] {
-        assert_eq!(
-            parsed(field).level(),
-            Feature::RuntimeFields.level(),
-            "{field}"
-        );
-    }
-    let gossip = service("replicas: 3") + "  links: [{ from: db, to: db }]\n";
-    assert_eq!(
-        parse(&gossip).unwrap().remove(0).level(),
-        Feature::RuntimeFields.level()
-    );
+fn fields_that_are_left_out_are_not_stored() {
     let text = serde_json::to_string(&parsed("replicas: 2")).unwrap();
     assert!(
         !text.contains("runtime") && !text.contains("pinned"),

@@ -47,28 +47,6 @@ fn they_become_checked_types() {
 }
 
 #[test]
-fn each_needs_leads_that_know_it() {
-    for (fields, feature) in [
-        ("minReadySeconds: 5", Feature::Rollouts),
-        ("maxSurge: 1", Feature::Rollouts),
-        ("maxUnavailable: 1", Feature::Rollouts),
-        ("spread: node", Feature::Spread),
-        ("restart: never", Feature::Jobs),
-        (
-            &format!("{HOST_VOLUME}, shared: false }}]"),
-            Feature::Volumes,
-        ),
-        (
-            &format!("{LINK}, policy: closest }}]"),
-            Feature::LinkPolicies,
-        ),
-    ] {
-        let level = parse(&file(fields)).unwrap()[0].level();
-        assert_eq!(level, feature.level(), "{fields}");
-    }
-}
-
-#[test]
 fn their_mistakes_name_field_and_way_out() {
     let volume = "volumes: [{ name: a, mountPath: /a";
     let zero = "\n      maxUnavailable: 0";

@@ -147,16 +147,12 @@ fn short_spikes_and_trouble_long_after_a_move_undo_nothing() {
 }
 
 #[test]
-fn forced_moves_stay_and_so_does_every_move_before_all_leads_are_upgraded() {
+fn forced_moves_stay() {
     let mut drained = Scene::serving(HEALTHY, LEVEL);
     let cluster = name("cloud");
     drained
         .world
         .one(Command::DrainCluster { cluster })
         .unwrap();
-    let mut old = Scene::serving(HEALTHY, Feature::UndoMoves.level() - 1);
-    old.cheapen_fog();
-    for mut scene in [drained, old] {
-        assert_eq!(scene.run((40, 90, 10, 30), 34), "fog");
-    }
+    assert_eq!(drained.run((40, 90, 10, 30), 34), "fog");
 }

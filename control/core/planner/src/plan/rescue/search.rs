@@ -166,7 +166,7 @@ impl<'k> Search<'k> {
             ..Task::default()
         };
         let spec = &kb.applications().get(&app)?.spec;
-        let answer = if is_partitioned(view, (kb, inputs), spec) {
+        let answer = if is_partitioned(view, inputs, spec) {
             let free = BTreeSet::from([slot.service.clone()]);
             let scope = Shortlist::of(view, &app, spec.partition.as_ref(), &free)
                 .scopes()

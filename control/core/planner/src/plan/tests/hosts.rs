@@ -152,19 +152,3 @@ fn the_grounds_hold_only_the_labels_that_a_goal_selects() {
     sorted.sort_all_objects();
     assert_eq!(sorted.to_string(), text(&world));
 }
-
-#[test]
-fn below_their_level_hosts_enter_neither_the_state_nor_the_grounds() {
-    let mut world = World::new();
-    let level = Feature::Declarations.level();
-    world.one(Command::RaiseLevel { level }).unwrap();
-    let before = capture(&world.kb, world.now_ms);
-    world.use_workers();
-    assert!(!serde_json::to_string(&world.kb).unwrap().contains("amd64"));
-    let text = serde_json::to_string(&capture(&world.kb, world.now_ms)).unwrap();
-    assert!(
-        !text.contains("hosts") && !text.contains("\"drained\""),
-        "{text}"
-    );
-    assert_eq!(serde_json::from_str::<Grounds>(&text).unwrap(), before);
-}

@@ -1,10 +1,6 @@
 //! A latency limit holds for the address that the caller gets.
 
-use control_model::{
-    assignment::Want,
-    feature::{Feature, LEVEL},
-    goal,
-};
+use control_model::{assignment::Want, feature::LEVEL, goal};
 use control_state::assignment;
 
 use super::*;
@@ -62,8 +58,7 @@ fn aliases(world: &World, plain: &str) -> Vec<String> {
 /// Replicas on both sides of the limit, placed before the feature's level; then the level is raised.
 fn upgraded(stock: &str) -> World {
     let mut world = World::new();
-    let level = Feature::LinkPolicies.level() - 1;
-    world.one(Command::RaiseLevel { level }).unwrap();
+    world.one(Command::RaiseLevel { level: 11 }).unwrap();
     let mut world = running(world, &near(stock, "maxLatency: 5ms, rate: 100"));
     world.step_ms = 10_000;
     world.run(90);

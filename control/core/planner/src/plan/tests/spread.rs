@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use control_model::{assignment::Want, feature::Feature};
+use control_model::assignment::Want;
 use control_state::assignment;
 
 use super::*;
@@ -72,19 +72,6 @@ fn replicas_that_request_little_or_no_cpu_spread_and_stay() {
         assert_eq!(apply(&mut world, &goal), ["cloud", "edge", "fog"], "{goal}");
         assert_rests(&mut world);
     }
-}
-
-#[test]
-fn an_upgrade_moves_no_replica_and_new_ones_spread() {
-    let mut world = World::new();
-    let level = Feature::Spread.level() - 1;
-    world.one(Command::RaiseLevel { level }).unwrap();
-    assert_eq!(apply(&mut world, &wide("replicas: 3")), ["cloud"; 3]);
-    let level = Feature::Spread.level();
-    world.one(Command::RaiseLevel { level }).unwrap();
-    assert_rests(&mut world);
-    let more = apply(&mut world, &wide("replicas: 5"));
-    assert_eq!(more, ["cloud", "cloud", "cloud", "edge", "fog"]);
 }
 
 #[test]

@@ -494,7 +494,7 @@ fn an_update_that_failed_before_the_upgrade_is_undone_when_it_fails_again() {
         world.apply(&single(&fields)).unwrap();
         world.run(15);
     }
-    let level = Feature::Rollouts.level();
+    let level = control_model::feature::LEVEL;
     world.one(Command::RaiseLevel { level }).unwrap();
     world.lose("cloud");
     world.run(30);

@@ -191,7 +191,7 @@ fn slots_that_run_at_the_upgrade_are_with_their_data() {
     assert_eq!(copies(&world), []);
     let command = request_move(&world.kb, &slot(SLOT), &name("fog"), world.now_ms);
     world.one(command.unwrap()).unwrap();
-    let level = Feature::Volumes.level();
+    let level = control_model::feature::LEVEL;
     world.one(Command::RaiseLevel { level }).unwrap();
     world.settle();
     assert_eq!(copies(&world), [("cloud", VolumeState::Current)]);
@@ -368,7 +368,7 @@ fn a_slot_that_is_unready_at_the_upgrade_is_with_its_data() {
     world.settle();
     world.agent("cloud").mute.insert(A.to_owned());
     world.run(2);
-    let level = Feature::Volumes.level();
+    let level = control_model::feature::LEVEL;
     world.one(Command::RaiseLevel { level }).unwrap();
     world.agent("cloud").refuses.insert(A.to_owned());
     let service = service(A);

@@ -1,7 +1,6 @@
 //! Names the obstacle that keeps a slot out of a better cluster, and its end.
 
 use control_model::{
-    feature::Feature,
     goal::Writers,
     name::{AppName, Slot},
     placement::{Stay, WaitCause},
@@ -133,7 +132,7 @@ impl<'a> Waits<'a> {
         }
         if !is_forced && !is_goal_newer(state, binding) {
             let is_urgent = prospect.is_large || prospect.must_leave;
-            let until_ms = match is_urgent && kb.meta().supports(Feature::Measurements) {
+            let until_ms = match is_urgent {
                 true => binding.since_ms.saturating_add(self.inputs.rest_ms),
                 false => rests_until_ms((kb, &self.inputs), slot, binding),
             };

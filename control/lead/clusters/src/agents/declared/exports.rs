@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use control_api::{
-    declared::{Addresses, Exports, Imports, POLICIES_NEED_UPGRADE, limit_ingress},
+    declared::{Addresses, Exports, Imports, limit_ingress},
     stream::MESSAGE_LIMIT,
 };
 use control_model::{
@@ -104,10 +104,10 @@ pub(super) fn refuse_dropped(
     }
 }
 
-/// The cluster's imports, if it wants them and all leads know of ServiceExports.
+/// The cluster's imports, if it wants them .
 pub(super) fn imports(round: &Round<'_>, exports: &Exports) -> Option<Imports> {
     let (base, cluster) = (round.base, round.cluster);
-    if !exports.wants_imports || !base.meta().supports(Feature::Multicluster) {
+    if !exports.wants_imports {
         return None;
     }
     let services = base.declared().exports.keys();
@@ -140,9 +140,6 @@ fn declare(
     let (base, cluster) = (round.base, round.cluster);
     let known = base.declared().export(service, cluster);
     let mut export = said.clone();
-    if !base.meta().supports(Feature::Multicluster) {
-        export.clear_multicluster();
-    }
     if let Some(known) = known.filter(|_| export.policies.is_empty()) {
         // A typo in an annotation takes nothing away.
         export.policies.clone_from(&known.policies);
@@ -179,17 +176,10 @@ fn declare(
             source.selection.get(&pod.endpoint.addr6)?.clone(),
         ))
     });
-    export.selection = selection
-        .filter(|_| base.meta().supports(Feature::PodPolicies))
-        .collect();
+    export.selection = selection.collect();
     let labels = [&export.labels].into_iter();
     export.labels = shared_labels(labels.filter(|_| base.meta().supports(Feature::Admission)));
-    let enforced = match !base.meta().supports(Feature::NetworkPolicies) && export.clear_ingress() {
-        true => Err(POLICIES_NEED_UPGRADE.to_owned()),
-        false => Ok(()),
-    };
-    let named =
-        enforced.and(budget.limit(base.declared().declared(), (service, cluster), &mut export));
+    let named = budget.limit(base.declared().declared(), (service, cluster), &mut export);
     if known == Some(&export) {
         return named;
     }

@@ -348,11 +348,14 @@ mod tests {
     fn a_goal_is_not_proposed_before_the_level_of_its_fields() {
         let name: AppName = "shop/app".parse().unwrap();
         let (cluster, shared) = ("edge".parse().unwrap(), [name.namespace.clone()].into());
-        let old = Feature::Declarations.level();
         for (level, fields, is_proposed) in [
-            (old, "image: web", true),
-            (old, "image: web, args: [a]", false),
-            (Feature::Containers.level(), "image: web, args: [a]", true),
+            (Feature::Grants.level() - 1, "image: web", true),
+            (
+                Feature::Grants.level() - 1,
+                "image: web, egress: all",
+                false,
+            ),
+            (Feature::Grants.level(), "image: web, egress: all", true),
         ] {
             let document = format!(
                 "apiVersion: weft.dev/v1alpha1\nkind: MeshApplication\nmetadata: {{ name: app, namespace: shop }}\n\

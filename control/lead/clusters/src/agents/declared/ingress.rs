@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 
 use control_api::declared::{Addresses, Exports, limit_ingress};
-use control_model::feature::Feature;
 use control_state::declared::Declaration;
 
 use super::Round;
@@ -11,9 +10,6 @@ use super::Round;
 /// Notes the declarations that are due, and confirms the policies that are logged.
 pub(super) fn compare(round: &mut Round<'_>, exports: &Exports, answers: &mut Addresses) {
     let (base, cluster) = (round.base, round.cluster);
-    if !base.meta().supports(Feature::PodPolicies) {
-        return;
-    }
     for service in BTreeSet::from_iter(base.declared().ingress.keys().chain(exports.ingress.keys()))
     {
         let known = base

@@ -1,10 +1,7 @@
 //! A cluster's findings, and the election of its agent.
 
 use control_api::declared::Exports;
-use control_model::{
-    declared::{Notice, Severity},
-    feature::Feature,
-};
+use control_model::declared::{Notice, Severity};
 use control_state::declared::Declaration;
 
 use super::Round;
@@ -15,9 +12,6 @@ const MAX_TEXT_BYTES: usize = 1_024;
 /// Notes the declarations that are due; returns the time of a later election than this agent's.
 pub(super) fn compare(round: &mut Round<'_>, exports: &Exports) -> Option<i64> {
     let (declared, cluster) = (round.base.declared().declared(), round.cluster);
-    if !round.base.meta().supports(Feature::ClusterNotices) {
-        return None;
-    }
     let notices = bounded(&exports.notices);
     // No object could show a refusal; they are tried again.
     if !declared

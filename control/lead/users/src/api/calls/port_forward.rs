@@ -13,7 +13,6 @@ use control_api::{
     http::{ApplyQuery, Problem},
 };
 use control_model::{
-    feature::Feature,
     goal::{Port, Protocol},
     name::ServiceName,
 };
@@ -26,7 +25,7 @@ use weft_lead_access::{
 
 use super::{Call, known, service_name, take_place};
 use crate::{
-    api::{Users, bad_query, check_level},
+    api::{Users, bad_query},
     idempotency::note,
 };
 
@@ -55,8 +54,6 @@ pub(in crate::api) async fn port_forward(
     let service = service_name(&namespace, &application, &service)?;
     let place = take_place(limits, &asking)?;
     lead.catch_up().await?;
-    // An older lead on the way to the agent could not read the call.
-    check_level(&lead, "forwarded ports", Feature::PublishedPorts.level())?;
     let (opening, what) = lead.replica.read(|base| opening(base, &service, &port))?;
     if query.dry_run {
         return Ok(().into_response());

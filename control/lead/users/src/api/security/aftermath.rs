@@ -1,7 +1,7 @@
 //! The consequences of revoking a host by name: its other identities, its secrets and the admin's next steps.
 
 use control_api::http::{ExposedSecret, RevocationResult};
-use control_model::{feature::Feature, name::Name};
+use control_model::name::Name;
 use control_state::{
     access::SecretKind,
     base::KnowledgeBase,
@@ -90,9 +90,7 @@ pub(super) fn of(base: &KnowledgeBase, holder: &Identity) -> RevocationResult {
             ));
         }
     }
-    if !base.meta().supports(Feature::StolenHosts) {
-        result.notes.push("node certificates that the host got as agent may stay valid: repeat this command once all leads are upgraded".to_owned());
-    } else if is_agent
+    if is_agent
         && !base
             .access()
             .records_all_nodes(base.meta(), base.clusters(), &cluster)
