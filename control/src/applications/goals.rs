@@ -204,8 +204,8 @@ impl File {
     }
 
     fn read(name: String, source: io::Result<impl Read>) -> anyhow::Result<Self> {
-        // UTF-32 takes four bytes for one of UTF-8, and four for its byte order mark.
-        let most = 4 * MAX_FILE_BYTES + 4;
+        // UTF-16 takes up to two bytes for one of UTF-8, and two for its byte order mark.
+        let most = 2 * MAX_FILE_BYTES + 2;
         let mut bytes = Vec::new();
         let read = source.and_then(|it| it.take(most as u64 + 1).read_to_end(&mut bytes));
         read.with_context(|| format!("failed to read {name}"))?;

@@ -364,9 +364,7 @@ impl Token {
         let text = match self {
             Self::File(path) => {
                 check_secret_mode(path).with_context(bad)?;
-                control_model::goal::decode(&fs::read(path).with_context(bad)?)
-                    .ok()
-                    .with_context(bad)?
+                control_model::goal::decode(&fs::read(path).with_context(bad)?).with_context(bad)?
             }
             Self::Text(text) => text.clone(),
         };

@@ -25,11 +25,10 @@ pub(super) async fn fields(
         ));
     }
     let bytes = tokio::fs::read(path).await.map_err(unreadable)?;
+    let text = yaml::decode(&bytes).map_err(|error| unreadable(error.into()))?;
     // The parser's message is dropped: it quotes the file, which by mistake may be that of a token.
-    let text = yaml::decode(&bytes).ok();
-    let fields = text.and_then(|text| yaml::document::<BTreeMap<String, Numeral>>(&text).ok());
-    let fields =
-        fields.ok_or_else(|| format!("{name} does not map names to numbers: {way_out}"))?;
+    let fields = yaml::document::<BTreeMap<String, Numeral>>(&text)
+        .map_err(|_| format!("{name} does not map names to numbers: {way_out}"))?;
     Ok((fields, metadata))
 }
 
@@ -99,6 +98,7 @@ mod tests {
     async fn a_wrong_file_is_named_and_not_quoted() {
         for (content, problem) in [
             ("MARKER", "does not map"),
+            ("MARKER\0", "save the file as UTF-8"),
             ("carbon_g_kwh: MARKER", "no number for carbon_g_kwh"),
             ("cpu_power_mw: 1", "no number for carbon_g_kwh"),
             ("carbon_g_kwh: 1\ntime: MARKER", "invalid time"),

@@ -59,9 +59,7 @@ pub(super) fn input(
     host: &dyn Host,
     report: &Report,
 ) -> io::Result<Input> {
-    // The decoder's message quotes the text, which may be a secret.
-    let text = decode(&bytes(origin, path, host, report)?)
-        .map_err(|_| io::Error::other("it is not UTF-8"))?;
+    let text = decode(&bytes(origin, path, host, report)?)?;
     let mut folder = resolve(origin, path, host);
     folder.pop();
     Ok(Input {

@@ -6,7 +6,7 @@ use weft_identity::{Role, client_without_certificate};
 use weft_lead::dial::dial_by;
 use weft_testkit::wait::wait_until;
 
-use crate::mesh::{LIMIT, TestMesh};
+use crate::mesh::{LIMIT, TestMesh, send};
 
 const STATUS: (&str, &str) = ("GET", "/v1/status");
 
@@ -76,12 +76,19 @@ async fn who_guesses_tokens_is_told_to_wait() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_goal_file_may_be_sent_as_utf_16() {
+async fn a_goal_file_may_be_sent_as_utf_16_with_a_byte_order_mark() {
     let mesh = TestMesh::elected(&["a"]).await;
     let goal = "apiVersion: weft.dev/v1alpha1\nkind: MeshApplication\nmetadata: { name: wide }\n\
                 spec: { services: [{ name: web, command: [web] }] }\n";
     let utf16: String = goal.chars().flat_map(|ascii| [ascii, '\0']).collect();
     let (status, text) = mesh.ask("a", "POST", "/v1/applications", &utf16).await;
-    assert_eq!(status.as_u16(), 200, "{text}");
-    assert!(text.contains("default/wide"), "{text}");
+    assert!(status.is_client_error(), "{text}");
+    assert!(text.contains("save the file as UTF-8"), "{text}");
+    let marked = [b"\xff\xfe", utf16.as_bytes()].concat();
+    wait_until("the goal to be accepted", LIMIT, async || {
+        let channel = mesh.channel("user", "a");
+        let answer = send(channel, ("POST", "/v1/applications"), &marked, &[]).await;
+        answer.is_ok_and(|(status, text)| status.is_success() && text.contains("default/wide"))
+    })
+    .await;
 }

@@ -559,7 +559,7 @@ pub(crate) async fn request_by(
 pub(crate) async fn send(
     channel: Channel,
     (method, path): (&str, &str),
-    body: &str,
+    body: impl AsRef<[u8]>,
     headers: &[(&str, String)],
 ) -> Result<(StatusCode, String), DialError> {
     let mut request = Request::builder()
@@ -569,7 +569,7 @@ pub(crate) async fn send(
     for (name, value) in headers {
         request = request.header(*name, value);
     }
-    let request = request.body(Bytes::from(body.to_owned())).unwrap();
+    let request = request.body(Bytes::copy_from_slice(body.as_ref())).unwrap();
     let (status, body) = exchange(channel, request).await?;
     // An upload's answer is binary frames.
     Ok((status, String::from_utf8_lossy(&body).into_owned()))

@@ -3,37 +3,33 @@
 use super::*;
 
 #[test]
-fn every_encoding_of_yaml_gives_the_same_text() {
-    let text = file("env: { A: größe 🧵 }");
-    for marked in [text.clone(), format!("\u{feff}{text}")] {
-        let (utf16, utf32) = (|| marked.encode_utf16(), || marked.chars().map(u32::from));
-        for bytes in [
-            marked.as_bytes().to_vec(),
-            utf16().flat_map(u16::to_le_bytes).collect(),
-            utf16().flat_map(u16::to_be_bytes).collect(),
-            utf32().flat_map(u32::to_le_bytes).collect(),
-            utf32().flat_map(u32::to_be_bytes).collect(),
-        ] {
-            assert_eq!(decode(&bytes).as_ref(), Ok(&text));
-        }
+fn utf_8_and_utf_16_with_a_byte_order_mark_give_the_same_text() {
+    let text = file("env: { A: größe 🧵 \u{fffd} }");
+    let marked = format!("\u{feff}{text}");
+    for bytes in [
+        text.as_bytes().to_vec(),
+        marked.as_bytes().to_vec(),
+        marked.encode_utf16().flat_map(u16::to_le_bytes).collect(),
+        marked.encode_utf16().flat_map(u16::to_be_bytes).collect(),
+    ] {
+        assert_eq!(decode(&bytes).as_ref(), Ok(&text));
     }
-    let cut = decode(b"\xff\xfea\0b").unwrap_err().to_string();
-    assert!(cut.contains("save it as UTF-8"), "{cut}");
 }
 
 #[test]
-fn latin_1_is_taken_in_a_comment_and_named_in_a_value() {
-    let latin1 = |fields| file(fields).chars().map(|c| c as u8).collect::<Vec<_>>();
-    let text = decode(&latin1("# Größe")).unwrap();
-    assert_eq!(parse(&text), parse(&file("")));
-    let error = decode(&latin1("env: { A: Größe }"))
-        .unwrap_err()
-        .to_string();
-    assert!(
-        error.starts_with("line 8: spec.services[0].env.A: "),
-        "{error}"
-    );
-    assert!(error.ends_with("save the file as UTF-8"), "{error}");
+fn another_encoding_is_refused_with_its_line_and_the_way_to_save_it() {
+    for (encoding, bytes, line) in [
+        ("Latin-1", &b"a: b\r\n# Gr\xf6\xdfe\r\n"[..], 2),
+        ("UTF-16LE without a mark", b"a\0:\0", 1),
+        ("UTF-16BE without a mark", b"\0a\0:", 1),
+        ("UTF-16 that is cut short", b"\xff\xfea\0\n\0b", 2),
+        ("UTF-32LE", b"\xff\xfe\0\0a\0\0\0", 1),
+        ("UTF-32BE", b"\0\0\xfe\xff\0\0\0a", 1),
+    ] {
+        let error = decode(bytes).unwrap_err();
+        assert_eq!(error.line, line, "{encoding}");
+        assert!(error.message.ends_with("save the file as UTF-8"), "{error}");
+    }
 }
 
 #[test]
