@@ -8,7 +8,7 @@ use base64::{
     Engine,
     prelude::{BASE64_STANDARD, BASE64_STANDARD_NO_PAD},
 };
-use control_model::{assignment::Run, image::ResolvedImage};
+use control_model::{assignment::Run, goal::decode, image::ResolvedImage};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
@@ -183,8 +183,8 @@ fn one_login(key: &str, user: &str, password: &str) -> Map<String, Value> {
 }
 
 fn auths(secret: &[u8], registry: &str) -> Result<Map<String, Value>, Error> {
-    let text = str::from_utf8(secret).unwrap_or_default();
-    let text = text.trim_start_matches('\u{feff}').trim_start();
+    let text = decode(secret).map_err(|error| Error::new(ErrorKind::Denied, error))?;
+    let text = text.trim_start();
     let auths = if text.starts_with('{') {
         let file = serde_json::from_str::<Value>(text).ok();
         file.and_then(|file| file.get("auths")?.as_object().cloned())
@@ -292,7 +292,7 @@ mod tests {
         let made = login_config("docker.io", "u", "p:q").unwrap();
         assert!(made.contains(DOCKER_HUB_KEY), "{made}");
         assert_eq!(docker_config(b"u:p:q\n", "nginx").unwrap(), made);
-        for secret in ["u:p:q", "u:p:q\n", &made] {
+        for secret in ["u:p:q", "u:p:q\n", "\u{feff}u:p:q\r\n", &made] {
             assert_eq!(logins("nginx", secret).unwrap(), ["u:p:q"]);
         }
     }

@@ -16,7 +16,7 @@ impl Format {
     #[must_use]
     pub fn of(text: &str) -> Option<Self> {
         let (mut depth, mut key, mut found) = (0, None::<String>, None);
-        let events = Parser::new_from_str(text.trim_start_matches('\u{feff}'));
+        let events = Parser::new_from_str(text);
         for (event, _) in events.map_while(Result::ok) {
             if depth == 1 && event.is_node() {
                 let value = event.scalar().map_or("", |(value, _)| value);

@@ -180,7 +180,7 @@ impl Node {
 /// The documents of a file that are not empty; `None` after a refusal.
 pub(crate) fn parse(input: &Input, report: &Report) -> Option<Vec<Node>> {
     let origin = Origin::of(input);
-    let parsed = documents(input.text.trim_start_matches('\u{feff}'), &origin, report);
+    let parsed = documents(&input.text, &origin, report);
     parsed
         .map_err(|(line, reason)| report.add(Severity::Refused, &origin.at(line), &reason))
         .ok()

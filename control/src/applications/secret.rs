@@ -10,7 +10,10 @@ use std::{
 use anyhow::{Context, ensure};
 use clap::{Args, Subcommand};
 use control_api::http::{Changed, Secret as Shown};
-use control_model::name::{Name, NameError};
+use control_model::{
+    goal::decode,
+    name::{Name, NameError},
+};
 use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
 
 use crate::{
@@ -161,7 +164,7 @@ pub(crate) fn set(leads: &Leads, name: &str, value: Vec<u8>) -> anyhow::Result<C
 
 /// Docker's `config.json`. The password loses its final line break, as with `docker login --password-stdin`.
 fn registry_login(server: &str, user: &str, password: &[u8]) -> anyhow::Result<String> {
-    let password = str::from_utf8(password).context("the registry password is not UTF-8")?;
+    let password = decode(password).context("failed to read the registry password")?;
     let password = password.trim_end_matches(['\r', '\n']);
     ensure!(
         !password.is_empty(),

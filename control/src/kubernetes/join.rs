@@ -10,6 +10,7 @@ use control_api::{
     http::{Changed, InvitationRequest},
     join::{JoinString, LeadJoinString, NoJoinString},
 };
+use control_model::goal::decode;
 use kube::Client;
 use netmanager_api::dial::HostPort;
 use weft_agent::certificates::join::{fetch_sealed_ca, redeem};
@@ -45,7 +46,7 @@ pub(crate) struct Join {
 impl Join {
     pub(super) async fn run(&self, client: &Client) -> anyhow::Result<()> {
         let objects = Objects::new(client, &self.namespace);
-        let string = fs::read_to_string(&self.string);
+        let string = fs::read(&self.string).and_then(|bytes| Ok(decode(&bytes)?));
         let string = string.with_context(|| format!("failed to read {}", self.string.display()))?;
         let LeadJoinString { mut join, ca_key } = string.parse()?;
         let has_joined = objects.read(AGENT).await?.is_some();

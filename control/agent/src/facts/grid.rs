@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use control_model::goal::yaml;
 use http::HeaderValue;
 use serde::{Deserialize, de::DeserializeOwned};
 
@@ -105,7 +106,8 @@ fn check_zone(config: &ElectricityMapsConfig, answered: &str) -> Result<(), Stri
 
 /// Reads the file anew, so that a new token needs no restart.
 async fn token(file: &Path) -> Result<HeaderValue, String> {
-    let text = tokio::fs::read_to_string(file).await;
+    let bytes = tokio::fs::read(file).await;
+    let text = bytes.and_then(|bytes| Ok(yaml::decode(&bytes)?));
     let text = text.map_err(|error| format!("failed to read {}: {error}", file.display()))?;
     let token = HeaderValue::from_str(text.trim())
         .ok()

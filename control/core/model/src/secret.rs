@@ -1,6 +1,6 @@
 //! A secret's value, which no log or debug output shows.
 
-use std::{fmt, sync::Arc};
+use std::{borrow::Cow, fmt, sync::Arc};
 
 use base64::{Engine, prelude::BASE64_STANDARD};
 use serde::{Deserialize, Serialize};
@@ -23,6 +23,12 @@ impl Value {
     #[must_use]
     pub fn reveal(&self) -> &[u8] {
         &self.0
+    }
+
+    /// The text of a backup's secret. Malformed bytes become U+FFFD instead of an error, because a repository may have that password.
+    #[must_use]
+    pub fn reveal_lossy(&self) -> Cow<'_, str> {
+        encoding_rs::UTF_8.decode(&self.0).0
     }
 }
 
@@ -70,7 +76,7 @@ pub const BACKUP_VARIABLES: [&str; 5] = [
 
 /// Reads an environment file: the number of each line that is neither empty nor a comment, and its name and value if it has those.
 pub fn variables(text: &str) -> impl Iterator<Item = (usize, Option<(&str, &str)>)> {
-    let lines = (1..).zip(text.trim_start_matches('\u{feff}').lines().map(str::trim));
+    let lines = (1..).zip(text.lines().map(str::trim));
     let lines = lines.filter(|(_, it)| !it.is_empty() && !it.starts_with('#'));
     lines.map(|(number, line)| {
         let pair = line.trim_start_matches("export ").split_once('=');

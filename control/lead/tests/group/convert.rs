@@ -79,7 +79,8 @@ async fn goal_files_pass_through_and_mistakes_are_notes_at_their_lines() {
         convert(&mesh, &[("a", &one)]).await.goal.as_ref(),
         Some(&one)
     );
-    let both = convert(&mesh, &[("a", one.trim_end()), ("b", &two)]).await;
+    let marked = format!("\u{feff}{two}");
+    let both = convert(&mesh, &[("a", one.trim_end()), ("b", &marked)]).await;
     assert_eq!(both.applications, ["shop/one", "shop/two"], "{both:?}");
     assert_eq!(
         apply(&mesh, &both.goal.unwrap()).await.applications.len(),

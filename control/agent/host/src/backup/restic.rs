@@ -54,7 +54,7 @@ pub(crate) fn host_variables() -> impl Iterator<Item = (String, String)> {
 
 /// Reads a secret as an environment file. No error quotes it.
 fn secret_variables(secret: &Value) -> io::Result<BTreeMap<String, String>> {
-    let (text, mut variables) = (String::from_utf8_lossy(secret.reveal()), BTreeMap::new());
+    let (text, mut variables) = (secret.reveal_lossy(), BTreeMap::new());
     for (number, pair) in control_model::secret::variables(&text) {
         let Some((name, value)) = pair.filter(|it| BACKUP_VARIABLES.contains(&it.0)) else {
             return Err(io::Error::other(format!(
@@ -346,6 +346,8 @@ mod tests {
             read("\u{feff}# note\r\nexport RESTIC_PASSWORD='a=b'\r\n").unwrap()["RESTIC_PASSWORD"],
             "a=b"
         );
+        let latin_1 = secret_variables(&Value::new(b"RESTIC_PASSWORD=gr\xf6\xdfe")).unwrap();
+        assert_eq!(latin_1["RESTIC_PASSWORD"], "gr\u{fffd}\u{fffd}e");
         for text in [
             "hunter2",
             "RESTIC_PASSWORD=a\nRESTIC_PASSWORD_COMMAND=hunter2",

@@ -45,7 +45,6 @@ fn read<T>(
     text: &str,
     deserialize: impl FnOnce(&str, Options) -> Result<T, serde_saphyr::Error>,
 ) -> Result<T, GoalErrors> {
-    let text = without_bom(text);
     let needs_scan = !is_small(text.as_bytes()) || commas::may_split(text);
     if needs_scan {
         scan(text)?;
@@ -80,11 +79,7 @@ pub fn is_small(file: &[u8]) -> bool {
 
 /// Refuses any YAML text that is past the limits of goal files on depth, documents and expanded size.
 pub fn check_limits(text: &str) -> Result<(), GoalErrors> {
-    measure(without_bom(text), |_| {})
-}
-
-fn without_bom(text: &str) -> &str {
-    text.strip_prefix('\u{feff}').unwrap_or(text)
+    measure(text, |_| {})
 }
 
 fn scan(text: &str) -> Result<(), GoalErrors> {
@@ -110,7 +105,7 @@ fn measure(text: &str, mut visit: impl FnMut(&walk::Step<'_, '_>)) -> Result<(),
 /// The line of the field at `path`, as in `nodes[1].name`; 0 if the text does not spell it out.
 #[must_use]
 pub fn line_of(text: &str, path: &str) -> u64 {
-    let found = walk::walk(without_bom(text), |step| {
+    let found = walk::walk(text, |step| {
         match step.event.is_node() && step.path() == path {
             true => ControlFlow::Break(step.line()),
             false => ControlFlow::Continue(()),

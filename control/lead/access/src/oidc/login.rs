@@ -5,6 +5,7 @@
 use std::{fs, path::Path};
 
 use base64::{Engine, engine::general_purpose::STANDARD};
+use control_model::goal::decode;
 use form_urlencoded::{Serializer, byte_serialize};
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
@@ -240,7 +241,7 @@ impl Provider {
 }
 
 pub(super) fn read_secret(path: &Path) -> std::io::Result<String> {
-    Ok(fs::read_to_string(path)?.trim().to_owned())
+    Ok(decode(&fs::read(path)?)?.trim().to_owned())
 }
 
 fn encode(fields: &[(&str, &str)]) -> String {

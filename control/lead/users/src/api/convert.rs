@@ -149,7 +149,18 @@ fn import_note(it: &Note) -> ConversionNote {
 /// Checks goal files as one, so that they share its limits, and traces each mistake back to its file.
 fn check_goals(files: &[SourceFile], options: &Options) -> Converted {
     let (mut text, mut starts, mut lines) = (String::new(), Vec::new(), 0);
+    let (mut applications, mut notes) = (Vec::new(), Vec::new());
     for file in files {
+        // The parser takes a byte order mark only before a document's `---`.
+        let decoded = goal::decode(file.text.as_bytes()).unwrap_or_else(|it| {
+            notes.push(note(
+                NoteSeverity::Error,
+                &file.name,
+                it.line,
+                &[&it.message],
+            ));
+            String::new()
+        });
         if !starts.is_empty() {
             let separator = if text.ends_with('\n') {
                 "---\n"
@@ -160,15 +171,14 @@ fn check_goals(files: &[SourceFile], options: &Options) -> Converted {
             lines += separator.matches('\n').count() as u64;
         }
         starts.push((lines, file.name.as_str()));
-        text += file.text.trim_start_matches('\u{feff}');
-        lines += file.text.matches('\n').count() as u64;
+        text += &decoded;
+        lines += decoded.matches('\n').count() as u64;
     }
     let at_line = |severity, line: u64, parts: &[&str]| {
         let found = starts.iter().rfind(|(start, _)| *start < line.max(1));
         let (start, name) = found.copied().unwrap_or_default();
         note(severity, name, line - start, parts)
     };
-    let (mut applications, mut notes) = (Vec::new(), Vec::new());
     match goal::parse(&text) {
         Ok(goals) => applications.extend(goals.iter().map(|it| it.name.to_string())),
         Err(errors) => notes.extend(

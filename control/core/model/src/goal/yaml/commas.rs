@@ -105,7 +105,6 @@ pub(super) fn may_split(text: &str) -> bool {
 /// Warnings about commands in brackets that have a comma without a blank among commas with one.
 #[must_use]
 pub fn split_arguments(text: &str) -> Vec<GoalError> {
-    let text = super::without_bom(text);
     let mut warnings = Vec::new();
     // Of the current list: its last item and whether that is unquoted, whether a comma had a blank, the first without.
     let (mut last, mut is_spaced, mut split) = (None::<(Range<usize>, bool)>, false, None);

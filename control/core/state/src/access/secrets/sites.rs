@@ -62,7 +62,7 @@ impl Secret {
 
     /// The shared variables of a backup with a site's own password. A line that the host will refuse loses its text.
     pub(crate) fn with_own_password(&self, site: &Name) -> Value {
-        let text = String::from_utf8_lossy(self.value.reveal());
+        let text = self.value.reveal_lossy();
         let mut lines = Vec::new();
         for (number, variable) in variables(&text) {
             lines.resize(number - 1, String::new());
