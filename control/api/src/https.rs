@@ -1,6 +1,7 @@
 //! HTTPS to servers outside the mesh: one request per connection, and no redirects.
 //!
-//! The caller connects, and so decides whether a proxy is used.
+//! The caller connects, and so decides whether a proxy is used. reqwest takes no connection from its caller, so it would
+//! lose what `netmanager_api::dial` does: the direct way beside a failing proxy, small segments and measured timeouts.
 
 use std::{path::Path, sync::Arc};
 
