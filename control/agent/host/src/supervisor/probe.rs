@@ -17,10 +17,12 @@ use std::{
 };
 
 use control_model::goal::runtime::{Probe, ProbeCheck};
+use httparse::{EMPTY_HEADER, ParserConfig, Response, Status};
 use nix::{
     fcntl::{FcntlArg, OFlag, fcntl},
     unistd::Pid,
 };
+use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 
 use crate::{
     error::describe_exec_error,
@@ -35,6 +37,10 @@ const USER_AGENT: &str = concat!("weft-probe/", env!("CARGO_PKG_VERSION"));
 const STACK_BYTES: usize = 256 << 10;
 /// Bytes of a response that are read, as many as Kubernetes reads.
 const MAX_RESPONSE_BYTES: usize = 10 << 10;
+/// Headers of an interim response. A final one may have any number.
+const MAX_HEADERS: usize = 256;
+/// Characters that would break the request line. Those beyond ASCII are always encoded.
+const ENCODED: &AsciiSet = &CONTROLS.add(b' ');
 /// Time to drain a response after its status, because a server logs an error when it is cut off.
 const DRAIN_TIMEOUT: Duration = Duration::from_millis(100);
 /// Bytes of a command's output that are shown.
@@ -198,47 +204,28 @@ fn request(host: &str, path: &str, headers: &[(String, String)]) -> String {
     let is_given = |name: &str| headers.iter().any(|(it, _)| it.eq_ignore_ascii_case(name));
     let defaults = defaults.into_iter().filter(|(name, _)| !is_given(name));
     let given = headers.iter().map(|(name, value)| (&**name, &**value));
-    let mut text = format!("GET {} HTTP/1.1\r\n", target(path));
+    let path = utf8_percent_encode(path.strip_prefix('/').unwrap_or(path), ENCODED);
+    let mut text = format!("GET /{path} HTTP/1.1\r\n");
     for (name, value) in defaults.chain(given) {
         text += &format!("{name}: {value}\r\n");
     }
     text + "\r\n"
 }
 
-/// The request target, with characters that would break the request line percent-encoded (RFC 3986 section 2.1).
-fn target(path: &str) -> String {
-    let mut target = String::new();
-    if !path.starts_with('/') {
-        target.push('/');
-    }
-    for byte in path.bytes() {
-        match byte {
-            b'!'..=b'~' => target.push(byte.into()),
-            _ => target += &format!("%{byte:02X}"),
-        }
-    }
-    target
-}
-
 /// The status of an answer; `None` before it is there. Interim answers are passed over (RFC 9110 section 15.2).
 fn status(mut response: &[u8]) -> Option<u16> {
+    let mut parser = ParserConfig::default();
+    parser.allow_multiple_spaces_in_response_status_delimiters(true);
     loop {
-        let line = response.split(|byte| *byte == b'\n').next()?;
-        if line.len() == response.len() {
-            return None;
+        let mut headers = [EMPTY_HEADER; MAX_HEADERS];
+        let mut head = Response::new(&mut headers);
+        let parsed = parser.parse_response(&mut head, response);
+        match (head.code?, parsed) {
+            (100..200, Ok(Status::Complete(length))) => response = &response[length..],
+            (100..200, _) => return None,
+            // Headers that are malformed or cut off do not make an instance unhealthy.
+            (status, _) => return Some(status),
         }
-        let mut words = std::str::from_utf8(line).ok()?.split_whitespace();
-        words
-            .next()
-            .filter(|version| version.starts_with("HTTP/1."))?;
-        let status = words.next()?.parse().ok()?;
-        if !(100..200).contains(&status) {
-            return Some(status);
-        }
-        let end = response
-            .windows(4)
-            .position(|window| window == b"\r\n\r\n")?;
-        response = &response[end + 4..];
     }
 }
 
@@ -364,6 +351,8 @@ mod tests {
     fn a_status_from_200_to_399_is_a_success_and_no_other() {
         for (response, failure) in [
             (&b"HTTP/1.1 200 OK\r\n\r\nwell"[..], None),
+            (b"HTTP/1.1  200\nno header\n", None),
+            (b"HTTP/1.1 100 Continue\r\n", Some("not HTTP/1.1")),
             (
                 b"HTTP/1.0 302 Found\r\nLocation: http://192.0.2.1/\r\n\r\n",
                 None,
