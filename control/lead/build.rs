@@ -2,9 +2,13 @@
 //! resume each other's agent streams, only if these hashes match.
 
 use std::{
-    fs, io,
+    fs,
+    hash::Hasher,
+    io,
     path::{Path, PathBuf},
 };
+
+use fnv::FnvHasher;
 
 /// Paths are relative to the crates that share this script: `leader` and `clusters`.
 const STATE: &[&str] = &[
@@ -25,12 +29,6 @@ const TABLES: &[&str] = &[
     "../../../netmanager/api/src",
 ];
 
-/// FNV-1a.
-fn hash(hash: u64, bytes: &[u8]) -> u64 {
-    let step = |hash: u64, byte: &u8| (hash ^ u64::from(*byte)).wrapping_mul(0x0000_0100_0000_01b3);
-    bytes.iter().fold(hash, step)
-}
-
 fn files(path: &Path, all: &mut Vec<PathBuf>) -> io::Result<()> {
     if !path.is_dir() {
         all.push(path.to_owned());
@@ -49,12 +47,12 @@ fn source(parts: &[&str]) -> io::Result<u64> {
         files(Path::new(part), &mut all)?;
     }
     all.sort();
-    let mut source = 0xcbf2_9ce4_8422_2325;
+    let mut hasher = FnvHasher::default();
     for file in all {
-        source = hash(source, file.as_os_str().as_encoded_bytes());
-        source = hash(source, &fs::read(file)?);
+        hasher.write(file.as_os_str().as_encoded_bytes());
+        hasher.write(&fs::read(file)?);
     }
-    Ok(source)
+    Ok(hasher.finish())
 }
 
 fn main() -> io::Result<()> {

@@ -2,7 +2,10 @@
 
 use std::path::Path;
 
-use control_model::name::{AppName, Name};
+use control_model::{
+    hash::fnv1a_32,
+    name::{AppName, Name},
+};
 
 use crate::Options;
 
@@ -41,9 +44,7 @@ pub(crate) fn unique(text: &str, identity: &str, is_taken: impl Fn(&Name) -> boo
 
 /// FNV-1a. Names and ports derive from it, so it must never change.
 pub(crate) fn hash(text: &str) -> u32 {
-    text.bytes().fold(0x811c_9dc5, |hash, byte| {
-        (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193)
-    })
+    fnv1a_32(text.as_bytes())
 }
 
 impl Options {

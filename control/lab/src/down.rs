@@ -11,6 +11,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use control_model::hash::fnv1a_32;
 use nix::{
     mount::{MntFlags, umount2},
     sys::signal::{Signal, kill},
@@ -182,7 +183,7 @@ fn mounts(dir: &Path) -> Vec<PathBuf> {
 fn cgroups(lab: &Lab) -> Vec<PathBuf> {
     let runs = lab.run_dirs().into_iter();
     let prefixes: Vec<String> = runs
-        .map(|run| format!("weft-{:08x}-", fnv1a(run.as_os_str().as_encoded_bytes())))
+        .map(|run| format!("weft-{:08x}-", fnv1a_32(run.as_os_str().as_encoded_bytes())))
         .collect();
     let root = Path::new(CGROUPS);
     let hierarchies = entries(root).into_iter().filter(|path| !path.is_symlink());
@@ -198,12 +199,6 @@ fn cgroups(lab: &Lab) -> Vec<PathBuf> {
         .flat_map(|parent| entries(&parent).into_iter().chain([parent]))
         .filter(|group| group.is_dir())
         .collect()
-}
-
-fn fnv1a(bytes: &[u8]) -> u32 {
-    bytes.iter().fold(0x811c_9dc5, |hash, byte| {
-        (hash ^ u32::from(*byte)).wrapping_mul(0x0100_0193)
-    })
 }
 
 /// Removes a cgroup, and kills the processes that were not found by their namespace. The kernel needs a moment after

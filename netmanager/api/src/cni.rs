@@ -21,10 +21,12 @@
 
 use std::{
     collections::BTreeMap,
+    hash::Hasher,
     net::{IpAddr, Ipv4Addr, Ipv6Addr},
     path::{Path, PathBuf},
 };
 
+use fnv::FnvHasher;
 use serde::{Deserialize, Serialize};
 
 use crate::stream::InstanceRef;
@@ -82,12 +84,12 @@ impl AttachmentKey {
 
     /// FNV-1a over the three names, a zero byte after each (no name holds one).
     fn hash64(&self) -> u64 {
-        [&self.network, &self.container_id, &self.ifname]
-            .into_iter()
-            .flat_map(|name| name.bytes().chain([0]))
-            .fold(0xcbf2_9ce4_8422_2325, |hash, byte| {
-                (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3)
-            })
+        let mut hasher = FnvHasher::default();
+        for name in [&self.network, &self.container_id, &self.ifname] {
+            hasher.write(name.as_bytes());
+            hasher.write_u8(0);
+        }
+        hasher.finish()
     }
 }
 

@@ -11,15 +11,9 @@ use nix::{
     sys::signal::{Signal, kill},
     unistd::Pid,
 };
+pub use weft_rig::cgroups::prefix;
 
 const TIMEOUT: Duration = Duration::from_secs(20);
-
-/// The driver names its groups by the FNV-1a hash of its run directory.
-pub fn prefix(run_dir: &Path) -> String {
-    let step = |hash: u32, byte: &u8| (hash ^ u32::from(*byte)).wrapping_mul(0x0100_0193);
-    let bytes = run_dir.as_os_str().as_encoded_bytes();
-    format!("weft-{:08x}", bytes.iter().fold(0x811c_9dc5, step))
-}
 
 /// Ends the processes in the groups of `run_dir` and removes the groups. systemd removes those in a scope by itself.
 pub fn clear(run_dir: &Path) {

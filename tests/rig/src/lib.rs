@@ -4,6 +4,7 @@
 //! `weft-testkit`.
 #![forbid(unsafe_code)]
 
+pub mod cgroups;
 pub mod command;
 pub mod leads;
 pub mod outcome;

@@ -1,8 +1,9 @@
 //! The facts that Docker's containers saw after each step of a case, and the file that keeps it.
 
-use std::{collections::BTreeMap, fs, path::Path};
+use std::{collections::BTreeMap, fs, hash::Hasher, path::Path};
 
 use anyhow::{Context, Result, ensure};
+use fnv::FnvHasher;
 use serde::{Deserialize, Serialize};
 
 use super::{case::Case, play, puppets};
@@ -84,8 +85,7 @@ fn fingerprint(case: &Case) -> String {
             text.extend(project.services.values().map(|it| play::probes(step, it)));
         }
     }
-    let hash = text.bytes().fold(0xcbf2_9ce4_8422_2325, |hash: u64, byte| {
-        (hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3)
-    });
-    format!("{hash:016x}")
+    let mut hasher = FnvHasher::default();
+    hasher.write(text.as_bytes());
+    format!("{:016x}", hasher.finish())
 }

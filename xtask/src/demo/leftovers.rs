@@ -9,7 +9,7 @@ use std::{
 };
 
 use anyhow::{Result, ensure};
-use weft_rig::wait::wait;
+use weft_rig::{cgroups, wait::wait};
 
 use super::mesh::Mesh;
 
@@ -54,7 +54,7 @@ impl LabNames {
         let prefixes = ["weft-lab/", "weft-lab-", "wl", "--lab ", "WEFT_LAB="];
         let mut names = Vec::from(prefixes.map(|prefix| format!("{prefix}{id}")));
         names.push(format!("weft-{id}-"));
-        names.extend(run_dirs.iter().map(|dir| cgroup_prefix(dir)));
+        names.extend(run_dirs.iter().map(|dir| cgroups::prefix(dir)));
         names.extend(pids.iter().map(|pid| format!("process {pid} ")));
         Self(names)
     }
@@ -73,15 +73,6 @@ impl LabNames {
     fn are_in(&self, line: &str) -> bool {
         self.0.iter().any(|name| line.contains(name))
     }
-}
-
-/// The local driver names its cgroups by the FNV-1a hash of its run directory.
-fn cgroup_prefix(run_dir: &Path) -> String {
-    let mut hash = 0x811c_9dc5_u32;
-    for byte in run_dir.as_os_str().as_encoded_bytes() {
-        hash = (hash ^ u32::from(*byte)).wrapping_mul(0x0100_0193);
-    }
-    format!("weft-{hash:08x}")
 }
 
 /// Everything of the kinds that a lab makes, one line each.

@@ -16,6 +16,7 @@ pub mod fake_cluster;
 pub mod feature;
 pub mod goal;
 pub mod grant;
+pub mod hash;
 pub mod host;
 pub mod image;
 pub mod label;

@@ -25,7 +25,10 @@ use std::{
     time::Duration,
 };
 
-use control_model::goal::{Requests, runtime::Limits};
+use control_model::{
+    goal::{Requests, runtime::Limits},
+    hash::fnv1a_32,
+};
 use nix::{
     mount::{MntFlags, MsFlags, mount, umount2},
     sched::{CloneFlags, unshare},
@@ -85,7 +88,8 @@ impl Cgroups {
     /// Discovers the hierarchies below `root` (`/sys/fs/cgroup`).
     pub(crate) fn find(root: &Path, run_dir: &Path) -> Self {
         let hierarchies = Hierarchy::find(root, |it| access(it, AccessFlags::W_OK).is_ok());
-        let prefix = format!("weft-{:08x}", fnv1a(run_dir.as_os_str().as_encoded_bytes()));
+        let hash = fnv1a_32(run_dir.as_os_str().as_encoded_bytes());
+        let prefix = format!("weft-{hash:08x}");
         let cgroups = Self {
             hierarchies,
             scope_dir: Scope::dir(root, &format!("{prefix}.scope")),
@@ -454,10 +458,4 @@ fn make_dir(dir: &Path) -> io::Result<()> {
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
-fn fnv1a(bytes: &[u8]) -> u32 {
-    bytes.iter().fold(0x811c_9dc5, |hash, byte| {
-        (hash ^ u32::from(*byte)).wrapping_mul(0x0100_0193)
-    })
 }

@@ -6,8 +6,9 @@
 //!
 //! Placeholders are replaced in one pass over checked strings, so a value is never parsed, split or expanded again.
 
-use std::{borrow::Cow, collections::BTreeMap};
+use std::{borrow::Cow, collections::BTreeMap, hash::Hasher};
 
+use fnv::FnvHasher;
 use serde::{Deserialize, Serialize};
 
 use super::{Application, Portion, Service};
@@ -127,8 +128,9 @@ pub fn member_name(fleet: &AppName, cluster: &Name) -> AppName {
 /// FNV-1a, with a final mix so that similar names spread.
 #[must_use]
 pub fn stable_hash(text: &str) -> u64 {
-    let step = |hash: u64, byte: u8| (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3);
-    let hash = text.bytes().fold(0xcbf2_9ce4_8422_2325, step);
+    let mut hasher = FnvHasher::default();
+    hasher.write(text.as_bytes());
+    let hash = hasher.finish();
     (hash ^ hash >> 32).wrapping_mul(0x9e37_79b9_7f4a_7c15)
 }
 
