@@ -526,9 +526,7 @@ impl io::Write for Fingerprint {
 impl Fingerprint {
     #[must_use]
     pub fn finish(self) -> String {
-        let digest = self.0.finish();
-        let digits = digest.as_ref().iter().map(|byte| format!("{byte:02x}"));
-        digits.collect()
+        hex::encode(self.0.finish())
     }
 }
 

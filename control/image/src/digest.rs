@@ -31,8 +31,7 @@ impl Digest {
     }
 
     fn encode(digest: ring::digest::Digest) -> Self {
-        let bytes = digest.as_ref().iter();
-        Self(bytes.map(|byte| format!("{byte:02x}")).collect())
+        Self(hex::encode(digest))
     }
 
     pub(crate) fn hex(&self) -> &str {

@@ -98,8 +98,7 @@ impl Create {
 
 /// A secret that nobody can guess, in hexadecimal digits.
 pub(crate) fn random_secret() -> anyhow::Result<String> {
-    let secret = authority::random::<SECRET>()?;
-    Ok(secret.iter().map(|byte| format!("{byte:02x}")).collect())
+    Ok(hex::encode(authority::random::<SECRET>()?))
 }
 
 /// Writes the new, owner-only file of `--out`, whole or not at all.

@@ -11,8 +11,7 @@ pub const OTHER_ARCHITECTURE: &str = "s390x";
 
 pub fn digest(bytes: &[u8]) -> String {
     let digest = ring::digest::digest(&ring::digest::SHA256, bytes);
-    let hex = digest.as_ref().iter().map(|byte| format!("{byte:02x}"));
-    format!("sha256:{}", hex.collect::<String>())
+    format!("sha256:{}", hex::encode(digest))
 }
 
 /// A header that any user can unpack. The name is not checked.

@@ -85,12 +85,7 @@ fn build(weft: &Path, archive: &Path) -> io::Result<()> {
         }
     }
     let layer = layer.into_inner()?;
-    let hash = digest(&SHA256, &layer);
-    let hex: Vec<_> = hash
-        .as_ref()
-        .iter()
-        .map(|byte| format!("{byte:02x}"))
-        .collect();
+    let hash = hex::encode(digest(&SHA256, &layer));
     let architecture = match env::consts::ARCH {
         "x86_64" => "amd64",
         "aarch64" => "arm64",
@@ -100,7 +95,7 @@ fn build(weft: &Path, archive: &Path) -> io::Result<()> {
         "architecture": architecture,
         "os": "linux",
         "config": { "Cmd": ["weft", "lab", "hello"] },
-        "rootfs": { "type": "layers", "diff_ids": [format!("sha256:{}", hex.concat())] },
+        "rootfs": { "type": "layers", "diff_ids": [format!("sha256:{hash}")] },
     });
     let manifest =
         json!([{ "Config": "config.json", "RepoTags": [BUILT_IN], "Layers": ["layer.tar"] }]);

@@ -138,7 +138,7 @@ impl Calls {
         let place = place.ok_or_else(|| Refusal::too_many_calls(cluster.as_str(), CALLS))?;
         let silent = || Refusal::silent_agent(cluster.as_str());
         let number = authority::random::<NUMBER>().map_err(|_| silent())?;
-        let number: String = number.iter().map(|byte| format!("{byte:02x}")).collect();
+        let number = hex::encode(number);
         let (answer, answered) = oneshot::channel();
         let waiting = (cluster.clone(), answer);
         lock(&self.waiting).insert(number.clone(), waiting);

@@ -141,12 +141,7 @@ impl Uploads {
             hash.update(&part);
             file.write_all(&part).await?;
         }
-        let hex: String = hash
-            .finish()
-            .as_ref()
-            .iter()
-            .map(|it| format!("{it:02x}"))
-            .collect();
+        let hex = hex::encode(hash.finish());
         if offer.digest != format!("sha256:{hex}") {
             return refuse(format!(
                 "its content has the digest sha256:{hex}, not {}",

@@ -5,7 +5,7 @@
 use std::io::{self, BufWriter, Read, Write};
 
 use lz4_flex::frame::{BlockMode, BlockSize, FrameDecoder, FrameEncoder, FrameInfo};
-use ring::digest::{Context, Digest, SHA256, digest};
+use ring::digest::{Context, SHA256, digest};
 use serde::Serialize;
 
 use crate::{codec, disk::DiskError};
@@ -52,7 +52,7 @@ impl PackedSnapshot {
             .map_err(|error| DiskError::Pack(error.into()))?;
         Ok(Self {
             bytes,
-            hash: hex(hash.finish()),
+            hash: hex::encode(hash.finish()),
         })
     }
 }
@@ -75,15 +75,7 @@ impl Write for Packer {
 }
 
 pub(crate) fn sha256(bytes: &[u8]) -> String {
-    hex(digest(&SHA256, bytes))
-}
-
-fn hex(digest: Digest) -> String {
-    digest
-        .as_ref()
-        .iter()
-        .map(|byte| format!("{byte:02x}"))
-        .collect()
+    hex::encode(digest(&SHA256, bytes))
 }
 
 /// Decompresses an LZ4 frame.

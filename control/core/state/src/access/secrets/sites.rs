@@ -47,8 +47,7 @@ pub enum SiteChange {
 }
 
 fn derived(key: &[u8], site: &Name) -> String {
-    let tag = hmac_sha256::HMAC::mac(site.as_str(), key);
-    tag.iter().map(|it| format!("{it:02x}")).collect()
+    hex::encode(hmac_sha256::HMAC::mac(site.as_str(), key))
 }
 
 impl Secret {
