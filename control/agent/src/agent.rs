@@ -62,7 +62,7 @@ pub enum AgentError {
 }
 
 #[derive(Debug)]
-pub struct Agent<D> {
+pub struct Agent {
     pub config: Config,
     /// The file to reload the cluster's facts from; `None` disables reloading.
     pub config_file: Option<PathBuf>,
@@ -76,7 +76,7 @@ pub struct Agent<D> {
     pub metrics: Option<TcpListener>,
     /// The state directory.
     pub state: Option<PathBuf>,
-    pub driver: D,
+    pub driver: Arc<dyn Driver>,
 }
 
 /// The circumstances in which an agent follows another.
@@ -88,7 +88,7 @@ pub(crate) struct Succession {
     pub(crate) silent_node: Option<String>,
 }
 
-impl<D: Driver> Agent<D> {
+impl Agent {
     /// Works until `shutdown`.
     ///
     /// # Errors
@@ -135,7 +135,7 @@ impl<D: Driver> Agent<D> {
         };
         let (store, writer, kept) = Store::open(Some(shelf), &owner, now)?;
         folder.hold_run_dir()?;
-        let scheduler = self.driver.scheduler();
+        let scheduler = self.driver.subscribe().scheduler;
         let declared = scheduler.as_ref().map(|it| it.declared.clone());
         let members = watch::Sender::new(self.config.capacity());
         let node_pods = watch::Sender::default();

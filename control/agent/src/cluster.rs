@@ -24,7 +24,8 @@ use control_model::{
 use netmanager_api::{conditions::Conditions, table::Table};
 use serde::{Deserialize, Serialize};
 use weft_agent_driver::{
-    AttachedPods, Capacity, Driver, ExternalIps, NodePods, Orders, State, Statuses, lease::Lease,
+    AttachedPods, Capacity, Driver, ExternalIps, NodePods, Orders, State, Statuses, Subscription,
+    lease::Lease,
 };
 
 pub use self::hosts::OwnHost;
@@ -475,19 +476,19 @@ impl Cluster {
     }
 
     /// The statuses of the instances on all hosts.
-    pub fn statuses(&mut self, driver: &impl Driver, now: Instant) -> Statuses {
+    pub fn statuses(&mut self, driver: &dyn Driver, now: Instant) -> Statuses {
         self.workers.expire(&mut self.nodes, self.charge.lease, now);
         self.workers.merge(driver.statuses().borrow().clone())
     }
 
     /// Reconciles through `driver` and the workers, amends the tables and returns the report to send.
-    pub fn step(&mut self, driver: &impl Driver, now: Instant) -> Report {
+    pub fn step(&mut self, driver: &dyn Driver, observed: &Subscription, now: Instant) -> Report {
         let mut statuses = self.statuses(driver, now);
         self.awaits_first_orders &= self.view(&statuses, now).contact == Contact::AwaitsOrders;
         self.renew(driver, &statuses);
         loop {
             if !self.has_scheduler {
-                let volumes = driver.volumes().and_then(|it| it.borrow().clone());
+                let volumes = observed.volumes.borrow().clone();
                 let orders = self.orders.as_ref();
                 self.workers.observe(orders, &statuses, volumes.as_deref());
             }
@@ -504,8 +505,9 @@ impl Cluster {
             if !verdict && before == statuses {
                 self.strip_secrets();
                 let mut report = report(&self.view(&statuses, now));
-                if self.has_scheduler {
-                    let (pods, cluster) = (driver.terminating_pods(), (&statuses, &self.nodes));
+                if let Some(scheduler) = &observed.scheduler {
+                    let pods = scheduler.terminating_pods.borrow().clone();
+                    let cluster = (&statuses, &self.nodes);
                     self.terminations.add_to(&mut report, &pods, cluster, now);
                 }
                 self.await_links(&mut report, now);
@@ -553,7 +555,7 @@ impl Cluster {
     }
 
     /// Passes changed callee addresses of running instances to the driver.
-    fn renew(&mut self, driver: &impl Driver, statuses: &Statuses) {
+    fn renew(&mut self, driver: &dyn Driver, statuses: &Statuses) {
         for id in std::mem::take(&mut self.renewed) {
             let order = self.orders.as_ref().and_then(|orders| orders.get(&id));
             let order = order.filter(|it| !self.ledger.has_other_template(it));
@@ -626,7 +628,7 @@ impl Cluster {
         }
     }
 
-    fn act(&mut self, driver: &impl Driver, action: &Action, statuses: &Statuses) {
+    fn act(&mut self, driver: &dyn Driver, action: &Action, statuses: &Statuses) {
         match action {
             Action::Stop { id, grace } => {
                 tracing::info!(instance = %show(id), ?grace, "stopping an instance");

@@ -108,7 +108,7 @@ pub async fn run(args: Args) -> Result<(), CommandError> {
                 weft: PathBuf::from("/proc/self/exe"),
                 state: args.state.clone(),
             };
-            let driver = LocalDriver::open(local, own)?;
+            let driver = Arc::new(LocalDriver::open(local, own)?);
             let (leads, shutdown) = (lead_book(&args, &config), CancellationToken::new());
             let (node, _node_renewal) = renew_node(&args, &leads)?;
             if let Some(host) = FirstHost::of(&args, local, node, &leads) {
@@ -158,11 +158,11 @@ fn renew_node(
 }
 
 /// Binds the agent's ports.
-async fn prepare<D: Driver>(
+async fn prepare(
     args: &Args,
     (config, credentials, leads): (Config, Credentials, AddressBook),
-    driver: D,
-) -> Result<Agent<D>, CommandError> {
+    driver: Arc<dyn Driver>,
+) -> Result<Agent, CommandError> {
     let listener = bind(args.listen).await?;
     let metrics = match args.metrics {
         Some(address) => Some(bind(address).await?),

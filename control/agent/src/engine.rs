@@ -6,8 +6,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use control_api::declared::Exports;
-use control_model::{report::Report, table::amend::PodLabels, usage};
+use control_model::{report::Report, usage};
 use netmanager_api::{
     beat,
     conditions::{Conditions, NodeCandidates, REPEAT},
@@ -19,7 +18,7 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 use weft_agent_driver::{
-    Capacity, Driver, ExternalIps, Scheduler, VolumeList,
+    Capacity, Driver, DriverEvent, VolumeList, latest,
     lease::{Lease, clock, now},
     update,
 };
@@ -121,9 +120,9 @@ impl ConditionsPublisher {
 }
 
 #[derive(Debug)]
-pub struct Engine<D> {
+pub struct Engine {
     pub cluster: Cluster,
-    pub driver: D,
+    pub driver: Arc<dyn Driver>,
     pub store: Store,
     pub events: mpsc::Receiver<Event>,
     pub outbox: watch::Sender<Outbox>,
@@ -139,49 +138,18 @@ pub struct Engine<D> {
     pub routes: watch::Sender<CallRoutes>,
 }
 
-/// Waits until a value changes that only some drivers have.
-pub(crate) async fn changed<T>(receiver: Option<&mut watch::Receiver<T>>) {
-    if let Some(receiver) = receiver
-        && receiver.changed().await.is_ok()
-    {
-        return;
-    }
-    std::future::pending().await
-}
-
-/// Waits until the nodes' external addresses change; `None` if the driver has none.
-async fn ips_changed(ips: Option<&mut watch::Receiver<ExternalIps>>) -> Option<ExternalIps> {
-    let ips = ips?;
-    ips.changed().await.ok()?;
-    Some(ips.borrow_and_update().clone())
-}
-
-/// Waits until the scheduler's attached pods change; `None` if it has none.
-async fn pods_changed(exports: Option<&mut watch::Receiver<Option<Exports>>>) -> Option<Exports> {
-    let exports = exports?;
-    exports.changed().await.ok()?;
-    exports.borrow_and_update().clone()
-}
-
-impl<D: Driver> Engine<D> {
+impl Engine {
     /// Runs until `shutdown` or until all event senders are gone. Instances keep running.
     pub async fn run(mut self, shutdown: CancellationToken) {
-        let mut statuses = self.driver.statuses();
-        let mut scheduler = self.driver.scheduler();
-        let mut volumes = self.driver.volumes();
-        let mut external_ips = self.driver.external_ips();
-        external_ips
-            .iter_mut()
-            .for_each(watch::Receiver::mark_changed);
+        let mut observed = self.driver.subscribe();
+        observed.external_ips.mark_changed();
         let mut urgent = UrgentConditions::default();
-        self.cluster.has_scheduler = scheduler.is_some();
-        if scheduler.is_some() {
-            self.cluster.tables.await_policies();
+        self.cluster.has_scheduler = observed.scheduler.is_some();
+        if let Some(scheduler) = &mut observed.scheduler {
+            let tables = &mut self.cluster.tables;
+            tables.await_policies();
+            tables.set_labels(latest(&mut scheduler.labels));
         }
-        let mut exports = scheduler.as_ref().map(|it| it.declared.exports.clone());
-        let mut labels = scheduler.as_ref().map(|it| it.labels.clone());
-        self.take_labels(labels.as_mut());
-        let mut pods = scheduler.as_ref().map(|it| it.pods.clone());
         let mut streams: BTreeMap<String, ToNode> = BTreeMap::new();
         let mut leads = ConditionsPublisher::new(self.conditions.clone());
         let mut looks = beat::interval(CONDITIONS);
@@ -192,7 +160,6 @@ impl<D: Driver> Engine<D> {
         let mut jitter = JitterFilter::default();
         let mut lease = Lease::default();
         let (_, mut slept) = clock();
-        let mut hosts = self.driver.hosts();
         let mut stored = self.store.stored_starts();
         let mut workers = WorkerStreams::new(&self.cluster);
         if let Some(orders) = &self.cluster.charge().orders {
@@ -201,23 +168,23 @@ impl<D: Driver> Engine<D> {
         self.shut_out(&mut streams, now());
         loop {
             let (now, suspended) = clock();
-            let facts = hosts.as_mut().map(|it| it.borrow_and_update().clone());
-            self.cluster.set_hosts(&facts.unwrap_or_default());
+            self.cluster.set_hosts(&latest(&mut observed.hosts));
             self.cluster.look(suspended.saturating_sub(slept), now);
             slept = slept.max(suspended);
             self.update_members(&mut streams, now);
             self.keep_lease(&mut lease, now);
-            statuses.mark_unchanged();
-            let report = self.cluster.step(&self.driver, now);
+            observed.statuses.mark_unchanged();
+            let report = self.cluster.step(&*self.driver, &observed, now);
             if self.send_tables(&mut streams) {
                 urgent.schedule();
                 // A lead answers with the candidates of the new peers.
                 leads.repeat_soon();
             }
             // After the tables that they refer to.
-            if let Some(pods) = pods
+            if let Some(pods) = observed
+                .scheduler
                 .as_ref()
-                .and_then(|it| self.cluster.admit_pods(&it.borrow(), now))
+                .and_then(|it| self.cluster.admit_pods(&it.pods.borrow(), now))
             {
                 update(&self.pods, Arc::new(pods));
             }
@@ -239,22 +206,20 @@ impl<D: Driver> Engine<D> {
                 outbox.records = self.cluster.charge().records.clone();
                 false
             });
-            if let Some(volumes) = &mut volumes {
-                let own = volumes.borrow_and_update().clone();
-                let is_complete = !self.cluster.is_successor || self.cluster.knows_enough(now);
-                self.publish_volumes(self.cluster.volumes(own).filter(|_| is_complete));
-            }
+            let own = latest(&mut observed.volumes);
+            let is_complete = !self.cluster.is_successor || self.cluster.knows_enough(now);
+            self.publish_volumes(self.cluster.volumes(own).filter(|_| is_complete));
             if self.cluster.knows_enough(now) {
                 if jitter.passes((&reported, &report), &self.node_numbers(), now) {
                     reported = Arc::new(report);
                 }
                 self.publish(&reported);
-                if let Some(scheduler) = &scheduler {
+                if let Some(scheduler) = &observed.scheduler {
                     update(&scheduler.attached, Some(self.cluster.attached(now)));
                 }
             }
             let wakes = {
-                let current = self.cluster.statuses(&self.driver, now);
+                let current = self.cluster.statuses(&*self.driver, now);
                 self.cluster.view(&current, now).wakes()
             };
             let wake = async {
@@ -267,29 +232,30 @@ impl<D: Driver> Engine<D> {
                 () = shutdown.cancelled() => return,
                 () = wake => {}
                 _ = looks.tick() => {
-                    self.cluster.measure(&self.driver, weft_agent_driver::lease::now());
+                    self.cluster.measure(&*self.driver, weft_agent_driver::lease::now());
                     self.tell(&mut leads, &mut streams);
                 }
                 _ = usages.tick() => self.publish_usage(),
                 () = urgent.wait() => self.tell(&mut leads, &mut streams),
-                Some(ips) = ips_changed(external_ips.as_mut()) => self.cluster.external_ips = ips,
-                changed = statuses.changed() => if changed.is_err() { return },
-                () = changed(scheduler.as_mut().map(|it| &mut it.nodes)) => self.take_nodes(scheduler.as_mut(), &mut streams),
-                () = changed(labels.as_mut()) => self.take_labels(labels.as_mut()),
-                () = changed(pods.as_mut()) => self.cluster.tables.recheck_pods(),
-                () = changed(volumes.as_mut()) => {}
-                () = changed(hosts.as_mut()) => {}
+                Some(event) = observed.recv() => match event {
+                    DriverEvent::Changed | DriverEvent::Exports(None) => {}
+                    DriverEvent::ExternalIps(ips) => self.cluster.external_ips = ips,
+                    DriverEvent::Nodes(capacity) => self.take_nodes(capacity, &mut streams),
+                    DriverEvent::Labels(labels) => self.cluster.tables.set_labels(labels),
+                    DriverEvent::Pods => self.cluster.tables.recheck_pods(),
+                    DriverEvent::Exports(Some(exports)) => self.cluster.tables.set_pods(*exports),
+                },
                 Ok(()) = stored.changed() => {
                     self.cluster.workers.stored(*stored.borrow_and_update());
                     workers.invalidate();
                 }
-                Some(pods) = pods_changed(exports.as_mut()) => self.cluster.tables.set_pods(pods),
                 event = self.events.recv() => {
                     let Some(event) = event else { return };
                     // A connecting node may have been registered a moment ago.
-                    let is_new = |it: &Scheduler| it.nodes.has_changed().unwrap_or(false);
-                    if scheduler.as_ref().is_some_and(is_new) {
-                        self.take_nodes(scheduler.as_mut(), &mut streams);
+                    if let Some(scheduler) = &mut observed.scheduler
+                        && scheduler.nodes.has_changed().unwrap_or(false)
+                    {
+                        self.take_nodes(latest(&mut scheduler.nodes), &mut streams);
                     }
                     self.take(event, (&mut streams, &mut workers), &mut urgent);
                     // Drain the queue, so that many messages yield one report.
@@ -333,17 +299,10 @@ impl<D: Driver> Engine<D> {
     }
 
     /// Adopts the scheduler's current nodes.
-    fn take_nodes(
-        &mut self,
-        scheduler: Option<&mut Scheduler>,
-        streams: &mut BTreeMap<String, ToNode>,
-    ) {
-        if let Some(scheduler) = scheduler {
-            let capacity = scheduler.nodes.borrow_and_update().clone();
-            // A node that is registered again must say hello again.
-            streams.retain(|node, _| capacity.contains_key(node));
-            self.cluster.set_capacity(capacity, now());
-        }
+    fn take_nodes(&mut self, capacity: Capacity, streams: &mut BTreeMap<String, ToNode>) {
+        // A node that is registered again must say hello again.
+        streams.retain(|node, _| capacity.contains_key(node));
+        self.cluster.set_capacity(capacity, now());
     }
 
     /// Publishes conditions to leads and nodes.
@@ -386,8 +345,8 @@ impl<D: Driver> Engine<D> {
                         .iter()
                         .filter(|(_, it)| it.worker.is_none());
                     let own = Vec::from_iter(own.map(|it| it.0.as_str()).chain([""]));
-                    self.driver.delete_volumes(&old_copies.deletions(&own));
-                    self.driver.retire_copies(&old_copies.retirements(&own));
+                    self.driver
+                        .delete_volumes(&old_copies.deletions(&own), &old_copies.retirements(&own));
                     workers.ordered(old_copies);
                     self.driver.publish(&published);
 
@@ -511,14 +470,6 @@ impl<D: Driver> Engine<D> {
         }
     }
 
-    fn take_labels(&mut self, labels: Option<&mut watch::Receiver<PodLabels>>) {
-        if let Some(labels) = labels {
-            self.cluster
-                .tables
-                .set_labels(labels.borrow_and_update().clone());
-        }
-    }
-
     /// Disconnects nodes whose certificate is revoked.
     fn shut_out(&mut self, streams: &mut BTreeMap<String, ToNode>, now: Instant) {
         for node in self.cluster.shut_out(now) {
@@ -550,7 +501,7 @@ impl<D: Driver> Engine<D> {
     }
 
     fn publish_usage(&self) {
-        let usage = Arc::new(self.cluster.usage(&self.driver, now()));
+        let usage = Arc::new(self.cluster.usage(&*self.driver, now()));
         self.outbox.send_modify(|outbox| outbox.usage = Some(usage));
     }
 

@@ -1,10 +1,10 @@
 //! A driver for unit tests: an instance serves as soon as it is run, and ends when the test says so.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::time::Duration;
 
 use control_model::{assignment::Run, name::InstanceId};
 use tokio::sync::watch;
-use weft_agent_driver::{Driver, State, Status, Statuses};
+use weft_agent_driver::{Driver, State, Status, Statuses, Subscription};
 
 #[derive(Debug, Default)]
 pub(crate) struct InstantDriver(watch::Sender<Statuses>);
@@ -39,8 +39,8 @@ impl Driver for InstantDriver {
         self.0.send_modify(|it| _ = it.remove(id));
     }
 
-    fn used(&self) -> BTreeMap<InstanceId, Duration> {
-        BTreeMap::new()
+    fn subscribe(&self) -> Subscription {
+        Subscription::new(self.statuses())
     }
 
     fn statuses(&self) -> watch::Receiver<Statuses> {

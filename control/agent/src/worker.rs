@@ -25,7 +25,7 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 use weft_agent_driver::{
-    Driver,
+    Driver, latest,
     lease::{Lease, now},
     update,
 };
@@ -46,7 +46,6 @@ use self::{
 use crate::{
     calls::CallHandler,
     connector::LeadConnector,
-    engine::changed,
     nodes::host_facts,
     store::{StateStorage, Store, StoreError},
 };
@@ -70,7 +69,7 @@ pub struct WorkerNode {
 }
 
 #[derive(Debug)]
-pub struct Worker<D> {
+pub struct Worker {
     pub node: WorkerNode,
     /// The identity that the storage belongs to.
     pub owner: String,
@@ -81,7 +80,7 @@ pub struct Worker<D> {
     pub connector: Arc<dyn LeadConnector>,
     pub storage: Arc<dyn StateStorage>,
     pub revoked: RevokedList,
-    pub driver: D,
+    pub driver: Arc<dyn Driver>,
 }
 
 /// The worker's ends of the channels to its client.
@@ -92,7 +91,7 @@ struct Uplink {
     events: mpsc::Receiver<AgentEvent>,
 }
 
-impl<D: Driver> Worker<D> {
+impl Worker {
     /// Works until `shutdown`. Instances keep running.
     ///
     /// # Errors
@@ -167,9 +166,8 @@ impl<D: Driver> Worker<D> {
     }
 
     async fn work(&self, mut reconciler: Reconciler, store: Store, mut uplink: Uplink) {
-        let driver = &self.driver;
-        let (mut statuses, mut volumes) = (driver.statuses(), driver.volumes());
-        let mut hosts = driver.hosts();
+        let driver = &*self.driver;
+        let mut observed = driver.subscribe();
         let (boot, _) = self.storage.boot_clock().unwrap_or_default();
         let process = random();
         let (mut kept, mut kept_lease) = (reconciler.state().clone(), reconciler.lease_ends());
@@ -188,7 +186,7 @@ impl<D: Driver> Worker<D> {
                     ..Lease::default()
                 });
             }
-            statuses.mark_unchanged();
+            observed.statuses.mark_unchanged();
             let (instances, has_stale) = reconciler.step(driver, now);
             if *reconciler.state() != kept {
                 kept.clone_from(reconciler.state());
@@ -196,8 +194,7 @@ impl<D: Driver> Worker<D> {
                 self.revoked.set(kept.orders.revoked.clone());
             }
             let WorkerNode { name, labels, .. } = &self.node;
-            let facts = hosts.as_mut().map(|it| it.borrow_and_update().clone());
-            let listed = volumes.as_mut().map(|it| it.borrow_and_update().clone());
+            let facts = latest(&mut observed.hosts).remove(name);
             let hello = Hello {
                 version: env!("CARGO_PKG_VERSION").to_owned(),
                 id: kept.id.clone(),
@@ -208,11 +205,11 @@ impl<D: Driver> Worker<D> {
                     capacity: self.node.capacity,
                     host: HostFacts {
                         is_standby: self.failover.is_some(),
-                        ..host_facts(name, facts.and_then(|mut it| it.remove(name)), Some(labels))
+                        ..host_facts(name, facts, Some(labels))
                     },
                     instances,
                     has_stale,
-                    volumes: listed.flatten().map(|it| it.to_vec()),
+                    volumes: latest(&mut observed.volumes).map(|it| it.to_vec()),
                     stats: stats.clone(),
                 },
             };
@@ -230,9 +227,7 @@ impl<D: Driver> Worker<D> {
                         stats = current;
                     }
                 }
-                Ok(()) = statuses.changed() => {}
-                () = changed(volumes.as_mut()) => {}
-                () = changed(hosts.as_mut()) => {}
+                Some(_) = observed.recv() => {}
                 event = uplink.events.recv() => match event {
                     Some(event) => self.take(event, &mut reconciler),
                     None => return,
@@ -249,8 +244,8 @@ impl<D: Driver> Worker<D> {
                 for id in std::mem::take(&mut orders.suspects) {
                     self.driver.probe_early(&id);
                 }
-                self.driver.delete_volumes(&orders.delete_volumes);
-                self.driver.retire_copies(&orders.retirements);
+                self.driver
+                    .delete_volumes(&orders.delete_volumes, &orders.retirements);
                 if let Some(failover) = &self.failover {
                     failover.leads.replace(orders.leads.clone());
                 }

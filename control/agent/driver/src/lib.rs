@@ -27,8 +27,11 @@ use std::{
     time::Duration,
 };
 
-use control_api::call::{ExecQuery, Frame, LogsQuery, PortForwardQuery, UploadOffer};
 pub use control_api::worker::{Families, State, Status};
+use control_api::{
+    call::{ExecQuery, Frame, LogsQuery, PortForwardQuery, UploadOffer},
+    declared::Exports,
+};
 use control_model::{
     assignment::{Assignment, Run},
     copy_order::Retirement,
@@ -37,10 +40,11 @@ use control_model::{
     name::InstanceId,
     publish::Publication,
     report::EndpointFact,
+    table::amend::PodLabels,
     usage::Stats,
     volume::{VolumeId, VolumeReport},
 };
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, OptionFuture};
 use netmanager_api::stream::Pods;
 use tokio::sync::{mpsc, watch};
 
@@ -89,6 +93,11 @@ pub fn update<T: PartialEq>(sender: &watch::Sender<T>, value: T) {
     });
 }
 
+/// Copies the current value, and marks it as seen.
+pub fn latest<T: Clone>(receiver: &mut watch::Receiver<T>) -> T {
+    receiver.borrow_and_update().clone()
+}
+
 /// A scheduler that chooses the nodes in the agent's place.
 #[derive(Clone, Debug)]
 pub struct Scheduler {
@@ -97,15 +106,82 @@ pub struct Scheduler {
     /// The pod-to-instance mapping per node.
     pub pods: watch::Receiver<BTreeMap<String, Pods>>,
     /// Complete from the start: a table without them would end the connections that NetworkPolicies admit.
-    pub labels: watch::Receiver<control_model::table::amend::PodLabels>,
+    pub labels: watch::Receiver<PodLabels>,
     /// Takes the attached pods; `None` until the nodes had time to list them.
     pub attached: watch::Sender<Option<AttachedPods>>,
     /// The cluster's own objects.
     pub declared: Declarations,
+    /// The UIDs of the instances' pods that are being deleted, each as true if it is still ready; never older than [`Driver::statuses`].
+    pub terminating_pods: watch::Receiver<BTreeMap<String, bool>>,
+}
+
+impl Scheduler {
+    async fn recv(&mut self) -> Option<DriverEvent> {
+        let exports = &mut self.declared.exports;
+        Some(tokio::select! {
+            Ok(()) = self.nodes.changed() => DriverEvent::Nodes(latest(&mut self.nodes)),
+            Ok(()) = self.labels.changed() => DriverEvent::Labels(latest(&mut self.labels)),
+            Ok(()) = self.pods.changed() => DriverEvent::Pods,
+            Ok(()) = exports.changed() => DriverEvent::Exports(latest(exports).map(Box::new)),
+            else => return None,
+        })
+    }
+}
+
+/// A change in a [`Subscription`]. Several changes of one value may arrive as one event.
+#[derive(Debug)]
+pub enum DriverEvent {
+    /// The statuses, volumes or hosts have changed.
+    Changed,
+    ExternalIps(ExternalIps),
+    Nodes(Capacity),
+    Labels(PodLabels),
+    /// [`Scheduler::pods`] has changed.
+    Pods,
+    Exports(Option<Box<Exports>>),
+}
+
+/// A driver's current observations, and the stream of their changes.
+#[derive(Clone, Debug)]
+pub struct Subscription {
+    pub statuses: watch::Receiver<Statuses>,
+    pub volumes: watch::Receiver<VolumeList>,
+    pub hosts: watch::Receiver<Hosts>,
+    /// With the tunnel's port, these become a node's first candidates.
+    pub external_ips: watch::Receiver<ExternalIps>,
+    /// With `None`, the agent chooses among its configured nodes.
+    pub scheduler: Option<Scheduler>,
+}
+
+impl Subscription {
+    /// Observes only the statuses; the other values stay empty.
+    #[must_use]
+    pub fn new(statuses: watch::Receiver<Statuses>) -> Self {
+        Self {
+            statuses,
+            volumes: watch::channel(None).1,
+            hosts: watch::channel(Hosts::new()).1,
+            external_ips: watch::channel(ExternalIps::new()).1,
+            scheduler: None,
+        }
+    }
+
+    /// Waits for the next change; `None` once the driver is gone. Cancel-safe.
+    pub async fn recv(&mut self) -> Option<DriverEvent> {
+        let scheduled = OptionFuture::from(self.scheduler.as_mut().map(Scheduler::recv));
+        Some(tokio::select! {
+            Ok(()) = self.statuses.changed() => DriverEvent::Changed,
+            Ok(()) = self.volumes.changed() => DriverEvent::Changed,
+            Ok(()) = self.hosts.changed() => DriverEvent::Changed,
+            Ok(()) = self.external_ips.changed() => DriverEvent::ExternalIps(latest(&mut self.external_ips)),
+            Some(Some(event)) = scheduled => event,
+            else => return None,
+        })
+    }
 }
 
 /// Runs instances on the nodes of one cluster.
-pub trait Driver: Send + Sync + 'static {
+pub trait Driver: fmt::Debug + Send + Sync + 'static {
     /// Runs the instance on `node`. One that is [`State::Gone`] or `Refused` starts afresh, on any node. One that
     /// already runs continues: its hosts file gets the addresses of `run`, and its next process the environment of
     /// `run`. A job that has completed is not started again.
@@ -118,126 +194,36 @@ pub trait Driver: Send + Sync + 'static {
     /// Drops what is remembered of an instance that is `Gone` or `Refused`.
     fn forget(&self, id: &InstanceId);
 
+    /// The statuses, now and whenever one changes.
+    fn statuses(&self) -> watch::Receiver<Statuses>;
+
+    /// Follows the statuses and all else that the driver observes.
+    fn subscribe(&self) -> Subscription;
+
     /// Runs the readiness probe of a suspected instance now, if the driver has the instance and runs its probes.
     fn probe_early(&self, _id: &InstanceId) {}
 
     /// The CPU time of each instance, also while it fails its probe, which overload may cause. Empty where it is not counted.
-    fn used(&self) -> BTreeMap<InstanceId, Duration>;
+    fn used(&self) -> BTreeMap<InstanceId, Duration> {
+        BTreeMap::new()
+    }
 
     /// The memory use and restarts of each instance.
     fn stats(&self) -> Stats {
         Stats::default()
     }
 
-    /// The statuses, now and whenever one changes.
-    fn statuses(&self) -> watch::Receiver<Statuses>;
-
     /// Log and exec access; `None` if the driver does not support it.
     fn inside(&self) -> Option<Arc<dyn InstanceAccess>> {
         None
     }
 
-    /// The slots' own volumes, now and whenever they change; `None` if the driver has none.
-    fn volumes(&self) -> Option<watch::Receiver<VolumeList>> {
-        None
-    }
+    /// Deletes these volumes, each once no instance has it mounted, and retires copies that are no slot's data. Replaces
+    /// the previous order.
+    fn delete_volumes(&self, _volumes: &[VolumeId], _copies: &[Retirement]) {}
 
-    /// Deletes these volumes, each once no instance has it mounted. Replaces the previous order.
-    fn delete_volumes(&self, _volumes: &[VolumeId]) {}
-
-    /// The same for the orders about copies that are no slot's data.
-    fn retire_copies(&self, _orders: &[Retirement]) {}
-
-    /// The nodes' external addresses, now and whenever they change; `None` if the driver knows of none. With the
-    /// tunnel's port they become a node's first candidates.
-    fn external_ips(&self) -> Option<watch::Receiver<ExternalIps>> {
-        None
-    }
-
-    /// The nodes' machines, now and whenever they change; `None` if the driver knows nothing of them.
-    fn hosts(&self) -> Option<watch::Receiver<Hosts>> {
-        None
-    }
-
-    /// Opens these ports on every node and closes all others. The outcome appears in [`Driver::hosts`].
+    /// Opens these ports on every node and closes all others. The outcome appears in [`Subscription::hosts`].
     fn publish(&self, _ports: &[Publication]) {}
-
-    /// The UIDs of the instances' pods that are being deleted, each as true if it is still ready; never older than [`Driver::statuses`].
-    fn terminating_pods(&self) -> BTreeMap<String, bool> {
-        BTreeMap::new()
-    }
-
-    /// The external scheduler. With `None`, the agent chooses among its configured nodes.
-    fn scheduler(&self) -> Option<Scheduler> {
-        None
-    }
-}
-
-/// Lets a host keep its driver when it changes between agent and worker.
-impl<D: Driver> Driver for Arc<D> {
-    fn run(&self, id: &InstanceId, node: &str, run: &Run) {
-        (**self).run(id, node, run);
-    }
-
-    fn stop(&self, id: &InstanceId, grace: Duration) {
-        (**self).stop(id, grace);
-    }
-
-    fn forget(&self, id: &InstanceId) {
-        (**self).forget(id);
-    }
-
-    fn probe_early(&self, id: &InstanceId) {
-        (**self).probe_early(id);
-    }
-
-    fn used(&self) -> BTreeMap<InstanceId, Duration> {
-        (**self).used()
-    }
-
-    fn stats(&self) -> Stats {
-        (**self).stats()
-    }
-
-    fn statuses(&self) -> watch::Receiver<Statuses> {
-        (**self).statuses()
-    }
-
-    fn inside(&self) -> Option<Arc<dyn InstanceAccess>> {
-        (**self).inside()
-    }
-
-    fn volumes(&self) -> Option<watch::Receiver<VolumeList>> {
-        (**self).volumes()
-    }
-
-    fn delete_volumes(&self, volumes: &[VolumeId]) {
-        (**self).delete_volumes(volumes);
-    }
-
-    fn retire_copies(&self, orders: &[Retirement]) {
-        (**self).retire_copies(orders);
-    }
-
-    fn external_ips(&self) -> Option<watch::Receiver<ExternalIps>> {
-        (**self).external_ips()
-    }
-
-    fn hosts(&self) -> Option<watch::Receiver<Hosts>> {
-        (**self).hosts()
-    }
-
-    fn publish(&self, ports: &[Publication]) {
-        (**self).publish(ports);
-    }
-
-    fn terminating_pods(&self) -> BTreeMap<String, bool> {
-        (**self).terminating_pods()
-    }
-
-    fn scheduler(&self) -> Option<Scheduler> {
-        (**self).scheduler()
-    }
 }
 
 /// Both directions of a call to an instance.

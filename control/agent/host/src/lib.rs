@@ -60,7 +60,7 @@ use control_model::{
 use nix::fcntl::Flock;
 use tokio::sync::watch;
 use weft_agent_driver::{
-    Driver, Families, Hosts, InstanceAccess, State, Status, Statuses, VolumeList,
+    Driver, Families, InstanceAccess, State, Status, Statuses, Subscription,
     health::Plan,
     lifecycle::{self, Event, Lifecycle},
 };
@@ -366,8 +366,12 @@ impl Driver for LocalDriver {
         Some(Arc::new(LocalAccess(self.shared.clone())))
     }
 
-    fn hosts(&self) -> Option<watch::Receiver<Hosts>> {
-        Some(self.shared.hosts.subscribe())
+    fn subscribe(&self) -> Subscription {
+        Subscription {
+            volumes: self.shared.volumes.subscribe(),
+            hosts: self.shared.hosts.subscribe(),
+            ..Subscription::new(self.statuses())
+        }
     }
 
     fn publish(&self, ports: &[Publication]) {
@@ -381,16 +385,9 @@ impl Driver for LocalDriver {
         }
     }
 
-    fn volumes(&self) -> Option<watch::Receiver<VolumeList>> {
-        Some(self.shared.volumes.subscribe())
-    }
-
-    fn delete_volumes(&self, volumes: &[VolumeId]) {
+    fn delete_volumes(&self, volumes: &[VolumeId], copies: &[Retirement]) {
         self.shared.volumes.set_unwanted(volumes);
-    }
-
-    fn retire_copies(&self, orders: &[Retirement]) {
-        self.shared.volumes.set_retirements(orders);
+        self.shared.volumes.set_retirements(copies);
     }
 }
 

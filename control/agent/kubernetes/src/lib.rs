@@ -29,7 +29,7 @@ pub use informers::Informers;
 use ipnet::IpNet;
 use tokio::{sync::watch, task::AbortHandle};
 use weft_agent_driver::{
-    Driver, ExternalIps, Hosts, InstanceAccess, Scheduler, State, Statuses, VolumeList,
+    Driver, InstanceAccess, Scheduler, State, Statuses, Subscription,
     kubernetes_config::KubernetesConfig,
 };
 
@@ -97,15 +97,12 @@ pub enum KubernetesError {
 #[derive(Debug)]
 pub struct KubernetesDriver {
     shared: Arc<Shared>,
-    scheduler: Scheduler,
-    external_ips: watch::Receiver<ExternalIps>,
+    subscription: Subscription,
     prefixes: Vec<IpNet>,
     access: Arc<PodAccess>,
-    hosts: watch::Receiver<Hosts>,
     published: watch::Sender<Option<Vec<Publication>>>,
     metrics: watch::Receiver<PodMetrics>,
     pods: watch::Receiver<InstancePods>,
-    terminating: watch::Receiver<BTreeMap<String, bool>>,
     tasks: [AbortHandle; 6],
 }
 
@@ -144,7 +141,6 @@ impl KubernetesDriver {
             machines: worker.machines.subscribe(),
             hosts: watch::Sender::new(facts.collect()),
         };
-        let hosts = publisher.hosts.subscribe();
         let access = Arc::new(PodAccess(PodLogs {
             client: client.clone(),
             pods: worker.instance_pods.subscribe(),
@@ -161,9 +157,15 @@ impl KubernetesDriver {
             labels: worker.labels.subscribe(),
             attached: controller.attached.clone(),
             declared: controller.declarations(),
+            terminating_pods: worker.terminating.subscribe(),
         };
-        let external_ips = worker.external_ips.subscribe();
-        let terminating = worker.terminating.subscribe();
+        let subscription = Subscription {
+            statuses: shared.statuses.subscribe(),
+            volumes: shared.volumes.subscribe(),
+            hosts: publisher.hosts.subscribe(),
+            external_ips: worker.external_ips.subscribe(),
+            scheduler: Some(scheduler),
+        };
         let tasks = [
             tokio::spawn(worker.run(worker_changes)),
             tokio::spawn(controller.run(controller_changes)),
@@ -174,15 +176,12 @@ impl KubernetesDriver {
         ];
         Ok(Self {
             shared,
-            scheduler,
-            external_ips,
+            subscription,
             prefixes,
             access,
-            hosts,
             published,
             metrics,
             pods,
-            terminating,
             tasks: tasks.map(|it| it.abort_handle()),
         })
     }
@@ -267,47 +266,26 @@ impl Driver for KubernetesDriver {
         self.shared.statuses.subscribe()
     }
 
-    fn volumes(&self) -> Option<watch::Receiver<VolumeList>> {
-        Some(self.shared.volumes.subscribe())
+    fn subscribe(&self) -> Subscription {
+        self.subscription.clone()
     }
 
-    fn retire_copies(&self, orders: &[Retirement]) {
-        if self.shared.retirements.send_replace(orders.to_vec()) != orders {
-            self.shared.ordered.notify_one();
-        }
-    }
-
-    fn delete_volumes(&self, volumes: &[VolumeId]) {
+    fn delete_volumes(&self, volumes: &[VolumeId], copies: &[Retirement]) {
         let unwanted = volumes.iter().cloned().collect();
         self.shared.unwanted_volumes.send_replace(unwanted);
-        if !volumes.is_empty() {
+        let previous = self.shared.retirements.send_replace(copies.to_vec());
+        if !volumes.is_empty() || previous != copies {
             self.shared.ordered.notify_one();
         }
-    }
-
-    fn external_ips(&self) -> Option<watch::Receiver<ExternalIps>> {
-        Some(self.external_ips.clone())
     }
 
     fn inside(&self) -> Option<Arc<dyn InstanceAccess>> {
         Some(self.access.clone())
     }
 
-    fn hosts(&self) -> Option<watch::Receiver<Hosts>> {
-        Some(self.hosts.clone())
-    }
-
     fn publish(&self, ports: &[Publication]) {
         // A restricted port stays closed; the leads say why.
         let open = ports.iter().filter(|it| it.reach.restriction().is_none());
         weft_agent_driver::update(&self.published, Some(open.cloned().collect()));
-    }
-
-    fn terminating_pods(&self) -> BTreeMap<String, bool> {
-        self.terminating.borrow().clone()
-    }
-
-    fn scheduler(&self) -> Option<Scheduler> {
-        Some(self.scheduler.clone())
     }
 }

@@ -60,7 +60,7 @@ impl Cluster {
     }
 
     /// Samples the instances' CPU time.
-    pub fn measure(&mut self, driver: &impl Driver, now: Instant) {
+    pub fn measure(&mut self, driver: &dyn Driver, now: Instant) {
         let orders = self.orders.as_ref();
         let asked = |id: &InstanceId| match &orders?.get(id)?.want {
             Want::Run(run) => Some(run.requests.cpu.as_milli()),
@@ -82,7 +82,7 @@ impl Cluster {
 
     /// The traffic of the cluster's callers, and the resource use and restarts of its instances.
     #[must_use]
-    pub fn usage(&self, driver: &impl Driver, now: Instant) -> Usage {
+    pub fn usage(&self, driver: &dyn Driver, now: Instant) -> Usage {
         let nodes = self.nodes.iter();
         let nodes = nodes.map(|(name, node)| (node, self.tables.get(name).map(|it| &**it)));
         let mut stats = driver.stats();

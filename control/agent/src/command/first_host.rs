@@ -67,10 +67,9 @@ impl<'a> FirstHost<'a> {
 
     pub(super) async fn run(
         self,
-        driver: LocalDriver,
+        driver: Arc<LocalDriver>,
         shutdown: &CancellationToken,
     ) -> Result<(), CommandError> {
-        let driver = Arc::new(driver);
         let (own, as_worker) = (
             self.folder(self.state.to_owned()),
             self.folder(self.state.join(AS_WORKER)),

@@ -1,6 +1,6 @@
 //! Startup with the Kubernetes driver, after a wait on standby where agents elect the active one.
 
-use std::{convert::Infallible, future::pending, time::Duration};
+use std::{convert::Infallible, future::pending, sync::Arc, time::Duration};
 
 use kube::{Api, Client};
 use tokio::{
@@ -143,6 +143,7 @@ async fn serve(
             .map_err(AgentError::Session)?,
     );
     let (_, _node_renewal) = renew_node(&args, &leads)?;
+    let driver = Arc::new(driver);
     let agent = prepare(&args, (config, credentials, leads.clone()), driver).await?;
     serving.send_replace(true);
     let succession = Succession {

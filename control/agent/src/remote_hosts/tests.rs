@@ -11,6 +11,7 @@ use control_model::{
 };
 use netmanager_api::stream::FromNode;
 use serde_json::json;
+use weft_agent_driver::Driver;
 
 use super::*;
 use crate::{
@@ -182,7 +183,8 @@ impl Mesh {
     fn step(&mut self) {
         self.cluster.look(Duration::ZERO, self.now);
         self.cluster.remove_workers(self.now);
-        self.report = self.cluster.step(&self.driver, self.now);
+        let observed = self.driver.subscribe();
+        self.report = self.cluster.step(&self.driver, &observed, self.now);
         let starts = self.cluster.workers.roster().starts;
         self.cluster.workers.stored(starts);
     }

@@ -106,7 +106,7 @@ pub async fn run(args: WorkerArgs, shutdown: CancellationToken) -> Result<(), Wo
         weft: PathBuf::from("/proc/self/exe"),
         state: Some(args.state),
     };
-    let driver = LocalDriver::open(&host.config.local, paths)?;
+    let driver = Arc::new(LocalDriver::open(&host.config.local, paths)?);
     let mut tasks = tokio::task::JoinSet::new();
     tasks.spawn(credentials.follow(beat::sleep));
     tasks.spawn(node_renewal::run(credentials, leads));
@@ -162,7 +162,7 @@ impl Host {
     pub(crate) async fn serve(
         self,
         agents: Vec<HostPort>,
-        driver: impl Driver,
+        driver: Arc<dyn Driver>,
         shutdown: CancellationToken,
     ) -> Result<(), WorkerError> {
         let (cluster, storage) = (self.cluster()?, Arc::new(self.folder()));

@@ -160,7 +160,7 @@ impl Reconciler {
     }
 
     /// Carries the orders out. Returns the status of each, and whether stale copies are left.
-    pub fn step(&mut self, driver: &impl Driver, now: Instant) -> (Vec<InstanceStatus>, bool) {
+    pub fn step(&mut self, driver: &dyn Driver, now: Instant) -> (Vec<InstanceStatus>, bool) {
         self.expire(now);
         let statuses = driver.statuses().borrow().clone();
         let is_live = |id: &InstanceId| statuses.get(id).is_some_and(|it| !it.is_over());
@@ -197,7 +197,7 @@ impl Reconciler {
     }
 
     /// Stops what must not run, and forgets what no order names. Returns `true` while stale copies are left.
-    fn stop_unwanted(&mut self, driver: &impl Driver, statuses: &Statuses) -> bool {
+    fn stop_unwanted(&mut self, driver: &dyn Driver, statuses: &Statuses) -> bool {
         let orders = self.state.orders.instances.iter();
         let orders: BTreeMap<_, _> = orders.map(|it| (&it.id, it)).collect();
         let mut has_stale = false;
@@ -235,7 +235,7 @@ impl Reconciler {
     /// Starts or updates an instance that is ordered to run, and returns its status.
     fn run(
         &mut self,
-        driver: &impl Driver,
+        driver: &dyn Driver,
         (order, run): (&Order, &Run),
         has_stale: bool,
         now: Instant,

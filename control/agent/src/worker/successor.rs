@@ -4,7 +4,7 @@
 //! `STATE/agent/TERM/`.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeSet,
     fs, io,
     net::{Ipv4Addr, Ipv6Addr, SocketAddr},
     path::{Path, PathBuf},
@@ -24,7 +24,7 @@ use netmanager_api::{causes::chain, dial::AddressBook};
 use serde::{Deserialize, Serialize};
 use tokio::{net::TcpListener, sync::watch, time::sleep};
 use tokio_util::sync::CancellationToken;
-use weft_agent_driver::{Driver, State, Status, Statuses, VolumeList};
+use weft_agent_driver::{Driver, State, Status, Statuses, Subscription, VolumeList};
 use weft_identity::{
     Credentials, KeyRequest,
     files::{self, Files},
@@ -150,7 +150,7 @@ impl Successor {
             listener: TcpListener::from_std(listener)?,
             metrics: None,
             state: Some(state),
-            driver: NoInstances::default(),
+            driver: Arc::new(NoInstances::default()),
         };
         let succession = Succession {
             term: Some(term),
@@ -247,15 +247,14 @@ impl Driver for NoInstances {
         self.statuses.send_if_modified(|it| it.remove(id).is_some());
     }
 
-    fn used(&self) -> BTreeMap<InstanceId, Duration> {
-        BTreeMap::new()
-    }
-
     fn statuses(&self) -> watch::Receiver<Statuses> {
         self.statuses.subscribe()
     }
 
-    fn volumes(&self) -> Option<watch::Receiver<VolumeList>> {
-        Some(self.volumes.subscribe())
+    fn subscribe(&self) -> Subscription {
+        Subscription {
+            volumes: self.volumes.subscribe(),
+            ..Subscription::new(self.statuses())
+        }
     }
 }

@@ -28,6 +28,7 @@ use control_api::{
 };
 use control_model::{
     assignment::Run,
+    copy_order::Retirement,
     name::InstanceId,
     publish::{PortStatus, Publication},
     report::Report,
@@ -59,7 +60,7 @@ use tonic::{
 use tower::ServiceExt;
 use weft_agent_driver::{
     CallChannels, CallFuture, Driver, ExternalIps, Hosts, InstanceAccess, State, Statuses,
-    VolumeList,
+    Subscription, VolumeList,
 };
 use weft_identity::{Credentials, Role, SERVER_NAME};
 use weft_testkit::authority::Authority;
@@ -582,20 +583,17 @@ impl Driver for FakeDriver {
         self.statuses.subscribe()
     }
 
-    fn external_ips(&self) -> Option<watch::Receiver<ExternalIps>> {
-        Some(self.external_ips.subscribe())
+    fn subscribe(&self) -> Subscription {
+        Subscription {
+            volumes: self.volumes.subscribe(),
+            hosts: self.hosts.subscribe(),
+            external_ips: self.external_ips.subscribe(),
+            ..Subscription::new(self.statuses())
+        }
     }
 
-    fn volumes(&self) -> Option<watch::Receiver<VolumeList>> {
-        Some(self.volumes.subscribe())
-    }
-
-    fn delete_volumes(&self, volumes: &[VolumeId]) {
+    fn delete_volumes(&self, volumes: &[VolumeId], _: &[Retirement]) {
         self.unwanted.send_replace(volumes.to_vec());
-    }
-
-    fn hosts(&self) -> Option<watch::Receiver<Hosts>> {
-        Some(self.hosts.subscribe())
     }
 
     /// Opens the ports on node w1.

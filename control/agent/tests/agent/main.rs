@@ -21,6 +21,7 @@ use std::{
     collections::BTreeMap,
     net::{Ipv6Addr, SocketAddr},
     path::{Path, PathBuf},
+    sync::Arc,
     time::Duration,
 };
 
@@ -128,7 +129,7 @@ impl Running {
             listener,
             metrics: Some(scrapers),
             state,
-            driver: driver.clone(),
+            driver: Arc::new(driver.clone()),
             standby: None,
         };
         let serving = tokio::spawn(agent.serve(shutdown.clone()));
@@ -576,7 +577,7 @@ async fn an_agent_with_the_certificate_of_another_cluster_does_not_start() {
         metrics: None,
         state: None,
         config_file: None,
-        driver: FakeDriver::new(),
+        driver: Arc::new(FakeDriver::new()),
         standby: None,
     };
     let error = agent.serve(CancellationToken::new()).await.unwrap_err();

@@ -64,7 +64,7 @@ impl RunningWorker {
                 run: dir,
             }),
             revoked: credentials.revoked(),
-            driver: driver.clone(),
+            driver: Arc::new(driver.clone()),
             failover: None,
         };
         let shutdown = CancellationToken::new();

@@ -374,7 +374,7 @@ impl Seat {
         }
         let engine = Engine {
             cluster,
-            driver,
+            driver: Arc::new(driver),
             store,
             events: heard,
             outbox,

@@ -96,7 +96,7 @@ pub(crate) async fn serve(seat: Seat, shelf: SimStateDir, capacity: Requests) {
         connector: seat.connector(true),
         storage: Arc::new(shelf),
         revoked: RevokedList::default(),
-        driver: seat.plant.clone(),
+        driver: Arc::new(seat.plant.clone()),
     };
     let served = worker.serve(CancellationToken::new()).await;
     served.expect("nothing damages what is replaced whole");

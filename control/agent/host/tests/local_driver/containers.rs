@@ -484,7 +484,7 @@ fn a_runtime_that_is_installed_later_is_noticed() {
     config.runtime = Some(site.path("runc"));
     let driver = LocalDriver::open(&config, site.own()).unwrap();
     TestImage::new().load(&site);
-    let facts = || driver.hosts().unwrap().borrow()["edge-1"].clone();
+    let facts = || driver.subscribe().hosts.borrow()["edge-1"].clone();
     assert_eq!(
         (&*facts().arch, &*facts().runtime),
         (weft_image::host_architecture(), "")

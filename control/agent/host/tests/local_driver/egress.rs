@@ -187,7 +187,7 @@ fn egress_is_closed_by_the_goal_by_the_settings_and_with_a_reason_without_nft() 
         vips: vec!["10.24.0.7".parse().unwrap()],
         vip_port: 80,
     }]);
-    let hosts = driver.hosts().unwrap();
+    let hosts = driver.subscribe().hosts;
     wait_for("the port's status", || {
         !hosts.borrow()["edge-1"].ports.is_empty()
     });

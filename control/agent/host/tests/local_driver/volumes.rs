@@ -41,7 +41,7 @@ fn volume(name: &str) -> VolumeId {
 }
 
 fn listed(driver: &LocalDriver) -> Option<Vec<(VolumeId, u64)>> {
-    let list = driver.volumes().unwrap().borrow().clone()?;
+    let list = driver.subscribe().volumes.borrow().clone()?;
     Some(list.iter().map(|it| (it.id.clone(), it.bytes)).collect())
 }
 
@@ -68,7 +68,7 @@ fn a_volume_is_listed_and_is_deleted_only_after_its_instance_even_an_adopted_one
         matches!(listed(&driver).as_deref(), Some([(_, 1_000_000..), (_, 0)]))
     });
     // They are taken in this order.
-    driver.delete_volumes(&[volume("data"), volume("old")]);
+    driver.delete_volumes(&[volume("data"), volume("old")], &[]);
     wait_for("a deletion", || listed(&driver).unwrap().len() < 2);
     assert!(dir(&site).join("file").exists());
     stop_and_wait(&driver, &id(1));
@@ -88,7 +88,7 @@ fn a_deletion_stops_at_a_mount_point() {
     let [from, to] = [&other, &inner].map(|path| path.to_str().unwrap());
     ok("mount", &["--bind", from, to]);
     let driver = site.open();
-    driver.delete_volumes(&[volume("data"), volume("old")]);
+    driver.delete_volumes(&[volume("data"), volume("old")], &[]);
     wait_for("a deletion", || {
         listed(&driver).is_some_and(|list| list.len() < 2)
     });

@@ -1,6 +1,6 @@
 //! The machine as its agent's or worker's driver.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::time::Duration;
 
 use control_model::{
     assignment::Run,
@@ -13,7 +13,7 @@ use control_model::{
 };
 use tokio::sync::watch;
 use weft_agent_driver::{
-    Driver, Families, Hosts, State, Status, Statuses, VolumeList, lifecycle::Lifecycle, update,
+    Driver, Families, State, Status, Statuses, Subscription, lifecycle::Lifecycle, update,
 };
 use weft_agent_host::testing::BackupSchedule;
 
@@ -109,28 +109,23 @@ impl Driver for Plant {
         }
     }
 
-    fn used(&self) -> BTreeMap<InstanceId, Duration> {
-        BTreeMap::new()
-    }
-
     fn statuses(&self) -> watch::Receiver<Statuses> {
         self.inner().statuses.subscribe()
     }
 
-    fn hosts(&self) -> Option<watch::Receiver<Hosts>> {
-        self.inner().hosts.as_ref().map(watch::Sender::subscribe)
+    fn subscribe(&self) -> Subscription {
+        let inner = self.inner();
+        let mut subscription = Subscription::new(inner.statuses.subscribe());
+        subscription.volumes = inner.volumes.subscribe();
+        if let Some(hosts) = &inner.hosts {
+            subscription.hosts = hosts.subscribe();
+        }
+        subscription
     }
 
-    fn volumes(&self) -> Option<watch::Receiver<VolumeList>> {
-        Some(self.inner().volumes.subscribe())
-    }
-
-    fn delete_volumes(&self, volumes: &[VolumeId]) {
+    fn delete_volumes(&self, volumes: &[VolumeId], copies: &[Retirement]) {
         self.inner().store.set_unwanted(volumes);
-    }
-
-    fn retire_copies(&self, orders: &[Retirement]) {
-        self.inner().store.set_retirements(orders);
+        self.inner().store.set_retirements(copies);
     }
 
     fn publish(&self, ports: &[Publication]) {
