@@ -7,9 +7,10 @@
 //!
 //! Each install and upgrade checks the membership, and an uninstall ends it.
 
-use std::{fs, path::PathBuf, time::Duration};
+use std::{fs, iter::repeat, path::PathBuf, time::Duration};
 
 use anyhow::{Context, bail, ensure};
+use backon::Retryable;
 use clap::Args;
 use control_api::http::{Lead, LeadAdded, LeadRequest, Status};
 use control_model::feature::Feature;
@@ -22,6 +23,7 @@ use netmanager_api::dial::HostPort;
 use serde_json::json;
 use tokio::{
     net::TcpStream,
+    sync::Mutex,
     time::{Instant, sleep, timeout},
 };
 
@@ -48,21 +50,19 @@ const REACH_TIMEOUT: Duration = Duration::from_secs(30);
 /// Repeats `attempt` until it succeeds, or returns its last error.
 async fn retry<T>(
     within: Duration,
-    mut attempt: impl AsyncFnMut() -> anyhow::Result<T>,
+    attempt: impl AsyncFnMut() -> anyhow::Result<T>,
 ) -> anyhow::Result<T> {
     let (end, mut logged) = (Instant::now() + within, String::new());
-    loop {
-        match attempt().await {
-            Err(error) if Instant::now() < end => {
-                let text = format!("{error:#}");
-                if std::mem::replace(&mut logged, text) != logged {
-                    println!("waiting: {logged}");
-                }
-                sleep(POLL_INTERVAL).await;
-            }
-            result => return result,
+    let log = |error: &anyhow::Error, _: Duration| {
+        if std::mem::replace(&mut logged, format!("{error:#}")) != logged {
+            println!("waiting: {logged}");
         }
-    }
+    };
+    // The future of a plain closure cannot borrow `attempt` mutably.
+    let attempt = &Mutex::new(attempt);
+    let once = move || async move { (*attempt.lock().await)().await };
+    let attempts = once.retry(repeat(POLL_INTERVAL)).notify(log);
+    attempts.when(|_| Instant::now() < end).await
 }
 
 /// The ConfigMap [`START`], which outlives an uninstall.
