@@ -79,7 +79,7 @@ const LONG: &[&str] = &[
     "kubernetes test",
     "kubernetes readme",
     "kubernetes upgrade",
-    "kubernetes leads --base b7fb35d6",
+    "kubernetes leads --base 55fa3c47",
     "kubernetes stories",
     "kubernetes conformance",
     "kubernetes fleet",
@@ -128,9 +128,8 @@ impl TestArgs {
                 SIM => format!("{SIM} --seeds {SIM_SEEDS} --from {first}"),
                 _ => suite.to_owned(),
             }));
-            for release in RELEASES {
-                suites.extend(["mixed", "upgrade"].map(|it| format!("{it} --base {release}")));
-            }
+            suites.push("mixed".to_owned());
+            suites.extend(RELEASES.map(|it| format!("upgrade --base {it}")));
         }
         let (own, all) = self.shard.unwrap_or((1, 1));
         suites.into_iter().skip(own - 1).step_by(all).collect()

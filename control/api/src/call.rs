@@ -42,9 +42,8 @@ const HEAD: usize = 5;
 pub enum CallOperation {
     Logs(LogsQuery),
     Exec(ExecQuery),
-    /// Leads and agents of 0.1.0 cannot read it.
     PortForward(PortForwardQuery),
-    /// From a lead, for an instance or another lead. Only nodes of 0.3.0 run instances that need one.
+    /// From a lead, for an instance or another lead.
     Upload(UploadOffer),
 }
 

@@ -299,7 +299,7 @@ pub struct Service {
     pub notes: Vec<String>,
     /// The clusters that its live instances are bound to.
     pub clusters: Vec<String>,
-    /// The node of each ready instance, as `CLUSTER/NODE`; left out by leads before 0.3.0.
+    /// The node of each ready instance, as `CLUSTER/NODE`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub nodes: Vec<String>,
     /// The ports its VIPs answer.

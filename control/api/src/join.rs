@@ -174,7 +174,7 @@ pub struct Certificate {
 ///  weft-join://edge:SECRET@192.0.2.1:7000,lead.example.com:7000/SHA256[+SHA256]
 /// ```
 ///
-/// Agents of 0.1.0 read it only if it has no host name. A reusable string lacks `edge:`, which its user fills in.
+/// A reusable string lacks `edge:`, which its user fills in.
 #[derive(Clone, PartialEq, Eq)]
 pub struct JoinString {
     pub cluster: Name,

@@ -81,7 +81,7 @@ pub struct TrialSlot {
     /// The reason why its instance is down again, such as its exit code.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failure: Option<String>,
-    /// True once it has kept failing for `crash_loop_ms`. Leads before 0.4.0 give no verdict.
+    /// True once it has kept failing for `crash_loop_ms`.
     #[serde(default)]
     pub has_failed: bool,
     /// The reason why it is on trial, or why it has failed.

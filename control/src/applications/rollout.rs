@@ -390,7 +390,7 @@ impl Move<'_> {
         let (slot, started) = (self.slot.to_string(), Instant::now());
         loop {
             let mut rollout: Rollout = match self.leads.ask_within(&ApiRequest::get(&path)).await {
-                // Leads of the first release have no such route, and know no paths.
+                // The application is deleted.
                 Err(error) if error.is::<Refused>() => return Ok(()),
                 answer => answer?,
             };

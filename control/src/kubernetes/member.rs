@@ -13,7 +13,6 @@ use anyhow::{Context, bail, ensure};
 use backon::Retryable;
 use clap::Args;
 use control_api::http::{Lead, LeadAdded, LeadRequest, Status};
-use control_model::feature::Feature;
 use k8s_openapi::api::{apps::v1::StatefulSet, batch::v1::Job};
 use kube::{
     Api, Client,
@@ -368,13 +367,6 @@ impl Shrink {
         let files: Option<Contents> = files.into_iter().collect();
         let files = files.context("Secret weft-admin is missing, so this job cannot remove the further leads: create it from your copy")?;
         let mut group = Group::new(vec![service(&self.namespace)?; 3], &files)?;
-        let status: Status = group
-            .ask(&ApiRequest::get("/v1/status?consistent=false"))
-            .await?;
-        ensure!(
-            status.level >= Feature::ClusterLeads.level(),
-            "the leads are too old for leads.advertise: upgrade without that value first, and set it once all their pods have restarted"
-        );
         let request = ApiRequest::get("/v1/leads?consistent=false");
         loop {
             let listed: control_api::http::List<Lead> =

@@ -97,7 +97,7 @@ pub struct Measured {
     /// `None` until enough peers have answered.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub coordinate: Option<Coordinate>,
-    /// The relayed and unreachable peers, by node number. A node of 0.1.0 lists only [`Measured::unreachable`].
+    /// The relayed and unreachable peers, by node number.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub paths: BTreeMap<u32, PeerPath>,
     /// The congested paths, and those that avoid the direct way, by node number.

@@ -49,7 +49,7 @@ pub struct Explained {
     /// With them, up to 12 eligible clusters by slot, the best first. The slot's own is included if it is eligible.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub scores: BTreeMap<String, Vec<ClusterScore>>,
-    /// The time at which the slots were evaluated; left out by an older lead.
+    /// The time at which the slots were evaluated.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub now_ms: Option<u64>,
     /// A sentence for each thing that the answer lacks, such as the leader's measurements.

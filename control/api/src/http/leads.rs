@@ -26,10 +26,10 @@ pub struct Lead {
     /// The lead's address.
     #[schema(value_type = String)]
     pub address: SocketAddr,
-    /// Its `--advertise`, `HOST:PORT`, if that is a name or another address; absent if the lead is unreachable or too old.
+    /// Its `--advertise`, `HOST:PORT`, if that is a name or another address; absent if the lead is unreachable.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub advertised: Option<String>,
-    /// The Kubernetes cluster in which it runs; absent on a host, or if the lead is unreachable or too old.
+    /// The Kubernetes cluster in which it runs; absent on a host, or if the lead is unreachable.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cluster: Option<String>,
     /// True if its address is that of its pod, which other clusters do not reach.
@@ -45,13 +45,13 @@ pub struct Lead {
     pub applied_index: Option<u64>,
     /// Its version.
     pub version: Option<String>,
-    /// Its disk space; absent if the lead is unreachable or too old.
+    /// Its disk space; absent if the lead is unreachable.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub disk: Option<LeadDisk>,
-    /// Its state hash at the last checkpoint; absent before the first checkpoint, or if the lead is too old.
+    /// Its state hash at the last checkpoint; absent before the first checkpoint.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub state: Option<LeadState>,
-    /// Its Raft timers; absent if the lead is unreachable or too old.
+    /// Its Raft timers; absent if the lead is unreachable.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub timers: Option<LeadTimers>,
     /// The SHA-256 fingerprints of the CAs that it trusts, in hexadecimal, with the signing CA first.
@@ -60,10 +60,10 @@ pub struct Lead {
     /// The expiry of its issuer of agent certificates; `None` if it signs none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub issuer_ends_ms: Option<u64>,
-    /// The expiry of its own certificate; absent if the lead is unreachable or too old.
+    /// The expiry of its own certificate; absent if the lead is unreachable.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub certificate_ends_ms: Option<u64>,
-    /// Its wall clock, not log time; absent if the lead is unreachable or too old. All leads are queried at once.
+    /// Its wall clock, not log time; absent if the lead is unreachable. All leads are queried at once.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub time_ms: Option<u64>,
     /// The member ID of the lead that is removed once this one is a voter.

@@ -51,13 +51,13 @@ pub struct Node {
     /// The path to each peer whose state is known. Empty while the node is not ready, and below feature level 12.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub paths: Vec<NodePath>,
-    /// The version of its NetManager. Left out below feature level 12, and if its agent is older than 0.2.0.
+    /// The version of its NetManager.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub version: Option<String>,
     /// The MTU of its tunnel device, if it reports one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tunnel_mtu: Option<u32>,
-    /// Its architecture, such as `amd64` or `arm64`. Left out if its agent is older than 0.2.0.
+    /// Its architecture, such as `amd64` or `arm64`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub arch: Option<String>,
     /// Its container runtime and version, if it has one.

@@ -90,7 +90,7 @@ catalogue! {
     LeadsDiskFull = "leads-disk-full", "operations/leads.md", ["too few leads have enough disk space"],
         "a majority of the leads is below its disk reserve",
         "free space on the hosts of those leads";
-    TooOld = "too-old", "operations/upgrade.md", ["is too old for", "feature level ... is required for"],
+    TooOld = "too-old", "operations/upgrade.md", ["is too old for", "feature level ... is required for", "0.5.0 or later"],
         "the command or goal file uses something that a lead or agent does not have yet",
         "upgrade it; the feature level rises once every lead is upgraded and reachable";
     AgentAway = "agent-away", "operations/clusters.md", ["is not connected to any lead", "stale report"],

@@ -19,7 +19,7 @@ use crate::{
 /// of that, so it never changes.
 pub const NO_RUNTIME: &str = "container runtime";
 
-/// A node's machine. An agent of 0.1.0 reports none of it.
+/// A node's machine.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct HostFacts {

@@ -129,7 +129,6 @@ pub struct MeshView {
     pub drops: Fetched<NodeDrops>,
     /// Some of the applications that lack instances; none while every node has a container runtime.
     pub rollouts: Vec<Rollout>,
-    /// Empty if the leads are too old to have any.
     pub fleets: Vec<Fleet>,
 }
 

@@ -317,23 +317,6 @@ mod tests {
     }
 
     #[test]
-    fn paths_and_hosts_are_not_logged_before_their_level() {
-        let mut base = base();
-        report(&mut base, &["n1"], 100);
-        let plain = base.clusters()[&edge()].nodes["n1"].report.clone();
-        let mut node = plain.clone();
-        (node.tunnel_mtu, node.version) = (1_420, "0.2.0".to_owned());
-        node.host.arch = "arm64".to_owned();
-        for (level, want) in [(11, &plain), (12, &node)] {
-            *base.raw().level = level;
-            let mut said = Report::default();
-            said.nodes.insert("n1".to_owned(), node.clone());
-            assert_eq!(confine(&base, &edge(), &mut said), [""; 0]);
-            assert_eq!(said.nodes["n1"], *want);
-        }
-    }
-
-    #[test]
     fn a_node_claims_no_key_and_no_address_of_its_neighbours() {
         let mut base = base();
         report(&mut base, &["n1", "n2"], 100);

@@ -8,7 +8,7 @@
 //! The certificate of c is shown by the announcement, and again by the answer at Y. Where all leads have other addresses at once,
 //! each finds the others by what its command line says of them, or by the names that they advertised.
 //!
-//! The membership holds only IP addresses, which leads of 0.1.0 can read. Names are followed here: a lead resolves its own
+//! The membership holds only IP addresses. Names are followed here: a lead resolves its own
 //! again, and that of a peer which is silent.
 
 use std::{collections::BTreeMap, io, net::SocketAddr, sync::Arc, time::Duration};

@@ -40,26 +40,6 @@ pub(super) fn is_refused(bed: &Testbed) -> Result<()> {
     delete_goal(bed)
 }
 
-/// Checks the Secret that 0.2.0 has taken over.
-pub(super) fn is_given_back(bed: &Testbed) -> Result<()> {
-    bed.soon("the user's Secret is given back, with an event", || {
-        unowned_secret(bed)?;
-        let events = bed
-            .berlin
-            .get("events --field-selector reason=ForeignName")?;
-        says(&events.to_string(), "blog-one")
-    })?;
-    bed.berlin
-        .kubectl(&format!("-n shop delete pod -l {BLOG_PODS}"))?;
-    bed.soon("a new pod of its service still finds its file", || {
-        says(
-            &bed.berlin.exec("deployment/blog-one", "cat /etc/blog")?,
-            "x",
-        )
-    })?;
-    delete_goal(bed)
-}
-
 fn delete_goal(bed: &Testbed) -> Result<()> {
     let line = "-n shop delete meshapplication blog --timeout=2m";
     bed.berlin.kubectl(line).map(drop)

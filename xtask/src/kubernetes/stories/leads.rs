@@ -139,22 +139,6 @@ impl Story<'_> {
         let load = Load::start(&paris, "client", "spread", &self.answers("paris", SITE)?)?;
         if base.is_some() {
             let both = "helm upgrade weft daemonset/chart --kube-context berlin -n weft-system --reset-then-reuse-values --wait --set image=$IMAGE";
-            report.check(
-                "an upgrade that also sets leads.advertise is refused",
-                || {
-                    refuses(
-                        sites.shell(&format!("{both},leads.advertise=$BERLIN")),
-                        "weft-shrink",
-                    )?;
-                    says(
-                        &sites.shell(
-                            "kubectl --context berlin -n weft-system logs job/weft-shrink",
-                        )?,
-                        "upgrade without that value first",
-                    )
-                    .map(|()| "")
-                },
-            );
             sites.shell(&format!("{both}\n{}", both.replace("berlin", "paris")))?;
             sites.shell("kubectl --context berlin -n weft-system rollout status statefulset/weft-lead --timeout=3m")?;
         }

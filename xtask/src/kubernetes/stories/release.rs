@@ -5,14 +5,14 @@ mod stuck_update;
 use std::collections::BTreeSet;
 
 use anyhow::{Result, ensure};
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use super::{
     chart::is_in_mesh,
     foreign::{self, BLOG_PODS},
     goals::{self, SITE_PODS},
     load::{self, NGINX, SITE},
-    pods, policies, says, services,
+    pods, says, services,
 };
 use crate::{
     checkout::Checkout,
@@ -25,22 +25,12 @@ use crate::{
     mixed,
 };
 
-/// The releases that take a user's Secret over, and apply no NetworkPolicy.
-const BEFORE_0_3: [&str; 3] = ["999671f", "56ea8b7", "ec0d3f4"];
-/// The last release that applies none to the pods of goals.
-const V0_3: &str = "9987420f";
 const TUNNELS: &str = "app.kubernetes.io/name=weft-tunnels -n weft-system";
 const UPGRADE: &str =
     "helm upgrade weft daemonset/chart -n weft-system --reset-then-reuse-values --wait";
 
 pub(in crate::kubernetes) fn upgrade_from(bed: &Testbed, commit: &str) -> Result<()> {
     install(bed, commit)?;
-    let is_before_0_3 = BEFORE_0_3.iter().any(|it| commit.starts_with(it));
-    if is_before_0_3 {
-        bed.soon("the release runs a goal with a user's Secret", || {
-            pods::ready(&bed.berlin, BLOG_PODS, 1).map(drop)
-        })?;
-    }
     stuck_update::begin(bed)?;
     let berlin = &bed.berlin;
     let vips = || -> Result<Vec<Value>> {
@@ -52,35 +42,19 @@ pub(in crate::kubernetes) fn upgrade_from(bed: &Testbed, commit: &str) -> Result
             pods::ready(berlin, SITE_PODS, 1)?,
             pods::ready(berlin, "app=nginx", 1)?,
             pods::ready(berlin, TUNNELS, NODES.len())?,
-            pods::ready(berlin, BLOG_PODS, is_before_0_3.into())?,
+            pods::ready(berlin, BLOG_PODS, 0)?,
         ])
     };
     let before = (vips()?, running()?);
     ensure!(!before.0.contains(&Value::Null), "a service lists no VIPs");
     let pods_before = users_pods(bed)?;
 
-    let mut deny = policies::policy(&Value::Null);
-    if !is_before_0_3 {
-        // The release would close the annotated Service, and leaves only goals open.
-        deny["spec"]["podSelector"] =
-            json!({ "matchLabels": { "app.kubernetes.io/part-of": "site" } });
-    }
-    let ignores_policy = is_before_0_3 || commit.starts_with(V0_3);
-    if ignores_policy {
-        berlin.apply(&deny.to_string())?;
-    }
     bed.report.step("helm upgrade, under load");
     let loads = [(SITE, 20), (NGINX, 20), (stuck_update::SERVICE, 5)];
     load::under(bed, &loads, || {
         bed.shell(&format!("{UPGRADE} --set image={NEXT_IMAGE}"))?;
         bed.soon("the nodes are in the mesh", || is_in_mesh(bed, berlin))
     })?;
-    if ignores_policy {
-        bed.soon(
-            "a policy that the release ignored stops no traffic, and is warned of",
-            || says(&berlin.kubectl("-n shop get events")?, "does not apply to"),
-        )?;
-    }
     bed.check("the leads run this version", || {
         says(&berlin.weft("--version", "")?, env!("CARGO_PKG_VERSION")).map(|()| "")
     });
@@ -99,10 +73,7 @@ pub(in crate::kubernetes) fn upgrade_from(bed: &Testbed, commit: &str) -> Result
     adopted.and_then(|()| stuck_update::replaces_an_old_pod(bed))?;
     bed.check("weft logs shows a pod's output", || services::logs(berlin));
     foreign::calico_picks_the_nodes_link(bed);
-    match is_before_0_3 {
-        true => foreign::is_given_back(bed)?,
-        false => foreign::is_refused(bed)?,
-    }
+    foreign::is_refused(bed)?;
     foreign::are_intact(bed);
 
     bed.report.step("the tunnels get the new image");

@@ -40,8 +40,7 @@ pub struct Mover {
     pub is_pod: bool,
     /// The `fsGroup` of the service's pods.
     pub group: Option<u32>,
-    /// The order of the instance that a check precedes, without secrets. Agents of 0.4.0 drop it, and check only the outer
-    /// order, which has no persistent volumes.
+    /// The order of the instance that a check precedes, without secrets.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub successor: Option<Box<Run>>,
 }
