@@ -1,7 +1,7 @@
 //! Judges a wave by its calls: each site against itself before the wave, less the change that the other sites had meanwhile.
 //!
 //! A revision is worse only if its sites stand out. One site's own incident, or trouble that sites share whatever they run, does
-//! not. The tallies are the leader's own, so a new leader compares the wave with the worst of the other sites instead.
+//! not. A site without earlier calls is compared with the worst of the other sites instead.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,6 +10,7 @@ use control_model::{
     usage::{INTERVAL, ResponseSummary},
 };
 use control_state::fleets::Basis;
+use serde::{Deserialize, Serialize};
 
 #[cfg(test)]
 mod tests;
@@ -44,7 +45,7 @@ const WORSE_SAMPLES: u32 = 4;
 /// The share of sites that is assumed to have an incident of its own at any time.
 const INCIDENTS: f64 = 0.01;
 
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 struct Tally {
     calls: f64,
     failures: f64,
@@ -114,7 +115,7 @@ struct Level {
 }
 
 /// One service in one site.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 struct Window {
     /// It spans the same time in all sites, updated or not, so that shared trouble weighs alike in each.
     recent: Tally,
@@ -261,7 +262,7 @@ pub(super) enum Assessment {
 }
 
 /// The calls of one fleet.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(super) struct CallJudge {
     /// By service and site.
     windows: BTreeMap<Name, BTreeMap<Name, Window>>,

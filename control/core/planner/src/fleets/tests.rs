@@ -192,6 +192,23 @@ fn worse_calls_undo_the_first_wave_and_a_new_leader_without_earlier_calls_holds_
 }
 
 #[test]
+fn a_new_leader_undoes_a_wave_by_the_baselines_of_its_predecessor() {
+    for calls in [(10, 20), (0, 60)] {
+        let mut shops = Shops::with_calls(calls);
+        shops.apply("2", "").unwrap();
+        shops.run(1);
+        assert_eq!(shops.waves.watched().count(), 1);
+        let copy = serde_json::to_string(&shops.waves).unwrap();
+        shops.run(3);
+        shops.waves = serde_json::from_str(&copy).unwrap();
+        shops.run(30);
+        let fate = &shops.fleet().revisions[&2].fate;
+        assert!(matches!(fate, Fate::Undone(_)), "{fate:?}");
+        assert_eq!(shops.count("1"), 10);
+    }
+}
+
+#[test]
 fn trouble_that_all_share_condemns_nothing_and_without_other_sites_it_only_holds() {
     for (rollout, is_held) in [("", false), ("waves: [{ clusters: 100% }]", true)] {
         let mut shops = Shops::with_calls((20, 300));

@@ -12,6 +12,7 @@ use control_state::{
     command::Command,
     fleets::{Basis, FleetState, FleetStep, Rollout},
 };
+use serde::{Deserialize, Serialize};
 
 use super::{
     SiteState, SiteView,
@@ -25,11 +26,11 @@ const STRAGGLER_MS: u64 = 600_000;
 /// A hold's figures are logged anew only once in this many samples.
 const HOLD_SAMPLES: u32 = 60;
 
-/// The state of one leadership.
-#[derive(Debug, Default)]
+/// A new leader goes on from a copy, as if it had missed the samples since.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Waves(BTreeMap<AppName, Watch>);
 
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 struct Watch {
     judge: CallJudge,
     sites: BTreeMap<Name, WatchedSite>,
@@ -40,7 +41,7 @@ struct Watch {
     ready_samples: u32,
 }
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 struct WatchedSite {
     revision: Option<u64>,
     /// True once that has been ready there. Earlier samples have calls of the previous one.
@@ -50,6 +51,13 @@ struct WatchedSite {
 }
 
 impl Waves {
+    /// The fleets that roll out, each with its revision and wave. A fleet's baselines are fixed when these change.
+    pub fn watched(&self) -> impl Iterator<Item = (&AppName, (u64, u32))> {
+        self.0
+            .iter()
+            .filter_map(|(name, it)| Some((name, it.wave?)))
+    }
+
     /// Takes one sample of calls, and returns at most one command for each fleet.
     pub fn step(&mut self, kb: &KnowledgeBase, calls: &Calls, now_ms: u64) -> Vec<Command> {
         self.0.retain(|it, _| kb.fleets().contains_key(it));

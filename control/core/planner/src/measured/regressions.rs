@@ -4,7 +4,7 @@
 //!  baseline: the last minute | moves | 15 s | 5 minutes, in which 30 s of worse calls undo all of the moves
 //! ```
 //!
-//! It judges the moved services and their callees. Its state is the leader's own, so a new leader judges no earlier move.
+//! It judges the moved services and their callees. A new leader goes on from [`Regressions::on_trial`].
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -25,6 +25,7 @@ use control_state::{
     },
     command::{Command, PlanMoves},
 };
+use serde::{Deserialize, Serialize};
 
 use super::{Health, Inventory, Loads};
 use crate::placement::UNMEASURED_US;
@@ -88,15 +89,16 @@ fn age_ms(migration: &Migration, now_ms: u64) -> u64 {
     }
 }
 
-/// The state of one leadership.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
 pub struct Regressions {
     /// Each service's last samples, oldest first. They stand still during a trial of its application.
     baselines: BTreeMap<ServiceName, VecDeque<Option<ResponseSummary>>>,
     trials: BTreeMap<AppName, Trial>,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
 struct Trial {
     /// Log time at which its first move began.
     since_ms: u64,
@@ -105,6 +107,17 @@ struct Trial {
 }
 
 impl Regressions {
+    /// The trials and their baselines. The result changes only when a trial begins or ends.
+    #[must_use]
+    pub fn on_trial(&self) -> Self {
+        let mut trials = self.trials.clone();
+        trials.values_mut().for_each(|it| it.worse.clear());
+        let all = self.baselines.iter();
+        let watched = all.filter(|it| trials.contains_key(&it.0.app()));
+        let baselines = watched.map(|it| (it.0.clone(), it.1.clone())).collect();
+        Self { baselines, trials }
+    }
+
     /// Takes one interval's loads, and returns the commands that undo moves.
     pub fn step(&mut self, inventory: &Inventory, loads: &Loads) -> Vec<Command> {
         let (mut known, mut commands) = (mem::take(&mut self.trials), Vec::new());

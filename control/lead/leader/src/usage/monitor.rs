@@ -39,12 +39,14 @@ struct Monitor {
 }
 
 impl Monitor {
-    fn resume(learnt: Arc<Learnt>) -> Self {
+    fn resume(records: &Records, now_ms: u64) -> Self {
+        let learnt = records.learnt.clone();
+        let (regressions, waves) = records.baselines.resume(now_ms);
         Self {
             smoother: Smoother::resume(learnt.measurements.clone()),
             autoscaler: Autoscaler::resume(learnt.patterns.clone()),
-            regressions: Regressions::default(),
-            waves: Waves::default(),
+            regressions,
+            waves,
             demands: Demands::default(),
             sampler: Sampler::default(),
             live: Arc::default(),
@@ -89,7 +91,7 @@ impl Monitor {
 /// Runs for one leadership.
 pub(super) async fn run(lead: &Lead) {
     records::collect(lead).await;
-    let resume = || Monitor::resume(lock(&lead.usage.records).learnt.clone());
+    let resume = || Monitor::resume(&lock(&lead.usage.records), lead.clock.now_ms());
     let (mut monitor, started) = (resume(), Instant::now());
     let mut tick = interval(INTERVAL);
     tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -140,6 +142,10 @@ pub(super) async fn run(lead: &Lead) {
                     .merge(monitor.sampler.add(&monitor.live.calls, now.unix_ms));
             }
             records.calls.expire(now.unix_ms);
+            let (moves, waves) = (&monitor.regressions, &monitor.waves);
+            if let Some(baselines) = records.baselines.next(moves, waves, now.unix_ms) {
+                records.baselines = Arc::new(baselines);
+            }
             (monitor, records, booked, commands)
         });
         let Some((next, records, booked, commands)) = stepped.await else {
@@ -227,14 +233,19 @@ mod tests {
             ..AppMeasurements::default()
         };
         let applications = [("a/gone".parse().unwrap(), Arc::new(gone))].into();
-        let mut monitor = Monitor::resume(Arc::new(Learnt {
+        let learnt = Arc::new(Learnt {
             changed_ms: 9_000,
             measurements: Arc::new(Measurements {
                 applications,
                 ..Measurements::default()
             }),
             ..Learnt::default()
-        }));
+        });
+        let records = Records {
+            learnt,
+            ..Records::default()
+        };
+        let mut monitor = Monitor::resume(&records, 0);
         let inventory = Inventory::of(&base(), 0);
         for unix_ms in [1_000, 20_000] {
             monitor.step(

@@ -9,8 +9,9 @@ use control_model::placement::Measurements;
 use control_planner::{
     autoscale::Patterns,
     events::EventLog,
+    fleets::Waves,
     ledger::{Coverage, Hours, Ledger, Origins},
-    measured::CallSeries,
+    measured::{CallSeries, Regressions},
 };
 use control_raft::Member;
 use futures::future::join_all;
@@ -29,6 +30,10 @@ const POLLS_PER_LEDGER: u64 = 10;
 const PAGE_ACCOUNTS: usize = 15_000;
 /// Timeout of a follower's request, which nobody waits for.
 const FOLLOW_TIMEOUT: Duration = Duration::from_secs(20);
+/// A fleet's tallies take about 400 bytes per site and service, so they are renewed only this often between waves.
+const BASELINES_INTERVAL_MS: u64 = 300_000;
+/// Older baselines are no standard for present calls. They remain after a leader that keeps none.
+const BASELINES_LIFETIME_MS: u64 = 3 * BASELINES_INTERVAL_MS;
 
 /// The state that is replaced as a whole.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -41,13 +46,49 @@ pub(super) struct Learnt {
     pub(super) origins: Origins,
 }
 
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+/// The calls before moves and waves, by which the next leader goes on judging them.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Baselines {
+    /// Ordered like [`Learnt::changed_ms`].
+    version: u64,
+    /// Unix time.
+    taken_ms: u64,
+    moves: Regressions,
+    waves: Waves,
+}
+
+impl Baselines {
+    pub(super) fn resume(&self, now_ms: u64) -> (Regressions, Waves) {
+        match now_ms.abs_diff(self.taken_ms) < BASELINES_LIFETIME_MS {
+            true => (self.moves.clone(), self.waves.clone()),
+            false => Default::default(),
+        }
+    }
+
+    /// New ones, if these are due or a trial of moves or a wave has begun or ended.
+    pub(super) fn next(&self, moves: &Regressions, waves: &Waves, now_ms: u64) -> Option<Self> {
+        let moves = moves.on_trial();
+        let is_current = now_ms.abs_diff(self.taken_ms) < BASELINES_INTERVAL_MS
+            && moves == self.moves
+            && waves.watched().eq(self.waves.watched());
+        (!is_current).then(|| Self {
+            version: now_ms.max(self.version.saturating_add(1)),
+            taken_ms: now_ms,
+            moves,
+            waves: waves.clone(),
+        })
+    }
+}
+
+#[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Records {
     pub(super) learnt: Arc<Learnt>,
     pub(super) ledger: Ledger,
     pub(super) events: Arc<EventLog>,
-    /// Not stored on disk.
+    /// Not stored on disk, like the next.
     pub(super) calls: CallSeries,
+    pub(super) baselines: Arc<Baselines>,
 }
 
 /// A summary of the asking lead's records.
@@ -59,6 +100,9 @@ pub(crate) struct Have {
     /// The version of its events, and the time of its last step of calls. Older leads keep neither.
     #[serde(default)]
     recent: Option<(u64, u64)>,
+    /// The version of its baselines. Older leads keep none.
+    #[serde(default)]
+    baselines: Option<u64>,
 }
 
 /// The records that the asking lead lacks, or a first page of them.
@@ -70,6 +114,8 @@ pub(crate) struct Missing {
     events: Option<EventLog>,
     #[serde(default, skip_serializing_if = "CallSeries::is_empty")]
     calls: CallSeries,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    baselines: Option<Arc<Baselines>>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -84,6 +130,7 @@ impl Records {
             changed_ms: self.learnt.changed_ms,
             coverage: (scope == Scope::All).then(|| self.ledger.coverage()),
             recent: Some((self.events.version(), self.calls.last_ms())),
+            baselines: Some(self.baselines.version),
         }
     }
 
@@ -102,6 +149,10 @@ impl Records {
                 .recent
                 .map(|(_, last_ms)| self.calls.after(last_ms))
                 .unwrap_or_default(),
+            baselines: have
+                .baselines
+                .is_some_and(|it| it < self.baselines.version)
+                .then(|| self.baselines.clone()),
         }
     }
 
@@ -117,6 +168,12 @@ impl Records {
             self.events = Arc::new(self.events.merged(events));
         }
         self.calls.merge(missing.calls);
+        if let Some(baselines) = missing
+            .baselines
+            .filter(|it| it.version > self.baselines.version)
+        {
+            self.baselines = baselines;
+        }
         // The last page is the one that ran out of hours before it was full.
         let is_full = missing
             .hours
@@ -177,6 +234,7 @@ pub(super) async fn collect(lead: &Lead) {
 #[cfg(test)]
 pub(super) mod tests {
     use control_planner::ledger::{HOUR_MS, Rates};
+    use serde_json::{from_value, json};
 
     use super::*;
 
@@ -215,6 +273,47 @@ pub(super) mod tests {
             records(9, &[1, 2, 3])
         );
         assert_eq!(copy(&Records::default(), own.clone(), Scope::All), own);
+    }
+
+    #[test]
+    fn the_next_leader_resumes_the_baselines_unless_they_are_old() {
+        let moves: Regressions =
+            from_value(json!({ "trials": { "a/b": { "since_ms": 5 } } })).unwrap();
+        let waves: Waves = from_value(json!({ "a/shop": {
+            "judge": { "windows": {}, "worse_samples": 0 },
+            "sites": {}, "wave": [2, 0], "samples": 1, "ready_samples": 0,
+        } }))
+        .unwrap();
+        let first = Baselines::default().next(&moves, &waves, 1_000).unwrap();
+        assert_eq!(first.next(&moves, &waves, 6_000), None);
+        assert!(first.next(&Regressions::default(), &waves, 6_000).is_some());
+        assert!(first.next(&moves, &Waves::default(), 6_000).is_some());
+        assert!(
+            first
+                .next(&moves, &waves, 1_000 + BASELINES_INTERVAL_MS)
+                .is_some()
+        );
+
+        let leader = Records {
+            baselines: Arc::new(first),
+            ..Records::default()
+        };
+        let follower = copy(&leader, Records::default(), Scope::Learnt);
+        assert!(
+            leader
+                .missing(&follower.have(Scope::All))
+                .baselines
+                .is_none()
+        );
+        let kept = copy(&Records::default(), follower, Scope::All).baselines;
+        assert_eq!(kept.resume(9_000), (moves, waves));
+        assert_eq!(
+            kept.resume(1_000 + BASELINES_LIFETIME_MS).1,
+            Waves::default()
+        );
+
+        let older: Have = from_value(json!({ "changed_ms": 0, "coverage": null })).unwrap();
+        assert!(leader.missing(&older).baselines.is_none());
     }
 
     #[test]

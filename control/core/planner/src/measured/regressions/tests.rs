@@ -110,6 +110,16 @@ fn only_calls_that_are_clearly_worse_than_planned_undo_a_move() {
 }
 
 #[test]
+fn a_new_leader_undoes_a_move_by_the_baseline_of_its_predecessor() {
+    let (mut scene, bad) = (Scene::moved(HEALTHY), (40, 90, 10, 30));
+    let copy = serde_json::to_string(&scene.regressions.on_trial()).unwrap();
+    scene.regressions = Regressions::default();
+    assert_eq!(scene.run(bad, 12), "fog");
+    scene.regressions = serde_json::from_str(&copy).unwrap();
+    assert_eq!(scene.run(bad, 22), "cloud");
+}
+
+#[test]
 fn an_undone_move_shows_in_the_history_and_is_not_tried_again_for_a_day() {
     let mut scene = Scene::moved(HEALTHY);
     scene.run((40, 90, 10, 30), 7);
