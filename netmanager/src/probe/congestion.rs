@@ -2,14 +2,13 @@
 
 use std::time::Duration;
 
-/// The shortest queue that counts. It must also double the round trip.
-const MIN_QUEUE_US: u32 = 200_000;
+use netmanager_api::table::queue::{CONGESTED_QUEUE_US, ENDLESS_QUEUE_US};
+
 /// The lowest round trip is that of this window and the one before, so a longer route that jitters is no queue for ever.
 const WINDOW: Duration = Duration::from_mins(15);
 /// A round trip that stays this level for this long is a longer route, unless no route is as long.
 const LEVEL_US: u32 = 20_000;
 const LEVEL_TIME: Duration = Duration::from_secs(20);
-const LONGEST_ROUTE_US: u32 = 1_000_000;
 /// An idle path is rarely measured, and its queue is not believed for longer.
 const LIFETIME: Duration = Duration::from_secs(60);
 
@@ -39,12 +38,12 @@ impl Congestion {
         if standing.abs_diff(self.level.0) > LEVEL_US {
             self.level = (standing, now);
         } else if now >= self.level.1 + LEVEL_TIME
-            && (lowest + LEVEL_US..LONGEST_ROUTE_US).contains(&standing)
+            && (lowest + LEVEL_US..ENDLESS_QUEUE_US).contains(&standing)
         {
             (lowest, self.lowest_us) = (standing, [Some(standing), None]);
         }
         let queue = standing.saturating_sub(lowest);
-        if queue < MIN_QUEUE_US.max(lowest) {
+        if queue < CONGESTED_QUEUE_US.max(lowest) {
             self.queue_us = 0;
         } else if queue.abs_diff(self.queue_us) > self.queue_us / 4 {
             self.queue_us = queue;

@@ -5,14 +5,13 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use netmanager_api::stream::TunnelTraffic;
+use netmanager_api::{stream::TunnelTraffic, table::queue::SHORT_QUEUE_US};
 
 use super::destinations::WINDOW;
 
 /// The least traffic of a busy tunnel, in both directions together; quick probes take two thirds of it.
 const BUSY_BYTES_S: u64 = 4_000;
-/// The queue from which other peers are probed for comparison, and their number.
-const QUEUE_US: u32 = 5_000;
+/// The number of other peers that are probed for comparison.
 const COMPARED: usize = 2;
 /// A compared peer may be an idle site on a metered line. Beyond a burst of five minutes, comparisons take a thirtieth
 /// of the time, or under 1 MB a day.
@@ -101,7 +100,7 @@ impl TunnelMeter {
         let queued = self
             .rows
             .iter()
-            .filter(|it| is_busy(it.bytes_s) && it.queue_us >= Some(QUEUE_US));
+            .filter(|it| is_busy(it.bytes_s) && it.queue_us >= Some(SHORT_QUEUE_US));
         self.compared.clear();
         if let Some(busiest) = queued.max_by_key(|it| it.bytes_s[0] + it.bytes_s[1])
             && self.paid_until < now + COMPARISON_BURST

@@ -30,6 +30,7 @@ pub mod egress;
 pub mod ingress;
 mod path;
 pub mod policy;
+pub mod queue;
 mod responses;
 mod selector;
 

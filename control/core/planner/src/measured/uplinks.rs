@@ -13,6 +13,7 @@
 use std::{collections::BTreeMap, ops::Range};
 
 use control_model::{goal::Tier, name::Name, placement::MeasuredUplink, usage::TunnelUsage};
+use netmanager_table::queue::{ENDLESS_QUEUE_US, LONG_QUEUE_US, SHORT_QUEUE_US, STANDING_QUEUE_US};
 
 use super::{Inventory, Readings, gauge::rounded};
 
@@ -29,15 +30,9 @@ const RUN: usize = 3;
 const MIN_BPS: u64 = 100_000;
 /// A queue holds half a full packet at least.
 const MIN_QUEUE_BITS: u64 = 6_000;
-/// The least queue that counts beside dropped packets, and the least that counts alone.
-const SHORT_QUEUE_US: u64 = 5_000;
-const QUEUE_US: u64 = 20_000;
 /// BBR holds a short queue, and both it and the rate are constant. A slightly longer route would look the same to a new
 /// stream of constant rate, until the node has measured it without traffic. Such a capacity moves nothing.
 const PACED_QUEUE_US: Range<u64> = 8_000..60_000;
-/// A queue that callers suffer from, and one that no route is as long as.
-const LONG_QUEUE_US: u64 = 100_000;
-const ENDLESS_QUEUE_US: u64 = 1_000_000;
 /// A capacity outlasts the night, so that a service does not return for the next day's peak.
 const MEMORY_MS: u64 = 25 * 3_600_000;
 
@@ -93,7 +88,10 @@ impl UplinkGauge {
         let latest = self.samples.iter().rev().take(RUN);
         let rates = sorted(latest.clone().map(|it| it.delivered));
         let (least, most) = (rates[0], rates[RUN - 1]);
-        if latest.clone().all(|it| it.queue_us < SHORT_QUEUE_US) {
+        if latest
+            .clone()
+            .all(|it| it.queue_us < u64::from(SHORT_QUEUE_US))
+        {
             self.clear_bps = least;
         }
         let age_ms = now_ms.saturating_sub(*self.filled_ms.get_or_insert(now_ms));
@@ -144,8 +142,9 @@ impl UplinkGauge {
         }
         let queues = all(|it| it.queue_us);
         let queue_us = queues[WINDOW - MOST];
-        let has_queue = |least_us| {
-            queue_us >= least_us && bps.saturating_mul(queue_us) >= MIN_QUEUE_BITS * 1_000_000
+        let has_queue = |least_us: u32| {
+            queue_us >= u64::from(least_us)
+                && bps.saturating_mul(queue_us) >= MIN_QUEUE_BITS * 1_000_000
         };
 
         // The two ends count at different moments. A step misleads the sums, and noise the medians.
@@ -178,7 +177,8 @@ impl UplinkGauge {
             && spread_us <= queue_us / 3
             && delivered[WINDOW - MOST] >= delivered[WINDOW - 2] / 20 * 19;
         let has_risen = is_new && bps > self.clear_bps;
-        let is_saturated = is_heavier && has_risen && (is_paced || has_queue(QUEUE_US) && varies);
+        let is_saturated =
+            is_heavier && has_risen && (is_paced || has_queue(STANDING_QUEUE_US) && varies);
         is_saturated.then_some((Fill::Saturated, bps))
     }
 }
@@ -206,13 +206,8 @@ enum Evidence {
 
 impl End<'_> {
     fn evidence(&self, peer: &Name) -> Evidence {
-        match self
-            .rows
-            .get(peer)
-            .and_then(|it| it.queue_us)
-            .map(u64::from)
-        {
-            Some(us @ SHORT_QUEUE_US..) if self.samples[0].queue_us < us / 4 => {
+        match self.rows.get(peer).and_then(|it| it.queue_us) {
+            Some(us @ SHORT_QUEUE_US..) if self.samples[0].queue_us < u64::from(us / 4) => {
                 Evidence::OthersClear
             }
             Some(SHORT_QUEUE_US..) if self.probed > 1 => Evidence::AllRise,
