@@ -40,6 +40,9 @@ pub struct Responses {
     /// True if so many fail that a service would be degraded.
     #[serde(default)]
     pub is_failing: bool,
+    /// True from a median of 250 ms, or a 99th percentile of 1 s.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_slow: bool,
     /// True if requests are not measured, as in HTTP/2, gRPC and streams: the calls are round trips, and the times are null.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_untimed: bool,

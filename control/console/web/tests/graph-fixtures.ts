@@ -35,6 +35,7 @@ function application(callees: Record<string, string>): Api["ApplicationStatus"] 
       milli_calls_s,
       milli_failures_s: to === "ads" ? milli_calls_s / 8 : 0,
       is_failing: to === "ads",
+      is_slow: to === "shipping",
       median_us,
       p99_us: 3 * median_us,
     };

@@ -15,7 +15,7 @@ pub(crate) use self::{
     inventory::{Health, Instance, Prices},
 };
 pub use self::{
-    calls::{Calls, Degradation, InstanceCalls, ServiceCalls, failing_percent},
+    calls::{Calls, Degradation, InstanceCalls, ServiceCalls, failing_percent, is_slow},
     demand::Demands,
     history::{CallSeries, STEP_MS, Sampler, WINDOW_MS},
     inventory::Inventory,

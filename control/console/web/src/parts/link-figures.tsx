@@ -4,8 +4,6 @@ import type { Api } from "../api/client";
 import { callRate, figure, roundTrip, short } from "../text";
 import { Badge, Table } from "./basics";
 
-// The thresholds are fixed, since a link's `maxLatency` limits the network's round trip and not the response time.
-const [SLOW_MEDIAN_US, SLOW_P99_US] = [250_000, 1_000_000];
 /** Best first. */
 const HEALTHS = ["idle", "calling", "slow", "failing"] as const;
 
@@ -18,7 +16,7 @@ function figuresOf({ from, to, measured, responses }: Api["Link"], status: Api["
   const isRefused = status.refusals.some((it) => it.service === to && it.reason.code === "no_backend");
   const { median_us, p99_us } = responses ?? {};
   let health: (typeof HEALTHS)[number] = rate ? "calling" : "idle";
-  if ((median_us ?? 0) >= SLOW_MEDIAN_US || (p99_us ?? 0) >= SLOW_P99_US) health = "slow";
+  if (responses?.is_slow) health = "slow";
   if (isRefused || responses?.is_failing) health = "failing";
   const noFailures = responses?.is_opaque ? "error responses not measured" : "none";
   const noTime = responses?.is_untimed ? "not measured" : undefined;

@@ -15,6 +15,9 @@ use super::{Health, Inventory, Readings, network::callable_from};
 const FAILING_PERCENT: u64 = 5;
 /// ... if they are at least three in ten seconds.
 const MIN_MILLI_FAILURES_S: u64 = 300;
+/// Calls are slow from this median or this p99. Both are fixed, since `maxLatency` limits the round trip and not the response time.
+const SLOW_MEDIAN_US: u64 = 250_000;
+const SLOW_P99_US: u64 = 1_000_000;
 /// Fewer calls may be mere keep-alives.
 const MIN_MILLI_CALLS_S: u64 = 1_000;
 /// Connections count as kept if there are this many calls to each new one.
@@ -104,6 +107,11 @@ pub fn failing_percent(calls: ResponseSummary) -> Option<u64> {
         .checked_div(calls.milli_calls_s)?;
     (calls.milli_failures_s >= MIN_MILLI_FAILURES_S && percent >= FAILING_PERCENT)
         .then_some(percent)
+}
+
+#[must_use]
+pub fn is_slow(calls: ResponseSummary) -> bool {
+    calls.median_us >= Some(SLOW_MEDIAN_US) || calls.p99_us >= Some(SLOW_P99_US)
 }
 
 /// True if a service is in use, and its requests can be neither counted nor timed.
@@ -377,6 +385,23 @@ mod tests {
             degraded(0, Some(silent), 0),
             Some(Degradation::Ejected(0, silent))
         );
+    }
+
+    #[test]
+    fn calls_are_slow_by_their_median_or_their_p99() {
+        for (median_us, p99_us, want) in [
+            (None, None, false),
+            (Some(249_999), Some(999_999), false),
+            (Some(250_000), Some(250_000), true),
+            (Some(1), Some(1_000_000), true),
+        ] {
+            let summary = ResponseSummary {
+                median_us,
+                p99_us,
+                ..ResponseSummary::default()
+            };
+            assert_eq!(is_slow(summary), want, "{summary:?}");
+        }
     }
 
     #[test]

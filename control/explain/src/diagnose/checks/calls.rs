@@ -32,19 +32,18 @@ pub(super) fn check(mesh: &Inventory<'_>, found: &mut Findings) {
             continue;
         };
         let message = format!("{} is degraded: {}", load.service, cause.text);
-        match cause.code.as_str() {
-            "failing_calls" => found.fault(
-                message,
-                "weft top shows which instances fail or are overloaded, and weft logs their output",
-            ),
-            "kept_connections" => found.warning(
-                message,
-                "limit the age of connections in the callers or the server, or restart the callers",
-            ),
-            _ => found.warning(
-                message,
-                "read that replica's weft logs, or replace it with weft restart",
-            ),
+        let remedy = match cause.code.as_str() {
+            "failing_calls" => {
+                "weft top shows which instances fail or are overloaded, and weft logs their output"
+            }
+            "kept_connections" => {
+                "limit the age of connections in the callers or the server, or restart the callers"
+            }
+            _ => "read that replica's weft logs, or replace it with weft restart",
+        };
+        match load.responses.is_some_and(|it| it.is_failing) {
+            true => found.fault(message, remedy),
+            false => found.warning(message, remedy),
         }
         let ejected = load.instances.iter().find(|it| !it.ejections.is_empty());
         found.about(

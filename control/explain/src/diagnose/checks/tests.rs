@@ -462,9 +462,12 @@ fn degraded_services_lossy_paths_and_full_uplinks_are_named() {
     let mut mesh = Mesh::new(&["edge/a", "fog/b"]);
     mesh.last = |snapshot| {
         let view = snapshot.mesh.as_mut().unwrap();
-        let load =
-            |code| json!({ "service": "a/b/c", "degraded": { "code": code, "text": "why" } });
-        let loads = json!([load("failing_calls"), load("kept_connections")]);
+        let load = |code: &str, is_failing: bool| {
+            let responses =
+                json!({ "milli_calls_s": 1, "milli_failures_s": 1, "is_failing": is_failing });
+            json!({ "service": "a/b/c", "degraded": { "code": code, "text": "why" }, "responses": responses })
+        };
+        let loads = json!([load("failing_calls", true), load("kept_connections", false)]);
         view.loads.as_mut().unwrap().items = parse(loads);
         view.clusters.as_mut().unwrap().items[0].measured_uplink = parse(json!([
             { "direction": "outbound", "capacity_bps": 2_000_000, "is_full": true },

@@ -156,6 +156,7 @@ fn responses(summary: ResponseSummary) -> Responses {
         milli_calls_s: summary.milli_calls_s,
         milli_failures_s: summary.milli_failures_s,
         is_failing: control_planner::measured::failing_percent(summary).is_some(),
+        is_slow: control_planner::measured::is_slow(summary),
         is_untimed: summary.is_untimed(),
         is_opaque: summary.is_opaque(),
         median_us: summary.median_us,
