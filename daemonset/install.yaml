@@ -285,7 +285,7 @@ spec:
                   description: One service.
                   properties:
                     addresses:
-                      description: The same by IP addresses. With `balanced` they share the connections.
+                      description: The IP addresses of a database or device outside the mesh. With `balanced` they share the connections.
                       items:
                         x-kubernetes-int-or-string: true
                       type: array
@@ -1578,7 +1578,7 @@ rules:
   - { apiGroups: [weft.dev], resources: [meshapplications/status], verbs: [patch] }
   # An object that is deleted with its CRD ends no application.
   - { apiGroups: [apiextensions.k8s.io], resources: [customresourcedefinitions], resourceNames: [meshapplications.weft.dev], verbs: [get] }
-  # The same for the Multi-Cluster Services API, whose CRDs are optional: a closed namespace loses Weft's imports.
+  # The Multi-Cluster Services API, whose CRDs are optional. Everywhere, since a closed namespace loses Weft's imports.
   - { apiGroups: [multicluster.x-k8s.io], resources: [serviceexports], verbs: [list, watch] }
   - { apiGroups: [multicluster.x-k8s.io], resources: [serviceexports/status], verbs: [patch] }
   - { apiGroups: [multicluster.x-k8s.io], resources: [serviceimports], verbs: [list, watch, delete] }

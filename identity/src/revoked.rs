@@ -44,7 +44,7 @@ impl Revoked {
         })
     }
 
-    /// The same, by its [`CertificateInfo::marks`].
+    /// Whether the certificate with these [`CertificateInfo::marks`], or one of its signers, is revoked.
     #[must_use]
     pub fn holds_any(&self, marks: &[RevocationKey]) -> bool {
         let mut marks = marks.iter();

@@ -258,7 +258,7 @@ fn to_tell<'a>(key: &FlowKey, flow: &Flow, deaths: &'a DeadBackends) -> Option<&
     deaths.endpoints.get(&key.endpoint)
 }
 
-/// The same of an established connection.
+/// The endpoint that waits for a dead backend, if this is its half of an established connection.
 fn to_tickle<'a>(key: &FlowKey, flow: &Flow, deaths: &'a DeadBackends) -> Option<&'a Endpoint> {
     let is_connection = key.proto == PROTO_TCP
         && key.direction == FLOW_FORWARD

@@ -157,7 +157,7 @@ fn announced(args: &[&str]) -> Result<Vec<(String, PathBuf)>> {
     announced_by(cargo(args), args)
 }
 
-/// The same of `cargo`, a command with `args` that may run elsewhere.
+/// Runs `cargo`, a command with `args` that may run elsewhere, and returns the executables that it reports.
 pub(crate) fn announced_by(mut cargo: Command, args: &[&str]) -> Result<Vec<(String, PathBuf)>> {
     cargo.arg(JSON);
     Ok(messages(cargo, args)?

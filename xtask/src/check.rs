@@ -102,7 +102,7 @@ pub(crate) fn unit() -> Result<Tally> {
     without_root(&build::test_programs()?, &[])
 }
 
-/// The same with more seeds, cases and cross-checks, and with the large meshes.
+/// The tests that need no capability, with more seeds, cases and cross-checks, and with the large meshes.
 pub(crate) fn unit_long() -> Result<Tally> {
     let programs = build::test_programs()?;
     let mut tally = without_root(

@@ -44,7 +44,7 @@ enum Command {
     Fix,
     /// The tests that need root, each in network namespaces of its own.
     Netns(check::NetnsArgs),
-    /// The same tests, and those of kernel WireGuard, under Debian's older kernels; or the package under systemd. Emulated: slow.
+    /// The tests that need root, and those of kernel WireGuard, under Debian's older kernels; or the package under systemd. Emulated: slow.
     Vm(vm::VmArgs),
     /// Looks for inputs that break a decoder or the kernel programs' rules.
     Fuzz(fuzz::FuzzArgs),

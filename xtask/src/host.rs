@@ -228,7 +228,7 @@ impl Needs {
             ("qemu-aarch64", "qemu-user"),
         ],
     };
-    /// The same for amd64.
+    /// Building and running programs for amd64 on another architecture.
     pub(crate) const CROSS_AMD64: Self = Self {
         programs: &[
             ("x86_64-linux-gnu-gcc", "gcc-x86-64-linux-gnu"),

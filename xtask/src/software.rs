@@ -76,7 +76,7 @@ pub(crate) struct SoftwareArgs {
 enum Story {
     /// nginx, Tomcat, redis and PostgreSQL are updated, moved, scaled and killed under load.
     Servers,
-    /// The same for nginx, redis and PostgreSQL as images, pulled with a password, on clusters of several hosts.
+    /// nginx, redis and PostgreSQL go through the story of `servers` as images, pulled with a password, on clusters of several hosts.
     Images,
     /// Published ports, egress, digests, a drained host, and a dead one while no lead answers.
     Hosts,

@@ -71,7 +71,6 @@ impl Plugin {
         self
     }
 
-    /// The same call with another command.
     pub(crate) fn command(self, command: &str) -> Self {
         self.env("CNI_COMMAND", command)
     }

@@ -199,7 +199,7 @@ pub struct Assignments {
     /// The volumes to delete; each is named until the agent no longer lists it.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub delete_volumes: Vec<VolumeId>,
-    /// The same for one node each. Another host has a copy that stays.
+    /// The volumes to delete on one node only, by node. Another host has a copy that stays.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub delete_copies: BTreeMap<String, Vec<VolumeId>>,
     /// The orders for copies that are no slot's data, by node. The empty name stands for the agent's own host.

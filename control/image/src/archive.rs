@@ -38,7 +38,7 @@ pub fn digest(source: impl Read) -> io::Result<String> {
 }
 
 /// Writes `path` as `name`, with owners, modes and times, and without sockets, pipes, devices and an upload's `.git`.
-/// The same files give the same bytes. Returns a file that changed meanwhile.
+/// Equal files give equal bytes. Returns a file that changed meanwhile.
 pub fn pack(
     path: &Path,
     name: &Path,

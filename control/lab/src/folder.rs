@@ -33,7 +33,7 @@ use crate::{
 const MANIFEST_TIMEOUT: Duration = Duration::from_secs(60);
 /// The parent directory of all labs.
 pub(crate) const LABS: &str = "/run/weft-lab";
-/// The same for their data, because `/run` is usually small and `noexec`.
+/// The parent directory of the labs' data, because `/run` is usually small and `noexec`.
 pub(crate) const DATA: &str = "/var/lib/weft-lab";
 /// The file in a lab's folder on which the host's network namespace is mounted.
 pub(crate) const HOST_NETNS: &str = "host.netns";
@@ -196,7 +196,7 @@ impl Lab {
         Ok(path)
     }
 
-    /// The same on the disk.
+    /// A folder in the lab's data directory on the disk, made if it is not there.
     pub(crate) fn data_folder(&self, inside: impl AsRef<Path>) -> Result<PathBuf, LabError> {
         self.folder(self.data.join(inside))
     }

@@ -12,7 +12,7 @@ pub(crate) fn inside(netns: &str, lines: &[String]) -> Result<(), LabError> {
     Tool::IP.run(&["-n", netns, "-batch", "-"], &lines.join("\n"))
 }
 
-/// The same for IPv6, where the lines have no address that implies it.
+/// Runs the lines by one `ip -6` inside `netns`, for lines that have no address that implies IPv6.
 pub(crate) fn inside_ipv6(netns: &str, lines: &[String]) -> Result<(), LabError> {
     Tool::IP.run(&["-6", "-n", netns, "-batch", "-"], &lines.join("\n"))
 }

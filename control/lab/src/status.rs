@@ -31,7 +31,7 @@ struct Row {
     command: String,
     /// Resident memory, KiB (proc(5), VmRSS).
     rss_kib: u64,
-    /// The same without what is mapped from files: its program's code, above all (RssAnon and RssShmem).
+    /// Resident memory without what is mapped from files, above all the program's code; KiB (RssAnon and RssShmem).
     own_kib: u64,
     /// Memory of the eBPF maps that the process has open, KiB (fdinfo, memlock).
     map_kib: u64,

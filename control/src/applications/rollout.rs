@@ -132,7 +132,7 @@ impl Wait {
         self.follow(leads, slot, to, MoveStage::Migration)
     }
 
-    /// The same for a slot that is in that cluster already.
+    /// With `--wait`, waits for the instance and the links' paths of a slot that is in that cluster already.
     pub(crate) fn for_arrival(&self, leads: &Leads, slot: &Slot, to: &Name) -> anyhow::Result<()> {
         self.follow(leads, slot, to, MoveStage::Instance)
     }

@@ -22,7 +22,7 @@ enum ReportFormat {
     Csv,
     /// The API's JSON response.
     Json,
-    /// The same in YAML.
+    /// The API's response as YAML.
     Yaml,
 }
 

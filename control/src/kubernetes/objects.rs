@@ -102,7 +102,7 @@ impl Objects {
         Ok(())
     }
 
-    /// The same for the admin and the leads.
+    /// Makes the Secrets with the admin's and the leads' certificates, unless they exist.
     pub(super) async fn certify_leads(&self, ca: &Path, names: &[String]) -> anyhow::Result<()> {
         self.certify(ca, ADMIN, admin_role()).await?;
         if self.read(LEADS).await?.is_some() {

@@ -199,7 +199,7 @@ spec:
                   description: One service.
                   properties:
                     addresses:
-                      description: The same by IP addresses. With `balanced` they share the connections.
+                      description: The IP addresses of a database or device outside the mesh. With `balanced` they share the connections.
                       items:
                         x-kubernetes-int-or-string: true
                       type: array

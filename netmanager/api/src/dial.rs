@@ -73,7 +73,7 @@ where
     connect_by(proxy, target, handshake).await
 }
 
-/// The same without a proxy, within a cluster.
+/// Connects without a proxy, as within a cluster, and runs `handshake`.
 ///
 /// # Errors
 /// When no address leads there, or the handshake fails.

@@ -16,7 +16,7 @@ pub fn allowance(round_trip: Duration) -> Duration {
     excess.saturating_mul(TRIPS).min(MAX_ALLOWANCE)
 }
 
-/// The same for datagrams, which nobody repeats.
+/// The time to add to the timeout of a datagram, which nobody repeats.
 #[must_use]
 pub fn datagram_allowance(round_trip: Duration) -> Duration {
     allowance(round_trip) / 3

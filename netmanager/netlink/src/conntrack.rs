@@ -24,7 +24,7 @@ pub type Ends = (SocketAddr, SocketAddr);
 pub struct Entry {
     pub protocol: Protocol,
     pub original: Ends,
-    /// The same after NAT.
+    /// The source and destination after NAT.
     pub translated: Ends,
     /// `enum tcp_conntrack`.
     pub tcp_state: Option<u8>,

@@ -11,7 +11,7 @@ use crate::socket::CniCall;
 
 /// A pod also starts without an agent or a lead. The plugin gives an ADD 10 s in all.
 const MAX_WAIT: Duration = Duration::from_secs(5);
-/// The same for a lookup, which delays every pod of the node while its agent is away.
+/// The longest wait for a lookup, which delays every pod of the node while its agent is away.
 const MAX_LOOKUP_WAIT: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Default)]

@@ -62,7 +62,7 @@ pub fn preflight() -> Result<Preflight, DatapathError> {
     )
 }
 
-/// The same over the text of the two files.
+/// Checks kernel and capabilities, given the texts of the kernel's release and the process's status.
 fn check(
     release: &str,
     status: &str,

@@ -27,7 +27,7 @@ const SECOND: u64 = 1_000_000;
 pub(super) enum Work {
     /// Microseconds, one call at a time.
     Serial(u64),
-    /// The same, but not before that second.
+    /// Microseconds, one call at a time, and the second before which no call is served.
     Paused(u64, u64),
     /// Microseconds, without a queue.
     Parallel(u64),

@@ -61,7 +61,7 @@ struct Record {
     score: f64,
     /// The share of its recent flows that failed or were late, and the time of the last.
     rate: Option<(f64, Duration)>,
-    /// The same over more flows.
+    /// The share of failed or late flows, over more flows than `rate`.
     long_rate: f64,
     /// The cause of its latest failures.
     cause: Option<Ejection>,

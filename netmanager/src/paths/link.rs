@@ -78,7 +78,7 @@ pub(super) enum Copies {
     Likeliest,
     /// Copy them to the candidates.
     Trial,
-    /// The same, and tell the peer that a trial begins.
+    /// Copy them to the candidates, and tell the peer that a trial begins.
     NewTrial,
 }
 

@@ -129,7 +129,7 @@ fn plan_seen(
     plan_for(table, &[], sight, planner, now)
 }
 
-/// The same with attached pods.
+/// Plans a table with attached pods, without writing.
 fn plan_for(
     table: &Table,
     pods: &[PodEndpoint],

@@ -35,7 +35,7 @@ pub const INTERVAL: Duration = Duration::from_secs(1);
 pub const TIMEOUT: Duration = Duration::from_millis(500);
 /// Probes of one size that are lost in a row before it is taken for too large (`MAX_PROBES`, RFC 8899 5.1.2).
 pub const TRIES: u32 = 3;
-/// The same on a lossy path. If half of all probes are lost, one run in 65,000 is that long.
+/// Replaces [`TRIES`] on a lossy path. If half of all probes are lost, one run in 65,000 is that long.
 const LOSSY_TRIES: u32 = 16;
 /// After this time a settled path is searched for a larger size (`PMTU_RAISE_TIMER`, RFC 8899 5.1.1, is ten minutes;
 /// a path through a tunnel between two nodes is cheaper to ask).

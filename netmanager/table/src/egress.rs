@@ -48,7 +48,7 @@ impl Egress {
         }
     }
 
-    /// The same for the pods of a class.
+    /// The ports that the pods of a class may call at a backend.
     #[must_use]
     pub fn class_ports(&self, class: usize, service: &str, backend: Ipv6Addr) -> &Ports {
         let verdicts = self.classes.get(class).and_then(|it| it.get(service));

@@ -37,7 +37,7 @@ mod worker;
 
 /// Interval of the peers' timers; gotatun's clock advances only then. The shortest of them runs for 5 s.
 const TICK_INTERVAL: Duration = Duration::from_secs(1);
-/// The same while a handshake is to be repeated, or a persistent keepalive is set.
+/// Interval of the peers' timers while a handshake is to be repeated, or a persistent keepalive is set.
 const FINE_TICK_INTERVAL: Duration = Duration::from_millis(250);
 /// Interval of reading the device's MTU, which the daemon changes with the underlay's, and of pruning indices.
 const UPKEEP_INTERVAL: Duration = Duration::from_secs(3);

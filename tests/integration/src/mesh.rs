@@ -115,7 +115,7 @@ impl Mesh {
         mesh
     }
 
-    /// The same, before any daemon runs; every node has a first table.
+    /// Builds the mesh without starting any daemon; every node has a first table.
     #[must_use]
     pub fn prepare(label: &str, options: Options) -> Self {
         let underlay = Underlay::new(label, options.mtu);
@@ -197,7 +197,7 @@ impl Mesh {
         self.wait_applied();
     }
 
-    /// The same without waiting.
+    /// Gives every node a table with these services, without waiting.
     pub fn write(&mut self, services: &[Service]) {
         self.follow_each(|_| services.to_vec());
     }

@@ -156,7 +156,7 @@ impl Mesh {
         accepted
     }
 
-    /// The same for the rest of the pass.
+    /// Plans and applies the rest of the pass. Returns the number of accepted commands.
     pub(crate) fn pass(&mut self) -> usize {
         let mut accepted = self.part();
         while !self.planner.is_between_passes() {

@@ -29,7 +29,7 @@ pub fn wait(what: &str, within: Duration, ask: impl FnMut() -> Result<()>) -> Re
     wait_every(POLL_INTERVAL, what, within, ask)
 }
 
-/// The same with a polling interval of the caller's.
+/// Polls at `interval` until `what` holds; returns the time taken.
 pub fn wait_every(
     interval: Duration,
     what: &str,

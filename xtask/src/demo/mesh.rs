@@ -41,7 +41,7 @@ impl Mesh {
         Self::up_by(command, options, stays)
     }
 
-    /// The same by a `weft` with the caller's own folder and environment.
+    /// Starts a lab by `command`, a `weft` with the caller's own folder and environment.
     pub(crate) fn up_by(mut command: Command, options: &[&str], stays: bool) -> Result<Self> {
         let weft = PathBuf::from(command.get_program());
         command.args(["lab", "up", "--json"]).args(options);

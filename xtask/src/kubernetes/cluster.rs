@@ -183,7 +183,7 @@ impl Cluster {
         self.kubectl_with(line, "")
     }
 
-    /// The same, with standard input.
+    /// Runs kubectl with the words of `line`, and `input` as its standard input.
     pub(super) fn kubectl_with(&self, line: &str, input: &str) -> Result<String> {
         filter(&mut self.program("kubectl", line), input.as_bytes())
             .map(|it| text(&it))
@@ -201,7 +201,7 @@ impl Cluster {
         )?)
     }
 
-    /// The same of a list.
+    /// The items of a list that [`Self::get`] returns.
     pub(super) fn list(&self, what: &str) -> Result<Vec<Value>> {
         Ok(self.get(what)?["items"]
             .as_array()

@@ -149,7 +149,7 @@ fn median(mut values: Vec<f64>) -> Result<f64> {
         .context("nothing was measured")
 }
 
-/// The same pods as plain Deployments, and as a goal file.
+/// One set of pods in two forms: as plain Deployments, and as a goal file.
 fn manifests() -> [String; 2] {
     let (mut plain, mut services) = (String::new(), Vec::new());
     for number in 0..DEPLOYMENTS {

@@ -31,7 +31,7 @@ use crate::{
 pub(super) const CLUSTERS: [&str; 2] = ["berlin", "paris"];
 /// The sample application, which is also the tests' client.
 pub(super) const BOOKINFO: &str = "localhost/bookinfo:1";
-/// The same programs as the chart's image, for an upgrade.
+/// An image with the programs of the chart's image, for an upgrade.
 pub(super) const NEXT_IMAGE: &str = "localhost/weft:2";
 /// The only open port of either router, which leads to the chart's `leads.nodePort` in berlin.
 pub(super) const LEADS_PORT: u16 = 443;

@@ -156,7 +156,7 @@ impl<'a> Servers<'a> {
         Ok(figures)
     }
 
-    /// The same from now on, without a promised limit.
+    /// Waits until calls flow between the pairs, timed from now and without a promised limit.
     pub(super) fn flow(&self, pairs: &[Pair<'_>]) -> Result<String> {
         let now = Instant::now();
         self.flow_within(DEADLINE, pairs, |_| now)

@@ -24,7 +24,7 @@ use crate::{
 pub(super) const MACHINE: &str = "lead-a";
 pub(super) const ADDRESS: &str = "100.64.1.3";
 pub(super) const REGISTRY: &str = "100.64.1.3:5000";
-/// The same images without a password, for formats that cannot name a login.
+/// Serves the images of [`REGISTRY`] without a password, for formats that cannot name a login.
 pub(super) const OPEN_REGISTRY: &str = "100.64.1.3:5001";
 /// The secret with the registry's login.
 pub(super) const PULL_SECRET: &str = "registry";

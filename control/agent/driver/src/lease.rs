@@ -53,7 +53,7 @@ pub struct LeaseRecord {
     boot: String,
     /// Since the machine's boot, milliseconds.
     ends_ms: u64,
-    /// As above, by node.
+    /// The deadlines of unavailable nodes; since the machine's boot, milliseconds.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     cut_off_ms: BTreeMap<String, u64>,
 }

@@ -164,7 +164,7 @@ impl Bundle {
         self.with_bundle(self.detached("run", &self.dir), console)
     }
 
-    /// The same, but its first process waits instead of executing the program.
+    /// The command that creates the container, whose first process waits instead of executing the program.
     pub(crate) fn create(&self, console: Option<&str>) -> Command {
         let mut command = self.command(&self.dir);
         command

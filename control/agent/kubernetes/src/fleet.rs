@@ -111,7 +111,7 @@ pub(crate) enum Step {
     Pause { next: String },
     /// Writes the Secrets of a later `Apply`.
     Prepare(Box<Rollout>),
-    /// The same, and fails if the API server would refuse that `Apply` or its ReplicaSet.
+    /// Does a `Prepare`, and fails if the API server would refuse the later `Apply` or its ReplicaSet.
     Rehearse(Box<Rollout>),
     /// Puts the Deployment into this state, and resumes it.
     Apply(Box<Rollout>),

@@ -41,8 +41,8 @@ mod member;
 const ANSWER: Duration = Duration::from_secs(15);
 /// Total time for retries after transient failures.
 const PATIENCE: Duration = Duration::from_secs(30);
-/// The same while leads close the connection. Each serves eight joins of one address at a time, and hundreds of sites may
-/// share a carrier's NAT.
+/// Total time for retries while leads close the connection. Each serves eight joins of one address at a time, and
+/// hundreds of sites may share a carrier's NAT.
 const BUSY_PATIENCE: Duration = Duration::from_secs(120);
 /// The pause between two rounds doubles from this to [`MAX_PAUSE`], and is jittered.
 const PAUSE: Duration = Duration::from_secs(1);

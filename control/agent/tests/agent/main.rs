@@ -247,7 +247,7 @@ fn tables(index: u64) -> ToAgent {
     ]))
 }
 
-/// The same for n1, with node 9 as a peer.
+/// A table for n1, with node 9 as a peer.
 fn table_with_a_peer(index: u64) -> ToAgent {
     let mut table = table(index, 1);
     table.peers.push(Peer {

@@ -227,7 +227,7 @@ async fn a_log_that_nobody_reads_holds_up_neither_the_lease_nor_another_call() {
     for frame in [Frame::Taken, Frame::Output(word), Frame::Ended(3)] {
         assert_eq!(next(&mut exec).await, frame);
     }
-    // The same session with a longer lease, from another lead stream.
+    // Another lead stream continues the session with a longer lease.
     drop(hosts.stream);
     hosts.stream = hosts.lead.stream().await;
     hosts.stream.welcome(7, 2 * LEASE).await;

@@ -88,7 +88,7 @@ pub struct ReportStep {
     pub covered_ms: u64,
     /// The instances where they ran.
     pub actual: Consumption,
-    /// The same instances, had none been moved to improve its placement.
+    /// The consumption of these instances, had none been moved to improve its placement.
     pub staying_put: Consumption,
 }
 

@@ -245,7 +245,7 @@ impl NodePath {
         })
     }
 
-    /// The same for `weft node remove`.
+    /// The reason why `weft node remove` is not for this node, with the way out.
     #[must_use]
     pub fn removal_objection(&self, managed_by: Option<ManagedBy>) -> Option<String> {
         match managed_by {

@@ -31,7 +31,7 @@ pub struct ResolvedImage {
 }
 
 impl ResolvedImage {
-    /// The same digest in the registry, for any architecture.
+    /// Keeps only the digest, which then stands for the registry's image of any architecture.
     #[must_use]
     pub fn digest_only(&self) -> Self {
         Self {

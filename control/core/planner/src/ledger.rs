@@ -85,7 +85,7 @@ impl AddAssign for Amounts {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Account {
     pub actual: Amounts,
-    /// The same instances, use and prices, had Weft never moved one to improve its placement.
+    /// The amounts at equal use and prices, had Weft never moved an instance to improve its placement.
     pub staying_put: Amounts,
 }
 
@@ -125,7 +125,7 @@ pub struct Hour {
     /// In order, and apart from each other.
     covered: Vec<Span>,
     accounts: BTreeMap<AppName, Account>,
-    /// The same amounts by cluster, except those that a lead before 0.5.0 has booked or copied.
+    /// The amounts of `accounts` by cluster, except those that a lead before 0.5.0 has booked or copied.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     clusters: BTreeMap<Name, Account>,
 }

@@ -83,7 +83,7 @@ pub struct Inputs {
     pub moves: usize,
     /// A slot stays at least this long where it was bound, unless it must leave or its goals change.
     pub rest_ms: u64,
-    /// The same after an optimising move, so that its neighbours follow it and not the reverse.
+    /// A slot stays at least this long after an optimising move, so that its neighbours follow it and not the reverse.
     pub moved_rest_ms: u64,
 }
 

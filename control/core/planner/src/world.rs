@@ -535,7 +535,7 @@ impl World {
         self.settled();
     }
 
-    /// The same, returning all that was planned.
+    /// Steps as [`Self::settle`] does, and returns all that was planned.
     pub fn settled(&mut self) -> Vec<Command> {
         let (mut quiet, mut all) = (0, Vec::new());
         for _ in 0..120 {

@@ -194,7 +194,7 @@ impl<'a> Manifests<'a> {
         BTreeMap::from_iter(owners).values().sum::<u32>() > 1
     }
 
-    /// The same by the volumes that instances have left, as those of a deleted application have.
+    /// Answers [`Self::has_own_directories`] from the volumes that instances have left, such as those of a deleted application.
     fn has_left_directories(&self, name: &str, uses: &[StoreUse<'a>]) -> bool {
         let stem = format!("{}-", label(name));
         let mut claims = self.deployed.claims.iter();

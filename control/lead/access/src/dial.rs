@@ -68,7 +68,7 @@ pub fn dial(
     dial_yielding(credentials, address, accept, None)
 }
 
-/// The same, and `scavenger` watches the connection.
+/// A lazy connection to a server whose role passes `accept`, which `scavenger` watches.
 ///
 /// # Errors
 /// When the credentials do not serve for TLS.
@@ -89,14 +89,14 @@ pub fn dial_by(tls: Arc<ClientConfig>, address: impl Into<HostPort>) -> Channel 
     dial_for(tls, address, 0)
 }
 
-/// The same for sending `upload` bytes.
+/// A user's lazy connection, whose pings allow for the time to send `upload` bytes.
 pub fn dial_for(tls: Arc<ClientConfig>, address: impl Into<HostPort>, upload: usize) -> Channel {
     let address = address.into();
     let ping = PROBE + line::transfer_time(upload).min(line::BUSY_PING) + allowance(&address);
     lazily(tls, RevokedList::default(), Route::FromUser(address), ping)
 }
 
-/// The same for a call that no other lead could continue, so that nothing is gained by giving up early.
+/// A user's lazy connection for a call that no other lead could continue, so that nothing is gained by giving up early.
 pub fn dial_for_call(tls: Arc<ClientConfig>, address: impl Into<HostPort>) -> Channel {
     let route = Route::FromUser(address.into());
     lazily(tls, RevokedList::default(), route, line::BUSY_PING)

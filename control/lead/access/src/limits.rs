@@ -39,7 +39,7 @@ const CONNECTIONS: u32 = 512;
 /// Connections per address that have not presented a certificate yet: a sixteenth of the listener's. A thousand agents
 /// behind one address that reconnect within five seconds need a few dozen.
 pub const STRANGERS: u32 = 256;
-/// The same for the token listener, where no client presents one: a quarter of its connections.
+/// Connections per address on the token listener, where no client presents a certificate: a quarter of the listener's.
 pub const STRANGERS_BY_TOKEN: u32 = 64;
 /// Messages read per second and agent, far above the normal rate.
 const MESSAGES: NonZeroU32 = NonZeroU32::new(100).unwrap();

@@ -458,9 +458,9 @@ struct LatestMessages {
     facts: watch::Sender<Option<ClusterFacts>>,
     /// Those of the hello, which later facts lack.
     namespaces: Option<BTreeSet<Name>>,
-    /// The same.
+    /// From the hello; later facts lack it.
     total: Total,
-    /// The same.
+    /// From the hello; later facts lack it.
     is_mobile: bool,
     volumes: watch::Sender<Option<Arc<[VolumeReport]>>>,
     usage: watch::Sender<Option<Usage>>,

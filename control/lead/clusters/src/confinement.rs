@@ -274,7 +274,7 @@ mod tests {
         assert_eq!(said.instances.len(), 2);
         assert_eq!(said.instances[0], honest.instances[0]);
         assert_eq!(said.instances[1].endpoint, None);
-        // The same is true where it is the cluster's own.
+        // The cluster that owns that key and address may report them.
         let mut own = said.clone();
         own.nodes.insert("n1".to_owned(), theirs.report.clone());
         own.instances = vec![instance(&of_edge, 6)];

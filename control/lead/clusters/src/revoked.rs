@@ -192,7 +192,7 @@ mod tests {
             "weft://demo/relay/r",
         ];
         assert_eq!(look(&base), want);
-        // The same list: it is not looked through for a cluster that nothing new concerns.
+        // The list is unchanged, so it is not searched again for a cluster that nothing new concerns.
         let fog = "fog".parse().unwrap();
         assert_eq!(concerning.look(&base, &fog).revoked.holders.len(), 4);
         revoke(&mut base, "weft://demo/user/bob");

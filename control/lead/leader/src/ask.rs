@@ -43,7 +43,7 @@ const SOON: Duration = Duration::from_secs(1);
 pub enum Ask {
     /// Propose these, in one entry.
     Propose(Vec<Command>),
-    /// The same; answer when the control loop has seen them.
+    /// Propose these in one entry, and answer when the control loop has seen them.
     Settle(Vec<Command>),
     /// Get the index that a linearizable read must wait for.
     ReadIndex,

@@ -134,7 +134,7 @@ fn pause(
         is_many(together.len(), all)
             && (together.len() * 3 > all * 2 || is_many(movable(), not_stationary()))
     });
-    // The same cut shows later on a slow line.
+    // The pause is extended, because a cut shows later on a slow line.
     last.map_or(Failover::Run, |end| Failover::Paused {
         until_ms: lost[end].0 + MAX_ALLOWANCE.as_millis() as u64,
     })

@@ -28,7 +28,7 @@ use crate::listener::speak;
 
 /// Maximum concurrent connections. Further ones are closed, so that they cannot fill the main listener.
 const CONNECTIONS: usize = 32;
-/// The same per address.
+/// Maximum concurrent connections from one address.
 const CONNECTIONS_OF_ONE: u32 = 8;
 /// Lifetime of a connection: enough to find a leader and commit.
 const CONNECTION_LIFETIME: Duration = Duration::from_secs(15);

@@ -130,7 +130,7 @@ impl TestAgent {
         Self::go_on(mesh, lead, cluster, (session, None)).await
     }
 
-    /// The same, where the agent was told all up to some state.
+    /// Opens a stream for an agent that has received everything up to the `known` state.
     pub(crate) async fn go_on(
         mesh: &TestMesh,
         lead: &str,

@@ -46,7 +46,7 @@ pub(crate) async fn ask(mesh: &TestMesh, token: &str, ask: (&str, &str)) -> (Sta
 async fn an_identity_token_opens_the_api_as_far_as_the_rules_say() {
     let mut mesh = security::start(&["a"]).await;
     mesh.stop("a").await;
-    // The same name, as an impostor would choose it.
+    // The foreign key has the name of the second, as an impostor would choose it.
     let [first, second, foreign] = ["one", "two", "two"].map(Signer::new);
     let issuer = TestIssuer::start(&mesh, &first).await;
     let config = mesh.path().join("oidc.yaml");

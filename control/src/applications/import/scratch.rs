@@ -1,7 +1,7 @@
 //! Protects the data of applications whose writable folders version 0.2.0 converted to an `emptyDir`.
 //!
-//! The same file now converts to a persistent volume, and applying it replaces the instances that hold the only copy.
-//! The same goes for a mount that would hide a part of a persistent volume.
+//! An unchanged file now converts to a persistent volume, and applying it replaces the instances that hold the only copy.
+//! This module also guards against a mount that would hide a part of a persistent volume.
 
 use anyhow::{Context, ensure};
 use control_api::http::{Application, List, StoredGoal};

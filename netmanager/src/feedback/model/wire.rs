@@ -10,7 +10,7 @@ pub(in crate::feedback) enum Protocol {
     Http2,
     /// Requests and responses that Weft cannot read.
     Binary,
-    /// The same after a greeting of the server.
+    /// A greeting of the server, then requests and responses that Weft cannot read.
     Greeting,
 }
 

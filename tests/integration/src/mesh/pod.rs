@@ -43,7 +43,7 @@ impl Sandbox {
         self.serve_at(name, &[TARGET_HTTP], &[TARGET_DNS]);
     }
 
-    /// The same at other ports.
+    /// Serves as `name` at these ports, until the pod is dropped.
     ///
     /// # Panics
     /// When a port is taken.
@@ -158,7 +158,7 @@ impl Node {
         Pod::new(self.add(&sandbox.netns, ""), sandbox)
     }
 
-    /// The same, and it answers with its name.
+    /// Attaches a new pod that answers with its name.
     #[must_use]
     pub fn server(&self, name: &str) -> BarePod {
         let pod = self.attach(name);

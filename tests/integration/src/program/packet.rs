@@ -86,7 +86,7 @@ impl Packet {
         Self::tcp(src, dst, flags, seq, ack)
     }
 
-    /// The same packet with source and destination swapped.
+    /// This packet with source and destination swapped.
     #[must_use]
     pub fn mirrored(&self) -> Self {
         Self {

@@ -184,7 +184,7 @@ impl Stage {
         backend_of(NODE, number)
     }
 
-    /// The same with other `BACKEND_...` flags.
+    /// The backend of a local endpoint, with other `BACKEND_...` flags.
     #[must_use]
     pub fn backend_with(number: u32, flags: u32) -> Backend {
         Backend {
@@ -205,7 +205,7 @@ impl Stage {
         self.service_with(policy, service, backends, 0);
     }
 
-    /// The same, with `VIP_...` flags.
+    /// Declares a VIP as [`Stage::service`] does, with `VIP_...` flags.
     pub fn service_with(&mut self, policy: Policy, service: u16, backends: &[u32], flags: u8) {
         self.declare_view((policy, service), 0, backends, flags);
     }
@@ -337,7 +337,7 @@ impl Stage {
         self.node.from_pod(&self.limited(from), &packet.frame())
     }
 
-    /// The same for the bytes of an IP packet.
+    /// Sends the bytes of an IP packet from a local endpoint.
     pub fn send_bytes(&mut self, from: u32, packet: &[u8]) -> Outcome {
         self.node.from_pod(&self.limited(from), &framed(packet))
     }
@@ -353,7 +353,7 @@ impl Stage {
         (receiver(&outcome.bytes), delivered.hop_back(packet))
     }
 
-    /// The same for a packet that comes out of the tunnel.
+    /// Feeds in a packet from the tunnel, and reads what is delivered and to which endpoint; panics if it is not.
     pub fn arrive(&mut self, packet: &Packet) -> (u32, Packet) {
         let outcome = self.node.from_tunnel(&packet.bytes());
         let counts = self.node.counts();

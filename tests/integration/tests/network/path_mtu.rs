@@ -55,7 +55,7 @@ fn echo_datagram(socket: &UdpSocket, size: usize) -> io::Result<()> {
     Ok(())
 }
 
-/// The same with retries for path MTU discovery: each side has one oversized datagram refused.
+/// Retries [`echo_datagram`] for path MTU discovery: each side has one oversized datagram refused.
 fn echo_datagram_at_last(socket: &UdpSocket, size: usize) -> io::Result<()> {
     echo_datagram(socket, size)
         .or_else(|_| echo_datagram(socket, size))

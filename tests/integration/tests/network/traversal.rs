@@ -34,7 +34,7 @@ const NO_COMMON_FAMILY: Option<PathCause> = Some(PathCause::NoCommonFamily);
 
 /// Time between pings of which none may be lost.
 const STEADY: Duration = Duration::from_millis(5);
-/// The same for the 10,000.
+/// Time between pings in the test that sends at least 10,000 of them.
 const DENSE: Duration = Duration::from_micros(500);
 
 /// Prints a figure, also where the harness captures a test's output.

@@ -301,7 +301,7 @@ fn user_space_walks_judges_and_removes_both_entries_of_a_place_as_one() {
     assert!(!remove(&mut table, &gone.key, &gone.forward));
     assert!(remove(&mut table, &first.reverse_key(), &first.reverse));
     assert!(!remove(&mut table, &first.key, &first.forward));
-    // The same ports, but newer than the connection that was examined.
+    // A newer connection reuses the ports of the one that was examined.
     let again = Connection {
         forward: Flow {
             born_s: 7,

@@ -23,7 +23,7 @@ struct Conversation {
     stage: Stage,
     /// The client's first packet.
     first: Packet,
-    /// The same as the backend got it.
+    /// The first packet as the backend got it.
     seen: Packet,
     /// The backend's endpoint; 0 is on the other node.
     backend: u32,

@@ -83,7 +83,7 @@ const FOUND: &str = "WEFT_SIM_FOUND";
 
 /// The seeds of generated users in an ordinary test run.
 const USER_SEEDS: u64 = 12;
-/// The same for the profile `liar`.
+/// The seeds of the profile `liar` in an ordinary test run.
 const LIAR_SEEDS: u64 = 4;
 /// The failing stories of one run that are shrunk.
 const MAX_SHRUNK: usize = 3;

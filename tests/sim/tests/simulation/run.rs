@@ -44,7 +44,7 @@ const RESTART: u64 = 700;
 pub(crate) enum Profile {
     /// Leads only, with frequent faults.
     Leads,
-    /// The same, plus a bit flip on one disk. A lead that detects it is replaced.
+    /// As `Leads`, plus a bit flip on one disk. A lead that detects it is replaced.
     Rot,
     /// Leads and agents, with faults of both.
     Mesh,
@@ -54,7 +54,7 @@ pub(crate) enum Profile {
     Twins,
     /// Two clusters with workers: hosts die, are cut off from their agent, and restart, and so do the agents.
     Workers,
-    /// The same clusters, whose workers take over from an agent that is dead or cut off.
+    /// The clusters of `Workers`, whose workers take over from an agent that is dead or cut off.
     Takeover,
     /// A [generated user](crate::users).
     Users,

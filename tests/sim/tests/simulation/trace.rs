@@ -21,7 +21,7 @@ impl Trace {
         }
     }
 
-    /// The same trace, for lines that are only hashed.
+    /// A handle on this trace for lines that are only hashed.
     pub(crate) fn without_printing(&self) -> Self {
         Self {
             prints: false,

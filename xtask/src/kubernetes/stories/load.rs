@@ -35,7 +35,7 @@ pub(super) fn once(cluster: &Cluster, pod: &str, url: &str) -> Result<()> {
         .context(url.to_owned())
 }
 
-/// The same for a service that answers with any text; it gives up after a second.
+/// Fails unless a service answers one request from a pod with any text, within a second.
 pub(super) fn once_text(cluster: &Cluster, pod: &str, url: &str) -> Result<()> {
     let said = cluster.exec(
         pod,

@@ -19,7 +19,7 @@ pub(super) fn idle(name: &str, node: &str) -> Value {
                 "resources": { "requests": { "cpu": "10m" } } }] } })
 }
 
-/// The same with `net1`, whatever the namespace says.
+/// An [`idle`] pod with `net1`, whatever the namespace says.
 pub(super) fn attached(name: &str, node: &str) -> Value {
     let mut pod = idle(name, node);
     pod["metadata"]["annotations"] = json!({ "weft.dev/attach": "true" });

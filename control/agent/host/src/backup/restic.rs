@@ -154,7 +154,7 @@ impl<'a> Restic<'a> {
         })
     }
 
-    /// The same for another repository, which has the same base and secret.
+    /// A client for another repository, which has the same base and secret.
     pub(super) fn at(&self, repository: &'a str) -> Self {
         Self {
             repository,

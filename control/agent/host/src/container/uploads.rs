@@ -43,7 +43,7 @@ pub(crate) enum Arrival {
     Stored(Box<Image>),
     /// With a line for the user.
     Awaited(String),
-    /// The same, when nothing advances.
+    /// The wait makes no progress. Holds a line for the user.
     Overdue(String),
 }
 

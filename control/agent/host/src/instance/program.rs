@@ -37,7 +37,7 @@ fn host_paths(run: &Run) -> Vec<PathBuf> {
     search_paths(program, dir, path.or_else(|| env::var("PATH").ok()))
 }
 
-/// The same for a process in `dir` with this `PATH`.
+/// The paths at which a process in `dir` with this `PATH` would look for `program`.
 pub(crate) fn search_paths(program: &str, dir: &Path, path: Option<String>) -> Vec<PathBuf> {
     if program.contains('/') {
         return vec![dir.join(program)];

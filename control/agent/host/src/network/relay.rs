@@ -219,7 +219,7 @@ impl Relay {
         self.set_route(targets, Reach::default());
     }
 
-    /// The same, for only the clients that `reach` admits.
+    /// Sets the targets, and serves only the clients that `reach` admits.
     pub(super) fn set_route(&self, targets: Vec<SocketAddr>, reach: Reach) {
         let pool = None;
         self.route.send_replace(Route {

@@ -194,7 +194,7 @@ pub(super) fn render(host: &Host, state: &State, redirects: &[Redirect]) -> Stri
 }
 
 /// Lets a forwarder's target answer UDP from any of its ports, which conntrack would take for a new flow.
-/// The same for IPv6 crashes nft 1.0.6.
+/// It covers IPv4 only, because such rules for IPv6 crash nft 1.0.6.
 fn other_ports() -> String {
     let (own, first, last) = (
         format!("\"{LINK_PREFIX}*\""),

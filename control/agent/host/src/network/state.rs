@@ -24,7 +24,7 @@ use super::{
 pub struct Instance {
     pub netns: PathBuf,
     pub resolv_conf: PathBuf,
-    /// The same file in the sandbox of a host program. The host must not have this path.
+    /// The path of `resolv_conf` in the sandbox of a host program. The host must not have this path.
     pub resolv_conf_inside: PathBuf,
     #[serde(default)]
     pub has_name_server: bool,

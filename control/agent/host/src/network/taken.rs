@@ -15,7 +15,7 @@ use weft_atomic_file::{AtomicFile, Fsync};
 
 /// The time for which a taken port must have been free.
 const RESTART_GRACE: Duration = Duration::from_secs(10);
-/// The same after the agent's start, which may be part of a boot.
+/// Replaces [`RESTART_GRACE`] after the agent's start, which may be part of a boot.
 const BOOT_GRACE: Duration = Duration::from_secs(60);
 
 pub(super) type Key = (Protocol, u16);

@@ -11,7 +11,7 @@ pub(crate) fn client(answer: impl Fn(&str) -> (u16, String) + Send + 'static) ->
     by_request(move |request| answer(&request.uri().to_string()))
 }
 
-/// The same, by the whole request.
+/// A client whose `answer` sees the whole request.
 pub(crate) fn by_request(
     answer: impl Fn(&Request<Body>) -> (u16, String) + Send + 'static,
 ) -> Client {

@@ -123,7 +123,7 @@ pub(crate) enum Op {
     Metadata(Value),
     /// A condition without a time of transition gets the time of the write.
     Status(crd::Status),
-    /// The same for any kind: a merge patch of its status.
+    /// Merge-patches the status of an object of any kind.
     StatusFields(Value),
     /// Sets Weft's label and taint of a node.
     Mark(NodeMarks),
@@ -132,7 +132,7 @@ pub(crate) enum Op {
     Evict,
     /// An event with reason and note.
     Warn(&'static str, String),
-    /// The same of type `Normal`.
+    /// An event of type `Normal`, with reason and note.
     Inform(&'static str, String),
 }
 

@@ -59,7 +59,7 @@ where
     follow_by(api, watcher::Config::default().labels(labels), wrap)
 }
 
-/// The same for any selection.
+/// Watches the selected objects.
 pub(crate) fn follow_by<K, C: 'static>(
     api: Api<K>,
     selection: watcher::Config,

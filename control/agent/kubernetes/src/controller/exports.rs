@@ -65,7 +65,7 @@ pub(crate) struct CachedService {
     backends: Backends,
     /// Its TCP and UDP ports by their names, of which one may be empty.
     ports: Vec<(String, Port)>,
-    /// The same as the objects behind a DNS name have them.
+    /// Its ports in the form that the objects behind a DNS name need.
     name_ports: Vec<NamePort>,
     has_ipv6: bool,
     /// The annotations with its VIPs.

@@ -75,7 +75,7 @@ impl Manifest {
         }
     }
 
-    /// The same version with other resources for all its containers.
+    /// A copy with other resources for all its containers.
     pub(crate) fn with_resources(&self, resources: &Value) -> Self {
         let mut other = self.clone();
         let containers = Arc::make_mut(&mut other.template)["spec"]["containers"].as_array_mut();

@@ -48,7 +48,7 @@ impl Manifest {
         })
     }
 
-    /// The same manifest, whose Secrets also serve the `older` versions and have the `kept` keys; `None` if that is too much.
+    /// A copy whose Secrets also serve the `older` versions and have the `kept` keys; `None` if they would be too large.
     pub(crate) fn beside(
         &self,
         older: &[Self],

@@ -19,7 +19,7 @@ pub(crate) enum Profile {
     Restricted,
     /// As `Standard`, but shares private files with the image's own user, and demands that it is a number other than 0.
     NonRoot,
-    /// The same without the demand, which a user's name cannot meet.
+    /// As `NonRoot`, but does not demand a numeric user, because the image gives its user by name.
     NamedUser,
 }
 

@@ -42,7 +42,7 @@ pub(crate) enum SlotStep {
     Apply(Manifest),
     /// Deletes the StatefulSet and its pod, and leaves the claims.
     Delete,
-    /// The same for a check that has passed, whose pod's failure is no news.
+    /// Does a `Delete` for a check that has passed, and also deletes the warnings about its pod, whose failure is expected.
     DeleteWithWarnings,
 }
 

@@ -176,7 +176,7 @@ impl VolumeId {
         PathBuf::from(self.slot_dir()).join(self.name.as_str())
     }
 
-    /// The same of one of its records.
+    /// The relative path of one of its records.
     #[must_use]
     pub fn record_path(&self, kind: &str) -> PathBuf {
         self.path().with_file_name(format!(".{}.{kind}", self.name))

@@ -278,7 +278,7 @@ pub(super) struct ServiceDoc {
     #[serde(default)]
     #[schemars(with = "Option<String>")]
     pub(super) external_name: Option<Text>,
-    /// The same by IP addresses. With `balanced` they share the connections.
+    /// The IP addresses of a database or device outside the mesh. With `balanced` they share the connections.
     #[serde(default)]
     #[schemars(with = "Vec<String>")]
     pub(super) addresses: Vec<Text>,

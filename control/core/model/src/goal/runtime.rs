@@ -291,7 +291,7 @@ impl Runtime {
         self.grace_s.map_or(STOP_MS, |s| u64::from(s) * 1_000)
     }
 
-    /// The same where the lease has ended, milliseconds: another copy waits for it.
+    /// From the stop signal to SIGKILL, milliseconds, where the lease has ended and another copy waits for the instance's end.
     #[must_use]
     pub fn fence_grace_ms(&self) -> u64 {
         self.grace_s.map_or(STOP_GRACE_MS, |s| u64::from(s) * 1_000)

@@ -26,7 +26,7 @@ pub enum UnitError {
 }
 
 impl UnitError {
-    /// The same error, naming the `whole` text of which a part was parsed.
+    /// Makes the error name the `whole` text of which a part was parsed.
     pub(super) fn about(mut self, whole: &str) -> Self {
         let (Self::Form { text, .. } | Self::Range { text, .. }) = &mut self;
         whole.clone_into(text);

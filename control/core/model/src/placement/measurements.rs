@@ -72,7 +72,7 @@ pub struct AppMeasurements {
     /// The mean use of one instance by service, thousandths of a vCPU.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub cpu_milli: BTreeMap<Name, u64>,
-    /// The same in the busy hours of the last day, where that was more.
+    /// The use of one instance in the busy hours of the last day, where that was more than `cpu_milli`.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub peak_cpu_milli: BTreeMap<Name, u64>,
     /// The share of a service's bytes that flows towards it, for its own services and its callees; half if absent.

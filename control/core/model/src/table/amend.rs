@@ -112,7 +112,7 @@ pub fn amend(
     LocalCluster::new(from_leads, Some(assignments), state, pods).amend(from_leads)
 }
 
-/// The same from the nodes' own last tables, without assignments. No node's word gives another node a backend or a peer
+/// Amends the nodes' own last tables, without assignments. No node's table gives another node a backend or a peer
 /// outside the cluster.
 #[must_use]
 pub fn amend_recovered(from_nodes: &Tables, state: &LocalState, pods: &LocalPods) -> Tables {

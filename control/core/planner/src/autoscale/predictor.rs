@@ -49,7 +49,7 @@ pub struct Score {
     pub forecasts: u32,
     /// The forecasts' mean absolute error, in thousandths of the mean load.
     pub forecast_error_permille: u32,
-    /// The same for expecting the load of the period before.
+    /// The error of expecting the previous period's load instead, in thousandths of the mean load.
     pub reaction_error_permille: u32,
     /// True if the forecast is used.
     pub wins: bool,

@@ -26,7 +26,7 @@ const SLACK_US: f64 = 2_000.0;
 const TIME_SPREAD: f64 = 1.25;
 /// In standard deviations. It is high because a wave is looked at every 5 s.
 const SIGNIFICANT: f64 = 3.2;
-/// The same for a hold, which ends nothing.
+/// The significance that holds a wave, in standard deviations. It is lower because a hold ends nothing.
 const SUSPECT: f64 = 1.5;
 /// The fewest calls of one site that are compared.
 const SITE_CALLS: f64 = 10.0;

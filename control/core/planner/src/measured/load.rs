@@ -53,7 +53,7 @@ pub struct ServiceLoad {
     pub ready: u32,
     /// The mean use of one instance, thousandths of a vCPU.
     pub cpu_milli: Option<u64>,
-    /// The same in percent of its request, if it has one.
+    /// The mean use of one instance in percent of its request, if it has one.
     pub cpu_percent: Option<u32>,
     /// The calls to all instances together, thousandths per second.
     pub milli_calls_s: Option<u64>,

@@ -116,7 +116,7 @@ impl<'a> Demand<'a> {
         (rates.energy(ug_h), SLOPE_UNITS)
     }
 
-    /// The same for the price of a vCPU.
+    /// A rise of an instance's score, and the rise of a vCPU's price that causes it.
     pub(super) fn cpu_price_slope(&self, rates: &Rates) -> (u64, u64) {
         let cpu_milli = u128::from(self.goal.requests.cpu.as_milli());
         (

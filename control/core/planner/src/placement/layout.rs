@@ -35,7 +35,7 @@ pub(crate) struct Layout<'p> {
     at: Vec<Vec<Option<usize>>>,
     /// Per service: sorted pairs of cluster and slot count.
     spread: Vec<Vec<(usize, u32)>>,
-    /// The same before any trial.
+    /// The value of `spread` before any trial.
     initial: Rc<[Vec<(usize, u32)>]>,
     /// Per service: the overload that has no price, since it is there already and causes no move.
     tolerated_milli: Rc<[u64]>,
@@ -525,7 +525,8 @@ impl<'p> Layout<'p> {
             .verdicts_in_place(&mut view.clone(), slot, on_refusal)
     }
 
-    /// The same without copies, which are linear in the application. The slot is taken out of both and put back.
+    /// Computes [`Self::verdicts`] without copying layout and view, which takes time linear in the application.
+    /// The slot is taken out of both and put back.
     pub(super) fn verdicts_in_place(
         &mut self,
         view: &mut View<'_>,

@@ -123,7 +123,7 @@ impl Payoff {
         }
     }
 
-    /// The same moves at another price per hour.
+    /// These moves at another price per hour.
     pub(super) fn at_price(self, price: u64) -> Self {
         Self { price, ..self }
     }
@@ -174,7 +174,7 @@ impl Payoff {
         self.doubted_until_ms
     }
 
-    /// The same moves once the doubt has ended.
+    /// These moves as they count once the doubt has ended.
     pub(super) fn without_doubt(&self) -> Self {
         Self {
             doubt: 0,

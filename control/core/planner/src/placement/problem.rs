@@ -473,7 +473,7 @@ impl<'v> Problem<'v> {
         self.distances.us(a, b)
     }
 
-    /// The same for latency limits.
+    /// The round-trip time that a latency limit is held against, microseconds: a lower bound where it is estimated.
     pub(super) fn least_distance_us(&self, a: usize, b: usize) -> u32 {
         self.distances.least_us(a, b)
     }

@@ -76,7 +76,7 @@ fn newest() -> World {
     world
 }
 
-/// The same on joined hosts, with a registry that has `web:1` and `web:2`.
+/// The clusters of [`newest`] on joined hosts, with a registry that has `web:1` and `web:2`.
 fn on_workers() -> World {
     let mut world = newest();
     world.use_workers();

@@ -364,7 +364,7 @@ fn placed<'a>(kb: &'a KnowledgeBase, slot: &Slot) -> Option<(u64, &'a Binding)> 
     kb.bindings().live(slot).filter(|(_, it)| !it.has_ended())
 }
 
-/// The same, unless its cluster is lost or its pod is unschedulable.
+/// The slot's [`placed`] instance, unless its cluster is lost or its pod is unschedulable.
 fn running<'a>(kb: &'a KnowledgeBase, slot: &Slot) -> Option<(u64, &'a Binding)> {
     placed(kb, slot).filter(|(_, it)| !kb.clusters().is_lost(&it.cluster) && it.node_wait.is_none())
 }

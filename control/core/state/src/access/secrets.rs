@@ -126,7 +126,7 @@ impl Secrets {
         all.flat_map(|(namespace, it)| it.iter().map(move |(name, it)| (namespace, name, it)))
     }
 
-    /// The same without their values.
+    /// A copy of the secrets without their values.
     #[must_use]
     pub fn names(&self) -> Self {
         let mut names = Self::default();

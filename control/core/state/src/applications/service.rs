@@ -125,7 +125,7 @@ impl RefusedBy {
         self.until_ms.is_none_or(|until| now_ms < until)
     }
 
-    /// The same for a search that sees the cluster as `site`.
+    /// True if the back-off applies to a search that sees the cluster as `site`.
     #[must_use]
     pub fn bars(&self, site: &Site, now_ms: u64) -> bool {
         self.counts(now_ms) && !(self.is_full && site.takes_pending_pods)

@@ -166,7 +166,7 @@ impl Applications {
         }
     }
 
-    /// The same for a state that may have missed later uploads.
+    /// Marks the uploads of every service's current version as old, for a state that may have missed later uploads.
     pub(crate) fn age_all_uploads(&mut self, meta: &Meta) {
         for name in Vec::from_iter(self.services.keys().cloned()) {
             self.age_uploads(meta, &name, |_| true);

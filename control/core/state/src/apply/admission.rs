@@ -26,7 +26,7 @@ use crate::{
 pub(super) enum Origin<'a> {
     /// The planner or a user has chosen the cluster. Every hard constraint must hold.
     Placement(Reservation),
-    /// The same, except for room in a cluster whose scheduler lets a pod wait for it. Nothing stops for such a binding.
+    /// As `Placement`, but needs no room in a cluster whose scheduler lets a pod wait for it. Nothing stops for such a binding.
     PendingPod(Reservation),
     /// A transfer starts a mover or one of its slots. It has checked the constraints, and holds the capacity.
     Transfer,

@@ -381,7 +381,7 @@ fn change_volumes_in(
     change_volumes(kb, cluster, |it| change(it.state))
 }
 
-/// The same on one node.
+/// Changes or drops each record on one node. Returns true if any changed.
 pub(super) fn change_volumes_on(
     kb: &mut KnowledgeBase,
     path: &NodePath,

@@ -25,7 +25,7 @@ pub enum Route {
 pub struct Distances {
     pub count: usize,
     us: Vec<u32>,
-    /// The same with lower bounds for the estimated ones; empty if there are none.
+    /// A copy of `us` with lower bounds in place of the estimates; empty if there are none.
     least_us: Vec<u32>,
     pub routes: Vec<Route>,
     /// Under both orders of a pair.

@@ -298,7 +298,7 @@ impl View<'_> {
         reasons.retain(|it| *it != Unfit::Drained || !data::is_tied(self.kb, slot, name));
         reasons.extend(data::volume_objection(self.kb, slot, name).map(Unfit::Volume));
         self.constraints(&slot.service, goal, name, &mut reasons);
-        // The same on a drained node, whose capacity only the agent counts.
+        // A slot whose data is on a drained node must be able to start there too. Only the agent counts that node's capacity.
         if data::is_tied_to_drained_node(self.kb, slot, name) {
             reasons.retain(|it| !matches!(it, Unfit::NoNode(_)));
         } else {

@@ -181,7 +181,7 @@ pub fn capture(kb: &KnowledgeBase, now_ms: u64) -> Grounds {
     }
 }
 
-/// The same in time linear in the nodes.
+/// Captures all clusters without their round trips, in time linear in the nodes.
 pub(super) fn capture_sites(kb: &KnowledgeBase, now_ms: u64, growth: Growth) -> Grounds {
     let index = kb.index();
     let mut planned: BTreeMap<&Name, Load> = BTreeMap::new();

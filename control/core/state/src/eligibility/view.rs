@@ -66,7 +66,7 @@ impl<'a> View<'a> {
         Self::with_measurements(kb, now_ms, &Measurements::default())
     }
 
-    /// The same, with measured figures in place of the declared ones.
+    /// The Knowledge Base at `now_ms`, with measured figures in place of the declared ones.
     #[must_use]
     pub fn with_measurements(
         kb: &'a KnowledgeBase,

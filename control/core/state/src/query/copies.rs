@@ -56,7 +56,7 @@ fn divergence(kb: &KnowledgeBase, slot: &Slot, volumes: &[Mounted]) -> Option<Ob
     })
 }
 
-/// The same, if it keeps instances from starting. Only leads that were restored have reason to doubt their records:
+/// A [`divergence`] that keeps instances from starting. Only leads that were restored have reason to doubt their records:
 /// any cluster could otherwise stop a service by claiming a copy.
 pub(crate) fn blocking_divergence(
     kb: &KnowledgeBase,
@@ -117,7 +117,7 @@ pub fn data_problem(kb: &KnowledgeBase, slot: &Slot) -> Option<String> {
     })
 }
 
-/// The same of one volume's own copy.
+/// The problem of one volume's own copy, with the way out.
 pub(crate) fn home_problem(kb: &KnowledgeBase, slot: &Slot, volume: &Mounted) -> Option<String> {
     let path = slot.path();
     let home = kb.volumes.data_copy(volume)?;

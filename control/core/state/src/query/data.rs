@@ -475,7 +475,7 @@ pub fn is_volume_in_use(kb: &KnowledgeBase, slot: &Slot, record: &VolumeRecord) 
         })
 }
 
-/// The same for one node each, where another has a copy that stays.
+/// The volumes that the agent of `cluster` must delete on one node only, by node. Another node has a copy that stays.
 #[must_use]
 pub fn copies_to_delete(kb: &KnowledgeBase, cluster: &Name) -> BTreeMap<String, Vec<VolumeId>> {
     let mut copies = BTreeMap::<_, Vec<_>>::new();

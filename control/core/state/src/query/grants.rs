@@ -80,7 +80,7 @@ impl KnowledgeBase {
         )
     }
 
-    /// The same for a fleet.
+    /// Refuses a deployer a fleet's rollback to a revision with a grant that needs an admin: that of this number, or else any.
     ///
     /// # Errors
     /// With the revision's field.

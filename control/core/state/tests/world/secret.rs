@@ -56,7 +56,7 @@ fn given(world: &World) -> Vec<Option<Value>> {
 fn what_names_a_secret_waits_for_it_and_says_how_it_is_set() {
     let mut world = World::new();
     world.apply(GOAL).unwrap();
-    // The same name in another namespace is a different secret.
+    // A secret of this name in another namespace is a different secret.
     assert_eq!(world.one(set("bank", b"other")), Ok(Applied::Changed));
     world.run(5);
     assert_eq!(given(&world), []);

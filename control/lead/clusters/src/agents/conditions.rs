@@ -28,7 +28,7 @@ use super::{Sender, send, unavailable};
 const PUSH_INTERVAL: Duration = Duration::from_millis(100);
 /// Least interval at which new tables recompute the filter, which costs as much as a table.
 const FILTER_INTERVAL: Duration = Duration::from_millis(500);
-/// The same per cluster of the mesh, so that all streams together do so at most 100 times a second.
+/// The filter's least interval per cluster of the mesh, so that all streams together recompute at most 100 times a second.
 const FILTER_INTERVAL_PER_CLUSTER: Duration = Duration::from_millis(10);
 
 /// Least interval between updates of an idle cluster's coordinates and loads, per entry in them.

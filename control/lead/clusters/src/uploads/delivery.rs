@@ -34,7 +34,7 @@ use crate::{Clusters, calls::relay};
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// The pause before an instance gets the same offer again, unless its status changes.
 const RETRY_DELAY: Duration = Duration::from_secs(10);
-/// The same for a lead that has the upload. It may have been replaced since.
+/// The pause before the next offer to a lead that has the upload. The lead may have been replaced since.
 const RECHECK_DELAY: Duration = Duration::from_secs(3_600);
 /// The time for which an upload is kept although no goal names it.
 const UNUSED_TIME: Duration = Duration::from_secs(3_600);

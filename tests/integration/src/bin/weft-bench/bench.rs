@@ -34,7 +34,7 @@ const FEWEST: u32 = 15;
 /// Default duration of each load in a round.
 const LOAD: Duration = Duration::from_millis(250);
 
-/// The same with `--smoke`.
+/// Duration of each load in a round with `--smoke`.
 const SMOKE_LOAD: Duration = Duration::from_millis(20);
 
 /// The metrics of `tunnel` that are compared with the plain tunnel alone, and not with wireguard-go.

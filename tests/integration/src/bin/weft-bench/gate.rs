@@ -32,7 +32,7 @@ enum GateBaseline {
     Case(&'static str),
     /// The metric of this name, same case and family.
     Metric(&'static str),
-    /// The same over IPv4.
+    /// The series of this case and metric over IPv4.
     Ipv4,
     /// The bound alone.
     Nothing,

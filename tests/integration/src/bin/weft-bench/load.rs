@@ -34,7 +34,7 @@ pub(crate) enum Metric {
     Throughput,
     /// One byte there and one back on one connection, per second.
     RequestResponse,
-    /// The same, the median time of one.
+    /// The median time of one such exchange of a byte.
     #[value(name = "p50")]
     Latency,
     /// Connect, one byte, close by the server; per second.

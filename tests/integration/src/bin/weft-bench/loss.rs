@@ -33,7 +33,7 @@ use crate::{
 
 /// Milliseconds from a cluster going silent until another is assigned its instance.
 pub(crate) const BOUND: &str = "bound_elsewhere";
-/// The same for an instance with `writers: one`, which waits for its fence.
+/// Milliseconds until an instance with `writers: one`, which waits for its fence, is assigned to another cluster.
 pub(crate) const WRITER_BOUND: &str = "writer_bound_elsewhere";
 
 /// Enough that two are less than a third.

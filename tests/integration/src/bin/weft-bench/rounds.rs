@@ -60,7 +60,7 @@ impl Rounds {
         })
     }
 
-    /// The same for cases that `measure` loads by their index.
+    /// Measures the metrics of cases that take turns; `measure` loads a case by its index.
     pub(crate) fn interleave(
         self,
         cases: &[&'static str],

@@ -40,7 +40,7 @@ const DESCRIPTORS: &str = "descriptors";
 const DATABASE: &str = "database";
 /// Growth from the second quarter to the last, per cent.
 pub(crate) const RSS_GROWTH: &str = "rss_growth";
-/// The same growth in descriptors, as a count.
+/// Growth of the descriptors from the second quarter to the last, as a count.
 pub(crate) const DESCRIPTORS_GROWTH: &str = "descriptors_growth";
 
 const WRITERS: u32 = 16;

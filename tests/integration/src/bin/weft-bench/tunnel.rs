@@ -109,7 +109,7 @@ pub(crate) fn plain(binaries: &Path) -> Result<Case> {
     })
 }
 
-/// The same with an older version's program.
+/// The [`plain`] case with an older version's program.
 pub(crate) fn older(binaries: &Path) -> Result<Case> {
     let mut case = plain(binaries)?;
     case.name = PLAIN_OLDER;

@@ -31,7 +31,7 @@ pub(crate) fn table(index: u64, backends: Vec<Backend>) -> Table {
     table_of(1, index, backends)
 }
 
-/// The same of another node.
+/// The [`table`] of node `number`.
 pub(crate) fn table_of(number: u32, index: u64, backends: Vec<Backend>) -> Table {
     let web = Service {
         name: "default/shop/web".into(),

@@ -59,7 +59,7 @@ impl Mesh {
         Self::start_by(label, |_| TunnelPath::Direct, [50, 50])
     }
 
-    /// The same, with the way that `lay` makes from the first node's namespace.
+    /// Starts both nodes, joined by the path that `lay` makes from the first node's namespace.
     pub(crate) fn start_by(
         label: &str,
         lay: impl FnOnce(&Netns) -> TunnelPath,

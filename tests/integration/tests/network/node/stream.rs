@@ -46,7 +46,7 @@ impl NodeWithAgent {
         Self::start_with(label, |_| {})
     }
 
-    /// The same; `prepare` works before the daemon runs.
+    /// Starts the node; `prepare` runs before its daemon does.
     pub(crate) fn start_with(label: &str, prepare: impl FnOnce(&Node)) -> Self {
         let authority = Authority::new();
         let netns = Netns::new(label).unwrap();

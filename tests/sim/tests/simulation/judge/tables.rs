@@ -15,7 +15,7 @@ use crate::{agent::AgentHost, plant::Attached};
 const INTERVAL: u64 = 200;
 /// Time for a table to follow a change: two failed probes, a stalled agent and the node's delay. Milliseconds.
 const FOLLOWS: u64 = 2_000;
-/// The same for a new instance, which waits up to 7 s for the leads to confirm its links.
+/// Time for a table to admit a new instance, which waits up to 7 s for the leads to confirm its links. Milliseconds.
 const ADMITS: u64 = 7_000 + FOLLOWS;
 
 #[derive(Debug, Default)]

@@ -150,7 +150,7 @@ impl Plant {
         tables.collect()
     }
 
-    /// The same for the nodes that are connected to their agent.
+    /// The applied tables of the nodes that are connected to their agent.
     pub(crate) fn connected_tables(&self) -> BTreeMap<String, Arc<Table>> {
         let mut tables = self.tables();
         tables.retain(|node, _| self.inner().nodes[node].is_connected());

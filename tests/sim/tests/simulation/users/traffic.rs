@@ -38,7 +38,7 @@ pub(super) struct TrafficOracle {
     services: BTreeMap<String, Watched>,
     /// The prefixes of the services that may fail until the mesh has settled.
     exempt: BTreeSet<String>,
-    /// The same for their published ports.
+    /// The published ports that may fail until the mesh has settled.
     exempt_ports: BTreeSet<String>,
     /// The services that were scaled since the mesh has settled.
     scaled: BTreeSet<String>,

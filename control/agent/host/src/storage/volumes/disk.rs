@@ -44,7 +44,7 @@ pub(super) fn examine(dir: &Path, own: &Path) -> Result<(), DiskError> {
     change(dir, own).map(drop)
 }
 
-/// The same, and updates the record.
+/// Checks `dir` as [`examine`] does, and updates the record.
 pub(super) fn check(dir: &Path, own: &Path) -> Result<(), DiskError> {
     match change(dir, own)? {
         Some(true) => {

@@ -23,7 +23,7 @@ pub(crate) fn roots(dir: &Path, volumes: &[VolumeId]) -> Vec<Root> {
     volumes.iter().flat_map(of).collect()
 }
 
-/// The same for the receiving end, whose directories may be new.
+/// Creates the volumes' directories at the receiving end, and returns their [`roots`].
 pub(crate) fn make_roots(dir: &Path, volumes: &[VolumeId]) -> io::Result<Vec<Root>> {
     volumes
         .iter()

@@ -293,7 +293,7 @@ impl VolumeStore {
         }
     }
 
-    /// The same for those whose movers are gone. They have the name of a volume, but none of its records.
+    /// Renames the staging directories whose movers are gone. They have the name of a volume, but none of its records.
     pub(super) fn take_over_stagings(&self) {
         for copy in self
             .find()

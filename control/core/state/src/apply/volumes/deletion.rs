@@ -196,7 +196,7 @@ fn last_copy_doubt(
     ))
 }
 
-/// The same for the first such copy among `copies`, which are about to leave the mesh.
+/// The [`last_copy_doubt`] of the first doubtful one among `copies`, which are about to leave the mesh.
 pub(in crate::apply) fn last_copy_among<'a>(
     kb: &KnowledgeBase,
     copies: impl Iterator<Item = (&'a Slot, &'a VolumeRecord)>,

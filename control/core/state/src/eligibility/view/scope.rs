@@ -26,7 +26,7 @@ impl View<'_> {
         self.outside.contains(cluster)
     }
 
-    /// The same trials, among the clusters of `scope` alone.
+    /// A view with this one's trials, among the clusters of `scope` alone.
     pub fn within(&self, scope: &Scope) -> Self {
         let mut grounds = Grounds {
             paths: self.is.grounds.paths.clone(),
@@ -80,7 +80,7 @@ impl View<'_> {
         self.grounds.clusters.values().any(|it| it.has_scheduler)
     }
 
-    /// The same trials, with unlimited room in those clusters.
+    /// Gives unlimited room to the clusters in which an instance can wait as a pending pod.
     #[must_use]
     pub fn with_pending_pods(mut self) -> Self {
         if self.has_scheduler() {

@@ -31,7 +31,7 @@ pub struct PlacementState {
     pub(super) grounds: Arc<Grounds>,
     /// In a large mesh they are shared with the index, and `grounds` has none.
     pub round_trips: Option<RoundTrips>,
-    /// The same for those that are not measured.
+    /// Estimates the round trips that are not measured. In a large mesh it is shared with the index.
     pub estimator: Option<Arc<Estimator>>,
     pub(super) placed: BTreeMap<ServiceName, BTreeMap<u32, Name>>,
     pub(super) calls: Calls,
@@ -127,7 +127,7 @@ impl PlacementState {
         }
     }
 
-    /// The same with other room than that of the present nodes and the declared pools.
+    /// Recomputes the clusters' room for `growth`. By default it is that of the present nodes and the declared pools.
     #[must_use]
     pub fn with_growth(mut self, kb: &KnowledgeBase, now_ms: u64, growth: Growth) -> Self {
         if growth != Growth::Pools {
@@ -160,7 +160,7 @@ impl PlacementState {
         Self::measured_around(kb, now_ms, applications, &Measurements::default())
     }
 
-    /// The same with their measured figures.
+    /// Only the state needed to place `applications`, with their measured figures.
     pub fn measured_around<'a>(
         kb: &KnowledgeBase,
         now_ms: u64,

@@ -165,7 +165,7 @@ mod tests {
         assert_eq!(watched.missing.len(), 1);
         watched.take(&news(1, &["n1", "n2"], &["n1", "n2"], 40));
         assert!(watched.missing.is_empty());
-        // The same once more, and orders to somebody whom it does not concern.
+        // Neither a repeated table counts, nor orders to an agent that the change does not concern.
         watched.take(&news(1, &["n0"], &["n0"], 400));
         watched.take(&news(3, &[], &[], 50));
         assert_eq!(watched.last, Some(start + Duration::from_millis(90)));
