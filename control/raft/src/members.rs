@@ -437,7 +437,7 @@ mod tests {
     }
 
     #[test]
-    fn who_took_a_place_is_replaced_in_its_turn() {
+    fn a_replacement_member_can_itself_be_replaced() {
         let mut roll = roll(&[1, 2], &[(70, Some(3)), (80, Some(70))]);
         roll.configs = vec![set(&[1, 2, 70, 80])];
         let alive = set(&[1, 2, 80]);

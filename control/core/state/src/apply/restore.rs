@@ -176,7 +176,8 @@ fn may_restore(kb: &KnowledgeBase, backup: &KnowledgeBase) -> Result<(), Refusal
     Ok(())
 }
 
-/// Keeps the instances of `present` that the restored goals still want.
+/// Merges the running mesh, `present`, into the restored state: its clusters, volumes and numbers, and the instances
+/// that the restored goals still want.
 fn face(kb: &mut KnowledgeBase, present: &KnowledgeBase) {
     kb.clusters.face_clusters(&present.clusters);
     kb.bindings

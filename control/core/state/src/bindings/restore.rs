@@ -18,7 +18,8 @@ impl Bindings {
         self.marks.reindex();
     }
 
-    /// With no present state, trusts the backup until the agents report.
+    /// Keeps the backup's bindings until the agents report, for leads with no present state. Drops the moves and probing
+    /// instances that were under way, and stops the draining ones.
     pub(crate) fn believe(&mut self) {
         self.marks.reindex();
         self.migrations.clear();

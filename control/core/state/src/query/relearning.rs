@@ -20,7 +20,7 @@ use crate::{
     recovery::AppRecord,
 };
 
-/// The most incarnations that a cluster's word skips. Each uses up epochs and node numbers.
+/// Limit on the incarnations that are skipped for one cluster's report. Each uses up epochs and node numbers.
 const MAX_STEPS: u64 = 64;
 /// The number of clusters that get an application's record, and of its instances among which those are looked for.
 const KEEPERS: usize = 3;

@@ -443,7 +443,7 @@ fn replicas_that_share_a_node_are_named_while_another_is_free() {
 }
 
 #[test]
-fn a_source_that_is_not_followed_is_named() {
+fn a_stale_source_gives_a_warning() {
     assert_cases(&[(
         |mesh| {
             mesh.clusters[1].figures = parse(json!([
