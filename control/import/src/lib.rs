@@ -189,7 +189,7 @@ pub fn convert(
     let applications = read(format, inputs, options, host, &report);
     let (mut texts, mut secrets, mut names) = (Vec::new(), Vec::new(), BTreeSet::new());
     let mut builds = Vec::new();
-    for mut application in applications {
+    for application in applications {
         let name = &application.goal.name;
         if !names.insert(name.clone()) {
             let reason =

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use control_api::stream::{FromAgent, ToAgent, Welcome};
+use control_api::stream::{FromAgent, ToAgent};
 use control_model::goal::Writers;
 use netmanager_api::stream::{CallerTraffic, FromNode, Measured, NodeTraffic};
 
-use crate::{LEASE, Running, bring_up, empty_service, fake::welcome, id, revision, table};
+use crate::{LEASE, Running, bring_up, empty_service, id, revision, table};
 
 const CALLEE: &str = "shop/other/details";
 

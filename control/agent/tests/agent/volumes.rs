@@ -1,15 +1,12 @@
 //! Volume lists and deletions on the lead stream.
 
-use control_api::stream::{Assignments, FromAgent, ToAgent, Welcome};
-use control_model::{
-    report::Report,
-    volume::{VolumeId, VolumeReport},
-};
+use control_api::stream::{Assignments, FromAgent, ToAgent};
+use control_model::volume::{VolumeId, VolumeReport};
 use weft_testkit::authority::Authority;
 
 use crate::{
     LEASE, Running,
-    fake::{AgentStream, FakeDriver, FakeLead, soon, welcome},
+    fake::{AgentStream, FakeDriver, FakeLead, soon},
 };
 
 fn list(bytes: u64) -> Vec<VolumeReport> {

@@ -204,7 +204,7 @@ impl Clusters {
 }
 
 /// Removes the facts that a lead of the present feature level refuses.
-pub(crate) fn limit_facts(facts: &mut ClusterFacts, meta: &Meta) {
+pub(crate) fn limit_facts(facts: &mut control_model::facts::ClusterFacts, meta: &Meta) {
     if !meta.supports(Feature::Sources) {
         facts.take_details();
     }

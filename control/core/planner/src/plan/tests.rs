@@ -1,6 +1,6 @@
 use control_model::{
     goal::Tier,
-    placement::{Explanation, Grounds, Verdict, WaitCause},
+    placement::{Explanation, Verdict, WaitCause},
     report::Phase,
 };
 use control_state::{

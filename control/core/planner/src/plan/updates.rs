@@ -16,7 +16,7 @@ use control_state::{
     command::Command,
     eligibility::{Unfit, View},
     pace::{Hold, Pace, Way},
-    query::{data, relearning, slots, versions},
+    query::{data, relearning, versions},
 };
 
 use super::{

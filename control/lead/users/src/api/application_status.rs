@@ -56,7 +56,7 @@ pub(super) async fn application_status(
     let only = optional_name("service", params(query)?.service.as_deref())?;
     let fresh = Freshness::of(&lead, params(read)?).await?;
     let mut warnings = Vec::new();
-    let live = from_leader(&lead, fresh, lead.live(Some(app.clone())), &mut warnings).await;
+    let live = from_leader(fresh, lead.live(Some(app.clone())), &mut warnings).await;
     let now_ms = lead.clock.now_ms();
     let (observed, log_now_ms) = (lead.observations(), lead.log_now_ms());
     let (mut status, selection) = lead.replica.read(|base| {

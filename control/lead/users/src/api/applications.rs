@@ -188,22 +188,7 @@ fn side_effects(before: &KnowledgeBase, goal: &Goal) -> Vec<String> {
             it.service
         )
     });
-    let mut options = goal
-        .services
-        .values()
-        .filter_map(|it| it.runtime.options.as_deref());
-    let has_new_options = options.any(|it| *it != it.before_projects());
-    let clusters = before.clusters().iter().filter(|_| has_new_options);
-    let mut nodes = clusters.flat_map(|(cluster, it)| {
-        it.nodes
-            .iter()
-            .map(move |(name, it)| (cluster, name, &it.report.version))
-    });
-    let old = nodes.find(|it| ["0.2.", "0.3."].iter().any(|old| it.2.starts_with(old)));
-    let old = old.map(|(cluster, node, version)| {
-        format!("{cluster}/{node} runs Weft {version}, which ignores maxRestarts, tty, stdin, init, hooks, unsetEnv and readOnlyFiles: upgrade it")
-    });
-    removed.chain(exited).chain(old).collect()
+    removed.chain(exited).collect()
 }
 
 /// A response evaluates slots on every cluster, against the mesh's bindings. Links bring in other applications.

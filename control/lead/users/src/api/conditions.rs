@@ -46,7 +46,7 @@ async fn list<T: Send + 'static>(
 ) -> Answer<List<T>> {
     let fresh = Freshness::of(&lead, params(query)?).await?;
     let mut warnings = Vec::new();
-    let live = from_leader(&lead, fresh, lead.live(None), &mut warnings).await;
+    let live = from_leader(fresh, lead.live(None), &mut warnings).await;
     let (observed, now_ms) = (lead.observations(), lead.log_now_ms());
     let job = move |_| {
         let evidence = observed.evidence(Some(&live));

@@ -60,13 +60,7 @@ pub(super) async fn diagnosis(State(users): State<Users>, scope: Scope) -> Answe
 async fn diagnose(users: Users) -> Result<CachedDiagnosis, Refusal> {
     let (reply, jobs) = (own_reply(&users.lead).await, users.jobs.clone());
     let mut warnings = Vec::new();
-    let live = measured::from_leader(
-        &users.lead,
-        freshness(&reply),
-        users.lead.live(None),
-        &mut warnings,
-    )
-    .await;
+    let live = measured::from_leader(freshness(&reply), users.lead.live(None), &mut warnings).await;
     let job = move |_| {
         let nodes = nodes(&users.lead);
         let snapshot = Snapshot {

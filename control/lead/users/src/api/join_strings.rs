@@ -8,7 +8,6 @@ use control_state::{
     command::Command,
 };
 use weft_lead_access::problem::Refusal;
-use weft_lead_leader::Lead;
 
 use super::{Answer, JsonBody, Read, Shared, change, check_level, json_body, list, parse_name};
 use crate::idempotency::Key;

@@ -42,7 +42,6 @@ pub(super) fn missing(fresh: Freshness) -> Option<String> {
 
 /// The leader's answer to `request`; else empty figures, and a warning.
 pub(super) async fn from_leader<T: Default>(
-    lead: &Lead,
     fresh: Freshness,
     request: impl Future<Output = Result<T, AskError>>,
     warnings: &mut Vec<String>,
@@ -74,7 +73,7 @@ async fn list_live<T: Send + 'static>(
         stale: goals.stale,
         age_ms: goals.age_ms,
     };
-    let live = from_leader(&lead, fresh, lead.live(None), &mut goals.warnings).await;
+    let live = from_leader(fresh, lead.live(None), &mut goals.warnings).await;
     let job = move |_| List {
         items: rows(&goals.items, &live),
         total: None,
@@ -239,7 +238,7 @@ async fn list_network<T: Send>(
         stale: found.stale,
         age_ms: found.age_ms,
     };
-    let live = from_leader(lead, fresh, lead.live(None), &mut found.warnings).await;
+    let live = from_leader(fresh, lead.live(None), &mut found.warnings).await;
     found.items = lead.replica.read(|base| items(base, &live));
     Ok(Json(found))
 }

@@ -10,8 +10,6 @@ use control_api::{
 };
 use control_model::name::Name;
 use control_state::{clusters::Cluster, command::Command, outcome};
-use weft_lead_access::problem::Refusal;
-use weft_lead_leader::Lead;
 
 use super::{
     Answer, JsonBody, Shared, change, clusters::checked_invitation, parse_name, scope::Scope,

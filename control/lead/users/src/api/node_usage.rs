@@ -27,7 +27,7 @@ pub(super) async fn node_usage(
 ) -> Answer<List<NodeUsage>> {
     let page = page.limited(DEFAULT_NODES, MAX_NODES)?;
     let (fresh, mut warnings) = (Freshness::of(&lead, params(query)?).await?, Vec::new());
-    let live = from_leader(&lead, fresh, lead.live(None), &mut warnings).await;
+    let live = from_leader(fresh, lead.live(None), &mut warnings).await;
     Ok(Json(lead.replica.read(|base| {
         let all = base.clusters().iter().flat_map(|(cluster, it)| {
             it.nodes.iter().map(|(node, it)| {

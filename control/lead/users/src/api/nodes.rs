@@ -22,7 +22,6 @@ use control_state::{
     volumes::VolumeState,
 };
 use weft_lead_access::problem::Refusal;
-use weft_lead_leader::Lead;
 
 use super::{Answer, FOLLOW, Read, Shared, bad_query, change, changed, read, scope::Scope};
 use crate::idempotency::Key;

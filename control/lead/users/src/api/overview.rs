@@ -87,7 +87,7 @@ pub(super) async fn overview(
         let paths = paths(base, &names);
         (overview, names, paths)
     });
-    let traffic = from_leader(&lead, fresh, lead.traffic(&names), &mut overview.warnings).await;
+    let traffic = from_leader(fresh, lead.traffic(&names), &mut overview.warnings).await;
     for ([a, b], mut path) in paths {
         path.bytes_s = traffic.get(&a, &b).copied();
         overview.paths.push(path);

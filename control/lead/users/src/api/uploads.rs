@@ -31,7 +31,7 @@ use crate::idempotency::Key;
     request_body(content = Vec<u8>, content_type = "application/octet-stream"),
     responses((status = 200, body = Vec<u8>, content_type = "application/octet-stream")))]
 pub(super) async fn upload(
-    State(Users { lead, clusters, .. }): State<Users>,
+    State(Users { clusters, .. }): State<Users>,
     asking: Authorisation,
     limits: Option<Extension<Arc<Limits>>>,
     Path((namespace, digest)): Path<(String, String)>,

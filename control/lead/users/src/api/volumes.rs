@@ -16,7 +16,6 @@ use control_state::{
     volumes::{VolumeRecord, VolumeState},
 };
 use weft_lead_access::problem::Refusal;
-use weft_lead_leader::Lead;
 
 use super::{
     Answer, Read, Shared, bad_query, change, count, list, page::Page, parse_name, read,
